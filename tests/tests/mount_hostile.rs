@@ -208,6 +208,23 @@ fn a_node_is_killed(surface: Surface, victim: usize) -> Outcome {
     serve_again(&cluster, &others, "after")
 }
 
+/// The thread that took a page waited for the kernel, and that for a thread that had been killed. So the node never ended, and its mount answered nobody.
+#[test]
+#[ignore = "mounts: cargo xtask test hostile"]
+fn a_node_that_is_killed_while_it_takes_a_page_from_its_kernel_ends_and_so_does_its_mount() -> Outcome {
+    let (cluster, mut programs) = three(Surface::File)?;
+    programs[1..].iter_mut().for_each(|program| program.begin("increment 3 600000"));
+    cluster.stop_in_kernel(2)?;
+    cluster.signal(2, Signal::KILL)?;
+    cluster
+        .wait_for_end(2)
+        .inspect_err(|_| drop(run(Command::new("umount").arg("-f").arg(cluster.dir(2)))))?;
+    let answer = cluster.program(2, "shared")?.ask("list", BOUND);
+    assert!(matches!(answer, Answer::Errno(_)) && answer.is_bounded_and_sane(), "{answer:?}");
+    assert!(programs.iter_mut().all(|program| program.kill(SOON)), "a program can't be killed");
+    serve_again(&cluster, &[0, 1], "after")
+}
+
 /// Pages and a lock of a node that is gone: each question is answered in time, by each survivor.
 fn survivors_are_answered(programs: &mut [Toucher], survivors: &[usize]) {
     for &node in survivors {
@@ -233,11 +250,7 @@ fn an_unmount_under_open_mappings_is_refused_or_lazy_and_harms_nobody(surface: S
         assert!(answer.is_bounded_and_sane(), "{order} after the unmount: {answer:?}");
     }
     drop(programs.pop());
-    let deadline = Instant::now() + BOUND;
-    while cluster.runs(2) {
-        assert!(Instant::now() < deadline, "the node runs on, though nobody uses its mount");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    cluster.wait_for_end(2)?;
     // It has left in an orderly way: what only it had is with the others now.
     let answer = programs[0].ask("load 5", BOUND);
     assert!(matches!(answer, Answer::Value(7 | 8)), "{answer:?}");

@@ -9,21 +9,18 @@ mod holding;
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use scifs_client::packets;
+
+use crate::tools::start_companion;
 
 pub use holding::run;
 
 /// The subcommand that this program is started again with.
 pub const COMMAND: &str = "keeper";
-
-/// This program, also if it was deleted or replaced since.
-const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// What the keeper is told, as the first byte of a packet; a number of 8 bytes follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,18 +123,8 @@ fn send(to: &OwnedFd, told: Told, number: u64, file: Option<BorrowedFd<'_>>) -> 
 }
 
 fn start() -> Result<Started, Errno> {
-    let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    let child = Command::new(THIS_PROGRAM)
-        .arg(COMMAND)
-        .current_dir("/")
-        // What is sent to the daemon's group, such as Ctrl-C, is not meant for it.
-        .process_group(0)
-        .stdin(Stdio::from(theirs))
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    match child {
-        Ok(child) => Ok(Started { socket: ours, unheard: VecDeque::new(), child }),
+    match start_companion(&[COMMAND.into()]) {
+        Ok((socket, child)) => Ok(Started { socket, unheard: VecDeque::new(), child }),
         Err(error) => {
             tracing::error!(%error, "cannot start the process that guards programs against the daemon's death");
             Err(Errno::from_io_error(&error).unwrap_or(Errno::AGAIN))

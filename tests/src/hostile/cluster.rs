@@ -64,40 +64,66 @@ impl Cluster {
             .map_err(|source| Trouble::Io { doing: "start a program".into(), source })
     }
 
-    /// A node that is to stop stands still when this returns.
+    /// A node that is to stop stands still when this returns: each thread stops by itself, and goes on with what it does until then.
     pub fn signal(&self, node: usize, signal: Signal) -> Result<(), Trouble> {
         let Some(pid) = self.pids[node] else { return Ok(()) };
         let told = |source| Trouble::Io { doing: format!("signal node {node}"), source };
         kill_process(pid, signal).map_err(|error| told(error.into()))?;
-        let deadline = Instant::now() + PATIENCE;
-        while signal == Signal::STOP && !stands_still(pid).map_err(told)? {
-            if Instant::now() > deadline {
-                return Err(told(io::ErrorKind::TimedOut.into()));
-            }
-            std::thread::yield_now();
-        }
-        Ok(())
+        if signal == Signal::STOP { self.wait_for_threads(node, "T").map(drop) } else { Ok(()) }
     }
 
-    /// Whether a node's process is there.
-    pub fn runs(&self, node: usize) -> bool {
-        let stat = |pid: Pid| std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok();
-        let stat = self.pids[node].and_then(stat);
-        stat.is_some_and(|stat| !stat.rsplit(')').next().is_some_and(|rest| rest.trim().starts_with('Z')))
+    /// Stops a node at a moment in which one of its threads waits in the kernel, for one of those that stand still.
+    pub fn stop_in_kernel(&self, node: usize) -> Result<(), Trouble> {
+        let told = |source| Trouble::Io { doing: format!("catch node {node} in the kernel"), source };
+        let pid = self.pids[node].ok_or_else(|| told(io::ErrorKind::NotFound.into()))?;
+        let deadline = Instant::now() + PATIENCE;
+        while Instant::now() < deadline {
+            kill_process(pid, Signal::STOP).map_err(|error| told(error.into()))?;
+            // A wait for anything else is over at the second look.
+            if self.wait_for_threads(node, "TD")?.contains('D') && self.threads(node).contains('D') {
+                return Ok(());
+            }
+            self.signal(node, Signal::CONT)?;
+            // It gets on with its work meanwhile.
+            self.status(node)?;
+        }
+        Err(told(io::ErrorKind::TimedOut.into()))
+    }
+
+    /// Waits until nothing is left of a node's process.
+    pub fn wait_for_end(&self, node: usize) -> Result<(), Trouble> {
+        self.wait_for_threads(node, "ZX").map(drop)
+    }
+
+    /// Waits until each thread is in one of these states, and gives theirs.
+    fn wait_for_threads(&self, node: usize, wanted: &str) -> Result<String, Trouble> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let states = self.threads(node);
+            if states.chars().all(|state| wanted.contains(state)) {
+                return Ok(states);
+            }
+            if Instant::now() > deadline {
+                let doing =
+                    format!("see the threads of node {node} in states {wanted}, they are in {states}");
+                return Err(Trouble::Io { doing, source: io::ErrorKind::TimedOut.into() });
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// A letter for the state of each thread of a node, as ps(1) has them.
+    fn threads(&self, node: usize) -> String {
+        let tasks = self.pids[node].and_then(|pid| std::fs::read_dir(format!("/proc/{pid}/task")).ok());
+        let state = |task: std::fs::DirEntry| {
+            std::fs::read_to_string(task.path().join("stat")).ok()?.rsplit(") ").next()?.chars().next()
+        };
+        tasks.into_iter().flatten().flatten().filter_map(state).collect()
     }
 
     pub fn scifs(&self, arguments: &[&str]) -> Result<Output, Trouble> {
         run(Command::new(&self.scifs).args(arguments))
     }
-}
-
-/// Whether every thread of a process is stopped: each stops by itself, and goes on with what it does until then.
-fn stands_still(process: Pid) -> io::Result<bool> {
-    let mut tasks = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()))?.flatten();
-    Ok(tasks.all(|task| {
-        let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-        stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('T'))
-    }))
 }
 
 impl Drop for Cluster {

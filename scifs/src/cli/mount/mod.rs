@@ -15,6 +15,7 @@ use super::{CliError, command_names};
 use crate::fuse::kernel::MountSetting;
 use crate::mount::MountConfig;
 use crate::options::{Access, HostPort, Options};
+use crate::tools::THIS_PROGRAM;
 
 pub(super) use guard::{GuardArgs, run as guard};
 pub(super) use point::PointError;
@@ -110,5 +111,5 @@ fn meant(error: PointError, source: Option<&str>, mountpoint: &Path) -> PointErr
 
 /// This program, for starting it again. Deleted or replaced since, it is still there under its number.
 fn this_program() -> PathBuf {
-    std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into())
+    std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| THIS_PROGRAM.into())
 }

@@ -78,9 +78,9 @@ pub(super) fn check(path: &Path) -> Result<PathBuf, PointError> {
     }
 }
 
-/// The daemon behind a FUSE mount is gone.
+/// The daemon behind a FUSE mount is gone, or went while it was asked.
 pub(super) fn is_dead(error: &io::Error) -> bool {
-    Errno::from_io_error(error) == Some(Errno::NOTCONN)
+    matches!(Errno::from_io_error(error), Some(Errno::NOTCONN | Errno::CONNABORTED))
 }
 
 fn served_by(mounted: &mounts::Mounted) -> String {

@@ -30,8 +30,9 @@ impl Serving for Mount {
 pub(super) fn run(plan: Plan, ready: impl FnOnce(&str) -> Result<(), CliError>) -> Result<(), CliError> {
     let name = plan.mount.node.name.clone();
     let mut around = Surroundings::begin(&name)?;
-    let guard = plan.auto_unmount.then(|| Guard::start(&plan.mount.mountpoint)).transpose()?;
+    let guard = Guard::start(plan.auto_unmount.then_some(&plan.mount.mountpoint))?;
     let mount = Arc::new(Mount::start(plan.mount)?);
+    guard.watch(mount.mountpoint());
     let record = Record::write(mount.mountpoint(), around.socket());
     if let Err(error) = &record {
         tracing::warn!(%error, "commands will not find this mount; ask the node by its name");
@@ -54,7 +55,6 @@ pub(super) fn run(plan: Plan, ready: impl FnOnce(&str) -> Result<(), CliError>) 
     }
     let orderly = mount.leave();
     drop(record);
-    drop(guard);
     let ended = around.end(why, orderly);
     told.and(ended)
 }
