@@ -144,6 +144,14 @@ fn who_wants_another_number_is_refused_and_who_gives_up_is_missing() {
     let deadline = Instant::now() + PATIENCE;
     while all[1].ask("barrier file b 3 0") != EINVAL {
         assert!(Instant::now() < deadline, "the first has never come");
+        // The second may have overtaken it on the way to the barrier's keeper: then it is the first that wants another number.
+        match all[0].answer(Duration::ZERO) {
+            Answer::Nothing => {}
+            refused => {
+                assert_eq!(refused, EINVAL);
+                all[0].begin("barrier file b 2");
+            }
+        }
     }
     all[0].signal(Signal::INT);
     assert_eq!(all[0].answer(PATIENCE), EINTR);
