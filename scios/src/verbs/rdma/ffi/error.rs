@@ -6,7 +6,10 @@ use thiserror::Error;
 
 #[derive(Debug, Error)]
 pub enum VerbsError {
-    #[error("cannot load {name} ({what}); install it: apt install libibverbs1 ibverbs-providers")]
+    #[error(
+        "cannot load {name} ({what}); install it: apt install libibverbs1 ibverbs-providers; \
+         without a card, make a soft-RoCE device too: sudo rxe-setup/up.sh"
+    )]
     Library { name: String, what: String },
     #[error(
         "this kernel has no InfiniBand support loaded; load your card's driver, or make a soft-RoCE device: \
