@@ -11,7 +11,7 @@ use rustix::mount::UnmountFlags;
 use super::CliError;
 use super::process::Process;
 use crate::control;
-use crate::control::mounts::{self, MOUNT_TYPE};
+use crate::control::mounts;
 use crate::exit::Exit;
 use crate::tools;
 
@@ -61,9 +61,8 @@ impl UmountError {
 }
 
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
-    let mounted = mounts::at(&args.mountpoint)
+    let mounted = mounts::ours_at(&args.mountpoint)
         .map_err(CliError::Table)?
-        .filter(|mounted| mounted.kind == MOUNT_TYPE)
         .ok_or_else(|| UmountError::NotMounted { path: args.mountpoint.clone() })?;
     let socket = mounts::socket_of(&mounted);
     let node = socket.as_deref().and_then(control::pid_of).and_then(Process::of);

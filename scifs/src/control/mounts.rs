@@ -38,6 +38,11 @@ pub fn at(path: &Path) -> io::Result<Option<Mounted>> {
     Ok(all()?.into_iter().rfind(|mounted| mounted.point == path))
 }
 
+/// As [`at`], if that is a SciFS mount.
+pub fn ours_at(path: &Path) -> io::Result<Option<Mounted>> {
+    Ok(at(path)?.filter(|mounted| mounted.kind == MOUNT_TYPE))
+}
+
 /// The SciFS mount that the path is, or is inside of.
 pub fn around(path: &Path) -> io::Result<Option<Mounted>> {
     let path = without_touching(path)?;
@@ -119,8 +124,7 @@ pub struct Record {
 impl Record {
     /// Notes that the node with this socket serves what is mounted at `point`.
     pub fn write(point: &Path, socket: &Path) -> io::Result<Self> {
-        let mounted = at(point)?.filter(|mounted| mounted.kind == MOUNT_TYPE);
-        let mounted = mounted.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+        let mounted = ours_at(point)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         let beside = socket.parent().unwrap_or(Path::new("/"));
         let path = beside.join(name(&mounted.device));
         // Device numbers are given again, so a killed node's record may be in the way.

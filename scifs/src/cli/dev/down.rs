@@ -13,7 +13,7 @@ use super::{DevError, Doing};
 use crate::cli::process::Process;
 use crate::cli::{CliError, umount};
 use crate::control;
-use crate::control::mounts::{self, MOUNT_TYPE};
+use crate::control::mounts;
 
 /// End a cluster that scifs dev up has started, and remove what it made
 #[derive(Debug, clap::Args)]
@@ -59,10 +59,7 @@ fn process_of(node: &Node, state: &State) -> Option<Process> {
 
 fn take_down_node(node: &Node, process: Option<Process>) -> Result<(), DevError> {
     // Several, if somebody has mounted over it.
-    while mounts::at(&node.mountpoint)
-        .doing("look up", &node.mountpoint)?
-        .is_some_and(|mounted| mounted.kind == MOUNT_TYPE)
-    {
+    while mounts::ours_at(&node.mountpoint).doing("look up", &node.mountpoint)?.is_some() {
         umount::detach(&node.mountpoint).map_err(|error| DevError::StillMounted {
             path: node.mountpoint.clone(),
             why: error.to_string(),

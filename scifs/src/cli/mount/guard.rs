@@ -19,7 +19,7 @@ use signal_hook::iterator::Signals;
 
 use super::point;
 use crate::cli::{CliError, umount};
-use crate::control::mounts::{self, MOUNT_TYPE};
+use crate::control::mounts;
 use crate::tools::{THIS_PROGRAM, start_companion};
 
 const NODE_ENDED: Signal = Signal::USR1;
@@ -76,7 +76,7 @@ const UNGUARDED: &str = "should this node be killed, its mount may hang until `u
 
 /// Who writes to this file ends the mount's connection. Also after a lazy unmount, and never a later one that has got the same number.
 fn open_abort(mountpoint: &Path) -> io::Result<OwnedFd> {
-    let mounted = mounts::at(mountpoint)?.filter(|mounted| mounted.kind == MOUNT_TYPE);
+    let mounted = mounts::ours_at(mountpoint)?;
     let number = mounted.as_ref().and_then(|mounted| mounted.device.strip_prefix("0:"));
     let name = format!("{}/abort", number.ok_or(io::ErrorKind::NotFound)?);
     let connections =
@@ -97,8 +97,7 @@ pub(crate) fn run(args: &GuardArgs) -> Result<(), CliError> {
         let _ = rustix::io::write(abort, b"1");
     }
     let Some(mountpoint) = &args.unmount else { return Ok(()) };
-    let mounted = mounts::at(mountpoint).map_err(CliError::Table)?;
-    let ours = mounted.is_some_and(|mounted| mounted.kind == MOUNT_TYPE);
+    let ours = mounts::ours_at(mountpoint).map_err(CliError::Table)?.is_some();
     if ours && std::fs::metadata(mountpoint).is_err_and(|error| point::is_dead(&error)) {
         umount::detach(mountpoint)?;
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 
 use crate::control;
-use crate::control::mounts::{self, MOUNT_TYPE};
+use crate::control::mounts;
 use crate::exit::Exit;
 
 #[derive(Debug, thiserror::Error)]
@@ -48,9 +48,7 @@ impl PointError {
 /// The absolute path of a folder that something can be mounted on. One that isn't empty is fine, as with mount(8).
 pub(super) fn check(path: &Path) -> Result<PathBuf, PointError> {
     // First of all, since a mount whose node hangs would hang whoever touches it.
-    if let Some(mounted) = mounts::at(path).map_err(PointError::Table)?
-        && mounted.kind == MOUNT_TYPE
-    {
+    if let Some(mounted) = mounts::ours_at(path).map_err(PointError::Table)? {
         return Err(match std::fs::metadata(path) {
             Err(error) if is_dead(&error) => PointError::Dead { path: mounted.point },
             _ => PointError::Busy { path: mounted.point.clone(), who: served_by(&mounted) },
