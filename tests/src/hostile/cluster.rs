@@ -69,7 +69,10 @@ impl Cluster {
         let Some(pid) = self.pids[node] else { return Ok(()) };
         let told = |source| Trouble::Io { doing: format!("signal node {node}"), source };
         kill_process(pid, signal).map_err(|error| told(error.into()))?;
-        if signal == Signal::STOP { self.wait_for_threads(node, "T").map(drop) } else { Ok(()) }
+        if signal == Signal::STOP && self.wait_for_threads(node, "T")?.is_empty() {
+            return Err(told(io::ErrorKind::NotFound.into()));
+        }
+        Ok(())
     }
 
     /// Stops a node at a moment in which one of its threads waits in the kernel, for one of those that stand still.
