@@ -44,10 +44,6 @@ pub(crate) enum Error {
     #[error("{0}")]
     Usage(String),
 
-    #[error(
-        "no node has left counts in {raw}, so the profile stays as it was; were the nodes killed before they could write them?"
-    )]
-    Profile { raw: PathBuf },
 
     #[error("guest {node}: {what}. Last lines of its console ({log}):\n{tail}")]
     Guest { node: usize, what: String, log: PathBuf, tail: String },

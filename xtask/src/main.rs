@@ -11,7 +11,6 @@ mod error;
 mod guest;
 mod install;
 mod paths;
-mod profile;
 mod setup;
 mod test;
 mod tools;
@@ -41,8 +40,6 @@ enum Command {
     Test(test::Options),
     /// Install the command, its manual page, completions and systemd units
     Install(install::Options),
-    /// Measure which code runs most, for the layout of releases
-    Profile(profile::Options),
     /// Install the Debian packages that the other commands need
     Setup(setup::Options),
 }
@@ -54,7 +51,6 @@ fn main() -> ExitCode {
         Command::Bench(options) => bench::run(&options),
         Command::Test(options) => test::run(&options),
         Command::Install(options) => install::run(&options),
-        Command::Profile(options) => profile::run(&options),
         Command::Setup(options) => setup::run(&options),
     };
     match outcome {
