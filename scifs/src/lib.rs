@@ -1,24 +1,25 @@
-//! SciFS: a cluster's memory that people mount. The daemon and its command.
+//! The SciFS daemon and the `scifs` command. `ARCHITECTURE.md` describes how the parts fit together.
 //!
-//! - [`coherence`]: who may read and write which page; a pure state machine.
-//! - [`names`]: the name space; a replicated state machine.
-//! - [`locks`]: `flock` and record locks across nodes; a pure state machine and its driver.
-//! - [`sync`]: programs that wait for each other across nodes; likewise.
+//! Each module depends only on those listed after it:
+//!
+//! - [`cli`], [`options`]: the command line and mount options.
+//! - [`daemon`]: assembles the modules below into a running node.
+//! - [`fuse`]: serves file system requests from the kernel.
+//! - [`vm`]: the fast path, which serves page faults through userfaultfd.
+//! - [`sync`]: cluster-wide file locks, futexes and barriers.
+//! - [`pager`]: stores pages and performs the effects of the coherence engine.
+//! - [`namespace`]: directories and inodes, as a replicated state machine.
+//! - [`coherence`]: the page coherence protocol, as a pure state machine.
 
 pub mod cli;
 pub mod coherence;
-pub mod control;
+pub mod daemon;
 pub mod exit;
+mod failpoint;
 pub mod fuse;
-pub mod locks;
-pub mod members;
-pub mod metrics_http;
-pub mod mount;
-pub mod names;
-pub mod node;
-pub mod notify;
+pub mod namespace;
 pub mod options;
+pub mod pager;
 pub mod sync;
 pub mod tools;
 pub mod vm;
-mod withheld;

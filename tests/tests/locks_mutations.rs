@@ -1,6 +1,6 @@
 //! Faults built into the lock protocol are found by the simulator, every one.
 
-use scifs::locks::Mutation;
+use scifs::sync::locks::Mutation;
 use scifs_tests::locks::sim::run;
 
 const SEEDS: u64 = 3_000;

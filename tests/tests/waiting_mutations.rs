@@ -1,6 +1,6 @@
 //! Faults built into the protocol of waiting are found by the simulator, every one.
 
-use scifs::sync::Mutation;
+use scifs::sync::futex::Mutation;
 use scifs_tests::waiting::sim::run;
 
 const SEEDS: u64 = 3_000;

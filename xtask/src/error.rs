@@ -44,7 +44,6 @@ pub(crate) enum Error {
     #[error("{0}")]
     Usage(String),
 
-
     #[error("guest {node}: {what}. Last lines of its console ({log}):\n{tail}")]
     Guest { node: usize, what: String, log: PathBuf, tail: String },
 

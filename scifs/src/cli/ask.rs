@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::{CliError, print, show};
-use crate::control::{self, mounts};
+use crate::daemon::control::{self, mounts};
 
 /// Show a node of this machine: its cluster, memory, mount and requests
 #[derive(Debug, clap::Args)]

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use serde_json::json;
 
 use super::{CliError, print, stat};
-use crate::control::mounts;
+use crate::daemon::control::mounts;
 use crate::exit::Exit;
 use crate::options::{Amount, Size};
 

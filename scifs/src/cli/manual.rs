@@ -4,7 +4,7 @@ use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
 use super::{CliError, command, help, print};
-use crate::control::ControlError;
+use crate::daemon::control::ControlError;
 
 /// Print the manual page, scifs(8), as troff
 #[derive(Debug, clap::Args)]

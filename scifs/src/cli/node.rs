@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::serving::{Serving, Surroundings, node_config};
 use super::{CliError, help};
-use crate::mount::Donor;
-use crate::notify;
+use crate::daemon::Donor;
+use crate::daemon::notify;
 use crate::options::Options;
 use scios::node::Node;
 

@@ -13,10 +13,10 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
 use super::CliError;
-use crate::control::{self, Server};
+use crate::daemon::Left;
+use crate::daemon::control::{self, Server};
+use crate::daemon::metrics_http::MetricsServer;
 use crate::exit::Exit;
-use crate::metrics_http::MetricsServer;
-use crate::mount::Left;
 use crate::options::{HostPort, Options};
 use scios::auth::Secret;
 use scios::node::{Node, NodeConfig};

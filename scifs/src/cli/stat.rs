@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use serde_json::{Map, Value, json};
 
 use super::{CliError, print, show};
-use crate::control::mounts;
+use crate::daemon::control::mounts;
 use crate::exit::Exit;
 
 /// Show where a file of a mount lies: address, consistency, home, replicas, pages by state

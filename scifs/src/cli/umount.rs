@@ -10,8 +10,8 @@ use rustix::mount::UnmountFlags;
 
 use super::CliError;
 use super::process::Process;
-use crate::control;
-use crate::control::mounts;
+use crate::daemon::control;
+use crate::daemon::control::mounts;
 use crate::exit::Exit;
 use crate::tools;
 

@@ -26,7 +26,7 @@ pub use error::OptionsError;
 pub use mount::{Access, MountOptions};
 pub use size::{Amount, Size, SizeError};
 
-use crate::names::Consistency;
+use crate::namespace::Consistency;
 
 use list::Entry;
 use scios::limits::JOIN_ADDRESSES_MAX;

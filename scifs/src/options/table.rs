@@ -2,7 +2,7 @@
 
 use scios::limits::{FAILURE_TIMEOUT_MS_MAX, FAILURE_TIMEOUT_MS_MIN, NODE_NAME_BYTES_MAX, SPIN_US_MAX};
 
-use crate::names::Consistency;
+use crate::namespace::Consistency;
 
 use super::list::Entry;
 use super::{Access, AddressError, Draft, FabricKind, HostPort, MountOptions, OptionsError, Size};

@@ -24,9 +24,9 @@ use super::ranges::{Place, Ranges};
 use super::sigbus;
 use super::streak::Streaks;
 use super::uffd::{Event, PageFault, Span, Userfault};
+use crate::failpoint::{self, Step};
 use crate::fuse::files::KeptOpen;
-use crate::node::{Arrived, File};
-use crate::withheld::{self, Step};
+use crate::pager::{Arrived, File};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
@@ -392,7 +392,7 @@ impl Process {
         let state = self.state.lock();
         let here: Vec<u32> =
             (first..first.saturating_add(pages)).filter(|page| state.presence.has(inode, *page)).collect();
-        if !here.is_empty() && withheld::fails(Step::Protect) {
+        if !here.is_empty() && failpoint::fails(Step::Protect) {
             return if self.is_alive() { Err(Errno::AGAIN) } else { Ok(()) };
         }
         for run in here.chunk_by(|a, b| a + 1 == *b) {

@@ -40,8 +40,8 @@ use super::uffd::{self, PageFault, Userfault};
 use super::upward::Upward;
 use crate::coherence::Mode;
 use crate::fuse::files::{Attaching, Wanted};
-use crate::names::Inode;
-use crate::node::{self, Granted, Programs, Touched};
+use crate::namespace::Inode;
+use crate::pager::{self, Granted, Programs, Touched};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
 

@@ -1,7 +1,7 @@
 //! Notices that a process touches pages in order, also in several places by turns, and says how many to map at once. Pure.
 
 use super::limits::RUN_PAGES_MAX;
-use crate::node::Recent;
+use crate::pager::Recent;
 
 /// The threads of a process, or what seem to be some.
 #[derive(Clone, Debug, Default)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
-use crate::node::{File, Pages};
+use crate::pager::{File, Pages};
 
 pub type SizeDone = Box<dyn FnOnce(Result<u64, Errno>) + Send>;
 

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use scifs::control::{self, mounts};
+use scifs::daemon::control::{self, mounts};
 use serde_json::Value;
 
 /// Longer than anything takes on a busy machine; waiting ends as soon as what is waited for is there.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scifs::coherence::Epoch;
-use scifs::locks::{Kind, Owner, Range, Ranges, Space, Table, Waiter, WaiterId};
+use scifs::sync::locks::{Kind, Owner, Range, Ranges, Space, Table, Waiter, WaiterId};
 
 use super::violation::Violation;
 

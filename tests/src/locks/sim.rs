@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use scifs::coherence::{Epoch, Member, MemberNo, View};
-use scifs::locks::{
+use scifs::sync::locks::{
     Acquire, Body, Effect, Input, LocalOwner, LockEngine, Message, Mutation, Owner, Refusal, Space, Table,
     Token, Waiter, WaiterId,
 };
@@ -288,11 +288,12 @@ impl Sim {
         threads[thread].current = Some((token, doing));
         let owner = Owner { node: MemberNo(node as u32), local: threads[thread].owner };
         self.oracle.asks(doing.inode, owner, doing.wait);
-        if !doing.test && (doing.kind != Some(scifs::locks::Kind::Write) || owner.local.space == Space::Flock)
+        if !doing.test
+            && (doing.kind != Some(scifs::sync::locks::Kind::Write) || owner.local.space == Space::Flock)
         {
             let by = WaiterId { node: owner.node, token };
             // Linux lets go of a `flock` before it gives another one, but a weaker one costs nothing.
-            let to = doing.kind.filter(|kind| *kind == scifs::locks::Kind::Read);
+            let to = doing.kind.filter(|kind| *kind == scifs::sync::locks::Kind::Read);
             self.oracle.gives_up(by, doing.inode, owner, doing.range, to);
         }
         if doing.wait && self.random.percent(self.setup.interrupts_percent) {

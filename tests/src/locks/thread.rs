@@ -1,6 +1,6 @@
 //! One thread of a program: it locks and unlocks at random, and in the end unlocks everything.
 
-use scifs::locks::{Input, Kind, LocalOwner, Range, Request, Space, Token};
+use scifs::sync::locks::{Input, Kind, LocalOwner, Range, Request, Space, Token};
 
 use crate::model::random::Random;
 

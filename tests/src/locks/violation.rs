@@ -1,6 +1,6 @@
 //! What a run may not show.
 
-use scifs::locks::{Owner, Range, WaiterId};
+use scifs::sync::locks::{Owner, Range, WaiterId};
 use thiserror::Error;
 
 #[derive(Debug, Error)]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scifs::sync::{Key, Queue, Round, State, WaiterId, Word};
+use scifs::sync::futex::{Key, Queue, Round, State, WaiterId, Word};
 
 use super::thread::Doing;
 use super::violation::Violation;

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use scifs::coherence::{Epoch, Member, MemberNo, View};
-use scifs::sync::{
+use scifs::sync::futex::{
     Ask, Body, Effect, Ended, Input, Key, Looked, Message, Mutation, Queue, Refusal, Round, SyncEngine,
     Token, WaiterId, Word,
 };

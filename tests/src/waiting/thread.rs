@@ -1,6 +1,6 @@
 //! One thread of a program: it waits, notifies and meets others at random.
 
-use scifs::sync::{BarrierName, Word};
+use scifs::sync::futex::{BarrierName, Word};
 
 use crate::model::random::Random;
 

@@ -1,7 +1,7 @@
 //! What a run may not show.
 
 use scifs::coherence::Token;
-use scifs::sync::{Key, Refusal, Round, WaiterId, Word};
+use scifs::sync::futex::{Key, Refusal, Round, WaiterId, Word};
 use thiserror::Error;
 
 #[derive(Debug, Error)]

@@ -12,8 +12,8 @@ use super::state::{Node, State};
 use super::{DevError, Doing};
 use crate::cli::process::Process;
 use crate::cli::{CliError, umount};
-use crate::control;
-use crate::control::mounts;
+use crate::daemon::control;
+use crate::daemon::control::mounts;
 
 /// End a cluster that scifs dev up has started, and remove what it made
 #[derive(Debug, clap::Args)]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{DevError, Doing};
 use crate::cli::process::Process;
-use crate::control;
+use crate::daemon::control;
 
 /// In the folder of the cluster.
 const FILE: &str = ".scifs-dev.json";

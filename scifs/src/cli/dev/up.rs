@@ -13,7 +13,7 @@ use super::state::{Node, State, runtime};
 use super::{DevError, Doing, down};
 use crate::cli::process::Process;
 use crate::cli::{CliError, print};
-use crate::control;
+use crate::daemon::control;
 use crate::exit::Exit;
 
 /// For all nodes to know who votes: a few messages on a machine that may be busy.
@@ -179,7 +179,7 @@ impl<'n> Starting<'n> {
         }
         let child = command
             .env("SCIFS_RUNTIME_DIR", &up.state.runtime)
-            .env_remove(crate::notify::VARIABLE)
+            .env_remove(crate::daemon::notify::VARIABLE)
             .stdin(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()

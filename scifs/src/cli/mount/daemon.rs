@@ -17,7 +17,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{Plan, serve, this_program};
 use crate::cli::CliError;
-use crate::control;
+use crate::daemon::control;
 use crate::exit::Exit;
 use scios::node::NodeConfig;
 

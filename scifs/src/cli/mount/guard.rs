@@ -19,7 +19,7 @@ use signal_hook::iterator::Signals;
 
 use super::point;
 use crate::cli::{CliError, umount};
-use crate::control::mounts;
+use crate::daemon::control::mounts;
 use crate::tools::{THIS_PROGRAM, start_companion};
 
 const NODE_ENDED: Signal = Signal::USR1;

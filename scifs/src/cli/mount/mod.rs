@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use super::serving::node_config;
 use super::{CliError, command_names};
+use crate::daemon::MountConfig;
 use crate::fuse::kernel::MountSetting;
-use crate::mount::MountConfig;
 use crate::options::{Access, HostPort, Options};
 use crate::tools::THIS_PROGRAM;
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
-use crate::control;
-use crate::control::mounts;
+use crate::daemon::control;
+use crate::daemon::control::mounts;
 use crate::exit::Exit;
 
 #[derive(Debug, thiserror::Error)]

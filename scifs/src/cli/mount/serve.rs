@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::{Plan, guard::Guard};
 use crate::cli::CliError;
 use crate::cli::serving::{Serving, Stop, Surroundings};
-use crate::control::mounts::Record;
-use crate::mount::Mount;
-use crate::notify;
+use crate::daemon::Mount;
+use crate::daemon::control::mounts::Record;
+use crate::daemon::notify;
 use scios::node::Node;
 
 /// How long files may stay open after the mount was detached, before the node leaves all the same.

@@ -4,8 +4,8 @@ use rustix::io::Errno;
 
 use super::convert;
 use crate::fuse::kernel::{DirBuffer, Entry, OpenFlags, Reply, StatFs};
-use crate::names::{Attr, NameError};
-use crate::node::Files;
+use crate::namespace::{Attr, NameError};
+use crate::pager::Files;
 
 #[derive(Debug)]
 pub(super) enum Answer {

@@ -8,8 +8,8 @@ use scifs_client::abi;
 use scios::Nanos;
 
 use super::handles::KeptOpen;
-use crate::names::Inode;
-use crate::node::{File, Pages};
+use crate::namespace::Inode;
+use crate::pager::{File, Pages};
 
 /// What a program asks for with the ioctl ATTACH, and may have: it has the file open.
 #[derive(Debug)]

@@ -10,9 +10,9 @@ use super::answer::{Answer, Outcome, errno, mismatch};
 use super::convert;
 use super::present::Present;
 use crate::fuse::kernel::{Header, SetAttr, StatFs};
-use crate::names::limits::NAME_BYTES_MAX;
-use crate::names::{self, Attr, Changes, Command, Found, Inode, Query};
-use crate::node::File;
+use crate::namespace::limits::NAME_BYTES_MAX;
+use crate::namespace::{self, Attr, Changes, Command, Found, Inode, Query};
+use crate::pager::File;
 
 pub(super) fn attr(present: &Present, inode: Inode) -> Result<Attr, Errno> {
     present.names.ask(&Query::GetAttr { inode }).map_err(errno).and_then(of)

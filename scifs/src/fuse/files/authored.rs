@@ -8,8 +8,8 @@ use rustc_hash::FxHashMap;
 
 use super::Inner;
 use super::present::{PAGES_MAX, Present};
-use crate::names::limits::WROTE_MAX;
-use crate::names::{Command, Inode, Wrote};
+use crate::namespace::limits::WROTE_MAX;
+use crate::namespace::{Command, Inode, Wrote};
 
 #[derive(Debug, Default)]
 struct Authorship {

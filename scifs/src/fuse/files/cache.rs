@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::attaching::Attaching;
 use crate::fuse::kernel::{Notifier, is_worker};
-use crate::node::{File, ForKernel, KernelCache};
+use crate::pager::{File, ForKernel, KernelCache};
 
 /// Exists before the mount does; until then, and on a node without a mount, there is nothing to drop.
 pub(super) struct MountedCache {

@@ -6,8 +6,8 @@ use rustix::time::{ClockId, clock_gettime};
 use scios::limits::PAGE_BYTES;
 
 use crate::fuse::kernel::{Attr as KernelAttr, FileKind, SetTime};
-use crate::names::{Attr, Kind, Time};
-use crate::node::Files;
+use crate::namespace::{Attr, Kind, Time};
+use crate::pager::Files;
 
 /// Nothing about names or attributes stays in the kernel: what one node changes, every node sees at once.
 pub(super) const VALID: Duration = Duration::ZERO;

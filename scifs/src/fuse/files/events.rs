@@ -14,8 +14,8 @@ use super::cache::MountedCache;
 use super::handles::Done;
 use super::lanes::Lane;
 use super::present::{Present, layout};
-use crate::names::{self, Attr, Consequences, Event, Found, Inode, Query, Watch};
-use crate::node::{File, Files, KernelCache};
+use crate::namespace::{self, Attr, Consequences, Event, Found, Inode, Query, Watch};
+use crate::pager::{File, Files, KernelCache};
 
 /// What the thread is told.
 pub(super) enum Happening {

@@ -14,8 +14,8 @@ use super::handles::Handle;
 use super::io::{O_APPEND, Write, is_privileged, keep_privileges};
 use super::present::{Present, fault, told, wait, wait_or_give_up};
 use super::resizing::{Change, Made, Stop, clear_behind, forget_pages, lengthen, renew_behind};
-use crate::names::limits::FILE_BYTES_MAX;
-use crate::node::File;
+use crate::namespace::limits::FILE_BYTES_MAX;
+use crate::pager::File;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 

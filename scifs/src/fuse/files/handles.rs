@@ -14,8 +14,8 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use rustix::io::Errno;
 
 use super::Inner;
-use crate::names::Inode;
-use crate::node::File;
+use crate::namespace::Inode;
+use crate::pager::File;
 
 /// One open file. Directories have none: their names are asked for afresh.
 #[derive(Debug)]

@@ -13,9 +13,9 @@ use super::handles::Handle;
 use super::lanes::Lane;
 use super::present::{Present, fault};
 use crate::fuse::kernel::Reply;
-use crate::names::limits::FILE_BYTES_MAX;
-use crate::names::{Changes, Command, Found, Inode, Query};
-use crate::node::Runs;
+use crate::namespace::limits::FILE_BYTES_MAX;
+use crate::namespace::{Changes, Command, Found, Inode, Query};
+use crate::pager::Runs;
 
 pub(super) const O_APPEND: u32 = 0o2000;
 

@@ -15,7 +15,7 @@ use super::present::Present;
 use super::{Inner, Service};
 use crate::coherence::Mode;
 use crate::fuse::kernel::{Header, Ioctl, Reply};
-use crate::node::Later;
+use crate::pager::Later;
 
 const READ: u32 = 0;
 const WRITE: u32 = 1;

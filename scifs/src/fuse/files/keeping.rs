@@ -24,9 +24,9 @@ use super::programs::ForPrograms;
 use super::times::Written;
 use super::{Inner, Service};
 use crate::fuse::kernel::{FileSystem, Notifier};
-use crate::names::limits::LET_GO_MAX;
-use crate::names::{Command, Consistency, Inode, Watch};
-use crate::node::{Files, KernelCache};
+use crate::namespace::limits::LET_GO_MAX;
+use crate::namespace::{Command, Consistency, Inode, Watch};
+use crate::pager::{Files, KernelCache};
 use crate::vm::Upward;
 
 #[derive(Clone, Copy, Debug)]

@@ -10,8 +10,8 @@ use super::handles::CLOSED_WITHIN;
 use super::lanes::Lane;
 use super::present::Present;
 use crate::fuse::kernel::{FileLock, Header, Reply};
-use crate::locks::{Conflict, Kind, LockRequest, Space};
-use crate::names::Inode;
+use crate::namespace::Inode;
+use crate::sync::locks::{Conflict, Kind, LockRequest, Space};
 
 /// Between two looks whether a closed file is gone.
 const CLOSED_LOOK: Duration = Duration::from_micros(100);

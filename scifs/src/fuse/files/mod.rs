@@ -41,9 +41,9 @@ use parking_lot::{Mutex, RwLock};
 use rustix::io::Errno;
 
 use super::kernel::{FileSystem, Header, Operation, Reply};
-use crate::locks::Space;
-use crate::names::{Consistency, Found, Inode, Make, Query};
-use crate::node::Files;
+use crate::namespace::{Consistency, Found, Inode, Make, Query};
+use crate::pager::Files;
+use crate::sync::locks::Space;
 use answer::{Answer, OPENED_DIRECTORY, Outcome, errno, send};
 pub use attaching::{Attaching, Wanted};
 use authored::Authored;

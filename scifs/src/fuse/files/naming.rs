@@ -6,7 +6,9 @@ use super::answer::{Answer, Outcome, errno, mismatch};
 use super::present::Present;
 use super::{attributes, convert};
 use crate::fuse::kernel::{DirBuffer, FileKind, Header};
-use crate::names::{self, Attr, Command, Consistency, Found, Inode, Make, Query, Refusal, Renaming, Special};
+use crate::namespace::{
+    self, Attr, Command, Consistency, Found, Inode, Make, Query, Refusal, Renaming, Special,
+};
 
 const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;

@@ -12,9 +12,9 @@ use super::lanes::Lane;
 use super::naming;
 use super::present::Present;
 use crate::fuse::kernel::Header;
-use crate::locks::Space;
-use crate::names::{Attr, FileInfo, Inode, Make, Refusal};
-use crate::node::File;
+use crate::namespace::{Attr, FileInfo, Inode, Make, Refusal};
+use crate::pager::File;
+use crate::sync::locks::Space;
 
 const O_ACCESS_MODE: u32 = 3;
 const O_RDONLY: u32 = 0;

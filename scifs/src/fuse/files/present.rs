@@ -9,10 +9,10 @@ use scios::memory::Memory;
 use scios::node::AnyCluster;
 
 use super::answer::{errno, mismatch};
-use crate::locks::Locks;
-use crate::names::{FileInfo, Found, Inode, NameError, NamesClient, Query};
-use crate::node::{self, Begun, File, PageFault, Pages};
-use crate::sync::Waits;
+use crate::namespace::{FileInfo, Found, Inode, NameError, NamesClient, Query};
+use crate::pager::{self, Begun, File, PageFault, Pages};
+use crate::sync::futex::Waits;
+use crate::sync::locks::Locks;
 
 /// One membership's parts. Requests hold on to those that they began with, and end with an error when these end.
 #[derive(Debug)]
@@ -111,8 +111,8 @@ impl Present {
     }
 }
 
-pub(super) fn layout(from: &crate::names::Layout) -> node::Layout {
-    let piece = |piece: &crate::names::Piece| node::Piece {
+pub(super) fn layout(from: &crate::namespace::Layout) -> node::Layout {
+    let piece = |piece: &crate::namespace::Piece| node::Piece {
         first_page: piece.first_page,
         generation: piece.generation,
     };

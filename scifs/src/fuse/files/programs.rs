@@ -6,7 +6,7 @@ use rustix::io::Errno;
 
 use super::Inner;
 use super::lanes::Lane;
-use crate::node::{File, Pages};
+use crate::pager::{File, Pages};
 use crate::vm::{SizeDone, Upward};
 
 pub(super) struct ForPrograms(pub(super) Weak<Inner>);

@@ -30,9 +30,9 @@ use super::space::cut_off;
 use super::turns::{self, Turn};
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::fuse::kernel::{Reply, SetAttr};
-use crate::names::limits::FILE_BYTES_MAX;
-use crate::names::{self, Command, Inode};
-use crate::node::{File, PageFault};
+use crate::namespace::limits::FILE_BYTES_MAX;
+use crate::namespace::{self, Command, Inode};
+use crate::pager::{File, PageFault};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * PAGE;
@@ -294,7 +294,7 @@ pub(super) fn forget_pages(present: &Present, file: &File, end: u64) -> Result<(
 fn clear_tail(
     end: u64,
     patience: Duration,
-    clear: impl FnOnce(u64, Box<dyn FnOnce(Result<(), PageFault>) + Send>) -> Option<crate::node::Begun>,
+    clear: impl FnOnce(u64, Box<dyn FnOnce(Result<(), PageFault>) + Send>) -> Option<crate::pager::Begun>,
 ) -> Result<(), Stop> {
     if end.is_multiple_of(PAGE) {
         return Ok(());

@@ -15,8 +15,8 @@ use super::lanes::Lane;
 use super::present::{Present, fault, wait};
 use super::resizing::{Change, Made, Stop, clear_behind, lengthen, renew_behind};
 use crate::fuse::kernel::Reply;
-use crate::names::limits::FILE_BYTES_MAX;
-use crate::names::{Command, Inode};
+use crate::namespace::limits::FILE_BYTES_MAX;
+use crate::namespace::{Command, Inode};
 
 const KEEP_SIZE: u32 = 1;
 const PUNCH_HOLE: u32 = 2;

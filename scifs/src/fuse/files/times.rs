@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::convert;
-use crate::names::{Inode, Time};
+use crate::namespace::{Inode, Time};
 
 /// Longer than an answer is under way that doesn't take into account what the cluster was told.
 const REMEMBERED: Duration = Duration::from_secs(1);

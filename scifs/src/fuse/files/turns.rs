@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 
 use super::present::Present;
-use crate::locks::{Kind, LockRequest, Locks, Range, Space};
-use crate::names::Inode;
+use crate::namespace::Inode;
+use crate::sync::locks::{Kind, LockRequest, Locks, Range, Space};
 
 /// Where the locks for turns lie: beside all inodes, so that they never meet the locks of programs.
 const TURNS: u64 = 1 << 62;

@@ -13,8 +13,8 @@ use super::lanes::Lane;
 use super::present::Present;
 use super::{Inner, Service};
 use crate::fuse::kernel::{Ioctl, Reply};
-use crate::node::Pages;
-use crate::sync::{BarrierName, Looked, Looking, Waits, Word};
+use crate::pager::Pages;
+use crate::sync::futex::{BarrierName, Looked, Looking, Waits, Word};
 
 impl Service {
     pub(super) fn wait(&self, ioctl: &Ioctl<'_>, reply: Reply) {

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::answer::{Answer, Outcome, errno, mismatch};
 use super::convert;
 use super::present::Present;
-use crate::names::{Command, Consistency, Found, Inode, Query, Setting, address_text};
-use crate::node::FileStat;
+use crate::namespace::{Command, Consistency, Found, Inode, Query, Setting, address_text};
+use crate::pager::FileStat;
 
 const OURS: &[u8] = b"user.scifs.";
 const ADDRESS: &[u8] = b"user.scifs.address";

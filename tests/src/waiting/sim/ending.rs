@@ -1,7 +1,7 @@
 //! When nothing happens by itself any more: who waits may do so, and can be woken; then nothing is left.
 
 use scifs::coherence::MemberNo;
-use scifs::sync::{Input, Refusal, Token, WaiterId, Word};
+use scifs::sync::futex::{Input, Refusal, Token, WaiterId, Word};
 
 use super::{Sim, Thread, What};
 use crate::waiting::thread::Doing;
