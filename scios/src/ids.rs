@@ -1,18 +1,21 @@
 //! Names of nodes and of the views they share.
 
 use std::fmt;
+use std::num::NonZeroU64;
+
+use serde::{Deserialize, Serialize};
 
 /// One run of one node. Drawn at random when the node starts, so a node that restarts without its memory is
 /// a new node to everybody, and nobody mistakes it for the one that died.
 ///
 /// Never zero: consensus libraries keep zero for "nobody".
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct NodeId(u64);
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NodeId(NonZeroU64);
 
 impl NodeId {
     /// `None` for zero, which no node may have.
     pub fn new(raw: u64) -> Option<Self> {
-        (raw != 0).then_some(Self(raw))
+        NonZeroU64::new(raw).map(Self)
     }
 
     /// A fresh identity from the kernel's random source.
@@ -29,7 +32,7 @@ impl NodeId {
     }
 
     pub fn get(self) -> u64 {
-        self.0
+        self.0.get()
     }
 }
 
@@ -46,7 +49,7 @@ impl fmt::Debug for NodeId {
 }
 
 /// The number of a member view: every view has another one, later views have higher ones. Zero is "no view yet".
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
 impl fmt::Display for Epoch {

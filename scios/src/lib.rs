@@ -1,11 +1,13 @@
-//! SciOS: a node's services. Messages, RPC, physical memory and membership; it knows nobody above it.
+//! SciOS: the node services that SciFS is built on.
 //!
-//! - [`cluster`]: membership, epochs, leases, the replicated state.
-//! - [`memory`]: regions of shareable memory, the node's frame budget.
-//! - [`metrics`], [`logging`]: what a node counts, measures and says.
-//! - [`verbs`]: the fabric: ordered messages, placed pages and one-sided operations, over TCP, RDMA or a simulator.
-//! - [`rpc`]: typed requests and one-way messages on top of it.
-//! - [`limits`]: every bound of this crate, by name.
+//! - [`node`]: assembles the services below into a running node.
+//! - [`cluster`]: membership, epochs, leases and the replicated state machine.
+//! - [`rpc`]: typed requests and one-way messages.
+//! - [`verbs`]: the fabric: ordered messages and one-sided operations over TCP, RDMA or a simulator.
+//! - [`auth`]: peer authentication and encryption.
+//! - [`memory`]: shareable memory regions and the node's frame budget.
+//! - [`metrics`], [`logging`]: observability.
+//! - [`limits`]: the named bounds of this crate.
 
 mod alarm;
 pub mod auth;
@@ -19,7 +21,14 @@ pub mod node;
 pub mod rpc;
 pub mod time;
 pub mod verbs;
+mod worker_pool;
 
 pub use alarm::Alarm;
 pub use ids::{Epoch, NodeId};
 pub use time::Nanos;
+pub use worker_pool::{PoolError, WorkerPool};
+
+/// Selects the size of a long test: `full` if the environment has `SCIFS_FULL=1`, otherwise `quick`.
+pub fn sample_size<T>(quick: T, full: T) -> T {
+    if std::env::var_os("SCIFS_FULL").is_some_and(|value| value == "1") { full } else { quick }
+}

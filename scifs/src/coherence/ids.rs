@@ -2,16 +2,18 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use super::limits::EXTENT_PAGES;
 
 /// A member of the cluster by its number, given by the membership. The driver maps it to a `NodeId`. A number may be
 /// given again, but only in a later epoch than the one in which its last owner left.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberNo(pub u32);
 
 /// Counts departures: raised by the membership's log whenever a member leaves (or a connection between two members
 /// broke, so that messages are missing), never by a member that only joins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

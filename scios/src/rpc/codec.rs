@@ -36,8 +36,10 @@
 use thiserror::Error;
 
 mod reader;
+mod serde;
 mod writer;
 
+pub use self::serde::{Bounded, DeserializeBounded, Length};
 pub use reader::Reader;
 pub use writer::Writer;
 
@@ -80,6 +82,8 @@ pub enum DecodeError {
     Trailing { bytes: usize, max: usize },
     #[error("message kind {got} came where kind {expected} was due")]
     Kind { expected: u16, got: u16 },
+    #[error("malformed message: {0}")]
+    Malformed(postcard::Error),
 }
 
 /// Why a message can't be sent.

@@ -14,7 +14,7 @@ pub mod hostile;
 pub mod service;
 pub mod session;
 
-pub use codec::{DecodeError, Message, Reader, Request, Writer};
+pub use codec::{Bounded, DecodeError, Message, Reader, Request, Writer};
 pub use driver::{CallId, Responder, Rpc, Way};
 pub use error::{CallError, Refusal};
 pub use service::{Answer, Incoming, Listener, Service};

@@ -1,6 +1,7 @@
 //! The reading half of the codec: bytes that somebody else made.
 
 use super::DecodeError;
+use super::serde::take_exceeded_limit;
 use crate::verbs::{RemoteKey, RemoteSlice};
 use crate::{Epoch, NodeId};
 
@@ -41,6 +42,17 @@ impl<'a> Reader<'a> {
             0 => Ok(()),
             bytes => Err(DecodeError::Trailing { bytes, max: 0 }),
         }
+    }
+
+    /// Reads a value in postcard format.
+    pub fn deserialize<T: serde::Deserialize<'a>>(&mut self) -> Result<T, DecodeError> {
+        let (value, left) =
+            postcard::take_from_bytes(self.left).map_err(|error| match take_exceeded_limit() {
+                Some(super::EncodeError { what, length, max }) => DecodeError::TooLong { what, length, max },
+                None => DecodeError::Malformed(error),
+            })?;
+        self.left = left;
+        Ok(value)
     }
 
     get!(u8, u16, u32, u64, i64, u128);

@@ -1,6 +1,7 @@
 //! The writing half of the codec.
 
 use super::EncodeError;
+use super::serde::take_exceeded_limit;
 use crate::rpc::frame::{HEADER_BYTES, Header};
 use crate::verbs::{RemoteKey, RemoteSlice};
 use crate::{Epoch, NodeId};
@@ -74,6 +75,14 @@ impl Writer {
     /// How much memory it keeps.
     pub(in crate::rpc) fn capacity(&self) -> usize {
         self.bytes.capacity()
+    }
+
+    /// Appends a value in postcard format. [`Writer::finish`] reports a field that exceeds its limit.
+    pub fn serialize<T: serde::Serialize + ?Sized>(&mut self, value: &T) {
+        if postcard::to_io(value, &mut self.bytes).is_err() {
+            let unsupported = EncodeError { what: "unserializable value", length: self.len(), max: 0 };
+            self.fault.get_or_insert(take_exceeded_limit().unwrap_or(unsupported));
+        }
     }
 
     put!(u8, u16, u32, u64, i64, u128);

@@ -1,0 +1,148 @@
+//! A bounded pool of threads for jobs that may block.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::{self, JoinHandle};
+
+use crossbeam_channel::{Receiver, Sender};
+use parking_lot::Mutex;
+use thiserror::Error;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Why a job was dropped without running.
+#[derive(Debug, Error)]
+pub enum PoolError {
+    #[error("the worker pool's queue is full")]
+    Full,
+    #[error("the worker pool has shut down")]
+    ShutDown,
+    #[error("failed to start a worker thread: {0}")]
+    Spawn(#[from] std::io::Error),
+}
+
+/// Starts jobs in submission order. A job queues behind others only when `max_threads` jobs are running.
+///
+/// Dropping the pool does not block: its threads finish the accepted jobs and then exit.
+#[derive(Debug)]
+pub struct WorkerPool {
+    name: String,
+    max_threads: usize,
+    max_queued: usize,
+    /// The number of jobs that are queued or running.
+    unfinished: Arc<AtomicUsize>,
+    queue: Receiver<Job>,
+    /// `None` after shutdown.
+    workers: Mutex<Option<Workers>>,
+}
+
+#[derive(Debug)]
+struct Workers {
+    sender: Sender<Job>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl WorkerPool {
+    /// Creates an empty pool. Its threads are called `name`, start on demand and are reused.
+    pub fn new(name: impl Into<String>, max_threads: usize, max_queued: usize) -> Self {
+        // `execute` enforces the bound, because a bounded channel would allocate all its slots up front.
+        let (sender, queue) = crossbeam_channel::unbounded();
+        let workers = Mutex::new(Some(Workers { sender, threads: Vec::new() }));
+        Self { name: name.into(), max_threads, max_queued, unfinished: Arc::default(), queue, workers }
+    }
+
+    /// Submits a job without waiting for it.
+    pub fn execute(&self, job: impl FnOnce() + Send + 'static) -> Result<(), PoolError> {
+        let mut workers = self.workers.lock();
+        let Workers { sender, threads } = workers.as_mut().ok_or(PoolError::ShutDown)?;
+        let unfinished = self.unfinished.load(Ordering::Acquire);
+        if unfinished >= self.max_threads.saturating_add(self.max_queued) {
+            return Err(PoolError::Full);
+        }
+        if unfinished >= threads.len() && threads.len() < self.max_threads {
+            threads.push(self.spawn()?);
+        }
+        self.unfinished.fetch_add(1, Ordering::AcqRel);
+        sender.send(Box::new(job)).map_err(|_| PoolError::ShutDown)
+    }
+
+    /// Rejects new jobs and waits for the accepted ones. A job may call this; it does not wait for itself.
+    pub fn shutdown(&self) {
+        let Some(Workers { sender, threads }) = self.workers.lock().take() else { return };
+        drop(sender);
+        for worker in threads.into_iter().filter(|worker| worker.thread().id() != thread::current().id()) {
+            // Workers catch and log panics themselves.
+            let _ = worker.join();
+        }
+    }
+
+    fn spawn(&self) -> std::io::Result<JoinHandle<()>> {
+        let (queue, unfinished) = (self.queue.clone(), Arc::clone(&self.unfinished));
+        thread::Builder::new().name(self.name.clone()).spawn(move || {
+            for job in queue {
+                if catch_unwind(AssertUnwindSafe(job)).is_err() {
+                    tracing::error!(pool = thread::current().name(), "job panicked");
+                }
+                unfinished.fetch_sub(1, Ordering::AcqRel);
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crossbeam_channel::unbounded;
+
+    use super::*;
+
+    fn thread_of_next_job(pool: &WorkerPool) -> thread::ThreadId {
+        let (sender, receiver) = unbounded();
+        pool.execute(move || sender.send(thread::current().id()).unwrap()).unwrap();
+        receiver.recv().unwrap()
+    }
+
+    #[test]
+    fn a_blocked_job_does_not_delay_others_and_idle_threads_are_reused() {
+        let pool = WorkerPool::new("test", 8, 0);
+        let (release, blocked) = unbounded();
+        pool.execute(move || blocked.recv().unwrap()).unwrap();
+        let second = thread_of_next_job(&pool);
+        while pool.unfinished.load(Ordering::Acquire) > 1 {
+            thread::yield_now();
+        }
+        assert_eq!(thread_of_next_job(&pool), second);
+        release.send(()).unwrap();
+    }
+
+    #[test]
+    fn a_full_queue_rejects_jobs() {
+        let pool = WorkerPool::new("test", 1, 1);
+        let (release, blocked) = unbounded();
+        pool.execute(move || blocked.recv().unwrap()).unwrap();
+        pool.execute(|| {}).unwrap();
+        assert!(matches!(pool.execute(|| {}), Err(PoolError::Full)));
+        release.send(()).unwrap();
+    }
+
+    #[test]
+    fn shutdown_drains_the_queue_in_order_and_rejects_later_jobs() {
+        let pool = WorkerPool::new("test", 1, 8);
+        let (sender, receiver) = unbounded();
+        for number in 0..3 {
+            let sender = sender.clone();
+            pool.execute(move || sender.send(number).unwrap()).unwrap();
+        }
+        pool.shutdown();
+        assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [0, 1, 2]);
+        assert!(matches!(pool.execute(|| {}), Err(PoolError::ShutDown)));
+    }
+
+    #[test]
+    fn a_worker_survives_a_panicking_job() {
+        let pool = WorkerPool::new("test", 1, 8);
+        let worker = thread_of_next_job(&pool);
+        pool.execute(|| panic!("deliberate")).unwrap();
+        assert_eq!(thread_of_next_job(&pool), worker);
+    }
+}
