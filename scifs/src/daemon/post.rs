@@ -143,7 +143,7 @@ impl Part for Locks {
 }
 
 impl Part for Waits {
-    type Message = sync::Message;
+    type Message = futex::Message;
     const NAME: &'static str = "waiting";
     fn epoch(message: &Self::Message) -> u64 {
         message.epoch.0

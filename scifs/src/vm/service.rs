@@ -328,9 +328,9 @@ impl Vm {
         fault: PageFault,
         place: Place,
         shared: &Shared,
-        result: Result<Granted<'_>, node::PageFault>,
+        result: Result<Granted<'_>, pager::PageFault>,
     ) {
-        use node::PageFault as Why;
+        use pager::PageFault as Why;
         match result {
             Ok(Granted { mode, pages, arrived, local }) => {
                 let how = (mode == Mode::Write, pages, self.has_kernel_mappings());

@@ -88,7 +88,7 @@ pub(super) fn run(present: &Present, inode: Inode, changes: Changes) -> Result<(
     let command = Command::SetAttr { inode, changes, now: convert::now() };
     let applied = present.names.run(&command).map_err(errno)?;
     match applied.answer {
-        names::Answer::Attr(attr) => Ok((attr, applied.index)),
+        namespace::Answer::Attr(attr) => Ok((attr, applied.index)),
         _ => Err(mismatch("setattr")),
     }
 }

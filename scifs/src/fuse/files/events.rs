@@ -28,7 +28,7 @@ pub(super) enum Happening {
     RelaidUnseen {
         number: u64,
         inode: Inode,
-        layout: names::Layout,
+        layout: namespace::Layout,
     },
     /// A membership serves, as soon as all events before have been taken.
     Serve {
@@ -154,7 +154,7 @@ fn relay(
     present: &Present,
     to_dropper: &Sender<Told>,
     inode: Inode,
-    (index, size, new): (u64, u64, &names::Layout),
+    (index, size, new): (u64, u64, &namespace::Layout),
     done: Done,
 ) {
     let Some(file) = inner.files.get(inode) else { return done.run() };

@@ -105,7 +105,7 @@ pub(super) fn read_dir(present: &Present, inode: Inode, offset: u64, bytes_max: 
             Ok(Found::Entries(found)) => found,
             Ok(_) => return Err(mismatch("readdir")),
             // A directory that was removed while it is open is empty.
-            Err(names::NameError::Refused(Refusal::Gone)) => return Ok(Answer::Directory(entries)),
+            Err(namespace::NameError::Refused(Refusal::Gone)) => return Ok(Answer::Directory(entries)),
             Err(error) => return Err(errno(error)),
         };
         for entry in &found {
@@ -124,7 +124,7 @@ pub(super) fn read_dir(present: &Present, inode: Inode, offset: u64, bytes_max: 
 /// Runs a command that answers with attributes.
 pub(super) fn attr_of(present: &Present, command: &Command) -> Result<Attr, Errno> {
     match present.names.run(command).map_err(errno)?.answer {
-        names::Answer::Attr(attr) => Ok(attr),
+        namespace::Answer::Attr(attr) => Ok(attr),
         _ => Err(mismatch("a command about one inode")),
     }
 }

@@ -111,12 +111,12 @@ impl Present {
     }
 }
 
-pub(super) fn layout(from: &crate::namespace::Layout) -> node::Layout {
-    let piece = |piece: &crate::namespace::Piece| node::Piece {
+pub(super) fn layout(from: &crate::namespace::Layout) -> pager::Layout {
+    let piece = |piece: &crate::namespace::Piece| pager::Piece {
         first_page: piece.first_page,
         generation: piece.generation,
     };
-    node::Layout::new(from.pieces.iter().map(piece).collect())
+    pager::Layout::new(from.pieces.iter().map(piece).collect())
 }
 
 /// What a program gets for a page that can't be had.

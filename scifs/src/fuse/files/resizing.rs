@@ -253,7 +253,7 @@ pub(super) fn lengthen(
     let command = Command::Grow { inode: file.inode(), size, author, now: convert::now() };
     let applied = present.names.run(&command).map_err(errno)?;
     match applied.answer {
-        names::Answer::Attr(attr) => file.resize(applied.index, attr.size),
+        namespace::Answer::Attr(attr) => file.resize(applied.index, attr.size),
         _ => return Err(mismatch("grow")),
     }
     Ok(Some(applied.index))
