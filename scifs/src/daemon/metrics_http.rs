@@ -139,6 +139,7 @@ fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 }
 
 const PLAIN: &str = "text/plain; charset=utf-8";
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 fn answer(head: &[u8], registry: &Registry) -> (&'static str, &'static str, String) {
     let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
@@ -151,7 +152,7 @@ fn answer(head: &[u8], registry: &Registry) -> (&'static str, &'static str, Stri
     let path = target.and_then(|target| target.split('?').next());
     match (method, path) {
         (Some("GET" | "HEAD"), Some("/metrics")) => {
-            ("200 OK", "text/plain; version=0.0.4; charset=utf-8", registry.snapshot().prometheus())
+            ("200 OK", OPENMETRICS, registry.snapshot().prometheus())
         }
         (Some("GET" | "HEAD"), _) => ("404 Not Found", PLAIN, "there is only /metrics\n".into()),
         _ => ("405 Method Not Allowed", PLAIN, "there is only GET /metrics\n".into()),

@@ -1,31 +1,29 @@
-//! A histogram that any number of threads record into without a lock.
+//! A lock-free log-linear histogram with a relative error of at most 1/32.
 //!
-//! Own code because `hdrhistogram` has no atomic variant: its `SyncHistogram` needs a recorder for each thread and stops them
-//! all for a snapshot. What is needed is small: buckets of equal width inside of each power of two (log-linear), so that
-//! a value is known to 1/32, which is 3.1 %, over the whole range.
+//! The histogram in `prometheus-client` locks a mutex for every observation and provides neither quantiles
+//! nor a maximum, which `scifs status --json` reports.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::snapshot::HistogramSummary;
-use super::stripes::Stripes;
 
-/// Each power of two has 2^5 buckets.
-const STEP_BITS: u32 = 5;
-const STEPS: usize = 1 << STEP_BITS;
+/// Each power of two is split into 2^5 buckets of equal width.
+const SUB_BUCKET_BITS: u32 = 5;
+const SUB_BUCKETS: usize = 1 << SUB_BUCKET_BITS;
 
-/// Values from 2^40 (18 minutes in nanoseconds, 1 TiB in bytes) on share the last bucket; `max` still tells them.
+/// Values of 2^40 and above (18 minutes in nanoseconds, or 1 TiB) fall into the last bucket.
 const VALUE_BITS: u32 = 40;
-const BUCKETS: usize = STEPS * (VALUE_BITS - STEP_BITS + 1) as usize;
+const BUCKETS: usize = SUB_BUCKETS * (VALUE_BITS - SUB_BUCKET_BITS + 1) as usize;
 
-/// A distribution of values, of which count, sum and maximum are exact.
+/// A distribution of values. The count, sum and maximum are exact.
 #[derive(Clone, Debug, Default)]
-pub struct Histogram(Arc<Stripes<Cells>>);
+pub struct Histogram(Arc<Cells>);
 
 #[derive(Debug)]
 struct Cells {
-    /// The count is the sum of the buckets, so recording has one atomic addition less.
+    /// The total count is derived from the buckets, which saves an atomic addition per observation.
     buckets: [AtomicU64; BUCKETS],
     sum: AtomicU64,
     max: AtomicU64,
@@ -43,41 +41,38 @@ impl Default for Cells {
 
 impl Histogram {
     pub fn record(&self, value: u64) {
-        let cells = self.0.mine();
+        let cells = &self.0;
         cells.buckets[bucket_of(value)].fetch_add(1, Ordering::Relaxed);
         cells.sum.fetch_add(value, Ordering::Relaxed);
-        // Mostly only a load: a new maximum is rare.
+        // A new maximum is rare, so check before paying for the read-modify-write.
         if value > cells.max.load(Ordering::Relaxed) {
             cells.max.fetch_max(value, Ordering::Relaxed);
         }
     }
 
-    /// In nanoseconds; for histograms whose name ends in `_ns`.
+    /// Records a duration in nanoseconds, for histograms named `*_ns`.
     pub fn record_duration(&self, duration: Duration) {
         self.record(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// What was recorded so far. What others record in the meantime may be missing from some of the numbers.
+    /// Summarizes the values recorded so far. Concurrent observations may be only partly included.
     pub fn summary(&self) -> HistogramSummary {
-        let mut counts = [0u64; BUCKETS];
-        let (mut sum, mut max) = (0u64, 0);
-        for cells in self.0.iter() {
-            for (count, bucket) in counts.iter_mut().zip(&cells.buckets) {
-                *count += bucket.load(Ordering::Relaxed);
-            }
-            sum = sum.wrapping_add(cells.sum.load(Ordering::Relaxed));
-            max = max.max(cells.max.load(Ordering::Relaxed));
-        }
+        let counts = self.0.buckets.each_ref().map(|bucket| bucket.load(Ordering::Relaxed));
+        let sum = self.0.sum.load(Ordering::Relaxed);
+        let max = self.0.max.load(Ordering::Relaxed);
         let count: u64 = counts.iter().sum();
         let quantile = |percent: u64| {
-            // The smallest value that at least `percent` of the values don't exceed.
+            // Nearest-rank method.
             let rank = (u128::from(count) * u128::from(percent)).div_ceil(100);
             let mut seen = 0u128;
             let bucket = counts.iter().position(|&n| {
                 seen += u128::from(n);
                 seen >= rank && seen > 0
             });
-            bucket.map_or(0, |bucket| if bucket + 1 == BUCKETS { max } else { highest_in(bucket).min(max) })
+            bucket.map_or(
+                0,
+                |bucket| if bucket + 1 == BUCKETS { max } else { bucket_upper_bound(bucket).min(max) },
+            )
         };
         HistogramSummary {
             count,
@@ -86,35 +81,38 @@ impl Histogram {
             p90: quantile(90),
             p99: quantile(99),
             max,
-            powers: counts.chunks(STEPS).map(|power| power.iter().sum()).collect(),
+            powers: counts.chunks(SUB_BUCKETS).map(|power| power.iter().sum()).collect(),
         }
     }
 }
 
-/// Always below `BUCKETS`. The values below 2^5 have a bucket each; above, a bucket is named by the highest bit and the five after it.
+/// Returns the bucket index for `value`, which is always below `BUCKETS`.
+///
+/// Values below 2^5 have their own bucket. Larger ones are indexed by the position of their most significant
+/// bit and the five bits that follow it.
 fn bucket_of(value: u64) -> usize {
-    if value < STEPS as u64 {
+    if value < SUB_BUCKETS as u64 {
         return value as usize;
     }
     let power = value.ilog2();
     if power >= VALUE_BITS {
         return BUCKETS - 1;
     }
-    let step = (value >> (power - STEP_BITS)) as usize % STEPS;
-    (power - STEP_BITS + 1) as usize * STEPS + step
+    let step = (value >> (power - SUB_BUCKET_BITS)) as usize % SUB_BUCKETS;
+    (power - SUB_BUCKET_BITS + 1) as usize * SUB_BUCKETS + step
 }
 
-fn highest_in(bucket: usize) -> u64 {
-    let (group, step) = (bucket / STEPS, (bucket % STEPS) as u64);
+fn bucket_upper_bound(bucket: usize) -> u64 {
+    let (group, step) = (bucket / SUB_BUCKETS, (bucket % SUB_BUCKETS) as u64);
     match group.checked_sub(1) {
         None => step,
-        Some(shift) => ((STEPS as u64 + step + 1) << shift) - 1,
+        Some(shift) => ((SUB_BUCKETS as u64 + step + 1) << shift) - 1,
     }
 }
 
-/// The highest value that the first `powers + 1` groups of [`HistogramSummary::powers`] hold.
-pub(super) fn highest_in_power(power: usize) -> u64 {
-    highest_in((power + 1) * STEPS - 1)
+/// Returns the inclusive upper bound of entry `power` in [`HistogramSummary::powers`].
+pub(super) fn power_upper_bound(power: usize) -> u64 {
+    bucket_upper_bound((power + 1) * SUB_BUCKETS - 1)
 }
 
 #[cfg(test)]
@@ -122,17 +120,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_lies_in_a_bucket_that_tells_it_to_one_thirty_second() {
+    fn bucket_error_is_at_most_one_thirty_second() {
         let powers = (0..VALUE_BITS).flat_map(|power| {
             let base = 1u64 << power;
             [base - 1, base, base + 1, base + base / 3, base + base / 2, 2 * base - 1]
         });
         for value in powers.chain(0..5000) {
             let bucket = bucket_of(value);
-            let highest = highest_in(bucket);
+            let highest = bucket_upper_bound(bucket);
             assert!(highest >= value, "{value}");
-            assert!((highest - value) as f64 <= value as f64 / 32.0, "{value} told as {highest}");
-            assert!(bucket == 0 || highest_in(bucket - 1) < value, "{value}");
+            assert!((highest - value) as f64 <= value as f64 / 32.0, "{value} reported as {highest}");
+            assert!(bucket == 0 || bucket_upper_bound(bucket - 1) < value, "{value}");
         }
         assert_eq!(bucket_of((1 << VALUE_BITS) - 1), BUCKETS - 1);
         assert_eq!(bucket_of(u64::MAX), BUCKETS - 1);
@@ -154,18 +152,18 @@ mod tests {
             let summary = histogram.summary();
             assert_eq!((summary.count, summary.sum), (10_007, values.iter().sum()));
             assert_eq!(summary.max, values[10_006]);
-            for (percent, told) in [(50, summary.p50), (90, summary.p90), (99, summary.p99)] {
+            for (percent, reported) in [(50, summary.p50), (90, summary.p90), (99, summary.p99)] {
                 let exact = values[(10_007usize * percent).div_ceil(100) - 1];
                 assert!(
-                    told >= exact && told - exact <= exact / 32 + 1,
-                    "p{percent}: {exact} told as {told}"
+                    reported >= exact && reported - exact <= exact / 32 + 1,
+                    "p{percent}: {exact} reported as {reported}"
                 );
             }
         }
     }
 
     #[test]
-    fn an_empty_histogram_is_all_zeros_and_one_value_is_every_quantile() {
+    fn summarizes_empty_and_single_value_histograms() {
         let histogram = Histogram::default();
         let empty = histogram.summary();
         assert_eq!((empty.count, empty.p50, empty.p99, empty.max), (0, 0, 0, 0));
@@ -177,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_threads_record_at_once_is_lost() {
+    fn concurrent_observations_are_not_lost() {
         let histogram = Histogram::default();
         std::thread::scope(|scope| {
             for thread in 0..4u64 {

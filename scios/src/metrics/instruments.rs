@@ -1,13 +1,10 @@
-//! Counters and gauges: atomic words, shared by everybody who has the handle.
+//! Counters and gauges, backed by `prometheus-client`. Clones of a handle share one atomic value.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use prometheus_client::metrics::{counter, gauge};
 
-use super::stripes::Stripes;
-
-/// Only grows.
+/// A monotonically increasing value.
 #[derive(Clone, Debug, Default)]
-pub struct Counter(Arc<Stripes<AtomicU64>>);
+pub struct Counter(counter::Counter);
 
 impl Counter {
     pub fn increment(&self) {
@@ -15,28 +12,28 @@ impl Counter {
     }
 
     pub fn add(&self, n: u64) {
-        self.0.mine().fetch_add(n, Ordering::Relaxed);
+        self.0.inc_by(n);
     }
 
     pub fn get(&self) -> u64 {
-        self.0.iter().map(|stripe| stripe.load(Ordering::Relaxed)).sum()
+        self.0.get()
     }
 }
 
-/// Goes up and down.
+/// A value that can increase and decrease.
 #[derive(Clone, Debug, Default)]
-pub struct Gauge(Arc<AtomicI64>);
+pub struct Gauge(gauge::Gauge);
 
 impl Gauge {
     pub fn set(&self, value: i64) {
-        self.0.store(value, Ordering::Relaxed);
+        self.0.set(value);
     }
 
     pub fn add(&self, n: i64) {
-        self.0.fetch_add(n, Ordering::Relaxed);
+        self.0.inc_by(n);
     }
 
     pub fn get(&self) -> i64 {
-        self.0.load(Ordering::Relaxed)
+        self.0.get()
     }
 }

@@ -1,4 +1,4 @@
-//! Where handles come from and snapshots are made.
+//! The metric registry: creates handles and takes snapshots.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,17 +10,16 @@ use super::snapshot::{Family, Kind, Series, Snapshot, Value};
 use super::{Counter, Gauge, Histogram};
 use crate::limits::METRIC_SERIES_MAX;
 
-/// What names end in, so that nobody has to guess a unit.
+/// Unit suffixes allowed in gauge and histogram names.
 const UNITS: [&str; 4] = ["_ns", "_bytes", "_pages", "_count"];
 
-/// The value that all labels of a series have which came after the last that there is room for.
+/// The label value of the overflow series, used once a metric has `METRIC_SERIES_MAX` series.
 const OTHER: &str = "other";
 
-/// Label keys are code, values are data.
 type Labels = BTreeMap<&'static str, String>;
 type Observe = Arc<dyn Fn() -> i64 + Send + Sync>;
 
-/// One for each node. Asking for a handle takes a lock and may allocate, so it's done once, not for each recording.
+/// All metrics of one node. Getting a handle locks and may allocate, so callers should keep their handles.
 #[derive(Default)]
 pub struct Registry {
     families: Mutex<BTreeMap<&'static str, Registered>>,
@@ -45,7 +44,7 @@ impl Registry {
         Arc::new(Self::default())
     }
 
-    /// The counter of that name and those labels; the same one for everybody who asks.
+    /// Returns the counter with this name and these labels, creating it on first use.
     pub fn counter(
         &self,
         name: &'static str,
@@ -59,7 +58,8 @@ impl Registry {
         }
     }
 
-    /// Shows a counter that existed before the registry knew of it.
+    /// Registers an existing counter.
+    // RENAME: register_counter
     pub fn show_counter(
         &self,
         name: &'static str,
@@ -78,7 +78,7 @@ impl Registry {
         }
     }
 
-    /// A gauge whose value is asked for when a snapshot is made. `observe` must not wait.
+    /// Registers a gauge that is computed for each snapshot. `observe` must not block.
     pub fn observed_gauge(
         &self,
         name: &'static str,
@@ -103,15 +103,9 @@ impl Registry {
         }
     }
 
-    /// Takes out every series with that label value, because what it names is gone. Handles go on working, unseen.
-    pub fn forget(&self, key: &'static str, value: &str) {
-        for family in self.families.lock().values_mut() {
-            family.series.retain(|labels, _| labels.get(key).is_none_or(|v| v != value));
-        }
-    }
-
     pub fn snapshot(&self) -> Snapshot {
-        // Copied first: an observed gauge may lock what somebody holds who asks for a handle.
+        // Evaluate gauges outside the lock: a callback may take a lock that another thread holds while
+        // registering a metric.
         let copies: Vec<_> = {
             let families = self.families.lock();
             let copy = |(&name, family): (&&'static str, &Registered)| {
@@ -125,11 +119,13 @@ impl Registry {
                 series.into_iter().map(|(labels, instrument)| Series { labels, value: instrument.value() });
             Family { name, help, kind, series: series.collect() }
         });
-        Snapshot { families: families.filter(|family| !family.series.is_empty()).collect() }
+        Snapshot { families: families.collect() }
     }
 
-    /// `None` when the name already means something of another kind: a mistake in the program, which costs the later
-    /// one its visibility and nobody the node.
+    /// Looks up or creates a series.
+    ///
+    /// Returns `None` if the name is already registered with another kind. That is a bug, but not worth a
+    /// crash: the caller gets a handle that is not exported.
     fn instrument(
         &self,
         kind: Kind,
@@ -138,12 +134,12 @@ impl Registry {
         labels: &[(&'static str, &str)],
         new: impl FnOnce() -> Instrument,
     ) -> Option<Instrument> {
-        debug_assert!(is_well_named(name, kind), "{name} has no unit that fits a {kind:?}");
+        debug_assert!(is_valid_name(name, kind), "invalid name for a {kind:?}: {name}");
         let mut families = self.families.lock();
         let family =
             families.entry(name).or_insert_with(|| Registered { help, kind, series: BTreeMap::new() });
         if family.kind != kind {
-            tracing::error!(name, registered = ?family.kind, asked = ?kind, "a metric has two kinds");
+            tracing::error!(name, registered = ?family.kind, requested = ?kind, "metric kind mismatch");
             return None;
         }
         let mut labels: Labels = labels.iter().map(|&(key, value)| (key, value.to_owned())).collect();
@@ -165,7 +161,7 @@ impl Instrument {
     }
 }
 
-fn is_well_named(name: &str, kind: Kind) -> bool {
+fn is_valid_name(name: &str, kind: Kind) -> bool {
     let letters = name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
     let unit = match kind {
         Kind::Counter => name.ends_with("_total"),
@@ -185,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_for_the_same_name_and_labels_shares_a_counter() {
+    fn same_name_and_labels_share_a_counter() {
         let registry = Registry::new();
         let [a, b] = [0, 1].map(|_| registry.counter("scifs_x_total", "X.", &[("peer", "n1")]));
         let other = registry.counter("scifs_x_total", "X.", &[("peer", "n2")]);
@@ -199,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn label_values_beyond_the_limit_are_counted_together_until_others_are_forgotten() {
+    fn label_values_beyond_the_limit_share_the_overflow_series() {
         let registry = Registry::new();
         let count = |peer: usize| {
             registry.counter("scifs_x_total", "X.", &[("peer", &peer.to_string())]).increment();
@@ -210,13 +206,6 @@ mod tests {
         assert_eq!(snapshot.families[0].series.len(), METRIC_SERIES_MAX + 1);
         assert_eq!(snapshot.value("scifs_x_total", &[("peer", "other")]), Some(&Value::Counter(5)));
         assert_eq!(snapshot.value("scifs_x_total", &[("peer", "3")]), Some(&Value::Counter(2)));
-        registry.forget("peer", "3");
-        registry.forget("peer", "4");
-        count(METRIC_SERIES_MAX + 9);
-        let snapshot = registry.snapshot();
-        assert_eq!(snapshot.value("scifs_x_total", &[("peer", "3")]), None);
-        let late = (METRIC_SERIES_MAX + 9).to_string();
-        assert_eq!(snapshot.value("scifs_x_total", &[("peer", &late)]), Some(&Value::Counter(1)));
     }
 
     #[test]
@@ -232,8 +221,8 @@ mod tests {
     }
 
     #[test]
-    fn names_say_their_unit() {
-        for (name, kind, well) in [
+    fn names_must_have_a_prefix_and_a_unit() {
+        for (name, kind, valid) in [
             ("scifs_faults_total", Kind::Counter, true),
             ("scifs_fault_ns", Kind::Histogram, true),
             ("scifs_free_bytes", Kind::Gauge, true),
@@ -242,7 +231,7 @@ mod tests {
             ("faults_total", Kind::Counter, false),
             ("scifs_Faults_total", Kind::Counter, false),
         ] {
-            assert_eq!(is_well_named(name, kind), well, "{name}");
+            assert_eq!(is_valid_name(name, kind), valid, "{name}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! All metrics at one moment, as data.
+//! A serializable copy of all metrics. Field names are part of `scifs status --json`.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ pub struct Snapshot {
     pub families: Vec<Family>,
 }
 
-/// Everything of one name.
+/// All series that share a metric name.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Family {
     pub name: &'static str,
@@ -43,7 +43,7 @@ pub enum Value {
     Histogram(HistogramSummary),
 }
 
-/// Quantiles are at most 1/32 above the true value and never below.
+/// Histogram statistics. Quantiles are rounded up, by at most 1/32.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HistogramSummary {
     pub count: u64,
@@ -52,13 +52,13 @@ pub struct HistogramSummary {
     pub p90: u64,
     pub p99: u64,
     pub max: u64,
-    /// How many values lie in each power of two from 2^5 on; the first number is that of those below.
+    /// Counts per power of two: entry 0 covers `0..32`, entry 1 covers `32..64`, and so on.
     #[serde(skip)]
     pub(super) powers: Vec<u64>,
 }
 
 impl Snapshot {
-    /// The value of a metric; for tests and for commands that show one.
+    /// Returns the value of the series with exactly these labels.
     pub fn value(&self, name: &str, labels: &[(&str, &str)]) -> Option<&Value> {
         let family = self.families.iter().find(|family| family.name == name)?;
         let same = |series: &&Series| {
@@ -74,7 +74,7 @@ mod tests {
     use crate::metrics::Registry;
 
     #[test]
-    fn a_snapshot_is_readable_json() {
+    fn snapshot_serializes_to_json() {
         let registry = Registry::new();
         registry.counter("scifs_x_total", "X.", &[("peer", "n1")]).add(2);
         registry.histogram("scifs_y_ns", "Y.", &[]).record(9);
