@@ -1,41 +1,42 @@
-//! How every `scifs` command ends: the exit codes of mount(8), since mount(8) is who calls it first. They are part of
-//! the interface: scripts and systemd units rely on them, so a number never changes its meaning.
+//! Exit codes of `scifs`. They follow mount(8), which runs `scifs` as a mount helper.
+//!
+//! Scripts and systemd units depend on these values, so they must not change.
 
 use std::process::ExitCode;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done; for a mount: it serves.
+    /// The command succeeded. For a mount, the file system is ready.
     Success = 0,
-    /// The command line, an option, the configuration file or a permission is wrong. Nothing was begun.
+    /// Invalid arguments, configuration or permissions. Nothing was started.
     Usage = 1,
-    /// The system refused something that is no fault of the options: memory, files, processes, /dev/fuse.
+    /// A system resource is unavailable, such as memory, file descriptors or `/dev/fuse`.
     System = 2,
     /// A bug in scifs.
     Internal = 4,
-    /// Interrupted by the user before it was done.
+    /// Interrupted by a signal.
     Interrupted = 8,
-    /// The mount, the join or the request failed although the command was right.
+    /// The command was valid, but the mount, join or request failed.
     Failed = 32,
 }
 
 impl Exit {
-    /// Every code with its meaning, as help and manual page print it.
+    /// Each code and its description, for `--help` and the manual page.
     pub const TABLE: [(Self, &str); 6] = [
-        (Self::Success, "success; for a mount: it serves"),
-        (Self::Usage, "wrong command line, option, configuration file or permission; nothing was begun"),
-        (Self::System, "the system refused: out of memory, no /dev/fuse, cannot fork"),
-        (Self::Internal, "a bug in scifs"),
+        (Self::Success, "success (when mounting: the file system is ready)"),
+        (Self::Usage, "invalid arguments, configuration or permissions; nothing was started"),
+        (Self::System, "system error: out of memory, no /dev/fuse, cannot fork"),
+        (Self::Internal, "internal error (a bug in scifs)"),
         (Self::Interrupted, "interrupted by the user"),
-        (Self::Failed, "the mount, the join or the request failed"),
+        (Self::Failed, "the mount, join or request failed"),
     ];
 
     pub fn code(self) -> u8 {
         self as u8
     }
 
-    /// The meaning of a code, if it is one of ours.
+    /// Converts a numeric exit code, or returns `None` if `scifs` does not use it.
     pub fn from_code(code: u8) -> Option<Self> {
         Self::TABLE.iter().map(|(exit, _)| *exit).find(|exit| exit.code() == code)
     }
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_codes_are_those_of_mount() {
+    fn exit_codes_match_mount() {
         let codes: Vec<_> = Exit::TABLE.iter().map(|(exit, _)| exit.code()).collect();
         assert_eq!(codes, [0, 1, 2, 4, 8, 32]);
         assert!(Exit::TABLE.iter().all(|(exit, _)| Exit::from_code(exit.code()) == Some(*exit)));

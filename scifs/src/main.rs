@@ -1,4 +1,4 @@
-//! The command `scifs`.
+//! Entry point of the `scifs` binary.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,4 @@
-//! Other programs that are called. mount(8) resets the path and systemd's is short, so the standard folders are looked
-//! through first.
+//! Locates external programs and spawns companion processes.
 
 use std::ffi::OsString;
 use std::io;
@@ -10,38 +9,44 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
-/// This program, also if it was deleted or replaced since.
-pub(crate) const THIS_PROGRAM: &str = "/proc/self/exe";
+/// The running executable. This path remains valid after the file is deleted or replaced.
+pub(crate) const SELF_EXE: &str = "/proc/self/exe";
 
-const FOLDERS: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+const STANDARD_DIRS: [&str; 6] =
+    ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
-/// Where the program is; if it is nowhere, its bare name, so that starting it gives the error.
+/// Finds an executable, falling back to the bare name so that spawning it reports the error.
+///
+/// The standard directories are searched before `PATH`, which mount(8) resets and systemd keeps short.
 pub fn find(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let own = std::env::split_paths(&path);
-    let candidates = FOLDERS.iter().map(PathBuf::from).chain(own).map(|folder| folder.join(name));
-    candidates.into_iter().find(|program| is_program(program)).unwrap_or_else(|| name.into())
+    let path_dirs = std::env::split_paths(&path);
+    let candidates = STANDARD_DIRS.iter().map(PathBuf::from).chain(path_dirs).map(|dir| dir.join(name));
+    candidates.into_iter().find(|program| is_executable(program)).unwrap_or_else(|| name.into())
 }
 
-/// Starts this program again, as a process that is to outlive the node. Gives a socket for packets whose other end is its standard input.
+/// Spawns this executable as a process that outlives the daemon.
+///
+/// Returns a `SOCK_SEQPACKET` socket connected to the child's standard input, and the child.
 pub(crate) fn start_companion(arguments: &[OsString]) -> io::Result<(OwnedFd, Child)> {
-    let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    // Under this name `pkill -9 scifs` doesn't find it.
-    let child = Command::new(THIS_PROGRAM)
+    let (parent_end, child_end) =
+        socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+    // The child's process name becomes `exe`, so `pkill -9 scifs` does not match it.
+    let child = Command::new(SELF_EXE)
         .args(arguments)
         .current_dir("/")
-        // What is sent to the node's group, such as Ctrl-C, is not meant for it.
+        // Shield it from signals sent to the daemon's process group, such as Ctrl-C.
         .process_group(0)
-        .stdin(theirs)
+        .stdin(child_end)
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
-    Ok((ours, child))
+    Ok((parent_end, child))
 }
 
-fn is_program(path: &Path) -> bool {
+fn is_executable(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt;
-    path.metadata().is_ok_and(|about| about.is_file() && about.permissions().mode() & 0o111 != 0)
+    path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
 #[cfg(test)]
@@ -49,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_found_without_a_path_and_missing_ones_keep_their_name() {
+    fn find_returns_an_absolute_path_or_the_bare_name() {
         assert!(find("sh").is_absolute());
         assert_eq!(find("no-such-program-anywhere"), Path::new("no-such-program-anywhere"));
     }

@@ -1,12 +1,12 @@
-//! `scifs completions`: what the shell needs to complete our command line.
+//! `scifs completions`: generates shell completion scripts.
 
 use clap_complete::Shell;
 
 use super::{CliError, command, print};
 
-/// Print the completions for a shell
+/// Print a shell completion script
 ///
-/// For bash, for example: scifs completions bash > /etc/bash_completion.d/scifs
+/// Example: scifs completions bash > /etc/bash_completion.d/scifs
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     shell: Shell,

@@ -1,7 +1,7 @@
-//! `scifs create`: a file with its size, consistency and address, that appears complete or not at all.
+//! `scifs create`: atomically creates a file with a given size, consistency model and address.
 //!
-//! It is made under a name of its own in the same folder and gets its real one last, without replacing anything. All of
-//! that goes through the mounted file system, so no node has to be asked.
+//! The file is prepared under a temporary name in the target directory, then renamed with `RENAME_NOREPLACE`.
+//! Everything goes through the mount, so the control socket is not needed.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -12,25 +12,25 @@ use rustix::fs::{CWD, RenameFlags, XattrFlags};
 use rustix::io::Errno;
 use serde_json::json;
 
-use super::{CliError, print, stat};
+use super::{CliError, CommandError, print, stat};
 use crate::daemon::control::mounts;
 use crate::exit::Exit;
 use crate::options::{Amount, Size};
 
-/// Create a file with a size, and with a consistency and an address if they are given
+/// Create a file with a given size and, optionally, a consistency model and address
 ///
-/// A size costs no memory until pages are touched: 1T is fine. The address is where every program of every node can map
-/// the file; without --address the cluster chooses one.
+/// Files are sparse and use no memory until their pages are touched, so a size of 1T is fine. Processes on
+/// all nodes can map the file at the same virtual address; without --address, the cluster assigns one.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     file: PathBuf,
-    /// 4096, 512M, 1T
+    /// File size, such as 4096, 512M or 1T
     #[arg(long)]
     size: String,
-    /// strict (default: what the mount says)
+    /// Consistency model: strict (default: the mount's setting)
     #[arg(long)]
     consistency: Option<String>,
-    /// A multiple of 2 MiB in [0x200000000000, 0x400000000000), in hexadecimal with 0x or decimal
+    /// Virtual address, decimal or 0x hex: a multiple of 2 MiB in [0x200000000000, 0x400000000000)
     #[arg(long)]
     address: Option<String>,
     /// Print JSON
@@ -40,40 +40,39 @@ pub(super) struct Args {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CreateError {
-    #[error("--size {text}: {why}; write for example --size 512M")]
-    Size { text: String, why: String },
-    #[error("--address {text} is no address; write for example --address 0x200000000000")]
+    #[error("invalid --size {text}: {reason} (for example --size 512M)")]
+    Size { text: String, reason: String },
+    #[error("invalid --address {text}; use a number, for example --address 0x200000000000")]
     Address { text: String },
-    #[error("{path} names no file")]
+    #[error("{path} does not end in a file name")]
     NoName { path: PathBuf },
-    #[error("{folder} is not on a SciFS mount")]
-    NotOurs { folder: PathBuf },
-    #[error("{path} exists already; remove it first, or choose another name")]
+    #[error("{dir} is not on a SciFS mount")]
+    NotScifs { dir: PathBuf },
+    #[error("{path} already exists; remove it or choose another name")]
     Exists { path: PathBuf },
     #[error("cannot create {path}: {source}")]
-    Make { path: PathBuf, source: io::Error },
-    #[error("the consistency {value:?} was not accepted: {source}; use strict, or leave --consistency out")]
+    Create { path: PathBuf, source: io::Error },
+    #[error("cannot set consistency {value:?}: {source}; use strict or omit --consistency")]
     Consistency { value: String, source: io::Error },
     #[error(
-        "another file lies at {value} or within --size of it; see its user.scifs.address, or leave --address out"
+        "the range at {value} overlaps another file (see its user.scifs.address); choose another \
+         address or omit --address"
     )]
     Overlaps { value: String },
     #[error(
-        "the address {value} was not accepted: {source}; it is a multiple of 2 MiB in [0x200000000000, 0x400000000000)"
+        "cannot set address {value}: {source}; use a multiple of 2 MiB in [0x200000000000, 0x400000000000)"
     )]
     BadAddress { value: String, source: io::Error },
-    #[error(
-        "there are no addresses for {text} more: {source}; remove a large file, or choose a smaller size"
-    )]
+    #[error("cannot allocate {text} of address space: {source}; remove a large file or use a smaller size")]
     NoAddress { text: String, source: io::Error },
-    #[error("the size {text} was not accepted: {source}")]
+    #[error("cannot set the size to {text}: {source}")]
     Resize { text: String, source: io::Error },
 }
 
-impl CreateError {
-    pub(crate) fn exit(&self) -> Exit {
+impl CommandError for CreateError {
+    fn exit(&self) -> Exit {
         match self {
-            Self::Size { .. } | Self::Address { .. } | Self::NoName { .. } | Self::NotOurs { .. } => {
+            Self::Size { .. } | Self::Address { .. } | Self::NoName { .. } | Self::NotScifs { .. } => {
                 Exit::Usage
             }
             _ => Exit::Failed,
@@ -82,46 +81,46 @@ impl CreateError {
 }
 
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
-    let wish = Wish::read(args)?;
-    let begun = Instant::now();
+    let spec = FileSpec::from_args(args)?;
+    let start_time = Instant::now();
     let address = loop {
-        match create(&args.file, &wish) {
-            // Whatever lay there may have been removed a moment ago.
-            Err(CreateError::Overlaps { .. }) if begun.elapsed() < FREED_WITHIN => {
-                std::thread::sleep(LOOK_EVERY);
+        match create(&args.file, &spec) {
+            // The range may belong to a file that was just unlinked and is not yet reclaimed.
+            Err(CreateError::Overlaps { .. }) if start_time.elapsed() < RECLAIM_TIMEOUT => {
+                std::thread::sleep(RETRY_INTERVAL);
             }
             result => break result?,
         }
     };
     let path = args.file.display().to_string();
     if args.json {
-        print(&format!("{:#}", json!({ "path": path, "size_bytes": wish.size_bytes, "address": address })));
+        print(&format!("{:#}", json!({ "path": path, "size_bytes": spec.size_bytes, "address": address })));
     } else {
         print(&format!("{path} at {address}"));
     }
     Ok(())
 }
 
-/// Longer than it takes until the addresses of a removed file can be had again.
-const FREED_WITHIN: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Longer than the cluster takes to reclaim the address range of an unlinked file.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const ADDRESS: &str = "user.scifs.address";
 const CONSISTENCY: &str = "user.scifs.consistency";
 
-struct Wish {
+struct FileSpec {
     size: String,
     size_bytes: u64,
     consistency: Option<String>,
     address: Option<u64>,
 }
 
-impl Wish {
-    fn read(args: &Args) -> Result<Self, CreateError> {
-        let size_error = |why: String| CreateError::Size { text: args.size.clone(), why };
+impl FileSpec {
+    fn from_args(args: &Args) -> Result<Self, CreateError> {
+        let size_error = |reason: String| CreateError::Size { text: args.size.clone(), reason };
         let size = Size::parse(&args.size).map_err(|error| size_error(error.to_string()))?;
         let Amount::Bytes(size_bytes) = size.amount() else {
-            return Err(size_error("a file has no share of the machine".into()));
+            return Err(size_error("a file size cannot be a percentage".into()));
         };
         let address = args.address.as_deref().map(address).transpose()?;
         Ok(Self { size: args.size.clone(), size_bytes, consistency: args.consistency.clone(), address })
@@ -133,65 +132,65 @@ fn address(text: &str) -> Result<u64, CreateError> {
         Some(digits) => u64::from_str_radix(digits, 16),
         None => text.parse(),
     };
-    // parse() would take a leading plus sign.
+    // `parse` alone would accept a leading plus sign.
     number.ok().filter(|_| !text.contains('+')).ok_or_else(|| CreateError::Address { text: text.into() })
 }
 
-/// Gives the file's address.
-fn create(path: &Path, wish: &Wish) -> Result<String, CreateError> {
-    let (Some(name), Some(folder)) = (path.file_name(), path.parent()) else {
+/// Creates the file and returns its address.
+fn create(path: &Path, spec: &FileSpec) -> Result<String, CreateError> {
+    let (Some(name), Some(dir)) = (path.file_name(), path.parent()) else {
         return Err(CreateError::NoName { path: path.into() });
     };
-    let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-    let make = |source| CreateError::Make { path: path.into(), source };
-    let mounted = folder.canonicalize().and_then(|folder| mounts::around(&folder)).map_err(make)?;
+    let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+    let create_error = |source| CreateError::Create { path: path.into(), source };
+    let mounted = dir.canonicalize().and_then(|dir| mounts::containing(&dir)).map_err(create_error)?;
     if mounted.is_none() {
-        return Err(CreateError::NotOurs { folder: folder.into() });
+        return Err(CreateError::NotScifs { dir: dir.into() });
     }
     if path.symlink_metadata().is_ok() {
         return Err(CreateError::Exists { path: path.into() });
     }
     if name.len() > NAME_BYTES_MAX {
-        return Err(make(Errno::NAMETOOLONG.into()));
+        return Err(create_error(Errno::NAMETOOLONG.into()));
     }
-    let draft = Draft::new(folder).map_err(make)?;
-    fill(&draft, wish)?;
-    let no_address = |errno: Errno| CreateError::NoAddress { text: wish.size.clone(), source: errno.into() };
-    let address = stat::attribute(&draft.path, ADDRESS).map_err(no_address)?;
-    draft.become_file(path).map_err(|errno| match errno {
+    let temp = TempFile::new(dir).map_err(create_error)?;
+    apply_spec(&temp, spec)?;
+    let no_address = |errno: Errno| CreateError::NoAddress { text: spec.size.clone(), source: errno.into() };
+    let address = stat::attribute(&temp.path, ADDRESS).map_err(no_address)?;
+    temp.persist(path).map_err(|errno| match errno {
         Errno::EXIST => CreateError::Exists { path: path.into() },
-        errno => make(errno.into()),
+        errno => create_error(errno.into()),
     })?;
     Ok(address)
 }
 
-/// What the draft's name must not hide: the real one has to be possible too.
+/// `NAME_MAX`. Checked up front, because the final name is not used until the rename.
 const NAME_BYTES_MAX: usize = 255;
 
-/// A file that goes when it is dropped before it has its name.
-struct Draft {
+/// A file that is unlinked on drop unless it has been persisted.
+struct TempFile {
     path: PathBuf,
     file: File,
-    done: bool,
+    persisted: bool,
 }
 
-impl Draft {
-    fn new(folder: &Path) -> io::Result<Self> {
-        let path = folder.join(format!(".scifs-create-{:016x}", chance()?));
+impl TempFile {
+    fn new(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(format!(".scifs-create-{:016x}", random_suffix()?));
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
-        Ok(Self { path, file, done: false })
+        Ok(Self { path, file, persisted: false })
     }
 
-    fn become_file(mut self, path: &Path) -> Result<(), Errno> {
+    fn persist(mut self, path: &Path) -> Result<(), Errno> {
         rustix::fs::renameat_with(CWD, &self.path, CWD, path, RenameFlags::NOREPLACE)?;
-        self.done = true;
+        self.persisted = true;
         Ok(())
     }
 }
 
-impl Drop for Draft {
+impl Drop for TempFile {
     fn drop(&mut self) {
-        if !self.done
+        if !self.persisted
             && let Err(error) = std::fs::remove_file(&self.path)
         {
             eprintln!("scifs: cannot remove {}: {error}", self.path.display());
@@ -199,29 +198,29 @@ impl Drop for Draft {
     }
 }
 
-/// Several may create in one folder from several nodes, so a process number is not enough.
-fn chance() -> io::Result<u64> {
+/// Returns a random suffix for the temporary name. A PID would not be unique across nodes.
+fn random_suffix() -> io::Result<u64> {
     let mut bytes = [0; 8];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
     Ok(u64::from_ne_bytes(bytes))
 }
 
-/// The size comes last: what is below can only be set while the file is empty.
-fn fill(draft: &Draft, wish: &Wish) -> Result<(), CreateError> {
+/// Sets the attributes and then the size. The attributes can only be changed while the file is empty.
+fn apply_spec(temp: &TempFile, spec: &FileSpec) -> Result<(), CreateError> {
     let set = |name: &str, value: &str| {
-        rustix::fs::fsetxattr(&draft.file, name, value.as_bytes(), XattrFlags::empty())
+        rustix::fs::fsetxattr(&temp.file, name, value.as_bytes(), XattrFlags::empty())
     };
-    if let Some(value) = &wish.consistency {
+    if let Some(value) = &spec.consistency {
         set(CONSISTENCY, value)
             .map_err(|errno| CreateError::Consistency { value: value.clone(), source: errno.into() })?;
     }
-    let address = wish.address.map(|address| format!("{address:#x}"));
+    let address = spec.address.map(|address| format!("{address:#x}"));
     if let Some(value) = &address {
         set(ADDRESS, value).map_err(|errno| address_error(value, errno))?;
     }
-    draft.file.set_len(wish.size_bytes).map_err(|source| match (&address, Errno::from_io_error(&source)) {
+    temp.file.set_len(spec.size_bytes).map_err(|source| match (&address, Errno::from_io_error(&source)) {
         (Some(value), Some(Errno::ADDRINUSE | Errno::FBIG)) => CreateError::Overlaps { value: value.clone() },
-        _ => CreateError::Resize { text: wish.size.clone(), source },
+        _ => CreateError::Resize { text: spec.size.clone(), source },
     })
 }
 
@@ -237,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_in_both_bases_and_nothing_else() {
+    fn parses_only_hexadecimal_and_decimal_addresses() {
         assert_eq!(address("0x200000000000").unwrap(), 0x2000_0000_0000);
         assert_eq!(address("35184372088832").unwrap(), 0x2000_0000_0000);
         for text in ["", "0x", "+5", "-1", "0x+5", "2000g", "0x1ffffffffffffffff"] {
@@ -246,14 +245,10 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_elsewhere_is_refused_and_nothing_is_left_there() {
-        let folder = std::env::temp_dir().join(format!("scifs-create-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        let wish = Wish { size: "4K".into(), size_bytes: 4096, consistency: None, address: None };
-        let refused = create(&folder.join("file"), &wish);
-        let left = std::fs::read_dir(&folder).unwrap().count();
-        std::fs::remove_dir_all(&folder).unwrap();
-        assert!(matches!(refused, Err(CreateError::NotOurs { .. })));
-        assert_eq!(left, 0);
+    fn rejects_other_file_systems_without_leaving_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let spec = FileSpec { size: "4K".into(), size_bytes: 4096, consistency: None, address: None };
+        assert!(matches!(create(&dir.path().join("file"), &spec), Err(CreateError::NotScifs { .. })));
+        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
     }
 }

@@ -1,14 +1,8 @@
-//! Everything that can end a command early, and the exit code that each has.
+//! Command errors and their exit codes.
 
 use std::io;
 use std::path::PathBuf;
 
-use super::create::CreateError;
-use super::dev::DevError;
-use super::exec::ExecError;
-use super::mount::PointError;
-use super::stat::StatError;
-use super::umount::UmountError;
 use crate::daemon::MountFailed;
 use crate::daemon::control::ControlError;
 use crate::daemon::metrics_http::MetricsError;
@@ -20,6 +14,18 @@ use scios::logging::LoggingError;
 use scios::node::NodeError;
 use scios::verbs::FabricError;
 
+/// An error specific to one subcommand.
+pub(super) trait CommandError: std::error::Error {
+    fn exit(&self) -> Exit;
+}
+
+impl<E: CommandError> From<E> for CliError {
+    fn from(error: E) -> Self {
+        Self::Reported { message: error.to_string(), exit: error.exit() }
+    }
+}
+
+/// Any error that terminates a command.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
     #[error(transparent)]
@@ -31,62 +37,52 @@ pub(super) enum CliError {
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
-    Point(#[from] PointError),
-    #[error(transparent)]
     Mount(#[from] MountFailed),
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error(transparent)]
     Metrics(#[from] MetricsError),
-    #[error(transparent)]
-    Umount(#[from] UmountError),
-    #[error(transparent)]
-    Stat(#[from] StatError),
-    #[error(transparent)]
-    Create(#[from] CreateError),
-    #[error(transparent)]
-    Exec(#[from] ExecError),
-    #[error(transparent)]
-    Dev(#[from] DevError),
-    #[error("cannot stand in for the daemon: {0}")]
+    #[error("crash guard failed: {0}")]
     Keeper(io::Error),
     #[error("cannot wait for signals: {0}")]
     Signals(io::Error),
     #[error("cannot start the background process {program}: {source}")]
     Background { program: PathBuf, source: io::Error },
-    /// The background process has said why it could not mount; its sentence and its code are passed on.
-    #[error("{sentence}")]
-    Reported { sentence: String, exit: Exit },
-    #[error("the background process ended before the mount served ({0}); see what it says with: scifs -f")]
+    /// An error reported by a subcommand or by the background process.
+    #[error("{message}")]
+    Reported { message: String, exit: Exit },
+    #[error("the daemon exited before the mount was ready ({0}); rerun with -f to see its log")]
     Died(String),
-    #[error("whoever started this mount is gone, so it was ended")]
-    Abandoned,
-    #[error("cannot leave the folder where it was started: {0}")]
+    #[error("mount cancelled because the parent process exited")]
+    ParentExited,
+    #[error("cannot detach into the background: {0}")]
     Detach(io::Error),
-    #[error("cannot read the table of mounts: {0}; is /proc mounted?")]
-    Table(io::Error),
+    #[error("cannot read the mount table: {0}; is /proc mounted?")]
+    MountTable(io::Error),
     #[error("{0}")]
-    WhichNode(String),
+    NodeSelection(String),
     #[error(
-        "the node that serves {0} does not run, or runs as another user or with another XDG_RUNTIME_DIR; \
-         if it is dead, remove the mount with: umount {0}"
+        "the node serving {0} is not running, or runs as another user or with another XDG_RUNTIME_DIR; \
+         if it has died, remove the mount with: umount {0}"
     )]
     NotServed(PathBuf),
-    #[error("the node says: {0}")]
+    #[error("the node rejected the request: {0}")]
     Refused(String),
-    #[error("nobody could be told in time that this node leaves; the others will declare it dead")]
-    NotOrderly,
+    #[error("timed out while leaving the cluster; the other members will declare this node dead")]
+    LeaveTimeout,
     #[error(
-        "the node has left, but the other members had no room for all that only it had: files are lost in part; free memory before a node leaves (see: df, scifs status)"
+        "the node left, but data was lost because the other members could not take over all its pages; \
+         free memory before removing a node (see df and scifs status)"
     )]
     LostPages,
 }
 
 impl CliError {
-    pub(super) fn of_leaving(untold: bool, lost: bool) -> Result<(), Self> {
-        match (lost, untold) {
+    /// Converts the outcome of leaving the cluster to a result. Data loss takes precedence.
+    pub(super) fn check_leave(timed_out: bool, lost: bool) -> Result<(), Self> {
+        match (lost, timed_out) {
             (true, _) => Err(Self::LostPages),
-            (_, true) => Err(Self::NotOrderly),
+            (_, true) => Err(Self::LeaveTimeout),
             _ => Ok(()),
         }
     }
@@ -94,30 +90,24 @@ impl CliError {
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Options(error) => error.exit(),
-            Self::Secret(_) | Self::WhichNode(_) => Exit::Usage,
+            Self::Secret(_) | Self::NodeSelection(_) => Exit::Usage,
             Self::Node(error) => node_exit(error),
-            Self::Point(error) => error.exit(),
             Self::Mount(error) => mount_exit(error),
-            Self::Umount(error) => error.exit(),
-            Self::Stat(error) => error.exit(),
-            Self::Create(error) => error.exit(),
-            Self::Exec(error) => error.exit(),
-            Self::Dev(error) => error.exit(),
             Self::Reported { exit, .. } => *exit,
             Self::Died(_) => Exit::Internal,
-            Self::Control(ControlError::NoNode { .. } | ControlError::Answer { .. })
+            Self::Control(ControlError::NoNode { .. } | ControlError::Request { .. })
             | Self::NotServed(_)
             | Self::Refused(_)
-            | Self::Abandoned
+            | Self::ParentExited
             | Self::LostPages
-            | Self::NotOrderly => Exit::Failed,
+            | Self::LeaveTimeout => Exit::Failed,
             Self::Control(ControlError::NameTaken { .. }) => Exit::Usage,
             Self::Control(_)
             | Self::Metrics(_)
             | Self::Logging(_)
             | Self::Background { .. }
             | Self::Detach(_)
-            | Self::Table(_)
+            | Self::MountTable(_)
             | Self::Keeper(_)
             | Self::Signals(_) => Exit::System,
         }

@@ -1,58 +1,61 @@
-//! What `--help` and the manual page teach.
+//! Text shared by `--help` and the manual page.
 
-pub(super) const ABOUT: &str =
-    "A cluster's memory that you mount: files that every node maps, coherent as on one machine";
+pub(super) const ABOUT: &str = "Mount a cluster's memory as a coherent shared file system";
 
 pub(super) const LONG_ABOUT: &str = "\
-Mounts a cluster's memory on MOUNTPOINT. A file below it is a segment of coherent shared memory: programs on any node \
-open and mmap it, and loads, stores, read and write behave as they do between processes of one machine.
+Mounts a cluster's memory on MOUNTPOINT. Each file is a coherent shared memory segment that processes on \
+any node can open and mmap. Loads, stores, read and write behave as they do on a single machine.
 
-Without a command word, scifs mounts. It returns when the mount serves, and goes on in the background until it is unmounted \
-(umount MOUNTPOINT). SOURCE is a member of the cluster to join (HOST or HOST:PORT); `scifs`, `none` or nothing at all founds a \
-cluster. mount(8) calls it in this way: mount -t fuse scifs /dsm";
+Without a subcommand, scifs mounts the file system, returns once it is ready, and keeps running in the \
+background until it is unmounted. SOURCE is a cluster member to join (HOST or HOST:PORT). If SOURCE is \
+omitted, `scifs` or `none` and there is no join= option, a new cluster is created. scifs can also be run \
+through mount(8): mount -t fuse scifs /dsm";
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  A cluster of one, in memory, without any set-up:
+  Mount a single-node cluster, with no configuration:
     scifs /dsm                             or: mount -t fuse scifs /dsm
     scifs status /dsm
     umount /dsm
 
-  Three nodes on this machine, to try things:
+  Try three nodes on this machine:
     scifs dev up --nodes 3 /tmp/dsm        mounted at /tmp/dsm/n1, n2 and n3
     echo hello > /tmp/dsm/n1/greeting; cat /tmp/dsm/n3/greeting
     scifs stat /tmp/dsm/n2/greeting
     scifs dev down /tmp/dsm
 
-  Across machines, nodes share a secret (copy the file to each):
+  Connect several machines (copy the secret to each of them):
     head -c 32 /dev/urandom > /etc/scifs.secret; chmod 600 /etc/scifs.secret
-    ant#  scifs /dsm -o listen=10.0.0.1:7000,memory=8G,secret=/etc/scifs.secret
-    bee#  scifs 10.0.0.1:7000 /dsm -o listen=10.0.0.2:7000,memory=8G,secret=/etc/scifs.secret
+    n1#  scifs /dsm -o listen=10.0.0.1:7000,memory=8G,secret=/etc/scifs.secret
+    n2#  scifs 10.0.0.1:7000 /dsm -o listen=10.0.0.2:7000,memory=8G,secret=/etc/scifs.secret
 
-  A segment at an address that is the same on every node:
+  Create a segment that has the same address on every node:
     scifs create /dsm/heap --size 1T
     scifs stat /dsm/heap
 
-  A program that maps files of a mount, by the fast path:
-    scifs exec -- python3 job.py /dsm/heap   (--verbose says what each mapping gets)";
+  Run a program on the fast path (--verbose shows which path each mapping uses):
+    scifs exec -- python3 job.py /dsm/heap";
 
 macro_rules! node_options {
     () => {
         "\
-Options of a node, for -o:
-  name=NAME             what people call the node (default: its machine's name and four letters)
-  listen=HOST:PORT      where members reach it (default: port 7000 of the address from which it reaches those that it joins,
-                        else of 127.0.0.1); not on loopback only with secret=
-  join=HOST:PORT        a member of the cluster to join; may be repeated. If the first of several is this node itself, it
-                        founds the cluster when no other answers, so all nodes can have the same list
-  fabric=tcp|verbs      how members talk (default: tcp); verbs needs rdma-core and a card, or soft-RoCE
-  memory=SIZE           what the node donates: 512M, 8G, 50% (default: 50% of the machine)
-  secret=FILE           what all nodes of the cluster know; the file has mode 600
-  config=FILE           a TOML file with the same names
-  spin_us=N             how long to poll for messages before sleeping (default: 200, 0 with one processor)
-  failure_timeout_ms=N  silence after which a member counts as dead; the same for all nodes (default: 2000)
-  voters=3|5            how many of the first members vote (default: 3)
-  metrics=HOST:PORT     offer metrics to Prometheus there, to whoever asks (default: nowhere)"
+Node options (-o):
+  name=NAME             node name (default: the host name plus four hex digits)
+  listen=HOST:PORT      listen address (default: port 7000 on the address that routes to the
+                        join= members, or on 127.0.0.1); requires secret= unless on loopback
+  join=HOST:PORT        member to join; may be repeated. All nodes can share one list: the
+                        first node in it creates the cluster if no other responds
+  fabric=tcp|verbs      transport (default: tcp); verbs needs rdma-core and an RDMA NIC or
+                        soft-RoCE
+  memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)
+  secret=FILE           file holding the cluster's shared secret, with mode 600
+  config=FILE           TOML file that uses these option names as keys
+  spin_us=N             time to busy-poll for messages before sleeping (default: 200, or 0
+                        on a single CPU)
+  failure_timeout_ms=N  time until an unresponsive member is declared dead; must be the same
+                        on all nodes (default: 2000)
+  voters=3|5            maximum number of voting members (default: 3)
+  metrics=HOST:PORT     serve Prometheus metrics, without authentication (default: off)"
     };
 }
 
@@ -62,45 +65,47 @@ pub(super) const MOUNT_OPTIONS: &str = concat!(
     node_options!(),
     "
 
-Options of a mount, for -o:
-  consistency=strict    what new files get (default: strict; lazy is not there yet)
-  allow_other           other users may use the mount too, as modes and owners allow
-  ro, nosuid, nodev, noexec, noatime, fsname=NAME, auto_unmount, and what fstab has for others
-                        (defaults, _netdev, nofail, user, x-...)
+Mount options (-o):
+  consistency=strict    consistency model of new files (lazy is not implemented yet)
+  allow_other           allow access by other users, subject to file permissions
+  ro, nosuid, nodev, noexec, noatime, fsname=NAME, auto_unmount
+                        as in mount(8) and fuse(8)
+  defaults, _netdev, nofail, user, x-...
+                        accepted for use in fstab
 "
 );
 
-/// The words of [`crate::exit::Exit::TABLE`], as help and manual page show them.
+/// Formats [`crate::exit::Exit::TABLE`] as a help section.
 pub(super) fn exit_codes() -> String {
     let rows =
         crate::exit::Exit::TABLE.iter().map(|(exit, meaning)| format!("  {:>2}  {meaning}\n", exit.code()));
     format!("Exit codes:\n{}", rows.collect::<String>())
 }
 
-/// Behind the options that `scifs --help` lists.
+/// Returns the text that follows the generated part of `scifs --help`.
 pub(super) fn after() -> String {
     format!("{MOUNT_OPTIONS}\n{EXAMPLES}\n\n{}", exit_codes().trim_end())
 }
 
 pub(super) const FSTAB: &str = "\
-A line of fstab, the same on all nodes of a cluster (n1 founds it if no other node runs):
+All nodes can use the same entry. Here, n1 creates the cluster if no other node is running:
   scifs  /dsm  fuse.scifs  join=n1,join=n2,join=n3,secret=/etc/scifs/secret,allow_other,_netdev,nofail  0 0";
 
 pub(super) const ATTRIBUTES: &str = "\
-  user.scifs.address      where every program can map the file: one address in the whole cluster
-  user.scifs.consistency  strict
-  user.scifs.home         the members that keep the directory of the file's pages (read only)
-  user.scifs.replicas     how many copies of its pages the cluster keeps in case a node dies: 1 is the page itself (read only)
-  user.scifs.stats        its pages in the whole cluster by state and by node (read only)
+user.scifs.address      the file's cluster-wide virtual address
+user.scifs.consistency  the consistency model: strict
+user.scifs.home         the nodes holding the coherence directory for its pages (read-only)
+user.scifs.replicas     copies kept of each page; 1 means no redundancy (read-only)
+user.scifs.stats        cluster-wide page counts, by state and by node (read-only)
 The first two can be set while the file is empty.";
 
 pub(super) const ENVIRONMENT: &str = "\
-  SCIFS_LOG          what is logged: a level (error, warn, info, debug, trace), or warn,scios::verbs=debug
-  SCIFS_RUNTIME_DIR  the folder of the control sockets, instead of the one below
-  SCIFS_MOUNT        the mount that libscifs asks where no mapped file says which
-  SCIFS_PRELOAD      the library that scifs exec loads into the program, if it isn't found
-  NOTIFY_SOCKET      where systemd is told that the node serves, and that it stops";
+SCIFS_LOG          log level (error, warn, info, debug, trace) or filter (warn,scios::verbs=debug)
+SCIFS_RUNTIME_DIR  overrides the directory for control sockets and logs
+SCIFS_MOUNT        the mount that libscifs uses for calls not tied to a mapped file
+SCIFS_PRELOAD      overrides the path of the library that scifs exec preloads
+NOTIFY_SOCKET      the socket for systemd readiness and shutdown notifications";
 
 pub(super) const FILES: &str = "\
-  /run/scifs/NAME.sock           the control socket of a node; $XDG_RUNTIME_DIR/scifs for users other than root
-  /run/scifs/NAME.log            the log of a node in the background, where there is no syslog or journal";
+/run/scifs/NAME.sock  a node's control socket (in $XDG_RUNTIME_DIR/scifs for non-root users)
+/run/scifs/NAME.log   a background node's log, if syslog and the journal are unavailable";

@@ -1,15 +1,15 @@
-//! `scifs leave`: an orderly good-bye, of a node with a mount or without.
+//! `scifs leave`: gracefully removes a local node, with or without a mount, from its cluster.
 
-use super::{CliError, ask};
+use super::{CliError, query};
 
-/// Have a node of this machine unmount, leave its cluster in an orderly way, and end
+/// Tell a local node to unmount, leave its cluster gracefully and exit
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The node's name, its mountpoint, or the path of its control socket
+    /// Node name, mountpoint or control socket path
     node: String,
 }
 
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
-    let answer = ask::ask(Some(&args.node), "leave")?;
-    CliError::of_leaving(answer["orderly"] != true, answer["lost"] == true)
+    let response = query::request_node(Some(&args.node), "leave")?;
+    CliError::check_leave(response["orderly"] != true, response["lost"] == true)
 }

@@ -1,4 +1,4 @@
-//! `scifs manual`: the manual page scifs(8), from the definitions that the command line is read by.
+//! `scifs manual`: generates scifs(8) from the clap definitions.
 
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
@@ -12,7 +12,7 @@ pub(super) struct Args {}
 
 pub(super) fn run() -> Result<(), CliError> {
     let page = page().map_err(|error| {
-        CliError::Control(ControlError::Answer { request: "manual".into(), what: error.to_string() })
+        CliError::Control(ControlError::Request { request: "manual".into(), reason: error.to_string() })
     })?;
     print(&String::from_utf8_lossy(&page));
     Ok(())
@@ -28,14 +28,14 @@ fn page() -> std::io::Result<Vec<u8>> {
     man.render_description_section(&mut page)?;
     man.render_options_section(&mut page)?;
     section("MOUNT OPTIONS", help::MOUNT_OPTIONS).to_writer(&mut page)?;
-    commands(command, &mut page)?;
+    render_commands(command, &mut page)?;
     for (title, text) in [
-        ("EXAMPLES", below_title(help::EXAMPLES)),
+        ("EXAMPLES", strip_heading(help::EXAMPLES)),
         ("FSTAB", help::FSTAB),
         ("EXTENDED ATTRIBUTES", help::ATTRIBUTES),
         ("ENVIRONMENT", help::ENVIRONMENT),
         ("FILES", help::FILES),
-        ("EXIT STATUS", below_title(&help::exit_codes())),
+        ("EXIT STATUS", strip_heading(&help::exit_codes())),
         ("SEE ALSO", "mount(8), fuse(8), fusermount3(1), systemd.mount(5)"),
     ] {
         section(title, text).to_writer(&mut page)?;
@@ -55,12 +55,12 @@ fn synopsis() -> Roff {
     roff
 }
 
-/// The page has titles of its own.
-fn below_title(text: &str) -> &str {
+/// Removes the first line of a help section, since the manual page adds its own heading.
+fn strip_heading(text: &str) -> &str {
     text.split_once('\n').map_or(text, |(_, rest)| rest)
 }
 
-/// Text whose lines stay as they are, but for what all of them are indented by.
+/// Renders a preformatted section with its common indentation removed.
 fn section(title: &str, text: &str) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", [title]);
@@ -74,21 +74,21 @@ fn section(title: &str, text: &str) -> Roff {
     roff
 }
 
-fn commands(mut command: clap::Command, page: &mut Vec<u8>) -> std::io::Result<()> {
+fn render_commands(mut command: clap::Command, page: &mut Vec<u8>) -> std::io::Result<()> {
     command.build();
     let mut heading = Roff::new();
     heading.control("SH", ["COMMANDS"]);
     heading.to_writer(page)?;
     for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
-        one_command(sub, page)?;
+        render_command(sub, page)?;
     }
     Ok(())
 }
 
-fn one_command(command: &clap::Command, page: &mut Vec<u8>) -> std::io::Result<()> {
-    let deeper: Vec<_> = command.get_subcommands().filter(|sub| !sub.is_hide_set()).collect();
-    if !deeper.is_empty() {
-        return deeper.into_iter().try_for_each(|sub| one_command(sub, page));
+fn render_command(command: &clap::Command, page: &mut Vec<u8>) -> std::io::Result<()> {
+    let subcommands: Vec<_> = command.get_subcommands().filter(|sub| !sub.is_hide_set()).collect();
+    if !subcommands.is_empty() {
+        return subcommands.into_iter().try_for_each(|sub| render_command(sub, page));
     }
     let mut command = command.clone();
     let mut roff = Roff::new();

@@ -1,7 +1,7 @@
-//! The command line: one module a subcommand; without one it mounts. Whatever goes wrong ends in one sentence on stderr
-//! and one of the exit codes of [`Exit`].
+//! The command line, with one module per subcommand. Without a subcommand, `scifs` mounts.
+//!
+//! Every failure is reported as one line on stderr and an [`Exit`] code.
 
-mod ask;
 mod completions;
 mod create;
 mod dev;
@@ -13,9 +13,10 @@ mod manual;
 mod mount;
 mod node;
 mod process;
-mod serving;
+mod query;
 mod show;
 mod stat;
+mod supervisor;
 mod umount;
 
 use std::io::Write;
@@ -24,7 +25,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::exit::Exit;
 use crate::vm::keeper;
-use error::CliError;
+use error::{CliError, CommandError};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -47,40 +48,40 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Umount(umount::Args),
-    Status(ask::StatusArgs),
+    Status(query::StatusArgs),
     Stat(stat::Args),
     Create(create::Args),
     Exec(exec::Args),
-    Ping(ask::PingArgs),
+    Ping(query::PingArgs),
     Leave(leave::Args),
     Node(node::Args),
-    /// Run a cluster of several nodes on this machine, to try things
+    /// Manage a development cluster on this machine
     #[command(subcommand)]
     Dev(dev::Command),
     Completions(completions::Args),
     Manual(manual::Args),
     #[command(hide = true)]
     Guard(mount::GuardArgs),
-    /// Stand in for a daemon that has ended, until the last program that shared its memory has
+    /// Run the crash guard, which makes fast-path mappings raise SIGBUS after the daemon exits
     #[command(hide = true)]
     Keeper,
 }
 
-/// The whole command line as clap sees it.
+/// Builds the complete clap command.
 fn command() -> clap::Command {
     Cli::command()
         .after_long_help(help::after())
-        .after_help("scifs --help has the options and examples; scifs COMMAND --help is about one command")
+        .after_help("See scifs --help for mount options and examples, or scifs COMMAND --help.")
 }
 
-/// Runs the command that the process was started with.
+/// Parses the process arguments and runs the selected command.
 pub fn run() -> Exit {
     let parsed = command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => {
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Success };
-            // Nothing is left to try when even this can't be printed.
+            // A failure to print cannot be reported anywhere.
             let _ = error.print();
             return exit;
         }
@@ -88,46 +89,42 @@ pub fn run() -> Exit {
     let result = match cli.command {
         None => mount::run(cli.mount),
         Some(Command::Umount(args)) => umount::run(&args),
-        Some(Command::Status(args)) => ask::status(&args),
+        Some(Command::Status(args)) => query::status(&args),
         Some(Command::Stat(args)) => stat::run(&args),
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
-        Some(Command::Ping(args)) => ask::ping(&args),
+        Some(Command::Ping(args)) => query::ping(&args),
         Some(Command::Leave(args)) => leave::run(&args),
         Some(Command::Node(args)) => node::run(&args),
         Some(Command::Dev(command)) => dev::run(&command),
         Some(Command::Completions(args)) => completions::run(&args),
         Some(Command::Manual(_)) => manual::run(),
         Some(Command::Guard(args)) => mount::guard(&args),
-        Some(Command::Keeper) => keep(),
+        Some(Command::Keeper) => keeper::run().map_err(CliError::Keeper),
     };
     match result {
         Ok(()) => Exit::Success,
         Err(error) => {
-            // Nobody can be told if this fails.
+            // A failure to print cannot be reported anywhere.
             let _ = writeln!(std::io::stderr(), "scifs: {error}");
             error.exit()
         }
     }
 }
 
-fn keep() -> Result<(), CliError> {
-    keeper::run().map_err(CliError::Keeper)
-}
-
-/// What a command prints, as the last thing it does. A reader that has seen enough (`| head`) is no error.
+/// Prints command output. Ignores a broken pipe (as with `| head`) and exits on any other error.
 fn print(text: &str) {
     let mut output = std::io::stdout();
     let written = writeln!(output, "{}", text.trim_end()).and_then(|()| output.flush());
     if let Err(error) = written
         && error.kind() != std::io::ErrorKind::BrokenPipe
     {
-        eprintln!("scifs: cannot write the answer: {error}");
+        eprintln!("scifs: cannot write to stdout: {error}");
         std::process::exit(Exit::Failed.code().into());
     }
 }
 
-/// Names of every subcommand, to tell a mistyped one from the source of a mount.
+/// Returns all subcommand names, for typo suggestions.
 fn command_names() -> Vec<String> {
     Cli::command().get_subcommands().map(|command| command.get_name().to_owned()).collect()
 }
@@ -137,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definitions_are_sound_and_every_command_explains_itself() {
+    fn definitions_are_valid_and_every_command_has_help() {
         command().debug_assert();
         for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
             assert!(command.get_about().is_some(), "{}", command.get_name());
@@ -150,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_mount_passes_is_a_mount_and_a_word_is_a_command() {
+    fn distinguishes_mount_arguments_from_subcommands() {
         let parse = |line: &str| Cli::try_parse_from(line.split(' ')).unwrap();
         for line in ["scifs /dsm -o rw,dev,suid", "scifs n1:7000 /dsm -o rw,dev,suid", "scifs -f -d /dsm"] {
             assert!(parse(line).command.is_none(), "{line}");

@@ -1,35 +1,35 @@
-//! `scifs node`: a member of the cluster without a mount. It donates memory, and votes if it is among the first.
+//! `scifs node`: runs a cluster member without a mount. It donates memory and may be a voter.
 
 use std::io::Write;
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::serving::{Serving, Surroundings, node_config};
+use super::supervisor::{RunningNode, Supervisor, node_config};
 use super::{CliError, help};
 use crate::daemon::Donor;
 use crate::daemon::notify;
 use crate::options::Options;
 use scios::node::Node;
 
-/// Be a member of a cluster, without a mount: donate memory
+/// Run a node that donates memory without mounting
 ///
-/// Runs in the foreground until it is told to leave (Ctrl-C, SIGTERM or `scifs leave NAME`). Without options it founds
-/// a cluster of its own; with join= it becomes a member of the one that the named node belongs to.
+/// Runs in the foreground until stopped by Ctrl-C, SIGTERM or `scifs leave NAME`. Creates a new cluster
+/// unless a member to join is given.
 #[derive(Debug, clap::Args)]
 #[command(after_help = help::NODE_OPTIONS)]
 pub(super) struct Args {
-    /// A member to join, as HOST[:PORT]; the same as -o join=
+    /// Member to join, as HOST[:PORT] (same as -o join=)
     member: Option<String>,
-    /// Options, separated by commas; may be given several times
+    /// Comma-separated options; may be repeated
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,
-    /// Log everything to stderr
+    /// Enable debug logging to stderr
     #[arg(short)]
     debug: bool,
 }
 
-impl Serving for Donor {
+impl RunningNode for Donor {
     fn node(&self) -> &Node {
         Donor::node(self)
     }
@@ -43,17 +43,17 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     let options = Options::load(&args.options, args.member.as_deref())?;
     let config = node_config(&options)?;
     scios::logging::init(args.debug)?;
-    let mut around = Surroundings::begin(&config.name)?;
+    let mut supervisor = Supervisor::start(&config.name)?;
     let donor = Arc::new(Donor::start(config)?);
-    around.serve(&donor, options.metrics.as_ref())?;
+    supervisor.serve(&donor, options.metrics.as_ref())?;
     announce(Donor::node(&donor));
-    let why = around.wait();
+    let reason = supervisor.wait();
     notify::stopping();
-    let orderly = donor.leave();
-    around.end(why, orderly)
+    let outcome = donor.leave();
+    supervisor.shutdown(reason, outcome)
 }
 
-/// Tells whoever started it that it is a member. Scripts wait for this line.
+/// Reports readiness to systemd and on stdout. Scripts wait for this line.
 fn announce(node: &Node) {
     let status = node.status();
     let line = format!(
@@ -65,6 +65,6 @@ fn announce(node: &Node) {
         status.name,
     );
     notify::ready(&line);
-    // A closed stdout is no reason to stop a node.
+    // Keep running even if stdout is closed.
     let _ = writeln!(std::io::stdout(), "scifs: {line}");
 }

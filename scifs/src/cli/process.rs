@@ -1,4 +1,4 @@
-//! Processes that are not our children: whether they still run, and the wait for their end.
+//! Signals and waits for processes that are not children of this one.
 
 use std::time::{Duration, Instant};
 
@@ -6,19 +6,19 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 
-/// A process, told from a later one of the same number by the time it was started.
+/// Identifies a process by PID and start time, to guard against PID reuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Process {
     pid: u32,
-    /// As the kernel counts it, since boot.
+    /// The start time in clock ticks since boot.
     started_ticks: u64,
 }
 
 impl Process {
-    /// The process of that number, if there is one that hasn't ended.
-    pub(super) fn of(pid: u32) -> Option<Self> {
+    /// Looks up a live process. Zombies count as exited.
+    pub(super) fn from_pid(pid: u32) -> Option<Self> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name in parentheses can have anything in it.
+        // The command name may itself contain spaces and parentheses.
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
         let state = fields.next()?;
         let started_ticks = fields.nth(18)?.parse().ok()?;
@@ -29,39 +29,40 @@ impl Process {
         self.pid
     }
 
-    pub(super) fn runs(self) -> bool {
-        Self::of(self.pid) == Some(self)
+    pub(super) fn is_running(self) -> bool {
+        Self::from_pid(self.pid) == Some(self)
     }
 
-    /// True when it has ended within that time.
-    pub(super) fn wait(self, at_most: Duration) -> bool {
-        let deadline = Instant::now() + at_most;
-        let Some(pid) = self.number() else { return true };
-        let Ok(file) = pidfd_open(pid, PidfdFlags::empty()) else { return !self.runs() };
+    /// Waits for the process to exit. Returns `false` on timeout.
+    pub(super) fn wait(self, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
+        let Some(pid) = self.typed_pid() else { return true };
+        let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty()) else { return !self.is_running() };
         loop {
-            if !self.runs() {
+            if !self.is_running() {
                 return true;
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            let left = Timespec { tv_sec: left.as_secs() as i64, tv_nsec: i64::from(left.subsec_nanos()) };
-            match poll(&mut [PollFd::new(&file, PollFlags::IN)], Some(&left)) {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let remaining =
+                Timespec { tv_sec: remaining.as_secs() as i64, tv_nsec: i64::from(remaining.subsec_nanos()) };
+            match poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&remaining)) {
                 Ok(0) => return false,
                 Ok(_) => return true,
                 Err(Errno::INTR) => {}
-                Err(_) => return !self.runs(),
+                Err(_) => return !self.is_running(),
             }
         }
     }
 
-    /// Sends a signal, unless it has ended.
+    /// Sends a signal if the process is still running.
     pub(super) fn signal(self, signal: Signal) {
-        if let Some(pid) = self.number().filter(|_| self.runs()) {
-            // It may end just now.
+        if let Some(pid) = self.typed_pid().filter(|_| self.is_running()) {
+            // The process may have exited since the check.
             let _ = kill_process(pid, signal);
         }
     }
 
-    fn number(self) -> Option<Pid> {
+    fn typed_pid(self) -> Option<Pid> {
         i32::try_from(self.pid).ok().and_then(Pid::from_raw)
     }
 }
@@ -72,15 +73,15 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[test]
-    fn a_process_is_waited_for_and_not_mistaken_for_another() {
+    fn waits_for_exit_and_detects_pid_reuse() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        let process = Process::of(child.id()).unwrap();
-        assert!(process.runs() && !process.wait(Duration::ZERO));
+        let process = Process::from_pid(child.id()).unwrap();
+        assert!(process.is_running() && !process.wait(Duration::ZERO));
         let other = Process { started_ticks: process.started_ticks + 1, ..process };
-        assert!(!other.runs() && other.wait(Duration::ZERO));
+        assert!(!other.is_running() && other.wait(Duration::ZERO));
         process.signal(Signal::TERM);
-        assert!(process.wait(Duration::from_secs(60)), "also before its parent has asked how it ended");
+        assert!(process.wait(Duration::from_secs(60)), "a zombie counts as exited");
         child.wait().unwrap();
-        assert_eq!(Process::of(child.id()), None);
+        assert_eq!(Process::from_pid(child.id()), None);
     }
 }

@@ -1,10 +1,10 @@
-//! Answers of a node, for people.
+//! Formats control socket responses as human-readable text.
 
 use std::fmt::Write;
 
 use serde_json::Value;
 
-/// Bytes with the unit that leaves one to four digits.
+/// Formats a byte count with a binary unit.
 fn bytes(count: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut value = count as f64;
@@ -20,29 +20,29 @@ pub(super) fn optional_bytes(value: &Value) -> String {
     value.as_u64().map_or_else(|| "?".into(), bytes)
 }
 
-pub(super) fn word(value: &Value) -> &str {
+pub(super) fn optional_str(value: &Value) -> &str {
     value.as_str().unwrap_or("?")
 }
 
 pub(super) fn status(status: &Value) -> String {
     let mut text = String::new();
     let memory = &status["memory"];
-    let secured = if status["secret"] == true { "with a secret" } else { "without a secret" };
+    let authentication = if status["secret"] == true { "authenticated" } else { "no secret" };
     // Writing to a String cannot fail.
     let _ = writeln!(
         text,
-        "{} (member {}) at {} over {}, {secured}",
-        word(&status["name"]),
+        "{} (member {}) at {} over {}, {authentication}",
+        optional_str(&status["name"]),
         status["number"],
-        word(&status["address"]),
-        word(&status["fabric"]),
+        optional_str(&status["address"]),
+        optional_str(&status["fabric"]),
     );
     let _ = writeln!(
         text,
         "cluster {}, view {}, {}",
-        word(&status["cluster"]),
+        optional_str(&status["cluster"]),
         status["epoch"],
-        word(&status["standing"]),
+        optional_str(&status["standing"]),
     );
     if let Some(problem) = status["no_quorum"].as_str() {
         let _ = writeln!(text, "NO QUORUM: {problem}");
@@ -63,8 +63,8 @@ pub(super) fn status(status: &Value) -> String {
     );
     for member in status["members"].as_array().map(Vec::as_slice).unwrap_or_default() {
         let role = match (member["leads"] == true, member["votes"] == true) {
-            (true, _) => "leads",
-            (false, true) => "votes",
+            (true, _) => "leader",
+            (false, true) => "voter",
             (false, false) => "",
         };
         let load =
@@ -73,8 +73,8 @@ pub(super) fn status(status: &Value) -> String {
             text,
             "{:>3}  {:<20} {:<24} {:>10} {:>10} {load:>5}  {role}",
             member["number"].as_u64().unwrap_or_default(),
-            word(&member["name"]),
-            word(&member["address"]),
+            optional_str(&member["name"]),
+            optional_str(&member["address"]),
             optional_bytes(&member["memory_bytes"]),
             optional_bytes(&member["free_bytes"]),
         );
@@ -84,14 +84,14 @@ pub(super) fn status(status: &Value) -> String {
 
 fn mount(mount: &Value, text: &mut String) {
     let Value::Object(fields) = mount else { return };
-    let _ = write!(text, "mounted on {}", word(&mount["mountpoint"]));
+    let _ = write!(text, "mounted on {}", optional_str(&mount["mountpoint"]));
     for (name, value) in fields.iter().filter(|(_, value)| value.is_u64()) {
         let _ = write!(text, ", {} {value}", name.replace('_', " "));
     }
     text.push('\n');
 }
 
-/// How many requests of the kernel there were, of all kinds together, if the node counts them.
+/// Appends the total number of FUSE requests, if the node has a mount.
 fn requests(metrics: &Value, text: &mut String) {
     let families = metrics["families"].as_array().map(Vec::as_slice).unwrap_or_default();
     for family in families.iter().filter(|family| family["name"] == REQUESTS) {
@@ -101,7 +101,7 @@ fn requests(metrics: &Value, text: &mut String) {
     }
 }
 
-/// What the mount calls the histogram of its requests.
+/// The name of the FUSE request latency histogram.
 const REQUESTS: &str = "scifs_fuse_request_ns";
 
 fn count(series: &Value) -> Option<u64> {
@@ -109,10 +109,10 @@ fn count(series: &Value) -> Option<u64> {
     value.as_u64().or_else(|| value["count"].as_u64()).or_else(|| value["Histogram"]["count"].as_u64())
 }
 
-pub(super) fn round_trips(answer: &Value) -> String {
+pub(super) fn round_trips(response: &Value) -> String {
     let mut text = format!("{:<20} {:>12} {:>12}\n", "member", "empty", "4 KiB page");
-    for trip in answer["round_trips"].as_array().map(Vec::as_slice).unwrap_or_default() {
-        let name = word(&trip["member"]);
+    for trip in response["round_trips"].as_array().map(Vec::as_slice).unwrap_or_default() {
+        let name = optional_str(&trip["member"]);
         let _ = match trip["error"].as_str() {
             Some(error) => writeln!(text, "{name:<20} {error}"),
             None => writeln!(
@@ -132,7 +132,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn sizes_have_the_unit_that_suits_them() {
+    fn formats_sizes_with_binary_units() {
         assert_eq!(bytes(0), "0 B");
         assert_eq!(bytes(1023), "1023 B");
         assert_eq!(bytes(1536), "1.5 KiB");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_lacks_everything_is_still_shown() {
+    fn tolerates_missing_fields() {
         assert!(status(&json!({})).contains('?'));
         assert!(round_trips(&json!({})).contains("member"));
     }

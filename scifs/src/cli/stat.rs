@@ -1,5 +1,5 @@
-//! `scifs stat`: what the cluster knows of a file. All of it comes through extended attributes of the mounted file, so it
-//! works wherever the file can be reached, in containers too.
+//! `scifs stat`: shows a file's cluster-wide state. It reads only extended attributes, so it also works in
+//! containers without access to the control socket.
 
 use std::fmt::Write;
 use std::io;
@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use serde_json::{Map, Value, json};
 
-use super::{CliError, print, show};
+use super::{CliError, CommandError, print, show};
 use crate::daemon::control::mounts;
 use crate::exit::Exit;
 
-/// Show where a file of a mount lies: address, consistency, home, replicas, pages by state
+/// Show a file's address, consistency model, home nodes, replicas and page states
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     file: PathBuf,
@@ -27,21 +27,21 @@ pub(crate) enum StatError {
     #[error("{path}: {source}")]
     File { path: PathBuf, source: io::Error },
     #[error("{path} is not on a SciFS mount")]
-    NotOurs { path: PathBuf },
-    #[error("{path} has no attribute {name}: {source}")]
+    NotScifs { path: PathBuf },
+    #[error("cannot read attribute {name} of {path}: {source}")]
     Attribute { path: PathBuf, name: &'static str, source: io::Error },
 }
 
-impl StatError {
-    pub(crate) fn exit(&self) -> Exit {
+impl CommandError for StatError {
+    fn exit(&self) -> Exit {
         match self {
-            Self::File { .. } | Self::NotOurs { .. } => Exit::Usage,
+            Self::File { .. } | Self::NotScifs { .. } => Exit::Usage,
             Self::Attribute { .. } => Exit::Failed,
         }
     }
 }
 
-/// The attributes, and what they are called here.
+/// Output keys and the extended attributes that they come from.
 const ATTRIBUTES: [(&str, &str); 5] = [
     ("address", "user.scifs.address"),
     ("consistency", "user.scifs.consistency"),
@@ -50,43 +50,43 @@ const ATTRIBUTES: [(&str, &str); 5] = [
     ("stats", "user.scifs.stats"),
 ];
 
-/// The longest value that is read; the attributes above are all far shorter.
+/// The kernel's limit on the size of an attribute value.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
-    let about = gather(&args.file)?;
-    print(&if args.json { format!("{about:#}") } else { table(&about) });
+    let info = read_info(&args.file)?;
+    print(&if args.json { format!("{info:#}") } else { table(&info) });
     Ok(())
 }
 
-fn gather(path: &Path) -> Result<Value, StatError> {
+fn read_info(path: &Path) -> Result<Value, StatError> {
     let file = |source| StatError::File { path: path.into(), source };
     let metadata = std::fs::metadata(path).map_err(file)?;
-    let ours = mounts::around(&path.canonicalize().map_err(file)?).map_err(file)?;
-    let mounted = ours.ok_or_else(|| StatError::NotOurs { path: path.into() })?;
-    let mut about = Map::new();
-    about.insert("path".into(), path.to_string_lossy().into());
-    about.insert("mountpoint".into(), mounted.point.to_string_lossy().into());
-    about.insert("inode".into(), metadata.ino().into());
-    about.insert("size_bytes".into(), metadata.len().into());
-    // A folder has neither address nor pages.
+    let mounted = mounts::containing(&path.canonicalize().map_err(file)?).map_err(file)?;
+    let mounted = mounted.ok_or_else(|| StatError::NotScifs { path: path.into() })?;
+    let mut info = Map::new();
+    info.insert("path".into(), path.to_string_lossy().into());
+    info.insert("mountpoint".into(), mounted.mountpoint.to_string_lossy().into());
+    info.insert("inode".into(), metadata.ino().into());
+    info.insert("size_bytes".into(), metadata.len().into());
+    // Only regular files have these attributes.
     for (key, name) in ATTRIBUTES.into_iter().filter(|_| metadata.is_file()) {
         match attribute(path, name) {
             Ok(text) => {
-                about.insert(key.into(), value(key, &text));
+                info.insert(key.into(), value(key, &text));
             }
             Err(Errno::NODATA | Errno::NOTSUP) => {
-                about.insert(key.into(), Value::Null);
+                info.insert(key.into(), Value::Null);
             }
             Err(errno) => {
                 return Err(StatError::Attribute { path: path.into(), name, source: errno.into() });
             }
         }
     }
-    Ok(Value::Object(about))
+    Ok(Value::Object(info))
 }
 
-/// The text of an attribute.
+/// Reads an extended attribute as text.
 pub(super) fn attribute(path: &Path, name: &str) -> Result<String, Errno> {
     let mut bytes = vec![0; VALUE_BYTES_MAX];
     let length = rustix::fs::getxattr(path, name, &mut bytes)?;
@@ -94,7 +94,7 @@ pub(super) fn attribute(path: &Path, name: &str) -> Result<String, Errno> {
     Ok(String::from_utf8_lossy(&bytes).trim_end_matches(['\0', '\n']).to_owned())
 }
 
-/// Numbers and JSON as such; an address stays text, since JSON's readers round large numbers.
+/// Parses an attribute as JSON if possible. Addresses stay strings, since JSON parsers round large numbers.
 fn value(key: &str, text: &str) -> Value {
     match key {
         "address" | "consistency" => text.into(),
@@ -102,17 +102,17 @@ fn value(key: &str, text: &str) -> Value {
     }
 }
 
-fn table(about: &Value) -> String {
+fn table(info: &Value) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{name:<16} {value}");
     };
-    line("file", show::word(&about["path"]).into());
-    line("inode", about["inode"].to_string());
-    line("size", show::optional_bytes(&about["size_bytes"]));
+    line("file", show::optional_str(&info["path"]).into());
+    line("inode", info["inode"].to_string());
+    line("size", show::optional_bytes(&info["size_bytes"]));
     for (key, _) in ATTRIBUTES {
-        match &about[key] {
+        match &info[key] {
             Value::Null => {}
             Value::Object(fields) => {
                 for (name, value) in fields {
@@ -120,13 +120,13 @@ fn table(about: &Value) -> String {
                         Value::Object(nodes) if name == "nodes" => {
                             nodes.iter().for_each(|(node, value)| line(&format!("on {node}"), plain(value)));
                         }
-                        // Mostly nobody.
+                        // Omit empty lists, such as that of unresponsive nodes.
                         Value::Array(items) if items.is_empty() => {}
                         value => line(&name.replace('_', " "), plain(value)),
                     }
                 }
             }
-            // There is no home as long as nobody has touched the file.
+            // An untouched file has no home nodes; print a dash.
             value => {
                 let text = plain(value);
                 line(key, if text.is_empty() { "-".into() } else { text });
@@ -136,7 +136,7 @@ fn table(about: &Value) -> String {
     text
 }
 
-/// A value as people read it.
+/// Formats a JSON value without quotes or brackets.
 fn plain(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -155,26 +155,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_elsewhere_is_refused_and_a_missing_one_is_named() {
-        let here = std::env::current_exe().unwrap();
-        assert!(matches!(gather(&here), Err(StatError::NotOurs { .. })));
-        let error = gather(Path::new("/nonexistent/file")).unwrap_err();
+    fn rejects_missing_files_and_other_file_systems() {
+        let executable = std::env::current_exe().unwrap();
+        assert!(matches!(read_info(&executable), Err(StatError::NotScifs { .. })));
+        let error = read_info(Path::new("/nonexistent/file")).unwrap_err();
         assert!(error.to_string().contains("/nonexistent/file") && error.exit() == Exit::Usage);
     }
 
     #[test]
-    fn what_the_attributes_say_is_shown_to_people() {
-        let about = json!({
+    fn formats_attributes_as_a_table() {
+        let info = json!({
             "path": "/dsm/a", "inode": 7, "size_bytes": 1u64 << 40, "home": null,
             "address": value("address", "0x200000000000"),
             "stats": value("stats", r#"{"pages": {"exclusive": 1, "shared": 2}, "homes": ["ant", "bee"], "nodes": {"ant": {"home": 3}}, "silent": []}"#),
             "replicas": value("replicas", "0"), "consistency": value("consistency", "strict"),
         });
-        let text = table(&about);
-        for words in
+        let text = table(&info);
+        for expected in
             ["1.0 TiB", "0x200000000000", "exclusive 1, shared 2", "ant, bee", "strict", "replicas         0"]
         {
-            assert!(text.contains(words), "{words}: {text}");
+            assert!(text.contains(expected), "{expected}: {text}");
         }
         assert!(text.contains("on ant           home 3") && !text.contains("silent"), "{text}");
     }

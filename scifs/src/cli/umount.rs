@@ -1,4 +1,4 @@
-//! `scifs umount`: like umount(8), and waits until the node has left its cluster.
+//! `scifs umount`: like umount(8), but also waits for the node to leave its cluster.
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
-use super::CliError;
 use super::process::Process;
+use super::{CliError, CommandError};
 use crate::daemon::control;
 use crate::daemon::control::mounts;
 use crate::exit::Exit;
@@ -19,39 +19,35 @@ use crate::tools;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     mountpoint: PathBuf,
-    /// Also while files are open: take the mount out of sight at once; who has files open gets errors
+    /// Detach the mount immediately, even if files are still open
     #[arg(short, long)]
     lazy: bool,
 }
 
-/// Longer than an orderly leave of a cluster takes that has lost its majority, with the default timeout.
-const LEAVE_WAIT: Duration = Duration::from_secs(30);
+/// Long enough for a node to leave a cluster that has lost its quorum, at the default failure timeout.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whoever looks at a terminal is told after that time that it's still going on.
+/// The delay before printing a progress message on a terminal.
 const PROGRESS_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UmountError {
     #[error("{path} is not a SciFS mount; see: scifs status")]
     NotMounted { path: PathBuf },
-    #[error(
-        "{path} is in use; see who uses it with: fuser -vm {path}; or unmount with: scifs umount --lazy {path}"
-    )]
+    #[error("{path} is in use; list its users with `fuser -vm {path}`, or run `scifs umount --lazy {path}`")]
     InUse { path: PathBuf },
     #[error("cannot unmount {path}: {source}")]
     Refused { path: PathBuf, source: io::Error },
-    #[error("fusermount3 did not unmount {path}: {said}")]
-    Helper { path: PathBuf, said: String },
-    #[error(
-        "cannot run fusermount3, which unmounts for users other than root: {0}; install the package fuse3"
-    )]
+    #[error("fusermount3 failed to unmount {path}: {stderr}")]
+    Helper { path: PathBuf, stderr: String },
+    #[error("cannot run fusermount3, which non-root users need to unmount: {0}; install the fuse3 package")]
     NoHelper(io::Error),
-    #[error("{path} is unmounted, but its node (process {pid}) has not ended within {} s; see its log", LEAVE_WAIT.as_secs())]
-    StillRuns { path: PathBuf, pid: u32 },
+    #[error("unmounted {path}, but its node (PID {pid}) did not exit within {} s; check its log", LEAVE_TIMEOUT.as_secs())]
+    StillRunning { path: PathBuf, pid: u32 },
 }
 
-impl UmountError {
-    pub(crate) fn exit(&self) -> Exit {
+impl CommandError for UmountError {
+    fn exit(&self) -> Exit {
         match self {
             Self::NotMounted { .. } => Exit::Usage,
             Self::NoHelper(_) => Exit::System,
@@ -61,47 +57,48 @@ impl UmountError {
 }
 
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
-    let mounted = mounts::ours_at(&args.mountpoint)
-        .map_err(CliError::Table)?
+    let mounted = mounts::scifs_at(&args.mountpoint)
+        .map_err(CliError::MountTable)?
         .ok_or_else(|| UmountError::NotMounted { path: args.mountpoint.clone() })?;
     let socket = mounts::socket_of(&mounted);
-    let node = socket.as_deref().and_then(control::pid_of).and_then(Process::of);
+    let node = socket.as_deref().and_then(control::pid_of).and_then(Process::from_pid);
     let flags = if args.lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
-    unmount(&mounted.point, flags)?;
-    // With --lazy it stays as long as files are open.
+    unmount(&mounted.mountpoint, flags)?;
+    // After a lazy unmount the node stays until the last file is closed, so do not wait for the outcome.
     let lost =
         socket.filter(|_| !args.lazy).is_some_and(|socket| has_lost_pages(&socket.display().to_string()));
     match node {
-        Some(node) if !has_left(node) => {
-            Err(UmountError::StillRuns { path: mounted.point, pid: node.pid() }.into())
+        Some(node) if !wait_for_exit(node) => {
+            Err(UmountError::StillRunning { path: mounted.mountpoint, pid: node.pid() }.into())
         }
-        _ => CliError::of_leaving(false, lost),
+        _ => CliError::check_leave(false, lost),
     }
 }
 
-/// Listens until the node has left. One that has left already has nothing more to say.
+/// Polls for the leave outcome and returns whether data was lost. Returns `false` if the node has already
+/// exited.
 fn has_lost_pages(node: &str) -> bool {
-    let begun = Instant::now();
-    while begun.elapsed() < LEAVE_WAIT {
-        match control::ask(node, "how it left") {
-            Ok(answer) if answer["left"] == false => {}
-            answer => return answer.is_ok_and(|answer| answer["lost"] == true),
+    let start_time = Instant::now();
+    while start_time.elapsed() < LEAVE_TIMEOUT {
+        match control::request(node, "how it left") {
+            Ok(response) if response["left"] == false => {}
+            response => return response.is_ok_and(|response| response["lost"] == true),
         }
     }
     false
 }
 
-fn has_left(node: Process) -> bool {
+fn wait_for_exit(node: Process) -> bool {
     if node.wait(PROGRESS_AFTER) {
         return true;
     }
     if io::stderr().is_terminal() {
         eprintln!("scifs: unmounted; still waiting for the node to leave its cluster ...");
     }
-    node.wait(LEAVE_WAIT)
+    node.wait(LEAVE_TIMEOUT)
 }
 
-/// Takes the mount away at once, also while it is in use.
+/// Detaches the mount immediately, even if it is in use.
 pub(super) fn detach(path: &Path) -> Result<(), UmountError> {
     unmount(path, UnmountFlags::DETACH)
 }
@@ -121,10 +118,10 @@ fn unmount(path: &Path, flags: UnmountFlags) -> Result<(), UmountError> {
         helper.arg("-z");
     }
     let output = helper.arg("--").arg(path).stdin(Stdio::null()).output().map_err(UmountError::NoHelper)?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     match output.status.success() {
         true => Ok(()),
-        false if said.contains("busy") => Err(UmountError::InUse { path: path.into() }),
-        false => Err(UmountError::Helper { path: path.into(), said }),
+        false if stderr.contains("busy") => Err(UmountError::InUse { path: path.into() }),
+        false => Err(UmountError::Helper { path: path.into(), stderr }),
     }
 }

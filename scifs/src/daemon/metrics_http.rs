@@ -1,7 +1,7 @@
-//! The metrics listener: `GET /metrics` over HTTP/1.1, in Prometheus' text format. It is there when `metrics=` is, and
-//! at exactly that address: numbers and the names of members are all that it tells, but it asks nobody who he is.
+//! A minimal HTTP/1.1 server for `GET /metrics`, enabled by the `metrics=` option.
 //!
-//! Bounded in everything: connections at a time, bytes of a request, and time, so that no client can hold it.
+//! It has no authentication and exposes only metric values and member names. Concurrent connections, request
+//! size and I/O time are all bounded.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
@@ -14,17 +14,17 @@ use scios::metrics::Registry;
 
 const CONNECTIONS_MAX: usize = 8;
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
-/// For reading the request and, again, for writing the answer.
+/// Applies separately to reading the request and writing the response.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot offer metrics at {address}: {source}; choose another metrics=HOST:PORT")]
+#[error("cannot serve metrics on {address}: {source}; choose another metrics=HOST:PORT")]
 pub struct MetricsError {
     address: String,
     source: io::Error,
 }
 
-/// Answers until it is dropped.
+/// Serves metrics until dropped.
 #[derive(Debug)]
 pub struct MetricsServer {
     address: SocketAddr,
@@ -47,7 +47,7 @@ impl MetricsServer {
         Ok(Self { address, stopping, thread: Some(thread) })
     }
 
-    /// Where it listens; the port is the kernel's choice when 0 was asked for.
+    /// Returns the bound address, including the assigned port if port 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -56,12 +56,12 @@ impl MetricsServer {
 impl Drop for MetricsServer {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::Release);
-        // The accept call returns for a connection; without one the thread ends with the process.
+        // Connect to wake the thread from `accept`. If that fails, leave it to exit with the process.
         if TcpStream::connect_timeout(&self.address, EXCHANGE_TIMEOUT).is_ok()
             && let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the metrics thread had panicked");
+            tracing::error!("the metrics thread panicked");
         }
     }
 }
@@ -75,8 +75,8 @@ fn serve(listener: &TcpListener, stopping: &AtomicBool, registry: &Arc<Registry>
         let mut stream = match stream {
             Ok(stream) => stream,
             Err(error) => {
-                // Out of file descriptors, for example; not a reason to spin.
-                tracing::warn!(%error, "a connection for metrics was lost");
+                // Back off, since errors such as EMFILE persist.
+                tracing::warn!(%error, "cannot accept a metrics connection");
                 std::thread::sleep(Duration::from_millis(100));
                 continue;
             }
@@ -88,15 +88,15 @@ fn serve(listener: &TcpListener, stopping: &AtomicBool, registry: &Arc<Registry>
         let (registry, done) = (Arc::clone(registry), Arc::clone(&busy));
         let work = move || {
             if let Err(error) = exchange(&mut stream, &registry) {
-                tracing::debug!(%error, "an exchange about metrics ended early");
+                tracing::debug!(%error, "metrics connection failed");
             }
-            // Before the connection closes: who was cut off may come again at once.
+            // Free the slot before closing, so that the client can reconnect immediately.
             done.fetch_sub(1, Ordering::AcqRel);
             drop(stream);
         };
         if let Err(error) = std::thread::Builder::new().name("metrics-reply".into()).spawn(work) {
             busy.fetch_sub(1, Ordering::AcqRel);
-            tracing::warn!(%error, "cannot start a thread for metrics");
+            tracing::warn!(%error, "cannot spawn a metrics thread");
         }
     }
 }
@@ -104,33 +104,33 @@ fn serve(listener: &TcpListener, stopping: &AtomicBool, registry: &Arc<Registry>
 fn exchange(stream: &mut TcpStream, registry: &Registry) -> io::Result<()> {
     stream.set_write_timeout(Some(EXCHANGE_TIMEOUT))?;
     let head = read_head(stream)?;
-    let (status, kind, body) = answer(&head, registry);
-    let text_bytes = body.len();
+    let (status, content_type, body) = respond(&head, registry);
+    let content_length = body.len();
     let with_body = !head.starts_with(b"HEAD ");
     write!(
         stream,
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {text_bytes}\r\nConnection: close\r\n\r\n{}",
+        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {content_length}\r\nConnection: close\r\n\r\n{}",
         if with_body { &body } else { "" },
     )?;
     stream.shutdown(Shutdown::Write)
 }
 
-/// The request up to its empty line. A body isn't read: nothing that is answered here has one.
+/// Reads the request line and headers. No supported request has a body.
 fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let deadline = Instant::now() + EXCHANGE_TIMEOUT;
     let mut head = Vec::new();
-    let mut part = [0; 1024];
+    let mut chunk = [0; 1024];
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        stream.set_read_timeout(Some(left))?;
-        let count = stream.read(&mut part)?;
+        stream.set_read_timeout(Some(remaining))?;
+        let count = stream.read(&mut chunk)?;
         if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        head.extend_from_slice(part.get(..count).unwrap_or_default());
+        head.extend_from_slice(chunk.get(..count).unwrap_or_default());
         if head.len() > REQUEST_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
@@ -141,21 +141,19 @@ fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 const PLAIN: &str = "text/plain; charset=utf-8";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-fn answer(head: &[u8], registry: &Registry) -> (&'static str, &'static str, String) {
+fn respond(head: &[u8], registry: &Registry) -> (&'static str, &'static str, String) {
     let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let line = String::from_utf8_lossy(line);
-    let mut words = line.split(' ');
-    let (method, target, version) = (words.next(), words.next(), words.next());
-    if !version.is_some_and(|version| version.starts_with("HTTP/1.")) || words.next().is_some() {
-        return ("400 Bad Request", PLAIN, "this speaks HTTP/1.1\n".into());
+    let mut fields = line.split(' ');
+    let (method, target, version) = (fields.next(), fields.next(), fields.next());
+    if !version.is_some_and(|version| version.starts_with("HTTP/1.")) || fields.next().is_some() {
+        return ("400 Bad Request", PLAIN, "expected an HTTP/1.x request\n".into());
     }
     let path = target.and_then(|target| target.split('?').next());
     match (method, path) {
-        (Some("GET" | "HEAD"), Some("/metrics")) => {
-            ("200 OK", OPENMETRICS, registry.snapshot().prometheus())
-        }
-        (Some("GET" | "HEAD"), _) => ("404 Not Found", PLAIN, "there is only /metrics\n".into()),
-        _ => ("405 Method Not Allowed", PLAIN, "there is only GET /metrics\n".into()),
+        (Some("GET" | "HEAD"), Some("/metrics")) => ("200 OK", OPENMETRICS, registry.snapshot().prometheus()),
+        (Some("GET" | "HEAD"), _) => ("404 Not Found", PLAIN, "not found; use /metrics\n".into()),
+        _ => ("405 Method Not Allowed", PLAIN, "method not allowed; use GET /metrics\n".into()),
     }
 }
 
@@ -169,9 +167,9 @@ mod tests {
         MetricsServer::start("127.0.0.1:0", &registry).unwrap()
     }
 
-    fn ask(server: &MetricsServer, request: &[u8]) -> String {
+    fn request(server: &MetricsServer, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(server.address()).unwrap();
-        // Whoever is cut off while sending sees a reset; what counts is what was answered.
+        // Ignore errors: the server resets the connection if the request is too large.
         let _ = stream.write_all(request);
         let mut text = Vec::new();
         let _ = stream.read_to_end(&mut text);
@@ -179,28 +177,28 @@ mod tests {
     }
 
     #[test]
-    fn metrics_are_given_and_nothing_else() {
+    fn serves_only_the_metrics_path() {
         let server = server();
-        let text = ask(&server, b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n");
+        let text = request(&server, b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n");
         assert!(text.starts_with("HTTP/1.1 200 OK\r\n") && text.contains("scifs_tests_total 7\n"), "{text}");
-        let head = ask(&server, b"HEAD /metrics?x=1 HTTP/1.0\r\n\r\n");
+        let head = request(&server, b"HEAD /metrics?x=1 HTTP/1.0\r\n\r\n");
         assert!(head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"), "{head}");
-        assert!(ask(&server, b"GET / HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 404 "));
-        assert!(ask(&server, b"POST /metrics HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 405 "));
-        assert!(ask(&server, b"\xff\0 nonsense\r\n\r\n").starts_with("HTTP/1.1 400 "));
+        assert!(request(&server, b"GET / HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 404 "));
+        assert!(request(&server, b"POST /metrics HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 405 "));
+        assert!(request(&server, b"\xff\0 nonsense\r\n\r\n").starts_with("HTTP/1.1 400 "));
     }
 
     #[test]
-    fn an_endless_request_is_cut_off_and_idle_clients_do_not_keep_others_out() {
+    fn survives_oversized_requests_and_idle_clients() {
         let server = server();
-        assert_eq!(ask(&server, &vec![b'x'; 100_000]), "");
+        assert_eq!(request(&server, &vec![b'x'; 100_000]), "");
         let _idle: Vec<_> =
             (0..CONNECTIONS_MAX - 1).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
-        assert!(ask(&server, b"GET /metrics HTTP/1.1\r\n\r\n").contains("scifs_tests_total 7\n"));
+        assert!(request(&server, b"GET /metrics HTTP/1.1\r\n\r\n").contains("scifs_tests_total 7\n"));
     }
 
     #[test]
-    fn an_address_in_use_is_named() {
+    fn bind_error_names_the_address() {
         let server = server();
         let address = server.address().to_string();
         let error = MetricsServer::start(&address, &Registry::new()).unwrap_err().to_string();

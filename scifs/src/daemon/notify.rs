@@ -1,4 +1,4 @@
-//! Tells systemd how far the service is (`sd_notify`), when systemd is who started it.
+//! Reports the service state to systemd; see sd_notify(3). Does nothing unless `NOTIFY_SOCKET` is set.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -7,26 +7,26 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::ffi::OsStr;
 use std::io;
 
-pub const VARIABLE: &str = "NOTIFY_SOCKET";
+pub const SOCKET_ENV: &str = "NOTIFY_SOCKET";
 
-/// The service serves. `status` is what `systemctl status` shows.
+/// Reports that startup is complete. `systemctl status` displays `status`.
 pub fn ready(status: &str) {
-    say(&format!("READY=1\nSTATUS={status}\n"));
+    notify(&format!("READY=1\nSTATUS={status}\n"));
 }
 
-/// The service has begun to stop.
+/// Reports that shutdown has begun.
 pub fn stopping() {
-    say("STOPPING=1\n");
+    notify("STOPPING=1\n");
 }
 
-fn say(text: &str) {
-    let Some(socket) = std::env::var_os(VARIABLE).filter(|name| !name.is_empty()) else { return };
+fn notify(text: &str) {
+    let Some(socket) = std::env::var_os(SOCKET_ENV).filter(|name| !name.is_empty()) else { return };
     if let Err(error) = send(&socket, text) {
-        tracing::warn!(%error, socket = %socket.display(), "cannot tell systemd");
+        tracing::warn!(%error, socket = %socket.display(), "cannot notify systemd");
     }
 }
 
-/// A name that begins with `@` is one outside of the file system.
+/// Sends one datagram. A leading `@` denotes an abstract socket address.
 fn send(socket: &OsStr, text: &str) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
@@ -40,14 +40,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_arrives_at_a_socket_with_a_path_and_at_one_without() {
+    fn sends_to_pathname_and_abstract_sockets() {
         let name = format!("scifs-notify-{}", std::process::id());
-        let path = std::env::temp_dir().join(&name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
         let abstract_name = format!("@{name}");
-        let with_path = UnixDatagram::bind(&path).unwrap();
+        let pathname_socket = UnixDatagram::bind(&path).unwrap();
         let address = SocketAddr::from_abstract_name(&name).unwrap();
-        let without = UnixDatagram::bind_addr(&address).unwrap();
-        for (socket, name) in [(with_path, path.as_os_str()), (without, OsStr::new(&abstract_name))] {
+        let abstract_socket = UnixDatagram::bind_addr(&address).unwrap();
+        for (socket, name) in
+            [(pathname_socket, path.as_os_str()), (abstract_socket, OsStr::new(&abstract_name))]
+        {
             send(name, "READY=1\n").unwrap();
             let mut bytes = [0; 64];
             let length = socket.recv(&mut bytes).unwrap();

@@ -1,4 +1,4 @@
-//! `HOST:PORT`, checked as far as that is possible without asking anybody.
+//! Parses and validates `HOST:PORT` addresses without resolving them.
 
 use std::fmt;
 use std::net::SocketAddrV6;
@@ -6,28 +6,28 @@ use std::net::SocketAddrV6;
 use scios::limits::ADDRESS_BYTES_MAX;
 use thiserror::Error;
 
-/// Where a node listens and is looked for when nobody says another port.
+/// The default port for `listen=` and `join=`.
 pub const DEFAULT_PORT: u16 = 7000;
 
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum AddressError {
-    #[error("no host; write HOST:PORT, as in n1:{DEFAULT_PORT} or [::1]:{DEFAULT_PORT}")]
+    #[error("missing host; use HOST:PORT, for example n1:{DEFAULT_PORT} or [::1]:{DEFAULT_PORT}")]
     NoHost,
-    #[error("no port; write {host}:PORT")]
+    #[error("missing port; use {host}:PORT")]
     NoPort { host: String },
     #[error("port {port:?} is not a number from {min} to 65535")]
     Port { port: String, min: u16 },
-    #[error("an IPv6 address stands in brackets; write [{address}]:{DEFAULT_PORT}")]
+    #[error("IPv6 addresses need brackets; use [{address}]:{DEFAULT_PORT}")]
     Brackets { address: String },
     #[error("{address:?} is not an IPv6 address")]
     Ipv6 { address: String },
-    #[error("{host:?} is no host name: only letters, digits, '-', '_' and '.' can be in one")]
+    #[error("invalid host name {host:?}; use only letters, digits, '-', '_' and '.'")]
     Host { host: String },
     #[error("longer than {ADDRESS_BYTES_MAX} bytes")]
     TooLong,
 }
 
-/// The text of an address that the fabric can resolve. IPv6 addresses keep their brackets.
+/// A syntactically valid, unresolved address. IPv6 hosts include their brackets.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HostPort {
     host: String,
@@ -35,17 +35,17 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    /// A member to join: the port may be left out, and can't be 0.
+    /// Parses the address of a member to join. The port is optional and must not be 0.
     pub fn parse_join(text: &str) -> Result<Self, AddressError> {
         Self::parse(text, Some(DEFAULT_PORT), 1)
     }
 
-    /// Where peers reach this node: the port may be left out; 0 lets the kernel choose.
+    /// Parses a listen address. The port is optional; 0 selects an ephemeral port.
     pub fn parse_listen(text: &str) -> Result<Self, AddressError> {
         Self::parse(text, Some(DEFAULT_PORT), 0)
     }
 
-    /// An address of another service, which has a port of its own.
+    /// Parses an address that has no default port.
     pub fn parse_with_port(text: &str) -> Result<Self, AddressError> {
         Self::parse(text, None, 0)
     }
@@ -72,7 +72,7 @@ impl HostPort {
     }
 }
 
-/// The host, with the brackets of an IPv6 address, and the port if there is one.
+/// Splits an address into its host and optional port.
 fn split(text: &str) -> Result<(&str, Option<&str>), AddressError> {
     if text.starts_with('[') {
         let Some(end) = text.find(']') else {
@@ -97,7 +97,7 @@ fn check_host(host: &str) -> Result<(), AddressError> {
         return Err(AddressError::NoHost);
     }
     if host.starts_with('[') {
-        // The standard library's own reading, so that what passes here can be resolved later; it knows scopes as numbers.
+        // Use the same parser as the resolver. It accepts only numeric scope IDs.
         return match format!("{host}:0").parse::<SocketAddrV6>() {
             Ok(_) => Ok(()),
             Err(_) => Err(AddressError::Ipv6 { address: host.into() }),
@@ -111,14 +111,14 @@ fn check_host(host: &str) -> Result<(), AddressError> {
 }
 
 fn parse_port(text: &str, min: u16) -> Result<u16, AddressError> {
-    let wrong = || AddressError::Port { port: text.into(), min };
-    // parse() would take a leading plus sign.
+    let invalid = || AddressError::Port { port: text.into(), min };
+    // `parse` alone would accept a leading plus sign.
     if !text.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(wrong());
+        return Err(invalid());
     }
     match text.parse::<u16>() {
         Ok(port) if port >= min => Ok(port),
-        _ => Err(wrong()),
+        _ => Err(invalid()),
     }
 }
 
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_with_and_without_port() {
+    fn parses_addresses_with_and_without_port() {
         for (text, expected) in [
             ("n1:7001", "n1:7001"),
             ("n1", "n1:7000"),
@@ -150,29 +150,29 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused_with_the_reason() {
-        for (text, part) in [
-            ("", "no host"),
-            (":7000", "no host"),
+    fn rejects_invalid_addresses_with_a_reason() {
+        for (text, expected) in [
+            ("", "missing host"),
+            (":7000", "missing host"),
             ("n1:", "port \"\""),
             ("n1:0", "from 1 to 65535"),
             ("n1:65536", "port \"65536\""),
             ("n1:+5", "port \"+5\""),
             ("n1:http", "port \"http\""),
-            ("::1", "write [::1]:7000"),
+            ("::1", "use [::1]:7000"),
             ("fe80::1:7000", "brackets"),
             ("[::1", "not an IPv6 address"),
             ("[n1]:7000", "not an IPv6 address"),
             ("[]:7000", "not an IPv6 address"),
             ("[::1]7000", "port \"7000\""),
             ("[fe80::1%eth0]:7000", "not an IPv6 address"),
-            ("n 1:7000", "no host name"),
-            ("-n1:7000", "no host name"),
-            ("ñ:7000", "no host name"),
+            ("n 1:7000", "invalid host name"),
+            ("-n1:7000", "invalid host name"),
+            ("ñ:7000", "invalid host name"),
             ("http://n1", "port \"//n1\""),
         ] {
-            let sentence = HostPort::parse_join(text).unwrap_err().to_string();
-            assert!(sentence.contains(part), "{text:?}: {sentence}");
+            let message = HostPort::parse_join(text).unwrap_err().to_string();
+            assert!(message.contains(expected), "{text:?}: {message}");
         }
         assert_eq!(HostPort::parse_join(&"n".repeat(ADDRESS_BYTES_MAX + 1)), Err(AddressError::TooLong));
         assert!(matches!(HostPort::parse_with_port("n1"), Err(AddressError::NoPort { .. })));

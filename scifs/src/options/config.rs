@@ -1,10 +1,10 @@
-//! The configuration file: TOML, with the names of the options as keys.
+//! Reads the TOML configuration file, whose keys are the option names.
 //!
 //! ```toml
 //! name = "n1"
-//! join = ["n2", "n3:7001"]     # or one text
+//! join = ["n2", "n3:7001"]     # or a single string
 //! memory = "4G"                # or a number of bytes
-//! allow_other = true           # false is as if it weren't there
+//! allow_other = true           # false is the same as omitting the key
 //! ```
 
 use std::fs::File;
@@ -17,8 +17,8 @@ use toml::{Table, Value};
 use super::OptionsError;
 use super::list::Entry;
 
-/// The file that the last `config=` names.
-pub(super) fn named_in(entries: &[Entry]) -> Option<PathBuf> {
+/// Returns the path given by the last `config=` option.
+pub(super) fn find_path(entries: &[Entry]) -> Option<PathBuf> {
     let entry = entries.iter().rfind(|entry| entry.name == "config")?;
     entry.value.as_deref().filter(|path| !path.is_empty()).map(PathBuf::from)
 }
@@ -32,7 +32,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Entry>, OptionsError> {
     if text.len() as u64 > CONFIG_BYTES_MAX {
         return Err(OptionsError::ConfigLength { path: path.into() });
     }
-    // The library's own text is a drawing of several lines; errors here are one sentence.
+    // `toml` formats errors as multi-line source excerpts; reduce them to one line.
     let table = text.parse::<Table>().map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = 1 + before.matches('\n').count();
@@ -41,14 +41,14 @@ pub(super) fn read(path: &Path) -> Result<Vec<Entry>, OptionsError> {
     entries(table).map_err(|source| OptionsError::InFile { path: path.into(), source: Box::new(source) })
 }
 
-/// The table as if it had been given on the command line.
+/// Converts a TOML table to the equivalent command-line entries.
 pub(super) fn entries(table: Table) -> Result<Vec<Entry>, OptionsError> {
     let mut entries = Vec::new();
     for (name, value) in table {
         match value {
             _ if name == "config" => return Err(OptionsError::ConfigNested),
             Value::Boolean(true) => entries.push(Entry { name, value: None }),
-            Value::Boolean(false) => super::table::known(&name).map(|_| ())?,
+            Value::Boolean(false) => super::table::lookup(&name).map(|_| ())?,
             Value::Array(items) if name == "join" => {
                 for item in items {
                     entries.push(Entry { value: Some(text(&name, item)?), name: name.clone() });

@@ -1,15 +1,15 @@
-//! The text of `-o`, taken apart.
+//! Splits `-o` arguments into names and values.
 
 use super::OptionsError;
 
-/// One option as it was given, not looked at yet.
+/// One option, not yet validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub name: String,
     pub value: Option<String>,
 }
 
-/// The entries of several `-o`, in order.
+/// Splits all `-o` arguments, preserving their order.
 pub(super) fn split_all(lists: &[impl AsRef<str>]) -> Result<Vec<Entry>, OptionsError> {
     let mut entries = Vec::new();
     for list in lists {
@@ -18,8 +18,8 @@ pub(super) fn split_all(lists: &[impl AsRef<str>]) -> Result<Vec<Entry>, Options
     Ok(entries)
 }
 
-/// Commas separate, except after a backslash (as libfuse has it) or between double quotes (as mount(8) has it). Empty
-/// entries are passed over, as both do.
+/// Splits at commas, except those escaped with a backslash (as in libfuse) or inside double quotes (as in
+/// mount(8)). Empty entries are skipped.
 fn split(list: &str, into: &mut Vec<Entry>) -> Result<(), OptionsError> {
     let mut item = String::new();
     let mut quoted = false;
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_that_is_not_closed_is_refused() {
+    fn rejects_an_unterminated_quote() {
         assert!(matches!(split_all(&[r#"secret="/a,ro"#]), Err(OptionsError::Quote { .. })));
     }
 }

@@ -1,12 +1,10 @@
-//! What a user may set: `-o` options as mount(8) passes them, and the configuration file with the same names.
+//! Node and mount options, from `-o` arguments and the configuration file.
 //!
-//! - Command line before configuration file before default. Within one of them the last one wins, as with mount(8),
-//!   where an fstab line and `-o` are simply put together.
-//! - `join=` may repeat. Members given on the command line replace those of the file as a whole.
-//! - A comma or a backslash inside of a value is written `\,` and `\\`, or the value stands in double quotes.
-//! - In the file, a relative path means relative to the file's folder.
-//!
-//! Everything but [`Options::load`] is pure: files and the machine are read there.
+//! - The command line overrides the file, which overrides the defaults. Within one source the last value
+//!   wins, because mount(8) appends `-o` options to those from fstab.
+//! - `join=` may be repeated. Members on the command line replace the file's entire list.
+//! - Escape a comma or backslash in a value as `\,` or `\\`. Double quotes also protect commas.
+//! - Relative paths in the file are resolved against the file's directory.
 
 mod address;
 mod config;
@@ -31,38 +29,37 @@ use crate::namespace::Consistency;
 use list::Entry;
 use scios::limits::JOIN_ADDRESSES_MAX;
 
-/// One node's settings, checked.
+/// The validated settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The node's name; without one it is named after its machine and process.
+    /// The node name. By default it is derived from the host name and PID.
     pub name: Option<String>,
-    /// Where peers reach the node. Without it: `127.0.0.1:7000`, or another port there if that one is taken.
+    /// The listen address. A standalone node defaults to `127.0.0.1:7000`, or another port if that is in use.
     pub listen: Option<HostPort>,
-    /// Members to join, in the order given. None: a cluster of one.
+    /// Members to join, in order. If empty, the node creates a new cluster.
     pub join: Vec<HostPort>,
     pub fabric: FabricKind,
-    /// The frame budget, checked against the machine.
+    /// The frame budget, validated against the host's memory.
     pub memory_bytes: u64,
     pub secret: Option<PathBuf>,
-    /// What new files get.
+    /// The consistency model of new files.
     pub consistency: Consistency,
     pub spin_us: u64,
     pub failure_timeout_ms: u64,
     pub voters: usize,
-    /// Where Prometheus finds the metrics; without it nowhere.
+    /// The address of the Prometheus endpoint, which is disabled by default.
     pub metrics: Option<HostPort>,
     pub mount: MountOptions,
 }
 
-/// What tmpfs takes too: it can be filled, and the machine still works.
+/// The same default as tmpfs: the host stays usable when the file system is full.
 const MEMORY_DEFAULT: &str = "50%";
 
 impl Options {
-    /// Settings from the values of every `-o` and from the source of the mount, reading the configuration file that
-    /// `config=` names.
+    /// Loads settings from the `-o` arguments, the mount source and the file named by `config=`.
     pub fn load(lists: &[impl AsRef<str>], source: Option<&str>) -> Result<Self, OptionsError> {
         let entries = list::split_all(lists)?;
-        let file = match config::named_in(&entries) {
+        let file = match config::find_path(&entries) {
             Some(path) => config::read(&path)?,
             None => Vec::new(),
         };
@@ -78,35 +75,35 @@ impl Options {
         current_dir: &Path,
         machine: MachineMemory,
     ) -> Result<Self, OptionsError> {
-        let mut draft = Draft::new(current_dir)?;
-        if let Some(path) = config::named_in(&command_line) {
+        let mut builder = OptionsBuilder::new(current_dir)?;
+        if let Some(path) = config::find_path(&command_line) {
             let path = current_dir.join(path);
-            let mut in_file = Draft { base: path.parent().unwrap_or(current_dir).into(), ..draft };
+            let mut in_file = OptionsBuilder { base: path.parent().unwrap_or(current_dir).into(), ..builder };
             for entry in file {
                 in_file.apply(&entry).map_err(|source| OptionsError::InFile {
                     path: path.clone(),
                     source: Box::new(source),
                 })?;
             }
-            draft = Draft { base: current_dir.into(), ..in_file };
+            builder = OptionsBuilder { base: current_dir.into(), ..in_file };
         }
-        let from_file = std::mem::take(&mut draft.options.join);
+        let from_file = std::mem::take(&mut builder.options.join);
         if let Some(member) = source.map(source_member).transpose()?.flatten() {
-            draft.options.join.push(member);
+            builder.options.join.push(member);
         }
         for entry in command_line {
-            draft.apply(&entry)?;
+            builder.apply(&entry)?;
         }
-        if draft.options.join.is_empty() {
-            draft.options.join = from_file;
+        if builder.options.join.is_empty() {
+            builder.options.join = from_file;
         }
-        draft.finish(machine)
+        builder.finish(machine)
     }
 }
 
-/// The member that the source of a mount names: `scifs`, `none` and nothing at all name none.
+/// Parses the mount source as a member to join. Returns `None` for `scifs`, `none` or an empty source.
 pub fn source_member(source: &str) -> Result<Option<HostPort>, OptionsError> {
-    // mount(8) makes an absolute path of fstab's `scifs` where the current folder happens to have something of that name.
+    // mount(8) turns the source `scifs` into an absolute path if the working directory contains that name.
     let name = if source.starts_with('/') { source.rsplit('/').next().unwrap_or(source) } else { source };
     if source.is_empty() || matches!(name, "none" | "scifs") {
         return Ok(None);
@@ -114,27 +111,29 @@ pub fn source_member(source: &str) -> Result<Option<HostPort>, OptionsError> {
     HostPort::parse_join(source).map(Some).map_err(OptionsError::Source)
 }
 
-/// A receiver that polls takes processor time from the programs that it serves, so it pays only where there is some to spare. Two processors are enough, since over TCP it
-/// notices when others need its turns: there a dirty page moves between two mounts in 55 µs with polling, and in 80 without.
+/// Returns the default busy-polling time.
+///
+/// Polling takes CPU time from applications, so it is disabled on a single CPU. Two are enough, because the
+/// TCP receive thread backs off when other threads need its CPU.
 fn spin_us_default() -> u64 {
     match std::thread::available_parallelism() {
-        Ok(processors) if processors.get() >= SPIN_PROCESSORS_MIN => SPIN_US_DEFAULT,
+        Ok(cpus) if cpus.get() >= SPIN_CPUS_MIN => SPIN_US_DEFAULT,
         _ => 0,
     }
 }
 
-const SPIN_PROCESSORS_MIN: usize = 2;
+const SPIN_CPUS_MIN: usize = 2;
 const SPIN_US_DEFAULT: u64 = 200;
 
-/// Settings while they are collected.
-struct Draft {
+/// Accumulates options as they are applied.
+struct OptionsBuilder {
     options: Options,
     memory: Size,
-    /// What relative paths are relative to.
+    /// The directory against which relative paths are resolved.
     base: PathBuf,
 }
 
-impl Draft {
+impl OptionsBuilder {
     fn new(base: &Path) -> Result<Self, OptionsError> {
         let options = Options {
             name: None,
@@ -156,7 +155,7 @@ impl Draft {
     fn apply(&mut self, entry: &Entry) -> Result<(), OptionsError> {
         table::apply(self, entry)?;
         if self.options.join.len() > JOIN_ADDRESSES_MAX {
-            return Err(OptionsError::Joins { max: JOIN_ADDRESSES_MAX });
+            return Err(OptionsError::TooManyJoins { max: JOIN_ADDRESSES_MAX });
         }
         Ok(())
     }

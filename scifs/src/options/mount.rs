@@ -1,15 +1,15 @@
-//! The options that are about the mount, not about the node.
+//! Generic mount options, as opposed to node settings.
 
-/// Who else than the user who mounted may use the mount.
+/// Which users may access the mount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Access {
     #[default]
     Owner,
-    /// Everybody (`allow_other`).
-    Everybody,
+    /// Set by `allow_other`.
+    AllUsers,
 }
 
-/// What mount(8) and fusermount3 understand. Of options that contradict each other the last one counts.
+/// Options understood by mount(8) and fusermount3. If options conflict, the last one wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountOptions {
     pub read_only: bool,
@@ -20,8 +20,8 @@ pub struct MountOptions {
     pub access: Access,
     pub auto_unmount: bool,
     pub fsname: Option<String>,
-    /// What was accepted and changes nothing here, such as `_netdev` and `x-systemd.automount`, as it was given.
-    pub kept: Vec<String>,
+    /// Options that are accepted but have no effect here, such as `_netdev` and `x-systemd.automount`.
+    pub ignored: Vec<String>,
 }
 
 impl Default for MountOptions {
@@ -35,13 +35,13 @@ impl Default for MountOptions {
             access: Access::Owner,
             auto_unmount: false,
             fsname: None,
-            kept: Vec::new(),
+            ignored: Vec::new(),
         }
     }
 }
 
 impl MountOptions {
-    /// `defaults`, as mount(8) defines it.
+    /// Applies `defaults` as defined by mount(8).
     pub(super) fn defaults(&mut self) {
         self.read_only = false;
         self.dev = true;
@@ -49,15 +49,15 @@ impl MountOptions {
         self.exec = true;
     }
 
-    /// `owner` and `group`: somebody else than root mounts.
-    pub(super) fn restrict(&mut self) {
+    /// Applies `nodev,nosuid`, which `owner` and `group` imply.
+    pub(super) fn nodev_nosuid(&mut self) {
         self.dev = false;
         self.suid = false;
     }
 
-    /// `user` and `users`: anybody mounts.
-    pub(super) fn restrict_to_data(&mut self) {
-        self.restrict();
+    /// Applies `nodev,nosuid,noexec`, which `user` and `users` imply.
+    pub(super) fn nodev_nosuid_noexec(&mut self) {
+        self.nodev_nosuid();
         self.exec = false;
     }
 }

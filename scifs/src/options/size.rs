@@ -1,27 +1,25 @@
-//! `512M`, `1.5GiB`, `50%`: sizes as people write them.
+//! Parses sizes such as `512M`, `1.5GiB` and `50%`.
 
 use scios::memory::{MachineMemory, MemoryError};
 use thiserror::Error;
 
 #[derive(Debug, Error)]
 pub enum SizeError {
-    #[error(
-        "{text:?} is not a size; write a number with a unit as in 512M or 1.5GiB, or a share of the machine as in 50%"
-    )]
-    Garbage { text: String },
-    #[error("{text:?} has the unit {unit:?}, which is none of K, M, G, T, P and %")]
+    #[error("{text:?} is not a size; use a value such as 512M, 1.5GiB or 50%")]
+    Syntax { text: String },
+    #[error("{text:?} has unknown unit {unit:?}; use K, M, G, T, P or %")]
     Unit { text: String, unit: String },
-    #[error("{text} is nothing; write a size above 0, as in 512M")]
+    #[error("{text} is zero; use a positive size such as 512M")]
     Zero { text: String },
-    #[error("{text} is more bytes than can be counted; write less, as in 512M")]
+    #[error("{text} overflows 64 bits; use a smaller size such as 512M")]
     Overflow { text: String },
-    #[error("{text} is more than the whole machine; write at most 100%")]
+    #[error("{text} exceeds the machine's memory; use at most 100%")]
     OverHundred { text: String },
-    #[error("{text} cannot be had: {source}")]
+    #[error("{text} is out of range: {source}")]
     Machine { text: String, source: MemoryError },
 }
 
-/// A size and the text it was given as, for errors that are found later.
+/// A parsed size. The original text is kept for error messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Size {
     text: String,
@@ -31,23 +29,23 @@ pub struct Size {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Amount {
     Bytes(u64),
-    /// Of what this process may use of the machine; 1,000,000 is all of it.
+    /// A fraction of the memory available to this process, in parts per million.
     Millionths(u64),
 }
 
 const WHOLE_MILLIONTHS: u64 = 1_000_000;
 
-/// More digits behind the point than any size needs, and few enough that nothing below overflows.
+/// Limits the number of decimal places so that the arithmetic below cannot overflow.
 const FRACTION_DIGITS_MAX: usize = 9;
 
 impl Size {
-    /// Units count in powers of 1024, however they are written: `K`, `KB`, `KiB`, in small letters too.
+    /// Parses a size. Units are case-insensitive and always binary: `K`, `KB` and `KiB` all mean 1024.
     pub fn parse(text: &str) -> Result<Self, SizeError> {
         let (number, unit) = match text.find(|c: char| !c.is_ascii_digit() && c != '.') {
             Some(at) => text.split_at(at),
             None => (text, ""),
         };
-        let decimal = Decimal::parse(number).ok_or_else(|| SizeError::Garbage { text: text.into() })?;
+        let decimal = Decimal::parse(number).ok_or_else(|| SizeError::Syntax { text: text.into() })?;
         let amount = if unit.trim() == "%" {
             Amount::Millionths(decimal.times(u128::from(WHOLE_MILLIONTHS / 100), text)?)
         } else {
@@ -68,7 +66,7 @@ impl Size {
         self.amount
     }
 
-    /// The bytes it means on this machine, if the machine has them.
+    /// Converts the size to bytes and checks that it is a valid memory budget for `machine`.
     pub fn resolve(&self, machine: MachineMemory) -> Result<u64, SizeError> {
         let bytes = match self.amount {
             Amount::Bytes(bytes) => bytes,
@@ -83,14 +81,14 @@ impl Size {
     }
 }
 
-/// A decimal number without rounding: `digits / 10^fraction_digits`.
+/// An exact decimal number: `digits / 10^fraction_digits`.
 struct Decimal {
     digits: u128,
     fraction_digits: u32,
 }
 
 impl Decimal {
-    /// `None` for anything but `12` and `1.5`, or for too many digits.
+    /// Parses `12` or `1.5`. Returns `None` for other syntax or too many decimal places.
     fn parse(text: &str) -> Option<Self> {
         let (whole, fraction) = match text.split_once('.') {
             Some((_, "")) => return None,
@@ -100,11 +98,11 @@ impl Decimal {
         if whole.is_empty() || fraction.len() > FRACTION_DIGITS_MAX {
             return None;
         }
-        // A number that doesn't even fit here is far too large, not garbage; `times` says so.
         let digits = [whole, fraction].concat();
         if !digits.bytes().all(|b| b.is_ascii_digit()) {
             return None;
         }
+        // Saturate, so that `times` reports an overflow rather than a syntax error.
         let digits = digits.parse().unwrap_or(u128::MAX);
         Some(Self { digits, fraction_digits: fraction.len() as u32 })
     }
@@ -139,7 +137,7 @@ mod tests {
     const MACHINE: MachineMemory = MachineMemory { total_bytes: 16 << 30, cgroup_bytes: None };
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
+    fn parses_sizes_with_units() {
         for (text, bytes) in [
             ("1", 1),
             ("4096B", 4096),
@@ -162,9 +160,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_size_is_refused_with_the_reason() {
+    fn rejects_invalid_sizes_with_a_reason() {
         let digits = "9".repeat(60);
-        for (text, part) in [
+        for (text, expected) in [
             ("", "not a size"),
             ("G", "not a size"),
             ("much", "not a size"),
@@ -180,17 +178,17 @@ mod tests {
             ("4GG", "unit \"GG\""),
             ("4Gigs", "unit \"Gigs\""),
             ("٤G", "not a size"),
-            ("0", "is nothing"),
-            ("0G", "is nothing"),
-            ("0.0M", "is nothing"),
-            ("0%", "is nothing"),
-            ("101%", "more than the whole machine"),
-            ("18446744073709551616", "can be counted"),
-            ("99999999P", "can be counted"),
-            (&digits, "can be counted"),
+            ("0", "is zero"),
+            ("0G", "is zero"),
+            ("0.0M", "is zero"),
+            ("0%", "is zero"),
+            ("101%", "exceeds the machine's memory"),
+            ("18446744073709551616", "overflows 64 bits"),
+            ("99999999P", "overflows 64 bits"),
+            (&digits, "overflows 64 bits"),
         ] {
-            let sentence = Size::parse(text).unwrap_err().to_string();
-            assert!(sentence.contains(part), "{text:?}: {sentence}");
+            let message = Size::parse(text).unwrap_err().to_string();
+            assert!(message.contains(expected), "{text:?}: {message}");
         }
     }
 
@@ -199,14 +197,14 @@ mod tests {
         assert_eq!(Size::parse("50%").unwrap().resolve(MACHINE).unwrap(), 8 << 30);
         let group = MachineMemory { cgroup_bytes: Some(1 << 30), ..MACHINE };
         assert_eq!(Size::parse("50%").unwrap().resolve(group).unwrap(), 1 << 29);
-        for (text, machine, part) in [
+        for (text, machine, expected) in [
             ("17G", MACHINE, "17179869184"),
             ("2G", group, "control group"),
             ("1K", MACHINE, "at least"),
             ("0.01%", MACHINE, "at least"),
         ] {
-            let sentence = Size::parse(text).unwrap().resolve(machine).unwrap_err().to_string();
-            assert!(sentence.contains(part) && sentence.starts_with(text), "{text:?}: {sentence}");
+            let message = Size::parse(text).unwrap().resolve(machine).unwrap_err().to_string();
+            assert!(message.contains(expected) && message.starts_with(text), "{text:?}: {message}");
         }
     }
 }

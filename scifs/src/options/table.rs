@@ -1,95 +1,95 @@
-//! Every option there is: its name, what it takes and what it does.
+//! The table of all recognized options and the code that applies them.
 
 use scios::limits::{FAILURE_TIMEOUT_MS_MAX, FAILURE_TIMEOUT_MS_MIN, NODE_NAME_BYTES_MAX, SPIN_US_MAX};
 
 use crate::namespace::Consistency;
 
 use super::list::Entry;
-use super::{Access, AddressError, Draft, FabricKind, HostPort, MountOptions, OptionsError, Size};
+use super::{Access, AddressError, FabricKind, HostPort, MountOptions, OptionsBuilder, OptionsError, Size};
 
-pub(super) struct Known {
+pub(super) struct OptionSpec {
     name: &'static str,
-    takes: Takes,
+    kind: OptionKind,
 }
 
-enum Takes {
-    /// A value; with an example for who leaves it out.
-    Value(&'static str, fn(&mut Draft, &str) -> Result<(), OptionsError>),
-    /// No value.
-    Nothing(fn(&mut MountOptions)),
-    /// Perhaps a value. It is for mount(8), systemd or an older FUSE, and nothing that this file system does depends on it.
-    Whatever(fn(&mut MountOptions)),
-    /// A clear no, and what to do instead.
-    Refused(&'static str),
+enum OptionKind {
+    /// Requires a value. The string is an example, shown if the value is missing.
+    Value(&'static str, fn(&mut OptionsBuilder, &str) -> Result<(), OptionsError>),
+    /// Takes no value.
+    Flag(fn(&mut MountOptions)),
+    /// Meant for mount(8), systemd or libfuse. Any value is ignored; the function applies implied flags.
+    Ignored(fn(&mut MountOptions)),
+    /// Always rejected. The string explains what to do instead.
+    Unsupported(&'static str),
 }
 
 const fn value(
     name: &'static str,
     example: &'static str,
-    set: fn(&mut Draft, &str) -> Result<(), OptionsError>,
-) -> Known {
-    Known { name, takes: Takes::Value(example, set) }
+    set: fn(&mut OptionsBuilder, &str) -> Result<(), OptionsError>,
+) -> OptionSpec {
+    OptionSpec { name, kind: OptionKind::Value(example, set) }
 }
 
-const fn flag(name: &'static str, set: fn(&mut MountOptions)) -> Known {
-    Known { name, takes: Takes::Nothing(set) }
+const fn flag(name: &'static str, set: fn(&mut MountOptions)) -> OptionSpec {
+    OptionSpec { name, kind: OptionKind::Flag(set) }
 }
 
-const fn kept(name: &'static str) -> Known {
-    Known { name, takes: Takes::Whatever(|_| {}) }
+const fn ignored(name: &'static str) -> OptionSpec {
+    OptionSpec { name, kind: OptionKind::Ignored(|_| {}) }
 }
 
-const fn refused(name: &'static str, instead: &'static str) -> Known {
-    Known { name, takes: Takes::Refused(instead) }
+const fn unsupported(name: &'static str, hint: &'static str) -> OptionSpec {
+    OptionSpec { name, kind: OptionKind::Unsupported(hint) }
 }
 
-const KNOWN: &[Known] = &[
-    value("name", "name=n1", |draft, text| set(&mut draft.options.name, node_name(text))),
-    value("listen", "listen=127.0.0.1:7000", |draft, text| {
-        set(&mut draft.options.listen, address("listen", text, HostPort::parse_listen))
+const OPTIONS: &[OptionSpec] = &[
+    value("name", "name=n1", |builder, text| set(&mut builder.options.name, node_name(text))),
+    value("listen", "listen=127.0.0.1:7000", |builder, text| {
+        set(&mut builder.options.listen, address("listen", text, HostPort::parse_listen))
     }),
-    value("join", "join=n1:7000", |draft, text| {
-        draft.options.join.push(address("join", text, HostPort::parse_join)?);
+    value("join", "join=n1:7000", |builder, text| {
+        builder.options.join.push(address("join", text, HostPort::parse_join)?);
         Ok(())
     }),
-    value("fabric", "fabric=tcp", |draft, text| {
-        draft.options.fabric =
+    value("fabric", "fabric=tcp", |builder, text| {
+        builder.options.fabric =
             choice("fabric", text, &[("tcp", FabricKind::Tcp), ("verbs", FabricKind::Verbs)])?;
         Ok(())
     }),
-    value("memory", "memory=4G", |draft, text| {
-        draft.memory = Size::parse(text)?;
+    value("memory", "memory=4G", |builder, text| {
+        builder.memory = Size::parse(text)?;
         Ok(())
     }),
-    value("secret", "secret=/etc/scifs/secret", |draft, text| {
-        draft.options.secret = Some(draft.base.join(text));
+    value("secret", "secret=/etc/scifs/secret", |builder, text| {
+        builder.options.secret = Some(builder.base.join(text));
         Ok(())
     }),
-    // Read before the others are applied.
+    // Handled by `Options::load` before the other options.
     value("config", "config=/etc/scifs/scifs.toml", |_, _| Ok(())),
-    value("consistency", "consistency=strict", |draft, text| {
+    value("consistency", "consistency=strict", |builder, text| {
         let choices = [("strict", Consistency::Strict), ("lazy", Consistency::Lazy)];
-        draft.options.consistency = choice("consistency", text, &choices)?;
+        builder.options.consistency = choice("consistency", text, &choices)?;
         Ok(())
     }),
-    value("spin_us", "spin_us=200", |draft, text| {
-        draft.options.spin_us = number("spin_us", text, 0, SPIN_US_MAX, "spin_us=200")?;
+    value("spin_us", "spin_us=200", |builder, text| {
+        builder.options.spin_us = number("spin_us", text, 0, SPIN_US_MAX, "spin_us=200")?;
         Ok(())
     }),
-    value("failure_timeout_ms", "failure_timeout_ms=2000", |draft, text| {
+    value("failure_timeout_ms", "failure_timeout_ms=2000", |builder, text| {
         let (min, max) = (FAILURE_TIMEOUT_MS_MIN, FAILURE_TIMEOUT_MS_MAX);
-        draft.options.failure_timeout_ms =
+        builder.options.failure_timeout_ms =
             number("failure_timeout_ms", text, min, max, "failure_timeout_ms=2000")?;
         Ok(())
     }),
-    value("voters", "voters=3", |draft, text| {
-        draft.options.voters = choice("voters", text, &[("3", 3), ("5", 5)])?;
+    value("voters", "voters=3", |builder, text| {
+        builder.options.voters = choice("voters", text, &[("3", 3), ("5", 5)])?;
         Ok(())
     }),
-    value("metrics", "metrics=127.0.0.1:9100", |draft, text| {
-        set(&mut draft.options.metrics, address("metrics", text, HostPort::parse_with_port))
+    value("metrics", "metrics=127.0.0.1:9100", |builder, text| {
+        set(&mut builder.options.metrics, address("metrics", text, HostPort::parse_with_port))
     }),
-    value("fsname", "fsname=scifs", |draft, text| set(&mut draft.options.mount.fsname, Ok(text.into()))),
+    value("fsname", "fsname=scifs", |builder, text| set(&mut builder.options.mount.fsname, Ok(text.into()))),
     flag("rw", |mount| mount.read_only = false),
     flag("ro", |mount| mount.read_only = true),
     flag("dev", |mount| mount.dev = true),
@@ -98,149 +98,148 @@ const KNOWN: &[Known] = &[
     flag("nosuid", |mount| mount.suid = false),
     flag("exec", |mount| mount.exec = true),
     flag("noexec", |mount| mount.exec = false),
-    // A write is in the cluster's memory when it returns, whoever asks.
-    kept("sync"),
-    kept("async"),
-    kept("dirsync"),
+    // Writes are always synchronous: the data is in cluster memory when the call returns.
+    ignored("sync"),
+    ignored("async"),
+    ignored("dirsync"),
     flag("atime", |mount| mount.atime = true),
     flag("noatime", |mount| mount.atime = false),
-    flag("allow_other", |mount| mount.access = Access::Everybody),
-    // The kernel always checks modes and owners.
-    kept("default_permissions"),
+    flag("allow_other", |mount| mount.access = Access::AllUsers),
+    // Always enabled.
+    ignored("default_permissions"),
     flag("auto_unmount", |mount| mount.auto_unmount = true),
     flag("defaults", MountOptions::defaults),
-    Known { name: "user", takes: Takes::Whatever(MountOptions::restrict_to_data) },
-    flag("users", MountOptions::restrict_to_data),
-    flag("owner", MountOptions::restrict),
-    flag("group", MountOptions::restrict),
-    refused("remount", "unmount, then mount with the new options"),
-    refused(
+    OptionSpec { name: "user", kind: OptionKind::Ignored(MountOptions::nodev_nosuid_noexec) },
+    flag("users", MountOptions::nodev_nosuid_noexec),
+    flag("owner", MountOptions::nodev_nosuid),
+    flag("group", MountOptions::nodev_nosuid),
+    unsupported("remount", "unmount, then mount with the new options"),
+    unsupported(
         "allow_root",
-        "FUSE can tell root only together with everybody; use allow_other, which heeds modes and owners",
+        "the kernel cannot grant access to root alone; use allow_other, which enforces file permissions",
     ),
-    refused("kernel_cache", STALE),
-    refused("auto_cache", STALE),
-    refused("writeback_cache", STALE),
-    refused("attr_timeout", STALE),
-    refused("entry_timeout", STALE),
-    refused("negative_timeout", STALE),
-    refused("ac_attr_timeout", STALE),
-    refused("uid", OWNERS),
-    refused("gid", OWNERS),
-    refused("umask", OWNERS),
-    refused("fd", KERNELS),
-    refused("rootmode", KERNELS),
-    refused("user_id", KERNELS),
-    refused("group_id", KERNELS),
-    refused("blkdev", "no block device is behind it; leave it out"),
-    kept("nouser"),
-    kept("auto"),
-    kept("noauto"),
-    kept("nofail"),
-    kept("_netdev"),
-    kept("comment"),
-    kept("uhelper"),
-    kept("helper"),
-    kept("relatime"),
-    kept("norelatime"),
-    kept("strictatime"),
-    kept("nostrictatime"),
-    kept("lazytime"),
-    kept("nolazytime"),
-    kept("diratime"),
-    kept("nodiratime"),
-    kept("iversion"),
-    kept("noiversion"),
-    kept("mand"),
-    kept("nomand"),
-    kept("silent"),
-    kept("loud"),
-    kept("nonempty"),
-    // Of older FUSE file systems: what they ask for is so anyway, or is negotiated with the kernel.
-    kept("subtype"),
-    kept("max_read"),
-    kept("max_write"),
-    kept("max_readahead"),
-    kept("max_background"),
-    kept("big_writes"),
-    kept("large_read"),
-    kept("async_read"),
-    kept("sync_read"),
-    kept("direct_io"),
-    kept("hard_remove"),
-    kept("use_ino"),
-    kept("readdir_ino"),
-    kept("intr"),
-    kept("clone_fd"),
+    unsupported("kernel_cache", CACHING_HINT),
+    unsupported("auto_cache", CACHING_HINT),
+    unsupported("writeback_cache", CACHING_HINT),
+    unsupported("attr_timeout", CACHING_HINT),
+    unsupported("entry_timeout", CACHING_HINT),
+    unsupported("negative_timeout", CACHING_HINT),
+    unsupported("ac_attr_timeout", CACHING_HINT),
+    unsupported("uid", OWNERSHIP_HINT),
+    unsupported("gid", OWNERSHIP_HINT),
+    unsupported("umask", OWNERSHIP_HINT),
+    unsupported("fd", INTERNAL_HINT),
+    unsupported("rootmode", INTERNAL_HINT),
+    unsupported("user_id", INTERNAL_HINT),
+    unsupported("group_id", INTERNAL_HINT),
+    unsupported("blkdev", "SciFS has no block device; remove the option"),
+    ignored("nouser"),
+    ignored("auto"),
+    ignored("noauto"),
+    ignored("nofail"),
+    ignored("_netdev"),
+    ignored("comment"),
+    ignored("uhelper"),
+    ignored("helper"),
+    ignored("relatime"),
+    ignored("norelatime"),
+    ignored("strictatime"),
+    ignored("nostrictatime"),
+    ignored("lazytime"),
+    ignored("nolazytime"),
+    ignored("diratime"),
+    ignored("nodiratime"),
+    ignored("iversion"),
+    ignored("noiversion"),
+    ignored("mand"),
+    ignored("nomand"),
+    ignored("silent"),
+    ignored("loud"),
+    ignored("nonempty"),
+    // libfuse options whose behaviour is either fixed or negotiated with the kernel.
+    ignored("subtype"),
+    ignored("max_read"),
+    ignored("max_write"),
+    ignored("max_readahead"),
+    ignored("max_background"),
+    ignored("big_writes"),
+    ignored("large_read"),
+    ignored("async_read"),
+    ignored("sync_read"),
+    ignored("direct_io"),
+    ignored("hard_remove"),
+    ignored("use_ino"),
+    ignored("readdir_ino"),
+    ignored("intr"),
+    ignored("clone_fd"),
 ];
 
-/// Why options about caches of names and bytes are refused.
-const STALE: &str = "it would show old names or bytes after another node has changed them; leave it out";
-/// Why options about owners are refused.
-const OWNERS: &str =
-    "files belong to whoever makes them and can be changed with chown and chmod; leave it out";
-/// Why options that FUSE programs give the kernel are refused.
-const KERNELS: &str = "scifs gives it to the kernel itself; leave it out";
+// Explanations shared by several unsupported options.
+const CACHING_HINT: &str = "it would expose stale data after changes on other nodes; remove the option";
+const OWNERSHIP_HINT: &str = "ownership and modes are stored per file; use chown and chmod instead";
+const INTERNAL_HINT: &str = "scifs passes it to the kernel itself; remove the option";
 
-/// Does what one option says.
-pub(super) fn apply(draft: &mut Draft, entry: &Entry) -> Result<(), OptionsError> {
-    let kept = |mount: &mut MountOptions| {
-        mount.kept.push(match &entry.value {
+/// Validates and applies one option.
+pub(super) fn apply(builder: &mut OptionsBuilder, entry: &Entry) -> Result<(), OptionsError> {
+    let ignored = |mount: &mut MountOptions| {
+        mount.ignored.push(match &entry.value {
             Some(value) => format!("{}={value}", entry.name),
             None => entry.name.clone(),
         });
     };
-    if is_comment(&entry.name) {
-        kept(&mut draft.options.mount);
+    if is_extension(&entry.name) {
+        ignored(&mut builder.options.mount);
         return Ok(());
     }
-    let known = known(&entry.name)?;
-    let name = known.name;
-    match (&known.takes, entry.value.as_deref()) {
-        (Takes::Value(example, _), None | Some("")) => Err(OptionsError::NoValue { name, example }),
-        (Takes::Value(_, set), Some(text)) => set(draft, text),
-        (Takes::Nothing(set), None) => {
-            set(&mut draft.options.mount);
+    let spec = lookup(&entry.name)?;
+    let name = spec.name;
+    match (&spec.kind, entry.value.as_deref()) {
+        (OptionKind::Value(example, _), None | Some("")) => Err(OptionsError::MissingValue { name, example }),
+        (OptionKind::Value(_, set), Some(text)) => set(builder, text),
+        (OptionKind::Flag(set), None) => {
+            set(&mut builder.options.mount);
             Ok(())
         }
-        (Takes::Nothing(_), Some(value)) => Err(OptionsError::ValueNotTaken { name, value: value.into() }),
-        (Takes::Whatever(set), _) => {
-            set(&mut draft.options.mount);
-            kept(&mut draft.options.mount);
+        (OptionKind::Flag(_), Some(value)) => {
+            Err(OptionsError::UnexpectedValue { name, value: value.into() })
+        }
+        (OptionKind::Ignored(set), _) => {
+            set(&mut builder.options.mount);
+            ignored(&mut builder.options.mount);
             Ok(())
         }
-        (Takes::Refused(instead), _) => Err(OptionsError::Refused { name, instead }),
+        (OptionKind::Unsupported(hint), _) => Err(OptionsError::Unsupported { name, hint }),
     }
 }
 
-/// What fstab has for other programs, by agreement.
-fn is_comment(name: &str) -> bool {
+/// Returns whether this is an `x-*` option, which fstab reserves for other programs.
+fn is_extension(name: &str) -> bool {
     name.starts_with("x-") || name.starts_with("X-")
 }
 
-/// The option of that name, or which one may have been meant.
-pub(super) fn known(name: &str) -> Result<&'static Known, OptionsError> {
-    if let Some(known) = KNOWN.iter().find(|known| known.name == name) {
-        return Ok(known);
+/// Looks up an option. The error suggests a similar name if there is one.
+pub(super) fn lookup(name: &str) -> Result<&'static OptionSpec, OptionsError> {
+    if let Some(spec) = OPTIONS.iter().find(|spec| spec.name == name) {
+        return Ok(spec);
     }
     let name = name.to_owned();
-    Err(match closest(&name, KNOWN.iter().map(|known| known.name)) {
-        Some(closest) => OptionsError::UnknownNear { name, closest },
+    Err(match closest(&name, OPTIONS.iter().map(|spec| spec.name)) {
+        Some(closest) => OptionsError::Misspelled { name, closest },
         None => OptionsError::Unknown { name },
     })
 }
 
-/// The candidate that is a few typing mistakes away, the fewer the shorter the text.
+/// Returns the candidate with the smallest edit distance, within a limit that grows with the text's length.
 fn closest(text: &str, candidates: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let text = text.to_lowercase();
-    let mistakes_max = match text.chars().count() {
+    let distance_max = match text.chars().count() {
         0 | 1 => 0,
         letters => (letters / 3).clamp(1, 3),
     };
     candidates
         .map(|candidate| (strsim::osa_distance(&text, candidate), candidate))
-        .filter(|&(mistakes, _)| mistakes <= mistakes_max)
-        .min_by_key(|&(mistakes, _)| mistakes)
+        .filter(|&(distance, _)| distance <= distance_max)
+        .min_by_key(|&(distance, _)| distance)
         .map(|(_, candidate)| candidate)
 }
 
@@ -286,8 +285,8 @@ fn number(
 
 fn node_name(text: &str) -> Result<String, OptionsError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let starts_well = text.starts_with(|c: char| c.is_ascii_alphanumeric());
-    if text.len() <= NODE_NAME_BYTES_MAX && starts_well && text.chars().all(allowed) {
+    let valid_start = text.starts_with(|c: char| c.is_ascii_alphanumeric());
+    if text.len() <= NODE_NAME_BYTES_MAX && valid_start && text.chars().all(allowed) {
         return Ok(text.into());
     }
     Err(OptionsError::NodeName { value: text.into() })

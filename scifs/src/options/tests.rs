@@ -1,4 +1,4 @@
-//! Whole option lists, files and sources, as mount(8) and people give them.
+//! Tests of complete option lists, configuration files and mount sources.
 
 use std::path::PathBuf;
 
@@ -23,12 +23,12 @@ fn parse(list: &str) -> Result<Options, OptionsError> {
     parse_with(None, list, None)
 }
 
-fn texts(addresses: &[HostPort]) -> Vec<String> {
+fn to_strings(addresses: &[HostPort]) -> Vec<String> {
     addresses.iter().map(ToString::to_string).collect()
 }
 
 #[test]
-fn without_options_a_node_is_a_cluster_of_one_with_half_of_the_machine() {
+fn defaults_to_a_single_node_with_half_the_memory() {
     let options = parse("").unwrap();
     assert_eq!(options.memory_bytes, 8 << 30);
     assert_eq!((options.join.len(), options.voters), (0, 3));
@@ -38,7 +38,7 @@ fn without_options_a_node_is_a_cluster_of_one_with_half_of_the_machine() {
 }
 
 #[test]
-fn every_option_of_a_node_is_read() {
+fn parses_every_node_option() {
     let options = parse(
         "name=n1,listen=0.0.0.0:7001,join=n2,join=[::1]:7003,fabric=verbs,memory=4G,secret=s/key,\
          consistency=lazy,spin_us=0,failure_timeout_ms=500,voters=5,metrics=127.0.0.1:9100",
@@ -46,7 +46,7 @@ fn every_option_of_a_node_is_read() {
     .unwrap();
     assert_eq!(options.name.as_deref(), Some("n1"));
     assert_eq!(options.listen.unwrap().to_string(), "0.0.0.0:7001");
-    assert_eq!(texts(&options.join), ["n2:7000", "[::1]:7003"]);
+    assert_eq!(to_strings(&options.join), ["n2:7000", "[::1]:7003"]);
     assert_eq!((options.fabric, options.memory_bytes), (FabricKind::Verbs, 4 << 30));
     assert_eq!(options.secret, Some(PathBuf::from("/cwd/s/key")));
     assert_eq!((options.consistency, options.spin_us), (Consistency::Lazy, 0));
@@ -54,12 +54,12 @@ fn every_option_of_a_node_is_read() {
     assert_eq!(options.metrics.unwrap().to_string(), "127.0.0.1:9100");
 }
 
-/// The lists that mount of fuse3 3.14 was seen to pass, and a long fstab line.
+/// Covers the options that mount.fuse3 3.14 passes, and a long fstab line.
 #[test]
-fn what_mount_passes_is_accepted() {
+fn accepts_options_passed_by_mount() {
     assert_eq!(parse("rw,dev,suid").unwrap().mount, MountOptions::default());
     let options = parse_with(None, "rw,dev,suid", Some("n1:7001")).unwrap();
-    assert_eq!(texts(&options.join), ["n1:7001"]);
+    assert_eq!(to_strings(&options.join), ["n1:7001"]);
     let mount = parse(
         "defaults,_netdev,nofail,user,noauto,x-systemd.automount,x-systemd.idle-timeout=1min,X-mount.mkdir,ro,noatime,\
          sync,dirsync,allow_other,auto_unmount,fsname=dsm,subtype=scifs,comment=a b,nonempty,relatime",
@@ -67,14 +67,16 @@ fn what_mount_passes_is_accepted() {
     .unwrap()
     .mount;
     assert!(mount.read_only && mount.auto_unmount && !mount.atime);
-    assert!(!mount.dev && !mount.suid && !mount.exec, "user means that nothing but data is trusted");
-    assert_eq!((mount.access, mount.fsname.as_deref()), (Access::Everybody, Some("dsm")));
-    assert!(mount.kept.contains(&"x-systemd.idle-timeout=1min".to_owned()), "{:?}", mount.kept);
-    assert!(mount.kept.contains(&"_netdev".to_owned()) && mount.kept.contains(&"comment=a b".to_owned()));
+    assert!(!mount.dev && !mount.suid && !mount.exec, "user implies nodev,nosuid,noexec");
+    assert_eq!((mount.access, mount.fsname.as_deref()), (Access::AllUsers, Some("dsm")));
+    assert!(mount.ignored.contains(&"x-systemd.idle-timeout=1min".to_owned()), "{:?}", mount.ignored);
+    assert!(
+        mount.ignored.contains(&"_netdev".to_owned()) && mount.ignored.contains(&"comment=a b".to_owned())
+    );
 }
 
 #[test]
-fn every_flag_of_mount_does_what_its_name_says() {
+fn applies_every_mount_flag() {
     type Check = fn(&MountOptions) -> bool;
     let cases: [(&str, Check); 18] = [
         ("ro", |m| m.read_only),
@@ -87,8 +89,8 @@ fn every_flag_of_mount_does_what_its_name_says() {
         ("noexec,exec", |m| m.exec),
         ("noatime", |m| !m.atime),
         ("noatime,atime", |m| m.atime),
-        ("allow_other", |m| m.access == Access::Everybody),
-        ("default_permissions,sync,max_read=4096", |m| m.access == Access::Owner && m.kept.len() == 3),
+        ("allow_other", |m| m.access == Access::AllUsers),
+        ("default_permissions,sync,max_read=4096", |m| m.access == Access::Owner && m.ignored.len() == 3),
         ("auto_unmount", |m| m.auto_unmount),
         ("user", |m| !m.dev && !m.suid && !m.exec),
         ("users,exec", |m| !m.dev && !m.suid && m.exec),
@@ -102,7 +104,7 @@ fn every_flag_of_mount_does_what_its_name_says() {
 }
 
 #[test]
-fn a_source_is_a_member_to_join_unless_it_says_scifs_or_none() {
+fn source_is_a_join_address_unless_scifs_or_none() {
     for (source, join) in [
         ("scifs", &[][..]),
         ("none", &[]),
@@ -112,23 +114,23 @@ fn a_source_is_a_member_to_join_unless_it_says_scifs_or_none() {
         ("n1:7001", &["n1:7001"]),
         ("[fd00::1]:7001", &["[fd00::1]:7001"]),
     ] {
-        assert_eq!(texts(&parse_with(None, "", Some(source)).unwrap().join), join, "{source:?}");
+        assert_eq!(to_strings(&parse_with(None, "", Some(source)).unwrap().join), join, "{source:?}");
     }
     let both = parse_with(None, "join=n2", Some("n1")).unwrap();
-    assert_eq!(texts(&both.join), ["n1:7000", "n2:7000"]);
-    let sentence = parse_with(None, "", Some("/dev/sda1")).unwrap_err().to_string();
-    assert!(sentence.contains("/dev/sda1") && sentence.contains("join=n1:7000"), "{sentence}");
+    assert_eq!(to_strings(&both.join), ["n1:7000", "n2:7000"]);
+    let message = parse_with(None, "", Some("/dev/sda1")).unwrap_err().to_string();
+    assert!(message.contains("/dev/sda1") && message.contains("join=n1:7000"), "{message}");
 }
 
 #[test]
-fn the_last_of_several_values_wins_also_over_several_lists() {
+fn last_value_wins_across_lists() {
     let entries = list::split_all(&["name=a,memory=1G", "memory=2G,name=b"]).unwrap();
     let options = Options::from_entries(Vec::new(), entries, None, Path::new("/"), MACHINE).unwrap();
     assert_eq!((options.name.as_deref(), options.memory_bytes), (Some("b"), 2 << 30));
 }
 
 #[test]
-fn the_command_line_wins_over_the_file_and_the_file_over_the_default() {
+fn command_line_overrides_file_and_file_overrides_defaults() {
     let file = r#"
         name = "from-file"
         memory = "1G"
@@ -141,44 +143,44 @@ fn the_command_line_wins_over_the_file_and_the_file_over_the_default() {
     let options = parse_with(Some(file), "name=from-line", None).unwrap();
     assert_eq!(options.name.as_deref(), Some("from-line"));
     assert_eq!((options.memory_bytes, options.voters, options.spin_us), (1 << 30, 5, spin_us_default()));
-    assert_eq!(texts(&options.join), ["f1:7000", "f2:7002"]);
-    assert_eq!(options.secret, Some(PathBuf::from("/cwd/conf/key")), "relative to the file's folder");
-    assert!(options.mount.access == Access::Everybody && !options.mount.read_only);
+    assert_eq!(to_strings(&options.join), ["f1:7000", "f2:7002"]);
+    assert_eq!(options.secret, Some(PathBuf::from("/cwd/conf/key")), "relative to the file's directory");
+    assert!(options.mount.access == Access::AllUsers && !options.mount.read_only);
 
     let replaced = parse_with(Some(file), "join=c1,secret=key", None).unwrap();
-    assert_eq!(texts(&replaced.join), ["c1:7000"]);
+    assert_eq!(to_strings(&replaced.join), ["c1:7000"]);
     assert_eq!(replaced.secret, Some(PathBuf::from("/cwd/key")));
     let by_source = parse_with(Some(file), "", Some("s1")).unwrap();
-    assert_eq!(texts(&by_source.join), ["s1:7000"]);
+    assert_eq!(to_strings(&by_source.join), ["s1:7000"]);
     assert_eq!(parse_with(Some("memory = 1073741824"), "", None).unwrap().memory_bytes, 1 << 30);
-    assert_eq!(texts(&parse_with(Some("join = 'one'"), "", None).unwrap().join), ["one:7000"]);
+    assert_eq!(to_strings(&parse_with(Some("join = 'one'"), "", None).unwrap().join), ["one:7000"]);
 }
 
 #[test]
-fn a_mistake_in_the_file_names_the_file() {
-    for (file, part) in [
+fn config_errors_name_the_file() {
+    for (file, expected) in [
         ("memroy = '1G'", "did you mean memory?"),
         ("memroy = false", "did you mean memory?"),
-        ("memory = '0'", "is nothing"),
-        ("name = ['a']", "of the type array"),
-        ("join = [1.5]", "of the type float"),
-        ("[name]\na = 1", "of the type table"),
+        ("memory = '0'", "is zero"),
+        ("name = ['a']", "unsupported type array"),
+        ("join = [1.5]", "unsupported type float"),
+        ("[name]\na = 1", "unsupported type table"),
         ("allow_other = 'yes'", "takes no value"),
         ("config = 'other.toml'", "cannot be set in a configuration file"),
         ("memory = true", "needs a value"),
     ] {
-        let sentence = parse_with(Some(file), "", None).unwrap_err().to_string();
-        assert!(sentence.contains(part), "{file}: {sentence}");
+        let message = parse_with(Some(file), "", None).unwrap_err().to_string();
+        assert!(message.contains(expected), "{file}: {message}");
     }
     let error = parse_with(Some("voters = 4"), "", None).unwrap_err().to_string();
     assert!(error.starts_with("in /cwd/conf/scifs.toml: voters=4"), "{error}");
 }
 
 #[test]
-fn what_is_wrong_is_said_in_a_sentence_and_ends_in_exit_code_1() {
+fn invalid_options_give_a_one_line_error_and_exit_code_1() {
     let long_name = format!("name={}", "n".repeat(65));
     let many_joins = "join=n1,".repeat(JOIN_ADDRESSES_MAX + 1);
-    for (list, part) in [
+    for (list, expected) in [
         ("memroy=4G", "did you mean memory?"),
         ("Memory=4G", "did you mean memory?"),
         ("spin-us=4", "did you mean spin_us?"),
@@ -187,12 +189,12 @@ fn what_is_wrong_is_said_in_a_sentence_and_ends_in_exit_code_1() {
         ("r0", "did you mean"),
         ("frobnicate", "scifs --help"),
         ("=x", "unknown option \"\""),
-        ("name", "as in name=n1"),
-        ("name=", "as in name=n1"),
-        ("name=-x", "cannot name a node"),
-        ("name=a b", "cannot name a node"),
-        (&long_name, "cannot name a node"),
-        ("allow_other=1", "write only allow_other"),
+        ("name", "for example name=n1"),
+        ("name=", "for example name=n1"),
+        ("name=-x", "invalid node name"),
+        ("name=a b", "invalid node name"),
+        (&long_name, "invalid node name"),
+        ("allow_other=1", "use just allow_other"),
         ("fabric=rdma", "one of tcp, verbs"),
         ("fabric=verb", "did you mean verbs?"),
         ("consistency=srict", "did you mean strict?"),
@@ -202,69 +204,68 @@ fn what_is_wrong_is_said_in_a_sentence_and_ends_in_exit_code_1() {
         ("spin_us=+5", "from 0 to 1000000"),
         ("failure_timeout_ms=99", "from 100 to 600000"),
         ("failure_timeout_ms=99999999999999999999", "from 100 to 600000"),
-        ("memory=0", "memory=0 is nothing"),
+        ("memory=0", "memory=0 is zero"),
         ("memory=lots", "memory=\"lots\" is not a size"),
-        ("memory=99999999P", "memory=99999999P is more bytes than"),
+        ("memory=99999999P", "memory=99999999P overflows 64 bits"),
         ("memory=17G", "17179869184 bytes (16.0 GiB) that this machine has"),
         ("memory=1M", "at least 16777216"),
-        ("memory=200%", "memory=200% is more than the whole machine"),
-        ("join=", "as in join=n1:7000"),
-        ("join=::1", "write [::1]:7000"),
+        ("memory=200%", "memory=200% exceeds the machine's memory"),
+        ("join=", "for example join=n1:7000"),
+        ("join=::1", "use [::1]:7000"),
         ("join=n1:0", "from 1 to 65535"),
         (&many_joins, "more than 64 join="),
         ("listen=n1:70000", "port \"70000\""),
-        ("metrics=n1", "write n1:PORT"),
+        ("metrics=n1", "use n1:PORT"),
         ("remount,rw", "unmount, then mount"),
         ("allow_root", "use allow_other"),
-        ("attr_timeout=1", "old names or bytes"),
-        ("kernel_cache", "old names or bytes"),
+        ("attr_timeout=1", "stale data"),
+        ("kernel_cache", "stale data"),
         ("umask=022", "chmod"),
         ("fd=3", "itself"),
-        ("secret=\"/a", "quote is not closed"),
+        ("secret=\"/a", "unterminated quote"),
     ] {
         let error = parse(list).unwrap_err();
-        let sentence = error.to_string();
-        assert!(sentence.contains(part), "{list:?}: {sentence}");
-        assert!(!sentence.contains('\n'), "{list:?}: {sentence}");
+        let message = error.to_string();
+        assert!(message.contains(expected), "{list:?}: {message}");
+        assert!(!message.contains('\n'), "{list:?}: {message}");
         assert_eq!(error.exit().code(), 1, "{list:?}");
     }
 }
 
 #[test]
-fn a_configuration_file_that_cannot_be_used_is_named() {
-    let folder = std::env::temp_dir().join(format!("scifs-options-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
+fn unusable_config_file_is_named_in_the_error() {
+    let temp = tempfile::TempDir::with_prefix("scifs-options-").unwrap();
+    let dir = temp.path();
     let load = |name: &str| {
-        let list = format!("config={}", folder.join(name).display());
+        let list = format!("config={}", dir.join(name).display());
         Options::load(&[list], None)
     };
-    std::fs::write(folder.join("good.toml"), "name = 'n1'\nmemory = '16M'\n").unwrap();
-    std::fs::write(folder.join("bad.toml"), "memory = '1G'\nname = \nmemory = '16M'\n").unwrap();
-    std::fs::write(folder.join("binary.toml"), [0xff, 0xfe]).unwrap();
-    std::fs::write(folder.join("long.toml"), "#".repeat(1 << 21)).unwrap();
+    std::fs::write(dir.join("good.toml"), "name = 'n1'\nmemory = '16M'\n").unwrap();
+    std::fs::write(dir.join("bad.toml"), "memory = '1G'\nname = \nmemory = '16M'\n").unwrap();
+    std::fs::write(dir.join("binary.toml"), [0xff, 0xfe]).unwrap();
+    std::fs::write(dir.join("long.toml"), "#".repeat(1 << 21)).unwrap();
     let good = load("good.toml");
-    let sentences = ["bad.toml", "binary.toml", "long.toml", "missing.toml", "."].map(|name| {
+    let messages = ["bad.toml", "binary.toml", "long.toml", "missing.toml", "."].map(|name| {
         let error = load(name).unwrap_err();
         (error.exit(), error.to_string())
     });
-    std::fs::remove_dir_all(&folder).unwrap();
     assert_eq!(good.unwrap().memory_bytes, 16 << 20);
-    let parts = [
-        "is not TOML: line 2: string",
+    let fragments = [
+        "is not valid TOML: line 2: string",
         "cannot read config=",
         "is longer than",
         "No such file",
         "cannot read config=",
     ];
-    for ((exit, sentence), part) in sentences.iter().zip(parts) {
-        assert!(sentence.contains(part) && sentence.contains("scifs-options-"), "{sentence}");
-        assert_eq!(exit.code(), 1, "{sentence}");
+    for ((exit, message), expected) in messages.iter().zip(fragments) {
+        assert!(message.contains(expected) && message.contains("scifs-options-"), "{message}");
+        assert_eq!(exit.code(), 1, "{message}");
     }
 }
 
-/// Seeded garbage: whatever arrives, the answer is settings or a sentence.
+/// Fuzzes the parser with seeded random input.
 #[test]
-fn no_text_makes_the_parser_panic() {
+fn parser_never_panics() {
     const PARTS: [&str; 24] = [
         "name",
         "=",

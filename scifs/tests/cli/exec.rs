@@ -1,9 +1,9 @@
-//! `scifs exec`: programs that know nothing of SciFS.
+//! Tests of unmodified programs running under `scifs exec`.
 
 use std::process::{Command, Output};
 
-use crate::programs::{Kind, Pair, Told, compiled, libraries};
-use crate::support::{Place, succeeded};
+use crate::programs::{Driver, Linkage, Pair, compile, libraries};
+use crate::support::{Sandbox, assert_success};
 
 const MAP_SHARED: i32 = 1;
 const MAP_PRIVATE: i32 = 2;
@@ -12,7 +12,7 @@ const O_RDWR: i32 = 2;
 const READ: i32 = 1;
 const READ_WRITE: i32 = 3;
 
-/// Adds one to the first byte of a file, by a mapping.
+/// Increments the first byte of a file through a mapping.
 const PYTHON: &str = "
 import mmap, os, sys
 fd = os.open(sys.argv[1], os.O_RDWR)
@@ -22,7 +22,7 @@ memory[0] += 1
 print(memory[0])
 ";
 
-/// What daemons do when they begin: everything is closed, and numbers are used again.
+/// Closes all descriptors and reuses their numbers, as daemons do at startup.
 const CLOSES_EVERYTHING: &str = "
 import mmap, os, sys
 here, there = sys.argv[1:3]
@@ -45,43 +45,43 @@ if child == 0:
 assert os.waitpid(child, 0)[1] == 0 and second[3] == 6
 ";
 
-/// Maps, unmaps, forks and runs programs in several threads at once.
+/// Maps, unmaps, forks and spawns subprocesses from several threads concurrently.
 const THREADS: &str = "
 import mmap, os, subprocess, sys, threading
 failed = []
-def work(path, me):
+def work(path, index):
     try:
-        for turn in range(40):
+        for step in range(40):
             file = os.open(path, os.O_RDWR)
             memory = mmap.mmap(file, 0)
             os.close(file)
-            at = 4096 * me + turn
-            memory[at] = turn
-            if turn % 10 == me:
+            at = 4096 * index + step
+            memory[at] = step
+            if step % 10 == index:
                 subprocess.run(['true'], check=True)
-            if turn % 10 == me + 1:
+            if step % 10 == index + 1:
                 child = os.fork()
                 if child == 0:
                     memory[at] += 100
                     os._exit(0)
                 assert os.waitpid(child, 0)[1] == 0
                 memory[at] -= 100
-            assert memory[at] == turn, (memory[at], turn)
+            assert memory[at] == step, (memory[at], step)
             memory.close()
     except BaseException as error:
         failed.append(error)
-threads = [threading.Thread(target=work, args=(sys.argv[1 + me % 2], me)) for me in range(4)]
+threads = [threading.Thread(target=work, args=(sys.argv[1 + index % 2], index)) for index in range(4)]
 [thread.start() for thread in threads]
 [thread.join() for thread in threads]
 assert not failed, failed
 ";
 
-fn exec(place: &Place, arguments: &[&str]) -> Command {
+fn exec(sandbox: &Sandbox, arguments: &[&str]) -> Command {
     libraries();
-    place.command(&[&["exec"], arguments].concat())
+    sandbox.command(&[&["exec"], arguments].concat())
 }
 
-fn said(output: &Output) -> String {
+fn stderr_of(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -90,56 +90,56 @@ fn mmap(path: &str, open: i32, protection: i32, flags: i32) -> String {
 }
 
 #[test]
-fn a_c_program_shares_a_file_with_one_on_another_node_and_has_the_mappings_of_mmap() {
+fn c_programs_share_a_file_across_nodes_with_mmap_semantics() {
     let pair = Pair::new("exec-c");
-    let program = compiled(&pair.place, Kind::Plain);
-    let start = || Told::start(exec(&pair.place, &["--", program.to_str().unwrap()]));
+    let program = compile(&pair.sandbox, Linkage::Plain);
+    let start = || Driver::start(exec(&pair.sandbox, &["--", program.to_str().unwrap()]));
     let (mut ant, mut bee) = (start(), start());
-    let [here, there] = pair.files();
-    let in_ant = ant.number(&mmap(&here, O_RDWR, READ_WRITE, MAP_SHARED));
-    let in_bee = bee.number(&mmap(&there, O_RDWR, READ_WRITE, MAP_SHARED));
+    let [local, remote] = pair.files();
+    let ant_addr = ant.number(&mmap(&local, O_RDWR, READ_WRITE, MAP_SHARED));
+    let bee_addr = bee.number(&mmap(&remote, O_RDWR, READ_WRITE, MAP_SHARED));
     for round in 1..20 {
-        ant.ask(&format!("store {} {round}", in_ant + 4096));
-        assert_eq!(bee.number(&format!("load {}", in_bee + 4096)), round);
-        bee.ask(&format!("store {} {round}", in_bee + 8192));
-        assert_eq!(ant.number(&format!("load {}", in_ant + 8192)), round);
+        ant.call(&format!("store {} {round}", ant_addr + 4096));
+        assert_eq!(bee.number(&format!("load {}", bee_addr + 4096)), round);
+        bee.call(&format!("store {} {round}", bee_addr + 8192));
+        assert_eq!(ant.number(&format!("load {}", ant_addr + 8192)), round);
     }
-    // By read and write, and by who maps through the kernel.
+    // The fast path is coherent with write(2) and with mappings on the FUSE path.
     std::os::unix::fs::FileExt::write_all_at(
-        &std::fs::OpenOptions::new().write(true).open(&there).unwrap(),
+        &std::fs::OpenOptions::new().write(true).open(&remote).unwrap(),
         &7u64.to_ne_bytes(),
         0,
     )
     .unwrap();
-    assert_eq!(ant.number(&format!("load {in_ant}")), 7);
-    let mut by_kernel = Told::start(Command::new(&program));
-    let at = by_kernel.number(&mmap(&here, O_RDWR, READ_WRITE, MAP_SHARED));
-    by_kernel.ask(&format!("store {at} 8"));
-    assert_eq!(bee.number(&format!("load {in_bee}")), 8);
+    assert_eq!(ant.number(&format!("load {ant_addr}")), 7);
+    let mut via_fuse = Driver::start(Command::new(&program));
+    let addr = via_fuse.number(&mmap(&local, O_RDWR, READ_WRITE, MAP_SHARED));
+    via_fuse.call(&format!("store {addr} 8"));
+    assert_eq!(bee.number(&format!("load {bee_addr}")), 8);
 
-    assert_eq!(ant.ask(&format!("fork {in_ant} 2")), "0 10");
-    assert_eq!(bee.number(&format!("load {in_bee}")), 10);
-    assert_eq!(ant.ask(&format!("mprotect {in_ant} 4096 1")), "0");
-    assert_eq!(ant.ask(&format!("munmap {} 4096", in_ant + 4096)), "0");
-    assert_eq!(ant.number(&format!("load {}", in_ant + 8192)), 19);
-    bee.ask(&format!("store {} 20", in_bee + 8192));
-    assert_eq!(ant.number(&format!("load {}", in_ant + 8192)), 20);
-    assert_eq!(ant.ask(&format!("munmap {in_ant} 65536")), "0");
+    assert_eq!(ant.call(&format!("fork {ant_addr} 2")), "0 10");
+    assert_eq!(bee.number(&format!("load {bee_addr}")), 10);
+    assert_eq!(ant.call(&format!("mprotect {ant_addr} 4096 1")), "0");
+    assert_eq!(ant.call(&format!("munmap {} 4096", ant_addr + 4096)), "0");
+    assert_eq!(ant.number(&format!("load {}", ant_addr + 8192)), 19);
+    bee.call(&format!("store {} 20", bee_addr + 8192));
+    assert_eq!(ant.number(&format!("load {}", ant_addr + 8192)), 20);
+    assert_eq!(ant.call(&format!("munmap {ant_addr} 65536")), "0");
 
-    // A private one is a copy.
-    let copy = bee.number(&mmap(&there, O_RDONLY, READ_WRITE, MAP_PRIVATE));
-    bee.ask(&format!("store {copy} 99"));
-    assert_eq!(bee.number(&format!("load {in_bee}")), 10);
+    // Stores to a private mapping do not reach the file.
+    let copy = bee.number(&mmap(&remote, O_RDONLY, READ_WRITE, MAP_PRIVATE));
+    bee.call(&format!("store {copy} 99"));
+    assert_eq!(bee.number(&format!("load {bee_addr}")), 10);
 }
 
 #[test]
-fn mmap_refuses_what_it_always_refuses() {
+fn mmap_errors_match_those_without_preloading() {
     let pair = Pair::new("exec-errors");
-    let program = compiled(&pair.place, Kind::Plain);
-    let mut bare = Told::start(Command::new(&program));
-    let mut under = Told::start(exec(&pair.place, &[program.to_str().unwrap()]));
+    let program = compile(&pair.sandbox, Linkage::Plain);
+    let mut native = Driver::start(Command::new(&program));
+    let mut preloaded = Driver::start(exec(&pair.sandbox, &[program.to_str().unwrap()]));
     let file = &pair.files()[0];
-    for order in [
+    for request in [
         mmap(file, O_RDONLY, READ_WRITE, MAP_SHARED),
         mmap(file, 1, READ, MAP_SHARED),
         format!("mmap {file} 2 3 1 0 0 0"),
@@ -149,106 +149,111 @@ fn mmap_refuses_what_it_always_refuses() {
         format!("mmap {} 0 3 1 4096 0 0", pair.ant),
         "munmap 1 4096".into(),
     ] {
-        assert_eq!(bare.ask(&order), under.ask(&order), "{order}");
+        assert_eq!(native.call(&request), preloaded.call(&request), "{request}");
     }
-    // MAP_FIXED_NOREPLACE, twice.
+    // MAP_FIXED_NOREPLACE fails on the range mapped above.
     let twice = format!("mmap {file} 2 3 0x100001 8192 0 0x10000000");
-    assert!(bare.ask(&twice).starts_with("error 17") && under.ask(&twice).starts_with("error 17"));
-    // MAP_FIXED, over the same.
-    assert_eq!(under.number(&format!("mmap {file} 2 3 0x11 8192 4096 0x10000000")), 0x1000_0000);
-    under.ask("store 0x10000000 3");
-    assert_eq!(bare.ask(&format!("mmap {file} 2 3 0x11 8192 4096 0x10000000")), "0x10000000");
-    assert_eq!(bare.number("load 0x10000000"), 3);
+    assert!(native.call(&twice).starts_with("error 17") && preloaded.call(&twice).starts_with("error 17"));
+    // MAP_FIXED replaces it.
+    assert_eq!(preloaded.number(&format!("mmap {file} 2 3 0x11 8192 4096 0x10000000")), 0x1000_0000);
+    preloaded.call("store 0x10000000 3");
+    assert_eq!(native.call(&format!("mmap {file} 2 3 0x11 8192 4096 0x10000000")), "0x10000000");
+    assert_eq!(native.number("load 0x10000000"), 3);
 }
 
 #[test]
-fn a_python_program_and_the_children_of_a_shell_get_it_too() {
+fn python_and_shell_children_use_the_fast_path() {
     let pair = Pair::new("exec-python");
-    let [here, there] = pair.files();
-    let script = pair.place.path("add.py");
+    let [local, remote] = pair.files();
+    let script = pair.sandbox.path("add.py");
     std::fs::write(&script, PYTHON).unwrap();
-    let one = exec(&pair.place, &["-v", "--", "python3", &script, &here]).output().unwrap();
-    assert_eq!(succeeded(&one, "python3").trim(), "1");
-    assert!(said(&one).contains(&format!("{here}: 65536 bytes ")), "{}", said(&one));
-    let both = format!("python3 {script} {there} && python3 {script} {here} & wait $!");
-    let children = exec(&pair.place, &["-v", "sh", "-c", &both]).output().unwrap();
-    assert_eq!(succeeded(&children, "sh"), "2\n3\n");
-    let lines = said(&children);
+    let one = exec(&pair.sandbox, &["-v", "--", "python3", &script, &local]).output().unwrap();
+    assert_eq!(assert_success(&one, "python3").trim(), "1");
+    assert!(stderr_of(&one).contains(&format!("{local}: 65536 bytes ")), "{}", stderr_of(&one));
+    let both = format!("python3 {script} {remote} && python3 {script} {local} & wait $!");
+    let children = exec(&pair.sandbox, &["-v", "sh", "-c", &both]).output().unwrap();
+    assert_eq!(assert_success(&children, "sh"), "2\n3\n");
+    let lines = stderr_of(&children);
     assert!(
-        lines.contains(&format!("{there}: 65536")) && lines.contains(&format!("{here}: 65536")),
+        lines.contains(&format!("{remote}: 65536")) && lines.contains(&format!("{local}: 65536")),
         "{lines}"
     );
-    let quiet = exec(&pair.place, &["python3", &script, &there]).output().unwrap();
-    assert_eq!((succeeded(&quiet, "python3").trim(), said(&quiet).as_str()), ("4", ""));
+    let quiet = exec(&pair.sandbox, &["python3", &script, &remote]).output().unwrap();
+    assert_eq!((assert_success(&quiet, "python3").trim(), stderr_of(&quiet).as_str()), ("4", ""));
 }
 
 #[test]
-fn programs_that_close_what_they_do_not_know_and_fork_from_threads_go_on_sharing() {
+fn mappings_survive_closing_all_descriptors_and_forking_from_threads() {
     let pair = Pair::new("exec-closing");
-    let [here, there] = pair.files();
+    let [local, remote] = pair.files();
     for (name, text) in [("closes", CLOSES_EVERYTHING), ("threads", THREADS)] {
-        let script = pair.place.path(name);
+        let script = pair.sandbox.path(name);
         std::fs::write(&script, text).unwrap();
-        let output = exec(&pair.place, &["python3", &script, &here, &there]).output().unwrap();
-        succeeded(&output, name);
+        let output = exec(&pair.sandbox, &["python3", &script, &local, &remote]).output().unwrap();
+        assert_success(&output, name);
     }
 }
 
 #[test]
-fn a_static_program_goes_on_through_the_mount_and_is_told_so_when_asked() {
+fn static_program_falls_back_to_fuse_and_verbose_reports_it() {
     let pair = Pair::new("exec-static");
-    let program = compiled(&pair.place, Kind::Static);
+    let program = compile(&pair.sandbox, Linkage::Static);
     let program = program.to_str().unwrap();
-    let verbose = exec(&pair.place, &["-v", program]).output().unwrap();
-    assert!(said(&verbose).contains("is statically linked"), "{}", said(&verbose));
-    let [here, there] = pair.files();
-    let mut told = Told::start(exec(&pair.place, &[program]));
-    let mut other = Told::start(exec(&pair.place, &[compiled(&pair.place, Kind::Plain).to_str().unwrap()]));
-    let at = told.number(&mmap(&here, O_RDWR, READ_WRITE, MAP_SHARED));
-    let there = other.number(&mmap(&there, O_RDWR, READ_WRITE, MAP_SHARED));
+    let verbose = exec(&pair.sandbox, &["-v", program]).output().unwrap();
+    assert!(stderr_of(&verbose).contains("is statically linked"), "{}", stderr_of(&verbose));
+    let [local, remote] = pair.files();
+    let mut driver = Driver::start(exec(&pair.sandbox, &[program]));
+    let mut other =
+        Driver::start(exec(&pair.sandbox, &[compile(&pair.sandbox, Linkage::Plain).to_str().unwrap()]));
+    let addr = driver.number(&mmap(&local, O_RDWR, READ_WRITE, MAP_SHARED));
+    let remote = other.number(&mmap(&remote, O_RDWR, READ_WRITE, MAP_SHARED));
     for round in 1..20 {
-        told.ask(&format!("store {at} {round}"));
-        assert_eq!(other.number(&format!("load {there}")), round);
-        other.ask(&format!("store {there} {}", round + 100));
-        assert_eq!(told.number(&format!("load {at}")), round + 100);
+        driver.call(&format!("store {addr} {round}"));
+        assert_eq!(other.number(&format!("load {remote}")), round);
+        other.call(&format!("store {remote} {}", round + 100));
+        assert_eq!(driver.number(&format!("load {addr}")), round + 100);
     }
 }
 
 #[test]
-fn the_commands_exit_code_and_environment_are_its_own() {
-    let place = Place::new("exec-code");
-    assert_eq!(exec(&place, &["sh", "-c", "exit 7"]).output().unwrap().status.code(), Some(7));
-    let killed = exec(&place, &["sh", "-c", "kill -KILL $$"]).output().unwrap();
-    assert_eq!(killed.status.code(), None, "the signal, too");
-    let zero = exec(&place, &["--", "sh", "-c", "echo $0 $1", "--verbose", "-v"]).output().unwrap();
-    assert_eq!(succeeded(&zero, "sh"), "--verbose -v\n", "its options are not ours");
-    let mut before = exec(&place, &["sh", "-c", "echo $LD_PRELOAD"]);
+fn preserves_exit_status_arguments_and_environment() {
+    let sandbox = Sandbox::new("exec-code");
+    assert_eq!(exec(&sandbox, &["sh", "-c", "exit 7"]).output().unwrap().status.code(), Some(7));
+    let killed = exec(&sandbox, &["sh", "-c", "kill -KILL $$"]).output().unwrap();
+    assert_eq!(killed.status.code(), None, "death by signal must be preserved");
+    let zero = exec(&sandbox, &["--", "sh", "-c", "echo $0 $1", "--verbose", "-v"]).output().unwrap();
+    assert_eq!(
+        assert_success(&zero, "sh"),
+        "--verbose -v\n",
+        "options after the command belong to the command"
+    );
+    let mut before = exec(&sandbox, &["sh", "-c", "echo $LD_PRELOAD"]);
     let before = before.env("LD_PRELOAD", "libc.so.6").output().unwrap();
-    assert!(succeeded(&before, "sh").trim().ends_with("libscifs_preload.so:libc.so.6"));
+    assert!(assert_success(&before, "sh").trim().ends_with("libscifs_preload.so:libc.so.6"));
 }
 
 #[test]
-fn what_cannot_be_run_is_said() {
-    let place = Place::new("exec-refused");
-    let folder = place.point("folder");
-    let mut no_library = exec(&place, &["true"]);
-    no_library.env("SCIFS_PRELOAD", place.path("nothing.so"));
-    let blank = place.path("a b.so");
+fn reports_commands_that_cannot_be_run() {
+    let sandbox = Sandbox::new("exec-refused");
+    let dir = sandbox.mkdir("dir");
+    let mut no_library = exec(&sandbox, &["true"]);
+    no_library.env("SCIFS_PRELOAD", sandbox.path("nothing.so"));
+    let blank = sandbox.path("a b.so");
     std::fs::write(&blank, "").unwrap();
-    let mut bad_path = exec(&place, &["true"]);
+    let mut bad_path = exec(&sandbox, &["true"]);
     bad_path.env("SCIFS_PRELOAD", &blank);
-    for (mut command, code, words) in [
-        (exec(&place, &["no-such-command"]), 1, "in PATH"),
-        (exec(&place, &[&folder]), 2, "Permission denied"),
-        (exec(&place, &[&place.path("none")]), 2, "No such file"),
-        (exec(&place, &[]), 1, "COMMAND"),
-        (exec(&place, &["--nonsense", "true"]), 1, "--nonsense"),
+    for (mut command, code, expected) in [
+        (exec(&sandbox, &["no-such-command"]), 1, "in PATH"),
+        (exec(&sandbox, &[&dir]), 2, "Permission denied"),
+        (exec(&sandbox, &[&sandbox.path("none")]), 2, "No such file"),
+        (exec(&sandbox, &[]), 1, "COMMAND"),
+        (exec(&sandbox, &["--nonsense", "true"]), 1, "--nonsense"),
         (no_library, 2, "cargo build -p scifs-preload"),
         (bad_path, 2, "copy the library elsewhere"),
     ] {
         let output = command.output().unwrap();
-        let said = said(&output);
-        assert_eq!(output.status.code(), Some(code), "{said}");
-        assert!(said.contains(words), "{said}");
+        let stderr = stderr_of(&output);
+        assert_eq!(output.status.code(), Some(code), "{stderr}");
+        assert!(stderr.contains(expected), "{stderr}");
     }
 }

@@ -1,4 +1,5 @@
-/* A program that does what it is told: one command a line, one line of answer each. Both the library's calls and plain mmap. C99 and C++17. */
+/* A test driver for libscifs and plain mmap. Reads one command per line from stdin and prints one
+ * response line for each. Compiles as C99 and as C++17. */
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -15,15 +16,15 @@
 #include <scifs.h>
 #endif
 
-static char words[8][4096];
-static int count;
+static char args[8][4096];
+static int arg_count;
 
-static char *text(int at) { return words[at]; }
-static uint64_t number(int at) { return at < count ? strtoull(words[at], NULL, 0) : 0; }
+static char *text(int at) { return args[at]; }
+static uint64_t number(int at) { return at < arg_count ? strtoull(args[at], NULL, 0) : 0; }
 static void *address(int at) { return (void *)(uintptr_t)number(at); }
-static int is(const char *command) { return strcmp(words[0], command) == 0; }
+static int is_command(const char *command) { return strcmp(args[0], command) == 0; }
 
-static void failed(void) {
+static void print_error(void) {
     int error = errno;
 #ifdef WITH_LIBSCIFS
     printf("error %d %s\n", error, scifs_strerror(error));
@@ -32,29 +33,29 @@ static void failed(void) {
 #endif
 }
 
-static void answer(int result) {
-    if (result < 0) failed(); else printf("%d\n", result);
+static void print_result(int result) {
+    if (result < 0) print_error(); else printf("%d\n", result);
 }
 
-static void plain(void) {
-    if (is("mmap")) { /* PATH OPEN-FLAGS PROT FLAGS LENGTH OFFSET ADDRESS */
+static void run_libc_command(void) {
+    if (is_command("mmap")) { /* PATH OPEN-FLAGS PROT FLAGS LENGTH OFFSET ADDRESS */
         int file = open(text(1), (int)number(2), 0600);
-        if (file < 0) { failed(); return; }
+        if (file < 0) { print_error(); return; }
         void *at = mmap(address(7), number(5), (int)number(3), (int)number(4), file, (off_t)number(6));
         int error = errno;
         close(file);
         errno = error;
-        if (at == MAP_FAILED) failed(); else printf("%#" PRIxPTR "\n", (uintptr_t)at);
-    } else if (is("munmap")) {
-        answer(munmap(address(1), number(2)));
-    } else if (is("mprotect")) {
-        answer(mprotect(address(1), number(2), (int)number(3)));
-    } else if (is("store")) {
+        if (at == MAP_FAILED) print_error(); else printf("%#" PRIxPTR "\n", (uintptr_t)at);
+    } else if (is_command("munmap")) {
+        print_result(munmap(address(1), number(2)));
+    } else if (is_command("mprotect")) {
+        print_result(mprotect(address(1), number(2), (int)number(3)));
+    } else if (is_command("store")) {
         *(volatile uint64_t *)address(1) = number(2);
         printf("0\n");
-    } else if (is("load")) {
+    } else if (is_command("load")) {
         printf("%" PRIu64 "\n", *(volatile uint64_t *)address(1));
-    } else if (is("fork")) { /* The child adds to a word; then the parent looks. */
+    } else if (is_command("fork")) { /* The child adds to a word, then the parent reads it. */
         fflush(stdout);
         pid_t child = fork();
         if (child == 0) {
@@ -62,7 +63,7 @@ static void plain(void) {
             _exit(0);
         }
         int status = 0;
-        if (child < 0 || waitpid(child, &status, 0) < 0) { failed(); return; }
+        if (child < 0 || waitpid(child, &status, 0) < 0) { print_error(); return; }
         printf("%d %" PRIu64 "\n", status, *(volatile uint64_t *)address(1));
     } else {
         printf("unknown\n");
@@ -72,7 +73,7 @@ static void plain(void) {
 #ifdef WITH_LIBSCIFS
 static int failures;
 
-/* Adds to a word that is no atomic, under the lock. */
+/* Increments a word non-atomically while holding the lock. */
 static void *add(void *unused) {
     (void)unused;
     volatile uint64_t *word = (volatile uint64_t *)address(1);
@@ -90,47 +91,47 @@ static void *try_lock(void *result) {
     return NULL;
 }
 
-static void threads(void) {
+static void run_add_threads(void) {
     pthread_t all[4];
-    uint64_t wanted = number(3);
-    for (uint64_t at = 0; at < wanted && at < 4; at++) pthread_create(&all[at], NULL, add, NULL);
-    for (uint64_t at = 0; at < wanted && at < 4; at++) pthread_join(all[at], NULL);
-    answer(failures ? -1 : 0);
+    uint64_t thread_count = number(3);
+    for (uint64_t at = 0; at < thread_count && at < 4; at++) pthread_create(&all[at], NULL, add, NULL);
+    for (uint64_t at = 0; at < thread_count && at < 4; at++) pthread_join(all[at], NULL);
+    print_result(failures ? -1 : 0);
 }
 
-static void ours(void) {
-    if (is("map")) {
+static void run_command(void) {
+    if (is_command("map")) {
         void *at = scifs_map(text(1), (int)number(2));
-        if (!at) failed(); else printf("%#" PRIxPTR " %zu\n", (uintptr_t)at, scifs_size(at));
-    } else if (is("map_at")) {
+        if (!at) print_error(); else printf("%#" PRIxPTR " %zu\n", (uintptr_t)at, scifs_size(at));
+    } else if (is_command("map_at")) {
         void *at = scifs_map_at(text(1), (int)number(2), address(3), number(4), number(5));
-        if (!at) failed(); else printf("%#" PRIxPTR " %zu\n", (uintptr_t)at, scifs_size(at));
-    } else if (is("unmap")) {
-        answer(scifs_unmap(address(1)));
-    } else if (is("size")) {
+        if (!at) print_error(); else printf("%#" PRIxPTR " %zu\n", (uintptr_t)at, scifs_size(at));
+    } else if (is_command("unmap")) {
+        print_result(scifs_unmap(address(1)));
+    } else if (is_command("size")) {
         size_t size = scifs_size(address(1));
-        if (!size) failed(); else printf("%zu\n", size);
-    } else if (is("how")) {
+        if (!size) print_error(); else printf("%zu\n", size);
+    } else if (is_command("how")) {
         const char *how = scifs_how(address(1));
-        if (!how) failed(); else printf("%s\n", how);
-    } else if (is("lock")) {
-        answer(scifs_lock(address(1), number(2), (int)number(3)));
-    } else if (is("unlock")) {
-        answer(scifs_unlock(address(1), number(2), (int)number(3)));
-    } else if (is("thread_lock")) {
+        if (!how) print_error(); else printf("%s\n", how);
+    } else if (is_command("lock")) {
+        print_result(scifs_lock(address(1), number(2), (int)number(3)));
+    } else if (is_command("unlock")) {
+        print_result(scifs_unlock(address(1), number(2), (int)number(3)));
+    } else if (is_command("thread_lock")) {
         pthread_t thread;
         int result = -1;
         pthread_create(&thread, NULL, try_lock, &result);
         pthread_join(thread, NULL);
         printf("%d\n", result);
-    } else if (is("fork_unlock")) { /* What the child gets. */
+    } else if (is_command("fork_unlock")) { /* Prints the errno that the child gets. */
         fflush(stdout);
         pid_t child = fork();
         if (child == 0) _exit(scifs_unlock(address(1), number(2), (int)number(3)) < 0 ? errno : 0);
         int status = 0;
-        if (child < 0 || waitpid(child, &status, 0) < 0) { failed(); return; }
+        if (child < 0 || waitpid(child, &status, 0) < 0) { print_error(); return; }
         printf("%d\n", WEXITSTATUS(status));
-    } else if (is("fork_map")) { /* The child maps a file of its own and stores to it. */
+    } else if (is_command("fork_map")) { /* The child maps another file and stores to it. */
         fflush(stdout);
         pid_t child = fork();
         if (child == 0) {
@@ -139,48 +140,48 @@ static void ours(void) {
             _exit(at ? 0 : errno);
         }
         int status = 0;
-        if (child < 0 || waitpid(child, &status, 0) < 0) { failed(); return; }
+        if (child < 0 || waitpid(child, &status, 0) < 0) { print_error(); return; }
         printf("%d\n", status);
-    } else if (is("add")) {
-        threads();
-    } else if (is("wait")) {
-        answer(scifs_wait(address(1), number(2), number(3), (int64_t)number(4)));
-    } else if (is("notify")) {
-        answer(scifs_notify(address(1), (uint32_t)number(2)));
-    } else if (is("barrier")) {
-        answer(scifs_barrier(text(1), (uint32_t)number(2)));
-    } else if (is("prefetch")) {
-        answer(scifs_prefetch(address(1), number(2), (int)number(3)));
-    } else if (is("stats")) {
+    } else if (is_command("add")) {
+        run_add_threads();
+    } else if (is_command("wait")) {
+        print_result(scifs_wait(address(1), number(2), number(3), (int64_t)number(4)));
+    } else if (is_command("notify")) {
+        print_result(scifs_notify(address(1), (uint32_t)number(2)));
+    } else if (is_command("barrier")) {
+        print_result(scifs_barrier(text(1), (uint32_t)number(2)));
+    } else if (is_command("prefetch")) {
+        print_result(scifs_prefetch(address(1), number(2), (int)number(3)));
+    } else if (is_command("stats")) {
         struct scifs_stats stats;
-        if (scifs_stats(&stats) < 0) failed();
+        if (scifs_stats(&stats) < 0) print_error();
         else printf("%u %u %" PRIu64 "\n", stats.node, stats.nodes, stats.memory_budget);
-    } else if (is("node")) {
-        answer(scifs_node_id());
-    } else if (is("nodes")) {
-        answer(scifs_node_count());
-    } else if (is("strerror")) {
+    } else if (is_command("node")) {
+        print_result(scifs_node_id());
+    } else if (is_command("nodes")) {
+        print_result(scifs_node_count());
+    } else if (is_command("strerror")) {
         printf("%s\n", scifs_strerror((int)number(1)));
-    } else if (is("fences")) {
+    } else if (is_command("fences")) {
         scifs_acquire();
         scifs_release();
         printf("0\n");
     } else {
-        plain();
+        run_libc_command();
     }
 }
 #else
-static void ours(void) { plain(); }
+static void run_command(void) { run_libc_command(); }
 #endif
 
 int main(void) {
     char line[16384];
     setvbuf(stdout, NULL, _IOLBF, 0);
     while (fgets(line, sizeof line, stdin)) {
-        count = 0;
-        for (char *word = strtok(line, " \n"); word && count < 8; word = strtok(NULL, " \n"))
-            snprintf(words[count++], sizeof words[0], "%s", word);
-        if (count) ours();
+        arg_count = 0;
+        for (char *word = strtok(line, " \n"); word && arg_count < 8; word = strtok(NULL, " \n"))
+            snprintf(args[arg_count++], sizeof args[0], "%s", word);
+        if (arg_count) run_command();
     }
     return 0;
 }

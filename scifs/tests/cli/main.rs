@@ -1,14 +1,14 @@
-//! The command `scifs` as people, mount(8) and systemd use it: real processes and real mounts.
+//! End-to-end tests of the `scifs` command, using real processes and mounts.
 
 mod bad_input;
 mod dev;
 mod exec;
 mod files;
 mod libscifs;
+mod manual;
 mod mounting;
 mod programs;
 mod segment;
 mod services;
 mod support;
 mod syscalls;
-mod teaching;

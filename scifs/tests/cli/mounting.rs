@@ -1,4 +1,4 @@
-//! Mounting and unmounting, by every way that leads there.
+//! Tests of every way to mount and unmount.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -6,82 +6,86 @@ use std::process::{Command, Output, Stdio};
 
 use rustix::process::Signal;
 
-use crate::support::{Place, Running, SMALL, is_mounted, runs, signal, succeeded, wait_for};
+use crate::support::{
+    ChildGuard, NODE_OPTIONS, Sandbox, assert_success, is_mounted, is_running, signal, wait_for,
+};
 
 fn run(program: &str, arguments: &[&str]) -> Output {
     Command::new(program).args(arguments).stdin(Stdio::null()).output().unwrap()
 }
 
 #[test]
-fn the_command_returns_when_the_mount_serves_and_umount_ends_the_node() {
-    let place = Place::new("returns");
-    let point = place.mount("ant", "");
-    assert!(is_mounted(&point));
-    assert_eq!(std::fs::read_dir(&point).unwrap().count(), 0);
-    let status = place.status(&point);
+fn mount_returns_when_ready_and_umount_stops_the_node() {
+    let sandbox = Sandbox::new("returns");
+    let mountpoint = sandbox.mount("ant", "");
+    assert!(is_mounted(&mountpoint));
+    assert_eq!(std::fs::read_dir(&mountpoint).unwrap().count(), 0);
+    let status = sandbox.status(&mountpoint);
     assert_eq!(
         (status["name"].as_str(), status["mount"]["mountpoint"].as_str()),
-        (Some("ant"), Some(&*point))
+        (Some("ant"), Some(&*mountpoint))
     );
-    let pid = place.pid("ant").unwrap();
+    let pid = sandbox.pid("ant").unwrap();
     assert_eq!(status["pid"], pid);
-    place.ok(&["umount", &point]);
-    assert!(!is_mounted(&point) && !place.socket("ant").exists(), "it has ended when the command returns");
-    assert!(!runs(pid));
+    sandbox.ok(&["umount", &mountpoint]);
+    assert!(
+        !is_mounted(&mountpoint) && !sandbox.socket("ant").exists(),
+        "umount must wait for the node to exit"
+    );
+    assert!(!is_running(pid));
 }
 
 #[test]
-fn who_leaves_with_what_only_it_had_is_told() {
-    let place = Place::new("lost");
-    let last = place.mount("ant", "memory=16M");
-    let join = format!("memory=64M,join={}", place.address("ant"));
+fn leaving_reports_lost_pages() {
+    let sandbox = Sandbox::new("lost");
+    let last = sandbox.mount("ant", "memory=16M");
+    let join = format!("memory=64M,join={}", sandbox.address("ant"));
     for command in ["umount", "leave"] {
-        let point = place.mount("bee", &join);
-        std::fs::write(format!("{point}/{command}"), vec![1; 40 << 20]).unwrap();
-        let output = place.scifs(&[command, &point]);
+        let mountpoint = sandbox.mount("bee", &join);
+        std::fs::write(format!("{mountpoint}/{command}"), vec![1; 40 << 20]).unwrap();
+        let output = sandbox.scifs(&[command, &mountpoint]);
         assert_eq!(output.status.code(), Some(32), "{command}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("lost in part"), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("data was lost"), "{output:?}");
     }
-    // With the last one ends the cluster, which is no loss.
+    // The last node's departure ends the cluster, which is not reported as data loss.
     std::fs::write(format!("{last}/file"), "content").unwrap();
-    place.ok(&["umount", &last]);
+    sandbox.ok(&["umount", &last]);
 }
 
 #[test]
-fn umount_and_fusermount3_end_a_node_in_an_orderly_way() {
-    let place = Place::new("outside");
-    let first = place.mount("ant", "");
-    let join = format!("join={}", place.address("ant"));
+fn umount_and_fusermount3_trigger_a_graceful_leave() {
+    let sandbox = Sandbox::new("outside");
+    let first = sandbox.mount("ant", "");
+    let join = format!("join={}", sandbox.address("ant"));
     for (program, arguments) in [("umount", &[][..]), ("fusermount3", &["-u"])] {
-        let point = place.mount("bee", &join);
-        assert_eq!(place.members(&first), 2);
+        let mountpoint = sandbox.mount("bee", &join);
+        assert_eq!(sandbox.members(&first), 2);
         let mut arguments = arguments.to_vec();
-        arguments.push(&point);
-        succeeded(&run(program, &arguments), program);
-        wait_for("the node to end", || (!place.socket("bee").exists()).then_some(()));
-        // Expelling it would take the failure timeout; it has said good-bye before its socket went.
-        assert_eq!(place.members(&first), 1);
+        arguments.push(&mountpoint);
+        assert_success(&run(program, &arguments), program);
+        wait_for("the node to exit", || (!sandbox.socket("bee").exists()).then_some(()));
+        // Only a graceful leave is this fast; detecting a dead node takes the failure timeout.
+        assert_eq!(sandbox.members(&first), 1);
     }
 }
 
-/// What mount(8) makes of a command line is not in our hands, so the real one is run: in a mount namespace of its own, in
-/// which /usr/local/bin has nothing but the program under test.
+/// Runs the real mount(8), in a mount namespace where `/usr/local/bin` holds only the binary under test.
 #[test]
-fn mount_runs_it_from_a_standard_folder_with_every_kind_of_source() {
-    let place = Place::new("literal");
-    let first = place.mount("ant", "");
-    let address = place.address(&first);
-    let point = place.point("dsm");
-    place.point("scifs");
-    let fstab = place.path("fstab");
+fn mount_8_works_with_every_source_syntax() {
+    let sandbox = Sandbox::new("literal");
+    let first = sandbox.mount("ant", "");
+    let address = sandbox.address(&first);
+    let mountpoint = sandbox.mkdir("dsm");
+    sandbox.mkdir("scifs");
+    let fstab = sandbox.path("fstab");
     std::fs::write(
         &fstab,
         format!(
-            "scifs {point} fuse.scifs join={address},name=bee,{SMALL},noauto,x-test.option,_netdev 0 0\n"
+            "scifs {mountpoint} fuse.scifs join={address},name=bee,{NODE_OPTIONS},noauto,x-test.option,_netdev 0 0\n"
         ),
     )
     .unwrap();
-    let own = format!("name=bee,{SMALL}");
+    let own = format!("name=bee,{NODE_OPTIONS}");
     let script = r#"
         set -e
         mount -t tmpfs none /usr/local/bin
@@ -93,11 +97,11 @@ fn mount_runs_it_from_a_standard_folder_with_every_kind_of_source() {
         scifs umount "$POINT"
     "#;
     for line in [
-        format!("mount -t fuse scifs {point} -o join={address},{own}"),
-        format!("mount -t fuse scifs#{address} {point} -o {own}"),
-        format!("mount -t fuse.scifs {address} {point} -o {own}"),
-        format!("mount --fstab {fstab} {point}"),
-        format!("mount.fuse3 scifs {point} -o join={address},{own}"),
+        format!("mount -t fuse scifs {mountpoint} -o join={address},{own}"),
+        format!("mount -t fuse scifs#{address} {mountpoint} -o {own}"),
+        format!("mount -t fuse.scifs {address} {mountpoint} -o {own}"),
+        format!("mount --fstab {fstab} {mountpoint}"),
+        format!("mount.fuse3 scifs {mountpoint} -o join={address},{own}"),
     ] {
         let mut command = Command::new("unshare");
         if !rustix::process::geteuid().is_root() {
@@ -107,159 +111,166 @@ fn mount_runs_it_from_a_standard_folder_with_every_kind_of_source() {
             .args(["--mount", "sh", "-c", script, "sh"])
             .args(line.split(' '))
             .env("PROGRAM", env!("CARGO_BIN_EXE_scifs"))
-            .env("POINT", &point)
-            .env("SCIFS_RUNTIME_DIR", place.runtime())
-            // Something of that name in the current folder must not matter.
-            .current_dir(&place.folder)
+            .env("POINT", &mountpoint)
+            .env("SCIFS_RUNTIME_DIR", sandbox.runtime())
+            // This directory contains an entry named `scifs`, which must not affect the source.
+            .current_dir(&sandbox.dir)
             .stdin(Stdio::null())
             .output()
             .unwrap();
-        let status: serde_json::Value = serde_json::from_str(&succeeded(&output, &line)).unwrap();
+        let status: serde_json::Value = serde_json::from_str(&assert_success(&output, &line)).unwrap();
         assert_eq!(status["members"].as_array().unwrap().len(), 2, "{line}: {status}");
     }
-    assert_eq!(place.members(&first), 1);
+    assert_eq!(sandbox.members(&first), 1);
 }
 
-/// mount.fuse3 takes the path of a program for a type, so `mount` can be used without installing anything.
+/// mount.fuse3 accepts an executable's path as the type, so `mount` works without installing `scifs`.
 #[test]
-fn mount_runs_it_from_anywhere_when_its_path_is_the_type() {
+fn mount_8_accepts_the_executable_path_as_the_type() {
     if !rustix::process::geteuid().is_root() {
-        // mount(8) itself asks for root; the others have fusermount3, which is tested below.
+        // mount(8) requires root. Other users go through fusermount3, which is tested below.
         return assert!(!run("mount", &["-t", "fuse", "x", "/nonexistent"]).status.success());
     }
-    let place = Place::new("path-type");
-    let point = place.point("dsm");
+    let sandbox = Sandbox::new("path-type");
+    let mountpoint = sandbox.mkdir("dsm");
     let output = Command::new("mount")
-        .args(["-t", "fuse", env!("CARGO_BIN_EXE_scifs"), &point, "-o", &format!("name=ant,{SMALL}")])
-        .env("SCIFS_RUNTIME_DIR", place.runtime())
+        .args([
+            "-t",
+            "fuse",
+            env!("CARGO_BIN_EXE_scifs"),
+            &mountpoint,
+            "-o",
+            &format!("name=ant,{NODE_OPTIONS}"),
+        ])
+        .env("SCIFS_RUNTIME_DIR", sandbox.runtime())
         .output()
         .unwrap();
-    succeeded(&output, "mount");
-    assert_eq!(place.members(&point), 1);
-    place.ok(&["umount", &point]);
+    assert_success(&output, "mount");
+    assert_eq!(sandbox.members(&mountpoint), 1);
+    sandbox.ok(&["umount", &mountpoint]);
 }
 
 #[test]
-fn in_the_foreground_it_serves_until_a_signal_unmounts_it() {
-    let place = Place::new("foreground");
+fn foreground_mount_unmounts_on_a_signal() {
+    let sandbox = Sandbox::new("foreground");
     for sent in [Signal::TERM, Signal::INT] {
-        let point = place.point("dsm");
-        let options = format!("name=ant,{SMALL}");
-        let child = place
-            .command(&[&point, "-f", "-o", &options])
+        let mountpoint = sandbox.mkdir("dsm");
+        let options = format!("name=ant,{NODE_OPTIONS}");
+        let child = sandbox
+            .command(&[&mountpoint, "-f", "-o", &options])
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut node = Running(child);
-        wait_for("the mount", || is_mounted(&point).then_some(()));
-        wait_for("the node", || place.scifs(&["status", "ant"]).status.success().then_some(()));
+        let mut node = ChildGuard(child);
+        wait_for("the mount", || is_mounted(&mountpoint).then_some(()));
+        wait_for("the node", || sandbox.scifs(&["status", "ant"]).status.success().then_some(()));
         signal(node.0.id(), sent);
-        assert_eq!(node.ended(), Some(0));
-        assert!(!is_mounted(&point) && !place.socket("ant").exists());
-        assert!(node.said().contains("view"), "it logs to stderr");
+        assert_eq!(node.wait_for_exit(), Some(0));
+        assert!(!is_mounted(&mountpoint) && !sandbox.socket("ant").exists());
+        assert!(node.stderr().contains("view"), "it logs to stderr");
     }
 }
 
 #[test]
-fn a_background_node_has_no_terminal_no_folder_and_a_session_of_its_own() {
-    let place = Place::new("background");
-    let point = place.mount("ant", "");
-    let pid = place.pid("ant").unwrap();
+fn background_daemon_detaches_from_terminal_directory_and_session() {
+    let sandbox = Sandbox::new("background");
+    let mountpoint = sandbox.mount("ant", "");
+    let pid = sandbox.pid("ant").unwrap();
     let link = |name: &str| std::fs::read_link(format!("/proc/{pid}/{name}")).unwrap();
     assert_eq!(link("cwd"), Path::new("/"));
     assert_eq!((link("fd/0"), link("fd/1")), ("/dev/null".into(), "/dev/null".into()));
     let log = link("fd/2");
-    assert!(log == Path::new("/dev/null") || log == place.runtime().join("ant.log"), "{}", log.display());
+    assert!(log == Path::new("/dev/null") || log == sandbox.runtime().join("ant.log"), "{}", log.display());
     let session = rustix::process::getsid(rustix::process::Pid::from_raw(pid as i32)).unwrap();
     assert_eq!(session.as_raw_nonzero().get() as u32, pid);
     assert_eq!(std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap().trim(), "scifs");
-    place.ok(&["leave", &point]);
-    wait_for("the end of the mount", || (!is_mounted(&point)).then_some(()));
+    sandbox.ok(&["leave", &mountpoint]);
+    wait_for("the unmount", || (!is_mounted(&mountpoint)).then_some(()));
 }
 
 #[test]
-fn a_mount_in_use_is_only_unmounted_when_that_is_asked_for() {
-    let place = Place::new("in-use");
-    let point = place.mount("ant", "");
-    let mut user = Running(Command::new("sleep").arg("600").current_dir(&point).spawn().unwrap());
-    let output = place.scifs(&["umount", &point]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(32), "{said}");
-    assert!(said.contains("in use") && said.contains("--lazy"), "{said}");
-    assert!(is_mounted(&point) && place.members(&point) == 1, "it goes on");
-    let pid = place.pid("ant").unwrap();
-    let lazy = Running(place.command(&["umount", "--lazy", &point]).spawn().unwrap());
-    wait_for("the mount to be out of sight", || (!is_mounted(&point)).then_some(()));
-    // Its last user keeps the node; a signal ends it all the same.
+fn busy_mount_requires_a_lazy_unmount() {
+    let sandbox = Sandbox::new("in-use");
+    let mountpoint = sandbox.mount("ant", "");
+    let mut user = ChildGuard(Command::new("sleep").arg("600").current_dir(&mountpoint).spawn().unwrap());
+    let output = sandbox.scifs(&["umount", &mountpoint]);
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(32), "{stderr}");
+    assert!(stderr.contains("in use") && stderr.contains("--lazy"), "{stderr}");
+    assert!(is_mounted(&mountpoint) && sandbox.members(&mountpoint) == 1, "the node must keep running");
+    let pid = sandbox.pid("ant").unwrap();
+    let lazy = ChildGuard(sandbox.command(&["umount", "--lazy", &mountpoint]).spawn().unwrap());
+    wait_for("the mount to be detached", || (!is_mounted(&mountpoint)).then_some(()));
+    // The remaining user keeps the node alive, but a signal still stops it.
     signal(pid, Signal::TERM);
-    assert_eq!({ lazy }.ended(), Some(0));
+    assert_eq!({ lazy }.wait_for_exit(), Some(0));
     assert!(user.0.try_wait().unwrap().is_none());
 }
 
 #[test]
-fn with_auto_unmount_the_mount_of_a_killed_node_goes_away() {
-    let place = Place::new("auto");
-    let point = place.mount("ant", "auto_unmount");
-    signal(place.pid("ant").unwrap(), Signal::KILL);
-    wait_for("the mount to go", || (!is_mounted(&point)).then_some(()));
-    assert_eq!(place.mount("ant", ""), point, "the name and the folder are free again");
-    place.ok(&["umount", &point]);
+fn auto_unmount_removes_the_mount_of_a_killed_node() {
+    let sandbox = Sandbox::new("auto");
+    let mountpoint = sandbox.mount("ant", "auto_unmount");
+    signal(sandbox.pid("ant").unwrap(), Signal::KILL);
+    wait_for("the unmount", || (!is_mounted(&mountpoint)).then_some(()));
+    assert_eq!(sandbox.mount("ant", ""), mountpoint, "the name and mountpoint must be reusable");
+    sandbox.ok(&["umount", &mountpoint]);
 }
 
 #[test]
-fn a_killed_node_leaves_a_mount_that_is_named_and_can_be_removed() {
-    let place = Place::new("killed");
-    let point = place.mount("ant", "");
-    signal(place.pid("ant").unwrap(), Signal::KILL);
-    wait_for("its death", || std::fs::metadata(&point).is_err().then_some(()));
-    let again = place.scifs(&[&point, "-o", &format!("name=ant,{SMALL}")]);
-    let said = String::from_utf8_lossy(&again.stderr);
-    assert!(again.status.code() == Some(32) && said.contains("has died"), "{said}");
-    let status = place.scifs(&["status", &point]);
+fn stale_mount_is_reported_and_can_be_removed() {
+    let sandbox = Sandbox::new("killed");
+    let mountpoint = sandbox.mount("ant", "");
+    signal(sandbox.pid("ant").unwrap(), Signal::KILL);
+    wait_for("the connection to be aborted", || std::fs::metadata(&mountpoint).is_err().then_some(()));
+    let again = sandbox.scifs(&[&mountpoint, "-o", &format!("name=ant,{NODE_OPTIONS}")]);
+    let stderr = String::from_utf8_lossy(&again.stderr);
+    assert!(again.status.code() == Some(32) && stderr.contains("has died"), "{stderr}");
+    let status = sandbox.scifs(&["status", &mountpoint]);
     assert_eq!(status.status.code(), Some(32));
-    place.ok(&["umount", &point]);
-    assert_eq!(place.mount("ant", ""), point);
+    sandbox.ok(&["umount", &mountpoint]);
+    assert_eq!(sandbox.mount("ant", ""), mountpoint);
 }
 
-/// On a machine with udev everybody may open /dev/fuse; in a mount namespace of its own, that is so everywhere.
+/// Uses a mount namespace to make `/dev/fuse` world-accessible, as it is on hosts with udev.
 #[test]
-fn a_user_without_rights_mounts_through_fusermount3() {
-    let place = Place::new("user");
-    let point = place.point("dsm");
+fn unprivileged_user_mounts_through_fusermount3() {
+    let sandbox = Sandbox::new("user");
+    let mountpoint = sandbox.mkdir("dsm");
     if !rustix::process::geteuid().is_root() {
-        place.mount("dsm", "");
-        return drop(place.ok(&["umount", &point]));
+        sandbox.mount("dsm", "");
+        return drop(sandbox.ok(&["umount", &mountpoint]));
     }
-    let program = place.path("scifs");
+    let program = sandbox.path("scifs");
     std::fs::copy(env!("CARGO_BIN_EXE_scifs"), &program).unwrap();
-    std::fs::set_permissions(&place.folder, PermissionsExt::from_mode(0o755)).unwrap();
-    for path in [&point, &place.path("run")] {
+    std::fs::set_permissions(&sandbox.dir, PermissionsExt::from_mode(0o755)).unwrap();
+    for path in [&mountpoint, &sandbox.path("run")] {
         std::os::unix::fs::chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
     }
     let script = r#"
         set -e
-        mknod -m 666 "$FOLDER/fuse" c 10 229
-        mount --bind "$FOLDER/fuse" /dev/fuse
+        mknod -m 666 "$TEST_DIR/fuse" c 10 229
+        mount --bind "$TEST_DIR/fuse" /dev/fuse
         as_user() { setpriv --reuid=65534 --regid=65534 --clear-groups "$@"; }
         cd /
-        as_user "$FOLDER/scifs" "$POINT" -o "$OPTIONS"
+        as_user "$TEST_DIR/scifs" "$POINT" -o "$OPTIONS"
         findmnt --noheadings --output FSTYPE,OPTIONS "$POINT"
-        as_user "$FOLDER/scifs" status "$POINT" --json | grep '"standing": "serving"'
-        as_user "$FOLDER/scifs" umount "$POINT"
+        as_user "$TEST_DIR/scifs" status "$POINT" --json | grep '"standing": "serving"'
+        as_user "$TEST_DIR/scifs" umount "$POINT"
         findmnt "$POINT" && exit 1
         exit 0
     "#;
     let output = Command::new("unshare")
         .args(["--mount", "sh", "-c", script])
-        .env("FOLDER", &place.folder)
-        .env("POINT", &point)
-        .env("OPTIONS", format!("name=ant,{SMALL}"))
-        .env("SCIFS_RUNTIME_DIR", place.runtime())
+        .env("TEST_DIR", &sandbox.dir)
+        .env("POINT", &mountpoint)
+        .env("OPTIONS", format!("name=ant,{NODE_OPTIONS}"))
+        .env("SCIFS_RUNTIME_DIR", sandbox.runtime())
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let printed = succeeded(&output, "as nobody");
+    let printed = assert_success(&output, "as nobody");
     assert!(printed.contains("fuse.scifs") && printed.contains("user_id=65534"), "{printed}");
 }
 

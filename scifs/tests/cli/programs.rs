@@ -1,13 +1,14 @@
-//! Programs that use a mount by libscifs or under `scifs exec`: `libscifs.c`, compiled, does what it is told line by line.
+//! Compiles and controls `libscifs.c`, the test driver for libscifs and `scifs exec`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::OnceLock;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use crate::support::{PATIENCE, Place, succeeded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
+
+use crate::support::{Sandbox, TIMEOUT, assert_success};
 
 pub(crate) const PROT_READ: &str = "1";
 pub(crate) const PROT_READ_WRITE: &str = "3";
@@ -19,114 +20,115 @@ fn workspace() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
-/// The folder that has the libraries, beside the command; cargo builds them for no test by itself.
+/// Builds the client libraries, which `cargo test` does not do, and returns their directory.
 pub(crate) fn libraries() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| {
-        let folder = Path::new(env!("CARGO_BIN_EXE_scifs")).parent().unwrap();
+        let dir = Path::new(env!("CARGO_BIN_EXE_scifs")).parent().unwrap();
         let mut build = Command::new(env!("CARGO"));
         build.args(["build", "--quiet", "--package", "scifs-c", "--package", "scifs-preload"]);
-        if folder.ends_with("release") {
+        if dir.ends_with("release") {
             build.arg("--release");
         }
-        succeeded(&build.current_dir(workspace()).output().unwrap(), "build the libraries");
-        folder.to_path_buf()
+        assert_success(&build.current_dir(workspace()).output().unwrap(), "build the libraries");
+        dir.to_path_buf()
     })
 }
 
-/// What is compiled, and how it is linked.
+/// How the test driver is linked.
 #[derive(Clone, Copy)]
-pub(crate) enum Kind {
+pub(crate) enum Linkage {
     /// With libscifs.so.
     Shared,
     /// With libscifs.a, as C++.
     Archive,
-    /// Knows nothing of SciFS.
+    /// Dynamically linked, without libscifs.
     Plain,
-    /// The same, linked statically.
+    /// Statically linked, without libscifs.
     Static,
 }
 
-/// Compiles `libscifs.c` into the place of the test.
-pub(crate) fn compiled(place: &Place, kind: Kind) -> PathBuf {
+/// Compiles `libscifs.c` into the test directory and returns the executable's path.
+pub(crate) fn compile(sandbox: &Sandbox, kind: Linkage) -> PathBuf {
     let name = match kind {
-        Kind::Shared => "with-so",
-        Kind::Archive => "with-a",
-        Kind::Plain => "plain",
-        Kind::Static => "static",
+        Linkage::Shared => "with-so",
+        Linkage::Archive => "with-a",
+        Linkage::Plain => "plain",
+        Linkage::Static => "static",
     };
-    let program = place.folder.join(name);
+    let program = sandbox.dir.join(name);
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/libscifs.c");
-    let compiler = if matches!(kind, Kind::Archive) { "g++" } else { "gcc" };
+    let compiler = if matches!(kind, Linkage::Archive) { "g++" } else { "gcc" };
     let mut compile = Command::new(compiler);
     compile.args(["-Wall", "-Wextra", "-pedantic", "-Werror", "-O1", "-o"]).arg(&program);
-    if matches!(kind, Kind::Shared | Kind::Archive) {
+    if matches!(kind, Linkage::Shared | Linkage::Archive) {
         compile.arg("-DWITH_LIBSCIFS").arg("-I").arg(workspace().join("client/include"));
     }
     match kind {
-        Kind::Archive => compile.args(["-std=c++17", "-x", "c++", source, "-x", "none"]),
+        Linkage::Archive => compile.args(["-std=c++17", "-x", "c++", source, "-x", "none"]),
         _ => compile.args(["-std=gnu99", source]),
     };
     match kind {
-        Kind::Shared => {
-            let folder = libraries();
-            compile.arg("-L").arg(folder).arg("-lscifs");
-            compile.arg(format!("-Wl,-rpath,{}", folder.display()))
+        Linkage::Shared => {
+            let dir = libraries();
+            compile.arg("-L").arg(dir).arg("-lscifs");
+            compile.arg(format!("-Wl,-rpath,{}", dir.display()))
         }
-        Kind::Archive => compile.arg(libraries().join("libscifs.a")).args(["-ldl", "-lm"]),
-        Kind::Plain => &mut compile,
-        Kind::Static => compile.arg("-static"),
+        Linkage::Archive => compile.arg(libraries().join("libscifs.a")).args(["-ldl", "-lm"]),
+        Linkage::Plain => &mut compile,
+        Linkage::Static => compile.arg("-static"),
     };
-    succeeded(&compile.arg("-lpthread").output().unwrap(), "compile");
+    assert_success(&compile.arg("-lpthread").output().unwrap(), "compile");
     program
 }
 
-/// A program that runs and does what it is told.
-pub(crate) struct Told {
+/// A running test driver, killed on drop.
+pub(crate) struct Driver {
     child: Child,
-    orders: Option<ChildStdin>,
-    answers: Receiver<String>,
+    stdin: Option<ChildStdin>,
+    responses: Receiver<String>,
 }
 
-impl Told {
+impl Driver {
     pub(crate) fn start(mut command: Command) -> Self {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let answers = lines(child.stdout.take().unwrap());
-        Self { orders: child.stdin.take(), child, answers }
+        let responses = lines(child.stdout.take().unwrap());
+        Self { stdin: child.stdin.take(), child, responses }
     }
 
-    pub(crate) fn tell(&mut self, order: &str) {
-        writeln!(self.orders.as_mut().unwrap(), "{order}").unwrap();
+    pub(crate) fn send(&mut self, request: &str) {
+        writeln!(self.stdin.as_mut().unwrap(), "{request}").unwrap();
     }
 
-    /// The next line that it prints.
-    pub(crate) fn answer(&mut self) -> String {
-        self.answers.recv_timeout(PATIENCE).unwrap_or_else(|error| panic!("no answer: {error}"))
+    /// Waits for the next response line.
+    pub(crate) fn recv(&mut self) -> String {
+        self.responses.recv_timeout(TIMEOUT).unwrap_or_else(|error| panic!("no answer: {error}"))
     }
 
-    pub(crate) fn ask(&mut self, order: &str) -> String {
-        self.tell(order);
-        self.answer()
+    pub(crate) fn call(&mut self, request: &str) -> String {
+        self.send(request);
+        self.recv()
     }
 
-    pub(crate) fn number(&mut self, order: &str) -> u64 {
-        let answer = self.ask(order);
-        let word = answer.split(' ').next().unwrap();
+    pub(crate) fn number(&mut self, request: &str) -> u64 {
+        let response = self.call(request);
+        let word = response.split(' ').next().unwrap();
         let number = match word.strip_prefix("0x") {
             Some(digits) => u64::from_str_radix(digits, 16),
             None => word.parse(),
         };
-        number.unwrap_or_else(|_| panic!("{order}: {answer}"))
+        number.unwrap_or_else(|_| panic!("{request}: {response}"))
     }
 
-    /// What it prints within that time, if anything.
-    pub(crate) fn said(&mut self, within: Duration) -> Option<String> {
-        self.answers.recv_timeout(within).ok()
+    /// Returns the next response line, or `None` on timeout.
+    pub(crate) fn recv_timeout(&mut self, timeout: Duration) -> Option<String> {
+        self.responses.recv_timeout(timeout).ok()
     }
 
-    /// Nothing is printed for that long. Too short a time makes this pass wrongly, never fail.
+    /// Returns whether the driver prints nothing for `time`. A short time can cause a false pass, but never a
+    /// false failure.
     pub(crate) fn is_silent(&mut self, time: Duration) -> bool {
-        matches!(self.answers.recv_timeout(time), Err(RecvTimeoutError::Timeout))
+        matches!(self.responses.recv_timeout(time), Err(RecvTimeoutError::Timeout))
     }
 
     pub(crate) fn kill(mut self) {
@@ -134,16 +136,16 @@ impl Told {
     }
 }
 
-impl Drop for Told {
+impl Drop for Driver {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Read by a thread, so that waiting for one has an end.
+/// Reads lines on a separate thread so that the caller can wait with a timeout.
 fn lines(output: ChildStdout) -> Receiver<String> {
-    let (sender, receiver) = channel();
+    let (sender, receiver) = unbounded();
     std::thread::spawn(move || {
         for line in BufReader::new(output).lines().map_while(Result::ok) {
             if sender.send(line).is_err() {
@@ -154,26 +156,26 @@ fn lines(output: ChildStdout) -> Receiver<String> {
     receiver
 }
 
-/// Two nodes, and a file of 64 KiB at their mounts.
+/// Two mounted nodes, `ant` and `bee`, that share a 64 KiB file.
 pub(crate) struct Pair {
-    pub(crate) place: Place,
+    pub(crate) sandbox: Sandbox,
     pub(crate) ant: String,
     pub(crate) bee: String,
 }
 
 impl Pair {
     pub(crate) fn new(test: &str) -> Self {
-        let place = Place::new(test);
-        let ant = place.mount("ant", "allow_other");
-        let bee = place.mount("bee", &format!("allow_other,join={}", place.address("ant")));
-        place.ok(&["create", &format!("{ant}/file"), "--size", "64K"]);
-        Self { place, ant, bee }
+        let sandbox = Sandbox::new(test);
+        let ant = sandbox.mount("ant", "allow_other");
+        let bee = sandbox.mount("bee", &format!("allow_other,join={}", sandbox.address("ant")));
+        sandbox.ok(&["create", &format!("{ant}/file"), "--size", "64K"]);
+        Self { sandbox, ant, bee }
     }
 
-    /// A program on each node.
-    pub(crate) fn programs(&self) -> [Told; 2] {
-        let program = compiled(&self.place, Kind::Shared);
-        [Told::start(Command::new(&program)), Told::start(Command::new(&program))]
+    /// Starts one driver per node.
+    pub(crate) fn programs(&self) -> [Driver; 2] {
+        let program = compile(&self.sandbox, Linkage::Shared);
+        [Driver::start(Command::new(&program)), Driver::start(Command::new(&program))]
     }
 
     pub(crate) fn files(&self) -> [String; 2] {

@@ -1,4 +1,4 @@
-//! The safe Rust face of libscifs, with both nodes in this one process.
+//! Tests of the safe Rust client API, with mappings from two nodes in one process.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -7,18 +7,19 @@ use scifs_client::{Access, Error, Mode, Segment, Woken};
 
 use crate::programs::Pair;
 
-/// Anywhere: the tests of this process run at the same time, and the first file of each cluster has the same address.
-fn both(pair: &Pair) -> [Segment; 2] {
+/// Maps the test file through both nodes at arbitrary addresses. The assigned address would collide, because
+/// tests run concurrently and every cluster gives its first file the same one.
+fn map_on_both(pair: &Pair) -> [Segment; 2] {
     pair.files().map(|file| Segment::map_anywhere(file, Access::ReadWrite).unwrap())
 }
 
 #[test]
-fn bytes_and_words_of_one_node_are_those_of_the_other() {
+fn bytes_and_atomics_are_coherent_across_nodes() {
     let pair = Pair::new("segment-bytes");
-    let [ant, bee] = both(&pair);
+    let [ant, bee] = map_on_both(&pair);
     assert_eq!((ant.length(), bee.length()), (64 << 10, 64 << 10));
     assert_ne!(ant.address(), bee.address());
-    // Not aligned, and over the edge of a page.
+    // An unaligned write that crosses a page boundary.
     let text: Vec<u8> = (0..100).collect();
     ant.write(4090, &text).unwrap();
     let mut seen = [0; 100];
@@ -29,13 +30,13 @@ fn bytes_and_words_of_one_node_are_those_of_the_other() {
     assert_eq!(ant.word(8196).unwrap().load(SeqCst), 1 << 8);
 }
 
-/// The only one here that maps at the file's own address.
+/// This must remain the only test in the process that maps at the file's assigned address.
 #[test]
-fn what_is_outside_or_crooked_or_not_for_writing_is_refused() {
+fn rejects_out_of_bounds_misaligned_and_read_only_accesses() {
     let pair = Pair::new("segment-refused");
     let file = &pair.files()[0];
     let segment = Segment::map(file, Access::Read).unwrap();
-    let stat: serde_json::Value = serde_json::from_str(&pair.place.ok(&["stat", file, "--json"])).unwrap();
+    let stat: serde_json::Value = serde_json::from_str(&pair.sandbox.ok(&["stat", file, "--json"])).unwrap();
     assert_eq!(stat["address"], format!("{:#x}", segment.address()));
     let end = segment.length();
     assert_eq!(
@@ -48,7 +49,7 @@ fn what_is_outside_or_crooked_or_not_for_writing_is_refused() {
     );
     assert_eq!(segment.read(end, &mut []), Ok(()));
     assert_eq!(segment.write(0, &[1]), Err(Error::Protection));
-    assert_eq!(segment.long_word(0).map(drop), Err(Error::Protection), "a reference would let one store");
+    assert_eq!(segment.long_word(0).map(drop), Err(Error::Protection), "an atomic would allow stores");
     assert_eq!(segment.lock(0, 1, Mode::Write).map(drop), Err(Error::LockReadOnly));
     assert!(matches!(Segment::map(file, Access::Read), Err(Error::Taken { .. })));
     drop(segment);
@@ -59,10 +60,10 @@ fn what_is_outside_or_crooked_or_not_for_writing_is_refused() {
 }
 
 #[test]
-fn a_guard_is_a_lock_and_its_end_the_end_of_the_lock() {
+fn lock_is_held_until_its_guard_is_dropped() {
     const ROUNDS: u64 = 30;
     let pair = Pair::new("segment-lock");
-    let segments = both(&pair);
+    let segments = map_on_both(&pair);
     let [ant, bee] = &segments;
     let guard = ant.lock(0, 8, Mode::Write).unwrap();
     assert_eq!(bee.try_lock(0, 8, Mode::Read).map(drop), Err(Error::Locked));
@@ -86,9 +87,9 @@ fn a_guard_is_a_lock_and_its_end_the_end_of_the_lock() {
 }
 
 #[test]
-fn who_waits_for_a_word_is_woken_from_another_node() {
+fn waiter_is_woken_from_another_node() {
     let pair = Pair::new("segment-wait");
-    let [ant, bee] = both(&pair);
+    let [ant, bee] = map_on_both(&pair);
     assert_eq!(ant.wait(0, 1, None), Ok(Woken::OtherValue));
     assert_eq!(ant.wait(0, 0, Some(Duration::from_millis(1))), Ok(Woken::TimedOut));
     std::thread::scope(|scope| {

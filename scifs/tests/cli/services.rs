@@ -1,4 +1,4 @@
-//! What others see of a running node: systemd and Prometheus.
+//! Tests of running as a service: systemd notification, shared join lists and Prometheus metrics.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::support::{PATIENCE, Place, Running, SMALL, free_port, is_mounted, signal};
+use crate::support::{ChildGuard, NODE_OPTIONS, Sandbox, TIMEOUT, free_port, is_mounted, signal};
 
 fn message(socket: &UnixDatagram) -> String {
     let mut bytes = [0; 1024];
@@ -16,56 +16,56 @@ fn message(socket: &UnixDatagram) -> String {
 }
 
 #[test]
-fn systemd_is_told_when_a_node_serves_and_when_it_stops() {
-    let place = Place::new("notify");
-    let socket = UnixDatagram::bind(place.folder.join("notify")).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let point = place.point("dsm");
-    let options = format!("name=ant,{SMALL}");
-    for arguments in [&[point.as_str(), "-f", "-o", options.as_str()][..], &["node", "-o", &options]] {
-        let child = place
+fn notifies_systemd_of_readiness_and_shutdown() {
+    let sandbox = Sandbox::new("notify");
+    let socket = UnixDatagram::bind(sandbox.dir.join("notify")).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mountpoint = sandbox.mkdir("dsm");
+    let options = format!("name=ant,{NODE_OPTIONS}");
+    for arguments in [&[mountpoint.as_str(), "-f", "-o", options.as_str()][..], &["node", "-o", &options]] {
+        let child = sandbox
             .command(arguments)
-            .env("NOTIFY_SOCKET", place.path("notify"))
+            .env("NOTIFY_SOCKET", sandbox.path("notify"))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let mut node = Running(child);
+        let mut node = ChildGuard(child);
         let ready = message(&socket);
         assert!(ready.starts_with("READY=1\nSTATUS=ant is member 1 of 1"), "{ready}");
-        assert_eq!(is_mounted(&point), arguments.contains(&"-f"));
+        assert_eq!(is_mounted(&mountpoint), arguments.contains(&"-f"));
         signal(node.0.id(), Signal::TERM);
         assert_eq!(message(&socket), "STOPPING=1\n");
-        assert_eq!(node.ended(), Some(0));
+        assert_eq!(node.wait_for_exit(), Some(0));
     }
 }
 
-/// All nodes have the same list of members, and the one that is first in it finds its cluster again.
+/// When all nodes share one join list, a restarted first node must rejoin instead of creating a new cluster.
 #[test]
-fn the_first_of_a_list_founds_the_cluster_once() {
-    let place = Place::new("founding");
+fn first_listed_node_creates_the_cluster_only_once() {
+    let sandbox = Sandbox::new("founding");
     let addresses = [free_port(), free_port().replace("127.0.0.1", "127.0.0.2")];
     let start = |name: &str, at: usize| {
         let join = addresses.each_ref().map(|address| format!("join={address}")).join(",");
-        let point = place.point(name);
+        let mountpoint = sandbox.mkdir(name);
         let options =
             format!("name={name},memory=64M,listen={},{join},failure_timeout_ms=2000", addresses[at]);
-        place.ok(&[&point, "-o", &options]);
-        point
+        sandbox.ok(&[&mountpoint, "-o", &options]);
+        mountpoint
     };
     let ant = start("ant", 0);
     start("bee", 1);
-    let cluster = place.status("bee")["cluster"].clone();
-    place.ok(&["umount", &ant]);
+    let cluster = sandbox.status("bee")["cluster"].clone();
+    sandbox.ok(&["umount", &ant]);
     start("ant", 0);
-    assert_eq!((place.members("ant"), &place.status("ant")["cluster"]), (2, &cluster));
+    assert_eq!((sandbox.members("ant"), &sandbox.status("ant")["cluster"]), (2, &cluster));
 }
 
 #[test]
-fn prometheus_finds_the_metrics_where_the_option_says() {
-    let place = Place::new("metrics");
+fn serves_metrics_on_the_configured_address() {
+    let sandbox = Sandbox::new("metrics");
     let address = free_port();
-    let point = place.mount("ant", &format!("metrics={address}"));
+    let mountpoint = sandbox.mount("ant", &format!("metrics={address}"));
     let mut stream = TcpStream::connect(&address).unwrap();
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     let mut text = String::new();
@@ -73,6 +73,6 @@ fn prometheus_finds_the_metrics_where_the_option_says() {
     assert!(text.starts_with("HTTP/1.1 200 OK\r\n"), "{text}");
     assert!(text.contains("# TYPE scifs_memory_budget_bytes gauge\n"), "{text}");
     assert!(text.contains("\nscifs_members_count 1\n"), "{text}");
-    place.ok(&["umount", &point]);
+    sandbox.ok(&["umount", &mountpoint]);
     assert!(TcpStream::connect(&address).is_err());
 }

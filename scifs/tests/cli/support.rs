@@ -1,5 +1,4 @@
-//! A place for one test: a folder with mountpoints and control sockets. Whatever is mounted below it or listens in it is
-//! gone when the test ends, however it ends.
+//! Test fixtures for running `scifs` commands and cleaning up their mounts and daemons.
 
 use std::fs::Permissions;
 use std::io::Read;
@@ -13,37 +12,39 @@ use rustix::process::{Pid, Signal, kill_process};
 use scifs::daemon::control::{self, mounts};
 use serde_json::Value;
 
-/// Longer than anything takes on a busy machine; waiting ends as soon as what is waited for is there.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// A generous upper bound for any wait on a loaded host.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Small, at a port of its own, and alive however busy the machine is.
-pub(crate) const SMALL: &str = "memory=64M,listen=127.0.0.1:0,failure_timeout_ms=10000";
+/// Little memory, an ephemeral port, and a failure timeout long enough for a loaded host.
+pub(crate) const NODE_OPTIONS: &str = "memory=64M,listen=127.0.0.1:0,failure_timeout_ms=10000";
 
-pub(crate) struct Place {
-    pub(crate) folder: PathBuf,
+/// A test directory. Dropping it kills its daemons, detaches its mounts and deletes it.
+pub(crate) struct Sandbox {
+    pub(crate) dir: PathBuf,
 }
 
-impl Place {
+impl Sandbox {
     pub(crate) fn new(test: &str) -> Self {
-        let folder = std::env::temp_dir().join(format!("scifs-cli-{}-{test}", std::process::id()));
-        std::fs::create_dir_all(folder.join("run")).unwrap();
-        std::fs::set_permissions(folder.join("run"), Permissions::from_mode(0o700)).unwrap();
-        Self { folder: folder.canonicalize().unwrap() }
+        // `Drop` deletes the directory, and only once nothing is mounted below it.
+        let dir = tempfile::TempDir::with_prefix(format!("scifs-cli-{test}-")).unwrap().keep();
+        std::fs::create_dir_all(dir.join("run")).unwrap();
+        std::fs::set_permissions(dir.join("run"), Permissions::from_mode(0o700)).unwrap();
+        Self { dir: dir.canonicalize().unwrap() }
     }
 
-    /// A folder to mount on.
-    pub(crate) fn point(&self, name: &str) -> String {
-        let path = self.folder.join(name);
+    /// Creates a subdirectory and returns its path.
+    pub(crate) fn mkdir(&self, name: &str) -> String {
+        let path = self.dir.join(name);
         std::fs::create_dir_all(&path).unwrap();
         path.display().to_string()
     }
 
     pub(crate) fn path(&self, name: &str) -> String {
-        self.folder.join(name).display().to_string()
+        self.dir.join(name).display().to_string()
     }
 
     pub(crate) fn runtime(&self) -> PathBuf {
-        self.folder.join("run")
+        self.dir.join("run")
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
@@ -52,21 +53,21 @@ impl Place {
         command
     }
 
-    /// Runs a command to its end.
+    /// Runs `scifs` to completion.
     pub(crate) fn scifs(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().unwrap()
     }
 
-    /// Runs a command that has to succeed, and gives what it printed.
+    /// Runs `scifs`, asserts success and returns its stdout.
     pub(crate) fn ok(&self, arguments: &[&str]) -> String {
-        succeeded(&self.scifs(arguments), &arguments.join(" "))
+        assert_success(&self.scifs(arguments), &arguments.join(" "))
     }
 
-    /// Mounts in the background; `mount` gives the mountpoint.
+    /// Starts a background mount and returns its mountpoint.
     pub(crate) fn mount(&self, name: &str, options: &str) -> String {
-        let point = self.point(name);
-        self.ok(&[&point, "-o", &format!("name={name},{SMALL},{options}")]);
-        point
+        let mountpoint = self.mkdir(name);
+        self.ok(&[&mountpoint, "-o", &format!("name={name},{NODE_OPTIONS},{options}")]);
+        mountpoint
     }
 
     pub(crate) fn status(&self, node: &str) -> Value {
@@ -90,89 +91,91 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Sandbox {
     fn drop(&mut self) {
         let sockets = walk(&self.runtime()).into_iter().filter(|path| control::name_of(path).is_some());
         for pid in sockets.filter_map(|socket| control::pid_of(&socket)) {
             signal(pid, Signal::KILL);
         }
         for mounted in mounts::all().unwrap_or_default().iter().rev() {
-            if mounted.point.starts_with(&self.folder) {
-                let _ = Command::new("umount").arg("-l").arg(&mounted.point).status();
+            if mounted.mountpoint.starts_with(&self.dir) {
+                let _ = Command::new("umount").arg("-l").arg(&mounted.mountpoint).status();
             }
         }
-        let _ = std::fs::remove_dir_all(&self.folder);
+        if mounts::all().is_ok_and(|all| !all.iter().any(|mount| mount.mountpoint.starts_with(&self.dir))) {
+            let _ = std::fs::remove_dir_all(&self.dir);
+        }
     }
 }
 
-fn walk(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+fn walk(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     entries.flat_map(|path| if path.is_dir() { walk(&path) } else { vec![path] }).collect()
 }
 
 pub(crate) fn signal(pid: u32, signal: Signal) {
     let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
-    // It may have ended by itself.
+    // The process may already have exited.
     let _ = kill_process(pid, signal);
 }
 
-/// Whether a process runs; one that only waits for its parent to ask for its end doesn't.
-pub(crate) fn runs(pid: u32) -> bool {
+/// Returns whether a process exists and is not a zombie.
+pub(crate) fn is_running(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     stat.is_ok_and(|stat| !stat.rsplit(')').next().is_some_and(|rest| rest.starts_with(" Z")))
 }
 
-pub(crate) fn succeeded(output: &Output, what: &str) -> String {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{what}: {}: {said}", output.status);
+pub(crate) fn assert_success(output: &Output, what: &str) -> String {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{what}: {}: {stderr}", output.status);
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-pub(crate) fn is_mounted(point: &str) -> bool {
-    mounts::at(Path::new(point)).unwrap().is_some_and(|mounted| mounted.kind == mounts::MOUNT_TYPE)
+pub(crate) fn is_mounted(mountpoint: &str) -> bool {
+    mounts::at(Path::new(mountpoint)).unwrap().is_some_and(|mounted| mounted.kind == mounts::MOUNT_TYPE)
 }
 
-/// An address to listen at. Not one of those that the kernel gives to whoever asks for any: another test would have it by then.
+/// Returns a free listen address below the ephemeral port range, where another test could be assigned it.
 pub(crate) fn free_port() -> String {
     let first = std::process::id() % 20_000;
     let addresses = (first..).map(|port| format!("127.0.0.1:{}", 10_000 + port % 20_000));
     addresses.take(20_000).find(|address| TcpListener::bind(address).is_ok()).unwrap()
 }
 
-/// Where no node will ever listen.
-pub(crate) const CLOSED: &str = "127.0.0.1:1";
+/// An address that refuses connections.
+pub(crate) const CLOSED_PORT: &str = "127.0.0.1:1";
 
-/// Asks again until there is an answer. There is nothing to wait on between two processes, so it pauses in between.
-pub(crate) fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+/// Polls until `poll` returns a value. Panics after [`TIMEOUT`].
+pub(crate) fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(answer) = ask() {
-            return answer;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// A process that ends with the test.
-pub(crate) struct Running(pub(crate) Child);
+/// A child process that is killed on drop.
+pub(crate) struct ChildGuard(pub(crate) Child);
 
-impl Running {
-    pub(crate) fn ended(&mut self) -> Option<i32> {
-        wait_for("the process to end", || self.0.try_wait().unwrap()).code()
+impl ChildGuard {
+    pub(crate) fn wait_for_exit(&mut self) -> Option<i32> {
+        wait_for("the process to exit", || self.0.try_wait().unwrap()).code()
     }
 
-    /// What it has said on stderr; it must have ended.
-    pub(crate) fn said(&mut self) -> String {
-        let mut said = String::new();
-        if let Some(stderr) = self.0.stderr.as_mut() {
-            stderr.read_to_string(&mut said).unwrap();
+    /// Reads all of stderr. The process must have exited.
+    pub(crate) fn stderr(&mut self) -> String {
+        let mut stderr = String::new();
+        if let Some(pipe) = self.0.stderr.as_mut() {
+            pipe.read_to_string(&mut stderr).unwrap();
         }
-        said
+        stderr
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

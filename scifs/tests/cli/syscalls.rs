@@ -1,28 +1,28 @@
-//! System calls on memory that other nodes have, as docs/programs.md lists them: served by userfaultfd, and by the kernel.
+//! Checks system calls on remote pages against `docs/programs.md`, on the fast path and the FUSE path.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::programs::libraries;
-use crate::support::{Place, succeeded};
+use crate::support::{Sandbox, assert_success};
 
-/// What doesn't just work: by userfaultfd, by the kernel.
+/// Known limitations: the case name, its fast-path result and its FUSE-path result.
 const EXCEPTIONS: [(&str, &str, &str); 4] = [
-    // A futex is a matter of one node's kernel; scifs_wait is one of the cluster.
+    // Kernel futexes are local to a node; `scifs_wait` is the cluster-wide equivalent.
     ("futex across nodes", "not woken", "not woken"),
-    // Registering pins a page, and what is pinned can't be taken away: it becomes nobody's.
+    // Registration pins the page. After an invalidation, the pinned page no longer belongs to the file.
     ("io_uring registered", "ok", "EFAULT"),
     ("io_uring registered, page revoked", "wrong bytes", "EFAULT"),
     ("MADV_REMOVE", "EOPNOTSUPP", "ok"),
 ];
 
-fn compiled(place: &Place) -> PathBuf {
+fn compile(sandbox: &Sandbox) -> PathBuf {
     let (program, source) =
-        (place.folder.join("syscalls"), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/syscalls.c"));
+        (sandbox.dir.join("syscalls"), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/syscalls.c"));
     let mut compile = Command::new("gcc");
     compile.args(["-Wall", "-Wextra", "-Werror", "-O1", "-std=gnu11", source, "-lpthread", "-o"]);
-    succeeded(&compile.arg(&program).output().unwrap(), "gcc");
+    assert_success(&compile.arg(&program).output().unwrap(), "gcc");
     program
 }
 
@@ -33,28 +33,28 @@ fn outcomes(output: &str) -> BTreeMap<&str, &str> {
 #[test]
 fn system_calls_work_on_shared_memory_or_fail_as_documented_and_never_hang() {
     libraries();
-    let place = Place::new("syscalls");
-    let ant = place.mount("ant", "");
-    let bee = place.mount("bee", &format!("join={}", place.address("ant")));
-    let program = compiled(&place);
-    for (file, by_kernel) in [("fast", false), ("slow", true)] {
-        place.ok(&["create", &format!("{ant}/{file}"), "--size", "1M"]);
-        let mut command = match by_kernel {
+    let sandbox = Sandbox::new("syscalls");
+    let ant = sandbox.mount("ant", "");
+    let bee = sandbox.mount("bee", &format!("join={}", sandbox.address("ant")));
+    let program = compile(&sandbox);
+    for (file, via_fuse) in [("fast", false), ("slow", true)] {
+        sandbox.ok(&["create", &format!("{ant}/{file}"), "--size", "1M"]);
+        let mut command = match via_fuse {
             true => Command::new(&program),
-            false => place.command(&["exec", program.to_str().unwrap()]),
+            false => sandbox.command(&["exec", program.to_str().unwrap()]),
         };
-        command.args([format!("{ant}/{file}"), format!("{bee}/{file}"), place.path("plain")]);
-        let output = succeeded(&command.output().unwrap(), file);
+        command.args([format!("{ant}/{file}"), format!("{bee}/{file}"), sandbox.path("plain")]);
+        let output = assert_success(&command.output().unwrap(), file);
         let outcomes = outcomes(&output);
         assert!(outcomes.len() > 30, "{output}");
         for (call, outcome) in outcomes {
             let exception = EXCEPTIONS.iter().find(|(name, ..)| *name == call);
             let expected = match exception {
                 None => "ok",
-                Some((_, _, kernel)) if by_kernel => kernel,
+                Some((_, _, kernel)) if via_fuse => kernel,
                 Some((_, userfaultfd, _)) => userfaultfd,
             };
-            // Where io_uring is forbidden, as in many containers, it is forbidden on all memory.
+            // Many containers disable io_uring entirely.
             let forbidden = call.starts_with("io_uring") && matches!(outcome, "ENOSYS" | "EPERM");
             assert!(outcome == expected || forbidden, "{file}: {call}: {outcome}, not {expected}");
         }

@@ -1,20 +1,20 @@
-//! `scifs node` as its users know it: processes that find each other, agree, die and come back.
+//! Membership tests with `scifs node` processes that join, leave, die and rejoin.
 
-use crate::support::{Place, wait_for};
+use crate::support::{Sandbox, wait_for};
 use rustix::process::Signal;
 
-/// Nobody who lives is declared dead, however busy the machine is.
-const PATIENT: &str = "listen=127.0.0.1:0,failure_timeout_ms=10000";
-/// Where somebody dies.
-const FAST: &str = "listen=127.0.0.1:0,failure_timeout_ms=4000";
+/// A failure timeout long enough to avoid false positives on a loaded host.
+const LONG_TIMEOUT: &str = "listen=127.0.0.1:0,failure_timeout_ms=10000";
+/// A shorter failure timeout, for tests that wait for failure detection.
+const SHORT_TIMEOUT: &str = "listen=127.0.0.1:0,failure_timeout_ms=4000";
 
 #[test]
-fn three_nodes_agree_on_who_is_there_and_measure_each_other() {
-    let place = Place::new("three");
-    let ant = place.node("ant", PATIENT);
-    let join = format!("{PATIENT},join={}", ant.address);
-    let bee = place.node("bee", &join);
-    let cat = place.node("cat", &join);
+fn three_nodes_agree_on_membership_and_ping_each_other() {
+    let sandbox = Sandbox::new("three");
+    let ant = sandbox.node("ant", LONG_TIMEOUT);
+    let join = format!("{LONG_TIMEOUT},join={}", ant.address);
+    let bee = sandbox.node("bee", &join);
+    let cat = sandbox.node("cat", &join);
     for node in [&ant, &bee, &cat] {
         wait_for("three members", || (node.members() == ["ant", "bee", "cat"]).then_some(()));
         let status = node.status();
@@ -27,9 +27,9 @@ fn three_nodes_agree_on_who_is_there_and_measure_each_other() {
         let votes = status["members"].as_array().unwrap().iter().filter(|m| m["votes"] == true).count();
         (votes == 3).then_some(())
     });
-    let output = place.scifs(&["ping", "cat", "--json"]);
-    let answer: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let trips = answer["round_trips"].as_array().unwrap();
+    let output = sandbox.scifs(&["ping", "cat", "--json"]);
+    let response: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let trips = response["round_trips"].as_array().unwrap();
     assert_eq!(trips.len(), 2);
     for trip in trips {
         assert!(trip["error"].is_null(), "{trip}");
@@ -39,78 +39,77 @@ fn three_nodes_agree_on_who_is_there_and_measure_each_other() {
 
 #[test]
 fn a_killed_node_is_declared_dead_and_its_name_can_be_used_again() {
-    let place = Place::new("killed");
-    let ant = place.node("ant", FAST);
-    let join = format!("{FAST},join={}", ant.address);
-    let bee = place.node("bee", &join);
-    let mut cat = place.node("cat", &join);
+    let sandbox = Sandbox::new("killed");
+    let ant = sandbox.node("ant", SHORT_TIMEOUT);
+    let join = format!("{SHORT_TIMEOUT},join={}", ant.address);
+    let bee = sandbox.node("bee", &join);
+    let mut cat = sandbox.node("cat", &join);
     wait_for("three members", || (bee.members().len() == 3).then_some(()));
     let before = bee.status()["epoch"].as_u64().unwrap();
     cat.child.kill().unwrap();
     cat.child.wait().unwrap();
     for node in [&ant, &bee] {
-        wait_for("the dead to be gone", || (node.members() == ["ant", "bee"]).then_some(()));
+        wait_for("the dead node's removal", || (node.members() == ["ant", "bee"]).then_some(()));
     }
     assert!(bee.status()["epoch"].as_u64().unwrap() > before);
-    let again = place.node("cat", &join);
-    wait_for("the new cat", || (bee.members() == ["ant", "bee", "cat"]).then_some(()));
-    assert!(again.status()["number"].as_u64() > Some(3), "numbers are never given twice");
+    let again = sandbox.node("cat", &join);
+    wait_for("cat to rejoin", || (bee.members() == ["ant", "bee", "cat"]).then_some(()));
+    assert!(again.status()["number"].as_u64() > Some(3), "member numbers must not be reused");
 }
 
-/// SIGSTOP longer than the failure timeout: the others go on without it; when it wakes up it finds itself expelled,
-/// and joins as a new member without anybody's help.
+/// A node stopped for longer than the failure timeout is expelled. Once resumed, it rejoins as a new member.
 #[test]
-fn a_node_that_was_stopped_for_too_long_joins_again_by_itself() {
-    let place = Place::new("stopped");
-    let ant = place.node("ant", FAST);
-    let join = format!("{FAST},join={}", ant.address);
-    let bee = place.node("bee", &join);
-    let cat = place.node("cat", &join);
+fn expelled_node_rejoins_automatically() {
+    let sandbox = Sandbox::new("stopped");
+    let ant = sandbox.node("ant", SHORT_TIMEOUT);
+    let join = format!("{SHORT_TIMEOUT},join={}", ant.address);
+    let bee = sandbox.node("bee", &join);
+    let cat = sandbox.node("cat", &join);
     wait_for("three members", || (bee.members().len() == 3).then_some(()));
     cat.signal(Signal::STOP);
-    wait_for("the silent one to be gone", || (bee.members() == ["ant", "bee"]).then_some(()));
+    wait_for("the stopped node's removal", || (bee.members() == ["ant", "bee"]).then_some(()));
     cat.signal(Signal::CONT);
-    wait_for("its return", || (bee.members() == ["ant", "bee", "cat"]).then_some(()));
-    // A machine that is busy enough expels it a second time; what counts is that it is somebody new and serves.
-    wait_for("its own view of that", || {
+    wait_for("cat to rejoin", || (bee.members() == ["ant", "bee", "cat"]).then_some(()));
+    // A loaded host may expel it again, so accept any new member number.
+    wait_for("cat to serve as a new member", || {
         let status = cat.status();
         (status["standing"] == "serving" && status["number"].as_u64() > Some(3)).then_some(())
     });
 }
 
 #[test]
-fn a_node_leaves_when_it_is_asked_or_signalled_and_says_goodbye() {
-    let place = Place::new("leaves");
-    let ant = place.node("ant", PATIENT);
-    let join = format!("{PATIENT},join={}", ant.address);
-    let mut bee = place.node("bee", &join);
-    let mut cat = place.node("cat", &join);
+fn node_leaves_gracefully_on_request_or_signal() {
+    let sandbox = Sandbox::new("leaves");
+    let ant = sandbox.node("ant", LONG_TIMEOUT);
+    let join = format!("{LONG_TIMEOUT},join={}", ant.address);
+    let mut bee = sandbox.node("bee", &join);
+    let mut cat = sandbox.node("cat", &join);
     wait_for("three members", || (ant.members().len() == 3).then_some(()));
     bee.signal(Signal::TERM);
-    assert_eq!(bee.ended(), Some(0));
+    assert_eq!(bee.wait_for_exit(), Some(0));
     wait_for("bee to be gone", || (ant.members() == ["ant", "cat"]).then_some(()));
-    assert!(place.scifs(&["leave", "cat"]).status.success());
-    assert_eq!(cat.ended(), Some(0));
+    assert!(sandbox.scifs(&["leave", "cat"]).status.success());
+    assert_eq!(cat.wait_for_exit(), Some(0));
     wait_for("cat to be gone", || (ant.members() == ["ant"]).then_some(()));
-    assert_eq!(place.scifs(&["status", "cat"]).status.code(), Some(32), "its socket is gone");
+    assert_eq!(sandbox.scifs(&["status", "cat"]).status.code(), Some(32), "its socket is gone");
 }
 
 #[test]
-fn nodes_with_one_secret_find_each_other_and_others_are_told_why_not() {
-    let place = Place::new("secret");
-    let secret = place.file("secret", &[7; 32], 0o600);
-    let other = place.file("other", &[8; 32], 0o600);
-    let ant = place.node("ant", &format!("{PATIENT},secret={secret}"));
-    let bee = place.node("bee", &format!("{PATIENT},secret={secret},join={}", ant.address));
+fn joining_requires_the_same_secret() {
+    let sandbox = Sandbox::new("secret");
+    let secret = sandbox.file("secret", &[7; 32], 0o600);
+    let other = sandbox.file("other", &[8; 32], 0o600);
+    let ant = sandbox.node("ant", &format!("{LONG_TIMEOUT},secret={secret}"));
+    let bee = sandbox.node("bee", &format!("{LONG_TIMEOUT},secret={secret},join={}", ant.address));
     wait_for("two members", || (bee.members() == ["ant", "bee"]).then_some(()));
-    for (options, words) in [
-        (format!("{PATIENT},name=cat,memory=64M,secret={other},join={}", ant.address), "another secret"),
-        (format!("{PATIENT},name=cat,memory=64M,join={}", ant.address), "requires a secret"),
+    for (options, expected) in [
+        (format!("{LONG_TIMEOUT},name=cat,memory=64M,secret={other},join={}", ant.address), "another secret"),
+        (format!("{LONG_TIMEOUT},name=cat,memory=64M,join={}", ant.address), "requires a secret"),
     ] {
-        let output = place.scifs(&["node", "-o", &options]);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(32), "{said}");
-        assert!(said.contains(words), "{said}");
+        let output = sandbox.scifs(&["node", "-o", &options]);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(32), "{stderr}");
+        assert!(stderr.contains(expected), "{stderr}");
     }
     assert_eq!(ant.members(), ["ant", "bee"]);
 }

@@ -1,4 +1,4 @@
-//! The command `scifs`, from outside: processes that form clusters, and what they say to nonsense.
+//! End-to-end tests of `scifs node`: cluster membership and startup errors.
 
 mod bad_input;
 mod cluster;

@@ -1,30 +1,28 @@
-//! Nodes as processes, for tests: each test has a folder of its own for control sockets and files, and whatever it has
-//! started is gone when it ends, however it ends.
+//! Test fixtures that run nodes as child processes, with a separate runtime directory per test.
 
 use std::io::{BufRead, BufReader, Read};
-use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tempfile::TempDir;
 
-/// Longer than anything takes on a busy machine; waiting ends as soon as what is waited for is there.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// A generous upper bound for any wait on a loaded host.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) struct Place {
-    folder: PathBuf,
+pub(crate) struct Sandbox {
+    dir: TempDir,
 }
 
-impl Place {
+impl Sandbox {
     pub(crate) fn new(test: &str) -> Self {
-        let folder = std::env::temp_dir().join(format!("scifs-test-{}-{test}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        std::fs::set_permissions(&folder, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
-        Self { folder }
+        let dir = TempDir::with_prefix(format!("scifs-node-{test}-")).unwrap();
+        std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
+        Self { dir }
     }
 
     pub(crate) fn file(&self, name: &str, content: &[u8], mode: u32) -> String {
-        let path = self.folder.join(name);
+        let path = self.dir.path().join(name);
         std::fs::write(&path, content).unwrap();
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
         path.display().to_string()
@@ -32,16 +30,16 @@ impl Place {
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_scifs"));
-        command.args(arguments).env("SCIFS_RUNTIME_DIR", &self.folder).stdin(Stdio::null());
+        command.args(arguments).env("SCIFS_RUNTIME_DIR", self.dir.path()).stdin(Stdio::null());
         command
     }
 
-    /// Runs a command to its end.
+    /// Runs `scifs` to completion.
     pub(crate) fn scifs(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().unwrap()
     }
 
-    /// Starts a node and waits until it says that it is a member.
+    /// Starts a node and waits until it has joined.
     pub(crate) fn node(&self, name: &str, options: &str) -> Node<'_> {
         let all = format!("name={name},memory=64M,{options}");
         let mut child = self
@@ -52,28 +50,23 @@ impl Place {
             .unwrap();
         let mut line = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let mut node = Node { place: self, name: name.into(), child, address: String::new() };
+        let mut node = Node { sandbox: self, name: name.into(), child, address: String::new() };
         match line.split("listens on ").nth(1).and_then(|rest| rest.split(';').next()) {
             Some(address) => node.address = address.into(),
             None => {
-                let mut said = String::new();
+                let mut stderr = String::new();
                 let _ = node.child.kill();
-                node.child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-                panic!("{name} did not become a member: {said}");
+                node.child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
+                panic!("{name} did not become a member: {stderr}");
             }
         }
         node
     }
 }
 
-impl Drop for Place {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.folder);
-    }
-}
-
+/// A node process, killed on drop.
 pub(crate) struct Node<'a> {
-    place: &'a Place,
+    sandbox: &'a Sandbox,
     pub(crate) name: String,
     pub(crate) child: Child,
     pub(crate) address: String,
@@ -81,7 +74,7 @@ pub(crate) struct Node<'a> {
 
 impl Node<'_> {
     pub(crate) fn status(&self) -> Value {
-        let output = self.place.scifs(&["status", &self.name, "--json"]);
+        let output = self.sandbox.scifs(&["status", &self.name, "--json"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         serde_json::from_slice(&output.stdout).unwrap()
     }
@@ -96,9 +89,9 @@ impl Node<'_> {
         rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Waits for the process to end by itself and gives its exit code.
-    pub(crate) fn ended(&mut self) -> Option<i32> {
-        wait_for("the node to end", || self.child.try_wait().unwrap()).code()
+    /// Waits for the process to exit and returns its exit code.
+    pub(crate) fn wait_for_exit(&mut self) -> Option<i32> {
+        wait_for("the node to exit", || self.child.try_wait().unwrap()).code()
     }
 }
 
@@ -109,14 +102,14 @@ impl Drop for Node<'_> {
     }
 }
 
-/// Asks again until there is an answer. There is nothing to wait on between two processes, so it pauses in between.
-pub(crate) fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+/// Polls until `poll` returns a value. Panics after [`TIMEOUT`].
+pub(crate) fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(answer) = ask() {
-            return answer;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

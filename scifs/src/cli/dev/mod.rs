@@ -1,4 +1,4 @@
-//! `scifs dev`: a cluster on this machine, to try things with. Each node is a process of its own, mounted below one folder.
+//! `scifs dev`: a single-host development cluster, with one process and one mount per node.
 
 mod down;
 mod state;
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use super::CliError;
+use super::{CliError, CommandError};
 use crate::exit::Exit;
 
 #[derive(Debug, Subcommand)]
@@ -27,30 +27,33 @@ pub(super) fn run(command: &Command) -> Result<(), CliError> {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DevError {
-    #[error("--nodes {nodes} is not from 1 to {max}")]
+    #[error("--nodes must be from 1 to {max}, got {nodes}")]
     Nodes { nodes: usize, max: usize },
-    #[error("scifs dev sets {option}= itself; leave it out of -o")]
+    #[error("scifs dev sets {option}= itself; remove it from -o")]
     Option { option: &'static str },
-    #[error("{folder} has a cluster of scifs dev already; end it first: scifs dev down {folder}")]
-    Up { folder: PathBuf },
-    #[error("{folder} has no cluster of scifs dev; start one: scifs dev up --nodes 3 {folder}")]
-    Down { folder: PathBuf },
-    #[error("cannot {doing} {path}: {source}")]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
-    #[error("{path} is not what scifs dev up wrote: {source}; end its processes yourself and remove it")]
+    #[error("{dir} already has a development cluster; stop it with: scifs dev down {dir}")]
+    AlreadyRunning { dir: PathBuf },
+    #[error("no development cluster in {dir}; start one with: scifs dev up --nodes 3 {dir}")]
+    NotRunning { dir: PathBuf },
+    #[error("cannot {operation} {path}: {source}")]
+    Io { operation: &'static str, path: PathBuf, source: io::Error },
+    #[error("invalid state file {path}: {source}; stop the nodes manually and remove the file")]
     State { path: PathBuf, source: serde_json::Error },
-    #[error("node {name} did not come up: {said}")]
-    Node { name: String, said: String, exit: Exit },
-    #[error("interrupted; what had been started is ended")]
+    #[error("node {name} failed to start: {message}")]
+    Node { name: String, message: String, exit: Exit },
+    #[error("interrupted; stopped the nodes that had already started")]
     Interrupted,
-    #[error("{path} is still mounted: {why}; run scifs dev down again")]
-    StillMounted { path: PathBuf, why: String },
+    #[error("{path} is still mounted: {reason}; run scifs dev down again")]
+    StillMounted { path: PathBuf, reason: String },
 }
 
-impl DevError {
-    pub(crate) fn exit(&self) -> Exit {
+impl CommandError for DevError {
+    fn exit(&self) -> Exit {
         match self {
-            Self::Nodes { .. } | Self::Option { .. } | Self::Up { .. } | Self::Down { .. } => Exit::Usage,
+            Self::Nodes { .. }
+            | Self::Option { .. }
+            | Self::AlreadyRunning { .. }
+            | Self::NotRunning { .. } => Exit::Usage,
             Self::Io { .. } => Exit::System,
             Self::Node { exit, .. } => *exit,
             Self::Interrupted => Exit::Interrupted,
@@ -59,12 +62,13 @@ impl DevError {
     }
 }
 
-trait Doing<T> {
-    fn doing(self, doing: &'static str, path: &std::path::Path) -> Result<T, DevError>;
+/// Adds the operation and path to an I/O error.
+trait IoContext<T> {
+    fn context(self, operation: &'static str, path: &std::path::Path) -> Result<T, DevError>;
 }
 
-impl<T> Doing<T> for io::Result<T> {
-    fn doing(self, doing: &'static str, path: &std::path::Path) -> Result<T, DevError> {
-        self.map_err(|source| DevError::Io { doing, path: path.into(), source })
+impl<T> IoContext<T> for io::Result<T> {
+    fn context(self, operation: &'static str, path: &std::path::Path) -> Result<T, DevError> {
+        self.map_err(|source| DevError::Io { operation, path: path.into(), source })
     }
 }

@@ -1,5 +1,6 @@
-//! What `dev up` notes for `dev down`: written before anything is started and again after each step, so that whatever
-//! becomes of `up` itself, `down` finds all of it.
+//! The state file that tells `dev down` what to clean up.
+//!
+//! `dev up` writes it before starting any node, so that cleanup works even if `dev up` is killed.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -7,18 +8,19 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{DevError, Doing};
+use super::{DevError, IoContext};
 use crate::cli::process::Process;
 use crate::daemon::control;
 
-/// In the folder of the cluster.
+/// The name of the state file in the cluster directory.
 const FILE: &str = ".scifs-dev.json";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct State {
-    /// The cluster's folder was made for it, and goes with it.
-    pub(super) made_folder: bool,
-    /// Where the nodes' control sockets and logs are.
+    /// Whether `dev up` created the cluster directory, in which case `dev down` removes it.
+    #[serde(rename = "made_folder")]
+    pub(super) made_dir: bool,
+    /// The directory holding the nodes' control sockets and logs.
     pub(super) runtime: PathBuf,
     pub(super) nodes: Vec<Node>,
 }
@@ -28,7 +30,7 @@ pub(super) struct Node {
     pub(super) name: String,
     pub(super) mountpoint: PathBuf,
     pub(super) made_mountpoint: bool,
-    /// Known once it serves.
+    /// Set once the cluster has started.
     pub(super) process: Option<Process>,
 }
 
@@ -39,40 +41,41 @@ impl Node {
 }
 
 impl State {
-    pub(super) fn exists(folder: &Path) -> bool {
-        folder.join(FILE).exists()
+    pub(super) fn exists(dir: &Path) -> bool {
+        dir.join(FILE).exists()
     }
 
-    pub(super) fn read(folder: &Path) -> Result<Self, DevError> {
-        let path = folder.join(FILE);
+    pub(super) fn read(dir: &Path) -> Result<Self, DevError> {
+        let path = dir.join(FILE);
         let text = match fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return Err(DevError::Down { folder: folder.into() });
+                return Err(DevError::NotRunning { dir: dir.into() });
             }
-            other => other.doing("read", &path)?,
+            other => other.context("read", &path)?,
         };
         serde_json::from_slice(&text).map_err(|source| DevError::State { path, source })
     }
 
-    /// Complete or not at all: a machine that crashes in between leaves the one before.
-    pub(super) fn write(&self, folder: &Path) -> Result<(), DevError> {
-        let path = folder.join(FILE);
-        let draft = path.with_extension("json.new");
+    /// Replaces the state file atomically.
+    pub(super) fn write(&self, dir: &Path) -> Result<(), DevError> {
+        let path = dir.join(FILE);
+        let temp = path.with_extension("json.new");
         let text = serde_json::to_vec_pretty(self)
             .map_err(|source| DevError::State { path: path.clone(), source })?;
-        fs::write(&draft, text).doing("write", &draft)?;
-        fs::rename(&draft, &path).doing("write", &path)
+        fs::write(&temp, text).context("write", &temp)?;
+        fs::rename(&temp, &path).context("write", &path)
     }
 
-    pub(super) fn remove(folder: &Path) -> Result<(), DevError> {
-        let path = folder.join(FILE);
-        fs::remove_file(&path).doing("remove", &path)
+    pub(super) fn remove(dir: &Path) -> Result<(), DevError> {
+        let path = dir.join(FILE);
+        fs::remove_file(&path).context("remove", &path)
     }
 }
 
-/// A folder for the sockets of this cluster: the path of a socket must be short, and the cluster's folder needn't be.
-pub(super) fn runtime(folder: &Path) -> PathBuf {
+/// Returns the runtime directory for a cluster. The cluster directory's own path may exceed the length limit
+/// of a Unix socket address.
+pub(super) fn runtime(dir: &Path) -> PathBuf {
     let mut hasher = DefaultHasher::new();
-    folder.hash(&mut hasher);
-    control::folder().join(format!("dev-{:016x}", hasher.finish()))
+    dir.hash(&mut hasher);
+    control::runtime_dir().join(format!("dev-{:016x}", hasher.finish()))
 }

@@ -1,4 +1,4 @@
-//! `scifs dev up`.
+//! `scifs dev launcher`: starts a development cluster, rolling back if any node fails to start.
 
 use std::fs;
 use std::io::{IsTerminal, Read};
@@ -10,76 +10,76 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::state::{Node, State, runtime};
-use super::{DevError, Doing, down};
+use super::{DevError, IoContext, down};
 use crate::cli::process::Process;
 use crate::cli::{CliError, print};
 use crate::daemon::control;
 use crate::exit::Exit;
 
-/// For all nodes to know who votes: a few messages on a machine that may be busy.
-const SETTLED_WITHIN: Duration = Duration::from_secs(10);
-const GLANCE: Duration = Duration::from_millis(2);
+/// How long to wait for all nodes to agree on the voters. Generous, to allow for a loaded host.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Start nodes of one cluster on this machine, mounted at DIR/n1, DIR/n2, ...; returns when all serve
+/// Start a local cluster mounted at DIR/n1, DIR/n2, ... and wait until it is ready
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// The folder to mount them in; made if it isn't there
+    /// Parent directory of the mountpoints, created if missing
     dir: PathBuf,
-    /// Options for every node; the same as those of a mount. Each donates memory=256M unless that is said here
+    /// Mount options for every node (memory defaults to 256M)
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,
 }
 
-/// More processes than that on one machine show nothing new.
+/// A sanity limit on the number of nodes on one host.
 const NODES_MAX: usize = 64;
 
-/// Comes first, so that the user's own wins.
+/// Passed before the user's options, which therefore override it.
 const DEFAULTS: &str = "memory=256M";
 
-/// What only we can say of each node.
-const OURS: [&str; 3] = ["name", "listen", "join"];
+/// Options that `dev launcher` sets per node.
+const RESERVED_OPTIONS: [&str; 3] = ["name", "listen", "join"];
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     if !(1..=NODES_MAX).contains(&args.nodes) {
         return Err(DevError::Nodes { nodes: args.nodes, max: NODES_MAX }.into());
     }
-    for option in OURS {
+    for option in RESERVED_OPTIONS {
         let given = |list: &String| list.split(',').any(|entry| entry.split('=').next() == Some(option));
         if args.options.iter().any(given) {
             return Err(DevError::Option { option }.into());
         }
     }
     let interrupted = Signals::new([SIGINT, SIGTERM]).map_err(CliError::Signals)?;
-    let made_folder = !args.dir.exists();
-    fs::create_dir_all(&args.dir).doing("make", &args.dir)?;
-    let folder = args.dir.canonicalize().doing("find", &args.dir)?;
-    if State::exists(&folder) {
-        return Err(DevError::Up { folder }.into());
+    let made_dir = !args.dir.exists();
+    fs::create_dir_all(&args.dir).context("create", &args.dir)?;
+    let dir = args.dir.canonicalize().context("resolve", &args.dir)?;
+    if State::exists(&dir) {
+        return Err(DevError::AlreadyRunning { dir }.into());
     }
-    let mut up = Up::prepare(folder, made_folder, args)?;
-    if let Err(error) = up.start(interrupted) {
-        up.withdraw();
+    let mut launcher = Launcher::prepare(dir, made_dir, args)?;
+    if let Err(error) = launcher.start(interrupted) {
+        launcher.roll_back();
         return Err(error.into());
     }
-    for node in &up.state.nodes {
+    for node in &launcher.state.nodes {
         print(&node.mountpoint.display().to_string());
     }
     Ok(())
 }
 
-struct Up<'a> {
-    folder: PathBuf,
+struct Launcher<'a> {
+    dir: PathBuf,
     state: State,
     options: &'a [String],
 }
 
-impl<'a> Up<'a> {
-    fn prepare(folder: PathBuf, made_folder: bool, args: &'a Args) -> Result<Self, DevError> {
+impl<'a> Launcher<'a> {
+    fn prepare(dir: PathBuf, made_dir: bool, args: &'a Args) -> Result<Self, DevError> {
         let node = |number: usize| {
-            let mountpoint = folder.join(format!("n{number}"));
+            let mountpoint = dir.join(format!("n{number}"));
             Node {
                 name: format!("n{number}"),
                 made_mountpoint: !mountpoint.exists(),
@@ -88,17 +88,17 @@ impl<'a> Up<'a> {
             }
         };
         let nodes = (1..=args.nodes).map(node).collect();
-        let state = State { made_folder, runtime: runtime(&folder), nodes };
-        state.write(&folder)?;
-        Ok(Self { folder, state, options: &args.options })
+        let state = State { made_dir, runtime: runtime(&dir), nodes };
+        state.write(&dir)?;
+        Ok(Self { dir, state, options: &args.options })
     }
 
-    /// The first founds the cluster; all others join it at the same time.
+    /// Starts the first node, which creates the cluster, and then the others in parallel.
     fn start(&mut self, mut signals: Signals) -> Result<(), DevError> {
-        control::own_folder(&control::folder())
-            .and_then(|()| control::own_folder(&self.state.runtime))
+        control::ensure_private_dir(&control::runtime_dir())
+            .and_then(|()| control::ensure_private_dir(&self.state.runtime))
             .map_err(|error| DevError::Io {
-                doing: "make",
+                operation: "create",
                 path: self.state.runtime.clone(),
                 source: std::io::Error::other(error),
             })?;
@@ -106,118 +106,126 @@ impl<'a> Up<'a> {
             Some((first, others)) => (first, others),
             None => return Ok(()),
         };
-        let mut check = || signals.pending().next().map_or(Ok(()), |_| Err(DevError::Interrupted));
-        Starting::begin(self, first, None)?.finish()?;
+        let mut check_interrupted =
+            || signals.pending().next().map_or(Ok(()), |_| Err(DevError::Interrupted));
+        PendingNode::spawn(self, first, None)?.finish()?;
         let socket = first.socket(&self.state.runtime);
         let join = address(first, &socket)?;
-        check()?;
-        let starting: Vec<_> = others.iter().map(|node| Starting::begin(self, node, Some(&join))).collect();
-        // All are waited for, also when one has failed: none may still be starting while the others are ended.
+        check_interrupted()?;
+        let starting: Vec<_> =
+            others.iter().map(|node| PendingNode::spawn(self, node, Some(&join))).collect();
+        // Wait for every node even if one fails, so that rollback cannot race with a starting node.
         let results: Vec<_> =
-            starting.into_iter().map(|starting| starting.and_then(Starting::finish)).collect();
+            starting.into_iter().map(|starting| starting.and_then(PendingNode::finish)).collect();
         results.into_iter().collect::<Result<(), _>>()?;
-        check()?;
+        check_interrupted()?;
         for node in &mut self.state.nodes {
             let socket = node.socket(&self.state.runtime);
-            node.process = control::pid_of(&socket).and_then(Process::of);
+            node.process = control::pid_of(&socket).and_then(Process::from_pid);
         }
-        self.state.write(&self.folder)?;
-        self.wait_until_settled(&mut check)
+        self.state.write(&self.dir)?;
+        self.wait_until_settled(&mut check_interrupted)
     }
 
-    /// Whoever kills a node next, the first one too, is to see the others go on. They serve anyhow, so this ends in any case.
-    fn wait_until_settled(&self, check: &mut impl FnMut() -> Result<(), DevError>) -> Result<(), DevError> {
-        let all = self.state.nodes.len();
-        let deadline = Instant::now() + SETTLED_WITHIN;
+    /// Waits until all nodes agree on the voters, so that the cluster survives the loss of the first node
+    /// too.
+    ///
+    /// A timeout is only a warning, because the mounts already work.
+    fn wait_until_settled(
+        &self,
+        check_interrupted: &mut impl FnMut() -> Result<(), DevError>,
+    ) -> Result<(), DevError> {
+        let node_count = self.state.nodes.len();
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
         for node in &self.state.nodes {
             let socket = node.socket(&self.state.runtime);
             let settled = || {
-                control::ask(&socket.to_string_lossy(), "status").is_ok_and(|status| {
+                control::request(&socket.to_string_lossy(), "status").is_ok_and(|status| {
                     status["voters_settled"] == true
-                        && status["members"].as_array().map(Vec::len) == Some(all)
+                        && status["members"].as_array().map(Vec::len) == Some(node_count)
                 })
             };
             while !settled() {
-                check()?;
+                check_interrupted()?;
                 if Instant::now() > deadline {
-                    eprintln!("scifs: {} serves, but the nodes have not agreed yet on who votes", node.name);
+                    eprintln!("scifs: {} is ready, but the voter set has not settled yet", node.name);
                     return Ok(());
                 }
-                std::thread::sleep(GLANCE);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
     }
 
-    /// What was begun is taken back.
-    fn withdraw(&self) {
-        if let Err(error) = down::take_down(&self.folder, &self.state) {
+    /// Stops the nodes started so far and removes their files.
+    fn roll_back(&self) {
+        if let Err(error) = down::tear_down(&self.dir, &self.state) {
             eprintln!("scifs: {error}");
         }
     }
 }
 
-/// A command that mounts, while it runs.
-struct Starting<'n> {
+/// A running mount command.
+struct PendingNode<'n> {
     node: &'n Node,
     child: Child,
 }
 
-impl<'n> Starting<'n> {
-    fn begin(up: &Up<'_>, node: &'n Node, join: Option<&str>) -> Result<Self, DevError> {
-        fs::create_dir_all(&node.mountpoint).doing("make", &node.mountpoint)?;
-        let program = std::env::current_exe().doing("find", Path::new("scifs"))?;
-        let ours = format!("name={},listen=127.0.0.1:0", node.name);
+impl<'n> PendingNode<'n> {
+    fn spawn(launcher: &Launcher<'_>, node: &'n Node, join: Option<&str>) -> Result<Self, DevError> {
+        fs::create_dir_all(&node.mountpoint).context("create", &node.mountpoint)?;
+        let program = std::env::current_exe().context("resolve", Path::new("scifs"))?;
+        let node_options = format!("name={},listen=127.0.0.1:0", node.name);
         let mut command = Command::new(&program);
         command.arg(&node.mountpoint).args(["-o", DEFAULTS]);
-        for list in up.options {
+        for list in launcher.options {
             command.args(["-o", list]);
         }
-        command.args(["-o", &ours]);
+        command.args(["-o", &node_options]);
         if let Some(join) = join {
             command.args(["-o", &format!("join={join}")]);
         }
         let child = command
-            .env("SCIFS_RUNTIME_DIR", &up.state.runtime)
-            .env_remove(crate::daemon::notify::VARIABLE)
+            .env("SCIFS_RUNTIME_DIR", &launcher.state.runtime)
+            .env_remove(crate::daemon::notify::SOCKET_ENV)
             .stdin(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
-            .doing("start", &program)?;
+            .context("start", &program)?;
         Ok(Self { node, child })
     }
 
     fn finish(mut self) -> Result<(), DevError> {
-        let mut said = String::new();
+        let mut message = String::new();
         if let Some(mut stderr) = self.child.stderr.take() {
-            // Half a sentence is better than none.
-            let _ = stderr.read_to_string(&mut said);
+            // On a read error, report the partial output.
+            let _ = stderr.read_to_string(&mut message);
         }
-        let status = self.child.wait().doing("wait for", &self.node.mountpoint)?;
+        let status = self.child.wait().context("wait for", &self.node.mountpoint)?;
         if status.success() {
             if std::io::stderr().is_terminal() {
-                eprintln!("scifs: {} serves", self.node.name);
+                eprintln!("scifs: {} is ready", self.node.name);
             }
             return Ok(());
         }
         let code = status.code().and_then(|code| u8::try_from(code).ok());
-        let said = said.trim();
-        let last = said.rsplit_once("scifs: ").map_or(said, |(_, sentence)| sentence);
+        let message = message.trim();
+        let last = message.rsplit_once("scifs: ").map_or(message, |(_, message)| message);
         Err(DevError::Node {
             name: self.node.name.clone(),
-            said: last.to_owned(),
+            message: last.to_owned(),
             exit: code.and_then(Exit::from_code).unwrap_or(Exit::Internal),
         })
     }
 }
 
-/// Where the others can join it.
+/// Queries a node's listen address.
 fn address(node: &Node, socket: &Path) -> Result<String, DevError> {
-    let failed = |said: String| DevError::Node { name: node.name.clone(), said, exit: Exit::Failed };
+    let failed = |message: String| DevError::Node { name: node.name.clone(), message, exit: Exit::Failed };
     let status =
-        control::ask(&socket.to_string_lossy(), "status").map_err(|error| failed(error.to_string()))?;
+        control::request(&socket.to_string_lossy(), "status").map_err(|error| failed(error.to_string()))?;
     match status["address"].as_str() {
         Some(address) => Ok(address.to_owned()),
-        None => Err(failed(format!("it gave no address: {status}"))),
+        None => Err(failed(format!("status response has no address: {status}"))),
     }
 }

@@ -1,5 +1,5 @@
-//! `scifs exec`: becomes a command whose mappings of files on a mount are served by userfaultfd, by a library that the loader
-//! puts before the others. Nothing else about the command changes.
+//! `scifs exec`: executes a command with an `LD_PRELOAD` library that moves its SciFS mappings to the fast
+//! path (userfaultfd).
 
 mod library;
 mod program;
@@ -11,21 +11,22 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::CliError;
+use super::{CliError, CommandError};
 use crate::exit::Exit;
-use program::Program;
+use program::ProgramKind;
 
-/// Run a program whose mappings of files on a mount take the fast path
+/// Run a program with its SciFS mappings on the fast path
 ///
-/// Any dynamically linked program: what it maps shared of a file on a mount is served by userfaultfd instead of the kernel's page cache. That is
-/// faster, and many nodes may read a page that is open for writing. Its children inherit it. Whatever can't have the fast path (a static
-/// or setuid program, a user without userfaultfd) goes on through the mount: slower, and just as coherent. The exit code is the program's.
+/// Shared mappings of SciFS files are served through userfaultfd instead of the page cache. This is faster,
+/// and lets several nodes read a page concurrently even if the file is open for writing. It works for
+/// dynamically linked programs and their children. Static or setuid programs, and users without access to
+/// userfaultfd, fall back to FUSE, which is slower but equally coherent. The exit code is the program's.
 ///
-/// For example: scifs exec -- python3 job.py /dsm/data
+/// Example: scifs exec -- python3 job.py /dsm/data
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "scifs exec [OPTIONS] [--] COMMAND [ARGUMENT]...")]
 pub(super) struct Args {
-    /// Say on standard error which mapping takes which way, and why
+    /// Report on stderr which path each mapping uses, and why
     #[arg(short, long)]
     verbose: bool,
     /// The program and its arguments
@@ -36,23 +37,23 @@ pub(super) struct Args {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExecError {
     #[error(
-        "the library {name} is in none of {places}; build it by `cargo build -p scifs-preload`, install it by \
-         `cargo xtask install`, or say where it is by SCIFS_PRELOAD=PATH"
+        "cannot find {name} (tried {paths}); build it with `cargo build -p scifs-preload`, install it \
+         with `cargo xtask install`, or set SCIFS_PRELOAD to its path"
     )]
-    NoLibrary { name: &'static str, places: String },
+    NoLibrary { name: &'static str, paths: String },
     #[error(
-        "the path of the library, {path}, has a blank, a colon or a dollar sign in it, which the loader doesn't take; copy the library \
-         elsewhere and say where by SCIFS_PRELOAD=PATH"
+        "cannot preload {path} because the path contains a space, colon or dollar sign; \
+         copy the library elsewhere and set SCIFS_PRELOAD to its path"
     )]
     BadPath { path: PathBuf },
-    #[error("there is no command {name:?} in PATH; give its path, or install it")]
+    #[error("command {name:?} not found in PATH; install it or give its full path")]
     NotFound { name: OsString },
     #[error("cannot run {path}: {source}")]
     Run { path: PathBuf, source: io::Error },
 }
 
-impl ExecError {
-    pub(crate) fn exit(&self) -> Exit {
+impl CommandError for ExecError {
+    fn exit(&self) -> Exit {
         match self {
             Self::NoLibrary { .. } | Self::BadPath { .. } | Self::Run { .. } => Exit::System,
             Self::NotFound { .. } => Exit::Usage,
@@ -60,25 +61,24 @@ impl ExecError {
     }
 }
 
-/// The loader's list of libraries that come before all others.
 const PRELOAD: &str = "LD_PRELOAD";
-/// The library's own; see `client/preload/src/say.rs`.
+/// Enables diagnostics in the preload library.
 const VERBOSE: &str = "SCIFS_VERBOSE";
 
-/// Comes back only with an error.
+/// Replaces this process with the command. Returns only on failure.
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
     let Some((name, arguments)) = args.command.split_first() else { return Ok(()) };
     let library = library::find()?;
     let path = program::find(name, env::var_os("PATH").as_deref())
         .ok_or_else(|| ExecError::NotFound { name: name.clone() })?;
-    let program = Program::look(&path);
-    if let Some(obstacle) = program.obstacle().filter(|_| args.verbose) {
-        eprintln!("scifs: {} {obstacle}", path.display());
+    let program = ProgramKind::inspect(&path);
+    if let Some(fallback_reason) = program.fallback_reason().filter(|_| args.verbose) {
+        eprintln!("scifs: {} {fallback_reason}", path.display());
     }
     let mut command = Command::new(&path);
     command.arg0(name).args(arguments);
-    if program.takes_libraries() {
-        command.env(PRELOAD, joined(&library, env::var_os(PRELOAD).as_deref()));
+    if program.tolerates_preload() {
+        command.env(PRELOAD, prepend_preload(&library, env::var_os(PRELOAD).as_deref()));
     }
     if args.verbose {
         command.env(VERBOSE, "1");
@@ -87,12 +87,14 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     Err(ExecError::Run { path, source }.into())
 }
 
-/// Ours before what the user has there, once.
-fn joined(library: &std::path::Path, before: Option<&OsStr>) -> OsString {
+/// Prepends `library` to an existing `LD_PRELOAD` value, unless the value is exactly that library.
+fn prepend_preload(library: &std::path::Path, existing: Option<&OsStr>) -> OsString {
     let mut list = library.as_os_str().to_owned();
-    if let Some(before) = before.filter(|before| !before.is_empty() && *before != library.as_os_str()) {
+    if let Some(existing) =
+        existing.filter(|existing| !existing.is_empty() && *existing != library.as_os_str())
+    {
         list.push(":");
-        list.push(before);
+        list.push(existing);
     }
     list
 }
@@ -102,10 +104,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_preloaded_before_still_is() {
+    fn preserves_existing_preloads() {
         let library = std::path::Path::new("/a/b.so");
-        assert_eq!(joined(library, None), "/a/b.so");
-        assert_eq!(joined(library, Some(OsStr::new("/a/b.so"))), "/a/b.so");
-        assert_eq!(joined(library, Some(OsStr::new("x.so y.so"))), "/a/b.so:x.so y.so");
+        assert_eq!(prepend_preload(library, None), "/a/b.so");
+        assert_eq!(prepend_preload(library, Some(OsStr::new("/a/b.so"))), "/a/b.so");
+        assert_eq!(prepend_preload(library, Some(OsStr::new("x.so y.so"))), "/a/b.so:x.so y.so");
     }
 }

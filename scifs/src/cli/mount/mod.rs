@@ -1,45 +1,45 @@
-//! `scifs [SOURCE] MOUNTPOINT`: mounts, as a person or as mount(8) asks for it.
+//! `scifs [SOURCE] MOUNTPOINT`: mounts the file system, invoked directly or by mount(8).
 //!
-//! In the background the command is two processes: this one checks what it was given, starts the other one, and waits until
-//! that one serves (exit code 0) or has said why it can't. The other one is the daemon; see [`daemon`].
+//! Unless `-f` or `-d` is given, this process validates the arguments, spawns the daemon and waits until it
+//! is ready or has failed; see [`background`].
 
-mod daemon;
+mod background;
 mod guard;
-mod point;
+mod mountpoint;
 mod serve;
 
 use std::path::{Path, PathBuf};
 
-use super::serving::node_config;
+use super::supervisor::node_config;
 use super::{CliError, command_names};
 use crate::daemon::MountConfig;
 use crate::fuse::kernel::MountSetting;
 use crate::options::{Access, HostPort, Options};
-use crate::tools::THIS_PROGRAM;
+use crate::tools::SELF_EXE;
 
 pub(super) use guard::{GuardArgs, run as guard};
-pub(super) use point::PointError;
+use mountpoint::MountpointError;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// A member to join (HOST[:PORT]; scifs or none: nobody), and the folder to mount on
+    /// Member to join (HOST[:PORT], or "scifs" or "none" for no member), and the mountpoint
     #[arg(value_names = ["SOURCE", "MOUNTPOINT"], num_args = 1..=2)]
-    places: Vec<String>,
-    /// Options, separated by commas; may be given several times
+    positional: Vec<String>,
+    /// Comma-separated options; may be repeated
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,
     /// Stay in the foreground and log to stderr
     #[arg(short)]
     foreground: bool,
-    /// Log everything; stays in the foreground too
+    /// Enable debug logging (implies -f)
     #[arg(short)]
     debug: bool,
-    /// Be the background process of another scifs
+    /// Run as the background daemon (internal)
     #[arg(long, hide = true)]
     daemon: bool,
 }
 
-/// Everything that was asked for, checked as far as that is possible before anything begins.
+/// The validated configuration of a mount.
 struct Plan {
     mount: MountConfig,
     metrics: Option<HostPort>,
@@ -47,9 +47,9 @@ struct Plan {
 }
 
 pub(super) fn run(args: Args) -> Result<(), CliError> {
-    let (source, mountpoint) = places(&args.places)?;
+    let (source, mountpoint) = positional(&args.positional)?;
     if args.daemon {
-        return daemon::be(|| plan(source, mountpoint, &args.options));
+        return background::run(|| plan(source, mountpoint, &args.options));
     }
     let plan = plan(source, mountpoint, &args.options)?;
     if args.foreground || args.debug {
@@ -59,30 +59,31 @@ pub(super) fn run(args: Args) -> Result<(), CliError> {
             Ok(())
         });
     }
-    daemon::start(&plan.mount.mountpoint)
+    background::start(&plan.mount.mountpoint)
 }
 
-fn places(places: &[String]) -> Result<(Option<&str>, &Path), CliError> {
-    match places {
+fn positional(positional: &[String]) -> Result<(Option<&str>, &Path), CliError> {
+    match positional {
         [mountpoint] => Ok((None, Path::new(mountpoint))),
         [source, mountpoint] => Ok((Some(source), Path::new(mountpoint))),
-        _ => Err(PointError::None.into()),
+        _ => Err(MountpointError::None.into()),
     }
 }
 
 fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Plan, CliError> {
-    let mountpoint = point::check(mountpoint).map_err(|error| meant(error, source, mountpoint))?;
+    let mountpoint =
+        mountpoint::check(mountpoint).map_err(|error| suggest_command(error, source, mountpoint))?;
     let options = Options::load(lists, source)?;
     let mount = &options.mount;
-    let shown = source.filter(|source| !source.is_empty()).unwrap_or("scifs");
+    let default_fsname = source.filter(|source| !source.is_empty()).unwrap_or("scifs");
     let setting = MountSetting {
-        source: mount.fsname.clone().unwrap_or_else(|| shown.to_owned()),
+        source: mount.fsname.clone().unwrap_or_else(|| default_fsname.to_owned()),
         read_only: mount.read_only,
         nosuid: !mount.suid,
         nodev: !mount.dev,
         noexec: !mount.exec,
         noatime: !mount.atime,
-        allow_other: mount.access == Access::Everybody,
+        allow_other: mount.access == Access::AllUsers,
         default_permissions: true,
     };
     Ok(Plan {
@@ -98,18 +99,18 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
     })
 }
 
-/// A mistyped command looks like a mount on a folder that isn't there.
-fn meant(error: PointError, source: Option<&str>, mountpoint: &Path) -> PointError {
-    let PointError::Missing { path, source: cause } = error else { return error };
+/// Suggests a subcommand for a missing mountpoint, since a mistyped subcommand parses as a mount.
+fn suggest_command(error: MountpointError, source: Option<&str>, mountpoint: &Path) -> MountpointError {
+    let MountpointError::Missing { path, source: cause } = error else { return error };
     let first = source.map_or_else(|| mountpoint.to_string_lossy().into_owned(), str::to_owned);
     let near = command_names().into_iter().find(|name| strsim::damerau_levenshtein(name, &first) <= 2);
     match near {
-        Some(command) => PointError::Command { first, command },
-        None => PointError::Missing { path, source: cause },
+        Some(command) => MountpointError::Command { first, command },
+        None => MountpointError::Missing { path, source: cause },
     }
 }
 
-/// This program, for starting it again. Deleted or replaced since, it is still there under its number.
-fn this_program() -> PathBuf {
-    std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| THIS_PROGRAM.into())
+/// Returns the path of this executable, or `/proc/self/exe` if it has been deleted or replaced.
+fn executable_path() -> PathBuf {
+    std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| SELF_EXE.into())
 }

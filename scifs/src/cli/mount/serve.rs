@@ -1,4 +1,4 @@
-//! A node with a mount, from its start to its end, in the process that serves it.
+//! The main loop of a mounted node: start up, wait for a stop request, unmount and leave the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,16 +7,16 @@ use serde_json::Value;
 
 use super::{Plan, guard::Guard};
 use crate::cli::CliError;
-use crate::cli::serving::{Serving, Stop, Surroundings};
+use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::Mount;
-use crate::daemon::control::mounts::Record;
+use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::notify;
 use scios::node::Node;
 
-/// How long files may stay open after the mount was detached, before the node leaves all the same.
+/// How long to wait for open files to be closed after detaching the mount.
 const UNMOUNT_WAIT: Duration = Duration::from_secs(5);
 
-impl Serving for Mount {
+impl RunningNode for Mount {
     fn node(&self) -> &Node {
         Mount::node(self)
     }
@@ -26,51 +26,51 @@ impl Serving for Mount {
     }
 }
 
-/// Mounts, tells `ready` once the mount serves, and returns when it is gone and the node has left.
+/// Mounts and calls `ready`, then blocks until the node has unmounted and left the cluster.
 pub(super) fn run(plan: Plan, ready: impl FnOnce(&str) -> Result<(), CliError>) -> Result<(), CliError> {
     let name = plan.mount.node.name.clone();
-    let mut around = Surroundings::begin(&name)?;
+    let mut supervisor = Supervisor::start(&name)?;
     let guard = Guard::start(plan.auto_unmount.then_some(&plan.mount.mountpoint))?;
     let mount = Arc::new(Mount::start(plan.mount)?);
     guard.watch(mount.mountpoint());
-    let record = Record::write(mount.mountpoint(), around.socket());
+    let record = MountRecord::write(mount.mountpoint(), supervisor.socket());
     if let Err(error) = &record {
-        tracing::warn!(%error, "commands will not find this mount; ask the node by its name");
+        tracing::warn!(%error, "cannot record the mountpoint; refer to this node by name in commands");
     }
-    watch(&mount, &around)?;
-    let told = around.serve(&mount, plan.metrics.as_ref()).and_then(|()| {
-        let line = line(&mount, &name);
+    watch_unmount(&mount, &supervisor)?;
+    let announced = supervisor.serve(&mount, plan.metrics.as_ref()).and_then(|()| {
+        let line = ready_message(&mount, &name);
         notify::ready(&line);
         ready(&line)
     });
-    let why = if told.is_ok() { around.wait() } else { Stop::Signal };
+    let reason = if announced.is_ok() { supervisor.wait() } else { StopReason::Signal };
     notify::stopping();
-    if !matches!(why, Stop::Unmounted) {
+    if !matches!(reason, StopReason::Unmounted) {
         if let Err(error) = mount.unmount() {
             tracing::warn!(%error, "cannot unmount");
         }
-        if !around.wait_until_unmounted(UNMOUNT_WAIT) {
-            tracing::warn!("files are still open; their users get errors from now on");
+        if !supervisor.wait_until_unmounted(UNMOUNT_WAIT) {
+            tracing::warn!("files are still open; further operations on them will fail");
         }
     }
-    let orderly = mount.leave();
+    let outcome = mount.leave();
     drop(record);
-    let ended = around.end(why, orderly);
-    told.and(ended)
+    let ended = supervisor.shutdown(reason, outcome);
+    announced.and(ended)
 }
 
-/// Somebody may unmount at any time.
-fn watch(mount: &Arc<Mount>, around: &Surroundings) -> Result<(), CliError> {
-    let (mount, stop) = (Arc::clone(mount), around.stopper());
+/// Spawns a thread that sends [`StopReason::Unmounted`] when the file system is unmounted.
+fn watch_unmount(mount: &Arc<Mount>, supervisor: &Supervisor) -> Result<(), CliError> {
+    let (mount, stop) = (Arc::clone(mount), supervisor.stop_sender());
     let wait = move || {
         mount.wait();
-        // Nobody receives any more when the node is ending for another reason.
-        let _ = stop.send(Stop::Unmounted);
+        // The receiver is gone if the node has already shut down for another reason.
+        let _ = stop.send(StopReason::Unmounted);
     };
     std::thread::Builder::new().name("unmounted".into()).spawn(wait).map(drop).map_err(CliError::Signals)
 }
 
-fn line(mount: &Mount, name: &str) -> String {
+fn ready_message(mount: &Mount, name: &str) -> String {
     let status = Mount::node(mount).status();
     format!(
         "{name} is member {} of {}, listens on {} and serves {}; stop it with: scifs umount {}",

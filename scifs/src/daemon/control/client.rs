@@ -1,4 +1,4 @@
-//! The command's side of the local socket.
+//! The client side of the control socket.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{ANSWER_BYTES_MAX, ControlError, EXCHANGE_TIMEOUT_S, socket_path};
+use super::{ControlError, EXCHANGE_TIMEOUT_S, RESPONSE_BYTES_MAX, socket_path};
 
-/// Sends one request to the node called `name` on this machine and returns its answer.
-pub fn ask(name: &str, request: &str) -> Result<Value, ControlError> {
+/// Sends a request to a local node, given by name or socket path, and returns the response.
+pub fn request(name: &str, request: &str) -> Result<Value, ControlError> {
     let path = socket_path(name);
     let stream = UnixStream::connect(&path).map_err(|source| ControlError::NoNode {
         name: name.into(),
@@ -18,12 +18,12 @@ pub fn ask(name: &str, request: &str) -> Result<Value, ControlError> {
         source,
     })?;
     let text = exchange(stream, request)
-        .map_err(|error| ControlError::Answer { request: request.into(), what: error.to_string() })?;
+        .map_err(|error| ControlError::Request { request: request.into(), reason: error.to_string() })?;
     serde_json::from_str(&text)
-        .map_err(|error| ControlError::Answer { request: request.into(), what: error.to_string() })
+        .map_err(|error| ControlError::Request { request: request.into(), reason: error.to_string() })
 }
 
-/// The process that listens at a control socket. The kernel knows it, so it is told also of a node that hangs.
+/// Returns the PID listening on a control socket. Uses `SO_PEERCRED`, so it works even if the node is hung.
 pub fn pid_of(socket: &Path) -> Option<u32> {
     let stream = UnixStream::connect(socket).ok()?;
     let peer = rustix::net::sockopt::socket_peercred(&stream).ok()?;
@@ -36,6 +36,6 @@ fn exchange(mut stream: UnixStream, request: &str) -> std::io::Result<String> {
     stream.set_write_timeout(timeout)?;
     stream.write_all(format!("{request}\n").as_bytes())?;
     let mut text = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut text)?;
+    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut text)?;
     Ok(text)
 }

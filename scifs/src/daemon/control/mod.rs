@@ -1,48 +1,47 @@
-//! The daemon's local socket: how commands on the same machine talk to a running node. File permissions are the
-//! only authentication, so the folder belongs to the user who runs the node and nobody else gets in.
+//! The control socket: a Unix socket through which commands talk to a local node.
 //!
-//! One exchange a connection: a line with the request, then one JSON document as the answer, then the end.
+//! Each connection carries one request line and one JSON response. File permissions are the only
+//! authentication, so the socket lives in a directory private to the node's user.
 
 mod client;
 pub mod mounts;
 mod server;
 
-pub use client::{ask, pid_of};
-pub(crate) use server::own_folder;
-pub use server::{Answer, Server};
+pub use client::{pid_of, request};
+pub(crate) use server::ensure_private_dir;
+pub use server::{Handler, Server};
 
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-/// The longest request line; a longer one is refused.
+/// The maximum length of a request line.
 const REQUEST_BYTES_MAX: u64 = 256;
-/// The longest answer that is read; a status of 1,000 nodes is a tenth of it.
-const ANSWER_BYTES_MAX: u64 = 16 << 20;
-/// A peer on the same machine that is silent for longer is given up.
+/// The maximum response size, about ten times the status of a 1,000-node cluster.
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+/// The socket read and write timeout, in seconds.
 const EXCHANGE_TIMEOUT_S: u64 = 10;
 
 #[derive(Debug, Error)]
 pub enum ControlError {
-    #[error("no node named {name:?} runs here for this user ({path} does not answer: {source}); see: ls {folder}",
-        folder = path.parent().map(|p| p.display().to_string()).unwrap_or_default())]
+    #[error("cannot connect to node {name:?} at {path}: {source}; list this user's nodes with: ls {dir}",
+        dir = path.parent().map(|p| p.display().to_string()).unwrap_or_default())]
     NoNode { name: String, path: PathBuf, source: std::io::Error },
-    #[error("a node named {name:?} already runs on this machine ({path} answers); choose another name=")]
+    #[error("a node named {name:?} is already listening on {path}; choose another name=")]
     NameTaken { name: String, path: PathBuf },
-    #[error(
-        "cannot make the control socket {path}: {source}; set XDG_RUNTIME_DIR to a folder that can be written"
-    )]
+    #[error("cannot create control socket {path}: {source}; set XDG_RUNTIME_DIR to a writable directory")]
     Listen { path: PathBuf, source: std::io::Error },
     #[error(
-        "{folder} is open to other users or belongs to one; remove it, or set XDG_RUNTIME_DIR to a folder of yours"
+        "{dir} is owned or writable by another user; remove it, or set XDG_RUNTIME_DIR to a private \
+         directory"
     )]
-    Folder { folder: PathBuf },
-    #[error("the node did not answer {request:?}: {what}")]
-    Answer { request: String, what: String },
+    InsecureDir { dir: PathBuf },
+    #[error("control request {request:?} failed: {reason}")]
+    Request { request: String, reason: String },
 }
 
-/// Where nodes of this user put their sockets.
-pub fn folder() -> PathBuf {
+/// Returns the directory that holds the current user's control sockets.
+pub fn runtime_dir() -> PathBuf {
     if let Some(set) = std::env::var_os("SCIFS_RUNTIME_DIR") {
         return PathBuf::from(set);
     }
@@ -50,28 +49,28 @@ pub fn folder() -> PathBuf {
     if user.is_root() {
         return PathBuf::from("/run/scifs");
     }
-    match std::env::var_os("XDG_RUNTIME_DIR").filter(|folder| !folder.is_empty()) {
-        Some(folder) => PathBuf::from(folder).join("scifs"),
+    match std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
+        Some(dir) => PathBuf::from(dir).join("scifs"),
         None => std::env::temp_dir().join(format!("scifs-{}", user.as_raw())),
     }
 }
 
 const SUFFIX: &str = ".sock";
 
-/// The name of the node with that control socket.
+/// Extracts the node name from a control socket path.
 pub fn name_of(socket: &Path) -> Option<String> {
     Some(socket.file_name()?.to_str()?.strip_suffix(SUFFIX)?.to_owned())
 }
 
-/// The sockets of the nodes of this user on this machine, also of those that have died, by name.
+/// Lists the current user's control sockets, including stale ones, sorted by name.
 pub fn sockets() -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder()).into_iter().flatten().flatten().map(|entry| entry.path());
+    let entries = std::fs::read_dir(runtime_dir()).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut sockets: Vec<_> = entries.filter(|path| name_of(path).is_some()).collect();
     sockets.sort();
     sockets
 }
 
-/// The socket of the node called `name`. A name with a slash is the path itself.
+/// Returns the control socket path for a node name. A name containing a slash is used as the path.
 pub fn socket_path(name: &str) -> PathBuf {
-    if name.contains('/') { PathBuf::from(name) } else { folder().join(format!("{name}{SUFFIX}")) }
+    if name.contains('/') { PathBuf::from(name) } else { runtime_dir().join(format!("{name}{SUFFIX}")) }
 }

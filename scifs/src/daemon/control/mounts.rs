@@ -1,64 +1,64 @@
-//! Which mounts there are on this machine, and which node serves one.
+//! Reads the mount table and maps SciFS mounts to the nodes that serve them.
 //!
-//! A node that mounts leaves a record beside its control socket: a symbolic link from the mount's device number, which
-//! the kernel gives and `/proc/self/mountinfo` shows, to the socket. So a mount is found however it is called (bind
-//! mounts, other mount namespaces), and without touching it: one whose node hangs would hang who touches it.
+//! Each mounted node creates a symlink to its control socket, named after the mount's device number. The
+//! device number identifies a mount across bind mounts and mount namespaces. It is read from
+//! `/proc/self/mountinfo`, because accessing the mount itself would block if its daemon is hung.
 
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-use super::folder;
+use super::runtime_dir;
 
-/// The type that SciFS mounts have.
+/// The file system type of SciFS mounts.
 pub const MOUNT_TYPE: &str = "fuse.scifs";
 
-const TABLE: &str = "/proc/self/mountinfo";
+const MOUNTINFO: &str = "/proc/self/mountinfo";
 
-/// One line of the kernel's table of mounts.
+/// One line of `/proc/self/mountinfo`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mounted {
-    /// `MAJOR:MINOR` of what is mounted; for FUSE its major is 0 and its minor is the connection.
+pub struct MountEntry {
+    /// The device number as `MAJOR:MINOR`. For FUSE, the major is 0 and the minor is the connection number.
     pub device: String,
-    pub point: PathBuf,
+    pub mountpoint: PathBuf,
     pub kind: String,
     pub source: String,
 }
 
-/// Every mount that this process sees, in the order they were made.
-pub fn all() -> io::Result<Vec<Mounted>> {
-    let table = std::fs::read(TABLE)?;
+/// Lists all mounts visible to this process, oldest first.
+pub fn all() -> io::Result<Vec<MountEntry>> {
+    let table = std::fs::read(MOUNTINFO)?;
     Ok(table.split(|byte| *byte == b'\n').filter_map(parse).collect())
 }
 
-/// What is mounted at exactly that path; the topmost if there are several.
-pub fn at(path: &Path) -> io::Result<Option<Mounted>> {
-    let path = without_touching(path)?;
-    Ok(all()?.into_iter().rfind(|mounted| mounted.point == path))
+/// Returns the topmost mount at exactly `path`.
+pub fn at(path: &Path) -> io::Result<Option<MountEntry>> {
+    let path = resolve_outside_scifs(path)?;
+    Ok(all()?.into_iter().rfind(|mounted| mounted.mountpoint == path))
 }
 
-/// As [`at`], if that is a SciFS mount.
-pub fn ours_at(path: &Path) -> io::Result<Option<Mounted>> {
+/// Returns the topmost mount at exactly `path` if it is a SciFS mount.
+pub fn scifs_at(path: &Path) -> io::Result<Option<MountEntry>> {
     Ok(at(path)?.filter(|mounted| mounted.kind == MOUNT_TYPE))
 }
 
-/// The SciFS mount that the path is, or is inside of.
-pub fn around(path: &Path) -> io::Result<Option<Mounted>> {
-    let path = without_touching(path)?;
+/// Returns the SciFS mount that contains `path`.
+pub fn containing(path: &Path) -> io::Result<Option<MountEntry>> {
+    let path = resolve_outside_scifs(path)?;
     let deepest = all()?
         .into_iter()
-        .filter(|mounted| path.starts_with(&mounted.point))
-        // Of several with one length the last one is on top, and max_by_key gives the last.
-        .max_by_key(|mounted| mounted.point.as_os_str().len());
+        .filter(|mounted| path.starts_with(&mounted.mountpoint))
+        // On a tie, `max_by_key` returns the last entry, which is the topmost mount.
+        .max_by_key(|mounted| mounted.mountpoint.as_os_str().len());
     Ok(deepest.filter(|mounted| mounted.kind == MOUNT_TYPE))
 }
 
-/// The absolute path, with links resolved outside of SciFS mounts only.
-fn without_touching(path: &Path) -> io::Result<PathBuf> {
+/// Makes `path` absolute and resolves symlinks, but stops at the first SciFS mount to avoid accessing it.
+fn resolve_outside_scifs(path: &Path) -> io::Result<PathBuf> {
     let path = std::path::absolute(path)?;
     let table = all()?;
-    let ours = |path: &Path| table.iter().any(|m| m.kind == MOUNT_TYPE && m.point == path);
+    let is_scifs = |path: &Path| table.iter().any(|m| m.kind == MOUNT_TYPE && m.mountpoint == path);
     let mut resolved = PathBuf::from("/");
     for (at, part) in path.components().enumerate() {
         resolved = match part {
@@ -67,12 +67,12 @@ fn without_touching(path: &Path) -> io::Result<PathBuf> {
             }
             part => resolved.join(part),
         };
-        if ours(&resolved) {
+        if is_scifs(&resolved) {
             return Ok(resolved.join(path.components().skip(at + 1).collect::<PathBuf>()));
         }
         if resolved.is_symlink() {
             resolved = resolved.canonicalize()?;
-            if ours(&resolved) {
+            if is_scifs(&resolved) {
                 return Ok(resolved.join(path.components().skip(at + 1).collect::<PathBuf>()));
             }
         }
@@ -80,20 +80,20 @@ fn without_touching(path: &Path) -> io::Result<PathBuf> {
     Ok(resolved)
 }
 
-/// `36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw`
-fn parse(line: &[u8]) -> Option<Mounted> {
+/// Parses a line such as `36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw`.
+fn parse(line: &[u8]) -> Option<MountEntry> {
     let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
     let (head, tail) = fields.split_at(fields.iter().position(|field| *field == b"-")?);
     let text = |field: &&[u8]| String::from_utf8_lossy(&unescape(field)).into_owned();
-    Some(Mounted {
+    Some(MountEntry {
         device: head.get(2).map(text)?,
-        point: PathBuf::from(OsString::from_vec(unescape(head.get(4)?))),
+        mountpoint: PathBuf::from(OsString::from_vec(unescape(head.get(4)?))),
         kind: tail.get(1).map(text)?,
         source: tail.get(2).map(text)?,
     })
 }
 
-/// The kernel writes a blank as `\040`, and so on.
+/// Decodes octal escapes such as `\040` for a space.
 fn unescape(field: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(field.len());
     let mut rest = field;
@@ -114,20 +114,20 @@ fn unescape(field: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A node's note that it serves a mount; gone when this is dropped.
+/// The symlink from a mount's device number to its node's control socket. Removed on drop.
 #[derive(Debug)]
-pub struct Record {
+pub struct MountRecord {
     path: PathBuf,
     socket: PathBuf,
 }
 
-impl Record {
-    /// Notes that the node with this socket serves what is mounted at `point`.
-    pub fn write(point: &Path, socket: &Path) -> io::Result<Self> {
-        let mounted = ours_at(point)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-        let beside = socket.parent().unwrap_or(Path::new("/"));
-        let path = beside.join(name(&mounted.device));
-        // Device numbers are given again, so a killed node's record may be in the way.
+impl MountRecord {
+    /// Records that the node listening on `socket` serves the mount at `mountpoint`.
+    pub fn write(mountpoint: &Path, socket: &Path) -> io::Result<Self> {
+        let mounted = scifs_at(mountpoint)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+        let dir = socket.parent().unwrap_or(Path::new("/"));
+        let path = dir.join(record_name(&mounted.device));
+        // Device numbers are reused, so a killed node may have left a stale record.
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -137,34 +137,34 @@ impl Record {
     }
 }
 
-impl Drop for Record {
+impl Drop for MountRecord {
     fn drop(&mut self) {
-        // A node goes on for a while after its mount, and the next mount may have got its number.
+        // A node briefly outlives its mount, so a new mount may already have reused the device number.
         if std::fs::read_link(&self.path).is_ok_and(|socket| socket != self.socket) {
             return;
         }
         if let Err(error) = std::fs::remove_file(&self.path) {
-            tracing::warn!(%error, path = %self.path.display(), "cannot remove the record of the mount");
+            tracing::warn!(%error, path = %self.path.display(), "cannot remove the mount record");
         }
     }
 }
 
-fn name(device: &str) -> String {
+fn record_name(device: &str) -> String {
     format!("mount-{device}")
 }
 
-/// The control socket of the node that serves a mount. Nodes of `scifs dev` have folders of their own below the usual one.
-pub fn socket_of(mounted: &Mounted) -> Option<PathBuf> {
-    let folder = folder();
-    let below = std::fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    latest(std::iter::once(folder.clone()).chain(below), mounted)
+/// Finds the control socket for a mount. Also searches subdirectories, which `scifs dev` clusters use.
+pub fn socket_of(mounted: &MountEntry) -> Option<PathBuf> {
+    let dir = runtime_dir();
+    let subdirs = std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    latest(std::iter::once(dir.clone()).chain(subdirs), mounted)
 }
 
-/// Device numbers are given again, so nodes that were killed may have left records of this one: the youngest is true.
-fn latest(places: impl Iterator<Item = PathBuf>, mounted: &Mounted) -> Option<PathBuf> {
-    let records = places.filter_map(|place| {
-        let record = place.join(name(&mounted.device));
-        let written = std::fs::symlink_metadata(&record).and_then(|about| about.modified()).ok()?;
+/// Returns the target of the newest record for a device. Older records were left by killed nodes.
+fn latest(dirs: impl Iterator<Item = PathBuf>, mounted: &MountEntry) -> Option<PathBuf> {
+    let records = dirs.filter_map(|node_dir| {
+        let record = node_dir.join(record_name(&mounted.device));
+        let written = std::fs::symlink_metadata(&record).and_then(|metadata| metadata.modified()).ok()?;
         Some((written, std::fs::read_link(record).ok()?))
     });
     records.max().map(|(_, socket)| socket)
@@ -175,10 +175,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_the_table_is_read_with_its_blanks() {
+    fn parses_mountinfo_lines_with_escapes() {
         let line = b"129 29 0:53 / /a\\040b\\134c rw,nosuid shared:7 - fuse.scifs n1:7000 rw,user_id=0";
         let mounted = parse(line).unwrap();
-        assert_eq!(mounted.point, Path::new("/a b\\c"));
+        assert_eq!(mounted.mountpoint, Path::new("/a b\\c"));
         assert_eq!((mounted.device.as_str(), mounted.kind.as_str()), ("0:53", MOUNT_TYPE));
         assert_eq!(mounted.source, "n1:7000");
         assert_eq!(parse(b""), None);
@@ -187,52 +187,49 @@ mod tests {
         assert_eq!(unescape(b"\\999"), b"\\999");
     }
 
-    /// `scifs status MOUNTPOINT` once asked a node that was long dead: its record of a device number that was given again was found first.
     #[test]
-    fn the_record_of_a_killed_node_is_not_taken_for_that_of_its_successor() {
-        let folder = std::env::temp_dir().join(format!("scifs-records-{}", std::process::id()));
-        let places: Vec<PathBuf> = ["dead", "alive", "older"].map(|node| folder.join(node)).into();
-        for (place, seconds) in places.iter().zip([20, 30, 10]) {
-            std::fs::create_dir_all(place).unwrap();
-            let record = place.join("mount-0:53");
-            std::os::unix::fs::symlink(place.join("n.sock"), &record).unwrap();
+    fn newest_record_wins_when_a_device_number_is_reused() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        let dirs: Vec<PathBuf> = ["dead", "alive", "older"].map(|node| dir.join(node)).into();
+        for (node_dir, seconds) in dirs.iter().zip([20, 30, 10]) {
+            std::fs::create_dir_all(node_dir).unwrap();
+            let record = node_dir.join("mount-0:53");
+            std::os::unix::fs::symlink(node_dir.join("n.sock"), &record).unwrap();
             let time = rustix::fs::Timespec { tv_sec: seconds, tv_nsec: 0 };
             let times = rustix::fs::Timestamps { last_access: time, last_modification: time };
             rustix::fs::utimensat(rustix::fs::CWD, &record, &times, rustix::fs::AtFlags::SYMLINK_NOFOLLOW)
                 .unwrap();
         }
-        let mounted = Mounted {
+        let mounted = MountEntry {
             device: "0:53".into(),
-            point: "/dsm".into(),
+            mountpoint: "/dsm".into(),
             kind: MOUNT_TYPE.into(),
             source: "scifs".into(),
         };
-        let found = latest(places.into_iter(), &mounted);
-        std::fs::remove_dir_all(&folder).unwrap();
-        assert_eq!(found, Some(folder.join("alive/n.sock")));
+        let found = latest(dirs.into_iter(), &mounted);
+        assert_eq!(found, Some(dir.join("alive/n.sock")));
     }
 
-    /// `scifs status` once said of a mount that worked that nobody served it.
     #[test]
-    fn a_node_takes_away_no_record_but_its_own() {
-        let folder = std::env::temp_dir().join(format!("scifs-record-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        let path = folder.join("mount-0:53");
-        let records = ["a", "b"].map(|node| Record { path: path.clone(), socket: folder.join(node) });
+    fn dropping_a_record_preserves_its_replacement() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        let path = dir.join("mount-0:53");
+        let records = ["a", "b"].map(|node| MountRecord { path: path.clone(), socket: dir.join(node) });
         std::os::unix::fs::symlink(&records[1].socket, &path).unwrap();
-        let [before, now] = records;
-        drop(before);
+        let [old, new] = records;
+        drop(old);
         assert!(path.is_symlink());
-        drop(now);
+        drop(new);
         assert!(!path.is_symlink());
-        std::fs::remove_dir_all(&folder).unwrap();
     }
 
     #[test]
-    fn the_kernels_table_is_understood_and_what_is_no_scifs_mount_is_none() {
-        assert!(all().unwrap().iter().any(|mounted| mounted.point == Path::new("/")));
+    fn reads_the_mount_table_and_ignores_other_file_systems() {
+        assert!(all().unwrap().iter().any(|mounted| mounted.mountpoint == Path::new("/")));
         assert_eq!(at(Path::new("/proc")).unwrap().unwrap().kind, "proc");
-        assert_eq!(around(Path::new("/proc/self")).unwrap(), None);
-        assert!(without_touching(Path::new("/proc/../proc/self/fd")).unwrap().ends_with("fd"));
+        assert_eq!(containing(Path::new("/proc/self")).unwrap(), None);
+        assert!(resolve_outside_scifs(Path::new("/proc/../proc/self/fd")).unwrap().ends_with("fd"));
     }
 }

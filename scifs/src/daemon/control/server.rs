@@ -1,4 +1,4 @@
-//! The daemon's side of the local socket.
+//! The server side of the control socket. A single thread handles one request at a time.
 
 use std::fs::{DirBuilder, remove_file};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 
 use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, socket_path};
 
-/// What a node answers to a request; `None` for a request that it doesn't know.
-pub type Answer = dyn Fn(&str) -> Option<Value> + Send + Sync;
+/// Maps a request to its response, or to `None` if the request is unknown.
+pub type Handler = dyn Fn(&str) -> Option<Value> + Send + Sync;
 
-/// The listening socket of one node; gone, with its file, when this is dropped.
+/// A node's control socket. Dropping it stops the thread and removes the socket file.
 #[derive(Debug)]
 pub struct Server {
     path: PathBuf,
@@ -26,12 +26,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens as the node called `name`. A socket file that nobody answers is left over from a killed node and is replaced.
-    pub fn start(name: &str, answer: Arc<Answer>) -> Result<Self, ControlError> {
+    /// Binds the socket for node `name`, replacing a stale socket file left by a killed node.
+    pub fn start(name: &str, handler: Arc<Handler>) -> Result<Self, ControlError> {
         let path = socket_path(name);
         let listen_error = |source| ControlError::Listen { path: path.clone(), source };
-        if let Some(folder) = path.parent() {
-            own_folder(folder)?;
+        if let Some(dir) = path.parent() {
+            ensure_private_dir(dir)?;
         }
         if UnixStream::connect(&path).is_ok() {
             return Err(ControlError::NameTaken { name: name.into(), path });
@@ -45,7 +45,7 @@ impl Server {
         let stop = Arc::clone(&stopping);
         let thread = std::thread::Builder::new()
             .name("control".into())
-            .spawn(move || serve(&listener, &stop, &answer))
+            .spawn(move || serve(&listener, &stop, &handler))
             .map_err(listen_error)?;
         Ok(Self { path, stopping, thread: Some(thread) })
     }
@@ -58,12 +58,12 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::Release);
-        // The accept call returns for a connection; if none can be made, the listener is gone already.
+        // Connect to wake the thread from `accept`. If that fails, the listener is already gone.
         if UnixStream::connect(&self.path).is_ok()
             && let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the control thread had panicked");
+            tracing::error!("the control thread panicked");
         }
         if let Err(error) = remove_file(&self.path) {
             tracing::warn!(%error, path = %self.path.display(), "cannot remove the control socket");
@@ -71,106 +71,91 @@ impl Drop for Server {
     }
 }
 
-/// Makes the folder for its user alone, or checks that it is so: in a shared place like /tmp somebody else could have
-/// made it to read what is asked.
-pub(crate) fn own_folder(folder: &Path) -> Result<(), ControlError> {
+/// Creates a directory with mode 0700, or verifies that only the current user can write to it. Under a shared
+/// parent such as `/tmp`, another user could have created it to intercept requests.
+pub(crate) fn ensure_private_dir(dir: &Path) -> Result<(), ControlError> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
-        .create(folder)
-        .map_err(|source| ControlError::Listen { path: folder.into(), source })?;
-    let about = std::fs::symlink_metadata(folder)
-        .map_err(|source| ControlError::Listen { path: folder.into(), source })?;
-    let ours = about.uid() == rustix::process::getuid().as_raw();
-    if about.is_dir() && ours && about.mode() & 0o022 == 0 {
+        .create(dir)
+        .map_err(|source| ControlError::Listen { path: dir.into(), source })?;
+    let metadata =
+        std::fs::symlink_metadata(dir).map_err(|source| ControlError::Listen { path: dir.into(), source })?;
+    let owned = metadata.uid() == rustix::process::getuid().as_raw();
+    if metadata.is_dir() && owned && metadata.mode() & 0o022 == 0 {
         return Ok(());
     }
-    Err(ControlError::Folder { folder: folder.into() })
+    Err(ControlError::InsecureDir { dir: dir.into() })
 }
 
-fn serve(listener: &UnixListener, stopping: &AtomicBool, answer: &Arc<Answer>) {
+fn serve(listener: &UnixListener, stopping: &AtomicBool, handler: &Arc<Handler>) {
     for stream in listener.incoming() {
         if stopping.load(Ordering::Acquire) {
             return;
         }
-        let result = stream.and_then(|stream| exchange(stream, answer));
+        let result = stream.and_then(|stream| exchange(stream, handler));
         if let Err(error) = result {
-            tracing::debug!(%error, "a control connection ended early");
+            tracing::debug!(%error, "control connection failed");
         }
     }
 }
 
-fn exchange(stream: UnixStream, answer: &Arc<Answer>) -> std::io::Result<()> {
+fn exchange(stream: UnixStream, handler: &Arc<Handler>) -> std::io::Result<()> {
     let timeout = Some(Duration::from_secs(EXCHANGE_TIMEOUT_S));
     stream.set_read_timeout(timeout)?;
     stream.set_write_timeout(timeout)?;
     let mut line = String::new();
     BufReader::new((&stream).take(REQUEST_BYTES_MAX)).read_line(&mut line)?;
     let request = line.trim_end();
-    let reply = answer(request)
-        .unwrap_or_else(|| json!({ "error": format!("this node does not know the request {request:?}") }));
+    let reply =
+        handler(request).unwrap_or_else(|| json!({ "error": format!("unknown request {request:?}") }));
     (&stream).write_all(reply.to_string().as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::control::ask;
+    use crate::daemon::control::request;
 
-    /// Where a socket can be, and nothing is left afterwards.
-    struct Folder(PathBuf);
-
-    impl Folder {
-        fn new(test: &str) -> Self {
-            Self(std::env::temp_dir().join(format!("scifs-control-{}-{test}", std::process::id())))
-        }
-
-        fn socket(&self) -> String {
-            self.0.join("n.sock").display().to_string()
-        }
+    /// Returns a temporary directory and a socket path below it.
+    fn temp_socket() -> (tempfile::TempDir, String) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("run/n.sock").display().to_string();
+        (dir, path)
     }
 
-    impl Drop for Folder {
-        fn drop(&mut self) {
-            let _ = std::fs::remove_dir_all(&self.0);
-        }
-    }
-
-    fn echo() -> Arc<Answer> {
-        Arc::new(|request| (request == "status").then(|| json!({ "asked": request })))
+    fn echo() -> Arc<Handler> {
+        Arc::new(|request| (request == "status").then(|| json!({ "request": request })))
     }
 
     #[test]
-    fn a_request_is_answered_and_an_unknown_one_is_refused_in_words() {
-        let folder = Folder::new("answer");
-        let path = folder.socket();
+    fn answers_known_requests_and_rejects_unknown_ones() {
+        let (_dir, path) = temp_socket();
         let server = Server::start(&path, echo()).unwrap();
-        assert_eq!(ask(&path, "status").unwrap(), json!({ "asked": "status" }));
-        assert!(ask(&path, "dance").unwrap()["error"].as_str().unwrap().contains("dance"));
+        assert_eq!(request(&path, "status").unwrap(), json!({ "request": "status" }));
+        assert!(request(&path, "dance").unwrap()["error"].as_str().unwrap().contains("dance"));
         drop(server);
-        assert!(matches!(ask(&path, "status"), Err(ControlError::NoNode { .. })));
+        assert!(matches!(request(&path, "status"), Err(ControlError::NoNode { .. })));
     }
 
     #[test]
-    fn a_second_node_of_one_name_is_refused_and_a_dead_ones_socket_is_replaced() {
-        let folder = Folder::new("twice");
-        let path = folder.socket();
+    fn rejects_a_duplicate_name_but_replaces_a_stale_socket() {
+        let (_dir, path) = temp_socket();
         let server = Server::start(&path, echo()).unwrap();
         assert!(matches!(Server::start(&path, echo()), Err(ControlError::NameTaken { .. })));
         drop(server);
         drop(UnixListener::bind(&path).unwrap());
-        assert!(Path::new(&path).exists(), "the file of a listener that died stays");
+        assert!(Path::new(&path).exists(), "the socket file outlives its listener");
         Server::start(&path, echo()).unwrap();
     }
 
     #[test]
-    fn an_endless_request_is_cut_off() {
-        let folder = Folder::new("endless");
-        let path = folder.socket();
+    fn rejects_an_oversized_request() {
+        let (_dir, path) = temp_socket();
         let _server = Server::start(&path, echo()).unwrap();
         let long = "x".repeat(100_000);
-        let answer = ask(&path, &long);
-        assert!(answer.is_err() || answer.unwrap()["error"].is_string());
-        assert_eq!(ask(&path, "status").unwrap(), json!({ "asked": "status" }));
+        let response = request(&path, &long);
+        assert!(response.is_err() || response.unwrap()["error"].is_string());
+        assert_eq!(request(&path, "status").unwrap(), json!({ "request": "status" }));
     }
 }

@@ -1,0 +1,228 @@
+//! Process-level services shared by mounts and `scifs node`: signal handling, the control socket, the metrics
+//! endpoint and shutdown.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::{Handle, Signals};
+
+use super::CliError;
+use crate::daemon::Left;
+use crate::daemon::control::{self, Server};
+use crate::daemon::metrics_http::MetricsServer;
+use crate::exit::Exit;
+use crate::options::{HostPort, Options};
+use scios::auth::Secret;
+use scios::node::{Node, NodeConfig};
+
+/// A running node, with or without a mount.
+pub(super) trait RunningNode: Send + Sync {
+    fn node(&self) -> &Node;
+    /// Returns the status of the mount, if there is one.
+    fn mount_status(&self) -> Option<Value>;
+}
+
+/// The reason for shutting down.
+#[derive(Debug)]
+pub(super) enum StopReason {
+    Signal,
+    Unmounted,
+    /// A `leave` request on the control socket. The outcome is sent back on this channel.
+    LeaveRequested(Sender<Left>),
+}
+
+/// How long one request for the leave outcome may block the single control thread.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Clients waiting for the leave outcome. `None` once the node has left.
+type LeaveWaiters = Arc<Mutex<Option<Vec<Sender<Left>>>>>;
+
+/// Set once the node is ready. The reference is weak so that the main thread controls the node's lifetime.
+type NodeSlot = Arc<OnceLock<Weak<dyn RunningNode>>>;
+
+pub(super) struct Supervisor {
+    running: NodeSlot,
+    stop: Sender<StopReason>,
+    stopped: Receiver<StopReason>,
+    leave_waiters: LeaveWaiters,
+    signals: Handle,
+    signal_thread: JoinHandle<()>,
+    server: Server,
+    metrics: Option<MetricsServer>,
+}
+
+impl Supervisor {
+    /// Installs signal handlers and binds the control socket, which reserves the node name on this host. Call
+    /// this before starting the node.
+    pub(super) fn start(name: &str) -> Result<Self, CliError> {
+        let signals = Signals::new([SIGINT, SIGTERM, SIGHUP]).map_err(CliError::Signals)?;
+        let (stop, stopped) = unbounded();
+        let running = NodeSlot::default();
+        let leave_waiters = LeaveWaiters::new(Mutex::new(Some(Vec::new())));
+        let request_handler = request_handler(Arc::clone(&running), stop.clone(), Arc::clone(&leave_waiters));
+        let server = Server::start(name, request_handler)?;
+        let handle = signals.handle();
+        let (slot, sender, path) = (Arc::clone(&running), stop.clone(), server.path().to_path_buf());
+        let signal_thread = std::thread::Builder::new()
+            .name("signals".into())
+            .spawn(move || handle_signals(signals, &slot, &sender, path))
+            .map_err(CliError::Signals)?;
+        Ok(Self {
+            running,
+            stop,
+            stopped,
+            leave_waiters,
+            signals: handle,
+            signal_thread,
+            server,
+            metrics: None,
+        })
+    }
+
+    /// Starts the metrics endpoint and makes the node available to control requests.
+    pub(super) fn serve<S: RunningNode + 'static>(
+        &mut self,
+        running: &Arc<S>,
+        metrics: Option<&HostPort>,
+    ) -> Result<(), CliError> {
+        let registry = running.node().registry();
+        self.metrics = metrics.map(|at| MetricsServer::start(&at.to_string(), registry)).transpose()?;
+        let weak: Weak<S> = Arc::downgrade(running);
+        // `serve` is called only once, so the slot is empty.
+        let _ = self.running.set(weak);
+        Ok(())
+    }
+
+    pub(super) fn socket(&self) -> &std::path::Path {
+        self.server.path()
+    }
+
+    pub(super) fn stop_sender(&self) -> Sender<StopReason> {
+        self.stop.clone()
+    }
+
+    /// Blocks until shutdown is requested.
+    pub(super) fn wait(&self) -> StopReason {
+        self.stopped.recv().unwrap_or(StopReason::Signal)
+    }
+
+    /// Waits for the unmount to complete. Returns `false` on timeout.
+    pub(super) fn wait_until_unmounted(&self, timeout: Duration) -> bool {
+        let deadline = std::time::Instant::now() + timeout;
+        loop {
+            match self.stopped.recv_deadline(deadline) {
+                Ok(StopReason::Unmounted) => return true,
+                Ok(_) => {}
+                Err(_) => return false,
+            }
+        }
+    }
+
+    /// Reports the leave outcome to waiting clients and stops all services.
+    pub(super) fn shutdown(self, reason: StopReason, outcome: Left) -> Result<(), CliError> {
+        let requester = if let StopReason::LeaveRequested(client) = reason { Some(client) } else { None };
+        for client in requester.into_iter().chain(self.leave_waiters.lock().take().unwrap_or_default()) {
+            // The client may have timed out.
+            let _ = client.send(outcome);
+        }
+        drop(self.server);
+        drop(self.metrics);
+        self.signals.close();
+        if self.signal_thread.join().is_err() {
+            tracing::error!("the signal thread panicked");
+        }
+        CliError::check_leave(outcome == Left::Untold, outcome == Left::WithPages)
+    }
+}
+
+/// Requests a graceful shutdown on the first signal. Exits immediately on a second signal or during startup,
+/// because joining and leaving can take a long time.
+fn handle_signals(mut signals: Signals, running: &NodeSlot, stop: &Sender<StopReason>, socket: PathBuf) {
+    for (count, _) in signals.forever().enumerate() {
+        if count > 0 || running.get().is_none() {
+            let _ = std::fs::remove_file(&socket);
+            std::process::exit(Exit::Interrupted.code().into());
+        }
+        // The receiver is gone only if the main thread is already exiting.
+        let _ = stop.send(StopReason::Signal);
+    }
+}
+
+fn request_handler(
+    running: NodeSlot,
+    stop: Sender<StopReason>,
+    leave_waiters: LeaveWaiters,
+) -> Arc<control::Handler> {
+    Arc::new(move |request| {
+        let Some(running) = running.get() else {
+            return Some(json!({ "error": "still starting; try again shortly" }));
+        };
+        let running = running.upgrade()?;
+        Some(match request {
+            "status" => status_json(&*running),
+            "ping" => {
+                let life = running.node().life();
+                json!({ "round_trips": life.pinger().ping_all(&life) })
+            }
+            "leave" => {
+                drop(running);
+                let (sender, receiver) = unbounded();
+                stop.send(StopReason::LeaveRequested(sender)).ok()?;
+                outcome_json(receiver.recv().ok()?)
+            }
+            // Waits for a leave triggered elsewhere. The wait is bounded because the node may stay after all,
+            // and other clients need the control thread.
+            "how it left" => {
+                drop(running);
+                let (sender, receiver) = unbounded();
+                leave_waiters.lock().as_mut()?.push(sender);
+                receiver.recv_timeout(OUTCOME_TIMEOUT).map_or_else(|_| json!({ "left": false }), outcome_json)
+            }
+            _ => return None,
+        })
+    })
+}
+
+fn outcome_json(outcome: Left) -> Value {
+    json!({ "orderly": outcome != Left::Untold, "lost": outcome == Left::WithPages })
+}
+
+fn status_json(running: &dyn RunningNode) -> Value {
+    let node = running.node();
+    let metrics = serde_json::to_value(node.registry().snapshot()).unwrap_or_default();
+    let mut status = serde_json::to_value(node.status()).unwrap_or_default();
+    if let Some(fields) = status.as_object_mut() {
+        fields.insert("pid".into(), std::process::id().into());
+        fields.insert("mount".into(), running.mount_status().unwrap_or_default());
+        fields.insert("metrics".into(), metrics);
+    }
+    status
+}
+
+pub(super) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
+    let secret = options.secret.as_deref().map(Secret::load).transpose()?;
+    Ok(NodeConfig {
+        name: options.name.clone().unwrap_or_else(default_name),
+        listen: options.listen.as_ref().map(ToString::to_string),
+        join: options.join.iter().map(ToString::to_string).collect(),
+        fabric: options.fabric,
+        memory_bytes: options.memory_bytes,
+        secret,
+        spin_us: options.spin_us,
+        failure_timeout: Duration::from_millis(options.failure_timeout_ms),
+        voters_max: u8::try_from(options.voters).unwrap_or(u8::MAX),
+    })
+}
+
+/// Builds a node name from the short host name and the PID, to distinguish nodes on the same host.
+fn default_name() -> String {
+    let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let hostname: String = hostname.chars().take_while(|c| *c != '.').take(32).collect();
+    format!("{hostname}-{:04x}", std::process::id() & 0xffff)
+}
