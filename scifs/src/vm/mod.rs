@@ -24,7 +24,7 @@ mod streak;
 mod table;
 mod tickets;
 mod uffd;
-mod upward;
+mod host;
 
 pub use service::{Vm, VmError};
-pub use upward::{SizeDone, Upward};
+pub use host::{Attaching, OpenGuard, SizeDone, Upward, Wanted};

@@ -25,7 +25,7 @@ use super::sigbus;
 use super::streak::Streaks;
 use super::uffd::{Event, PageFault, Span, Userfault};
 use crate::failpoint::{self, Step};
-use crate::fuse::files::KeptOpen;
+use crate::vm::host::OpenGuard;
 use crate::pager::{Arrived, File};
 
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -34,7 +34,7 @@ const PAGE: u64 = PAGE_BYTES as u64;
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
     pub(super) file: Arc<File>,
-    pub(super) _open: Arc<KeptOpen>,
+    pub(super) _open: OpenGuard,
     /// A lock that was held in it went with a membership.
     pub(super) has_lost_lock: bool,
 }

@@ -37,9 +37,9 @@ use super::socket;
 use super::table::Table;
 use super::tickets::Tickets;
 use super::uffd::{self, PageFault, Userfault};
-use super::upward::Upward;
+use super::host::Upward;
 use crate::coherence::Mode;
-use crate::fuse::files::{Attaching, Wanted};
+use crate::vm::host::{Attaching, Wanted};
 use crate::namespace::Inode;
 use crate::pager::{self, Granted, Programs, Touched};
 
@@ -524,7 +524,7 @@ impl Attaching for Vm {
         // Of pages to come, so that they need not be moved.
         wanted.file.memory().expose_empty(0..0);
         let flags = if wanted.writable { abi::WRITABLE } else { 0 };
-        let shared = Shared { file: wanted.file, _open: Arc::new(wanted.open), has_lost_lock: false };
+        let shared = Shared { file: wanted.file, _open: wanted.open, has_lost_lock: false };
         // Memory that can't be written can't be watched for stores, so it isn't given out.
         let ticket = if wanted.writable {
             self.tickets.issue(wanted.handle, wanted.uid, shared)?

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use super::attaching::Attaching;
+use crate::vm::Attaching;
 use crate::fuse::kernel::{Notifier, is_worker};
 use crate::pager::{File, ForKernel, KernelCache};
 

@@ -6,7 +6,7 @@ use rustix::io::Errno;
 use scifs_client::abi;
 
 use super::answer::errno;
-use super::attaching::Wanted;
+use crate::vm::Wanted;
 use super::attributes;
 use super::handles::{Handle, KeptOpen};
 use super::io::ask_size;
@@ -112,14 +112,12 @@ fn attach(
     let attr = attributes::attr(present, handle.inode)?;
     attaching.attach(Wanted {
         file: Arc::clone(&handle.file),
-        pages: Arc::clone(&present.pages),
         handle: number,
         address,
         size: attr.size,
         writable: handle.writable || attributes::may_write(&attr, header),
         uid: header.uid,
-        pid: header.pid,
-        open,
+        open: Arc::new(open),
     })
 }
 

@@ -12,7 +12,7 @@ use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 
-use super::attaching::Attaching;
+use crate::vm::Attaching;
 use super::authored::Authored;
 use super::cache::MountedCache;
 use super::events::{self, Happening, Listening};

@@ -4,7 +4,6 @@
 //! come; what has to ask names is handed to a lane.
 
 mod answer;
-mod attaching;
 mod attributes;
 mod authored;
 mod cache;
@@ -45,7 +44,7 @@ use crate::namespace::{Consistency, Found, Inode, Make, Query};
 use crate::pager::Files;
 use crate::sync::locks::Space;
 use answer::{Answer, OPENED_DIRECTORY, Outcome, errno, send};
-pub use attaching::{Attaching, Wanted};
+pub use crate::vm::Attaching;
 use authored::Authored;
 use cache::MountedCache;
 pub use handles::KeptOpen;
