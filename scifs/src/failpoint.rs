@@ -1,21 +1,31 @@
-//! A fault for tests: pages that can't be taken from programs. `SCIFS_WITHHELD` in the daemon's environment names the steps that fail,
-//! `protect` or `punch`. A program that is to be ended for it can't be had reliably in any other way.
-
-use std::sync::OnceLock;
+//! Fault injection for tests, compiled into debug builds only.
+//!
+//! `SCIFS_WITHHELD` in the daemon's environment is a comma-separated list of the revocation steps that fail:
+//! `protect`, `punch` or both. This is the only reliable way to test that a process is killed when one of its
+//! pages cannot be revoked.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Keeping programs from writing to a page.
+    /// Write-protecting a page in the processes that map it.
     Protect,
-    /// Taking a page's frame from whoever maps it.
+    /// Punching a frame out of its memfd, which unmaps it from all processes.
     Punch,
 }
 
+#[cfg(not(debug_assertions))]
+pub(crate) fn fails(_: Step) -> bool {
+    false
+}
+
+/// Returns whether `step` must fail.
+#[cfg(debug_assertions)]
 pub(crate) fn fails(step: Step) -> bool {
+    use std::sync::OnceLock;
     static FAILING: OnceLock<Vec<Step>> = OnceLock::new();
     FAILING.get_or_init(|| parse(&std::env::var("SCIFS_WITHHELD").unwrap_or_default())).contains(&step)
 }
 
+#[cfg(any(debug_assertions, test))]
 fn parse(steps: &str) -> Vec<Step> {
     let step = |name| match name {
         "protect" => Some(Step::Protect),
@@ -30,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_fails_that_is_not_named() {
+    fn only_listed_steps_fail() {
         assert_eq!(parse(""), []);
         assert_eq!(parse("punch,nonsense"), [Step::Punch]);
     }

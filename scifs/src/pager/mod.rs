@@ -1,66 +1,58 @@
-//! The node's pages: the one place where the effects of the coherence engine are performed.
+//! The pager stores this node's pages and performs the effects of the coherence engine.
 //!
-//! Read in this order: [`Pages`] (`pages.rs`: the parts, and who runs what), `turn.rs` (inputs in, effects out, under a shard's lock),
-//! `requests.rs` (what the kernel and the daemon ask for), `revoker.rs` (how pages are taken back from the kernel), `peers.rs` and
-//! `link.rs` (how messages reach other members), `lifecycle.rs` (truncation, deletion, memberships), `eviction.rs`,
-//! `handover.rs` (before an orderly leave). `WIRE.md` has the
-//! bytes that travel.
+//! # Threads and locks
+//!
+//! A fault involves no thread handoff. The thread that delivers an event (a FUSE worker, a receive thread or
+//! the timer thread) locks the page's shard, steps its engine and performs the effects. Work that may block
+//! or lock another shard is collected in `DeferredActions`, which the same thread passes to the `Dispatcher`
+//! after unlocking. A thread holds at most one shard lock, and takes it before the locks of a file's layout,
+//! a link or the reclaim queue.
+//!
+//! # Modules
+//!
+//! Each module depends only on those listed after it:
+//!
+//! - `facade`: `Pager`, which assembles the components and forwards calls to them.
+//! - `service`: handles RPC messages, connection events and the periodic tick.
+//! - `io`: reads, writes, page faults, readahead and truncation.
+//! - `membership`: view changes, lease loss and the handover before leaving.
+//! - `reclaim`: frees memory by evicting pages.
+//! - `query`: cluster-wide queries for `lseek` and `scifs stat`.
+//! - `dispatch`: runs deferred actions, such as revocations, retries, completions and timers.
+//! - `shard`: the engine shards and everything that runs under a shard lock.
+//! - `memory`: watermarks, home placement and the requests that wait for memory.
+//! - `net`: ordered links to the other members, and the codec (see `WIRE.md`).
+//! - `request`: the state of in-flight requests.
+//! - `host`: the traits through which the pager calls the rest of the daemon.
+//! - `file`: per-file frames, layout and size.
+//! - `error`, `limits`, `metrics`.
 
-mod access;
-mod ahead;
-mod asking;
-mod awake;
-mod buffers;
-mod census;
-mod eviction;
-mod fault;
+mod dispatch;
+mod error;
+mod facade;
 mod file;
-mod files;
-mod fill;
-mod gate;
-mod giving;
-mod handover;
-mod held_up;
-mod kernel_cache;
-mod layout;
-mod lifecycle;
+mod host;
+mod io;
 mod limits;
-mod link;
+mod membership;
+mod memory;
 mod metrics;
-mod pages;
-mod peers;
-mod placement;
-mod pocket;
-mod post;
-mod prefetch;
-mod programs;
-mod recent;
-mod requests;
-mod revoker;
+mod net;
+mod query;
+mod reclaim;
+mod request;
+mod service;
 mod shard;
-mod spare;
-mod survey;
 #[cfg(test)]
 mod tests;
-mod timers;
-mod tokens;
-mod turn;
-mod view;
-mod wire;
-mod word;
-mod written_back;
 
-pub use access::Begun;
-pub use census::FileStat;
-pub use fault::PageFault;
-pub use file::{File, Runs};
-pub use files::Files;
-pub use kernel_cache::{ForKernel, KernelCache, NoKernelCache};
-pub use layout::{Layout, Piece};
+pub use error::PageFault;
+pub use facade::{Pages, PagesConfig};
+pub(crate) use file::Recent;
+pub use file::{File, Files, Layout, Piece, Runs};
+pub use host::{ForKernel, KernelCache, Membership, NodeMember, NodeView, Programs};
+pub use io::Later;
+pub use memory::FreeMemory;
 pub use metrics::PageCounts;
-pub use pages::{Pages, PagesConfig};
-pub use placement::{FreeMemory, Roomy};
-pub use prefetch::Later;
-pub use programs::{Arrived, Granted, NoPrograms, Programs, Touched};
-pub(crate) use recent::Recent;
-pub use view::{Membership, NodeMember, NodeView};
+pub use query::FileStat;
+pub use request::{Arrived, Begun, Granted, Touched};

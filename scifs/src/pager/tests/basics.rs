@@ -1,12 +1,14 @@
+//! Coherence between reads, writes and mappings, plus queries and readahead.
+
 use scios::limits::PAGE_BYTES;
 
-use super::cluster::{Cluster, Node, Setting, eventually};
+use super::cluster::{Cluster, ClusterOptions, Node, eventually};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
 #[test]
-fn what_one_node_writes_another_reads_also_across_pages_and_extents() {
-    let cluster = Cluster::new(&Setting::default());
+fn writes_are_visible_remotely_across_page_and_extent_boundaries() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let data: Vec<u8> = (0..5 * PAGE_BYTES as u32 / 4).flat_map(u32::to_le_bytes).collect();
     for offset in [0, 100, 511 * PAGE - 7, (1 << 40) - 3] {
@@ -15,13 +17,13 @@ fn what_one_node_writes_another_reads_also_across_pages_and_extents() {
         b.write(7, offset + 1, b"from b").unwrap();
         assert_eq!(&a.read(7, offset, 8).unwrap()[..], [&data[..1], b"from b", &data[7..8]].concat());
     }
-    assert_eq!(b.read(7, 1 << 30, 10_000).unwrap(), vec![0; 10_000], "what nobody wrote reads as zeros");
+    assert_eq!(b.read(7, 1 << 30, 10_000).unwrap(), vec![0; 10_000], "holes read as zeros");
     assert_eq!(a.read(8, 0, 1).unwrap(), [0]);
 }
 
 #[test]
-fn mapped_stores_are_seen_by_reads_and_loads_elsewhere_and_the_other_way_round() {
-    let cluster = Cluster::new(&Setting::default());
+fn mappings_are_coherent_with_reads_and_writes() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.open(7);
     b.open(7);
@@ -38,19 +40,19 @@ fn mapped_stores_are_seen_by_reads_and_loads_elsewhere_and_the_other_way_round()
 }
 
 #[test]
-fn a_file_that_becomes_writable_keeps_no_page_that_was_mapped_for_reading() {
-    let cluster = Cluster::new(&Setting::default());
+fn opening_for_write_revokes_read_only_cached_pages() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.write(7, 0, &5u64.to_le_bytes()).unwrap();
     assert_eq!((a.load(7, 0), b.load(7, 0)), (5, 5), "shared by readers");
     a.open(7);
     assert_eq!(a.increment(7, 0), 5);
-    assert_eq!(b.load(7, 0), 6, "the store wasn't hidden in a page that the engine thought was only read");
+    assert_eq!(b.load(7, 0), 6, "the store must not go to a read-only copy");
 }
 
 #[test]
-fn a_page_that_the_kernel_dropped_by_itself_is_given_again() {
-    let cluster = Cluster::new(&Setting::default());
+fn page_reclaimed_by_the_kernel_can_be_reread() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.open(7);
     assert_eq!(a.increment(7, 0), 0);
@@ -62,21 +64,21 @@ fn a_page_that_the_kernel_dropped_by_itself_is_given_again() {
 }
 
 #[test]
-fn one_worker_is_enough() {
-    let cluster = Cluster::new(&Setting { workers: 1, ..Setting::default() });
+fn single_fuse_worker_does_not_deadlock() {
+    let cluster = Cluster::new(&ClusterOptions { workers: 1, ..ClusterOptions::default() });
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.open(7);
     for round in 0..10 {
         assert_eq!(a.increment(7, 0), 2 * round);
-        // Takes the dirty page from the kernel of the node itself.
+        // This read revokes the dirty page from the node's own page cache.
         assert_eq!(a.read(7, 0, 8).unwrap(), (2 * round + 1).to_le_bytes());
         b.write(7, 0, &(2 * round + 2).to_le_bytes()).unwrap();
     }
 }
 
 #[test]
-fn data_and_holes_are_found_wherever_their_homes_are() {
-    let cluster = Cluster::new(&Setting { nodes: 3, ..Setting::default() });
+fn seek_and_stat_combine_all_homes() {
+    let cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
     let [a, b, c] = &cluster.nodes[..] else { panic!("three nodes") };
     a.write(7, 3 * PAGE, b"a").unwrap();
     b.write(7, 4 * PAGE, b"b").unwrap();
@@ -84,19 +86,19 @@ fn data_and_holes_are_found_wherever_their_homes_are() {
     c.write(7, 5_000 * PAGE, b"c").unwrap();
     for node in [a, b, c] {
         let file = node.file(7);
-        // The sum of the connections is only made when somebody needs it.
-        let data = |page| node.pages.next_data(&file, page, 10_000).unwrap();
-        let hole = |page| node.pages.next_hole(&file, page, 10_000).unwrap();
+        // Members connect on demand, so these queries also exercise dialing.
+        let data = |page| node.pager.next_data(&file, page, 10_000).unwrap();
+        let hole = |page| node.pager.next_hole(&file, page, 10_000).unwrap();
         assert_eq!(
             [data(0), data(4), data(5), data(601), data(5_001)],
             [Some(3), Some(4), Some(600), Some(5_000), None]
         );
         assert_eq!([hole(0), hole(3), hole(4), hole(600), hole(5_000)], [0, 5, 5, 601, 5_001]);
-        assert_eq!(node.pages.next_hole(&file, 5_000, 5_000).unwrap(), 5_001);
+        assert_eq!(node.pager.next_hole(&file, 5_000, 5_000).unwrap(), 5_001);
     }
     for node in [a, b, c] {
         let stats: Vec<_> =
-            node.pages.stat(&node.file(7)).into_iter().map(|(_, stat)| stat.unwrap()).collect();
+            node.pager.stat(&node.file(7)).into_iter().map(|(_, stat)| stat.unwrap()).collect();
         let homes: u64 = stats.iter().map(|stat| stat.pages_home).sum();
         let exclusive: u64 = stats.iter().map(|stat| stat.pages_exclusive).sum();
         assert_eq!((stats.len(), homes, exclusive), (3, 4, 4), "{stats:?}");
@@ -104,15 +106,15 @@ fn data_and_holes_are_found_wherever_their_homes_are() {
 }
 
 #[test]
-fn who_loads_in_order_finds_pages_that_the_kernel_was_given_and_they_are_taken_back_like_others() {
-    let cluster = Cluster::new(&Setting::default());
+fn sequential_loads_prefill_the_cache_with_revocable_pages() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let number = |page: u32| u64::from(page).to_le_bytes();
     (0..64).for_each(|page| a.write(7, u64::from(page) * PAGE, &number(page)).unwrap());
     b.file(7).resize(1, 64 * PAGE);
     b.read(7, 0, 64 * PAGE_BYTES).unwrap();
     assert_eq!((b.load(7, 0), b.load(7, 1)), (0, 1));
-    assert!(b.kernel.cached() > 2, "the kernel was given nothing");
+    assert!(b.kernel.cached() > 2, "no page was prefilled");
     a.write(7, 5 * PAGE, &1000u64.to_le_bytes()).unwrap();
     for page in 0..64 {
         assert_eq!(b.load(7, page), if page == 5 { 1000 } else { page.into() });
@@ -121,11 +123,11 @@ fn who_loads_in_order_finds_pages_that_the_kernel_was_given_and_they_are_taken_b
     assert_eq!((b.increment(7, 9), a.read(7, 9 * PAGE, 1).unwrap()), (9, vec![10]));
 }
 
-/// The kernel cuts a read of 1 MiB in two if its buffer begins inside of a page. The second part begins in the page that the first
-/// one ended in, which was taken for a jump: hardly anything was fetched ahead.
+/// The kernel splits a 1 MiB read with an unaligned buffer in the middle of a page. The second part starts in
+/// the page where the first ended, which must not count as a seek.
 #[test]
-fn who_reads_in_order_has_pages_fetched_ahead_wherever_the_reads_are_cut() {
-    let cluster = Cluster::new(&Setting::default());
+fn unaligned_sequential_reads_trigger_readahead() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let data: Vec<u8> = (0..64 * PAGE_BYTES as u32 / 4).flat_map(u32::to_le_bytes).collect();
     a.write(7, 0, &data).unwrap();
@@ -133,21 +135,21 @@ fn who_reads_in_order_has_pages_fetched_ahead_wherever_the_reads_are_cut() {
     for (n, part) in data.chunks(6_000).enumerate() {
         assert_eq!(b.read(7, n as u64 * 6_000, part.len()).unwrap(), part);
     }
-    eventually("pages are fetched ahead", || b.pages.metrics.pages_ahead.get() > 0);
+    eventually("readahead starts", || b.pager.metrics().readahead_pages.get() > 0);
 }
 
-/// Each page was asked for when its write came: a round trip for each.
+/// Without readahead, each write would cost a round trip.
 #[test]
-fn who_writes_in_order_has_pages_of_others_fetched_ahead_but_none_that_nobody_has_written() {
-    let cluster = Cluster::new(&Setting::default());
+fn sequential_writes_prefetch_remote_pages_but_not_holes() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let write = |node: &Node, pages: u64| {
         node.file(7).resize(1, 64 * PAGE);
         (0..pages).for_each(|page| node.write(7, page * PAGE, &[1; PAGE_BYTES]).unwrap());
     };
     write(a, 32);
-    assert_eq!(a.pages.metrics.pages_ahead.get(), 0);
+    assert_eq!(a.pager.metrics().readahead_pages.get(), 0);
     write(b, 8);
-    eventually("pages are fetched ahead", || b.pages.metrics.pages_ahead.get() > 0);
+    eventually("readahead starts", || b.pager.metrics().readahead_pages.get() > 0);
     assert_eq!(a.read(7, 0, 32 * PAGE_BYTES).unwrap(), vec![1; 32 * PAGE_BYTES]);
 }

@@ -1,10 +1,10 @@
-//! Nodes, and the membership that they believe in.
+//! An in-process test cluster with a fake membership service.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{Sender, unbounded};
 use parking_lot::Mutex;
 use scios::memory::Memory;
 use scios::rpc::Rpc;
@@ -12,27 +12,30 @@ use scios::verbs::tcp::TcpFabric;
 use scios::verbs::{Fabric, FabricConfig};
 use scios::{Nanos, NodeId};
 
-use super::super::{File, Files, Membership, NoPrograms, NodeMember, NodeView, Pages, PagesConfig, Programs};
-use super::kernel::{Kernel, LONG};
+use super::kernel::{Kernel, TIMEOUT};
+use crate::coherence::PageId;
+use crate::pager::host::NoProcesses;
+use crate::pager::shard::{DeferredActions, ShardContext, Shards, shard_of};
+use crate::pager::{File, Files, Membership, NodeMember, NodeView, Pages, PagesConfig, Programs};
 
 pub(super) struct Node {
     pub id: NodeId,
     pub rpc: Arc<Rpc>,
-    pub pages: Arc<Pages>,
+    pub pager: Arc<Pages>,
     pub kernel: Arc<Kernel>,
 }
 
 pub(super) struct Cluster {
     pub nodes: Vec<Node>,
-    authority: Arc<Authority>,
+    coordinator: Arc<Coordinator>,
 }
 
-/// The one place that decides who is a member.
-struct Authority {
+/// Stands in for Raft: decides the views and publishes them in order.
+struct Coordinator {
     state: Mutex<State>,
-    /// Why nodes gave up their membership.
-    given_up: Mutex<Vec<String>>,
-    to_tell: Sender<Told>,
+    /// The reasons passed to `Membership::rejoin`.
+    rejoin_reasons: Mutex<Vec<String>>,
+    events: Sender<Event>,
 }
 
 struct State {
@@ -40,21 +43,21 @@ struct State {
     listeners: Vec<(NodeId, Weak<Pages>)>,
 }
 
-enum Told {
+enum Event {
     View(NodeView, Vec<(NodeId, Weak<Pages>)>),
 }
 
-impl Authority {
+impl Coordinator {
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);
-        self.to_tell.send(Told::View(state.view.clone(), state.listeners.clone())).unwrap();
+        self.events.send(Event::View(state.view.clone(), state.listeners.clone())).unwrap();
     }
 }
 
-struct Voice(Arc<Authority>);
+struct FakeMembership(Arc<Coordinator>);
 
-impl Membership for Voice {
+impl Membership for FakeMembership {
     fn may_act(&self, _: Nanos) -> bool {
         true
     }
@@ -70,138 +73,147 @@ impl Membership for Voice {
 
     fn reach(&self, _: NodeId) {}
 
-    fn rejoin(&self, why: &str) {
-        self.0.given_up.lock().push(why.into());
+    fn rejoin(&self, reason: &str) {
+        self.0.rejoin_reasons.lock().push(reason.into());
     }
 }
 
-pub(super) struct Setting {
+pub(super) struct ClusterOptions {
     pub nodes: usize,
     pub memory_bytes: u64,
     pub workers: usize,
     pub hold_min: Duration,
-    pub programs: Arc<dyn Programs>,
-    pub patience: Duration,
+    pub processes: Arc<dyn Programs>,
+    pub isolation_timeout: Duration,
 }
 
-impl Default for Setting {
+impl Default for ClusterOptions {
     fn default() -> Self {
-        let hold_min = super::super::limits::HOLD_MIN;
-        let (programs, patience) = (Arc::new(NoPrograms), super::super::limits::CUT_OFF_FOR);
-        Self { nodes: 2, memory_bytes: 64 << 20, workers: 3, hold_min, programs, patience }
+        let hold_min = crate::pager::limits::HOLD_MIN;
+        let (processes, isolation_timeout) = (Arc::new(NoProcesses), crate::pager::limits::ISOLATION_TIMEOUT);
+        Self { nodes: 2, memory_bytes: 64 << 20, workers: 3, hold_min, processes, isolation_timeout }
     }
 }
 
 static IDS: AtomicU64 = AtomicU64::new(1);
 
 impl Cluster {
-    pub(super) fn new(setting: &Setting) -> Self {
-        let (to_tell, told) = channel();
+    pub(super) fn new(options: &ClusterOptions) -> Self {
+        let (events, receiver) = unbounded();
         let view = NodeView { departures: 1, members: Vec::new(), handed_over: None };
         let state = Mutex::new(State { view, listeners: Vec::new() });
-        let authority = Arc::new(Authority { state, given_up: Mutex::default(), to_tell });
+        let coordinator = Arc::new(Coordinator { state, rejoin_reasons: Mutex::default(), events });
         std::thread::spawn(move || {
-            while let Ok(Told::View(view, listeners)) = told.recv() {
-                for (_, pages) in listeners {
-                    if let Some(pages) = pages.upgrade() {
-                        pages.view(&view);
+            while let Ok(Event::View(view, listeners)) = receiver.recv() {
+                for (_, pager) in listeners {
+                    if let Some(pager) = pager.upgrade() {
+                        pager.view(&view);
                     }
                 }
             }
         });
-        let mut cluster = Self { nodes: Vec::new(), authority };
-        (0..setting.nodes).for_each(|_| cluster.add(setting));
-        // From the next epoch on all of them are registrars.
-        cluster.authority.change(|state| state.view.departures += 1);
-        eventually("everybody is told", || cluster.nodes.iter().all(|node| node.pages.epoch() == 2));
+        let mut cluster = Self { nodes: Vec::new(), coordinator };
+        (0..options.nodes).for_each(|_| cluster.add(options));
+        // A member becomes a registrar in the epoch after it joined.
+        cluster.coordinator.change(|state| state.view.departures += 1);
+        eventually("all nodes see the view", || cluster.nodes.iter().all(|node| node.pager.epoch() == 2));
         cluster
     }
 
-    pub(super) fn add(&mut self, setting: &Setting) {
+    pub(super) fn add(&mut self, options: &ClusterOptions) {
         let id = NodeId::new(IDS.fetch_add(1, Ordering::Relaxed)).unwrap();
         let fabric = TcpFabric::new(FabricConfig::new(id)).unwrap();
         let rpc = Rpc::new(fabric as Arc<dyn Fabric>);
-        let files = Files::new(&Memory::new(setting.memory_bytes).unwrap());
-        let kernel = Kernel::new(setting.workers);
-        let voice = Arc::new(Voice(Arc::clone(&self.authority)));
-        let cache = Arc::clone(&kernel) as Arc<dyn super::super::KernelCache>;
-        let (hold_min, programs) = (setting.hold_min, Arc::clone(&setting.programs));
+        let files = Files::new(&Memory::new(options.memory_bytes).unwrap());
+        let kernel = Kernel::new(options.workers);
+        let membership = Arc::new(FakeMembership(Arc::clone(&self.coordinator)));
+        let cache = Arc::clone(&kernel) as Arc<dyn crate::pager::KernelCache>;
         let config = PagesConfig {
-            hold_min,
-            programs,
-            patience: setting.patience,
-            ..PagesConfig::new(&rpc, &files, cache, voice)
+            hold_min: options.hold_min,
+            programs: Arc::clone(&options.processes),
+            patience: options.isolation_timeout,
+            ..PagesConfig::new(&rpc, &files, cache, membership)
         };
-        let pages = Pages::new(config).unwrap();
-        kernel.mount(&pages);
+        let pager = Pages::new(config).unwrap();
+        kernel.mount(&pager);
         rpc.start().unwrap();
-        pages.serve();
-        self.authority.change(|state| {
+        pager.serve();
+        self.coordinator.change(|state| {
             let number = state.view.members.iter().map(|m| m.number + 1).max().unwrap_or(0);
             let address = rpc.fabric().address();
-            // Only the founder is of the beginning.
+            // Only the founder belongs to epoch 0.
             let joined = if number == 0 { 0 } else { state.view.departures };
             state.view.members.push(NodeMember { number, node: id, address, joined });
-            state.listeners.push((id, Arc::downgrade(&pages)));
+            state.listeners.push((id, Arc::downgrade(&pager)));
         });
-        self.nodes.push(Node { id, rpc, pages, kernel });
+        self.nodes.push(Node { id, rpc, pager, kernel });
         self.nodes.last().unwrap().write(u64::MAX >> 24, 0, b"a member").unwrap();
     }
 
-    /// A node dies without a word.
-    pub(super) fn kill(&mut self, at: usize) {
-        self.take_out(at, None);
+    /// Simulates a crash.
+    pub(super) fn kill(&mut self, index: usize) {
+        self.remove_node(index, None);
     }
 
-    /// A node leaves in an orderly way. Whether all that it held is with others.
-    pub(super) fn leave(&mut self, at: usize) -> bool {
-        let handed_over_at = self.nodes[at].pages.hand_over(drop);
-        self.take_out(at, handed_over_at)
+    /// Makes a node leave gracefully. Returns whether its handover succeeded.
+    pub(super) fn leave(&mut self, index: usize) -> bool {
+        let handed_over_at = self.nodes[index].pager.hand_over(drop);
+        self.remove_node(index, handed_over_at)
     }
 
-    fn take_out(&mut self, at: usize, handed_over_at: Option<u64>) -> bool {
-        let node = self.nodes.remove(at);
-        self.take_out_of_view(node, handed_over_at)
+    fn remove_node(&mut self, index: usize, handed_over_at: Option<u64>) -> bool {
+        let node = self.nodes.remove(index);
+        self.remove_from_view(node, handed_over_at)
     }
 
-    /// Returns whether what it handed over when there were so many departures still counts.
-    pub(super) fn take_out_of_view(&self, node: Node, handed_over_at: Option<u64>) -> bool {
+    /// Removes a node from the view. Returns whether its handover epoch was still current.
+    pub(super) fn remove_from_view(&self, node: Node, handed_over_at: Option<u64>) -> bool {
         let id = node.id;
-        self.authority.change(|state| state.listeners.retain(|(listener, _)| *listener != id));
-        // Who leaves goes when the others know; who dies doesn't.
+        self.coordinator.change(|state| state.listeners.retain(|(listener, _)| *listener != id));
+        // A leaving node stops after the view change, and a crashing node before it.
         let node = handed_over_at.map(|_| node);
-        let mut kept = false;
-        self.authority.change(|state| {
-            kept = handed_over_at == Some(state.view.departures);
-            let gone = state.view.members.iter().find(|member| member.node == id).map(|member| member.number);
-            state.view.handed_over = gone.filter(|_| kept);
+        let mut handover_valid = false;
+        self.coordinator.change(|state| {
+            handover_valid = handed_over_at == Some(state.view.departures);
+            let departed =
+                state.view.members.iter().find(|member| member.node == id).map(|member| member.number);
+            state.view.handed_over = departed.filter(|_| handover_valid);
             state.view.departures += 1;
             state.view.members.retain(|member| member.node != id);
         });
         drop(node);
-        kept
+        handover_valid
     }
 
     pub(super) fn departures(&self) -> u64 {
-        self.authority.state.lock().view.departures
+        self.coordinator.state.lock().view.departures
     }
 
-    pub(super) fn take_given_up(&self) -> Vec<String> {
-        std::mem::take(&mut self.authority.given_up.lock())
+    pub(super) fn take_rejoin_reasons(&self) -> Vec<String> {
+        std::mem::take(&mut self.coordinator.rejoin_reasons.lock())
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            assert_eq!(self.take_given_up(), [""; 0], "nodes lost their way");
+            assert_eq!(self.take_rejoin_reasons(), [""; 0], "unexpected rejoin");
         }
     }
 }
 
 impl Node {
+    pub(super) fn shards(&self) -> &Shards {
+        self.pager.dispatcher().shards()
+    }
+
+    /// Calls `f` with the shard of `page` locked.
+    pub(super) fn with_shard<T>(&self, page: PageId, f: impl FnOnce(&mut ShardContext<'_>) -> T) -> T {
+        self.shards().with(shard_of(page), &mut DeferredActions::default(), f)
+    }
+
     pub(super) fn file(&self, inode: u64) -> Arc<File> {
-        self.pages.file(inode).unwrap()
+        self.pager.file(inode).unwrap()
     }
 
     pub(super) fn read(
@@ -209,63 +221,63 @@ impl Node {
         inode: u64,
         offset: u64,
         bytes: usize,
-    ) -> Result<Vec<u8>, super::super::PageFault> {
-        let (tell, told) = channel();
+    ) -> Result<Vec<u8>, crate::pager::PageFault> {
+        let (sender, receiver) = unbounded();
         let file = self.file(inode);
-        self.kernel.request(move |pages| {
-            pages.read(&file, offset, bytes, move |result| tell.send(result).unwrap_or_default())
+        self.kernel.request(move |pager| {
+            pager.read(&file, offset, bytes, move |result| sender.send(result).unwrap_or_default())
         });
-        told.recv_timeout(LONG).expect("a read was never answered")
+        receiver.recv_timeout(TIMEOUT).expect("read timed out")
     }
 
-    pub(super) fn write(&self, inode: u64, offset: u64, data: &[u8]) -> Result<(), super::super::PageFault> {
-        let (tell, told) = channel();
+    pub(super) fn write(&self, inode: u64, offset: u64, data: &[u8]) -> Result<(), crate::pager::PageFault> {
+        let (sender, receiver) = unbounded();
         let (file, data) = (self.file(inode), data.to_vec());
-        self.kernel.request(move |pages| {
-            pages.write(&file, offset, data, move |result| tell.send(result).unwrap_or_default())
+        self.kernel.request(move |pager| {
+            pager.write(&file, offset, data, move |result| sender.send(result).unwrap_or_default())
         });
-        told.recv_timeout(LONG).expect("a write was never answered")
+        receiver.recv_timeout(TIMEOUT).expect("write timed out")
     }
 
-    /// Opens a file for writing, as a thread that may wait.
+    /// Opens a file for writing.
     pub(super) fn open(&self, inode: u64) {
-        self.pages.begin_writing(&self.file(inode));
+        self.pager.begin_writing(&self.file(inode));
     }
 
-    /// A load of the number at the beginning of a mapped page.
+    /// Loads the counter at the start of a mapped page.
     pub(super) fn load(&self, inode: u64, page: u32) -> u64 {
         let read =
             |bytes: &mut super::kernel::Bytes| (u64::from_le_bytes(*bytes.first_chunk().unwrap()), false);
         self.kernel.with(inode, page, read).unwrap()
     }
 
-    /// An atomic increment of that number; gives the one before.
+    /// Atomically increments the counter at the start of a mapped page and returns its old value.
     pub(super) fn increment(&self, inode: u64, page: u32) -> u64 {
-        let act = |bytes: &mut super::kernel::Bytes| {
+        let access = |bytes: &mut super::kernel::Bytes| {
             let number = bytes.first_chunk_mut().unwrap();
             let before = u64::from_le_bytes(*number);
             *number = (before + 1).to_le_bytes();
             (before, true)
         };
-        self.kernel.with(inode, page, act).unwrap()
+        self.kernel.with(inode, page, access).unwrap()
     }
 }
 
 impl Drop for Node {
-    /// A crash, seen from outside.
+    /// Stops the node in a way that looks like a crash to its peers.
     fn drop(&mut self) {
         self.rpc.stop();
-        self.pages.end();
-        self.pages.wipe();
+        self.pager.end();
+        self.pager.wipe();
         self.kernel.unmount();
     }
 }
 
-/// Waits for something that comes by itself.
-pub(super) fn eventually(what: &str, mut is: impl FnMut() -> bool) {
-    let deadline = Instant::now() + LONG;
-    while !is() {
-        assert!(Instant::now() < deadline, "never: {what}");
+/// Polls until `condition` holds, and panics on timeout.
+pub(super) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::yield_now();
     }
 }

@@ -1,24 +1,24 @@
-//! Nodes that leave in an orderly way take nothing along.
+//! Tests that a graceful leave loses no data.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use scios::limits::PAGE_BYTES;
 
-use super::super::PageFault;
-use super::cluster::{Cluster, Setting};
+use super::cluster::{Cluster, ClusterOptions};
+use crate::pager::PageFault;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
-/// Inode and page of the pages that the tests fill, spread over a few extents.
-fn places(count: u64) -> impl Iterator<Item = (u64, u64)> {
+/// Returns inode and page pairs spread over several extents.
+fn locations(count: u64) -> impl Iterator<Item = (u64, u64)> {
     (0..count).map(|n| (7 + n % 3, n * 5))
 }
 
 #[test]
-fn what_a_leaving_node_wrote_stays_and_what_nobody_wrote_reads_as_zeros() {
-    let mut cluster = Cluster::new(&Setting { nodes: 3, ..Setting::default() });
-    for (n, (inode, page)) in places(3_000).enumerate() {
-        // Most is touched by the leaver first, so that it is home; of some it only has the newest bytes, or a copy.
+fn leave_preserves_data_and_holes() {
+    let mut cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
+    for (n, (inode, page)) in locations(3_000).enumerate() {
+        // The leaving node is the home of most pages, and only the owner or a sharer of the rest.
         let (first, last) = if n % 4 == 0 { (1, 2) } else { (2, 2 - n % 2) };
         cluster.nodes[first].write(inode, page * PAGE, b"first").unwrap();
         cluster.nodes[last].write(inode, page * PAGE, &page.to_le_bytes()).unwrap();
@@ -32,7 +32,7 @@ fn what_a_leaving_node_wrote_stays_and_what_nobody_wrote_reads_as_zeros() {
     }
     assert!(cluster.leave(2));
     for node in &cluster.nodes {
-        for (inode, page) in places(3_000) {
+        for (inode, page) in locations(3_000) {
             assert_eq!(node.read(inode, page * PAGE, 8).unwrap(), page.to_le_bytes(), "{inode} {page}");
             assert_eq!(node.read(inode, (page + 1) * PAGE, 8).unwrap(), [0; 8], "{inode} {page}");
         }
@@ -40,18 +40,18 @@ fn what_a_leaving_node_wrote_stays_and_what_nobody_wrote_reads_as_zeros() {
             assert_eq!(node.load(99, page), 1);
         }
     }
-    // And the next one, so that everything is at the last.
+    // After a second leave, the last node holds everything.
     assert!(cluster.leave(1));
-    for (inode, page) in places(3_000) {
+    for (inode, page) in locations(3_000) {
         assert_eq!(cluster.nodes[0].read(inode, page * PAGE, 8).unwrap(), page.to_le_bytes());
         assert_eq!(cluster.nodes[0].read(inode, (page + 2) * PAGE, 8).unwrap(), [0; 8]);
     }
 }
 
 #[test]
-fn a_node_leaves_while_the_others_count_in_its_pages_and_no_count_is_lost() {
+fn leave_loses_no_concurrent_increments() {
     const PAGES: u32 = 16;
-    let mut cluster = Cluster::new(&Setting { nodes: 3, ..Setting::default() });
+    let mut cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
     cluster.nodes.iter().for_each(|node| node.open(7));
     for page in 0..PAGES {
         cluster.nodes[2].increment(7, page);
@@ -68,11 +68,13 @@ fn a_node_leaves_while_the_others_count_in_its_pages_and_no_count_is_lost() {
             done
         };
         let others: Vec<_> = cluster.nodes.iter().map(|node| scope.spawn(move || count(node))).collect();
-        let handed_over = leaver.pages.hand_over(drop);
+        let handed_over = leaver.pager.hand_over(drop);
         assert!(handed_over.is_some());
-        assert!(cluster.take_out_of_view(leaver, handed_over));
+        assert!(cluster.remove_from_view(leaver, handed_over));
         let before = cluster.nodes[0].load(7, 0);
-        super::cluster::eventually("the others go on", || cluster.nodes[0].load(7, 0) > before + 20);
+        super::cluster::eventually("the remaining nodes make progress", || {
+            cluster.nodes[0].load(7, 0) > before + 20
+        });
         stop.store(true, Ordering::Relaxed);
         others.into_iter().map(|other| other.join().unwrap()).sum()
     });
@@ -80,22 +82,24 @@ fn a_node_leaves_while_the_others_count_in_its_pages_and_no_count_is_lost() {
     assert_eq!(total, counted + u64::from(PAGES));
 }
 
-/// A file was deleted when the mount had ended already. The others don't take its pages, which looked like a lack of room.
+/// A file can be deleted after the leaving node has unmounted. Peers then ignore its pages, which must not be
+/// mistaken for a lack of memory.
 #[test]
-fn what_was_deleted_meanwhile_is_not_handed_over() {
-    let cluster = Cluster::new(&Setting::default());
+fn concurrently_deleted_file_is_not_handed_over() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     b.write(7, 0, b"only here").unwrap();
-    a.pages.file(7).unwrap();
-    a.pages.forget(7);
-    assert!(b.pages.hand_over(|inode| b.pages.forget(inode)).is_some());
+    a.pager.file(7).unwrap();
+    a.pager.forget(7);
+    assert!(b.pager.hand_over(|inode| b.pager.forget(inode)).is_some());
 }
 
-/// The others are nearly full, also of copies of the same pages.
+/// The remaining nodes are nearly full, partly with copies of the same pages.
 #[test]
-fn copies_that_others_have_too_make_room_for_what_a_node_leaves_behind() {
+fn peers_evict_redundant_copies_to_accept_a_handover() {
     const PAGES: u64 = 896;
-    let mut cluster = Cluster::new(&Setting { nodes: 3, memory_bytes: 6 << 20, ..Setting::default() });
+    let mut cluster =
+        Cluster::new(&ClusterOptions { nodes: 3, memory_bytes: 6 << 20, ..ClusterOptions::default() });
     for (inode, node) in (7..).zip(&cluster.nodes) {
         for page in 0..PAGES {
             node.write(inode, page * PAGE, &page.to_le_bytes()).unwrap();
@@ -112,9 +116,10 @@ fn copies_that_others_have_too_make_room_for_what_a_node_leaves_behind() {
 }
 
 #[test]
-fn who_finds_no_room_says_so_and_what_is_lost_never_reads_as_zeros() {
-    let mut cluster = Cluster::new(&Setting { nodes: 1, memory_bytes: 16 << 20, ..Setting::default() });
-    cluster.add(&Setting { memory_bytes: 4 << 20, ..Setting::default() });
+fn handover_to_a_full_cluster_fails_and_lost_pages_return_errors() {
+    let mut cluster =
+        Cluster::new(&ClusterOptions { nodes: 1, memory_bytes: 16 << 20, ..ClusterOptions::default() });
+    cluster.add(&ClusterOptions { memory_bytes: 4 << 20, ..ClusterOptions::default() });
     for page in 0..2_000u64 {
         cluster.nodes[0].write(7, page * PAGE, &(page + 1).to_le_bytes()).unwrap();
     }

@@ -1,25 +1,26 @@
-//! A model of the kernel's page cache behind a mount, as far as a daemon can tell: pages are filled by READ while they are
-//! locked, are changed without a word, and are written back, by WRITE, before they are dropped. A few workers serve both.
+//! A model of the kernel page cache, as a FUSE daemon observes it. A page is locked during its READ, is
+//! dirtied without notification, and is written back with WRITE before it is dropped. A fixed number of
+//! worker threads serves both requests.
 
 use std::cell::Cell;
 use std::collections::HashMap;
-use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use parking_lot::{Mutex, RwLock};
 use scios::limits::PAGE_BYTES;
 use scios::memory::RegionSlice;
 
-use super::super::{ForKernel, KernelCache, PageFault, Pages};
+use crate::pager::{ForKernel, KernelCache, PageFault, Pages};
 
 pub(super) type Bytes = [u8; PAGE_BYTES];
 type Request = Box<dyn FnOnce(&Arc<Pages>) + Send>;
 
-/// Longer than anything takes that ends at all.
-pub(super) const LONG: Duration = Duration::from_secs(120);
+/// Long enough that only a hang exceeds it.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A page, locked while it is filled, changed, written back or dropped.
+/// A cache entry. Its mutex models the page lock.
 #[derive(Default)]
 struct Slot {
     bytes: Option<Box<Bytes>>,
@@ -31,10 +32,10 @@ type Slots = HashMap<(u64, u32), Arc<Mutex<Slot>>>;
 pub(super) struct Kernel {
     slots: Mutex<Slots>,
     requests: Mutex<Option<Sender<Request>>>,
-    pages: RwLock<Weak<Pages>>,
+    pager: RwLock<Weak<Pages>>,
     workers: usize,
-    /// Locked for reading while pages come that nobody asked for.
-    giving: RwLock<()>,
+    /// Read-locked during a prefill, which invalidations must wait for.
+    prefilling: RwLock<()>,
 }
 
 thread_local! {
@@ -43,32 +44,31 @@ thread_local! {
 
 impl Kernel {
     pub(super) fn new(workers: usize) -> Arc<Self> {
-        let (requests, queue) = channel::<Request>();
+        let (requests, queue) = unbounded::<Request>();
         let kernel = Arc::new(Self {
             slots: Mutex::default(),
             requests: Mutex::new(Some(requests)),
-            pages: RwLock::default(),
+            pager: RwLock::default(),
             workers,
-            giving: RwLock::default(),
+            prefilling: RwLock::default(),
         });
-        let queue = Arc::new(Mutex::new(queue));
         for _ in 0..workers {
-            let (queue, kernel) = (Arc::clone(&queue), Arc::downgrade(&kernel));
+            let (queue, kernel) = (queue.clone(), Arc::downgrade(&kernel));
             std::thread::spawn(move || work(&queue, &kernel));
         }
         kernel
     }
 
-    pub(super) fn mount(&self, pages: &Arc<Pages>) {
-        *self.pages.write() = Arc::downgrade(pages);
+    pub(super) fn mount(&self, pager: &Arc<Pages>) {
+        *self.pager.write() = Arc::downgrade(pager);
     }
 
-    /// Ends the workers.
+    /// Stops the workers.
     pub(super) fn unmount(&self) {
         *self.requests.lock() = None;
     }
 
-    /// Has a worker do something.
+    /// Runs `request` on a worker.
     pub(super) fn request(&self, request: impl FnOnce(&Arc<Pages>) + Send + 'static) {
         if let Some(requests) = self.requests.lock().as_ref() {
             requests.send(Box::new(request)).unwrap();
@@ -79,29 +79,29 @@ impl Kernel {
         Arc::clone(self.slots.lock().entry((inode, page)).or_default())
     }
 
-    /// What a process does with a mapped page: faults it in, and changes it (`true`) or only looks.
+    /// Faults in a mapped page and accesses it. `access` returns its result and whether it dirtied the page.
     pub(super) fn with<T>(
         &self,
         inode: u64,
         page: u32,
-        act: impl FnOnce(&mut Bytes) -> (T, bool),
+        access: impl FnOnce(&mut Bytes) -> (T, bool),
     ) -> Result<T, PageFault> {
         let slot = self.slot(inode, page);
         let mut slot = slot.lock();
         if slot.bytes.is_none() {
-            // The page stays locked while its READ is under way.
-            let (tell, told) = sync_channel(1);
-            self.request(move |pages| {
-                let file = pages.file(inode).unwrap();
-                pages.map_read(&file, page, pages.now(), move |result| {
+            // The page stays locked until the READ completes.
+            let (sender, receiver) = bounded(1);
+            self.request(move |pager| {
+                let file = pager.file(inode).unwrap();
+                pager.map_read(&file, page, pager.now(), move |result| {
                     let bytes = result.map(|bytes| Box::new(*bytes.first_chunk::<PAGE_BYTES>().unwrap()));
-                    tell.send(bytes).unwrap();
+                    sender.send(bytes).unwrap();
                 });
             });
-            slot.bytes = Some(told.recv_timeout(LONG).expect("a READ was never answered")?);
+            slot.bytes = Some(receiver.recv_timeout(TIMEOUT).expect("READ timed out")?);
         }
         let Slot { bytes, dirty } = &mut *slot;
-        let (result, changed) = act(bytes.as_mut().unwrap());
+        let (result, changed) = access(bytes.as_mut().unwrap());
         *dirty |= changed;
         Ok(result)
     }
@@ -109,31 +109,31 @@ impl Kernel {
     fn drop_page(&self, inode: u64, page: u32, slot: &mut Slot) {
         let Some(bytes) = slot.bytes.take() else { return };
         if std::mem::take(&mut slot.dirty) {
-            let (tell, told) = sync_channel(1);
-            self.request(move |pages| {
-                if let Some(file) = pages.files().get(inode) {
+            let (sender, receiver) = bounded(1);
+            self.request(move |pager| {
+                if let Some(file) = pager.files().get(inode) {
                     let offset = u64::from(page) * PAGE_BYTES as u64;
-                    pages.write_back(&file, offset, &bytes[..]).unwrap();
+                    pager.write_back(&file, offset, &bytes[..]).unwrap();
                 }
-                tell.send(()).unwrap();
+                sender.send(()).unwrap();
             });
-            told.recv_timeout(LONG).expect("a WRITE was never answered");
+            receiver.recv_timeout(TIMEOUT).expect("WRITE timed out");
         }
     }
 
-    /// As under memory pressure: the kernel drops what it wants and tells nobody.
+    /// Reclaims a page as the kernel does under memory pressure, without notifying the daemon.
     pub(super) fn shrink(&self, inode: u64, page: u32) {
         let slot = self.slot(inode, page);
         let mut slot = slot.lock();
         self.drop_page(inode, page, &mut slot);
     }
 
-    /// Until what it returns is dropped, pages that are to be dropped stay.
-    pub(super) fn hold_up_drops(&self) -> impl Drop {
-        self.giving.read()
+    /// Blocks all invalidations until the returned guard is dropped.
+    pub(super) fn block_invalidations(&self) -> impl Drop {
+        self.prefilling.read()
     }
 
-    /// Whether a process waits for a page.
+    /// Returns whether the page is locked, as it is during a READ.
     pub(super) fn is_filling(&self, inode: u64, page: u32) -> bool {
         self.slot(inode, page).try_lock().is_none()
     }
@@ -146,27 +146,28 @@ impl Kernel {
 
 impl KernelCache for Kernel {
     fn drop_pages(&self, inode: u64, offset: u64, bytes: u64) {
-        drop(self.giving.write());
+        drop(self.prefilling.write());
         let first = offset / PAGE_BYTES as u64;
         let range = first..first + bytes.div_ceil(PAGE_BYTES as u64);
-        let mut there: Vec<_> = {
+        let mut in_range: Vec<_> = {
             let slots = self.slots.lock();
-            let inside = |(of, page): &(u64, u32)| *of == inode && range.contains(&u64::from(*page));
+            let inside =
+                |(slot_inode, page): &(u64, u32)| *slot_inode == inode && range.contains(&u64::from(*page));
             slots.iter().filter(|(key, _)| inside(key)).map(|(key, slot)| (*key, Arc::clone(slot))).collect()
         };
-        there.sort_by_key(|(key, _)| *key);
-        for ((inode, page), slot) in there {
+        in_range.sort_by_key(|(key, _)| *key);
+        for ((inode, page), slot) in in_range {
             self.drop_page(inode, page, &mut slot.lock());
         }
     }
 
     fn give(&self, inode: u64, grant: &mut dyn FnMut() -> Option<ForKernel>) {
-        let Some(_giving) = self.giving.try_read() else { return };
+        let Some(_prefilling) = self.prefilling.try_read() else { return };
         let Some(pages) = grant() else { return };
         let first = (pages.offset / PAGE_BYTES as u64) as u32;
         let bytes: Vec<u8> = pages.frames.iter().flat_map(RegionSlice::to_vec).collect();
         for (page, bytes) in (first..).zip(bytes.chunks_exact(PAGE_BYTES)) {
-            // Locked while a READ is under way.
+            // This blocks while a READ of the page is pending.
             let slot = self.slot(inode, page);
             slot.lock().bytes = Some(Box::new(*bytes.first_chunk().unwrap()));
         }
@@ -181,12 +182,10 @@ impl KernelCache for Kernel {
     }
 }
 
-fn work(queue: &Mutex<Receiver<Request>>, kernel: &Weak<Kernel>) {
+fn work(queue: &Receiver<Request>, kernel: &Weak<Kernel>) {
     IS_WORKER.set(true);
-    loop {
-        let request = queue.lock().recv();
-        let Ok(request) = request else { return };
-        let Some(pages) = kernel.upgrade().and_then(|kernel| kernel.pages.read().upgrade()) else { return };
-        request(&pages);
+    for request in queue {
+        let Some(pager) = kernel.upgrade().and_then(|kernel| kernel.pager.read().upgrade()) else { return };
+        request(&pager);
     }
 }

@@ -1,9 +1,11 @@
-use super::super::PageFault;
-use super::cluster::{Cluster, Setting, eventually};
+//! Node failures, broken connections, lease loss and shutdown.
+
+use super::cluster::{Cluster, ClusterOptions, eventually};
+use crate::pager::PageFault;
 
 #[test]
-fn what_a_dead_node_had_alone_is_lost_and_everything_else_goes_on() {
-    let mut cluster = Cluster::new(&Setting { nodes: 3, ..Setting::default() });
+fn crash_loses_only_pages_without_another_copy() {
+    let mut cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
     cluster.nodes[0].write(7, 0, b"kept").unwrap();
     cluster.nodes[2].write(7, 4096, b"lost").unwrap();
     assert_eq!(cluster.nodes[1].read(7, 0, 4).unwrap(), b"kept");
@@ -16,8 +18,8 @@ fn what_a_dead_node_had_alone_is_lost_and_everything_else_goes_on() {
 }
 
 #[test]
-fn a_connection_that_breaks_costs_an_epoch_and_no_page() {
-    let cluster = Cluster::new(&Setting::default());
+fn broken_connection_advances_the_epoch_without_data_loss() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.open(7);
     b.open(7);
@@ -26,59 +28,59 @@ fn a_connection_that_breaks_costs_an_epoch_and_no_page() {
         assert_eq!(a.increment(7, 0), 2 * round);
         a.rpc.fabric().disconnect(b.id);
         assert_eq!(b.increment(7, 0), 2 * round + 1);
-        eventually("a break is reported", || cluster.departures() > before);
+        eventually("the message loss is reported", || cluster.departures() > before);
     }
     assert_eq!(a.load(7, 0), 10);
 }
 
 #[test]
-fn an_isolated_node_answers_nothing_and_keeps_no_page_in_its_kernel_until_it_serves_again() {
-    let cluster = Cluster::new(&Setting::default());
+fn isolated_node_holds_requests_and_empties_its_page_cache() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.open(7);
     a.increment(7, 0);
-    a.pages.isolate();
-    eventually("the kernel has no page", || a.kernel.cached() == 0);
-    let (tell, told) = std::sync::mpsc::channel();
-    a.pages.read(&a.file(7), 0, 8, move |result| tell.send(result).unwrap());
+    a.pager.isolate();
+    eventually("the page cache is empty", || a.kernel.cached() == 0);
+    let (sender, receiver) = crossbeam_channel::unbounded();
+    a.pager.read(&a.file(7), 0, 8, move |result| sender.send(result).unwrap());
     assert_eq!(b.read(7, 0, 8).unwrap(), 1u64.to_le_bytes(), "peers are still answered");
     b.write(7, 0, &9u64.to_le_bytes()).unwrap();
-    assert!(told.try_recv().is_err());
-    a.pages.serve();
-    assert_eq!(told.recv_timeout(super::kernel::LONG).unwrap().unwrap(), 9u64.to_le_bytes());
+    assert!(receiver.try_recv().is_err());
+    a.pager.serve();
+    assert_eq!(receiver.recv_timeout(super::kernel::TIMEOUT).unwrap().unwrap(), 9u64.to_le_bytes());
 }
 
 #[test]
-fn when_the_membership_ends_every_request_fails_and_all_frames_come_back() {
-    let mut cluster = Cluster::new(&Setting { nodes: 3, ..Setting::default() });
+fn ending_the_membership_fails_requests_and_frees_all_frames() {
+    let mut cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
     cluster.nodes[2].write(7, 0, b"alone").unwrap();
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.open(8);
     a.increment(8, 0);
-    // Nobody will answer this one: its page is with a node that has stopped and isn't known to be dead.
+    // This read stays pending: the page's owner has stopped but has not been declared dead.
     cluster.nodes[2].rpc.stop();
-    let (tell, told) = std::sync::mpsc::channel();
-    b.pages.read(&b.file(7), 0, 5, move |result| tell.send(result).unwrap());
-    b.pages.end();
-    assert_eq!(told.recv_timeout(super::kernel::LONG).unwrap(), Err(PageFault::Ended));
-    b.pages.read(&b.file(7), 0, 5, |result| assert_eq!(result, Err(PageFault::Ended)));
-    a.pages.end();
-    a.pages.wipe();
-    assert_eq!((a.kernel.cached(), a.pages.memory().status().segments_bytes), (0, 0));
+    let (sender, receiver) = crossbeam_channel::unbounded();
+    b.pager.read(&b.file(7), 0, 5, move |result| sender.send(result).unwrap());
+    b.pager.end();
+    assert_eq!(receiver.recv_timeout(super::kernel::TIMEOUT).unwrap(), Err(PageFault::Ended));
+    b.pager.read(&b.file(7), 0, 5, |result| assert_eq!(result, Err(PageFault::Ended)));
+    a.pager.end();
+    a.pager.wipe();
+    assert_eq!((a.kernel.cached(), a.pager.memory().status().segments_bytes), (0, 0));
     cluster.nodes.clear();
 }
 
-/// A program can keep a thread of this node in its kernel for ever; everybody would wait for what that thread has locked.
+/// A process can block a pager thread in the kernel forever while that thread holds a shard lock.
 #[test]
-fn a_node_whose_thread_never_comes_back_gives_up_its_membership() {
-    let patience = std::time::Duration::from_secs(1);
-    let cluster = Cluster::new(&Setting { nodes: 1, patience, ..Setting::default() });
-    let held_up = cluster.nodes[0].pages.shards[17].lock();
-    let mut given_up = Vec::new();
-    eventually("it gives up", || {
-        given_up.extend(cluster.take_given_up());
-        !given_up.is_empty()
+fn stalled_shard_triggers_a_rejoin() {
+    let isolation_timeout = std::time::Duration::from_secs(1);
+    let cluster = Cluster::new(&ClusterOptions { nodes: 1, isolation_timeout, ..ClusterOptions::default() });
+    let mut reasons = Vec::new();
+    cluster.nodes[0].shards().inspect(17, |_| {
+        eventually("the node rejoins", || {
+            reasons.extend(cluster.take_rejoin_reasons());
+            !reasons.is_empty()
+        });
     });
-    drop(held_up);
-    assert!(given_up[0].contains("waits for a program"), "{given_up:?}");
+    assert!(reasons[0].contains("blocked on a process"), "{reasons:?}");
 }

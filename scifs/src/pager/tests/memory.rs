@@ -1,10 +1,11 @@
-//! Memory that is full, pages that leave, files that are cut and deleted.
+//! Memory exhaustion, eviction, truncation and deletion.
 
 use scios::limits::PAGE_BYTES;
 
-use super::super::shard::number_of;
-use super::super::{Layout, PageFault, Piece};
-use super::cluster::{Cluster, Setting, eventually};
+use super::cluster::{Cluster, ClusterOptions, eventually};
+use crate::pager::memory::watermarks::is_already_charged;
+use crate::pager::shard::shard_of;
+use crate::pager::{Layout, PageFault, Piece};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
@@ -15,8 +16,9 @@ fn layout(pieces: &[(u32, u32)]) -> Layout {
 }
 
 #[test]
-fn a_full_node_refuses_and_loses_nothing() {
-    let cluster = Cluster::new(&Setting { nodes: 1, memory_bytes: 4 << 20, ..Setting::default() });
+fn full_node_rejects_writes_without_losing_data() {
+    let cluster =
+        Cluster::new(&ClusterOptions { nodes: 1, memory_bytes: 4 << 20, ..ClusterOptions::default() });
     let node = &cluster.nodes[0];
     let full = (0..2_000).find(|page| {
         let written = node.write(7, page * PAGE, &page.to_le_bytes());
@@ -28,38 +30,40 @@ fn a_full_node_refuses_and_loses_nothing() {
     for page in 0..full {
         assert_eq!(node.read(7, page * PAGE, 8).unwrap(), page.to_le_bytes());
     }
-    // Whoever still looks at the deleted file, as whoever makes room does now and then, keeps none of its memory.
-    let looking = node.file(7);
-    node.pages.forget(7);
+    // A lingering reference, such as the reclaim thread's, must not keep a deleted file's memory allocated.
+    let lingering = node.file(7);
+    node.pager.forget(7);
     node.write(8, 0, b"room again").unwrap();
-    assert_eq!(looking.memory().resident_pages(), 0);
+    assert_eq!(lingering.memory().resident_pages(), 0);
 }
 
-/// A home that is full takes back what costs it nothing. It took the frames of pages that it had lent for that, which would have been
-/// given back a moment later: so lent pages filled what is kept for readers, until it could read nothing any more.
+/// A full home accepts pages that cost it no memory. If spare frames counted as such, returning pages would
+/// fill the read reserve until the node could no longer read.
 #[test]
-fn a_frame_that_is_only_kept_for_a_moment_is_no_room_for_its_page() {
-    let cluster = Cluster::new(&Setting::default());
+fn spare_frame_does_not_count_as_charged() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.write(7, 0, &[1; 2 * PAGE_BYTES]).unwrap();
     b.write(7, 0, b"lent").unwrap();
     let file = a.file(7);
-    let look = |index| {
+    let state = |index| {
         let (page, _) = file.chunk(index, index);
-        let shard = a.pages.shards[number_of(page.extent())].lock();
-        let engine = shard.engine.as_ref().unwrap();
-        (engine.page(page).is_some(), file.stays_anyway(engine, page))
+        a.shards()
+            .inspect(shard_of(page), |engine| {
+                (engine.page(page).is_some(), is_already_charged(&file, engine, page))
+            })
+            .unwrap()
     };
-    eventually("the page has arrived", || !look(0).0);
-    assert!(file.memory().is_resident(0), "its frame is kept");
-    assert_eq!([look(0), look(1)], [(false, false), (true, true)]);
+    eventually("the page has migrated", || !state(0).0);
+    assert!(file.memory().is_resident(0), "the frame remains as a spare");
+    assert_eq!([state(0), state(1)], [(false, false), (true, true)]);
 }
 
 #[test]
-fn pages_of_others_leave_a_full_node_and_come_back() {
-    let cluster = Cluster::new(&Setting { memory_bytes: 8 << 20, ..Setting::default() });
+fn full_node_evicts_pages_to_their_home() {
+    let cluster = Cluster::new(&ClusterOptions { memory_bytes: 8 << 20, ..ClusterOptions::default() });
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
-    // More than b has, in files whose home is a and whose pages b wrote last.
+    // File 7 is homed on a and owned by b. Together with file 8, it exceeds b's memory.
     for page in 0..1_200u64 {
         a.write(7, page * PAGE, b"touched").unwrap();
     }
@@ -75,16 +79,16 @@ fn pages_of_others_leave_a_full_node_and_come_back() {
     }
 }
 
-/// Pages leave by messages, so room may come while it is looked for. Then there was nothing left to do, which was taken for nothing to be
-/// hoped for: a write that waited, and that another one was quicker than, was refused though pages were leaving all the time.
+/// Evictions are asynchronous, so a pass may find that enough memory is already free. It must report
+/// progress, or a parked write that loses the race for that memory would fail.
 #[test]
-fn who_waits_while_room_comes_by_itself_may_hope() {
-    let cluster = Cluster::new(&Setting { nodes: 1, ..Setting::default() });
-    cluster.nodes[0].write(7, 0, b"a page that can't leave").unwrap();
-    assert!(cluster.nodes[0].pages.make_room(None, false));
+fn reclaim_reports_progress_when_memory_is_already_free() {
+    let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
+    cluster.nodes[0].write(7, 0, b"an unevictable page").unwrap();
+    assert!(cluster.nodes[0].pager.reclaimer().reclaim(None, false));
 }
 
-/// Fills a file until there is no room; gives the number of its pages.
+/// Writes to a file until memory is full and returns the number of pages written.
 fn fill(node: &super::cluster::Node, inode: u64) -> u64 {
     let full = (0..10_000).find(|page| {
         let written = node.write(inode, page * PAGE, &page.to_le_bytes());
@@ -94,10 +98,10 @@ fn fill(node: &super::cluster::Node, inode: u64) -> u64 {
     full.expect("never full")
 }
 
-/// What it fetches to read leaves again, though it is its home, and what a node that is full gives back isn't taken.
+/// A full home must be able to evict its read copies, and must not accept evictions from another full node.
 #[test]
-fn a_full_home_can_read_all_that_others_hold() {
-    let cluster = Cluster::new(&Setting { memory_bytes: 8 << 20, ..Setting::default() });
+fn full_home_can_read_all_remote_pages() {
+    let cluster = Cluster::new(&ClusterOptions { memory_bytes: 8 << 20, ..ClusterOptions::default() });
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     for page in 0..600u64 {
         a.write(7, page * PAGE, b"touched").unwrap();
@@ -119,11 +123,12 @@ fn a_full_home_can_read_all_that_others_hold() {
     }
 }
 
-/// Who was short of memory gave up what others had read of it. They were left with the only copies, in what they keep to read with, until
-/// they could read nothing any more.
+/// If a full writer dropped pages that a reader shares, the reader would hold the only copies in its read
+/// reserve and could eventually read nothing else.
 #[test]
-fn who_reads_is_not_left_with_what_its_writer_had() {
-    let cluster = Cluster::new(&Setting { nodes: 3, memory_bytes: 8 << 20, ..Setting::default() });
+fn reader_does_not_inherit_the_pages_of_a_full_writer() {
+    let cluster =
+        Cluster::new(&ClusterOptions { nodes: 3, memory_bytes: 8 << 20, ..ClusterOptions::default() });
     let [home, writer, reader] = &cluster.nodes[..] else { panic!("three nodes") };
     for page in 0..600u64 {
         home.write(7, page * PAGE, b"touched").unwrap();
@@ -146,11 +151,11 @@ fn who_reads_is_not_left_with_what_its_writer_had() {
     }
 }
 
-/// Pages that their full home doesn't take back were asked to leave again and again, which looked like room on its way: so what processes
-/// had mapped stayed, until whoever waited for room was refused.
+/// Evictions that a full home keeps ignoring look like progress. They must not prevent the eviction of mapped
+/// pages until the parked requests time out.
 #[test]
-fn what_is_mapped_leaves_where_nothing_else_can() {
-    let cluster = Cluster::new(&Setting { memory_bytes: 8 << 20, ..Setting::default() });
+fn mapped_pages_are_evicted_as_a_last_resort() {
+    let cluster = Cluster::new(&ClusterOptions { memory_bytes: 8 << 20, ..ClusterOptions::default() });
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let pages = fill(a, 7);
     for page in 0..600 {
@@ -163,13 +168,12 @@ fn what_is_mapped_leaves_where_nothing_else_can() {
     }
 }
 
-/// Pages stayed with their home once that was full, whoever else had room.
 #[test]
-fn a_full_home_goes_on_with_the_memory_of_others() {
-    let cluster = Cluster::new(&Setting { memory_bytes: 8 << 20, ..Setting::default() });
+fn full_home_spills_to_other_members() {
+    let cluster = Cluster::new(&ClusterOptions { memory_bytes: 8 << 20, ..ClusterOptions::default() });
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let full = fill(a, 7);
-    a.pages.free_memory().set(1, 8 << 20);
+    a.pager.free_memory().set(1, 8 << 20);
     for page in full..full + 1_000 {
         a.write(7, page * PAGE, &page.to_le_bytes()).unwrap();
     }
@@ -181,8 +185,9 @@ fn a_full_home_goes_on_with_the_memory_of_others() {
 }
 
 #[test]
-fn holes_that_were_read_leave_a_full_node() {
-    let cluster = Cluster::new(&Setting { nodes: 1, memory_bytes: 4 << 20, ..Setting::default() });
+fn zero_pages_from_reading_holes_are_evictable() {
+    let cluster =
+        Cluster::new(&ClusterOptions { nodes: 1, memory_bytes: 4 << 20, ..ClusterOptions::default() });
     for page in 0..3_000 {
         assert_eq!(cluster.nodes[0].read(7, page * PAGE, 8).unwrap(), [0; 8], "page {page}");
     }
@@ -190,25 +195,25 @@ fn holes_that_were_read_leave_a_full_node() {
 }
 
 #[test]
-fn a_file_that_was_cut_reads_as_zeros_everywhere_and_can_be_written_again() {
-    let cluster = Cluster::new(&Setting::default());
+fn truncated_range_reads_as_zeros_and_can_be_rewritten() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.write(7, 0, &[7; 8 * PAGE_BYTES]).unwrap();
     b.write(7, 4 * PAGE, &[8; PAGE_BYTES]).unwrap();
-    let now = layout(&[(0, 0), (3, 1)]);
-    // One node hears of it before the other, and others' pages come meanwhile.
-    a.pages.relayout(&a.file(7), &now, (1, 3 * PAGE));
+    let truncated = layout(&[(0, 0), (3, 1)]);
+    // One node applies the layout and writes to the new generation before the other has seen it.
+    a.pager.relayout(&a.file(7), &truncated, (1, 3 * PAGE));
     a.write(7, 4 * PAGE, b"new").unwrap();
-    b.pages.relayout(&b.file(7), &now, (1, 3 * PAGE));
+    b.pager.relayout(&b.file(7), &truncated, (1, 3 * PAGE));
     assert_eq!(b.read(7, 4 * PAGE, 4).unwrap(), b"new\0");
     for node in [a, b] {
         assert_eq!(node.read(7, 3 * PAGE - 1, 2).unwrap(), [7, 0]);
         assert_eq!(node.read(7, 5 * PAGE, 3 * PAGE_BYTES).unwrap(), vec![0; 3 * PAGE_BYTES]);
     }
-    // All of it, and again: the first segments are gone.
+    // Truncate to zero repeatedly, which drops whole segments.
     for generation in 2..5 {
         for node in [b, a] {
-            node.pages.relayout(&node.file(7), &layout(&[(0, generation)]), (0, 0));
+            node.pager.relayout(&node.file(7), &layout(&[(0, generation)]), (0, 0));
         }
         assert_eq!(b.read(7, 0, 2 * PAGE_BYTES).unwrap(), vec![0; 2 * PAGE_BYTES]);
         a.write(7, 1, &[generation as u8]).unwrap();
@@ -216,137 +221,135 @@ fn a_file_that_was_cut_reads_as_zeros_everywhere_and_can_be_written_again() {
     }
 }
 
-/// The thread that reads another node's messages was taking a page from the kernel when the file was cut. The kernel waited for the page
-/// that had taken its place, and that was to come from the other node.
+/// If the layout changed during an inline revocation, the receive thread could block on a READ of the
+/// successor page, whose grant only that thread can receive.
 #[test]
-fn a_cut_waits_for_who_takes_pages_from_the_kernel() {
-    let cluster = Cluster::new(&Setting::default());
+fn truncation_waits_for_inline_revocations() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let file = a.file(7);
     a.open(7);
     a.increment(7, 0);
-    b.pages.relayout(&b.file(7), &layout(&[(0, 0), (1, 1)]), (1, 2 * PAGE));
+    b.pager.relayout(&b.file(7), &layout(&[(0, 0), (1, 1)]), (1, 2 * PAGE));
     b.write(7, PAGE, b"has the new generation").unwrap();
-    let held_up = a.kernel.hold_up_drops();
+    let blocked = a.kernel.block_invalidations();
     std::thread::scope(|threads| {
-        let other = threads.spawn(|| b.read(7, 0, 1).unwrap());
-        eventually("the page is being taken", || file.is_taken_from().0);
-        let ours = threads.spawn(|| {
-            a.pages.relayout(&file, &layout(&[(0, 1)]), (2, PAGE));
+        let remote = threads.spawn(|| b.read(7, 0, 1).unwrap());
+        eventually("the revocation starts", || file.inline_revocation_state().0);
+        let local = threads.spawn(|| {
+            a.pager.relayout(&file, &layout(&[(0, 1)]), (2, PAGE));
             a.kernel.shrink(7, 0);
             a.load(7, 0)
         });
-        eventually("the cut waits", || file.is_taken_from().1 || a.kernel.is_filling(7, 0));
-        drop(held_up);
-        assert_eq!((other.join().unwrap(), ours.join().unwrap()), (vec![1], 0));
+        eventually("the truncation blocks", || file.inline_revocation_state().1 || a.kernel.is_filling(7, 0));
+        drop(blocked);
+        assert_eq!((remote.join().unwrap(), local.join().unwrap()), (vec![1], 0));
     });
 }
 
-/// A process truncates a file, so its kernel gives back nothing that was stored into it. The cut is over when the other kernel has dropped its
-/// pages; and there a process waited for one of them.
+/// The truncating node's kernel suspends writeback until the other node has invalidated its pages. A READ
+/// that kept waiting there for a truncated dirty page would deadlock both.
 #[test]
-fn nobody_waits_for_a_page_that_was_cut_off_until_the_kernel_that_has_it_gives_it_back() {
-    let cluster = Cluster::new(&Setting::default());
+fn fault_on_a_truncated_page_does_not_wait_for_its_owner() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let now = layout(&[(0, 0), (1, 1)]);
+    let truncated = layout(&[(0, 0), (1, 1)]);
     a.open(7);
     b.open(7);
     a.increment(7, 3);
     assert!(a.file(7).is_resizable());
-    let held_up = a.kernel.hold_up_drops();
+    let blocked = a.kernel.block_invalidations();
     std::thread::scope(|threads| {
         let reader = threads.spawn(|| b.load(7, 3));
-        let is_being_taken = |node: &super::cluster::Node| {
-            node.pages.shards.iter().any(|shard| !shard.lock().dropping.is_empty())
-        };
-        eventually("the page is being taken", || is_being_taken(a));
+        let page = a.file(7).page(3);
+        eventually("the revocation starts", || a.with_shard(page, |shard| shard.is_invalidating(page)));
         for node in [a, b] {
-            node.pages.relayout(&node.file(7), &now, (1, 100));
+            node.pager.relayout(&node.file(7), &truncated, (1, 100));
         }
         assert_eq!(reader.join().unwrap(), 0);
-        drop(held_up);
+        drop(blocked);
     });
     assert_eq!(b.load(7, 3), 0);
 }
 
-/// Each generation was known for ever to the nodes that are asked where its pages are.
+/// A registrar must not accumulate the extents of every past generation.
 #[test]
-fn a_node_without_a_file_forgets_what_was_cut_off_from_it() {
-    let cluster = Cluster::new(&Setting::default());
+fn registrar_forgets_stale_segments_of_unopened_files() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let known = || {
-        let known = |node: &super::cluster::Node| {
-            let shards = node.pages.shards.iter();
-            shards.map(|shard| shard.lock().engine.as_ref().unwrap().extents_known()).sum::<usize>()
-        };
-        known(a) + known(b)
+        let mut extents = 0;
+        for node in [a, b] {
+            node.shards().for_each_engine(|engine| extents += engine.extents_known());
+        }
+        extents
     };
     let before = known();
     for generation in 1..100 {
         let layout = layout(&[(0, generation)]);
-        a.pages.relayout(&a.file(7), &layout, (u64::from(generation), PAGE));
-        b.pages.relayout_unseen(7, &layout);
+        a.pager.relayout(&a.file(7), &layout, (u64::from(generation), PAGE));
+        b.pager.relayout_unseen(7, &layout);
         a.write(7, 0, b"anew").unwrap();
     }
     assert!(known() < before + 10, "{} instead of {before}", known());
 }
 
 #[test]
-fn the_tail_of_a_page_that_the_kernel_has_is_cut_without_taking_it_back() {
-    let cluster = Cluster::new(&Setting::default());
+fn cached_tail_page_is_truncated_without_revocation() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let cut = |node: &super::cluster::Node| {
-        let (tell, told) = std::sync::mpsc::channel();
-        node.pages.cut_tail(&node.file(7), 100, move |result| tell.send(result).unwrap());
-        told.recv_timeout(super::kernel::LONG).unwrap().unwrap();
+    let truncate = |node: &super::cluster::Node| {
+        let (sender, receiver) = crossbeam_channel::unbounded();
+        node.pager.cut_tail(&node.file(7), 100, move |result| sender.send(result).unwrap());
+        receiver.recv_timeout(super::kernel::TIMEOUT).unwrap().unwrap();
     };
     a.write(7, 0, &[1; PAGE_BYTES]).unwrap();
-    cut(a);
+    truncate(a);
     assert_eq!(b.read(7, 98, 4).unwrap(), [1, 1, 0, 0]);
     a.open(7);
     a.increment(7, 0);
-    cut(a);
+    truncate(a);
     assert_eq!(a.kernel.cached(), 1, "the kernel keeps its copy");
     a.kernel.shrink(7, 0);
-    assert_eq!(b.read(7, 98, 4).unwrap(), [1, 1, 0, 0], "the kernel had bytes behind the cut");
+    assert_eq!(b.read(7, 98, 4).unwrap(), [1, 1, 0, 0], "writeback must not restore the tail");
 }
 
 #[test]
-fn a_cut_ends_when_the_kernel_gets_the_page_anew() {
-    let cluster = Cluster::new(&Setting::default());
+fn rereading_the_tail_page_clears_its_pending_truncation() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.open(7);
     a.increment(7, 0);
-    // The kernel has dropped it, which nobody is told.
+    // The kernel reclaims the page without notifying the daemon.
     a.kernel.shrink(7, 0);
-    a.pages.cut_tail(&a.file(7), 100, |result| result.unwrap());
+    a.pager.cut_tail(&a.file(7), 100, |result| result.unwrap());
     a.kernel.with(7, 0, |bytes| (bytes[200] = 9, true)).unwrap();
     a.kernel.shrink(7, 0);
     assert_eq!(b.read(7, 199, 3).unwrap(), [0, 9, 0]);
 }
 
 #[test]
-fn a_deleted_file_leaves_nothing_behind_on_any_node() {
-    let cluster = Cluster::new(&Setting::default());
+fn deleted_file_leaves_no_state_on_any_node() {
+    let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let used = |node: &super::cluster::Node| node.pages.memory().status().segments_bytes;
+    let used = |node: &super::cluster::Node| node.pager.memory().status().segments_bytes;
     for inode in 100..200 {
         a.write(inode, 0, &[1; 4 * PAGE_BYTES]).unwrap();
         b.read(inode, 0, 4 * PAGE_BYTES).unwrap();
-        a.pages.forget(inode);
-        // Somebody who hasn't heard of it yet asks a home that has.
-        let (tell, told) = std::sync::mpsc::channel();
+        a.pager.forget(inode);
+        // Node b has not seen the deletion and sends a request to a home that has.
+        let (sender, receiver) = crossbeam_channel::unbounded();
         let file = b.file(inode);
-        b.pages.write(&file, 0, b"late".to_vec(), move |result| tell.send(result).unwrap());
-        b.pages.forget(inode);
-        let late = told.recv_timeout(super::kernel::LONG).expect("a late write was never answered");
+        b.pager.write(&file, 0, b"late".to_vec(), move |result| sender.send(result).unwrap());
+        b.pager.forget(inode);
+        let late = receiver.recv_timeout(super::kernel::TIMEOUT).expect("late write timed out");
         assert!(matches!(late, Ok(()) | Err(PageFault::Gone)));
     }
     let few = 64 * PAGE;
-    eventually("the memory comes back", || used(a) < few && used(b) < few);
+    eventually("the memory is freed", || used(a) < few && used(b) < few);
     for node in [a, b] {
-        let pages: usize =
-            node.pages.shards.iter().map(|s| s.lock().engine.as_ref().unwrap().pages().count()).sum();
+        let mut pages = 0;
+        node.shards().for_each_engine(|engine| pages += engine.pages().count());
         assert!(pages < 10, "{pages} pages are still known");
     }
 }

@@ -1,12 +1,12 @@
-//! Several nodes in this process, over TCP, each with a fake kernel: what threads on different nodes read and write, by request and
-//! by mapped pages, is compared with what may be seen.
+//! Tests that run several pagers in one process, connected over TCP. Each has a simulated page cache, so the
+//! tests can mix reads and writes with loads and stores through mappings.
 
 mod basics;
 mod cluster;
 mod handover;
 mod kernel;
-mod many;
 mod membership;
 mod memory;
 mod oracle;
-mod programs;
+mod processes;
+mod stress;

@@ -1,31 +1,31 @@
-//! What may be seen of numbers that only grow: not less than was complete before the look began, not more than was begun
-//! before it ended.
+//! An oracle for concurrent counters. A read must include every increment that completed before it started,
+//! and none that started after it ended.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 #[derive(Default)]
-pub(super) struct Growing {
-    begun: AtomicU64,
-    complete: AtomicU64,
+pub(super) struct CounterOracle {
+    started: AtomicU64,
+    completed: AtomicU64,
 }
 
-impl Growing {
-    /// A change that makes the number one larger.
-    pub(super) fn grow(&self, change: impl FnOnce()) {
-        self.begun.fetch_add(1, Ordering::SeqCst);
+impl CounterOracle {
+    /// Runs `change`, which must increment the counter by one.
+    pub(super) fn increment(&self, change: impl FnOnce()) {
+        self.started.fetch_add(1, Ordering::SeqCst);
         change();
-        self.complete.fetch_add(1, Ordering::SeqCst);
+        self.completed.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(super) fn look(&self, what: &str, look: impl FnOnce() -> u64) -> u64 {
-        let least = self.complete.load(Ordering::SeqCst);
-        let seen = look();
-        let most = self.begun.load(Ordering::SeqCst);
-        assert!((least..=most).contains(&seen), "{what}: saw {seen}, which can only be {least} to {most}");
+    pub(super) fn check_read(&self, what: &str, read: impl FnOnce() -> u64) -> u64 {
+        let min = self.completed.load(Ordering::SeqCst);
+        let seen = read();
+        let max = self.started.load(Ordering::SeqCst);
+        assert!((min..=max).contains(&seen), "{what}: saw {seen}, expected {min} to {max}");
         seen
     }
 
     pub(super) fn total(&self) -> u64 {
-        self.complete.load(Ordering::SeqCst)
+        self.completed.load(Ordering::SeqCst)
     }
 }

@@ -1,0 +1,163 @@
+//! Reserves frames for a request and passes it to its shard, or parks it until reclaim frees memory.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use scios::Nanos;
+use scios::memory::Memory;
+use scios::verbs::Fabric;
+
+use crate::coherence::{Engine, Mode, PageId};
+use crate::pager::error::PageFault;
+use crate::pager::file::{File, Run};
+use crate::pager::memory::{FreeMemory, ReclaimQueue, watermarks};
+use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
+use crate::pager::shard::{DeferredActions, Shards, shard_of};
+
+pub(crate) struct Admission {
+    shards: Arc<Shards>,
+    memory: Arc<Memory>,
+    free: Arc<FreeMemory>,
+    queue: Arc<ReclaimQueue>,
+    clock: Arc<dyn Fabric>,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        shards: &Arc<Shards>,
+        memory: &Arc<Memory>,
+        free: &Arc<FreeMemory>,
+        queue: &Arc<ReclaimQueue>,
+        clock: &Arc<dyn Fabric>,
+    ) -> Self {
+        Self {
+            shards: Arc::clone(shards),
+            memory: Arc::clone(memory),
+            free: Arc::clone(free),
+            queue: Arc::clone(queue),
+            clock: Arc::clone(clock),
+        }
+    }
+
+    /// Submits one run of an access. Pages from the first that has no frame onwards are parked.
+    pub(crate) fn submit_access(&self, access: &Arc<Access>, run: Run, deferred: &mut DeferredActions) {
+        let (file, mode) = (&access.file, access.admission_mode);
+        // Reads may use all free memory, so they can skip the per-page check.
+        let pages = if access.mode == Mode::Read && file.memory().try_populate_run(run.frames()) {
+            run.pages
+        } else {
+            run.iter().take_while(|page| self.reserve_frame(file, *page, mode)).count() as u16
+        };
+        let admitted = Run { pages, ..run };
+        self.shards.with_run(admitted, deferred, |shard| shard.start_access(access, admitted));
+        for PageId { index, .. } in run.iter().skip(pages.into()) {
+            let (page, _) = file.chunk(index, index);
+            self.park(
+                page,
+                mode,
+                access.started_at,
+                PageRequest::Access(Arc::clone(access), index),
+                deferred,
+            );
+        }
+    }
+
+    /// Submits one page of an access again, under the file's current layout.
+    pub(super) fn resubmit_access(&self, access: &Arc<Access>, index: u32, deferred: &mut DeferredActions) {
+        let (page, _) = access.file.chunk(index, index);
+        self.submit_access(access, Run::single(page), deferred);
+    }
+
+    pub(crate) fn submit_cache_fault(&self, fault: CacheFault, deferred: &mut DeferredActions) {
+        let (page, _) = fault.file.chunk(fault.page, fault.page);
+        let mode = fault.mode();
+        if self.reserve_frame(&fault.file, page, mode) {
+            self.shards.with_run(Run::single(page), deferred, |shard| shard.start_cache_fault(page, fault));
+        } else {
+            self.park(page, mode, self.to_instant(fault.started_at), PageRequest::Cache(fault), deferred);
+        }
+    }
+
+    pub(crate) fn submit_process_fault(&self, fault: ProcessFault, deferred: &mut DeferredActions) {
+        let (page, _) = fault.file.chunk(fault.range.page, fault.range.page);
+        let (memory, index) = (fault.file.memory(), u64::from(fault.range.page));
+        let fits = (!self.is_blocked_by_reserve(page, fault.mode) || memory.is_resident(index))
+            && memory.populate(index).is_ok();
+        if fits {
+            self.shards.with_run(Run::single(page), deferred, |shard| shard.start_process_fault(page, fault));
+        } else {
+            self.park(
+                page,
+                fault.mode,
+                self.to_instant(fault.started_at),
+                PageRequest::Process(fault),
+                deferred,
+            );
+        }
+    }
+
+    /// Retries a parked request after memory was freed.
+    pub(crate) fn resume(&self, request: PageRequest, deferred: &mut DeferredActions) {
+        match request {
+            PageRequest::Access(access, index) => self.resubmit_access(&access, index, deferred),
+            PageRequest::Cache(fault) => self.submit_cache_fault(fault, deferred),
+            PageRequest::Process(fault) => self.submit_process_fault(fault, deferred),
+        }
+    }
+
+    /// Fails a parked request for which no memory could be freed.
+    pub(crate) fn reject(&self, request: PageRequest, deferred: &mut DeferredActions) {
+        match request {
+            // A read by another thread may have allocated the frame in the meantime.
+            PageRequest::Process(fault) if fault.file.memory().is_resident(fault.range.page.into()) => {
+                self.submit_process_fault(fault, deferred);
+            }
+            request => deferred.fail(request, PageFault::Full),
+        }
+    }
+
+    /// Returns whether there is enough memory to fetch pages speculatively.
+    pub(crate) fn allows_prefetch(&self) -> bool {
+        !self.queue.is_under_pressure() && !watermarks::only_reserve_left(&self.memory)
+    }
+
+    /// Returns whether a request would need the read reserve but may not use it. A write may borrow from the
+    /// reserve if the page can be evicted to a remote home.
+    pub(crate) fn is_blocked_by_reserve(&self, page: PageId, mode: Mode) -> bool {
+        if mode == Mode::Read || !watermarks::only_reserve_left(&self.memory) {
+            return false;
+        }
+        let is_evictable = |engine: &Engine| match engine.home(page) {
+            Some(home) => home != engine.me() && self.free.has_room(home.0),
+            None => self.free.others_have_room(engine.me().0),
+        };
+        watermarks::is_critical(&self.memory)
+            || self.shards.inspect(shard_of(page), is_evictable) == Some(false)
+    }
+
+    fn reserve_frame(&self, file: &File, page: PageId, mode: Mode) -> bool {
+        let is_charged = |engine: &Engine| watermarks::is_already_charged(file, engine, page);
+        (!self.is_blocked_by_reserve(page, mode)
+            || self.shards.inspect(shard_of(page), is_charged) == Some(true))
+            && file.memory().populate(page.index.into()).is_ok()
+    }
+
+    fn park(
+        &self,
+        page: PageId,
+        mode: Mode,
+        started_at: Instant,
+        request: PageRequest,
+        deferred: &mut DeferredActions,
+    ) {
+        if let Some(rejected) = self.queue.park(page, mode, started_at, request) {
+            deferred.fail(rejected, PageFault::Full);
+        }
+    }
+
+    /// Converts a past time on the fabric's clock.
+    fn to_instant(&self, time: Nanos) -> Instant {
+        let now = Instant::now();
+        now.checked_sub(self.clock.now().since(time)).unwrap_or(now)
+    }
+}

@@ -1,0 +1,133 @@
+//! Revokes pages from the kernel page cache, with no shard lock held.
+//!
+//! The thread that needs a revocation normally performs it inline, which saves a wakeup. An invalidation
+//! blocks until a FUSE worker has handled the resulting writeback, so one worker must always stay free.
+//! Workers therefore need a permit to block, and there is one permit fewer than there are workers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+use scios::limits::PAGE_BYTES;
+use smallvec::SmallVec;
+
+use crate::coherence::PageId;
+use crate::pager::file::{File, Files, Run, coalesce, inode_of};
+use crate::pager::host::{ForKernel, KernelCache};
+use crate::pager::metrics::Metrics;
+use crate::pager::shard::{DeferredActions, Shards};
+
+/// Bounds the delay if `wait_for_progress` misses a notification.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+struct Permit<'a>(&'a AtomicUsize);
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_add(1, Ordering::AcqRel);
+    }
+}
+
+pub(crate) struct CacheRevoker {
+    shards: Arc<Shards>,
+    files: Arc<Files>,
+    cache: Arc<dyn KernelCache>,
+    metrics: Arc<Metrics>,
+    permits: AtomicUsize,
+    progress: (Mutex<()>, Condvar),
+}
+
+impl CacheRevoker {
+    pub(crate) fn new(
+        shards: &Arc<Shards>,
+        files: &Arc<Files>,
+        cache: &Arc<dyn KernelCache>,
+        metrics: &Arc<Metrics>,
+    ) -> Self {
+        Self {
+            shards: Arc::clone(shards),
+            files: Arc::clone(files),
+            cache: Arc::clone(cache),
+            metrics: Arc::clone(metrics),
+            permits: AtomicUsize::new(cache.workers().saturating_sub(1)),
+            progress: Default::default(),
+        }
+    }
+
+    pub(super) fn on_fuse_worker(&self) -> bool {
+        self.cache.is_worker()
+    }
+
+    fn try_acquire_permit(&self) -> Option<Permit<'_>> {
+        let decrement = |permits: usize| permits.checked_sub(1);
+        self.permits
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, decrement)
+            .ok()
+            .map(|_| Permit(&self.permits))
+    }
+
+    /// Revokes a claimed run if this thread may block on the kernel. Returns whether it did.
+    pub(super) fn try_revoke_inline(
+        &self,
+        run: Run,
+        file: Option<Arc<File>>,
+        deferred: &mut DeferredActions,
+    ) -> bool {
+        let is_worker = self.cache.is_worker();
+        let permit = if is_worker { self.try_acquire_permit() } else { None };
+        if is_worker && permit.is_none() {
+            return false;
+        }
+        let Some(file) = file.or_else(|| self.files.get(inode_of(run.first))) else { return false };
+        file.try_revoke_inline(|| self.revoke_in_file(run, Some(&file), deferred))
+    }
+
+    /// Invalidates a claimed run until the kernel holds none of it, then reports that to the engine.
+    pub(super) fn revoke(&self, run: Run, deferred: &mut DeferredActions) {
+        self.revoke_in_file(run, self.files.get(inode_of(run.first)).as_ref(), deferred);
+    }
+
+    fn revoke_in_file(&self, run: Run, file: Option<&Arc<File>>, deferred: &mut DeferredActions) {
+        self.metrics.pages_revoked.add(u64::from(run.pages));
+        loop {
+            // Leave stale pages to the truncating thread. The kernel may be blocked reading their successors.
+            let is_current = |page: &PageId| file.is_none_or(|file| file.is_current(*page));
+            for part in coalesce(run.iter().filter(is_current).collect::<SmallVec<[_; 2]>>()) {
+                self.invalidate(part, file);
+            }
+            if self.shards.with_run(run, deferred, |shard| shard.finish_invalidation(run, file)) {
+                break;
+            }
+        }
+        self.progress.1.notify_all();
+    }
+
+    /// Makes the kernel write back and drop a run. The kernel may reread it immediately.
+    pub(super) fn invalidate(&self, run: Run, file: Option<&Arc<File>>) {
+        let (offset, bytes) = (u64::from(run.first.index), u64::from(run.pages));
+        let [offset, bytes] = [offset, bytes].map(|pages| pages * PAGE_BYTES as u64);
+        match file.filter(|file| file.has_writers()) {
+            Some(file) => self.cache.take_pages(file, offset, bytes),
+            None => self.cache.drop_pages(inode_of(run.first), offset, bytes),
+        }
+    }
+
+    /// Blocks briefly, or until another thread finishes a revocation.
+    pub(super) fn wait_for_progress(&self) {
+        self.progress.1.wait_for(&mut self.progress.0.lock(), POLL_INTERVAL);
+    }
+
+    /// Stores the pages returned by `grant` in the page cache, if this thread may block on the kernel.
+    ///
+    /// Like an invalidation, this waits for pending READs of the pages and needs a permit. A receive thread
+    /// never prefills, because such a READ may depend on a message that it has yet to receive.
+    pub(crate) fn try_prefill(&self, file: &File, mut grant: impl FnMut() -> Option<ForKernel>) {
+        if !self.cache.is_worker() {
+            return self.cache.leave_to_workers();
+        }
+        if let Some(_permit) = self.try_acquire_permit() {
+            file.try_revoke_inline(|| self.cache.give(file.inode(), &mut grant));
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The errors with which a page request can fail.
+
+use thiserror::Error;
+
+use crate::coherence::PageError;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+// RENAME: PagerError
+pub enum PageFault {
+    #[error("the page was lost with the nodes that held it; overwrite the whole page or truncate the file")]
+    Lost,
+    #[error("too many requests are waiting for this page; retry")]
+    Busy,
+    #[error("the cluster's memory is full; delete files, or add a node or memory")]
+    Full,
+    #[error("this node's membership ended before the request completed; retry")]
+    // RENAME: MembershipEnded
+    Ended,
+    #[error("the file was deleted")]
+    // RENAME: Deleted
+    Gone,
+    #[error("the request is too large or exceeds the maximum file size")]
+    Range,
+    #[error("failed to create a memfd for the file; raise the open file limit")]
+    // RENAME: NoMemfd
+    Memory,
+}
+
+impl From<PageError> for PageFault {
+    fn from(error: PageError) -> Self {
+        match error {
+            PageError::Lost => Self::Lost,
+            PageError::Busy => Self::Busy,
+        }
+    }
+}

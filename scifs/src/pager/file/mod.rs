@@ -1,0 +1,16 @@
+//! Per-file state, and the mapping from file offsets to coherence pages.
+
+mod layout;
+mod mru;
+mod readahead;
+mod run;
+mod state;
+mod table;
+
+pub use layout::{Layout, Piece};
+pub(super) use layout::{generation_of, inode_of, segment, segments};
+pub(crate) use mru::Recent;
+pub(super) use run::{Run, coalesce, message_runs};
+pub(super) use state::{FILE_PAGES, Frames, page_range};
+pub use state::{File, Runs};
+pub use table::Files;

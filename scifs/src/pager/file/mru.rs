@@ -1,0 +1,52 @@
+//! A short list in most-recently-used order.
+
+/// The number of sequential streams tracked per file or process. Each thread may scan its own range.
+const CAPACITY: usize = 16;
+
+#[derive(Clone, Debug)]
+// RENAME: MruList
+pub(crate) struct Recent<T>(Vec<T>);
+
+impl<T> Default for Recent<T> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<T> Recent<T> {
+    /// Moves the most recent matching entry to the front and returns it.
+    pub(crate) fn find(&mut self, matches: impl Fn(&T) -> bool) -> Option<&mut T> {
+        let at = self.0.iter().position(matches)?;
+        self.0.get_mut(..=at)?.rotate_right(1);
+        self.0.first_mut()
+    }
+
+    /// Inserts at the front, evicting the least recently used entry if the list is full.
+    pub(crate) fn put(&mut self, new: T) {
+        if self.0.len() == CAPACITY {
+            self.0.pop();
+        }
+        self.0.insert(0, new);
+    }
+
+    pub(crate) fn first(&self) -> Option<&T> {
+        self.0.first()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn least_recently_used_entry_is_evicted() {
+        let mut recent = Recent::default();
+        (0..CAPACITY).for_each(|n| recent.put(n));
+        assert_eq!(recent.find(|n| *n == 0), Some(&mut 0));
+        recent.put(CAPACITY);
+        assert_eq!(recent.first(), Some(&CAPACITY));
+        assert_eq!(recent.find(|n| *n == 1), None);
+        assert_eq!(recent.find(|n| *n == 0), Some(&mut 0));
+        assert_eq!(recent.0.len(), CAPACITY);
+    }
+}

@@ -1,0 +1,10 @@
+//! The traits that the pager needs from the rest of the daemon.
+
+mod kernel_cache;
+mod membership;
+mod processes;
+
+pub use kernel_cache::{ForKernel, KernelCache};
+pub use membership::{Membership, NodeMember, NodeView};
+pub(super) use processes::NoProcesses;
+pub use processes::Programs;

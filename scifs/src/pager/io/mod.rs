@@ -1,0 +1,10 @@
+//! The entry points for local requests: reads, writes, page faults, prefetch hints and truncation.
+
+mod buffer_pool;
+mod prefetch;
+mod requests;
+pub(super) mod truncate;
+
+pub use prefetch::Later;
+pub(super) use prefetch::prefetch;
+pub(super) use requests::PageIo;

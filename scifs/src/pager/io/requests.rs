@@ -1,0 +1,246 @@
+//! Starts reads, writes and page faults once the gate admits them, and triggers readahead for them.
+
+use std::sync::Arc;
+
+use scios::Nanos;
+use scios::limits::PAGE_BYTES;
+use scios::memory::Memory;
+
+use super::buffer_pool::BufferPool;
+use crate::coherence::limits::RUN_PAGES_MAX;
+use crate::coherence::{MapperId, Mode};
+use crate::pager::dispatch::{Admission, CacheRevoker, Dispatcher};
+use crate::pager::error::PageFault;
+use crate::pager::file::{File, Run, page_range, segments};
+use crate::pager::host::ForKernel;
+use crate::pager::limits::{ACCESS_PAGES_MAX, PREFILL_PAGES_MAX, READAHEAD_WRITE_PAGES_MAX};
+use crate::pager::membership::Gate;
+use crate::pager::request::{Access, AccessDone, Begun, CacheFault, ProcessFault};
+use crate::pager::shard::{DeferredActions, shard_of};
+
+/// How readahead for a writer treats pages that are known to be holes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Holes {
+    Fetch,
+    /// Writing to a local hole needs no round trip, so fetching it early would only use memory.
+    Stop,
+}
+
+pub(crate) struct PageIo {
+    gate: Arc<Gate>,
+    dispatcher: Arc<Dispatcher>,
+    admission: Arc<Admission>,
+    cache: Arc<CacheRevoker>,
+    memory: Arc<Memory>,
+    buffers: BufferPool,
+}
+
+impl PageIo {
+    pub(crate) fn new(
+        gate: &Arc<Gate>,
+        dispatcher: &Arc<Dispatcher>,
+        admission: &Arc<Admission>,
+        cache: &Arc<CacheRevoker>,
+        memory: &Arc<Memory>,
+    ) -> Self {
+        Self {
+            gate: Arc::clone(gate),
+            dispatcher: Arc::clone(dispatcher),
+            admission: Arc::clone(admission),
+            cache: Arc::clone(cache),
+            memory: Arc::clone(memory),
+            buffers: BufferPool::default(),
+        }
+    }
+
+    /// Runs `request` as soon as the gate admits it, or with `None` if it times out there.
+    fn when_admitted(self: &Arc<Self>, now: Nanos, request: impl FnOnce(Option<&Self>) + Send + 'static) {
+        if self.gate.admits(now) {
+            return request(Some(self));
+        }
+        let this = Arc::clone(self);
+        self.gate.hold(Box::new(move |admitted| request(admitted.then_some(&this))));
+    }
+
+    /// Counts a new writer. The first one revokes the read-only pages in the page cache.
+    pub(crate) fn begin_writing(&self, file: &File) {
+        let read_only = |mapper, mode| mapper == MapperId::FILE && mode == Mode::Read;
+        file.add_writer(|| self.dispatcher.revoke_matching(segments(file.inode()), read_only));
+    }
+
+    pub(crate) fn read(self: &Arc<Self>, file: &Arc<File>, offset: u64, bytes: usize, done: AccessDone) {
+        self.access(file, (Mode::Read, Mode::Read), offset, self.buffers.take(bytes), done);
+    }
+
+    pub(crate) fn recycle(&self, buffer: Vec<u8>) {
+        self.buffers.recycle(buffer);
+    }
+
+    /// Starts a direct read or write. Returns `None` if it completed without touching any page.
+    pub(crate) fn access(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        (mode, admission_mode): (Mode, Mode),
+        offset: u64,
+        bytes: Vec<u8>,
+        done: AccessDone,
+    ) -> Option<Begun> {
+        if bytes.is_empty() {
+            done(Ok(()), bytes);
+            return None;
+        }
+        let range = page_range(offset, bytes.len() as u64);
+        let range = range.filter(|(first, last)| u64::from(last - first) < ACCESS_PAGES_MAX);
+        let Some((first, last)) = range else {
+            done(Err(PageFault::Range), bytes);
+            return None;
+        };
+        let pages = last - first + 1;
+        let access = Access::new(file, (mode, admission_mode), offset, bytes, pages, done);
+        // A partial first page was counted by the previous access. This keeps a stream sequential when the
+        // kernel splits a large read in the middle of a page.
+        let counted = u32::from(!offset.is_multiple_of(PAGE_BYTES as u64));
+        // A large write requests all its pages at once and rarely needs their old contents.
+        let benefits = mode == Mode::Read || pages <= READAHEAD_WRITE_PAGES_MAX;
+        let readahead = if benefits && pages > counted {
+            file.readahead().on_read(first + counted, pages - counted)
+        } else {
+            None
+        };
+        let handle = Begun(Arc::clone(&access));
+        self.when_admitted(self.gate.now(), move |this| match this {
+            Some(this) => this.submit(&access, first, last),
+            None => access.abort(),
+        });
+        self.read_ahead(file, readahead, mode, Holes::Stop);
+        Some(handle)
+    }
+
+    pub(super) fn submit(&self, access: &Arc<Access>, first: u32, last: u32) {
+        self.dispatcher.run(|deferred| {
+            let mut next = Some(first);
+            while let Some(run) = next_batch(&access.file, next, last) {
+                self.admission.submit_access(access, run, deferred);
+                next = run.first.index.checked_add(run.pages.into());
+            }
+            deferred.finish_part(access);
+        });
+    }
+
+    pub(crate) fn cache_fault(self: &Arc<Self>, fault: CacheFault) {
+        let Some(fault) = self.bypass_closed_gate(fault) else { return };
+        let (readahead, window) = {
+            let mut state = fault.file.readahead();
+            (state.on_read(fault.page, 1), state.window())
+        };
+        self.when_admitted(fault.started_at, move |this| {
+            let Some(this) = this else { return (fault.done)(Err(PageFault::Ended)) };
+            if window > 0 {
+                // The reply wakes the process, so prepare the pages that it will touch next before replying.
+                this.read_ahead(&fault.file, readahead, fault.mode(), Holes::Fetch);
+                this.prefill(&fault.file, fault.page, window);
+            }
+            this.dispatcher.run(|deferred| this.admission.submit_cache_fault(fault, deferred));
+        });
+    }
+
+    /// Serves a reread of an already granted page even without a lease. It reveals nothing new, and an
+    /// invalidation may be blocked on it. Returns the fault if it must go through the gate.
+    fn bypass_closed_gate(&self, fault: CacheFault) -> Option<CacheFault> {
+        if self.gate.admits(fault.started_at) {
+            return Some(fault);
+        }
+        let (page, _) = fault.file.chunk(fault.page, fault.page);
+        self.dispatcher.with_shard(shard_of(page), |shard| {
+            if !shard.is_cached(page, Mode::Read) {
+                return Some(fault);
+            }
+            shard.complete_cache_fault(page, fault);
+            None
+        })
+    }
+
+    pub(crate) fn process_fault(self: &Arc<Self>, fault: ProcessFault) {
+        let (file, mode) = (Arc::clone(&fault.file), fault.mode);
+        let readahead = file.readahead().on_read(fault.range.page, 1);
+        self.when_admitted(fault.started_at, move |this| match this {
+            Some(this) => {
+                this.dispatcher.run(|deferred| this.admission.submit_process_fault(fault, deferred))
+            }
+            None => (fault.done)(Err(PageFault::Ended)),
+        });
+        self.read_ahead(&file, readahead, mode, Holes::Fetch);
+    }
+
+    pub(super) fn may_prefetch(&self) -> bool {
+        self.gate.is_open() && self.admission.allows_prefetch()
+    }
+
+    /// Requests a readahead range, given as first page and length, as far as free memory allows.
+    fn read_ahead(&self, file: &File, range: Option<(u32, u32)>, mode: Mode, holes: Holes) {
+        let Some((first, pages)) = range else { return };
+        if !self.may_prefetch() {
+            return;
+        }
+        let last = first.saturating_add(pages - 1).min(file.last_page());
+        let shards = self.dispatcher.shards();
+        self.dispatcher.run(|deferred| {
+            let mut next = Some(first);
+            while let Some(mut run) = next_batch(file, next, last) {
+                if mode == Mode::Write && holes == Holes::Stop {
+                    run.pages = shards.with(shard_of(run.first), deferred, |shard| {
+                        shard.leading_data_pages(run.first, run.pages.into()) as u16
+                    });
+                }
+                if run.pages == 0 || !file.memory().try_populate_run(run.frames()) {
+                    break;
+                }
+                shards.with_run(run, deferred, |shard| shard.read_ahead(run, mode));
+                next = run.first.index.checked_add(run.pages.into());
+            }
+        });
+    }
+
+    /// Stores up to `pages` local pages after `page` in the page cache, saving a sequential reader one READ
+    /// each. Files with local writers are skipped, because their cached pages must be held exclusively.
+    fn prefill(&self, file: &File, page: u32, pages: u32) {
+        if !file.has_writers() {
+            self.dispatcher.run(|deferred| {
+                self.cache.try_prefill(file, || self.grant_prefill(file, page, pages, deferred));
+            });
+        }
+    }
+
+    fn grant_prefill(
+        &self,
+        file: &File,
+        page: u32,
+        pages: u32,
+        deferred: &mut DeferredActions,
+    ) -> Option<ForKernel> {
+        // Storing a partial last page would extend the kernel's `i_size`.
+        let whole_pages = u32::try_from(file.size() / PAGE_BYTES as u64).unwrap_or(u32::MAX);
+        let last = page.saturating_add(pages.min(PREFILL_PAGES_MAX)).min(whole_pages.checked_sub(1)?);
+        let first = page.checked_add(1).filter(|first| *first <= last)?;
+        let (first, count) = file.chunk(first, last);
+        // A concurrent truncation must not let another page reuse the frames while the kernel copies them.
+        let pin = self.memory.hold();
+        let (granted, frames) = self.dispatcher.shards().with(shard_of(first), deferred, |shard| {
+            if self.gate.is_open() { shard.grant_prefill(file, first, count) } else { None }
+        })?;
+        file.readahead().on_mapped(page, granted + 1);
+        Some(ForKernel {
+            offset: u64::from(first.index) * PAGE_BYTES as u64,
+            frames: frames.into_vec(),
+            _pin: pin,
+        })
+    }
+}
+
+/// Returns the run at `next` to process under one shard lock, or `None` beyond `last`. Its length is capped
+/// to limit the lock hold time.
+fn next_batch(file: &File, next: Option<u32>, last: u32) -> Option<Run> {
+    let index = next.filter(|index| *index <= last)?;
+    let (first, pages) = file.chunk(index, last.min(index.saturating_add(u32::from(RUN_PAGES_MAX) - 1)));
+    Some(Run { first, pages: pages as u16 })
+}

@@ -1,0 +1,88 @@
+//! Discards page state after a truncation, hole punch or deletion.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use scios::limits::PAGE_BYTES;
+
+use crate::coherence::{Mode, PageId, SegmentId};
+use crate::pager::dispatch::Dispatcher;
+use crate::pager::error::PageFault;
+use crate::pager::file::{File, Files, Layout, page_range, segment, segments};
+use crate::pager::limits::SHARDS;
+use crate::pager::shard::{DeferredActions, Shards, shard_of};
+
+/// Installs the layout and size that a file has as of Raft log index `index`.
+pub(crate) fn apply_layout(
+    dispatcher: &Arc<Dispatcher>,
+    file: &File,
+    layout: &Layout,
+    (index, size): (u64, u64),
+) {
+    // Shrink before the layout changes and grow after it, so that a write to a range that was truncated and
+    // extended again always lands in the new generation.
+    if size < file.size() {
+        file.resize(index, size);
+    }
+    let (before, changes) = file.relayout(layout);
+    file.resize(index, size);
+    if changes.is_empty() {
+        return;
+    }
+    let (mut dropped, mut truncated) = (Vec::new(), Vec::new());
+    for piece in before.pieces() {
+        let segment = segment(file.inode(), piece.generation);
+        let page = |index| PageId { segment, index };
+        if layout.has(piece.generation) {
+            truncated.extend(changes.iter().map(|(first, last)| page(*first)..=page(*last)));
+        } else {
+            dropped.push(segment..=segment);
+        }
+    }
+    discard(dispatcher, &dropped, &truncated);
+}
+
+/// Forgets the `dropped` segments, and retries the requests for them and for the `truncated` pages.
+pub(crate) fn discard(
+    dispatcher: &Arc<Dispatcher>,
+    dropped: &[RangeInclusive<SegmentId>],
+    truncated: &[RangeInclusive<PageId>],
+) {
+    dispatcher.with_each_shard(|shard| {
+        dropped.iter().for_each(|segments| shard.forget(segments.clone(), None));
+        truncated.iter().for_each(|pages| shard.retry_truncated(pages.clone()));
+    });
+}
+
+/// Fails the requests for a deleted file and frees its frames.
+pub(crate) fn delete(dispatcher: &Arc<Dispatcher>, files: &Files, inode: u64) {
+    let file = files.remove(inode);
+    file.iter().for_each(|file| file.mark_deleted());
+    dispatcher.run(|deferred| {
+        for index in 0..SHARDS {
+            dispatcher
+                .shards()
+                .with(index, deferred, |shard| shard.forget(segments(inode), Some(PageFault::Gone)));
+        }
+        // Do not wait for the last reference to be dropped, or the next write could still find memory full.
+        file.iter().for_each(|file| file.reset());
+    });
+}
+
+/// Zeroes the page tail at `offset` in place if the page cache holds the page writable, since the kernel will
+/// not release it during a truncation. Returns the number of bytes that the caller must still zero.
+pub(crate) fn zero_cached_tail(shards: &Shards, file: &File, offset: u64) -> usize {
+    let from = (offset % PAGE_BYTES as u64) as usize;
+    let Some((index, _)) = page_range(offset, 1).filter(|_| from > 0) else {
+        return 0;
+    };
+    let page = file.page(index);
+    shards.with(shard_of(page), &mut DeferredActions::default(), |shard| {
+        if shard.is_cached(page, Mode::Write) && file.zero_tail(page, offset) {
+            file.set_tail_truncation(offset);
+            0
+        } else {
+            PAGE_BYTES - from
+        }
+    })
+}

@@ -1,0 +1,112 @@
+//! Follows this node's membership: view changes, lease loss, leaving and shutdown.
+
+mod gate;
+mod handover;
+mod watchdog;
+
+use std::sync::Arc;
+
+use scios::Nanos;
+use scios::limits::PAGE_BYTES;
+
+pub(super) use self::gate::Gate;
+pub(super) use self::handover::Handover;
+pub(super) use self::watchdog::StallWatchdog;
+use crate::coherence::{Config, MemberNo};
+use crate::pager::dispatch::{BackgroundThread, Dispatcher};
+use crate::pager::file::{FILE_PAGES, Files};
+use crate::pager::host::{KernelCache, NodeView};
+use crate::pager::limits::SHARDS;
+use crate::pager::memory::ReclaimQueue;
+use crate::pager::net::Peers;
+
+/// Applies membership events to the gate, the links and the shards, in the required order.
+pub(super) struct Lifecycle {
+    gate: Arc<Gate>,
+    dispatcher: Arc<Dispatcher>,
+    peers: Arc<Peers>,
+    reclaim: Arc<ReclaimQueue>,
+    cache: Arc<dyn KernelCache>,
+    engine_config: Arc<Config>,
+    isolation_thread: BackgroundThread,
+}
+
+impl Lifecycle {
+    pub(super) fn new(
+        gate: &Arc<Gate>,
+        dispatcher: &Arc<Dispatcher>,
+        peers: &Arc<Peers>,
+        reclaim: &Arc<ReclaimQueue>,
+        cache: &Arc<dyn KernelCache>,
+        engine_config: &Arc<Config>,
+    ) -> Self {
+        Self {
+            gate: Arc::clone(gate),
+            dispatcher: Arc::clone(dispatcher),
+            peers: Arc::clone(peers),
+            reclaim: Arc::clone(reclaim),
+            cache: Arc::clone(cache),
+            engine_config: Arc::clone(engine_config),
+            isolation_thread: BackgroundThread::start("isolation"),
+        }
+    }
+
+    pub(super) fn apply_view(&self, view: &NodeView) {
+        let Some(me) = view.number_of(self.peers.local_id()) else { return };
+        let roster = self.peers.apply_view(view);
+        let (view, shards) = (view.to_engine(), self.dispatcher.shards());
+        self.dispatcher.run(|deferred| {
+            for index in 0..SHARDS {
+                shards.with(index, deferred, |shard| {
+                    shard.apply_view(MemberNo(me), view.clone(), &roster, &self.engine_config);
+                });
+                shards.with(index, deferred, |shard| shard.replay_early_messages());
+            }
+        });
+        self.gate.on_joined();
+    }
+
+    /// Closes the gate and revokes all pages in the background.
+    pub(super) fn isolate(&self) {
+        self.gate.close();
+        let dispatcher = Arc::clone(&self.dispatcher);
+        self.isolation_thread.execute(move || dispatcher.revoke_all());
+    }
+
+    /// Resumes the held requests if the lease is back, and fails all requests if it has been gone too long.
+    /// Pages that were already requested may still arrive, and are then stored as usual.
+    pub(super) fn tick(&self, now: Nanos) {
+        self.gate.resume_held();
+        if !self.gate.expire_held(now) {
+            return;
+        }
+        self.dispatcher.run(|deferred| {
+            let time_out =
+                |index| self.dispatcher.shards().with(index, deferred, |shard| shard.time_out_requests());
+            let accesses: Vec<_> = (0..SHARDS).flat_map(time_out).collect();
+            accesses.iter().for_each(|access| access.abort());
+        });
+    }
+
+    /// Drops the engines and fails all requests. Later calls do nothing.
+    pub(super) fn end(&self) {
+        if !self.gate.end() {
+            return;
+        }
+        self.dispatcher.with_each_shard(|shard| shard.shut_down());
+        self.gate.resume_held();
+        self.reclaim.stop();
+        self.dispatcher.stop_timers();
+    }
+
+    /// Ends the membership, empties the page cache and frees all frames.
+    pub(super) fn wipe(&self, files: &Files) {
+        self.end();
+        for file in files.all() {
+            self.cache.drop_pages(file.inode(), 0, FILE_PAGES * PAGE_BYTES as u64);
+            file.reset();
+        }
+        self.dispatcher.stop_threads();
+        self.isolation_thread.stop();
+    }
+}

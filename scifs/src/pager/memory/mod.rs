@@ -1,0 +1,9 @@
+//! Memory pressure on this node and across the cluster. The eviction itself is in `pager::reclaim`.
+
+mod placement;
+mod queue;
+pub(super) mod watermarks;
+
+pub(super) use placement::FirstTouchPlacement;
+pub use placement::FreeMemory;
+pub(super) use queue::{Parked, Progress, ReclaimQueue};

@@ -1,0 +1,188 @@
+//! Estimates the free memory of each member and chooses the home of new extents.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use scios::limits::PAGE_BYTES;
+
+use super::watermarks::read_reserve;
+use crate::coherence::limits::EXTENT_PAGES;
+use crate::coherence::{ExtentId, MemberNo, Placement};
+
+/// The free memory that each member announced, and the bytes assigned to it since.
+#[derive(Debug, Default)]
+pub struct FreeMemory(Mutex<FxHashMap<u32, Estimate>>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Estimate {
+    /// The member's memory budget, or 0 if unknown.
+    budget: u64,
+    announced: u64,
+    /// Bytes assigned in each recent announcement interval, newest first. `announced` may not reflect them
+    /// yet.
+    assigned: [u64; ANNOUNCEMENT_LAG],
+}
+
+/// The number of intervals by which an announcement can lag, since the leader relays them periodically.
+const ANNOUNCEMENT_LAG: usize = 4;
+
+impl Estimate {
+    /// Returns a lower bound on the free bytes. It is negative if the member is overcommitted.
+    fn min_free(&self) -> i128 {
+        i128::from(self.announced) - self.assigned.iter().map(|assigned| i128::from(*assigned)).sum::<i128>()
+    }
+
+    /// Returns an upper bound, which assumes that the last announcement reflects all earlier assignments.
+    fn max_free(&self) -> i128 {
+        i128::from(self.announced) - i128::from(self.assigned[0])
+    }
+
+    /// Returns whether a new extent is certain to fit without using the read reserve.
+    fn can_become_home(&self) -> bool {
+        self.min_free() >= i128::from(read_reserve(self.budget)) + HEADROOM_BYTES_MIN
+    }
+
+    fn fits_extent(&self) -> bool {
+        self.announced >= read_reserve(self.budget) + EXTENT_BYTES
+    }
+}
+
+impl FreeMemory {
+    /// Records a member's announcement.
+    pub fn set(&self, member: u32, free_bytes: u64) {
+        let mut members = self.0.lock();
+        let free = members.entry(member).or_default();
+        free.announced = free_bytes;
+        free.assigned.rotate_right(1);
+        free.assigned[0] = 0;
+    }
+
+    /// Records a member's budget, which counts as free until its first announcement.
+    // RENAME: add_member
+    pub fn begin(&self, member: u32, memory_bytes: u64) {
+        let all = Estimate { budget: memory_bytes, announced: memory_bytes, ..Estimate::default() };
+        self.0.lock().entry(member).or_insert(all).budget = memory_bytes;
+    }
+
+    /// Returns whether a member last reported room for an extent.
+    pub(in crate::pager) fn has_room(&self, member: u32) -> bool {
+        self.0.lock().get(&member).is_some_and(Estimate::fits_extent)
+    }
+
+    pub(in crate::pager) fn others_have_room(&self, me: u32) -> bool {
+        self.0.lock().iter().any(|(member, free)| *member != me && free.fits_extent())
+    }
+
+    /// Returns whether a member last reported that it was using its read reserve.
+    pub(in crate::pager) fn is_full(&self, member: MemberNo) -> bool {
+        self.0.lock().get(&member.0).is_some_and(|free| free.announced < read_reserve(free.budget))
+    }
+
+    /// Assigns `bytes` of evicted pages to the peer with the most free memory, if they fit there.
+    pub(in crate::pager) fn assign_spill(&self, me: MemberNo, bytes: u64) -> Option<MemberNo> {
+        let mut members = self.0.lock();
+        let others = members.iter_mut().filter(|(member, _)| **member != me.0);
+        let (member, free) = others.max_by_key(|(member, free)| (free.max_free(), **member))?;
+        let room = free.max_free() - i128::from(read_reserve(free.budget));
+        if room < i128::from(bytes) {
+            return None;
+        }
+        free.assigned[0] = free.assigned[0].saturating_add(bytes);
+        Some(MemberNo(*member))
+    }
+
+    /// Returns a member's announced free memory, or `u64::MAX` if there is none yet.
+    pub(in crate::pager) fn announced(&self, member: MemberNo) -> u64 {
+        self.0.lock().get(&member.0).map_or(u64::MAX, |free| free.announced)
+    }
+
+    // RENAME: remove_member
+    pub fn forget(&self, member: u32) {
+        self.0.lock().remove(&member);
+    }
+}
+
+/// Homes an extent on the first member to touch it. If that member is short of memory, picks the one with the
+/// most free memory, so that the pages can be evicted there.
+#[derive(Debug)]
+pub(crate) struct FirstTouchPlacement {
+    free: Arc<FreeMemory>,
+}
+
+/// The free memory, beyond the read reserve, that a member needs to become the home of a new extent.
+const HEADROOM_BYTES_MIN: i128 = 4 << 20;
+
+const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * PAGE_BYTES as u64;
+
+impl FirstTouchPlacement {
+    pub(crate) fn new(free: &Arc<FreeMemory>) -> Self {
+        Self { free: Arc::clone(free) }
+    }
+}
+
+impl Placement for FirstTouchPlacement {
+    fn home(&self, _: ExtentId, toucher: MemberNo, _: MemberNo) -> MemberNo {
+        let mut members = self.free.0.lock();
+        let toucher_has_room = members.get(&toucher.0).is_none_or(Estimate::can_become_home);
+        // Rank by the lower bound. If all members are overcommitted, the upper bound is the best guess.
+        let room = |free: &Estimate| (free.min_free().max(0), free.max_free());
+        let most_free = || members.iter().max_by_key(|(member, free)| (room(free), **member));
+        let home =
+            if toucher_has_room { toucher } else { most_free().map_or(toucher, |(no, _)| MemberNo(*no)) };
+        // Extents are spread evenly over the registrars, so assume that each has assigned as much as this
+        // one.
+        let registrars = members.len() as u64;
+        if let Some(free) = members.get_mut(&home.0) {
+            free.assigned[0] = free.assigned[0].saturating_add(EXTENT_BYTES * registrars);
+        }
+        home
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coherence::SegmentId;
+    use crate::pager::limits::READ_RESERVE_DIVISOR;
+
+    #[test]
+    fn first_toucher_is_home_until_short_of_memory() {
+        let free = Arc::new(FreeMemory::default());
+        let placement = FirstTouchPlacement::new(&free);
+        let home =
+            || placement.home(ExtentId { segment: SegmentId(1), index: 0 }, MemberNo(1), MemberNo(0)).0;
+        assert_eq!(home(), 1);
+        free.set(1, HEADROOM_BYTES_MIN as u64);
+        free.set(2, HEADROOM_BYTES_MIN as u64 * 9);
+        assert_eq!(home(), 1);
+        free.set(1, HEADROOM_BYTES_MIN as u64 - 1);
+        assert_eq!(home(), 2);
+        free.forget(2);
+        assert_eq!(home(), 1);
+    }
+
+    #[test]
+    fn assignments_count_until_announcements_reflect_them() {
+        let free = Arc::new(FreeMemory::default());
+        let placement = FirstTouchPlacement::new(&free);
+        let home =
+            |index| placement.home(ExtentId { segment: SegmentId(1), index }, MemberNo(1), MemberNo(0)).0;
+        let extents = 20;
+        let memory = HEADROOM_BYTES_MIN as u64 + extents * 2 * EXTENT_BYTES;
+        let begin = |member| free.begin(member, memory + memory / (READ_RESERVE_DIVISOR - 1));
+        (1..=2).for_each(begin);
+        let own = (0..).take_while(|index| home(*index) == 1).count() as u64;
+        assert_eq!(own, extents + 1, "each member is the registrar of half the extents");
+        // The remaining memory of both is assigned evenly.
+        let assigned: Vec<u32> = (0..40).map(home).collect();
+        assert!((5..35).contains(&assigned.iter().filter(|member| **member == 1).count()), "{assigned:?}");
+        // Announcements lag, so an assignment only expires after several of them.
+        (1..=2).for_each(|member| free.set(member, HEADROOM_BYTES_MIN as u64));
+        for _ in 1..ANNOUNCEMENT_LAG {
+            assert!(free.0.lock()[&1].min_free() < 0);
+            (1..=2).for_each(|member| free.set(member, HEADROOM_BYTES_MIN as u64));
+        }
+        assert_eq!(free.0.lock()[&1].min_free(), HEADROOM_BYTES_MIN);
+    }
+}

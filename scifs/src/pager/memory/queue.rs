@@ -1,0 +1,224 @@
+//! The reclaim thread's work queue: wakeup signals, and the requests that are parked until memory is free.
+//!
+//! Its lock is a leaf, so any layer may signal the queue, even under a shard lock.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use scios::memory::Evictor;
+
+use crate::coherence::{Mode, PageId};
+use crate::pager::limits::{
+    PARKED_MAX, READ_PARK_TIMEOUT, WRITE_PARK_TIMEOUT, WRITE_STALL_TIMEOUT, WRITE_TOTAL_TIMEOUT,
+};
+use crate::pager::request::PageRequest;
+
+/// The interval between reclaim passes while requests are parked.
+const PASS_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The longest interval between background passes, reached when they free nothing.
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
+/// Passes on behalf of peers are separated by at least this interval, and by at least this multiple of the
+/// previous pass's duration, to limit their CPU use.
+const PEER_PASS_INTERVAL: Duration = Duration::from_millis(10);
+const PEER_PASS_IDLE_FACTOR: u32 = 4;
+
+/// The outcome of a reclaim pass, which determines how long parked writes keep waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// Memory was freed or evictions are in flight.
+    Evicting,
+    /// Nothing is being evicted, but other members have free memory.
+    PeersHaveRoom,
+    None,
+}
+
+/// A request that waits for memory.
+pub(crate) struct Parked {
+    parked_at: Instant,
+    /// The start of the overall timeout. A request can be parked several times.
+    started_at: Instant,
+    pub(crate) page: PageId,
+    pub(crate) mode: Mode,
+    request: PageRequest,
+}
+
+impl Parked {
+    pub(crate) fn has_timed_out(&self, progress: Progress) -> bool {
+        let timeout = match (self.mode, progress) {
+            (Mode::Read, _) => READ_PARK_TIMEOUT,
+            (Mode::Write, Progress::Evicting) => WRITE_PARK_TIMEOUT,
+            (Mode::Write, Progress::PeersHaveRoom) => WRITE_STALL_TIMEOUT,
+            (Mode::Write, Progress::None) => Duration::ZERO,
+        };
+        self.parked_at.elapsed() >= timeout || self.started_at.elapsed() >= WRITE_TOTAL_TIMEOUT
+    }
+}
+
+/// Rate-limits background reclaim, backing off while it frees nothing.
+#[derive(Default)]
+struct BackgroundBackoff {
+    free: u64,
+    interval: Duration,
+    last: Option<Instant>,
+}
+
+impl BackgroundBackoff {
+    fn is_due(&mut self, free: u64) -> bool {
+        if self.last.is_some_and(|last| last.elapsed() < self.interval) {
+            return false;
+        }
+        let helped = free > self.free;
+        self.interval =
+            if helped { PASS_INTERVAL } else { (self.interval * 2).clamp(PASS_INTERVAL, BACKOFF_MAX) };
+        (self.free, self.last) = (free, Some(Instant::now()));
+        true
+    }
+}
+
+/// Rate-limits the passes that make room for pages offered by peers.
+#[derive(Default)]
+struct PeerDemand {
+    pending: bool,
+    not_before: Option<Instant>,
+    interval: Duration,
+}
+
+#[derive(Default)]
+struct State {
+    parked: VecDeque<Parked>,
+    pass_requested: bool,
+    trim_requested: bool,
+    background: BackgroundBackoff,
+    peers: PeerDemand,
+    under_pressure: bool,
+    stopped: bool,
+}
+
+/// What the reclaim thread must do after a wakeup.
+pub(crate) struct Work {
+    pub(crate) stop: bool,
+    pub(crate) trim: bool,
+    pub(crate) pass: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct ReclaimQueue {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+impl ReclaimQueue {
+    /// Parks a request and wakes the reclaim thread. Returns the request if the queue is full or stopped.
+    pub(crate) fn park(
+        &self,
+        page: PageId,
+        mode: Mode,
+        started_at: Instant,
+        request: PageRequest,
+    ) -> Option<PageRequest> {
+        let mut state = self.state.lock();
+        if state.stopped || state.parked.len() >= PARKED_MAX {
+            return Some(request);
+        }
+        let parked_at = Instant::now();
+        // Reads need no overall timeout: read copies are evictable, so a read always makes progress.
+        let started_at = if mode == Mode::Write { started_at } else { parked_at };
+        state.parked.push_back(Parked { parked_at, started_at, page, mode, request });
+        drop(state);
+        self.request_pass();
+        None
+    }
+
+    /// Removes the matching requests, oldest first. `matches` runs without the queue lock.
+    pub(crate) fn unpark(&self, matches: impl Fn(&Parked) -> bool) -> impl Iterator<Item = PageRequest> {
+        let all = std::mem::take(&mut self.state.lock().parked);
+        let (removed, kept): (VecDeque<_>, VecDeque<_>) = all.into_iter().partition(matches);
+        let mut state = self.state.lock();
+        let newer = std::mem::replace(&mut state.parked, kept);
+        state.parked.extend(newer);
+        removed.into_iter().map(|parked| parked.request)
+    }
+
+    fn request_pass(&self) {
+        self.state.lock().pass_requested = true;
+        self.changed.notify_one();
+    }
+
+    /// Requests a pass for which no request is waiting, subject to backoff.
+    pub(crate) fn request_background_pass(&self, free_bytes: u64) {
+        if self.state.lock().background.is_due(free_bytes) {
+            self.request_pass();
+        }
+    }
+
+    /// Requests the eviction of read copies, because a peer offered pages while only the reserve was free.
+    pub(crate) fn request_peer_pass(&self) {
+        let mut state = self.state.lock();
+        let is_due = state.peers.not_before.is_none_or(|at| Instant::now() >= at);
+        if is_due && !std::mem::replace(&mut state.peers.pending, true) {
+            state.pass_requested = true;
+            drop(state);
+            self.changed.notify_one();
+        }
+    }
+
+    /// Requests the release of excess spare frames.
+    pub(crate) fn request_trim(&self) {
+        self.state.lock().trim_requested = true;
+        self.changed.notify_one();
+    }
+
+    /// Returns whether memory was still low after the last pass or trim.
+    pub(crate) fn is_under_pressure(&self) -> bool {
+        self.state.lock().under_pressure
+    }
+
+    pub(crate) fn set_under_pressure(&self, under_pressure: bool) {
+        self.state.lock().under_pressure = under_pressure;
+    }
+
+    pub(crate) fn stop(&self) {
+        self.state.lock().stopped = true;
+        self.changed.notify_all();
+    }
+
+    /// Blocks until the reclaim thread has work.
+    pub(crate) fn wait(&self) -> Work {
+        let mut state = self.state.lock();
+        let signalled = |state: &State| state.pass_requested || state.trim_requested || state.stopped;
+        while !signalled(&state) && state.parked.is_empty() {
+            self.changed.wait(&mut state);
+        }
+        if !signalled(&state) {
+            self.changed.wait_for(&mut state, PASS_INTERVAL);
+        }
+        let pass = std::mem::take(&mut state.pass_requested) || !state.parked.is_empty();
+        Work { stop: state.stopped, trim: std::mem::take(&mut state.trim_requested), pass }
+    }
+
+    /// Returns how long the oldest request has been parked, and whether this pass is on behalf of peers.
+    pub(crate) fn begin_pass(&self) -> (Option<Duration>, bool) {
+        let mut state = self.state.lock();
+        let waited = state.parked.front().map(|parked| parked.parked_at.elapsed());
+        (waited, std::mem::take(&mut state.peers.pending))
+    }
+
+    /// Sets the earliest start of the next pass on behalf of peers.
+    pub(crate) fn end_peer_pass(&self, duration: Duration, progressed: bool) {
+        let peers = &mut self.state.lock().peers;
+        let backoff = if progressed { Duration::ZERO } else { (peers.interval * 2).min(BACKOFF_MAX) };
+        peers.interval = PEER_PASS_INTERVAL.max(duration * PEER_PASS_IDLE_FACTOR).max(backoff);
+        peers.not_before = Some(Instant::now() + peers.interval);
+    }
+}
+
+impl Evictor for ReclaimQueue {
+    /// Only wakes the reclaim thread, because the allocating thread may hold any lock.
+    fn evict(&self, _: u64) -> bool {
+        self.request_pass();
+        false
+    }
+}

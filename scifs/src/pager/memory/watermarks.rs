@@ -1,0 +1,41 @@
+//! The free-memory thresholds that control admission and reclaim.
+
+use scios::memory::Memory;
+
+use crate::coherence::{Engine, PageId};
+use crate::pager::file::File;
+use crate::pager::limits::{CRITICAL_RESERVE_DIVISOR, READ_RESERVE_BYTES_MAX, READ_RESERVE_DIVISOR};
+
+const LOW_WATERMARK_DIVISOR: u64 = 16;
+
+/// Returns the free memory below which background reclaim starts.
+pub(crate) fn low_watermark(budget_bytes: u64) -> u64 {
+    budget_bytes / LOW_WATERMARK_DIVISOR
+}
+
+/// Returns the memory reserved for read copies, so that a full node can still read remote pages.
+pub(crate) fn read_reserve(budget_bytes: u64) -> u64 {
+    (budget_bytes / READ_RESERVE_DIVISOR).min(READ_RESERVE_BYTES_MAX)
+}
+
+pub(crate) fn is_low(memory: &Memory) -> bool {
+    memory.available_bytes() < low_watermark(memory.budget_bytes())
+}
+
+pub(crate) fn only_reserve_left(memory: &Memory) -> bool {
+    memory.available_bytes() < read_reserve(memory.budget_bytes())
+}
+
+/// Returns whether the read reserve is too depleted even for written pages that can be evicted to their home.
+pub(crate) fn is_critical(memory: &Memory) -> bool {
+    memory.available_bytes() < read_reserve(memory.budget_bytes()) / CRITICAL_RESERVE_DIVISOR
+}
+
+/// Returns whether this node already has to keep the page, so that writing or accepting it costs no memory.
+///
+/// A resident frame is not enough, since it may be a read copy or a spare frame. A full home that accepted
+/// pages into those would fill its read reserve for good.
+pub(crate) fn is_already_charged(file: &File, engine: &Engine, page: PageId) -> bool {
+    let resident = file.memory().is_resident(u64::from(page.index)) && engine.page(page).is_some();
+    resident && engine.has_to_keep(page)
+}

@@ -1,0 +1,238 @@
+//! The ordered message stream to one member. A message is sent directly, queued, or dropped if earlier
+//! messages of its epoch may have been lost.
+//!
+//! ```text
+//!   Closed ──up, queue sent──▶ Open ──full──▶ Closed (connected) ──writable, queue sent──▶ Open
+//!      ▲                        │
+//!      └────────down────────────┘   messages may be lost: `lost_below` = current epoch + 1
+//! ```
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use scios::memory::RegionSlice;
+use scios::rpc::codec::{Message, Writer};
+use scios::rpc::{CallError, Rpc, Way};
+use scios::{Nanos, NodeId};
+
+use crate::pager::limits::LINK_QUEUE_BYTES_MAX;
+
+pub(crate) struct Link {
+    pub(crate) node: NodeId,
+    pub(crate) address: String,
+    /// Whether the link is connected and its queue is empty. Written under the `state` lock.
+    open: AtomicBool,
+    /// Messages of lower epochs are dropped, because their predecessors may have been lost.
+    lost_below: AtomicU64,
+    /// Whether the current connection has carried a message in either direction.
+    used: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    connected: bool,
+    queue: VecDeque<Queued>,
+    bytes: usize,
+    dialed_at: Option<Nanos>,
+    reported_at: Option<Nanos>,
+}
+
+pub(crate) struct OutgoingMessage<'a, M> {
+    pub(crate) message: &'a M,
+    pub(crate) body: &'a [RegionSlice],
+    pub(crate) way: Way,
+}
+
+#[derive(Debug)]
+struct Queued {
+    epoch: u64,
+    kind: u16,
+    bytes: Vec<u8>,
+}
+
+impl Link {
+    pub(crate) fn new(node: NodeId, address: &str) -> Self {
+        Self {
+            node,
+            address: address.into(),
+            open: AtomicBool::new(false),
+            lost_below: AtomicU64::new(0),
+            used: AtomicBool::new(false),
+            state: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn has_lost(&self, epoch: u64) -> bool {
+        epoch < self.lost_below.load(Ordering::Acquire)
+    }
+
+    /// Records an incoming message of `epoch`. Returns false if it must be discarded because earlier ones may
+    /// have been lost.
+    pub(crate) fn accept(&self, epoch: u64) -> bool {
+        self.mark_used();
+        !self.has_lost(epoch)
+    }
+
+    fn mark_used(&self) {
+        if !self.used.load(Ordering::Relaxed) {
+            self.used.store(true, Ordering::Release);
+        }
+    }
+
+    /// Sends or queues an unfenced message. `epoch` is the newest epoch known to this node. Returns whether
+    /// the caller must dial the member.
+    pub(crate) fn send<M: Message>(
+        &self,
+        rpc: &Rpc,
+        message_epoch: u64,
+        outgoing: OutgoingMessage<'_, M>,
+        epoch: u64,
+    ) -> bool {
+        let OutgoingMessage { message, body, way } = outgoing;
+        if self.has_lost(message_epoch) {
+            return false;
+        }
+        if self.open.load(Ordering::Acquire) {
+            self.mark_used();
+            match rpc.one_way_by(way, self.node, message, body) {
+                Ok(()) => return false,
+                Err(CallError::Full) => {}
+                Err(error) => {
+                    self.mark_lost(&error, epoch);
+                    return false;
+                }
+            }
+        }
+        self.send_or_queue(rpc, message_epoch, message, body, epoch)
+    }
+
+    fn send_or_queue<M: Message>(
+        &self,
+        rpc: &Rpc,
+        message_epoch: u64,
+        message: &M,
+        body: &[RegionSlice],
+        epoch: u64,
+    ) -> bool {
+        let mut writer = Writer::new();
+        message.encode(&mut writer);
+        let Ok(head) = writer.finish() else {
+            tracing::error!(kind = M::KIND, "dropped a message that exceeds its size limit");
+            return false;
+        };
+        let mut bytes = head.to_vec();
+        for slice in body {
+            bytes.extend(slice.to_vec());
+        }
+        let mut state = self.state.lock();
+        if state.bytes + bytes.len() > LINK_QUEUE_BYTES_MAX {
+            drop(state);
+            self.mark_lost(&CallError::Full, epoch);
+            return false;
+        }
+        state.bytes += bytes.len();
+        state.queue.push_back(Queued { epoch: message_epoch, kind: M::KIND, bytes });
+        self.open.store(false, Ordering::Release);
+        if state.connected {
+            self.drain_locked(&mut state, rpc, epoch);
+        }
+        !state.connected && state.dialed_at.is_none()
+    }
+
+    pub(crate) fn up(&self, rpc: &Rpc) {
+        let mut state = self.state.lock();
+        state.connected = true;
+        state.dialed_at = None;
+        self.drain_locked(&mut state, rpc, 0);
+    }
+
+    /// Handles a disconnect. If the connection was used, the messages of `epoch` count as lost.
+    pub(crate) fn down(&self, epoch: u64) {
+        let mut state = self.state.lock();
+        state.connected = false;
+        self.open.store(false, Ordering::Release);
+        if self.used.swap(false, Ordering::AcqRel) {
+            self.mark_lost_locked(&mut state, epoch);
+        }
+    }
+
+    pub(crate) fn drain(&self, rpc: &Rpc, epoch: u64) {
+        if self.open.load(Ordering::Acquire) {
+            return;
+        }
+        let mut state = self.state.lock();
+        if state.connected {
+            self.drain_locked(&mut state, rpc, epoch);
+        }
+    }
+
+    /// Sends the queued messages in order, and enables direct sends once the queue is empty.
+    fn drain_locked(&self, state: &mut State, rpc: &Rpc, epoch: u64) {
+        while let Some(queued) = state.queue.pop_front() {
+            let Queued { epoch: message_epoch, kind, bytes } = &queued;
+            if !self.has_lost(*message_epoch) {
+                self.mark_used();
+                match rpc.one_way_bytes(self.node, *kind, false, bytes, &[]) {
+                    Ok(()) => {}
+                    Err(CallError::Full) => {
+                        state.queue.push_front(queued);
+                        return;
+                    }
+                    Err(error) => {
+                        tracing::debug!(node = %self.node, %error, "failed to send queued messages");
+                        self.mark_lost_locked(state, epoch.max(*message_epoch));
+                        return;
+                    }
+                }
+            }
+            state.bytes = state.bytes.saturating_sub(bytes.len());
+        }
+        self.open.store(true, Ordering::Release);
+    }
+
+    fn mark_lost(&self, error: &CallError, epoch: u64) {
+        tracing::warn!(node = %self.node, %error, "lost messages to a member; requesting a new epoch");
+        self.mark_lost_locked(&mut self.state.lock(), epoch);
+    }
+
+    fn mark_lost_locked(&self, state: &mut State, epoch: u64) {
+        state.queue.clear();
+        state.bytes = 0;
+        self.lost_below.fetch_max(epoch + 1, Ordering::AcqRel);
+    }
+
+    /// Returns whether to dial now, and if so records the attempt. `force` dials even an idle link.
+    pub(crate) fn should_dial(&self, now: Nanos, interval: Duration, force: bool) -> bool {
+        let mut state = self.state.lock();
+        let wanted = force || !state.queue.is_empty() || self.lost_below.load(Ordering::Acquire) > 0;
+        let due = state.dialed_at.is_none_or(|at| at + interval <= now);
+        let dial = !state.connected && wanted && due;
+        if dial {
+            state.dialed_at = Some(now);
+        }
+        dial
+    }
+
+    /// Returns whether to report message loss in `epoch`. Only a connected member is known to be alive.
+    pub(crate) fn should_report(&self, epoch: u64, now: Nanos, interval: Duration) -> bool {
+        if !self.has_lost(epoch) {
+            return false;
+        }
+        let mut state = self.state.lock();
+        let report = state.connected && state.reported_at.is_none_or(|at| at + interval <= now);
+        if report {
+            state.reported_at = Some(now);
+        }
+        report
+    }
+}
+
+impl fmt::Debug for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Link").field("node", &self.node).field("open", &self.open).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,8 @@
+//! Ordered message delivery between members, and the codec for coherence messages.
+
+mod link;
+mod peers;
+pub(super) mod wire;
+
+pub(super) use link::OutgoingMessage;
+pub(super) use peers::{Peers, Roster};

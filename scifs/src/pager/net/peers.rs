@@ -1,0 +1,265 @@
+//! The links to all other members.
+//!
+//! The engine requires that messages between two members arrive exactly once and in order (except as
+//! `Message::may_overtake` allows), or else that the epoch changes. Messages for a disconnected member are
+//! therefore queued. After a possible loss, the link drops the rest of that epoch in both directions and the
+//! node requests a new epoch.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::RwLock;
+use rustc_hash::FxHashMap;
+use scios::rpc::codec::{Message, Request};
+use scios::rpc::{CallError, Rpc, Way};
+use scios::{Nanos, NodeId};
+
+use super::link::{Link, OutgoingMessage};
+use crate::coherence::MemberNo;
+use crate::pager::host::NodeView;
+use crate::pager::limits::REDIAL_INTERVAL;
+
+/// The time limit for all replies to a query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Members connect on demand, so a query may have to be retried after this delay.
+const QUERY_RETRY_DELAY: Duration = Duration::from_millis(5);
+
+pub(crate) struct Peers {
+    rpc: Arc<Rpc>,
+    links: RwLock<FxHashMap<NodeId, Arc<Link>>>,
+    /// The newest epoch known to this node.
+    epoch: AtomicU64,
+    /// The members of the newest view.
+    roster: RwLock<Arc<Roster>>,
+    /// Set when a link is waiting for its first connection attempt.
+    dial_due: AtomicBool,
+}
+
+/// An immutable snapshot of one view's members and their links.
+#[derive(Debug, Default)]
+pub(crate) struct Roster {
+    by_number: FxHashMap<MemberNo, Arc<Link>>,
+    /// This node itself has no link.
+    by_node: FxHashMap<NodeId, (MemberNo, Option<Arc<Link>>)>,
+}
+
+impl Roster {
+    pub(crate) fn number(&self, node: NodeId) -> Option<MemberNo> {
+        self.member(node).map(|(number, _)| number)
+    }
+
+    pub(crate) fn member(&self, node: NodeId) -> Option<(MemberNo, Option<&Arc<Link>>)> {
+        self.by_node.get(&node).map(|(number, link)| (*number, link.as_ref()))
+    }
+
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = MemberNo> {
+        self.by_number.keys().copied()
+    }
+
+    pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> {
+        self.by_number.values().map(|link| link.node)
+    }
+
+    pub(crate) fn link(&self, member: MemberNo) -> Option<&Arc<Link>> {
+        self.by_number.get(&member)
+    }
+}
+
+impl Peers {
+    pub(crate) fn new(rpc: &Arc<Rpc>) -> Self {
+        Self {
+            rpc: Arc::clone(rpc),
+            links: RwLock::default(),
+            epoch: AtomicU64::new(0),
+            roster: RwLock::default(),
+            dial_due: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn local_id(&self) -> NodeId {
+        self.rpc.fabric().id()
+    }
+
+    /// Reads the fabric's clock.
+    pub(crate) fn now(&self) -> Nanos {
+        self.rpc.fabric().now()
+    }
+
+    /// Sends all messages that are waiting to be piggybacked.
+    pub(crate) fn flush(&self) {
+        self.rpc.fabric().hurry();
+    }
+
+    /// Updates the links for a new view. Must be called before any shard sees the view.
+    pub(crate) fn apply_view(&self, view: &NodeView) -> Arc<Roster> {
+        self.epoch.fetch_max(view.departures, Ordering::AcqRel);
+        let me = self.local_id();
+        let mut roster = Roster::default();
+        let mut links = self.links.write();
+        for member in &view.members {
+            let number = MemberNo(member.number);
+            let new = || Arc::new(Link::new(member.node, &member.address));
+            let link = (member.node != me).then(|| Arc::clone(links.entry(member.node).or_insert_with(new)));
+            if let Some(link) = &link {
+                roster.by_number.insert(number, Arc::clone(link));
+            }
+            roster.by_node.insert(member.node, (number, link));
+        }
+        links.retain(|node, _| roster.by_node.contains_key(node));
+        drop(links);
+        for link in roster.by_number.values() {
+            // The node may have connected before it became a member. `on_connected` covers later connections.
+            if self.rpc.load(link.node).is_some_and(|load| load.up) {
+                link.up(&self.rpc);
+            }
+        }
+        let roster = Arc::new(roster);
+        *self.roster.write() = Arc::clone(&roster);
+        roster
+    }
+
+    /// Sends or queues a message without blocking. Call `dial_pending` after releasing the shard lock.
+    pub(crate) fn send<M: Message>(&self, link: &Link, message_epoch: u64, outgoing: OutgoingMessage<'_, M>) {
+        if link.send(&self.rpc, message_epoch, outgoing, self.epoch()) {
+            self.dial_due.store(true, Ordering::Release);
+        }
+    }
+
+    /// Sends a message from outside a shard. Returns false if `to` is not a member.
+    pub(crate) fn send_to(&self, to: MemberNo, epoch: u64, message: &impl Message) -> bool {
+        let roster = self.roster();
+        let Some(link) = roster.link(to) else { return false };
+        self.send(link, epoch, OutgoingMessage { message, body: &[], way: Way::InOrder });
+        self.dial_pending();
+        true
+    }
+
+    /// Returns the sender's member number, or `None` if its message must not be processed.
+    pub(crate) fn accept(&self, from: NodeId, epoch: u64) -> Option<MemberNo> {
+        let roster = self.roster();
+        let number = roster.number(from)?;
+        roster.link(number)?.accept(epoch).then_some(number)
+    }
+
+    /// Sends a request to all other members and blocks for their replies. A failure or timeout yields `None`.
+    pub(crate) fn query_all<R: Request>(&self, request: &R) -> Vec<(NodeId, Option<R::Reply>)>
+    where
+        R::Reply: Send + 'static,
+    {
+        let deadline = Instant::now() + QUERY_TIMEOUT;
+        let (sender, receiver) = crossbeam_channel::unbounded();
+        let call = |node: NodeId| {
+            let sender = sender.clone();
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            self.rpc.call(node, request, &[], timeout, move |reply| {
+                // The caller may have timed out.
+                let _ = sender.send((node, reply.map(|reply| reply.message)));
+            });
+        };
+        let mut replies: Vec<_> = self.roster().others().map(|node| (node, None)).collect();
+        let mut pending = replies.len();
+        replies.iter().for_each(|(node, _)| call(*node));
+        while pending > 0 {
+            let Ok((node, reply)) = receiver.recv_deadline(deadline) else { break };
+            match reply {
+                Ok(reply) => {
+                    pending -= 1;
+                    if let Some(entry) = replies.iter_mut().find(|entry| entry.0 == node) {
+                        entry.1 = Some(reply);
+                    }
+                }
+                Err(CallError::PeerLost { .. }) if Instant::now() < deadline => {
+                    self.dial_member(node);
+                    std::thread::sleep(QUERY_RETRY_DELAY);
+                    call(node);
+                }
+                Err(error) => {
+                    pending -= 1;
+                    tracing::warn!(%node, %error, "page query failed");
+                }
+            }
+        }
+        replies
+    }
+
+    pub(crate) fn roster(&self) -> Arc<Roster> {
+        Arc::clone(&self.roster.read())
+    }
+
+    pub(crate) fn on_connected(&self, node: NodeId) {
+        if let Some(link) = self.link(node) {
+            link.up(&self.rpc);
+        }
+    }
+
+    pub(crate) fn on_disconnected(&self, node: NodeId) {
+        if let Some(link) = self.link(node) {
+            link.down(self.epoch());
+        }
+    }
+
+    pub(crate) fn on_writable(&self, node: NodeId) {
+        if let Some(link) = self.link(node) {
+            link.drain(&self.rpc, self.epoch());
+        }
+    }
+
+    pub(crate) fn disconnect(&self, node: NodeId) {
+        self.rpc.fabric().disconnect(node);
+    }
+
+    /// Dials the members whose first message was just queued. The caller must hold no lock.
+    pub(crate) fn dial_pending(&self) {
+        if self.dial_due.load(Ordering::Acquire) && self.dial_due.swap(false, Ordering::AcqRel) {
+            self.dial(self.now());
+        }
+    }
+
+    /// Retries connections and queued messages. Returns the current epoch if messages to a live member were
+    /// lost in it, and the members that had to be dialed.
+    pub(crate) fn tick(&self, now: Nanos) -> (Option<u64>, Vec<NodeId>) {
+        let dialed = self.dial(now);
+        let epoch = self.epoch();
+        let links: Vec<_> = self.links.read().values().cloned().collect();
+        for link in &links {
+            link.drain(&self.rpc, epoch);
+        }
+        let broken = links.iter().any(|link| link.should_report(epoch, now, REDIAL_INTERVAL));
+        (broken.then_some(epoch), dialed)
+    }
+
+    fn dial(&self, now: Nanos) -> Vec<NodeId> {
+        let mut links: Vec<_> = self.links.read().values().cloned().collect();
+        links.retain(|link| link.should_dial(now, REDIAL_INTERVAL, false));
+        links.iter().for_each(|link| self.connect(link));
+        links.iter().map(|link| link.node).collect()
+    }
+
+    fn dial_member(&self, node: NodeId) {
+        let now = self.now();
+        if let Some(link) = self.link(node).filter(|link| link.should_dial(now, REDIAL_INTERVAL, true)) {
+            self.connect(&link);
+        }
+    }
+
+    fn connect(&self, link: &Link) {
+        self.rpc.dial(&link.address, |error| tracing::debug!(%error, "failed to connect to member"));
+    }
+
+    fn link(&self, node: NodeId) -> Option<Arc<Link>> {
+        self.links.read().get(&node).cloned()
+    }
+}
+
+impl fmt::Debug for Peers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Peers").field("epoch", &self.epoch()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,97 @@
+//! In-flight page faults on the FUSE path and the fast path.
+
+use std::sync::Arc;
+
+use scios::Nanos;
+
+use crate::coherence::{Mode, PageId};
+use crate::pager::error::PageFault;
+use crate::pager::file::File;
+
+type CacheFaultDone = Box<dyn FnOnce(Result<&[u8], PageFault>) + Send>;
+type ProcessFaultDone = Box<dyn FnOnce(Result<Granted<'_>, PageFault>) + Send>;
+
+/// A FUSE READ that fills one page of the page cache.
+pub(crate) struct CacheFault {
+    pub(crate) file: Arc<File>,
+    pub(crate) page: u32,
+    pub(crate) started_at: Nanos,
+    /// Cleared if the fault cannot be served immediately from local state.
+    pub(crate) local: bool,
+    pub(crate) done: CacheFaultDone,
+}
+
+impl CacheFault {
+    /// Returns the permission to request. The kernel does not report stores to cached pages, so all cached
+    /// pages of a file that is open for writing must be held exclusively.
+    pub(crate) fn mode(&self) -> Mode {
+        if self.file.has_writers() { Mode::Write } else { Mode::Read }
+    }
+}
+
+/// A page fault reported through userfaultfd.
+pub(crate) struct ProcessFault {
+    pub(crate) file: Arc<File>,
+    pub(crate) range: Touched,
+    pub(crate) mode: Mode,
+    pub(crate) started_at: Nanos,
+    /// Cleared if the fault cannot be served immediately from local state.
+    pub(crate) local: bool,
+    pub(crate) done: ProcessFaultDone,
+}
+
+/// The faulting page and the fault-around limits, which include that page.
+#[derive(Clone, Copy, Debug)]
+// RENAME: FaultRange
+pub struct Touched {
+    pub page: u32,
+    /// The limit for pages that are available locally.
+    pub pages_max: u32,
+    /// The limit for pages that other processes already map. Mapping those adds no revocation work.
+    pub shared_max: u32,
+}
+
+/// Permission to map a run that starts at the faulting page.
+#[derive(Debug)]
+// RENAME: MapGrant
+pub struct Granted<'a> {
+    pub mode: Mode,
+    pub pages: u32,
+    /// The contents of the page, if it has just arrived and has no frame yet.
+    pub arrived: Option<Arrived<'a>>,
+    /// Whether the fault was served without another node.
+    pub local: bool,
+}
+
+/// A received page that has no frame yet. Dropping it stores the contents in a new frame.
+#[derive(Debug)]
+// RENAME: ReceivedPage
+pub struct Arrived<'a> {
+    file: &'a File,
+    page: PageId,
+    bytes: &'a [u8],
+}
+
+impl<'a> Arrived<'a> {
+    pub(in crate::pager) fn new(file: &'a File, page: PageId, bytes: &'a [u8]) -> Self {
+        Self { file, page, bytes }
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        self.bytes
+    }
+
+    /// Records that the caller has created the frame with these contents.
+    // RENAME: mark_stored
+    pub fn has_frame(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for Arrived<'_> {
+    fn drop(&mut self) {
+        if !self.file.put(self.page, self.bytes) && self.file.is_current(self.page) {
+            tracing::error!(page = ?self.page, "failed to allocate a frame for a received page");
+        }
+    }
+}

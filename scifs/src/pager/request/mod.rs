@@ -1,0 +1,21 @@
+//! The state of in-flight requests. There is one request type for each of the engine's mappers.
+
+mod access;
+mod fault;
+
+use std::sync::Arc;
+
+pub use access::Begun;
+pub(super) use access::{Access, AccessDone, part_of};
+pub use fault::{Arrived, Granted, Touched};
+pub(super) use fault::{CacheFault, ProcessFault};
+
+/// A request for one page, while it waits for memory or for the engine.
+pub(crate) enum PageRequest {
+    /// The page with this index in a direct read or write (`MapperId::DIRECT`).
+    Access(Arc<Access>, u32),
+    /// A fault on the FUSE path (`MapperId::FILE`).
+    Cache(CacheFault),
+    /// A fault on the fast path (`MapperId::VM`).
+    Process(ProcessFault),
+}

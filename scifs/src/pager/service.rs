@@ -1,0 +1,124 @@
+//! Connects the pager to the RPC layer: incoming messages, connection events and the periodic tick.
+
+use std::sync::Arc;
+
+use scios::rpc::codec::{DecodeError, Message as _, Request};
+use scios::rpc::{Incoming, Listener, Responder, Service};
+use scios::verbs::DownReason;
+use scios::{Nanos, NodeId};
+
+use super::dispatch::Dispatcher;
+use super::host::Membership;
+use super::membership::{Lifecycle, StallWatchdog};
+use super::net::Peers;
+use super::net::wire::{self, FlushAcks};
+use super::query::{DataQuery, ResidencyQuery};
+use super::reclaim::Reclaimer;
+use super::shard::shard_of;
+use crate::coherence::Message;
+
+pub(super) struct PagerService {
+    dispatcher: Arc<Dispatcher>,
+    peers: Arc<Peers>,
+    membership: Arc<dyn Membership>,
+    lifecycle: Arc<Lifecycle>,
+    reclaimer: Arc<Reclaimer>,
+    watchdog: StallWatchdog,
+}
+
+impl PagerService {
+    pub(super) fn new(
+        dispatcher: &Arc<Dispatcher>,
+        peers: &Arc<Peers>,
+        membership: &Arc<dyn Membership>,
+        lifecycle: &Arc<Lifecycle>,
+        reclaimer: &Arc<Reclaimer>,
+        watchdog: StallWatchdog,
+    ) -> Self {
+        Self {
+            dispatcher: Arc::clone(dispatcher),
+            peers: Arc::clone(peers),
+            membership: Arc::clone(membership),
+            lifecycle: Arc::clone(lifecycle),
+            reclaimer: Arc::clone(reclaimer),
+            watchdog,
+        }
+    }
+
+    fn on_message(&self, node: NodeId, incoming: &Incoming<'_>) -> Result<(), DecodeError> {
+        match incoming.kind {
+            Message::KIND => {
+                let (message, payload) = incoming.decode_with_body::<Message>()?;
+                wire::check_body(&message, payload)?;
+                let shards = self.dispatcher.shards();
+                self.dispatcher.run(|deferred| shards.on_message(node, message, payload, deferred));
+            }
+            FlushAcks::KIND => {
+                let FlushAcks { page } = incoming.decode()?;
+                self.dispatcher.with_shard(shard_of(page), |shard| shard.flush_acks(page));
+            }
+            kind => return Err(DecodeError::Invalid { what: "pager message kind", value: kind.into() }),
+        }
+        Ok(())
+    }
+}
+
+impl Service for PagerService {
+    fn request(&self, _: NodeId, message: Incoming<'_>, responder: Responder) {
+        let shards = self.dispatcher.shards();
+        match message.kind {
+            ResidencyQuery::KIND => {
+                respond(&message, responder, |query: &ResidencyQuery| query.evaluate(shards))
+            }
+            _ => respond(&message, responder, |query: &DataQuery| query.evaluate(shards)),
+        }
+    }
+
+    fn one_way(&self, node: NodeId, message: Incoming<'_>) {
+        if let Err(error) = self.on_message(node, &message) {
+            tracing::warn!(%node, %error, "malformed coherence message; disconnecting");
+            self.peers.disconnect(node);
+        }
+    }
+}
+
+impl Listener for PagerService {
+    fn up(&self, peer: NodeId, _: &str) {
+        self.peers.on_connected(peer);
+    }
+
+    fn down(&self, peer: NodeId, _: &DownReason) {
+        self.peers.on_disconnected(peer);
+    }
+
+    fn writable(&self, peer: NodeId) {
+        self.peers.on_writable(peer);
+    }
+
+    fn tick(&self, now: Nanos) {
+        let (lossy_epoch, unreachable) = self.peers.tick(now);
+        if let Some(epoch) = lossy_epoch {
+            self.membership.report_break(epoch);
+        }
+        unreachable.into_iter().for_each(|node| self.membership.reach(node));
+        let shards = self.dispatcher.shards();
+        self.dispatcher.run(|deferred| shards.process_queued_acks(deferred));
+        self.lifecycle.tick(now);
+        if self.watchdog.tick(shards) {
+            self.membership.rejoin(
+                "the pager is blocked on a process's page tables; kill the hung process (state D in ps)",
+            );
+        }
+        self.reclaimer.tick();
+    }
+}
+
+fn respond<R: Request>(message: &Incoming<'_>, responder: Responder, reply: impl FnOnce(&R) -> R::Reply) {
+    let sent = match message.decode::<R>() {
+        Ok(query) => responder.reply(&reply(&query), &[]),
+        Err(error) => return responder.malformed(&error.to_string()),
+    };
+    if let Err(error) = sent {
+        tracing::debug!(%error, "failed to reply to a page query");
+    }
+}

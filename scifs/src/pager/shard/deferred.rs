@@ -1,0 +1,85 @@
+//! Work that arises under a shard lock but must run after the lock is released.
+
+use std::sync::Arc;
+
+use scios::{Nanos, NodeId};
+use smallvec::SmallVec;
+
+use crate::coherence::{Mode, PageId};
+use crate::pager::error::PageFault;
+use crate::pager::file::File;
+use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
+
+/// A page to revoke from the processes on the fast path.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProcessRevocation {
+    pub(crate) page: PageId,
+    /// The permission that the processes keep.
+    pub(crate) retained: Option<Mode>,
+    /// Whether the page is currently mapped writable.
+    pub(crate) writable: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct DeferredActions {
+    pub(crate) completed: Vec<Arc<Access>>,
+    /// Requests are retried if their page became stale or their frame was reclaimed.
+    pub(crate) access_retries: Vec<(Arc<Access>, u32)>,
+    pub(crate) cache_retries: Vec<CacheFault>,
+    pub(crate) process_retries: Vec<ProcessFault>,
+    /// Pages to invalidate in the page cache. Each is already claimed in its shard.
+    pub(crate) invalidations: SmallVec<[PageId; 2]>,
+    /// Usually the file of the last invalidation, which saves a table lookup.
+    pub(crate) file_hint: Option<Arc<File>>,
+    pub(crate) process_revocations: Vec<ProcessRevocation>,
+    /// Peers that violated the protocol.
+    pub(crate) disconnects: Vec<NodeId>,
+    /// The deadline, shard index and page of each timer to set.
+    pub(crate) timers: Vec<(Nanos, usize, PageId)>,
+    /// Whether to flush delayed acks. An invalidation can block on a pending READ, which may in turn depend
+    /// on a peer receiving them.
+    pub(crate) flush_acks: bool,
+    pub(crate) rejoin: bool,
+}
+
+impl DeferredActions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.completed.is_empty()
+            && self.access_retries.is_empty()
+            && self.cache_retries.is_empty()
+            && self.process_retries.is_empty()
+            && self.invalidations.is_empty()
+            && self.process_revocations.is_empty()
+            && self.disconnects.is_empty()
+            && self.timers.is_empty()
+            && !self.flush_acks
+            && !self.rejoin
+    }
+
+    /// Counts one part of an access as finished, and schedules its completion after the last.
+    pub(crate) fn finish_part(&mut self, access: &Arc<Access>) {
+        if access.finish_part() {
+            self.completed.push(Arc::clone(access));
+        }
+    }
+
+    pub(super) fn retry(&mut self, request: PageRequest) {
+        match request {
+            PageRequest::Access(access, page) => self.access_retries.push((access, page)),
+            PageRequest::Cache(fault) => self.cache_retries.push(fault),
+            PageRequest::Process(fault) => self.process_retries.push(fault),
+        }
+    }
+
+    /// Fails a request. A fault completes immediately, because its callback may run under a shard lock.
+    pub(crate) fn fail(&mut self, request: PageRequest, error: PageFault) {
+        match request {
+            PageRequest::Access(access, _) => {
+                access.fail(error);
+                self.finish_part(&access);
+            }
+            PageRequest::Cache(fault) => (fault.done)(Err(error)),
+            PageRequest::Process(fault) => (fault.done)(Err(error)),
+        }
+    }
+}

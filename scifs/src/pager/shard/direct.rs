@@ -1,0 +1,94 @@
+//! Serves direct reads and writes, and readahead, under the shard lock (`MapperId::DIRECT`).
+
+use std::sync::Arc;
+
+use super::ShardContext;
+use crate::coherence::{Fault, Input, MapperId, Mode, PageId, PageState, PageView};
+use crate::pager::error::PageFault;
+use crate::pager::file::{Run, message_runs};
+use crate::pager::request::{Access, PageRequest};
+
+impl ShardContext<'_> {
+    /// Copies the pages of `run` that are accessible now, and requests the others.
+    pub(crate) fn start_access(&mut self, access: &Arc<Access>, run: Run) {
+        let mut missing = Vec::new();
+        for page in run.iter() {
+            let Some(engine) = self.engine() else {
+                access.fail(PageFault::Ended);
+                self.deferred.finish_part(access);
+                continue;
+            };
+            if engine.is_open(page, MapperId::DIRECT, access.mode) {
+                self.copy_page(page, access);
+            } else if !access.file.is_current(page)
+                || !access.file.memory().is_resident(u64::from(page.index))
+            {
+                self.deferred.access_retries.push((Arc::clone(access), page.index));
+            } else {
+                missing.push(page);
+            }
+        }
+        message_runs(&missing).for_each(|run| self.fault_run(run, access));
+    }
+
+    /// Submits one fault per page. The first requests the whole run in one message, and the rest wait for it.
+    fn fault_run(&mut self, run: Run, access: &Arc<Access>) {
+        self.env.metrics.faults.add(run.pages.into());
+        for page in run.iter() {
+            let token = self.shard.waiting.put(Some(PageRequest::Access(Arc::clone(access), page.index)));
+            self.input(Input::Fault(Fault {
+                page,
+                mapper: MapperId::DIRECT,
+                mode: access.mode,
+                fresh: access.covers(page.index),
+                run: if page == run.first { run.pages } else { 1 },
+                token,
+            }));
+        }
+        self.deferred.flush_acks |= !self.shard.invalidating.is_empty();
+    }
+
+    /// Performs one page of an access that the engine has permitted.
+    pub(super) fn copy_page(&mut self, page: PageId, access: &Arc<Access>) {
+        let done = match self.unchanged_payload(page).filter(|_| access.mode == Mode::Read) {
+            Some(bytes) => access.file.with_frame(page, |_| access.read_from(page.index, bytes)),
+            None => access.file.with_frame(page, |frame| access.copy(page.index, frame)),
+        };
+        match done {
+            Some(()) => self.deferred.finish_part(access),
+            None => self.deferred.access_retries.push((Arc::clone(access), page.index)),
+        }
+    }
+
+    /// Counts the leading pages that are not holes. Only the home knows, so other nodes return `count`.
+    pub(crate) fn leading_data_pages(&self, first: PageId, count: u32) -> u32 {
+        let Some(engine) = self.engine().filter(|engine| engine.home(first) == Some(engine.me())) else {
+            return count;
+        };
+        let touched = engine.homes_in(first..=first.extent().last()).map(|touched| touched.page.index);
+        touched.zip(first.index..).take_while(|(touched, page)| touched == page).take(count as usize).count()
+            as u32
+    }
+
+    /// Requests the pages of `run` that are neither held nor in flight.
+    pub(crate) fn read_ahead(&mut self, run: Run, mode: Mode) {
+        let Some(engine) = self.engine() else { return };
+        // For a writer, also upgrade shared pages, unless that would need a page cache invalidation.
+        let may_be_upgraded = |known: &PageView<'_>| {
+            mode == Mode::Write
+                && known.state == PageState::Shared
+                && !known.busy
+                && known.mappers.iter().all(|(mapper, _)| !mapper.copies())
+        };
+        let (first, count) = (run.first, u32::from(run.pages));
+        let last = first.ahead(count.saturating_sub(1)).unwrap_or(first.extent().last());
+        let known = engine.pages_in(first..=last).filter(|known| !may_be_upgraded(known));
+        let mut known = known.map(|known| known.page).peekable();
+        let missing: Vec<_> = run.iter().filter(|page| known.next_if_eq(page).is_none()).collect();
+        drop(known);
+        for run in message_runs(&missing) {
+            self.env.metrics.readahead_pages.add(run.pages.into());
+            self.speculative_fault(run, MapperId::DIRECT, mode);
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Steps a shard's engine, performs its effects and tracks the requests that wait for it.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use scios::Nanos;
+use smallvec::SmallVec;
+
+use super::ShardContext;
+use super::frames::{Filled, is_read_grant};
+use crate::coherence::limits::RUN_PAGES_MAX;
+use crate::coherence::{
+    Config, Effect, Effects, Engine, Fault, Input, MapperId, MemberNo, Message, Mode, PageId, SegmentId,
+    Token, View,
+};
+use crate::pager::error::PageFault;
+use crate::pager::file::Run;
+use crate::pager::net::Roster;
+use crate::pager::request::{Access, PageRequest};
+
+impl ShardContext<'_> {
+    pub(crate) fn engine(&self) -> Option<&Engine> {
+        self.shard.engine.as_ref()
+    }
+
+    /// Returns the time, which is constant throughout the critical section.
+    pub(super) fn now(&mut self) -> Nanos {
+        *self.now.get_or_insert_with(|| self.env.peers.now())
+    }
+
+    /// Applies an input and performs its effects, then does the same for all follow-up inputs.
+    pub(crate) fn input(&mut self, input: Input) {
+        let now = self.now();
+        let mut effects = Effects::default();
+        let mut next = input;
+        loop {
+            let Some(engine) = &mut self.shard.engine else { return };
+            let read_only = is_read_grant(&next);
+            engine.step(now, next, &mut effects);
+            self.drain_staging(effects.as_slice());
+            self.fill_batch(effects.as_slice(), read_only);
+            self.perform_all(&mut effects);
+            self.filled = Filled::default();
+            self.complete_fault_arounds();
+            self.store_received_page();
+            let Some(follow_up) = self.follow_ups.pop_front() else { return };
+            next = follow_up;
+        }
+    }
+
+    /// Performs effects in order, except that local waiters are served before messages without a payload are
+    /// sent. Such a message is only moved past `Fill`, `Zero` and `Install`, never past another message.
+    fn perform_all(&mut self, effects: &mut Effects) {
+        if let Some(only) = effects.take_only() {
+            return self.perform(only);
+        }
+        let mut postponed = SmallVec::<[(MemberNo, Message); 2]>::new();
+        for effect in effects.drain() {
+            match effect {
+                Effect::Send { to, message } if !message.body.carries_pages() => {
+                    postponed.push((to, message))
+                }
+                Effect::Fill { .. } | Effect::Zero { .. } | Effect::Install { .. } => self.perform(effect),
+                _ => {
+                    postponed.drain(..).for_each(|(to, message)| self.send(to, message));
+                    self.perform(effect);
+                }
+            }
+        }
+        postponed.into_iter().for_each(|(to, message)| self.send(to, message));
+    }
+
+    fn perform(&mut self, effect: Effect) {
+        match effect {
+            Effect::Send { to, message } => self.send(to, message),
+            Effect::Urge { member, page } => self.request_ack_flush(member, page),
+            Effect::Fill { page } => self.fill(page),
+            Effect::Zero { page } => self.zero(page),
+            Effect::Install { page, mapper, mode, token } => self.install(page, mapper, mode, token),
+            Effect::Revoke { page, mapper } => self.revoke(page, mapper, None),
+            Effect::Downgrade { page, mapper } => self.revoke(page, mapper, Some(Mode::Read)),
+            Effect::Free { page } => self.free(page),
+            Effect::Failed { page, token, error } => {
+                if let Some(request) = self.shard.waiting.take(token).flatten() {
+                    self.deferred.fail(request, error.into());
+                }
+                self.freed.push(page);
+            }
+            Effect::SetTimer { page, at } => self.deferred.timers.push((at, self.index, page)),
+            Effect::Distrust { peer, page, why } => self.on_protocol_violation(peer, page, &why.to_string()),
+            Effect::Rejoin => self.deferred.rejoin = true,
+        }
+    }
+
+    /// Completes the request for which the engine has granted a page.
+    fn install(&mut self, page: PageId, mapper: MapperId, mode: Mode, token: Option<Token>) {
+        let Some(token) = token else { return };
+        if mapper == MapperId::FILE
+            && mode == Mode::Read
+            && let Some(Some(PageRequest::Cache(fault))) = self.shard.waiting.get(token)
+            && fault.file.has_writers()
+        {
+            // The file was opened for writing while the fault was pending, so a read grant is not enough.
+            self.follow_ups.push_back(Input::Released { page, run: 1, mapper, left: None });
+            self.follow_ups.push_back(Input::Fault(Fault {
+                page,
+                mapper,
+                mode: Mode::Write,
+                fresh: false,
+                run: 1,
+                token,
+            }));
+            return;
+        }
+        match self.shard.waiting.take(token).flatten() {
+            Some(PageRequest::Cache(fault)) => self.complete_cache_fault(page, fault),
+            Some(PageRequest::Process(fault)) => self.complete_process_fault(page, fault),
+            Some(PageRequest::Access(access, _)) => self.copy_page(page, &access),
+            None => {}
+        }
+    }
+
+    /// Starts reducing a mapper's permission to `retained`. The page cache cannot be downgraded, so it always
+    /// loses the page.
+    fn revoke(&mut self, page: PageId, mapper: MapperId, retained: Option<Mode>) {
+        let stale = self.open_file(page).is_some_and(|file| !file.is_current(page));
+        if mapper == MapperId::FILE && !stale {
+            // If an invalidation is already running, its thread will report the release.
+            if self.claim_invalidation(page) {
+                self.deferred.invalidations.push(page);
+                self.deferred.flush_acks |= !self.shard.waiting.is_empty();
+            }
+        } else if mapper == MapperId::VM && !stale {
+            self.revoke_from_processes(page, retained);
+        } else {
+            // The contents of a stale page no longer matter, so there is no need to wait for the kernel.
+            self.queue_release(page, mapper, None);
+        }
+    }
+
+    /// Reports a page as released without involving its mapper. Adjacent releases are merged, so that the
+    /// pages can leave in one message.
+    pub(crate) fn queue_release(&mut self, page: PageId, mapper: MapperId, left: Option<Mode>) {
+        if let Some(Input::Released { page: first, run, mapper: last_mapper, left: last_left }) =
+            self.follow_ups.back_mut()
+            && (*last_mapper, *last_left) == (mapper, left)
+            && *run < RUN_PAGES_MAX
+            && first.ahead(u32::from(*run)) == Some(page)
+        {
+            *run += 1;
+        } else {
+            self.follow_ups.push_back(Input::Released { page, run: 1, mapper, left });
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn take_follow_ups(&mut self) -> Vec<Input> {
+        self.follow_ups.drain(..).collect()
+    }
+
+    /// Submits a single-page fault, and marks it as remote unless it completes immediately. Returns whether
+    /// it is still pending.
+    pub(super) fn fault(&mut self, page: PageId, mapper: MapperId, mode: Mode, request: PageRequest) -> bool {
+        self.env.metrics.faults.increment();
+        let token = self.shard.waiting.put(Some(request));
+        self.input(Input::Fault(Fault { page, mapper, mode, fresh: false, run: 1, token }));
+        match self.shard.waiting.get_mut(token) {
+            Some(Some(PageRequest::Cache(fault))) => fault.local = false,
+            Some(Some(PageRequest::Process(fault))) => fault.local = false,
+            _ => return false,
+        }
+        true
+    }
+
+    /// Submits a fault for which no request waits.
+    pub(super) fn speculative_fault(&mut self, run: Run, mapper: MapperId, mode: Mode) {
+        let token = self.shard.waiting.put(None);
+        self.input(Input::Fault(Fault {
+            page: run.first,
+            mapper,
+            mode,
+            fresh: false,
+            run: run.pages,
+            token,
+        }));
+    }
+
+    /// Passes a view to the engine. The first view creates it.
+    pub(crate) fn apply_view(
+        &mut self,
+        me: MemberNo,
+        view: View,
+        roster: &Arc<Roster>,
+        config: &Arc<Config>,
+    ) {
+        if self.shard.ended {
+            return;
+        }
+        self.shard.roster = Arc::clone(roster);
+        if self.shard.engine.is_some() {
+            self.input(Input::View(view));
+        } else {
+            let (engine, effects) = Engine::new(me, Arc::clone(config), view);
+            self.shard.engine = Some(engine);
+            effects.into_iter().for_each(|effect| self.perform(effect));
+        }
+    }
+
+    /// Discards all state for `segments`. Pending requests fail with `error`, or are retried if it is `None`.
+    pub(crate) fn forget(&mut self, segments: RangeInclusive<SegmentId>, error: Option<PageFault>) {
+        let waiting = self.shard.engine.as_mut().map(|engine| engine.forget(segments)).unwrap_or_default();
+        self.cancel(waiting, error);
+    }
+
+    /// Retries the requests for truncated pages of a segment that remains in use.
+    ///
+    /// Waiting on could deadlock: the owner's kernel may not release the page until the truncation completes,
+    /// and the truncation waits for the pending READ on this node.
+    pub(crate) fn retry_truncated(&mut self, pages: RangeInclusive<PageId>) {
+        let waiting = self.engine().map(|engine| engine.waiting_in(pages).collect()).unwrap_or_default();
+        self.cancel(waiting, None);
+    }
+
+    fn cancel(&mut self, waiting: Vec<(PageId, Token)>, error: Option<PageFault>) {
+        for (_, token) in waiting {
+            let Some(request) = self.shard.waiting.take(token).flatten() else { continue };
+            match error {
+                Some(error) => self.deferred.fail(request, error),
+                None => self.deferred.retry(request),
+            }
+        }
+    }
+
+    /// Fails the pending faults, and returns the pending accesses for the caller to abort after unlocking.
+    /// The accesses stay registered, because a page requested for overwriting may arrive without its
+    /// contents.
+    pub(crate) fn time_out_requests(&mut self) -> Vec<Arc<Access>> {
+        self.fail_requests(|request| !matches!(request, Some(PageRequest::Access(..))));
+        let accesses = self.shard.waiting.values().filter_map(|request| match request {
+            Some(PageRequest::Access(access, _)) => Some(Arc::clone(access)),
+            _ => None,
+        });
+        accesses.collect()
+    }
+
+    /// Drops the engine and fails all pending requests.
+    pub(crate) fn shut_down(&mut self) {
+        self.shard.ended = true;
+        self.shard.engine = None;
+        self.shard.early_messages.clear();
+        self.shard.spare.clear();
+        self.shard.staging.clear();
+        self.fail_requests(|_| true);
+    }
+
+    fn fail_requests(&mut self, matches: impl Fn(&Option<PageRequest>) -> bool) {
+        for request in self.shard.waiting.extract(matches).into_iter().flatten() {
+            self.deferred.fail(request, PageFault::Ended);
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Moves page data between messages and frames, and releases the frames of pages that have left.
+//!
+//! A long run is stored with one system call, which avoids a page fault and zeroing for each new frame. Short
+//! runs are copied, because they usually return to frames that are still allocated.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use scios::limits::PAGE_BYTES;
+use smallvec::smallvec;
+
+use super::ShardContext;
+use crate::coherence::{Body, Effect, Grant, Input, MapperId, Message, Mode, PageId};
+use crate::pager::file::{File, Frames, coalesce, inode_of};
+use crate::pager::limits::{SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
+use crate::pager::request::Arrived;
+
+static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
+
+/// The run length from which one system call is cheaper than copying each page.
+const BATCH_PAGES_MIN: usize = 4;
+
+/// The pages of the current engine step that `fill_batch` has already handled.
+#[derive(Debug, Default)]
+pub(super) struct Filled {
+    pages: Range<u32>,
+    /// Whether the pages were granted read-only, so that their frames still equal the payload.
+    read_only: bool,
+}
+
+pub(super) fn is_read_grant(input: &Input) -> bool {
+    let Input::Message { message: Message { body: Body::Grant(Grant { mode, .. }), .. }, .. } = input else {
+        return false;
+    };
+    *mode == Mode::Read
+}
+
+impl<'a> ShardContext<'a> {
+    pub(super) fn file(&mut self, page: PageId) -> Option<Arc<File>> {
+        self.open_file(page).cloned()
+    }
+
+    /// Returns the page's file with its memfd open, creating it if needed.
+    pub(super) fn open_file(&mut self, page: PageId) -> Option<&Arc<File>> {
+        let inode = inode_of(page);
+        let is_open = |file: &&Arc<File>| file.inode() == inode && file.memory().file().is_some();
+        if self.file.as_ref().filter(is_open).is_none() {
+            self.file = self.env.files.get_or_make(inode).ok();
+        }
+        self.file.as_ref()
+    }
+
+    /// Returns the page's file without creating it.
+    pub(super) fn existing_file(&mut self, page: PageId) -> Option<&Arc<File>> {
+        let inode = inode_of(page);
+        if self.file.as_ref().is_none_or(|file| file.inode() != inode) {
+            self.file = self.env.files.get(inode);
+        }
+        self.file.as_ref()
+    }
+
+    /// Performs the `Fill` effects of a step up front if they form a run. This is safe because such a page
+    /// had no local data that an earlier effect could read.
+    pub(super) fn fill_batch(&mut self, effects: &[Effect], read_only: bool) {
+        self.filled = Filled::default();
+        if self.postpone_store(effects)
+            || self.payload.is_none_or(|(_, body)| body.len() < BATCH_PAGES_MIN * PAGE_BYTES)
+        {
+            return;
+        }
+        let mut filled = effects.iter().filter_map(|effect| match effect {
+            Effect::Fill { page } => Some(*page),
+            _ => None,
+        });
+        let Some(first) = filled.next() else { return };
+        let pages = 1 + filled.zip(1..).take_while(|(page, n)| first.ahead(*n) == Some(*page)).count();
+        let bytes = self.payload_bytes(first, pages).filter(|_| pages >= BATCH_PAGES_MIN);
+        let (Some(bytes), Some(file)) = (bytes, self.file(first)) else { return };
+        if file.fill(first, bytes) {
+            self.env.metrics.pages_received.add(pages as u64);
+            self.filled = Filled { pages: first.index..first.index + pages as u32, read_only };
+        }
+    }
+
+    /// Postpones storing a single page that has exactly one waiter. The fast path then creates and maps the
+    /// frame in one call, and the FUSE path replies straight from the payload.
+    fn postpone_store(&mut self, effects: &[Effect]) -> bool {
+        let Some((page, in_payload)) = single_waiter_fill(effects) else { return false };
+        let bytes = if in_payload { self.payload_bytes(page, 1) } else { Some(ZEROS.as_slice()) };
+        let (Some(bytes), Some(file)) = (bytes, self.open_file(page)) else { return false };
+        let reserved = file.memory().populate_obliged(u64::from(page.index)).is_ok();
+        if reserved {
+            self.env.metrics.pages_received.add(u64::from(in_payload));
+            self.unstored = Some((page, bytes));
+            self.filled = Filled { pages: page.index..page.index + 1, read_only: false };
+        }
+        reserved
+    }
+
+    /// Stores the page postponed by `postpone_store`, unless its waiter has done so.
+    pub(super) fn store_received_page(&mut self) {
+        if let Some((page, bytes)) = self.unstored.take()
+            && let Some(file) = self.file(page)
+        {
+            drop(Arrived::new(&file, page, bytes));
+        }
+    }
+
+    pub(super) fn zero(&mut self, page: PageId) {
+        if !self.filled.pages.contains(&page.index) {
+            self.store(page, &ZEROS);
+        }
+    }
+
+    pub(super) fn fill(&mut self, page: PageId) {
+        if self.filled.pages.contains(&page.index) {
+            return;
+        }
+        match self.payload_bytes(page, 1) {
+            Some(bytes) => {
+                self.env.metrics.pages_received.increment();
+                self.store(page, bytes);
+            }
+            // The engine replayed a grant from a then unknown epoch. A correct peer never sends one.
+            None => self.store(page, &ZEROS),
+        }
+    }
+
+    fn store(&mut self, page: PageId, bytes: &[u8]) {
+        let Some(file) = self.file(page) else { return };
+        if let Err(error) = file.memory().populate_obliged(u64::from(page.index)) {
+            tracing::error!(%error, ?page, "received a page without a reserved frame; exceeding the budget");
+            file.force_memfd_frame(page);
+        }
+        file.with_frame(page, |frame| frame.write_from(bytes));
+    }
+
+    /// Returns the page's bytes in the payload if they equal its frame. The payload is still in the CPU
+    /// cache, and reading it avoids faulting in the frame.
+    pub(super) fn unchanged_payload(&self, page: PageId) -> Option<&'a [u8]> {
+        let unchanged = self.filled.read_only && self.filled.pages.contains(&page.index);
+        if unchanged { self.payload_bytes(page, 1) } else { None }
+    }
+
+    fn payload_bytes(&self, first: PageId, pages: usize) -> Option<&'a [u8]> {
+        let (start, body) = self.payload?;
+        let offset = first.index.checked_sub(start.index)? as usize * PAGE_BYTES;
+        body.get(offset..offset + pages * PAGE_BYTES).filter(|_| start.segment == first.segment)
+    }
+
+    /// Collects the payload of an outgoing message from frames and the staging buffer.
+    pub(super) fn gather(&mut self, message: &Message) -> Frames {
+        self.env.metrics.pages_sent.add(u64::from(message.run));
+        self.open_file(message.page);
+        let (zeros, staging) = (&self.env.zeros, &self.shard.staging);
+        let frames = self.file.as_ref().and_then(|file| {
+            if staging.is_empty() {
+                return file.gather(message.page, message.run, zeros);
+            }
+            let pages = (0..u32::from(message.run)).map_while(|n| message.page.ahead(n));
+            let frame = |page: PageId| match staging.get(page).filter(|_| file.is_current(page)) {
+                Some(bytes) => Some(smallvec![bytes.clone()]),
+                None => file.gather(page, 1, zeros),
+            };
+            pages
+                .map(frame)
+                .collect::<Option<Vec<Frames>>>()
+                .map(|frames| frames.into_iter().flatten().collect())
+        });
+        frames.unwrap_or_else(|| {
+            tracing::error!(page = ?message.page, "outgoing page has no frame");
+            smallvec![zeros.clone(); usize::from(message.run)]
+        })
+    }
+
+    pub(super) fn free(&mut self, page: PageId) {
+        // Do not recreate a deleted file.
+        if let Some(file) = self.existing_file(page) {
+            file.readahead().on_page_lost(page.index);
+            if file.memory().is_resident(page.index.into()) {
+                self.freed.push(page);
+            }
+        }
+    }
+
+    /// Moves the freed frames to the spare list, since a contended page is likely to return soon.
+    pub(crate) fn retire_freed_frames(&mut self) {
+        if self.freed.is_empty() {
+            return;
+        }
+        for page in std::mem::take(&mut self.freed) {
+            self.shard.spare.push(page);
+        }
+        let spare = self.shard.spare.len();
+        if spare > 2 * SPARE_FRAMES_MAX {
+            // The reclaim thread is falling behind, possibly because it needs these frames.
+            self.release_spare(spare - SPARE_FRAMES_STEP);
+        } else if spare > SPARE_FRAMES_MAX + SPARE_FRAMES_STEP {
+            self.env.reclaim.request_trim();
+        }
+    }
+
+    pub(crate) fn spare_frames(&self) -> usize {
+        self.shard.spare.len()
+    }
+
+    /// Shrinks the spare list to `keep` entries, oldest first, and returns the number removed. A frame is
+    /// only released if its page has not returned.
+    pub(crate) fn release_spare(&mut self, keep: usize) -> usize {
+        let excess = self.shard.spare.len().saturating_sub(keep);
+        let oldest: Vec<PageId> = (0..excess).map_while(|_| self.shard.spare.pop()).collect();
+        let is_unused = |page: &PageId| self.engine().is_none_or(|engine| engine.page(*page).is_none());
+        for run in coalesce(oldest.into_iter().filter(is_unused).collect::<Vec<_>>()) {
+            if let Some(file) = self.env.files.get(inode_of(run.first)) {
+                file.release(run.first, run.pages.into());
+            }
+        }
+        excess
+    }
+}
+
+/// Matches a step that only fills one page, installs it for one waiting fault and sends acks. Returns the
+/// page, and whether its data is in the payload rather than zeros.
+fn single_waiter_fill(effects: &[Effect]) -> Option<(PageId, bool)> {
+    let (mut filled, mut installed) = (None, 0);
+    for effect in effects {
+        match effect {
+            Effect::Fill { page } if filled.is_none() => filled = Some((*page, true)),
+            Effect::Zero { page } if filled.is_none() => filled = Some((*page, false)),
+            Effect::Install { mapper: MapperId::VM | MapperId::FILE, token: Some(_), .. } => installed += 1,
+            Effect::Send { message, .. } if !message.body.carries_pages() => {}
+            _ => return None,
+        }
+    }
+    filled.filter(|_| installed == 1)
+}

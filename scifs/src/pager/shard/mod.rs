@@ -1,0 +1,256 @@
+//! The engine shards and everything that runs under a shard lock.
+//!
+//! Extents are hashed to shards. [`Shards`] locks one and lends it out as a [`ShardContext`], which steps the
+//! engine and performs its effects (`effects`), exchanges messages (`messages`), stores page data (`frames`)
+//! and serves the three mappers (`direct`, `page_cache`, `processes`). It never calls a higher layer of the
+//! pager, and records such work in [`DeferredActions`] instead.
+
+mod acks;
+mod deferred;
+mod direct;
+mod effects;
+mod frames;
+mod messages;
+mod page_cache;
+mod processes;
+mod spare_frames;
+mod staging;
+mod tokens;
+mod writeback;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use rustc_hash::{FxHashMap, FxHashSet};
+use scios::limits::PAGE_BYTES;
+use scios::memory::{MemoryError, Region, RegionSlice};
+use scios::{Nanos, NodeId};
+use smallvec::SmallVec;
+
+use self::acks::{IncomingAcks, OutgoingAcks};
+pub(super) use self::deferred::{DeferredActions, ProcessRevocation};
+use self::spare_frames::SpareFrames;
+use self::staging::StagingBuffer;
+use self::tokens::TokenSlab;
+use self::writeback::{Writeback, WritebackQueue};
+use crate::coherence::{Engine, Input, MemberNo, Message, PageId};
+use crate::pager::error::PageFault;
+use crate::pager::file::{File, Files, Run, page_range};
+use crate::pager::host::Programs;
+use crate::pager::limits::{SHARDS, STAGING_PAGES};
+use crate::pager::memory::ReclaimQueue;
+use crate::pager::metrics::Metrics;
+use crate::pager::net::{Peers, Roster};
+use crate::pager::request::{PageRequest, ProcessFault, part_of};
+
+/// The state behind one shard lock.
+#[derive(Default)]
+struct Shard {
+    /// Exists from the first view that contains this node until the membership ends.
+    engine: Option<Engine>,
+    ended: bool,
+    /// The faults pending in the engine. A speculative fault has no request.
+    waiting: TokenSlab<Option<PageRequest>>,
+    roster: Arc<Roster>,
+    /// Messages from nodes that have not appeared in a view yet, in arrival order.
+    early_messages: VecDeque<(NodeId, Message)>,
+    incoming_acks: IncomingAcks,
+    outgoing_acks: OutgoingAcks,
+    /// Pages being invalidated in the page cache, and whether the kernel has reread each since.
+    invalidating: FxHashMap<PageId, bool>,
+    /// Pages being revoked from processes, each by one thread. They cannot be mapped until it finishes.
+    unmapping: FxHashSet<PageId>,
+    spare: SpareFrames,
+    staging: StagingBuffer,
+}
+
+/// The services that may be used under a shard lock.
+pub(super) struct ShardEnv {
+    pub(super) files: Arc<Files>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) processes: Arc<dyn Programs>,
+    pub(super) reclaim: Arc<ReclaimQueue>,
+    pub(super) metrics: Arc<Metrics>,
+    /// One page of zeros, sent in place of stale pages.
+    pub(super) zeros: RegionSlice,
+}
+
+/// A locked shard, and the scratch state of that critical section.
+pub(super) struct ShardContext<'a> {
+    env: &'a ShardEnv,
+    index: usize,
+    shard: &'a mut Shard,
+    deferred: &'a mut DeferredActions,
+    /// The time, read on first use.
+    now: Option<Nanos>,
+    /// The most recently used file.
+    file: Option<Arc<File>>,
+    /// The first page and the payload of the message being handled.
+    payload: Option<(PageId, &'a [u8])>,
+    /// Inputs caused by effects. They are applied after all effects of the current step.
+    follow_ups: VecDeque<Input>,
+    /// Pages whose frames become spare when the critical section ends.
+    freed: SmallVec<[PageId; 2]>,
+    filled: frames::Filled,
+    /// A received page that is passed to its only waiter before it is stored in a frame.
+    unstored: Option<(PageId, &'a [u8])>,
+    /// Granted faults that may map several pages. They complete after all effects of the current step.
+    fault_arounds: Vec<(PageId, ProcessFault)>,
+}
+
+/// All shards of this node.
+pub(super) struct Shards {
+    shards: Box<[Mutex<Shard>]>,
+    /// One queue per shard, outside the shard lock.
+    writebacks: Box<[WritebackQueue]>,
+    env: ShardEnv,
+}
+
+pub(super) fn shard_of(page: PageId) -> usize {
+    page.extent().hash() as usize % SHARDS
+}
+
+impl Shards {
+    pub(super) fn new(env: ShardEnv) -> Result<Self, MemoryError> {
+        let bytes = STAGING_PAGES * PAGE_BYTES;
+        let region = Region::new("scifs-staging", (SHARDS * bytes) as u64)?;
+        let shard = |index: usize| {
+            let staging = StagingBuffer::new(&region.slice((index * bytes) as u64, bytes)?);
+            Ok(Mutex::new(Shard { staging, ..Shard::default() }))
+        };
+        let shards = (0..SHARDS).map(shard).collect::<Result<_, MemoryError>>()?;
+        Ok(Self { shards, writebacks: (0..SHARDS).map(|_| WritebackQueue::default()).collect(), env })
+    }
+
+    /// Locks a shard, applies its queued writebacks and acks, and calls `f`.
+    pub(super) fn with<T>(
+        &self,
+        index: usize,
+        deferred: &mut DeferredActions,
+        f: impl FnOnce(&mut ShardContext<'_>) -> T,
+    ) -> T {
+        self.enter(self.shards[index].lock(), index, None, None, deferred, f)
+    }
+
+    /// Works like `with` for an operation limited to `run`. Acks stay queued unless one concerns the run.
+    pub(super) fn with_run<T>(
+        &self,
+        run: Run,
+        deferred: &mut DeferredActions,
+        f: impl FnOnce(&mut ShardContext<'_>) -> T,
+    ) -> T {
+        let index = shard_of(run.first);
+        self.enter(self.shards[index].lock(), index, Some(run), None, deferred, f)
+    }
+
+    fn enter<T>(
+        &self,
+        mut shard: MutexGuard<'_, Shard>,
+        index: usize,
+        scope: Option<Run>,
+        payload: Option<&[u8]>,
+        deferred: &mut DeferredActions,
+        f: impl FnOnce(&mut ShardContext<'_>) -> T,
+    ) -> T {
+        let mut context = ShardContext {
+            env: &self.env,
+            index,
+            shard: &mut shard,
+            deferred,
+            now: None,
+            file: None,
+            payload: None,
+            follow_ups: VecDeque::new(),
+            freed: SmallVec::new(),
+            filled: Default::default(),
+            unstored: None,
+            fault_arounds: Vec::new(),
+        };
+        for Writeback { file, page, offset, bytes } in self.writebacks[index].take() {
+            context.apply_writeback(&file, page, offset, &bytes);
+        }
+        context.process_queued_acks(scope);
+        context.payload = scope.map(|run| run.first).zip(payload);
+        let result = f(&mut context);
+        context.retire_freed_frames();
+        if !context.deferred.invalidations.is_empty() {
+            context.deferred.file_hint = context.file.take();
+        }
+        result
+    }
+
+    /// Inspects a shard's engine, if it has one, without applying queued work.
+    pub(super) fn inspect<T>(&self, index: usize, f: impl FnOnce(&Engine) -> T) -> Option<T> {
+        self.shards[index].lock().engine.as_ref().map(f)
+    }
+
+    pub(super) fn for_each_engine(&self, mut f: impl FnMut(&Engine)) {
+        for index in 0..SHARDS {
+            self.inspect(index, &mut f);
+        }
+    }
+
+    pub(super) fn local_member(&self) -> Option<MemberNo> {
+        self.inspect(0, Engine::me)
+    }
+
+    pub(super) fn is_locked(&self, index: usize) -> bool {
+        self.shards[index].try_lock().is_none()
+    }
+
+    /// Handles a coherence message, or queues it if it is a non-urgent ack.
+    pub(super) fn on_message(
+        &self,
+        node: NodeId,
+        message: Message,
+        payload: &[u8],
+        deferred: &mut DeferredActions,
+    ) {
+        let index = if messages::is_shard_wide(&message) {
+            message.page.index as usize % SHARDS
+        } else {
+            shard_of(message.page)
+        };
+        let mut shard = self.shards[index].lock();
+        if shard.may_queue(&message) {
+            return shard.incoming_acks.push(node, message);
+        }
+        let scope = message.hurries().then_some(Run { first: message.page, pages: message.run });
+        self.enter(shard, index, scope, Some(payload), deferred, |shard| {
+            shard.on_message(node, message, payload)
+        });
+    }
+
+    /// Processes the queued acks of every shard that can be locked without blocking.
+    pub(super) fn process_queued_acks(&self, deferred: &mut DeferredActions) {
+        for (index, shard) in self.shards.iter().enumerate() {
+            if let Some(shard) = shard.try_lock().filter(|shard| !shard.incoming_acks.is_empty()) {
+                self.enter(shard, index, None, None, deferred, |_| {});
+            }
+        }
+    }
+
+    /// Stores data that the kernel wrote back. Waits for a shard lock only if its writeback queue is full.
+    pub(super) fn write_back(&self, file: &Arc<File>, offset: u64, data: &[u8]) -> Result<(), PageFault> {
+        let (first, last) = page_range(offset, data.len() as u64).ok_or(PageFault::Range)?;
+        for index in first..=last {
+            let Some(part) = part_of(offset, data.len(), index) else { continue };
+            let Some(bytes) = data.get(part.in_range..part.in_range + part.bytes) else { continue };
+            let page = file.page(index);
+            let index = shard_of(page);
+            let deferred = &mut DeferredActions::default();
+            let apply = |shard: &mut ShardContext<'_>| shard.apply_writeback(file, page, part.in_page, bytes);
+            if let Some(shard) = self.shards[index].try_lock() {
+                self.enter(shard, index, Some(Run::single(page)), None, deferred, apply);
+                continue;
+            }
+            let writeback =
+                Writeback { file: Arc::clone(file), page, offset: part.in_page, bytes: bytes.to_vec() };
+            if !self.writebacks[index].push(writeback) {
+                self.with(index, deferred, apply);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,211 @@
+//! Maps and unmaps pages for processes on the fast path, under the shard lock (`MapperId::VM`).
+//!
+//! The engine treats all local processes as one mapper. They share each frame, so the hardware keeps them
+//! coherent with each other.
+
+use std::sync::Arc;
+
+use scios::limits::PAGE_BYTES;
+
+use super::{ProcessRevocation, ShardContext};
+use crate::coherence::{Effect, Engine, Input, MapperId, Mode, PageId, PageState};
+use crate::pager::error::PageFault;
+use crate::pager::file::{Run, inode_of};
+use crate::pager::limits::PUNCH_PAGES_MAX;
+use crate::pager::request::{Arrived, Granted, PageRequest, ProcessFault, Touched};
+
+impl ShardContext<'_> {
+    /// Returns the permission that processes hold for a page.
+    pub(crate) fn process_mode(&self, page: PageId) -> Option<Mode> {
+        let view = self.engine()?.page(page)?;
+        view.mappers.iter().find(|(mapper, _)| *mapper == MapperId::VM).map(|(_, mode)| *mode)
+    }
+
+    pub(crate) fn start_process_fault(&mut self, page: PageId, fault: ProcessFault) {
+        let Some(engine) = self.engine() else { return (fault.done)(Err(PageFault::Ended)) };
+        let has_data = engine.page(page).is_some_and(|held| held.state.has_frame());
+        fault.file.expose(page, 1, !has_data);
+        if engine.is_open(page, MapperId::VM, fault.mode) {
+            self.register_mapping(page, 1, fault.mode);
+            return self.map_with_fault_around(page, fault);
+        }
+        if !fault.file.is_current(page) || !fault.file.memory().is_resident(u64::from(page.index)) {
+            return self.deferred.process_retries.push(fault);
+        }
+        self.fault(page, MapperId::VM, fault.mode, PageRequest::Process(fault));
+    }
+
+    /// Registers processes as a mapper of pages that this node already holds in `mode`.
+    fn register_mapping(&mut self, page: PageId, run: u16, mode: Mode) {
+        let mapped = |engine: &Engine| engine.mapped_run(page, run.into(), MapperId::VM, |held| held >= mode);
+        if self.engine().is_some_and(|engine| mapped(engine) < u32::from(run)) {
+            self.speculative_fault(Run { first: page, pages: run }, MapperId::VM, mode);
+        }
+    }
+
+    /// Maps a granted page together with the following pages that are available locally.
+    fn map_with_fault_around(&mut self, page: PageId, fault: ProcessFault) {
+        let mode = self.process_mode(page);
+        let Touched { pages_max, shared_max, .. } = fault.range;
+        let mut pages = 1;
+        if let (Some(next), Some(mode)) = (page.ahead(1), mode) {
+            let mappable = self.mappable_pages(next, pages_max.max(shared_max) - 1, &fault);
+            let extra = mappable.min(pages_max - 1);
+            if extra > 0 {
+                self.register_mapping(next, extra as u16, fault.mode);
+            }
+            // Include pages that other processes map, as long as their permission equals that of the first.
+            let same_mode =
+                |engine: &Engine| engine.mapped_run(next, mappable, MapperId::VM, |held| held == mode);
+            pages += self.engine().map_or(0, same_mode);
+        }
+        fault.file.readahead().on_mapped(fault.range.page, pages);
+        self.map(page, fault, pages);
+    }
+
+    /// Counts the leading pages that can be mapped without waiting.
+    fn mappable_pages(&self, first: PageId, pages: u32, fault: &ProcessFault) -> u32 {
+        let open = |engine: &Engine| engine.open_run(first, pages, MapperId::VM, fault.mode);
+        let (open, mut current) = (self.engine().map_or(0, open), 0);
+        fault.file.while_current(first, open, |pages| current = pages);
+        let is_unmapping = |n: &u32| first.ahead(*n).is_none_or(|page| self.shard.unmapping.contains(&page));
+        if self.shard.unmapping.is_empty() {
+            current
+        } else {
+            (0..current).find(is_unmapping).unwrap_or(current)
+        }
+    }
+
+    /// Completes a fault that the engine has granted. Fault-around waits until the end of the step, when the
+    /// other pages of the same message are in their frames.
+    pub(super) fn complete_process_fault(&mut self, page: PageId, fault: ProcessFault) {
+        if fault.range.pages_max > 1 {
+            self.fault_arounds.push((page, fault));
+        } else {
+            self.map(page, fault, 1);
+        }
+    }
+
+    pub(super) fn complete_fault_arounds(&mut self) {
+        for (page, fault) in std::mem::take(&mut self.fault_arounds) {
+            self.map_with_fault_around(page, fault);
+        }
+    }
+
+    fn map(&mut self, page: PageId, fault: ProcessFault, pages: u32) {
+        // Registering the neighbouring pages may have revoked this one.
+        let Some(mode) = self.process_mode(page) else { return self.deferred.process_retries.push(fault) };
+        if self.shard.unmapping.contains(&page) {
+            return (fault.done)(Err(PageFault::Busy));
+        }
+        if pages > 1 {
+            self.store_received_page();
+            fault.file.expose(page, pages, false);
+        }
+        let (file, mut fault) = (Arc::clone(&fault.file), Some(fault));
+        let now = self.now();
+        // Keep the layout locked, so that the frame cannot pass to a newer page before it is mapped.
+        file.while_current(page, pages, |pages| {
+            if let Some(fault) = fault.take() {
+                self.env.metrics.record_fault(now.since(fault.started_at), fault.local);
+                let unstored = self.unstored.take_if(|(unstored, _)| *unstored == page);
+                let arrived = unstored.map(|(page, bytes)| Arrived::new(&file, page, bytes));
+                (fault.done)(Ok(Granted { mode, pages, arrived, local: fault.local }));
+            }
+        });
+        if let Some(fault) = fault {
+            self.follow_ups.push_back(Input::Released { page, run: 1, mapper: MapperId::VM, left: None });
+            self.deferred.process_retries.push(fault);
+        }
+    }
+
+    pub(super) fn revoke_from_processes(&mut self, page: PageId, retained: Option<Mode>) {
+        // Grants that precede this revocation must take effect before it.
+        for (page, fault) in std::mem::take(&mut self.fault_arounds) {
+            self.map(page, fault, 1);
+        }
+        let writable = self.process_mode(page) == Some(Mode::Write);
+        if self.env.processes.have(inode_of(page), page.index) {
+            // If a revocation is already running, its thread will report the release.
+            if self.claim_unmap(page) {
+                self.deferred.process_revocations.push(ProcessRevocation { page, retained, writable });
+            }
+        } else {
+            self.queue_release(page, MapperId::VM, retained);
+        }
+    }
+
+    /// Makes the caller responsible for revoking a page from processes. Returns false if another thread
+    /// already is.
+    pub(crate) fn claim_unmap(&mut self, page: PageId) -> bool {
+        self.shard.unmapping.insert(page)
+    }
+
+    /// Unmaps a run from all processes and returns the pages for which that failed. With `stage`, the
+    /// contents go to the staging buffer rather than into new frames.
+    pub(crate) fn unmap(&mut self, run: Run, stage: bool) -> Vec<PageId> {
+        let inode = inode_of(run.first);
+        let Some(file) = self.env.files.get(inode) else { return Vec::new() };
+        let (mut stuck, mut rest) = (Vec::new(), run);
+        while rest.pages > 0 {
+            let may_be_mapped = |page: &PageId| self.env.processes.have(inode, page.index);
+            let mapped = rest.iter().take(PUNCH_PAGES_MAX as usize).take_while(may_be_mapped).count() as u32;
+            let keep = |page: PageId, bytes: &[u8]| {
+                self.env.processes.forget(inode, page.index);
+                stage && self.shard.staging.put(page, bytes)
+            };
+            let done = if mapped > 0 { file.punch_out(rest.first, mapped, keep) } else { 1 };
+            if done == 0 {
+                stuck.push(rest.first);
+            }
+            let done = done.max(1);
+            let Some(next) = rest.first.ahead(done) else { break };
+            rest = Run { first: next, pages: rest.pages.saturating_sub(done as u16) };
+        }
+        self.env.metrics.pages_revoked.add(u64::from(run.pages));
+        stuck
+    }
+
+    /// Moves staged pages back into frames, or discards them if they have left. A page in transit to a new
+    /// owner stays staged, in case the transfer fails. `effects` are the pending effects of the current step.
+    pub(crate) fn drain_staging(&mut self, effects: &[Effect]) {
+        if self.shard.staging.is_empty() {
+            return;
+        }
+        // A single step may both send and free a page.
+        let carries =
+            |effect: &Effect| matches!(effect, Effect::Send { message, .. } if message.body.carries_pages());
+        let is_sending = effects.iter().any(carries);
+        let pages: Vec<PageId> = self.shard.staging.pages().collect();
+        for page in pages {
+            let state = self.engine().and_then(|engine| engine.page(page)).map(|held| held.state);
+            if matches!(state, Some(PageState::Ceded | PageState::CededAskWrite)) {
+                continue;
+            }
+            let Some(staged) = self.shard.staging.take(page) else { continue };
+            if state.is_none() && !is_sending {
+                if let Some(file) = self.env.files.get(inode_of(page)) {
+                    file.forget(page);
+                }
+                continue;
+            }
+            let mut bytes = [0; PAGE_BYTES];
+            if (is_sending || !effects.contains(&Effect::Free { page }))
+                && staged.read_to(&mut bytes).is_ok()
+                && let Some(file) = self.env.files.get(inode_of(page))
+                && !file.put(page, &bytes)
+                && file.is_current(page)
+            {
+                tracing::error!(?page, "failed to allocate a frame for a staged page");
+            }
+        }
+    }
+
+    /// Reports a finished revocation to the engine and allows the pages to be mapped again.
+    pub(crate) fn finish_unmap(&mut self, run: Run, retained: Option<Mode>) {
+        for page in run.iter() {
+            self.shard.unmapping.remove(&page);
+        }
+        self.input(Input::Released { page: run.first, run: run.pages, mapper: MapperId::VM, left: retained });
+    }
+}

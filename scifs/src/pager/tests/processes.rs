@@ -1,0 +1,157 @@
+//! Faults and revocations on the fast path.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use crossbeam_channel::unbounded;
+use parking_lot::{Condvar, Mutex};
+use scios::limits::PAGE_BYTES;
+
+use super::cluster::{Cluster, ClusterOptions, Node, eventually};
+use super::kernel::TIMEOUT;
+use crate::coherence::{Input, MapperId, Mode, PageState};
+use crate::pager::file::segments;
+use crate::pager::shard::ShardContext;
+use crate::pager::{PageFault, Programs, Touched};
+
+/// Fake process mappings whose write protection can be blocked.
+#[derive(Default)]
+struct BlockingMappings {
+    mapped: Mutex<HashSet<(u64, u32)>>,
+    blocked: Mutex<bool>,
+    changed: Condvar,
+    /// Set once a revocation has started.
+    revoking: AtomicBool,
+}
+
+impl BlockingMappings {
+    fn set_blocked(&self, blocked: bool) {
+        *self.blocked.lock() = blocked;
+        self.changed.notify_all();
+    }
+
+    fn map(&self, node: &Node, inode: u64) -> Result<Mode, PageFault> {
+        let mode = store(node, inode, 0);
+        self.mapped.lock().insert((inode, 0));
+        mode
+    }
+}
+
+/// Simulates a write fault.
+fn store(node: &Node, inode: u64, page: u32) -> Result<Mode, PageFault> {
+    let (sender, receiver) = unbounded();
+    let range = Touched { page, pages_max: 1, shared_max: 1 };
+    node.pager.map_for_program(&node.file(inode), range, Mode::Write, move |granted| {
+        sender.send(granted.map(|granted| granted.mode)).unwrap();
+    });
+    receiver.recv_timeout(TIMEOUT).expect("fault timed out")
+}
+
+impl Programs for BlockingMappings {
+    fn protect(&self, _: u64, _: u32, _: u32) -> bool {
+        self.revoking.store(true, Ordering::SeqCst);
+        let mut blocked = self.blocked.lock();
+        while *blocked {
+            self.changed.wait(&mut blocked);
+        }
+        true
+    }
+
+    fn end(&self, _: u64, _: u32) {}
+
+    fn have(&self, inode: u64, page: u32) -> bool {
+        self.mapped.lock().contains(&(inode, page))
+    }
+
+    fn forget(&self, inode: u64, page: u32) {
+        self.mapped.lock().remove(&(inode, page));
+    }
+}
+
+/// If two threads revoked the same page, the first to finish would let processes map it again. The second
+/// would then report it as unmapped, and later stores would be lost.
+#[test]
+fn only_one_thread_revokes_a_page_at_a_time() {
+    let processes = Arc::new(BlockingMappings::default());
+    let cluster = Cluster::new(&ClusterOptions {
+        nodes: 1,
+        processes: Arc::clone(&processes) as _,
+        ..ClusterOptions::default()
+    });
+    let node = &cluster.nodes[0];
+    assert_eq!(processes.map(node, 7), Ok(Mode::Write));
+    processes.set_blocked(true);
+    let scans = AtomicUsize::new(0);
+    std::thread::scope(|threads| {
+        threads.spawn(|| node.load(7, 0));
+        eventually("the first revocation starts", || processes.revoking.load(Ordering::SeqCst));
+        let second = threads.spawn(|| {
+            node.pager.dispatcher().revoke_matching(segments(7), |mapper, _| {
+                scans.fetch_add(1, Ordering::SeqCst);
+                mapper == MapperId::VM
+            });
+        });
+        eventually("the second thread rescans", || scans.load(Ordering::SeqCst) > 1 || second.is_finished());
+        if second.is_finished() {
+            processes.map(node, 7).unwrap();
+        }
+        processes.set_blocked(false);
+    });
+    if !processes.have(7, 0) {
+        processes.map(node, 7).unwrap();
+    }
+    let (page, _) = node.file(7).chunk(0, 0);
+    let mode = node.with_shard(page, |shard| shard.process_mode(page));
+    assert_eq!(mode, Some(Mode::Write), "the engine must know about the writable mapping");
+}
+
+/// Otherwise the pages written by an exited process would be sent one at a time.
+#[test]
+fn adjacent_releases_are_merged() {
+    let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
+    let node = &cluster.nodes[0];
+    let (first, _) = node.file(7).chunk(0, 0);
+    let releases = node.with_shard(first, |shard| {
+        for n in [0, 1, 2, 5, 6] {
+            shard.queue_release(first.ahead(n).unwrap(), MapperId::VM, None);
+        }
+        shard.take_follow_ups()
+    });
+    let run =
+        |n, run| Input::Released { page: first.ahead(n).unwrap(), run, mapper: MapperId::VM, left: None };
+    assert_eq!(releases, [run(0, 3), run(5, 2)]);
+}
+
+/// Without readahead, each write fault would cost a round trip.
+#[test]
+fn sequential_stores_upgrade_shared_pages_in_advance() {
+    let cluster = Cluster::new(&ClusterOptions::default());
+    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let data = vec![1; 64 * PAGE_BYTES];
+    a.write(7, 0, &data).unwrap();
+    assert_eq!(b.read(7, 0, data.len()).unwrap(), data);
+    b.file(7).resize(1, data.len() as u64);
+    assert!((0..8).all(|page| store(b, 7, page) == Ok(Mode::Write)));
+    let (later, _) = b.file(7).chunk(12, 12);
+    let state = |shard: &mut ShardContext<'_>| shard.engine().unwrap().page(later).map(|page| page.state);
+    eventually("a later page is exclusive", || b.with_shard(later, state) == Some(PageState::Exclusive));
+    assert_eq!(a.read(7, 12 * PAGE_BYTES as u64, 1).unwrap(), [1]);
+}
+
+#[test]
+fn fault_around_skips_pages_that_are_not_held() {
+    let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
+    let node = &cluster.nodes[0];
+    let (sender, receiver) = unbounded();
+    // On the second fault, the node holds the first page but not the next.
+    for _ in 0..2 {
+        let (sender, range) = (sender.clone(), Touched { page: 0, pages_max: 8, shared_max: 8 });
+        node.pager.map_for_program(&node.file(7), range, Mode::Read, move |granted| {
+            sender.send(granted.map(|granted| granted.pages)).unwrap();
+        });
+        assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(Ok(1)));
+    }
+    let (next, _) = node.file(7).chunk(1, 1);
+    assert_eq!(node.with_shard(next, |shard| shard.process_mode(next)), None);
+}
