@@ -1,278 +1,291 @@
-//! Every bound of SciOS, by name and in one place. A queue, a pool, a retry or a size that a peer, the kernel or a
-//! user can drive is limited by a constant here.
+//! Resource limits of SciOS. Every queue, pool, retry count and size that a peer, the kernel or a user can
+//! influence is bounded by a constant in this file.
 
 use std::time::Duration;
 
-/// The unit of memory everywhere: coherence, frames, placement.
+/// Page size: the granularity of coherence, frame allocation and placement.
 pub const PAGE_BYTES: usize = 4096;
 
-/// The longest message a fabric carries in one piece: sixteen pages and a head. Longer ones are cut by the session.
+/// Maximum size of a fabric message: 16 pages plus a header. The RPC session fragments larger messages.
 pub const MESSAGE_BYTES_MAX: usize = 16 * PAGE_BYTES + 1024;
 
-/// The longest run of bytes one operation places, reads or writes in a peer's memory.
+/// Maximum length of a one-sided read, write or `Place` operation.
 pub const PLACED_BYTES_MAX: usize = 1 << 20;
 
-/// How many slices one message or one-sided operation may gather.
+/// Maximum length of the gather list of a message or one-sided operation.
 pub const GATHER_SLICES_MAX: usize = 16;
 
-/// Bytes that may wait to be sent to one peer; beyond that, `send` answers `Full`.
+/// Per-peer send queue capacity. When it is exceeded, `send` returns `Full`.
 pub const SEND_QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes that one-sided reads to one peer may ask for at once; beyond that, they answer `Full`. What a node has to
-/// hold for a peer that asks and doesn't take is bounded by this.
+/// Maximum total length of outstanding one-sided reads per peer; further reads return `Full`. This also
+/// bounds the response data buffered for a peer that issues reads but does not drain its socket.
 pub const READ_BYTES_IN_FLIGHT_MAX: usize = 4 << 20;
 
-/// What a TCP connection receives into: several messages at once, and always room for the longest.
+/// Size of a TCP connection's receive buffer. Holds several messages of maximum size.
 pub const RECEIVE_BUFFER_BYTES: usize = 256 << 10;
 
-/// One-sided operations under way to one peer; beyond that, they answer `Full`.
+/// Maximum outstanding one-sided operations per peer; further operations return `Full`.
 pub const OPS_IN_FLIGHT_MAX: usize = 256;
 
-/// Bytes of headers and acknowledgements of all operations that may be under way to one peer.
+/// Upper bound on the header and ack bytes of all outstanding operations to one peer.
 pub const HEADERS_IN_FLIGHT_BYTES_MAX: usize = OPS_IN_FLIGHT_MAX * 64;
 
-/// Grants of local memory that are live at once, over all peers.
+/// Maximum active memory grants, across all peers.
 pub const GRANTS_MAX: usize = 65_536;
 
-/// Connections of one node, incoming and outgoing together.
+/// Maximum connections per node, inbound plus outbound.
 pub const CONNECTIONS_MAX: usize = 4096;
 
-/// Connections that have not authenticated yet; the oldest is closed for a new one.
+/// Maximum unauthenticated connections. At the limit, a new connection evicts the oldest.
 pub const HANDSHAKES_MAX: usize = 64;
 
-/// The longest handshake message; anything longer is not ours.
+/// Maximum size of a handshake message.
 pub const HANDSHAKE_BYTES_MAX: usize = 1024;
 
 /// A connection that has not authenticated within this time is closed.
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 
-/// Connections that get a receiving thread of their own where receivers block; all others share one.
+/// Maximum per-connection reader threads in blocking mode. Further connections share the receive thread.
 pub const RECEIVER_THREADS_MAX: usize = 16;
 
-/// How long a connection that was closed here waits for the other side to close too, so that it sees the reason.
+/// How long a locally closed connection waits for the peer's FIN, so that the peer can read the close reason.
 pub const LINGER_MS: u64 = 1_000;
 
-/// How often a fabric calls `Event::Tick`.
+/// Interval of `Event::Tick`.
 pub const TICK_MS: u64 = 10;
 
-/// The longest textual address, `HOST:PORT`.
+/// Maximum length of a `HOST:PORT` string.
 pub const ADDRESS_BYTES_MAX: usize = 255 + 1 + 5;
 
-/// The longest name of a node.
+/// Maximum length of a node name.
 pub const NODE_NAME_BYTES_MAX: usize = 64;
 
-/// A secret shorter than this can be guessed from one recorded handshake.
+/// Minimum secret length. A shorter secret could be brute-forced offline from one recorded handshake.
 pub const SECRET_BYTES_MIN: usize = 16;
 
-/// Longer secret files are a mistake (a certificate, a disk image), not a secret.
+/// Maximum secret length. A larger file was probably passed by mistake.
 pub const SECRET_BYTES_MAX: usize = 4096;
 
-/// Nodes of one cluster. A few vote, the others learn.
+/// Maximum cluster size, counting Raft voters and learners.
 pub const MEMBERS_MAX: usize = 1024;
 
-/// Voters of one cluster; always an odd number of them.
+/// Maximum number of Raft voters. The actual number is always odd.
 pub const VOTERS_MAX: usize = 5;
 
-/// One command of the replicated state.
+/// Maximum size of a replicated state machine command.
 pub const COMMAND_BYTES_MAX: usize = 32 * 1024;
 
-/// What applying one command may answer.
+/// Maximum size of a command's result.
 pub const RESULT_BYTES_MAX: usize = 16 * 1024;
 
-/// Commands of other members that a leader keeps while it calls back those who read.
+/// Maximum forwarded commands that the leader queues while it revokes read leases.
 pub const COMMANDS_HELD_MAX: usize = 4096;
 
-/// Commands that one node has proposed and not seen applied.
+/// Maximum commands that a node has proposed but not yet applied.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 64;
 
-/// Entries of the replicated log that are kept before it is cut, and how many are kept for slow members then. More for a large
-/// state, which takes long to write down: one for so many bytes of it. And so many times as many for members that a
-/// snapshot is on its way to.
+/// Raft log length that triggers compaction.
 pub const LOG_ENTRIES_MAX: usize = 2048;
+/// Entries retained after compaction, for lagging members.
 pub const LOG_ENTRIES_KEPT: u64 = 512;
+/// Large states are slow to snapshot, so the compaction threshold grows by one entry per this many state
+/// bytes.
 pub const LOG_STATE_BYTES_PER_ENTRY: usize = 4096;
+/// Factor by which the log may exceed the compaction threshold while a snapshot is being sent.
+// RENAME: LOG_SNAPSHOT_RETENTION_FACTOR
 pub const LOG_PATIENCE: usize = 8;
 
-/// Log entries in one message, in bytes (one entry always fits), and messages under way to one member.
+/// Size limits of an AppendEntries message (one entry always fits), and the in-flight window per member.
 pub const APPEND_BYTES_MAX: usize = 16 * 1024;
 pub const APPEND_ENTRIES_MAX: usize = 4096;
 pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
 
-/// Bytes of proposals that the leader holds uncommitted; beyond that it refuses new ones.
+/// Maximum uncommitted log bytes. The leader rejects proposals beyond this.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 8 << 20;
 
-/// What the layers above replicate, as a new member gets it; and that with the members and the recent answers.
+/// Maximum size of the application's snapshot.
 pub const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
+/// Maximum size of the full replicated state: application snapshot, membership and recent command results.
 pub const STATE_BYTES_MAX: usize = SNAPSHOT_BYTES_MAX + (64 << 20);
 
-/// What of it travels in one message, and how many of these are under way at once: half of what may wait for one peer,
-/// since other messages go the same way.
+/// Snapshot chunk size and in-flight window. Together they use half of the per-peer send queue, leaving room
+/// for other traffic.
 pub const SNAPSHOT_PART_BYTES_MAX: usize = 256 << 10;
 pub const SNAPSHOT_PARTS_IN_FLIGHT_MAX: usize = 8;
 
-/// Members that were removed and are still remembered, so that anybody can tell them.
+/// Maximum tombstones for removed members. They let any node inform a removed member of its removal.
 pub const REMOVED_REMEMBERED_MAX: usize = 1024;
 
-/// What one answer to a renewed lease tells about the memory and load of others.
+/// Maximum memory and load reports of other members in one lease renewal reply.
 pub const ANNOUNCEMENTS_PER_REPLY_MAX: usize = 32;
 
-/// Connections that membership begins at once; others wait for the next tick.
+/// Maximum connection attempts that the membership layer starts per tick.
 pub const DIALS_PER_TICK_MAX: usize = 8;
 
-/// Terms and log indexes beyond this can't be reached by counting; a peer that names one is refused.
+/// Sanity limit for Raft terms and log indexes. Larger values cannot occur in practice and are rejected.
 pub const RAFT_NUMBER_MAX: u64 = 1 << 56;
 
-/// Buffers of `MESSAGE_BYTES_MAX` that an RDMA device fills with the messages of all peers. The second number is for
-/// users that may lock little memory (8 MiB is common): with the send buffers it stays below that.
+/// Number of `MESSAGE_BYTES_MAX` buffers in the shared receive queue.
 pub const RDMA_RECEIVE_BUFFERS: u32 = 256;
+/// Fallback for a low RLIMIT_MEMLOCK. Together with the send buffers, this fits the common 8 MiB limit.
 pub const RDMA_RECEIVE_BUFFERS_FEW: u32 = 64;
 
-/// Registered buffers for what is being sent, over all peers: short ones for a page and its head, long ones for the longest message.
+/// Registered send buffers, shared by all peers. A short buffer holds a page plus a header, and a long buffer
+/// holds a message of maximum size.
 pub const RDMA_SEND_BUFFERS_SHORT: u32 = 256;
 pub const RDMA_SEND_BUFFER_SHORT_BYTES: usize = PAGE_BYTES + 1024;
 pub const RDMA_SEND_BUFFERS_LONG: u32 = 16;
 
-/// The longest message that is asked to be copied into the work request itself; a device may allow less. Requests lie in a ring, of
-/// which each message finds the next piece cold: at twice the length, and twice the number below, a round trip took a tenth longer.
+/// Requested inline data size; the device may support less. This and the queue depth determine the cache
+/// footprint of the send queue ring: doubling both adds 10% to the round-trip time.
 pub const RDMA_INLINE_BYTES_MAX: usize = 256;
 
-/// Work requests that one connection may have under way, and how many of these are kept for grants.
-pub const RDMA_QUEUE_WORKS: u32 = 512;
-pub const RDMA_QUEUE_WORKS_FOR_GRANTS: u64 = 128;
+/// Send queue depth per connection, and the entries reserved for memory window binds.
+pub const RDMA_SEND_QUEUE_DEPTH: u32 = 512;
+pub const RDMA_BIND_RESERVE: u64 = 128;
 
-/// Completions that may wait to be taken, over all connections.
+/// Depth of the completion queue, which all connections share.
 pub const RDMA_COMPLETIONS: u32 = 32_768;
 
-/// Completions that senders take before they wake a receiver that sleeps through them. Some hold receive buffers, so fewer
-/// than `RDMA_RECEIVE_BUFFERS_FEW`.
+/// Completions that senders may poll before they must wake the receive thread. Some of these hold receive
+/// buffers, so this must be less than `RDMA_RECEIVE_BUFFERS_FEW`.
 pub const RDMA_BACKLOG: usize = 32;
 
-/// A message asks for a completion only every so often, one that holds a long send buffer more often.
+/// Selective signaling: every Nth send requests a completion. Sends from long buffers signal more often.
 pub const RDMA_SIGNAL_EVERY: u32 = 16;
 pub const RDMA_SIGNAL_EVERY_LONG: u32 = 4;
 
-/// Reads and atomics that one connection may have under way in the network.
+/// Maximum outstanding RDMA reads and atomics per queue pair.
 pub const RDMA_READS_IN_FLIGHT: u8 = 16;
 
-/// Registrations of memory kept for the next transfer, and how many bytes they may pin that nobody asked to register.
+/// Registration cache limits: the number and total size of implicitly registered memory regions.
 pub const RDMA_REGISTRATIONS_MAX: usize = 1024;
 pub const RDMA_REGISTERED_BYTES_MAX: u64 = 1 << 30;
 
-/// How long a connection that has failed may take to give back what was under way, and how long a revoked grant may take
-/// to be in place. Then the connection is ended by force.
-pub const RDMA_ENDING_MS: u64 = 200;
+/// Time allowed for a failed queue pair to flush its work requests before it is destroyed.
+pub const RDMA_DRAIN_MS: u64 = 200;
+/// How long revocation waits for a pending memory window bind before it fails the queue pair.
 pub const RDMA_REVOKE_MS: u64 = 500;
 
-/// How long a device may take to show the address that this node listens on.
+/// How long to wait for the listen address to appear in a device's GID table.
 pub const RDMA_GID_WAIT_MS: u64 = 300;
 
-/// The longest RPC message, in as many frames as it takes. Larger data travels by one-sided operations or in parts.
+/// Maximum size of a reassembled RPC message. Larger data must be chunked or use one-sided operations.
 pub const RPC_MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Calls under way to one peer. Fits into the slot bits of a request id (`rpc/session/calls.rs`).
+/// Maximum outstanding calls per peer. Must fit in the slot bits of a request ID (`rpc/session/calls.rs`).
 pub const RPC_CALLS_MAX: usize = 1024;
 
-/// Requests of one peer that are being served. More than `RPC_CALLS_MAX`, since a caller gives up a little earlier.
+/// Maximum requests being served per peer. Exceeds `RPC_CALLS_MAX` because a call times out slightly earlier
+/// at the caller than at the server.
 pub const RPC_SERVED_MAX: usize = 2 * RPC_CALLS_MAX;
 
-/// Bytes that one peer's session keeps while the fabric has no room; at least one longest message.
+/// Bytes that a session buffers while the fabric's send queue is full. Must fit a message of maximum size.
 pub const RPC_OUTBOX_BYTES_MAX: usize = 4 * RPC_MESSAGE_BYTES_MAX;
 
-/// Bytes beyond these for the small frames of sessions themselves: refusals and cancels. What doesn't fit is dropped, and its
-/// caller's deadline ends it.
+/// Additional buffer space for session control frames (rejections and cancellations). Frames that do not fit
+/// are dropped, and the affected call times out.
 pub const RPC_CONTROL_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes and messages of one peer that wait for this node to reach their epoch; at least one longest message.
+/// Per-peer limits on messages deferred until this node reaches their epoch. Must fit a message of maximum
+/// size.
 pub const RPC_HELD_BYTES_MAX: usize = 2 * RPC_MESSAGE_BYTES_MAX;
 pub const RPC_HELD_MESSAGES_MAX: usize = 1024;
 
-/// How long a message waits for this node to reach its epoch before it is refused.
+/// How long a message from a future epoch is deferred before it is rejected.
 pub const RPC_HELD_MS_MAX: u64 = 2_000;
 
-/// The longest deadline of a call; longer ones are cut to it.
+/// Call timeouts are clamped to this value.
 pub const RPC_DEADLINE_MAX_MS: u64 = 600_000;
 
-/// How long a request that may be sent again waits before it is.
+/// Delay before a retryable request is resent.
 pub const RPC_RETRY_MS: u64 = 20;
 
-/// The longest explanation that an error carries.
+/// Maximum length of the text in an error response.
 pub const RPC_ERROR_TEXT_BYTES_MAX: usize = 256;
 
-/// Bytes of requests to one peer that are kept because they may have to be sent again.
+/// Maximum request bytes retained per peer for retransmission.
 pub const RPC_KEPT_BYTES_MAX: usize = 16 * RPC_MESSAGE_BYTES_MAX;
 
-/// A finished call's copy of its request keeps its memory for the next call up to this size.
+/// Request buffers up to this size are reused for the next call.
 pub const RPC_SPARE_BYTES_MAX: usize = 16 * 1024;
 
-/// The largest segment: 2^32 pages, 16 TiB.
+/// Maximum segment size: 2^32 pages (16 TiB).
 pub const SEGMENT_BYTES_MAX: u64 = (PAGE_BYTES as u64) << 32;
 
-/// A segment is mapped in parts of so many bytes, and so many of them are mapped at once over all segments: a quarter of
-/// what a process may map (vm.max_map_count, 65,530 unless set otherwise).
+/// Size of the windows in which segments are mapped, and the maximum mapped windows across all segments. The
+/// count is a quarter of the default vm.max_map_count (65,530).
 pub const WINDOW_BYTES: u64 = 1 << 30;
 pub const WINDOWS_MAX: usize = 16_384;
 
-/// Descriptors that a node asks for, if it may: one for each segment that it has to do with, and for each connection.
+/// RLIMIT_NOFILE value that a node requests. It needs one descriptor per active segment and per connection.
 pub const DESCRIPTORS_MAX: u64 = 1 << 20;
 
-/// Frames that are kept for pages which other members rely on this node to take. A budget that is so small that a 64th of
-/// it is less keeps that.
+/// Frames reserved for pages that this node must accept from other members. The reserve is capped at
+/// 1/`RESERVE_SHARE` of the budget.
 pub const RESERVE_FRAMES_MAX: u64 = 1024;
 pub const RESERVE_SHARE: u64 = 64;
 
-/// The smallest frame budget that a node can work with: its staging buffers and a few pages.
+/// Minimum frame budget: enough for the staging buffers and a few pages.
 pub const BUDGET_BYTES_MIN: u64 = 16 << 20;
 
-/// The longest run of adjacent frames that is handed out at once: as long as one operation places.
+/// Maximum contiguous frames per allocation. Matches the largest one-sided operation.
 pub const FRAME_RUN_MAX: usize = PLACED_BYTES_MAX / PAGE_BYTES;
 
-/// Gaps that are looked at for a run of frames before the pool is called fragmented.
+/// Free ranges examined for a contiguous allocation before it fails due to fragmentation.
 pub const FRAME_GAPS_TRIED_MAX: usize = 4096;
 
-/// A segment with more pages keeps its memory file though nobody uses it: copying them would take too long.
+/// An idle segment with more pages than this keeps its memfd, because copying them out would take too long.
+// RENAME: IDLE_SEGMENT_PAGES_MAX
 pub const RESTING_PAGES_MAX: u64 = 256;
 
-/// How long free frames keep their memory at least, for pages to come.
+/// Minimum time that free frames stay in the pool before their memory is returned to the kernel.
+// RENAME: FREE_FRAME_RETENTION
 pub const STOCK_KEPT_FOR: Duration = Duration::from_secs(10);
 
-/// Pages that are given back to the kernel before a segment's lock is let go for others.
+/// Maximum pages released to the kernel per acquisition of a segment's lock.
 pub const RELEASE_RUN_PAGES_MAX: u64 = 512;
 
-/// Times that the evictor is asked before a reservation fails. More than one, since other threads may take what it has
-/// given back.
+/// Eviction attempts before a reservation fails. Retries are needed because other threads can allocate the
+/// freed frames first.
 pub const EVICTIONS_MAX: usize = 16;
 
-/// Registered staging buffers: (bytes each, how many). All together stay well below the 8 MiB that a user who is not
-/// root may lock.
+/// Size classes of registered staging buffers, as (size, count). The total stays well below the default
+/// RLIMIT_MEMLOCK of 8 MiB.
 pub const STAGING_CLASSES: [(usize, usize); 3] =
     [(PAGE_BYTES, 256), (16 * PAGE_BYTES, 16), (PLACED_BYTES_MAX, 2)];
 
-/// The longest that a receiver may be told to poll before it blocks: above it, it is a core that is given away.
+/// Maximum configurable busy-poll time. A larger value would effectively dedicate a CPU to polling.
 pub const SPIN_US_MAX: u64 = 1_000_000;
 
-/// Below it, a node that is only busy would be declared dead.
+/// Minimum failure timeout. With less, a busy node would be declared dead.
 pub const FAILURE_TIMEOUT_MS_MIN: u64 = 100;
 
-/// Above it, programs wait so long for a dead node that they look hung.
+/// Maximum failure timeout. With more, processes waiting on a dead node would appear hung.
 pub const FAILURE_TIMEOUT_MS_MAX: u64 = 600_000;
 
-/// Members that a node tries to join through.
+/// Maximum number of `join=` addresses.
 pub const JOIN_ADDRESSES_MAX: usize = 64;
 
-/// The longest configuration file.
+/// Maximum size of a configuration file.
 pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
-/// Combinations of label values that one metric shows; what comes after them is counted together. Room for a label with
-/// all peers of a large cluster.
+/// Maximum label sets per metric; further sets share one overflow series. Allows one series per peer in a
+/// cluster of maximum size.
 pub const METRIC_SERIES_MAX: usize = 1024;
 
-/// The longest pause between two attempts of an expelled node to join again.
+/// Maximum backoff between the rejoin attempts of an expelled node.
 pub const REJOIN_PAUSE_MAX_MS: u64 = 5_000;
 
-/// A node whose memberships end sooner than this waits before it joins again, longer each time up to the second: each time all others have to
-/// take stock.
+/// A node whose incarnation lasts less than this is flapping. It backs off exponentially before rejoining,
+/// because each membership change triggers recovery on all other nodes.
+// RENAME: FLAP_THRESHOLD_MS
 pub const RESTLESS_LIFE_MS: u64 = 30_000;
+/// Maximum backoff of a flapping node.
+// RENAME: FLAP_BACKOFF_MAX_MS
 pub const RESTLESS_PAUSE_MAX_MS: u64 = 60_000;
 
-/// Members that one member says it can't reach.
+/// Maximum unreachable members that one member reports.
+// RENAME: UNREACHABLE_REPORTED_MAX
 pub const MISSED_MAX: usize = 32;

@@ -1,27 +1,32 @@
-//! The fabric: how bytes get from one node's memory to another's. One trait, three backends, one conformance suite
-//! (`tests/src/conformance`) that is run on all three:
+//! The fabric: the transport layer, providing ordered messages and RDMA-style one-sided operations.
 //!
-//! - `tcp`: the embedded default, needs no set-up;
-//! - `rdma`: reliable connections through libibverbs, loaded at run time;
-//! - `sim`: seeded, in-process, in virtual time.
+//! Three backends implement the [`Fabric`] trait, and all run the same conformance suite
+//! (`tests/src/conformance`):
 //!
-//! # What every backend promises
+//! - `tcp`: the default, which needs no setup;
+//! - `rdma`: reliable-connection queue pairs through libibverbs, which is loaded at run time;
+//! - `sim`: a deterministic in-process simulator with virtual time.
 //!
-//! - **Peers.** A peer is named by its [`NodeId`] and is *up* from [`Event::Up`] to [`Event::Down`]; there is at most one
-//!   connection to it, also when both sides connect at once. Nothing of a peer is delivered outside of that span.
-//! - **Order.** Messages of one peer arrive once, whole and in the order sent, on one thread at a time. `Up` comes
-//!   first. `Down` comes last, after a `Done` for every operation that was under way.
-//! - **Run to completion.** The thread that receives an event calls the handler; no lock is held that `send` or
-//!   `post` takes, so a handler answers from within the call. It must not wait: it holds up its peers.
-//! - **Bounds.** What waits to be sent to one peer is limited; beyond it the caller gets [`SendError::Full`] and, when
-//!   half of it has drained, [`Event::Writable`]. A slow peer costs its senders errors, never memory.
-//! - **Protection.** A peer reaches exactly the memory that it was granted, with the rights and until the time of the
-//!   grant. An attempt beyond that ends in [`OpError::Denied`] and costs the offender its connection.
-//! - **Liveness.** A peer from which nothing was heard for `liveness_timeout_ms` is down, whatever the network below says.
-//! - **Hostile bytes.** Whatever a peer sends costs at most its own connection, with a logged reason.
+//! # Guarantees
+//!
+//! - **Peers.** A peer is identified by its [`NodeId`] and is *up* from [`Event::Up`] to [`Event::Down`]. No
+//!   events are delivered for it outside that interval. There is at most one connection per peer, even after
+//!   a simultaneous connect.
+//! - **Ordering.** A peer's messages are delivered once, intact and in order, by one thread at a time. `Up`
+//!   is the first event. `Down` is the last, and follows a `Done` for every outstanding operation.
+//! - **Run to completion.** The receive thread calls the handler directly. It holds no lock that `send` or
+//!   `post` needs, so the handler can reply inline. The handler must not block, as that would stall other
+//!   peers.
+//! - **Backpressure.** Send queues are bounded per peer. A full queue returns [`SendError::Full`], and
+//!   [`Event::Writable`] follows once it is half empty. A slow peer cannot cause unbounded buffering.
+//! - **Protection.** A peer can access only memory granted to it, with the grant's rights and until the grant
+//!   expires. A violation fails with [`OpError::Denied`] and closes the connection.
+//! - **Liveness.** A peer goes down after `liveness_timeout_ms` without incoming traffic, regardless of the
+//!   state of the underlying connection.
+//! - **Malformed input.** At worst, invalid input closes the sender's connection. The reason is logged.
 
-mod aside;
 pub mod liveness;
+mod poll_hook;
 pub mod rdma;
 pub mod sim;
 pub mod tcp;
@@ -34,45 +39,49 @@ use thiserror::Error;
 use crate::memory::{MemoryError, Region, RegionId, RegionSlice};
 use crate::{Nanos, NodeId};
 
-pub use aside::Aside;
-use aside::AsideSlot;
+pub use poll_hook::Aside;
+use poll_hook::PollHookSlot;
 
-/// The version of everything that travels between nodes. Peers of another version are refused at the handshake, with
-/// both versions named. Raise it with every change to `rpc/WIRE.md`.
+/// Wire protocol version. The handshake rejects a peer with a different version and reports both versions.
+/// Increment this with every change to a `WIRE.md`.
 pub const PROTOCOL_VERSION: u16 = 9;
 
-/// A node's connection to its peers.
+/// A node's transport endpoint.
 pub trait Fabric: Send + Sync + 'static {
     fn id(&self) -> NodeId;
 
-    /// Where peers reach this node, as `HOST:PORT` with the port that was really bound.
+    /// Returns the listen address as `HOST:PORT`, with the port that was actually bound.
     fn address(&self) -> String;
 
-    /// The clock that ticks, leases and deadlines of this node go by.
+    /// Reads the clock used for this node's ticks, leases and deadlines.
     fn now(&self) -> Nanos;
 
-    /// Begins to accept, to connect and to deliver. Called once.
+    /// Starts accepting connections and delivering events. May be called only once.
     fn start(&self, handler: Arc<dyn Handler>) -> Result<(), FabricError>;
 
-    /// Begins to connect to `address`. Ends in `Up` or `ConnectFailed`; an address that can't even be understood or
-    /// resolved is refused at once. Connecting to a peer that is up already does nothing and delivers nothing.
+    /// Connects to `address` asynchronously; `Up` or `ConnectFailed` reports the result. Fails immediately if
+    /// the address is malformed or does not resolve. If the peer is already up, this is a no-op and produces
+    /// no event.
     fn connect(&self, address: &str) -> Result<(), FabricError>;
 
-    /// Whether `connect` may have to wait for a name service first.
+    /// Returns true if `connect` may block on name resolution for this address.
+    // RENAME: needs_name_lookup
     fn looks_up(&self, address: &str) -> bool {
         address.parse::<std::net::SocketAddr>().is_err()
     }
 
-    /// Ends the connection to a peer; `Down` follows with `DownReason::Closed`.
+    /// Closes the connection to a peer. `Down` follows with `DownReason::Closed`.
     fn disconnect(&self, peer: NodeId);
 
-    /// Prepares a region for transfers, so that the first one doesn't pay for it. Optional.
+    /// Pre-registers a region so that the first transfer does not pay for registration. Optional.
     fn register(&self, region: &Arc<Region>) -> Result<(), FabricError>;
 
-    /// Forgets a region, and revokes what was granted of it: call it before its memory is punched or unmapped.
+    /// Deregisters a region and revokes its grants. Must be called before its memory is hole-punched or
+    /// unmapped.
+    // RENAME: deregister
     fn forget(&self, region: RegionId);
 
-    /// Lets one peer, while it is up, reach a part of this node's memory until `until`.
+    /// Grants `peer` access to `slice`. The grant expires at `until` or when the peer goes down.
     fn grant(
         &self,
         peer: NodeId,
@@ -81,95 +90,104 @@ pub trait Fabric: Send + Sync + 'static {
         until: Nanos,
     ) -> Result<RemoteKey, FabricError>;
 
-    /// Ends a grant early. An operation that comes later is denied.
+    /// Revokes a grant before it expires. Subsequent operations on it are denied.
     fn revoke(&self, peer: NodeId, key: &RemoteKey);
 
-    /// Sends `head` followed by `body` as one message of at most `MESSAGE_BYTES_MAX`, in one operation of the network
-    /// below. All bytes have been read when this returns.
+    /// Sends `head` followed by `body` as one message of at most `MESSAGE_BYTES_MAX`, using a single
+    /// transport operation. The buffers may be reused as soon as this returns.
     fn send(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError>;
 
-    /// As `send`, for a message without pages that nobody waits for: the next one to this peer may take it along, so that both cost one
-    /// operation and wake the peer once. If none comes, it leaves at the next tick. In order,
-    /// but for `send_first`.
+    /// Sends a non-urgent message, which may be deferred and piggybacked on the next message to the same
+    /// peer.
+    ///
+    /// This saves a system call and a wakeup at the peer. A deferred message is flushed by the next tick at
+    /// the latest. Only `send_urgent` can overtake it.
+    // RENAME: send_piggybacked
     fn send_along(&self, peer: NodeId, head: &[u8]) -> Result<(), SendError> {
         self.send(peer, head, &[])
     }
 
-    /// As `send`, but before what `send_along` has held back: that goes on waiting, or, if there is much of it, goes behind this.
+    /// Sends a message ahead of those deferred by `send_piggybacked`. A small backlog stays deferred; a large
+    /// one is appended to this message.
+    // RENAME: send_urgent
     fn send_first(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
         self.send(peer, head, body)
     }
 
-    /// Somebody waits for what `send_along` has held back: it leaves now.
+    /// Sends all messages deferred by `send_piggybacked` immediately.
+    // RENAME: flush_piggybacked
     fn hurry(&self) {}
 
-    /// Begins a one-sided operation. It ends in `Event::Done` with the same `op`, which the caller chooses. Operations and
-    /// messages to one peer take effect in the order in which they were begun, except that a read may see later writes.
+    /// Posts a one-sided operation, which completes with an `Event::Done` carrying `op`. Operations and
+    /// messages to one peer take effect in submission order, except that a read may observe later writes.
     fn post(&self, peer: NodeId, op: OpId, operation: Operation<'_>) -> Result<(), SendError>;
 
-    /// Receiving threads look after this, too, where that saves time. Once only.
-    fn look_after(&self, _aside: Weak<dyn Aside>) {}
+    /// Installs a hook for the receive threads to poll. Only the first call has an effect, and a backend may
+    /// ignore the hook.
+    // RENAME: set_poll_hook
+    fn look_after(&self, _hook: Weak<dyn Aside>) {}
 
-    /// Closes every connection and stops the threads. No event is delivered once this has returned.
+    /// Closes all connections and stops the threads. No events are delivered after this returns.
     fn stop(&self);
 }
 
-/// Who is told what happens. Called by the receiving threads themselves.
+/// Event callback, invoked directly on the receive threads.
 pub trait Handler: Send + Sync + 'static {
     fn on_event(&self, event: Event<'_>);
 }
 
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// A peer is connected and, where a secret is set, has proven that it knows it.
+    /// A peer has connected and, if a secret is configured, authenticated.
     Up { peer: NodeId, address: &'a str },
-    /// A peer is gone. Whatever was sent and not answered may or may not have arrived.
+    /// A peer has disconnected. Unacknowledged messages may or may not have reached it.
     Down { peer: NodeId, reason: DownReason },
-    /// A `connect` came to nothing.
+    /// A connection attempt failed.
     ConnectFailed { address: &'a str, reason: ConnectError },
-    /// One message, head and body together.
+    /// A message has arrived. `bytes` is the head followed by the body.
     Message { peer: NodeId, bytes: &'a [u8] },
-    /// A peer's `WriteImm` has placed `bytes` bytes.
+    /// A peer's `WriteImm` has written `bytes` bytes to local memory.
     Written { peer: NodeId, imm: u32, bytes: usize },
-    /// An operation of `post` has ended; atomics give the value that was there before, the others 0.
+    /// A posted operation has completed. The result is the previous value for atomics and 0 otherwise.
     Done { peer: NodeId, op: OpId, result: Result<u64, OpError> },
-    /// After `SendError::Full`: there is room again.
+    /// The send queue has space again after `SendError::Full`.
     Writable { peer: NodeId },
-    /// Every `TICK_MS` or so.
+    /// Periodic timer, delivered about every `TICK_MS`.
     Tick { now: Nanos },
 }
 
-/// The caller's name for an operation; the fabric only gives it back.
+/// Caller-chosen operation ID, opaque to the fabric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OpId(pub u64);
 
-/// What can be done to a peer's memory without its help. The local memory of an operation belongs to it until `Done`.
+/// A one-sided operation on a peer's memory. The local and remote ranges must have the same length, and the
+/// caller must not touch the local range until `Done`.
 #[derive(Clone, Debug)]
 pub enum Operation<'a> {
-    /// `into` gets the peer's bytes. Same length on both sides, as everywhere here.
+    /// Reads remote memory.
     Read {
         from: RemoteSlice,
         into: RegionSlice,
     },
-    /// The peer's memory gets the gathered bytes; `Done` says that they are in place.
+    /// Writes remote memory. `Done` means that the data has been written at the peer.
     Write {
         from: &'a [RegionSlice],
         into: RemoteSlice,
     },
-    /// As `Write`, and the peer's handler gets `Written` once they are in place.
+    /// Like `Write`, but also delivers `Written` to the peer's handler afterwards.
     WriteImm {
         from: &'a [RegionSlice],
         into: RemoteSlice,
         imm: u32,
     },
-    /// Pages and a message: the peer gets `head` as a message once the gathered bytes are in place. `Done` says
-    /// only that `from` may be changed again.
+    /// A write followed by a message: the peer receives `head` after the data has been written. `Done` means
+    /// only that `from` may be reused.
     Place {
         head: &'a [u8],
         from: &'a [RegionSlice],
         into: RemoteSlice,
     },
-    /// On 8 aligned bytes, in the byte order of the machines (little-endian).
+    /// Atomics operate on an aligned little-endian 64-bit word.
     CompareAndSwap {
         at: RemoteSlice,
         expected: u64,
@@ -181,7 +199,7 @@ pub enum Operation<'a> {
     },
 }
 
-/// What a grant allows.
+/// Access rights of a grant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rights {
     pub read: bool,
@@ -195,18 +213,18 @@ impl Rights {
     pub const ALL: Self = Self { read: true, write: true, atomic: true };
 }
 
-/// Names granted memory to the peer it was granted to. It travels inside of messages and proves nothing by itself:
-/// only the peer that it was made for can use it. 24 bytes on the wire (`rpc/WIRE.md`).
+/// Handle for granted memory, like an RDMA rkey with its range. It is not a bearer token: only the grantee
+/// can use it. Encoded in 24 bytes (`rpc/WIRE.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RemoteKey {
-    /// The backend's name for the grant.
+    /// Backend-specific grant identifier.
     pub key: u64,
-    /// What offset 0 is called on the wire.
+    /// Remote address of offset 0.
     pub base: u64,
     pub bytes: u64,
 }
 
-/// A part of granted memory.
+/// A range within a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoteSlice {
     pub key: RemoteKey,
@@ -215,7 +233,7 @@ pub struct RemoteSlice {
 }
 
 impl RemoteKey {
-    /// The part of the grant at `offset`. Not checked here: the granting side checks every operation.
+    /// Returns a subrange of the grant. Bounds are checked by the granting node on each operation, not here.
     pub fn slice(&self, offset: u64, bytes: usize) -> RemoteSlice {
         RemoteSlice { key: *self, offset, bytes }
     }
@@ -223,15 +241,16 @@ impl RemoteKey {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DownReason {
-    /// `disconnect` or `stop`, here or there.
+    /// Either side called `disconnect` or `stop`.
     Closed,
-    /// Nothing was heard for the liveness timeout.
+    /// Nothing was received within the liveness timeout.
+    // RENAME: TimedOut
     Silent { timeout_ms: u64 },
-    /// The network below gave up.
+    /// The underlying transport failed.
     Lost(String),
-    /// The peer broke the protocol, or reached for memory that it was not granted.
+    /// The peer violated the protocol or accessed memory without a valid grant.
     Protocol(String),
-    /// The peer closed because this node did.
+    /// The peer closed the connection because this node accessed memory without a valid grant.
     Denied,
 }
 
@@ -239,21 +258,21 @@ impl fmt::Display for DownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed => f.write_str("closed"),
-            Self::Silent { timeout_ms } => write!(f, "nothing heard for {timeout_ms} ms"),
+            Self::Silent { timeout_ms } => write!(f, "nothing received for {timeout_ms} ms"),
             Self::Lost(what) => write!(f, "connection lost: {what}"),
-            Self::Protocol(what) => write!(f, "protocol broken: {what}"),
-            Self::Denied => f.write_str("reached for memory that was not granted"),
+            Self::Protocol(what) => write!(f, "protocol violation: {what}"),
+            Self::Denied => f.write_str("remote memory access denied"),
         }
     }
 }
 
-/// Why a connection was not made.
+/// The reason a connection attempt failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ConnectError {
     #[error("cannot connect to {address}: {what}; is a node listening there?")]
     Unreachable { address: String, what: String },
     #[error(
-        "{address} ended the connection before it said who it is ({what}); is a SciFS node listening there?"
+        "{address} closed the connection during the handshake ({what}); is a SciFS node listening there?"
     )]
     HungUp { address: String, what: String },
     #[error("{address} does not answer as a SciFS node ({what}); check the address and port")]
@@ -267,11 +286,11 @@ pub enum ConnectError {
     WrongSecret { address: String },
     #[error("{address} requires a secret; give this node the cluster's secret=FILE")]
     SecretRequired { address: String },
-    #[error("{address} has no secret, but this node has; give every node the same secret=FILE")]
+    #[error("{address} has no secret, but this node has one; give every node the same secret=FILE")]
     SecretUnexpected { address: String },
     #[error("{address} did not finish the handshake within {timeout_ms} ms")]
     Timeout { address: String, timeout_ms: u64 },
-    #[error("{address} is this node itself; name another member in join=")]
+    #[error("{address} is this node itself; specify another member in join=")]
     Itself { address: String },
     #[error("{address} cannot be reached over {fabric}: {what}")]
     Fabric { address: String, fabric: &'static str, what: String },
@@ -279,27 +298,28 @@ pub enum ConnectError {
 
 #[derive(Debug, Error)]
 pub enum FabricError {
-    #[error("cannot listen on {address}: {source}; choose another listen=HOST:PORT or end what uses it")]
+    #[error("cannot listen on {address}: {source}; choose another listen=HOST:PORT or free the port")]
     Listen { address: String, source: std::io::Error },
-    #[error("{address:?} is not an address: write HOST:PORT, or [IPV6]:PORT")]
+    #[error("{address:?} is not an address: expected HOST:PORT or [IPV6]:PORT")]
     Address { address: String },
-    #[error("cannot resolve {address}: {source}; check the name, or write the IP address")]
+    #[error("cannot resolve {address}: {source}; check the host name or use an IP address")]
     Resolve { address: String, source: std::io::Error },
     #[error(
-        "refusing to listen on {address} without a secret: only loopback addresses are allowed then; \
+        "refusing to listen on non-loopback address {address} without a secret; \
          set secret=FILE on every node, or listen on 127.0.0.1"
     )]
     SecretNeeded { address: String },
     #[error("fabric=verbs is not available: {what}")]
     Verbs { what: String },
     #[error(
-        "listen={address} is every address of this machine and none by which others can reach it; \
-         name one that they can, as in listen=10.0.0.1:7000"
+        "listen={address} is a wildcard address, which peers cannot connect to; \
+         specify a reachable address, such as listen=10.0.0.1:7000"
     )]
+    // RENAME: WildcardAddress
     Everywhere { address: String },
     #[error("peer {0} is not connected")]
     NotConnected(NodeId),
-    #[error("no more than {max} grants can be live at once; revoke some first")]
+    #[error("limit of {max} active grants reached; revoke some first")]
     Grants { max: usize },
     #[error(transparent)]
     Memory(#[from] MemoryError),
@@ -313,38 +333,39 @@ pub enum FabricError {
 pub enum SendError {
     #[error("peer {0} is not connected")]
     NotConnected(NodeId),
-    #[error("too much is waiting to be sent to this peer; go on when it is writable again")]
+    #[error("send queue is full; retry when the peer is writable")]
     Full,
-    #[error("{bytes} bytes are more than the {max} that fit into one operation")]
+    #[error("{bytes} bytes exceed the limit of {max} per operation")]
     TooLong { bytes: usize, max: usize },
-    #[error("the local and the remote range differ in length, or an atomic isn't 8 aligned bytes")]
+    #[error("local and remote lengths differ, or an atomic does not target an aligned 8-byte word")]
+    // RENAME: InvalidRange
     Shape,
 }
 
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum OpError {
-    #[error("the peer was lost before the operation was known to have ended")]
+    #[error("connection lost before the operation completed")]
     PeerLost,
-    #[error("the peer has not granted this operation on this range, or not any longer")]
+    #[error("access denied: no valid grant covers this operation and range")]
     Denied,
 }
 
-/// How a backend is set up; the same for all.
+/// Configuration common to all backends.
 #[derive(Clone, Debug)]
 pub struct FabricConfig {
     pub id: NodeId,
     /// `HOST:PORT`; port 0 lets the kernel choose.
     pub listen: String,
     pub secret: Option<crate::auth::Secret>,
-    /// How long a receiver polls after the last event before it blocks. 0 blocks at once.
+    /// How long the receive thread busy-polls after an event before it blocks. 0 disables busy polling.
     pub spin_us: u64,
     pub liveness_timeout_ms: u64,
-    /// `PROTOCOL_VERSION`, except in tests of what happens when it differs.
+    /// Always `PROTOCOL_VERSION`, except in version mismatch tests.
     pub version: u16,
 }
 
 impl FabricConfig {
-    /// Loopback, no secret, a port that the kernel chooses.
+    /// Returns the defaults: an ephemeral loopback port and no secret.
     pub fn new(id: NodeId) -> Self {
         Self {
             id,

@@ -1,9 +1,9 @@
-//! The registrations of this node's memory, kept for the next transfer: registering costs a system call and pins
-//! every page, a transfer often costs less.
+//! Memory registration cache. Registration needs a system call and pins every page, which often costs more
+//! than the transfer itself.
 //!
-//! What was registered by name (`Fabric::register`) stays whole until it is forgotten. For anything else the range of the
-//! transfer is registered, small regions as a whole, and the least recently used go first. A registration that a
-//! transfer or a window still uses lives on until that has ended.
+//! Explicitly registered regions (`Fabric::register`) stay cached until they are deregistered. Other memory
+//! is registered on demand and evicted in LRU order. Reference counting keeps an evicted registration alive
+//! while a transfer or memory window uses it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,33 +16,27 @@ use crate::memory::{Region, RegionId, RegionSlice};
 pub(super) struct RegistrationCache {
     domain: Arc<ProtectionDomain>,
     entries: BTreeMap<(RegionId, u64), Entry>,
-    /// By last use, those that may be evicted.
-    by_use: BTreeMap<u64, (RegionId, u64)>,
+    /// Evictable entries, ordered by last use.
+    lru: BTreeMap<u64, (RegionId, u64)>,
     uses: u64,
-    /// Of those that may be evicted.
+    /// Total size of the evictable entries.
     bytes: u64,
 }
 
 #[derive(Debug)]
 struct Entry {
     registration: Arc<Registration>,
-    used: u64,
-    /// Asked for by name: not evicted.
-    named: bool,
+    last_used: u64,
+    /// Registered explicitly, and therefore never evicted.
+    explicit: bool,
 }
 
 impl RegistrationCache {
     pub(super) fn new(domain: &Arc<ProtectionDomain>) -> Self {
-        Self {
-            domain: Arc::clone(domain),
-            entries: BTreeMap::new(),
-            by_use: BTreeMap::new(),
-            uses: 0,
-            bytes: 0,
-        }
+        Self { domain: Arc::clone(domain), entries: BTreeMap::new(), lru: BTreeMap::new(), uses: 0, bytes: 0 }
     }
 
-    /// Registers all of a region, until it is forgotten.
+    /// Registers a whole region and exempts it from eviction.
     pub(super) fn register(&mut self, region: &Arc<Region>) -> Result<(), VerbsError> {
         let whole = region.whole();
         let existing = self.entries.get(&(region.id(), 0)).filter(|entry| entry.registration.covers(&whole));
@@ -50,15 +44,15 @@ impl RegistrationCache {
             Some(entry) => Arc::clone(&entry.registration),
             None => Arc::new(Registration::new(&self.domain, &whole, Access::Windows)?),
         };
-        self.forget(region.id());
+        self.deregister(region.id());
         self.insert(registration, true);
         Ok(())
     }
 
-    /// A registration of at least `slice`.
+    /// Returns a registration that covers `slice`, creating one on a cache miss.
     pub(super) fn get(&mut self, slice: &RegionSlice) -> Result<Arc<Registration>, VerbsError> {
         let id = slice.region().id();
-        // The entry that begins last before the slice, or a bigger one at the start of the region.
+        // Try the closest entry at or before the slice, then the one at offset 0, which may be larger.
         let near = self.entries.range((id, 0)..=(id, slice.offset())).next_back();
         let first = self.entries.get_key_value(&(id, 0));
         let found = near.into_iter().chain(first).find(|(_, entry)| entry.registration.covers(slice));
@@ -72,65 +66,66 @@ impl RegistrationCache {
             RDMA_REGISTRATIONS_MAX - 1,
             RDMA_REGISTERED_BYTES_MAX.saturating_sub(slice.bytes() as u64),
         );
-        let range = around(slice);
+        let range = registration_range(slice);
         let registration = Registration::new(&self.domain, &range, Access::Windows).or_else(|_| {
-            // Too little lockable memory: without the others, and no more than what is needed.
+            // Probably RLIMIT_MEMLOCK: empty the cache and retry with the exact range.
             self.evict(0, 0);
             Registration::new(&self.domain, slice, Access::Windows)
         })?;
         Ok(self.insert(Arc::new(registration), false))
     }
 
-    /// Lets go of all registrations of a region.
-    pub(super) fn forget(&mut self, region: RegionId) {
+    /// Drops all cached registrations of a region.
+    pub(super) fn deregister(&mut self, region: RegionId) {
         let keys: Vec<_> =
             self.entries.range((region, 0)..=(region, u64::MAX)).map(|(key, _)| *key).collect();
         keys.into_iter().for_each(|key| self.remove(key));
     }
 
-    fn insert(&mut self, registration: Arc<Registration>, named: bool) -> Arc<Registration> {
+    fn insert(&mut self, registration: Arc<Registration>, explicit: bool) -> Arc<Registration> {
         let key = (registration.slice().region().id(), registration.slice().offset());
         self.remove(key);
         self.uses += 1;
-        if !named {
+        if !explicit {
             self.bytes += registration.slice().bytes() as u64;
-            self.by_use.insert(self.uses, key);
+            self.lru.insert(self.uses, key);
         }
-        self.entries.insert(key, Entry { registration: Arc::clone(&registration), used: self.uses, named });
+        self.entries
+            .insert(key, Entry { registration: Arc::clone(&registration), last_used: self.uses, explicit });
         registration
     }
 
     fn touch(&mut self, key: (RegionId, u64)) -> Option<Arc<Registration>> {
         let entry = self.entries.get_mut(&key)?;
-        if !entry.named {
+        if !entry.explicit {
             self.uses += 1;
-            self.by_use.remove(&entry.used);
-            entry.used = self.uses;
-            self.by_use.insert(entry.used, key);
+            self.lru.remove(&entry.last_used);
+            entry.last_used = self.uses;
+            self.lru.insert(entry.last_used, key);
         }
         Some(Arc::clone(&entry.registration))
     }
 
     fn remove(&mut self, key: (RegionId, u64)) {
         if let Some(entry) = self.entries.remove(&key) {
-            self.by_use.remove(&entry.used);
-            if !entry.named {
+            self.lru.remove(&entry.last_used);
+            if !entry.explicit {
                 self.bytes -= entry.registration.slice().bytes() as u64;
             }
         }
     }
 
     fn evict(&mut self, entries_max: usize, bytes_max: u64) {
-        while self.by_use.len() > entries_max || self.bytes > bytes_max {
-            let Some((_, &oldest)) = self.by_use.first_key_value() else { break };
+        while self.lru.len() > entries_max || self.bytes > bytes_max {
+            let Some((_, &oldest)) = self.lru.first_key_value() else { break };
             self.remove(oldest);
         }
     }
 }
 
-/// The range that is registered for a transfer of `slice`: whole pages, or the whole region if one transfer could
-/// move it.
-fn around(slice: &RegionSlice) -> RegionSlice {
+/// Returns the range to register for `slice`: the whole region if it fits in one transfer, otherwise the
+/// slice rounded to page boundaries.
+fn registration_range(slice: &RegionSlice) -> RegionSlice {
     let region = slice.region();
     if region.bytes() <= PLACED_BYTES_MAX as u64 {
         return region.whole();

@@ -1,14 +1,14 @@
-//! What two nodes tell each other over their TCP connection so that queue pairs can be connected. Pure.
+//! Encoding of the out-of-band messages, exchanged over TCP, that connect two queue pairs.
 //!
 //! ```text
 //! 0   4  "SFRV"
 //! 4   1  kind: 1 endpoint, 2 ready, 3 denied
-//! 5      nothing more, except for an endpoint (little-endian):
+//! 5      end of message, except for an endpoint (little-endian):
 //! 5   1  path MTU, as `enum ibv_mtu`
-//! 6   1  reads and atomics that this end answers at once
-//! 7   1  messages that this end takes, at least 1, before it has told that it has handled one
+//! 6   1  responder resources (concurrent inbound reads and atomics)
+//! 7   1  credit window in messages, at least 1
 //! 8   4  queue pair number (24 bits)
-//! 12  4  first packet number (24 bits)
+//! 12  4  initial packet sequence number (24 bits)
 //! 16  2  LID, 0 on Ethernet
 //! 18  16 GID
 //! ```
@@ -21,34 +21,34 @@ const READY: u8 = 2;
 const DENIED: u8 = 3;
 const ENDPOINT_BYTES: usize = 34;
 
-/// Queue pair and packet numbers have 24 bits.
+/// Queue pair numbers and packet sequence numbers (PSNs) are 24 bits wide.
 pub(super) const NUMBER_MASK: u32 = 0x00ff_ffff;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ControlMessage {
     Endpoint(Endpoint),
-    /// The sender's end can receive.
+    /// The sender's queue pair is ready to receive.
     Ready,
-    /// The receiver's memory refused the sender something, which ended the connection.
+    /// The sender got a remote access error from the recipient's device, which failed the connection.
     Denied,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Endpoint {
     pub(super) mtu: u8,
-    pub(super) reads_answered: u8,
+    pub(super) responder_resources: u8,
     pub(super) window: u8,
     pub(super) queue_pair: u32,
-    pub(super) packet: u32,
+    pub(super) psn: u32,
     pub(super) lid: u16,
     pub(super) gid: [u8; 16],
 }
 
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub(super) enum ControlError {
-    #[error("it does not speak fabric=verbs; start every node with the same fabric=")]
+    #[error("peer does not use fabric=verbs; start every node with the same fabric=")]
     OtherFabric,
-    #[error("control message of kind {kind} and {bytes} bytes")]
+    #[error("malformed control message (kind {kind}, {bytes} bytes)")]
     Malformed { kind: u8, bytes: usize },
 }
 
@@ -56,12 +56,12 @@ impl ControlMessage {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         match self {
-            Self::Endpoint(end) => {
-                bytes.extend([ENDPOINT, end.mtu, end.reads_answered, end.window]);
-                bytes.extend(end.queue_pair.to_le_bytes());
-                bytes.extend(end.packet.to_le_bytes());
-                bytes.extend(end.lid.to_le_bytes());
-                bytes.extend(end.gid);
+            Self::Endpoint(endpoint) => {
+                bytes.extend([ENDPOINT, endpoint.mtu, endpoint.responder_resources, endpoint.window]);
+                bytes.extend(endpoint.queue_pair.to_le_bytes());
+                bytes.extend(endpoint.psn.to_le_bytes());
+                bytes.extend(endpoint.lid.to_le_bytes());
+                bytes.extend(endpoint.gid);
             }
             Self::Ready => bytes.push(READY),
             Self::Denied => bytes.push(DENIED),
@@ -85,24 +85,24 @@ impl ControlMessage {
 
 impl Endpoint {
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&[mtu, reads_answered, window], bytes) = bytes.split_first_chunk()?;
+        let (&[mtu, responder_resources, window], bytes) = bytes.split_first_chunk()?;
         let (queue_pair, bytes) = bytes.split_first_chunk()?;
-        let (packet, bytes) = bytes.split_first_chunk()?;
+        let (psn, bytes) = bytes.split_first_chunk()?;
         let (lid, bytes) = bytes.split_first_chunk()?;
-        let end = Self {
+        let endpoint = Self {
             mtu,
-            reads_answered,
+            responder_resources,
             window,
             queue_pair: u32::from_le_bytes(*queue_pair),
-            packet: u32::from_le_bytes(*packet),
+            psn: u32::from_le_bytes(*psn),
             lid: u16::from_le_bytes(*lid),
             gid: bytes.try_into().ok()?,
         };
-        let sound = (1..=5).contains(&mtu)
+        let valid = (1..=5).contains(&mtu)
             && window > 0
-            && end.queue_pair <= NUMBER_MASK
-            && end.packet <= NUMBER_MASK;
-        sound.then_some(end)
+            && endpoint.queue_pair <= NUMBER_MASK
+            && endpoint.psn <= NUMBER_MASK;
+        valid.then_some(endpoint)
     }
 }
 
@@ -110,39 +110,39 @@ impl Endpoint {
 mod tests {
     use super::*;
 
-    const END: Endpoint = Endpoint {
+    const SAMPLE: Endpoint = Endpoint {
         mtu: 5,
-        reads_answered: 16,
+        responder_resources: 16,
         window: 64,
         queue_pair: 0x123456,
-        packet: 0xabcdef,
+        psn: 0xabcdef,
         lid: 0x0102,
         gid: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 5, 0, 1],
     };
 
     #[test]
-    fn the_layout_is_the_documented_one() {
+    fn encoding_matches_the_documented_layout() {
         let golden: &[u8] = &[
             b'S', b'F', b'R', b'V', 1, 5, 16, 64, 0x56, 0x34, 0x12, 0, 0xef, 0xcd, 0xab, 0, 2, 1, 0, 0, 0, 0,
             0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 5, 0, 1,
         ];
-        assert_eq!(ControlMessage::Endpoint(END).encode(), golden);
+        assert_eq!(ControlMessage::Endpoint(SAMPLE).encode(), golden);
         assert_eq!(ControlMessage::Ready.encode(), b"SFRV\x02");
         assert_eq!(ControlMessage::Denied.encode(), b"SFRV\x03");
     }
 
     #[test]
-    fn what_is_encoded_decodes_to_the_same() {
-        for message in [ControlMessage::Endpoint(END), ControlMessage::Ready, ControlMessage::Denied] {
+    fn messages_round_trip() {
+        for message in [ControlMessage::Endpoint(SAMPLE), ControlMessage::Ready, ControlMessage::Denied] {
             assert_eq!(ControlMessage::decode(&message.encode()), Ok(message));
         }
     }
 
     #[test]
-    fn every_other_length_or_kind_is_refused() {
-        let whole = ControlMessage::Endpoint(END).encode();
-        for cut in 0..whole.len() {
-            assert!(ControlMessage::decode(&whole[..cut]).is_err(), "{cut}");
+    fn malformed_messages_are_rejected() {
+        let whole = ControlMessage::Endpoint(SAMPLE).encode();
+        for len in 0..whole.len() {
+            assert!(ControlMessage::decode(&whole[..len]).is_err(), "{len}");
         }
         assert!(ControlMessage::decode(&[whole.as_slice(), b"x"].concat()).is_err());
         assert_eq!(ControlMessage::decode(b"GET / HTTP/1.1"), Err(ControlError::OtherFabric));

@@ -1,30 +1,32 @@
-//! How many messages may be on their way to a peer. Pure.
+//! Credit-based flow control for messages (no I/O).
 //!
-//! The shared receive queue would run dry if a peer whose handler is slow were sent as much as it fits into the network; then the
-//! devices repeat whole messages until there is room, which starves everybody. So a sender stops after as many messages as the peer
-//! has announced (`window`) that the peer has not handled. Every SEND carries, as its immediate number, how many the
-//! sender of it has handled; one that has handled half a window and has nothing to send says so in an empty SEND of its own.
+//! Without it, a fast sender could exhaust the shared receive queue of a node with a slow handler, and the
+//! resulting receiver-not-ready (RNR) retransmissions would starve all connections. Each side therefore
+//! advertises a window: the number of unhandled messages that the other may have outstanding.
+//!
+//! The immediate data of every SEND is a cumulative ack of the messages handled so far. A node that has
+//! handled half a window and has no message to send posts an empty, ack-only SEND.
 
-/// Counts travel in 31 bits; the last one marks a SEND that is no message.
+/// Counters are 31 bits wide. The top bit of the immediate data marks an ack-only SEND.
 const COUNT_MASK: u32 = (1 << 31) - 1;
-pub(super) const NO_MESSAGE: u32 = 1 << 31;
+pub(super) const ACK_ONLY: u32 = 1 << 31;
 
 #[derive(Debug)]
 pub(super) struct Credit {
-    /// What the peer lets us have unhandled; 0 until it has said.
+    /// The peer's advertised window, or 0 while it is unknown.
     window: u32,
     sent: u32,
-    /// Of what was sent.
+    /// Latest cumulative ack received.
     peer_handled: u32,
     own_window: u32,
     handled: u32,
-    /// The last count that the peer was told.
-    told: u32,
+    /// Latest cumulative ack sent.
+    acked: u32,
 }
 
 impl Credit {
     pub(super) fn new(own_window: u8) -> Self {
-        Self { window: 0, sent: 0, peer_handled: 0, own_window: own_window.into(), handled: 0, told: 0 }
+        Self { window: 0, sent: 0, peer_handled: 0, own_window: own_window.into(), handled: 0, acked: 0 }
     }
 
     pub(super) fn open(&mut self, window: u8) {
@@ -35,34 +37,34 @@ impl Credit {
         distance(self.peer_handled, self.sent) < self.window
     }
 
-    pub(super) fn note_sent(&mut self) {
+    pub(super) fn on_sent(&mut self) {
         self.sent = self.sent.wrapping_add(1) & COUNT_MASK;
     }
 
-    pub(super) fn note_handled(&mut self) {
+    pub(super) fn on_handled(&mut self) {
         self.handled = self.handled.wrapping_add(1) & COUNT_MASK;
     }
 
-    /// The immediate number of a SEND that is about to be posted.
-    pub(super) fn tell(&mut self) -> u32 {
-        self.told = self.handled;
-        self.told
+    /// Returns the ack to put in the next SEND's immediate data, and marks it as sent.
+    pub(super) fn take_ack(&mut self) -> u32 {
+        self.acked = self.handled;
+        self.acked
     }
 
-    /// Whether the peer must be told, even if there is nothing else to send.
-    pub(super) fn owes(&self) -> bool {
-        let untold = distance(self.told, self.handled);
-        untold > 0 && untold >= self.own_window / 2
+    /// Returns true if an ack must be sent even without a message to carry it.
+    pub(super) fn ack_due(&self) -> bool {
+        let unacked = distance(self.acked, self.handled);
+        unacked > 0 && unacked >= self.own_window / 2
     }
 
-    /// Takes note of a SEND's immediate number. False if the peer claims to have handled what wasn't sent.
-    pub(super) fn hear(&mut self, immediate: u32) -> bool {
+    /// Processes a received ack. Returns false if it moves backwards or covers messages that were never sent.
+    pub(super) fn on_ack(&mut self, immediate: u32) -> bool {
         let count = immediate & COUNT_MASK;
-        let sound = distance(self.peer_handled, count) <= distance(self.peer_handled, self.sent);
-        if sound {
+        let valid = distance(self.peer_handled, count) <= distance(self.peer_handled, self.sent);
+        if valid {
             self.peer_handled = count;
         }
-        sound
+        valid
     }
 }
 
@@ -74,7 +76,6 @@ fn distance(from: u32, to: u32) -> u32 {
 mod tests {
     use super::*;
 
-    /// Both ends of a connection.
     fn pair() -> (Credit, Credit) {
         let (mut a, mut b) = (Credit::new(8), Credit::new(8));
         a.open(8);
@@ -83,25 +84,25 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_stops_at_the_window_and_goes_on_when_half_of_it_is_handled() {
+    fn sender_stalls_at_the_window_and_resumes_when_half_is_acked() {
         let (mut a, mut b) = pair();
-        // Past the end of the counts, too.
-        for counts in [&mut a.sent, &mut a.peer_handled, &mut b.handled, &mut b.told] {
+        // Exercise counter wraparound.
+        for counts in [&mut a.sent, &mut a.peer_handled, &mut b.handled, &mut b.acked] {
             *counts = COUNT_MASK - 3;
         }
         for _ in 0..10 {
             while a.may_send() {
-                a.note_sent();
+                a.on_sent();
             }
-            assert!(!b.owes());
-            while !b.owes() {
-                b.note_handled();
+            assert!(!b.ack_due());
+            while !b.ack_due() {
+                b.on_handled();
             }
-            assert!(a.hear(b.tell() | NO_MESSAGE));
-            let free = (0..).take_while(|_| a.may_send().then(|| a.note_sent()).is_some()).count();
+            assert!(a.on_ack(b.take_ack() | ACK_ONLY));
+            let free = (0..).take_while(|_| a.may_send().then(|| a.on_sent()).is_some()).count();
             assert_eq!(free, 4);
-            (0..4).for_each(|_| b.note_handled());
-            assert!(a.hear(b.tell()));
+            (0..4).for_each(|_| b.on_handled());
+            assert!(a.on_ack(b.take_ack()));
         }
     }
 
@@ -111,13 +112,13 @@ mod tests {
     }
 
     #[test]
-    fn a_count_of_what_was_not_sent_or_was_told_before_is_refused() {
+    fn out_of_range_acks_are_rejected() {
         let (mut a, _) = pair();
-        (0..3).for_each(|_| a.note_sent());
-        assert!(!a.hear(4));
-        assert!(a.hear(2));
-        assert!(!a.hear(1));
-        assert!(a.hear(2));
-        assert!(a.hear(3));
+        (0..3).for_each(|_| a.on_sent());
+        assert!(!a.on_ack(4));
+        assert!(a.on_ack(2));
+        assert!(!a.on_ack(1));
+        assert!(a.on_ack(2));
+        assert!(a.on_ack(3));
     }
 }

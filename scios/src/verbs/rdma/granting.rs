@@ -1,17 +1,17 @@
-//! `Fabric::grant`, `revoke` and `forget`: a grant is a memory window of type 2, bound to the queue pair of its peer.
+//! Granting and revoking remote access. Each grant is a type 2 memory window bound to the peer's queue pair.
 //!
-//! The bind is posted to the peer's own queue pair, so that it is in place before any message that was sent later, and
-//! nobody waits for it. Ending a grant frees the window, which takes effect before the call returns; only a window
-//! whose bind hasn't ended yet is waited for, or the bind would come after the end.
+//! The bind is posted on that queue pair, so it takes effect before any later message and `grant` need not
+//! wait for it. Revocation frees the window synchronously. If the bind is still outstanding, revocation waits
+//! for it first, so that the bind cannot execute afterwards.
 //!
-//! soft-RoCE checks a window against the range of the whole registration under it (kernel 6.1), so there every grant has a registration
-//! of exactly its range.
+//! soft-RoCE (Linux 6.1) checks bounds against the memory region rather than the window. On that device, each
+//! grant gets its own registration of the exact range.
 
 use std::sync::Arc;
 
 use super::ffi::{Access, Payload, Registration, VerbsError, Window, Work, WorkKind};
 use super::grants::Grant;
-use super::link::{Flying, Link, Peer};
+use super::link::{InFlightKind, Link, Peer};
 use super::shared::Shared;
 use crate::limits::{GRANTS_MAX, RDMA_REVOKE_MS, TICK_MS};
 use crate::memory::{RegionId, RegionSlice};
@@ -32,7 +32,7 @@ impl Shared {
         let region = slice.region().id();
 
         let mut link = peer.link.lock();
-        if !link.is_up() || !self.wait_for_room(&peer, &link) {
+        if !link.is_up() || !self.wait_for_queue_space(&peer, &link) {
             return Err(FabricError::NotConnected(peer.id));
         }
         if !self.grants.add((peer.number, key), region, until) {
@@ -40,12 +40,12 @@ impl Shared {
         }
         let kind = WorkKind::Bind { window: &window, key, range: slice, rights };
         let work = Work { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
-        self.post(&peer, &mut link, &mut [work], Flying::Other);
+        self.post(&peer, &mut link, &mut [work], InFlightKind::Other);
         let bind = link.posted;
         link.grants.insert(key, Grant { _window: window, region, until, bind });
         drop(link);
         if until < Nanos::monotonic() + std::time::Duration::from_millis(TICK_MS) {
-            // The receiver may be going to sleep past the end.
+            // The receive thread might otherwise sleep past the expiry.
             self.inbox.wake();
         }
         Ok(RemoteKey { key: key.into(), base: slice.base() as u64, bytes: slice.bytes() as u64 })
@@ -60,19 +60,20 @@ impl Shared {
         Window::new(registration)
     }
 
-    /// Waits until the queue pair takes one more work request, as `revoke` waits. False if it won't.
-    fn wait_for_room(&self, peer: &Peer, link: &Link) -> bool {
-        self.wait_until(peer, || link.works_free(peer.completed()) > 0)
+    /// Waits for a free send queue entry. Returns false on failure or timeout.
+    fn wait_for_queue_space(&self, peer: &Peer, link: &Link) -> bool {
+        self.wait_until(peer, || link.send_queue_space(peer.completed()) > 0)
     }
 
-    /// Whether `ready` comes true before the connection fails or takes too long.
+    /// Polls the completion queue until `ready` holds. Returns false if the connection fails or the wait
+    /// times out.
     fn wait_until(&self, peer: &Peer, ready: impl Fn() -> bool) -> bool {
         if ready() {
             return true;
         }
-        let end = Nanos::monotonic() + std::time::Duration::from_millis(RDMA_REVOKE_MS);
-        while Nanos::monotonic() < end && !peer.has_failed() {
-            if self.pump().is_err() {
+        let deadline = Nanos::monotonic() + std::time::Duration::from_millis(RDMA_REVOKE_MS);
+        while Nanos::monotonic() < deadline && !peer.has_failed() {
+            if self.poll_completions().is_err() {
                 return false;
             }
             if ready() {
@@ -85,18 +86,18 @@ impl Shared {
 
     pub(super) fn revoke(&self, peer: NodeId, key: &RemoteKey) {
         if let (Some(peer), Ok(key)) = (self.peer(peer), u32::try_from(key.key)) {
-            self.end_grant(&peer, &mut peer.link.lock(), key);
+            self.revoke_grant(&peer, &mut peer.link.lock(), key);
         }
     }
 
-    pub(super) fn end_grant(&self, peer: &Peer, link: &mut Link, key: u32) {
+    pub(super) fn revoke_grant(&self, peer: &Peer, link: &mut Link, key: u32) {
         let Some(grant) = link.grants.remove(&key) else { return };
         self.grants.remove((peer.number, key), grant.region, grant.until);
         if !self.wait_until(peer, || peer.completed() >= grant.bind)
             && let Some(queue_pair) = &link.queue_pair
         {
-            // Nothing comes through a failed queue pair, whatever becomes of the window.
-            peer.note_failure();
+            // A failed queue pair rejects all access, regardless of the window's state.
+            peer.mark_failed();
             if let Err(error) = queue_pair.fail() {
                 tracing::error!(peer = %peer.id, %error);
             }
@@ -104,26 +105,26 @@ impl Shared {
         drop(grant);
     }
 
-    pub(super) fn end_all_grants(&self, peer: &Peer, link: &mut Link) {
+    pub(super) fn revoke_all_grants(&self, peer: &Peer, link: &mut Link) {
         for (key, grant) in link.grants.drain() {
             self.grants.remove((peer.number, key), grant.region, grant.until);
         }
     }
 
-    pub(super) fn forget(&self, region: RegionId) {
+    pub(super) fn deregister(&self, region: RegionId) {
         for (number, key) in self.grants.of_region(region) {
             if let Some(peer) = self.peer_by_number(number) {
-                self.end_grant(&peer, &mut peer.link.lock(), key);
+                self.revoke_grant(&peer, &mut peer.link.lock(), key);
             }
         }
-        self.cache.lock().forget(region);
+        self.cache.lock().deregister(region);
     }
 
-    /// Ends the grants whose time is over.
-    pub(super) fn end_leases(&self, now: Nanos) {
-        while let Some((number, key)) = self.grants.take_ended(now) {
+    /// Revokes all expired grants.
+    pub(super) fn expire_grants(&self, now: Nanos) {
+        while let Some((number, key)) = self.grants.pop_expired(now) {
             if let Some(peer) = self.peer_by_number(number) {
-                self.end_grant(&peer, &mut peer.link.lock(), key);
+                self.revoke_grant(&peer, &mut peer.link.lock(), key);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Which grants end when, and which are of which region. The grants themselves belong to their connections.
+//! Index of grants by expiry time and by region. The grants themselves are owned by their connections.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,30 +10,30 @@ use crate::Nanos;
 use crate::limits::GRANTS_MAX;
 use crate::memory::RegionId;
 
-/// Names a grant: the connection's number and the window's key.
-pub(super) type GrantName = (u32, u32);
+/// Connection number and rkey.
+pub(super) type GrantId = (u32, u32);
 
-/// What one peer may do, until `until`. Dropping it ends that at once.
+/// A bound memory window with an expiry time. Dropping it revokes access immediately.
 #[derive(Debug)]
 pub(super) struct Grant {
     pub(super) _window: Window,
     pub(super) region: RegionId,
     pub(super) until: Nanos,
-    /// The work request that put it in place.
+    /// Sequence number of the bind work request.
     pub(super) bind: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct GrantIndex {
     sets: Mutex<Sets>,
-    /// The first end, so that the receiver can look without the lock.
+    /// Earliest expiry time, cached so that the receive thread can check it without locking.
     first: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Sets {
-    by_end: BTreeSet<(Nanos, GrantName)>,
-    by_region: BTreeSet<(RegionId, GrantName)>,
+    by_expiry: BTreeSet<(Nanos, GrantId)>,
+    by_region: BTreeSet<(RegionId, GrantId)>,
 }
 
 impl GrantIndex {
@@ -41,46 +41,46 @@ impl GrantIndex {
         Self { sets: Mutex::default(), first: AtomicU64::new(u64::MAX) }
     }
 
-    pub(super) fn first_end(&self) -> Nanos {
+    pub(super) fn next_expiry(&self) -> Nanos {
         Nanos(self.first.load(Ordering::Relaxed))
     }
 
-    /// False if there are too many.
-    pub(super) fn add(&self, name: GrantName, region: RegionId, until: Nanos) -> bool {
+    /// Adds a grant. Returns false if `GRANTS_MAX` has been reached.
+    pub(super) fn add(&self, id: GrantId, region: RegionId, until: Nanos) -> bool {
         let mut sets = self.sets.lock();
-        if sets.by_end.len() >= GRANTS_MAX {
+        if sets.by_expiry.len() >= GRANTS_MAX {
             return false;
         }
-        sets.by_end.insert((until, name));
-        sets.by_region.insert((region, name));
-        self.note_first(&sets);
+        sets.by_expiry.insert((until, id));
+        sets.by_region.insert((region, id));
+        self.update_next_expiry(&sets);
         true
     }
 
-    pub(super) fn remove(&self, name: GrantName, region: RegionId, until: Nanos) {
+    pub(super) fn remove(&self, id: GrantId, region: RegionId, until: Nanos) {
         let mut sets = self.sets.lock();
-        sets.by_end.remove(&(until, name));
-        sets.by_region.remove(&(region, name));
-        self.note_first(&sets);
+        sets.by_expiry.remove(&(until, id));
+        sets.by_region.remove(&(region, id));
+        self.update_next_expiry(&sets);
     }
 
-    /// One grant that has ended by now, each once.
-    pub(super) fn take_ended(&self, now: Nanos) -> Option<GrantName> {
+    /// Removes and returns the next expired grant.
+    pub(super) fn pop_expired(&self, now: Nanos) -> Option<GrantId> {
         let mut sets = self.sets.lock();
-        let (_, name) = sets.by_end.first().copied().filter(|(until, _)| *until <= now)?;
-        sets.by_end.pop_first();
-        self.note_first(&sets);
-        Some(name)
+        let (_, id) = sets.by_expiry.first().copied().filter(|(until, _)| *until <= now)?;
+        sets.by_expiry.pop_first();
+        self.update_next_expiry(&sets);
+        Some(id)
     }
 
-    pub(super) fn of_region(&self, region: RegionId) -> Vec<GrantName> {
+    pub(super) fn of_region(&self, region: RegionId) -> Vec<GrantId> {
         let sets = self.sets.lock();
         let all = (region, (0, 0))..=(region, (u32::MAX, u32::MAX));
-        sets.by_region.range(all).map(|(_, name)| *name).collect()
+        sets.by_region.range(all).map(|(_, id)| *id).collect()
     }
 
-    fn note_first(&self, sets: &Sets) {
-        let first = sets.by_end.first().map_or(u64::MAX, |(until, _)| until.0);
+    fn update_next_expiry(&self, sets: &Sets) {
+        let first = sets.by_expiry.first().map_or(u64::MAX, |(until, _)| until.0);
         self.first.store(first, Ordering::Relaxed);
     }
 }

@@ -1,4 +1,5 @@
-//! What other threads have for the receiver: news of the TCP connections, and connections to end.
+//! The receive thread's input queue, which carries control connection events and teardown requests from other
+//! threads.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +15,7 @@ use super::control::{ControlError, ControlMessage};
 use crate::NodeId;
 use crate::verbs::{ConnectError, DownReason, Event, Fabric, Handler};
 
-/// A peer has three things to say in the life of a connection.
+/// A peer sends at most `Endpoint`, `Ready` and `Denied` on one connection.
 const CONTROL_MESSAGES_MAX: u32 = 3;
 
 #[derive(Debug)]
@@ -38,7 +39,7 @@ pub(super) enum Input {
     Disconnect {
         peer: NodeId,
     },
-    /// Posting to a connection has failed.
+    /// Posting a work request failed.
     Broken {
         number: u32,
         what: String,
@@ -48,11 +49,11 @@ pub(super) enum Input {
 #[derive(Debug)]
 pub(super) struct Inbox {
     inputs: Mutex<VecDeque<Input>>,
-    /// Whether there are inputs, or a stop; so that a spinning receiver need not lock.
-    news: AtomicBool,
+    /// Set when there is input or a stop request, so that the polling loop can check without locking.
+    pending_input: AtomicBool,
     stopping: AtomicBool,
-    /// Stopped by the handler itself, which expects no more calls.
-    quiet: AtomicBool,
+    /// Set when the handler itself has called `stop`, after which it must not be called again.
+    muted: AtomicBool,
     wake: OwnedFd,
 }
 
@@ -61,31 +62,31 @@ impl Inbox {
         let wake = rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         Ok(Arc::new(Self {
             inputs: Mutex::default(),
-            news: AtomicBool::new(false),
+            pending_input: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
-            quiet: AtomicBool::new(false),
+            muted: AtomicBool::new(false),
             wake,
         }))
     }
 
     pub(super) fn push(&self, input: Input) {
         self.inputs.lock().push_back(input);
-        self.news.store(true, Ordering::Release);
+        self.pending_input.store(true, Ordering::Release);
         self.wake();
     }
 
     pub(super) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
-        self.news.store(true, Ordering::Release);
+        self.pending_input.store(true, Ordering::Release);
         self.wake();
     }
 
-    pub(super) fn be_quiet(&self) {
-        self.quiet.store(true, Ordering::Release);
+    pub(super) fn mute(&self) {
+        self.muted.store(true, Ordering::Release);
     }
 
-    pub(super) fn is_quiet(&self) -> bool {
-        self.quiet.load(Ordering::Acquire)
+    pub(super) fn is_muted(&self) -> bool {
+        self.muted.load(Ordering::Acquire)
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -93,22 +94,22 @@ impl Inbox {
     }
 
     pub(super) fn wake(&self) {
-        // It fails only when the counter is full, and then the receiver is being woken already.
+        // Fails only if the eventfd counter is saturated, in which case a wakeup is already pending.
         let _ = rustix::io::write(&self.wake, &1u64.to_ne_bytes());
     }
 
-    pub(super) fn has_news(&self) -> bool {
-        self.news.load(Ordering::Acquire)
+    pub(super) fn has_input(&self) -> bool {
+        self.pending_input.load(Ordering::Acquire)
     }
 
     pub(super) fn take(&self) -> VecDeque<Input> {
-        self.news.store(false, Ordering::Release);
+        self.pending_input.store(false, Ordering::Release);
         std::mem::take(&mut self.inputs.lock())
     }
 
-    /// After a wake-up: makes the file unreadable again.
+    /// Resets the eventfd after a wakeup.
     pub(super) fn take_wakeups(&self) {
-        // It fails when there is none.
+        // EAGAIN means that no wakeup was pending.
         let _ = rustix::io::read(&self.wake, &mut [0; 8]);
     }
 }
@@ -119,46 +120,47 @@ impl AsFd for Inbox {
     }
 }
 
-/// Hears the TCP fabric and passes on what matters. Bounded: who says more than there is to say is cut off.
+/// Forwards events from the TCP control fabric to the inbox. Disconnects peers that exceed
+/// `CONTROL_MESSAGES_MAX`, which keeps the inbox bounded.
 pub(super) struct ControlHandler {
     pub(super) inbox: Arc<Inbox>,
-    /// Weak, since the fabric holds its handler.
+    /// Weak, because the fabric owns its handler.
     pub(super) control: Weak<dyn Fabric>,
-    pub(super) said: Mutex<FxHashMap<NodeId, u32>>,
+    pub(super) message_counts: Mutex<FxHashMap<NodeId, u32>>,
 }
 
 impl Handler for ControlHandler {
     fn on_event(&self, event: Event<'_>) {
         match event {
             Event::Up { peer, address } => {
-                self.said.lock().insert(peer, 0);
+                self.message_counts.lock().insert(peer, 0);
                 self.inbox.push(Input::ControlUp { peer, address: address.into() });
             }
             Event::Down { peer, reason } => {
-                self.said.lock().remove(&peer);
+                self.message_counts.lock().remove(&peer);
                 self.inbox.push(Input::ControlDown { peer, reason });
             }
             Event::ConnectFailed { address, reason } => {
                 self.inbox.push(Input::ControlFailed { address: address.into(), reason });
             }
-            Event::Message { peer, bytes } => self.heard(peer, bytes),
+            Event::Message { peer, bytes } => self.on_message(peer, bytes),
             Event::Written { .. } | Event::Done { .. } | Event::Writable { .. } | Event::Tick { .. } => {}
         }
     }
 }
 
 impl ControlHandler {
-    fn heard(&self, peer: NodeId, bytes: &[u8]) {
+    fn on_message(&self, peer: NodeId, bytes: &[u8]) {
         let count = {
-            let mut said = self.said.lock();
-            let count = said.entry(peer).or_insert(0);
+            let mut message_counts = self.message_counts.lock();
+            let count = message_counts.entry(peer).or_insert(0);
             *count += 1;
             *count
         };
         if count <= CONTROL_MESSAGES_MAX {
             self.inbox.push(Input::Control { peer, message: ControlMessage::decode(bytes) });
         } else if count == CONTROL_MESSAGES_MAX + 1 {
-            tracing::warn!(%peer, "closing: more control messages than the protocol has");
+            tracing::warn!(%peer, "too many control messages; closing the connection");
             self.control.upgrade().into_iter().for_each(|control| control.disconnect(peer));
         }
     }

@@ -1,4 +1,4 @@
-//! What waits to be posted to a queue pair, with everything it needs for that.
+//! Messages and operations waiting to be posted, and the resources they require.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ pub(super) enum Job {
     Operation(Operation),
 }
 
-/// A one-sided operation, checked and with its local memory registered.
+/// A validated one-sided operation whose local memory is registered.
 #[derive(Debug)]
 pub(super) struct Operation {
     pub(super) id: OpId,
     pub(super) kind: OperationKind,
-    /// The local memory; empty for atomics, whose result goes to a slot.
+    /// Local buffers. Empty for atomics, which store their result in a send buffer slot.
     pub(super) sges: Vec<Sge>,
-    /// Keeps the local memory registered until the operation has ended.
+    /// Keeps the local memory registered until the operation completes.
     pub(super) registrations: Vec<Arc<Registration>>,
     /// The message that follows a `Place`.
     pub(super) head: Option<Box<[u8]>>,
@@ -33,20 +33,20 @@ pub(super) enum OperationKind {
     FetchAdd { at: Remote, add: u64 },
 }
 
-/// What must be free before a job can be posted.
+/// Resources required to post a job.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Needs {
-    pub(super) works: u64,
-    /// It takes a receive buffer of the peer.
+pub(super) struct Requirements {
+    pub(super) work_requests: u64,
+    /// Consumes a receive buffer at the peer, and therefore a credit.
     pub(super) message: bool,
-    /// 0 for none.
+    /// Required send buffer size, or 0 if no buffer is needed.
     pub(super) slot_bytes: usize,
 }
 
-/// What a message counts against the queue's bound beside its bytes, so that empty ones are bounded too.
+/// Per-message overhead charged against the send queue limit, so that empty messages are bounded too.
 pub(super) const MESSAGE_COST_BYTES: usize = 64;
 
-/// Atomics give back one word.
+/// Size of an atomic's result.
 pub(super) const ATOMIC_BYTES: usize = 8;
 
 impl OperationKind {
@@ -70,19 +70,19 @@ impl Operation {
         self.head.as_ref().map_or(0, |head| head.len())
     }
 
-    pub(super) fn needs(&self, inline_bytes: usize) -> Needs {
+    pub(super) fn needs(&self, inline_bytes: usize) -> Requirements {
         let slot_bytes = match &self.head {
             Some(head) => message_needs(head.len(), inline_bytes).slot_bytes,
             None if self.kind.is_atomic() => ATOMIC_BYTES,
             None => 0,
         };
         let message = self.head.is_some() || matches!(self.kind, OperationKind::WriteImm { .. });
-        Needs { works: 1 + u64::from(self.head.is_some()), message, slot_bytes }
+        Requirements { work_requests: 1 + u64::from(self.head.is_some()), message, slot_bytes }
     }
 }
 
 impl Job {
-    pub(super) fn needs(&self, inline_bytes: usize) -> Needs {
+    pub(super) fn needs(&self, inline_bytes: usize) -> Requirements {
         match self {
             Self::Message(bytes) => message_needs(bytes.len(), inline_bytes),
             Self::Operation(operation) => operation.needs(inline_bytes),
@@ -90,8 +90,8 @@ impl Job {
     }
 }
 
-/// Short messages are copied into the work request itself.
-pub(super) fn message_needs(bytes: usize, inline_bytes: usize) -> Needs {
+/// Returns the requirements of a message. Short messages are sent inline and need no buffer.
+pub(super) fn message_needs(bytes: usize, inline_bytes: usize) -> Requirements {
     let slot_bytes = if bytes <= inline_bytes { 0 } else { bytes };
-    Needs { works: 1, message: true, slot_bytes }
+    Requirements { work_requests: 1, message: true, slot_bytes }
 }

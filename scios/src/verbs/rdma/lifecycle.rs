@@ -1,11 +1,12 @@
-//! Connections from beginning to end, all on the receiver's thread.
+//! Connection setup and teardown, which run on the receive thread.
 //!
-//! A TCP connection comes up, both ends tell where their queue pair is (`Endpoint`), connect it and say so (`Ready`).
-//! An end delivers `Up` when its own queue pair is connected and the peer is known to be ready: it said so, or a message of it
-//! has come.
+//! Once the TCP control connection is up, each side sends its queue pair address (`Endpoint`), connects to
+//! the peer's, and sends `Ready`. `Up` is delivered when the local queue pair is connected and either `Ready`
+//! or an RDMA message has arrived from the peer.
 //!
-//! A connection ends by failing its queue pair, which makes the device give back everything under way, and closing the TCP
-//! connection. `Down` comes when both have happened, or are overdue.
+//! Teardown moves the queue pair to the error state, which flushes outstanding work requests, and closes the
+//! control connection. `Down` is delivered when the control connection is down and the flush has finished or
+//! timed out.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,27 +17,27 @@ use parking_lot::MutexGuard;
 use super::control::{ControlError, ControlMessage, Endpoint, NUMBER_MASK};
 use super::ffi::{PathToPeer, Payload, VerbsError, Work, WorkKind};
 use super::inbox::Input;
-use super::link::{Done, Ending, Flying, Link, Peer, Phase};
+use super::link::{Done, InFlightKind, Link, Peer, Phase, Teardown};
 use super::receiver::Receiver;
-use crate::limits::{HANDSHAKE_TIMEOUT_MS, RDMA_ENDING_MS};
+use crate::limits::{HANDSHAKE_TIMEOUT_MS, RDMA_DRAIN_MS};
 use crate::verbs::{ConnectError, DownReason, Event};
 use crate::{Nanos, NodeId};
 
-/// How a connection is ended.
+/// How teardown treats the control connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum How {
-    /// Close the TCP connection too.
+pub(super) enum CloseMode {
+    /// Close it immediately.
     Now,
-    /// Give the peer, which may know the reason, a little time to close it.
+    /// Wait briefly for the peer to close it, since the peer may report a more precise reason.
     Wait,
-    /// This end did wrong: tell the peer, which closes it.
+    /// Report this node's access violation to the peer, which then closes it.
     Denied,
-    /// It is closed already.
+    /// It is already closed.
     ControlDown,
 }
 
 impl Receiver {
-    pub(super) fn take_inputs(&mut self) {
+    pub(super) fn process_inputs(&mut self) {
         for input in self.shared.inbox.take() {
             match input {
                 Input::ControlUp { peer, address } => self.control_up(peer, &address),
@@ -47,21 +48,21 @@ impl Receiver {
                 }
                 Input::ControlDown { peer, reason } => {
                     if let Some(peer) = self.shared.peer(peer) {
-                        self.end(&peer, reason, How::ControlDown);
+                        self.tear_down(&peer, reason, CloseMode::ControlDown);
                     }
                 }
                 Input::ControlFailed { address, reason } => {
-                    self.shared.asked.lock().remove(&address);
+                    self.shared.connecting.lock().remove(&address);
                     self.deliver(Event::ConnectFailed { address: &address, reason });
                 }
                 Input::Disconnect { peer } => {
                     if let Some(peer) = self.shared.peer(peer) {
-                        self.end(&peer, DownReason::Closed, How::Now);
+                        self.tear_down(&peer, DownReason::Closed, CloseMode::Now);
                     }
                 }
                 Input::Broken { number, what } => {
                     if let Some(peer) = self.shared.peer_by_number(number) {
-                        self.end(&peer, DownReason::Lost(what), How::Wait);
+                        self.tear_down(&peer, DownReason::Lost(what), CloseMode::Wait);
                     }
                 }
             }
@@ -69,62 +70,66 @@ impl Receiver {
     }
 
     fn control_up(&mut self, id: NodeId, address: &str) {
-        if let Err(error) = self.begin(id, address) {
-            tracing::error!(peer = %id, %error, "no RDMA connection");
+        if let Err(error) = self.start_setup(id, address) {
+            tracing::error!(peer = %id, %error, "RDMA connection setup failed");
             self.shared.control.disconnect(id);
             self.connect_failed(address, error.to_string());
         }
     }
 
-    /// Makes this end and tells the peer where it is.
-    fn begin(&mut self, id: NodeId, address: &str) -> Result<(), VerbsError> {
+    /// Creates the local queue pair and sends its address to the peer.
+    fn start_setup(&mut self, id: NodeId, address: &str) -> Result<(), VerbsError> {
         if let Some(old) = self.shared.peer(id) {
-            // It has come back before the last connection had given back everything.
-            self.finish(&old);
+            // The peer reconnected before the old connection finished draining.
+            self.finish_teardown(&old);
         }
         let adapter = &self.shared.adapter;
         let queue_pair = adapter.queue_pair()?;
-        let packet = random_packet()?;
+        let psn = random_psn()?;
         let endpoint = Endpoint {
             mtu: adapter.port.mtu,
-            reads_answered: adapter.reads_answered,
+            responder_resources: adapter.responder_resources,
             window: adapter.window,
             queue_pair: queue_pair.number(),
-            packet,
+            psn,
             lid: adapter.port.lid,
             gid: adapter.gid.raw,
         };
         let deadline = Nanos::monotonic() + Duration::from_millis(HANDSHAKE_TIMEOUT_MS);
         let window = adapter.window;
         let peer =
-            self.shared.add(|number| Peer::new(id, address, number, queue_pair, packet, window, deadline));
-        self.unsettled.insert(peer.number);
-        self.tell(&peer, ControlMessage::Endpoint(endpoint));
+            self.shared.add(|number| Peer::new(id, address, number, queue_pair, psn, window, deadline));
+        self.transitioning.insert(peer.number);
+        self.send_control(&peer, ControlMessage::Endpoint(endpoint));
         Ok(())
     }
 
     fn control(&mut self, peer: &Arc<Peer>, message: Result<ControlMessage, ControlError>) {
         match message {
             Ok(ControlMessage::Endpoint(endpoint)) => match self.connect(peer, &endpoint) {
-                Ok(()) => self.tell(peer, ControlMessage::Ready),
-                Err(error) => self.end(peer, DownReason::Lost(error.to_string()), How::Now),
+                Ok(()) => self.send_control(peer, ControlMessage::Ready),
+                Err(error) => self.tear_down(peer, DownReason::Lost(error.to_string()), CloseMode::Now),
             },
             Ok(ControlMessage::Ready) => {
-                let ready = self.begin_if_ready(peer).is_some();
+                let ready = self.on_peer_ready(peer).is_some();
                 if !ready && !peer.link.lock().closing {
-                    self.end(peer, DownReason::Protocol("ready without an endpoint".into()), How::Now);
+                    self.tear_down(
+                        peer,
+                        DownReason::Protocol("received Ready before Endpoint".into()),
+                        CloseMode::Now,
+                    );
                 }
             }
             Ok(ControlMessage::Denied) => {
-                let what = "it reached for memory that it was not granted".into();
-                self.end(peer, DownReason::Protocol(what), How::Now);
+                let what = "peer accessed memory that was not granted".into();
+                self.tear_down(peer, DownReason::Protocol(what), CloseMode::Now);
             }
-            Err(error) => self.end(peer, DownReason::Protocol(error.to_string()), How::Now),
+            Err(error) => self.tear_down(peer, DownReason::Protocol(error.to_string()), CloseMode::Now),
         }
     }
 
-    /// Connects this end's queue pair to the peer's.
-    fn connect(&self, peer: &Peer, theirs: &Endpoint) -> Result<(), VerbsError> {
+    /// Connects the local queue pair to the peer's.
+    fn connect(&self, peer: &Peer, remote: &Endpoint) -> Result<(), VerbsError> {
         let adapter = &self.shared.adapter;
         let mut link = peer.link.lock();
         let link = &mut *link;
@@ -139,103 +144,104 @@ impl Receiver {
         queue_pair.connect(&PathToPeer {
             local_port: adapter.port.number,
             local_gid_index: adapter.gid.index,
-            local_packet: link.packet,
-            queue_pair: theirs.queue_pair,
-            packet: theirs.packet,
-            gid: theirs.gid,
-            lid: theirs.lid,
-            mtu: adapter.port.mtu.min(theirs.mtu),
-            reads_asked: adapter.reads_asked.min(theirs.reads_answered),
-            reads_answered: adapter.reads_answered,
+            local_packet: link.psn,
+            queue_pair: remote.queue_pair,
+            packet: remote.psn,
+            gid: remote.gid,
+            lid: remote.lid,
+            mtu: adapter.port.mtu.min(remote.mtu),
+            reads_asked: adapter.initiator_depth.min(remote.responder_resources),
+            reads_answered: adapter.responder_resources,
         })?;
         *ready = true;
-        link.credit.open(theirs.window);
+        link.credit.open(remote.window);
         Ok(())
     }
 
-    /// The peer is known to be ready; delivers `Up` if that makes the connection complete. Its link, if events of the peer may
-    /// be delivered.
-    pub(super) fn begin_if_ready<'a>(&mut self, peer: &'a Peer) -> Option<MutexGuard<'a, Link>> {
+    /// Records that the peer is ready, and delivers `Up` if that completes setup. Returns the locked link if
+    /// events may be delivered for this peer.
+    pub(super) fn on_peer_ready<'a>(&mut self, peer: &'a Peer) -> Option<MutexGuard<'a, Link>> {
         let mut link = peer.link.lock();
         match &link.phase {
             _ if link.closing => return None,
             Phase::Up => return Some(link),
-            Phase::Ending(ending) => return ending.was_up.then_some(link),
+            Phase::Teardown(teardown) => return teardown.was_up.then_some(link),
             Phase::Connecting { ready: false, .. } => return None,
             Phase::Connecting { ready: true, .. } => link.phase = Phase::Up,
         }
         drop(link);
-        self.unsettled.remove(&peer.number);
-        self.shared.asked.lock().remove(&peer.address);
-        tracing::debug!(peer = %peer.id, address = peer.address, "RDMA connection");
+        self.transitioning.remove(&peer.number);
+        self.shared.connecting.lock().remove(&peer.address);
+        tracing::debug!(peer = %peer.id, address = peer.address, "RDMA connection established");
         self.deliver(Event::Up { peer: peer.id, address: &peer.address });
         Some(peer.link.lock())
     }
 
-    fn tell(&self, peer: &Peer, message: ControlMessage) {
-        // If it can't be sent, the TCP connection is about to be reported down.
+    fn send_control(&self, peer: &Peer, message: ControlMessage) {
+        // A failure needs no handling: the control connection is about to be reported down.
         if let Err(error) = self.shared.control.send(peer.id, &message.encode(), &[]) {
-            tracing::debug!(peer = %peer.id, %error, ?message, "not told");
+            tracing::debug!(peer = %peer.id, %error, ?message, "failed to send a control message");
         }
     }
 
-    /// Begins to end a connection, or notes that more of it has ended.
-    pub(super) fn end(&mut self, peer: &Peer, reason: DownReason, how: How) {
-        let mut close = how == How::Now;
+    /// Starts tearing down a connection, or updates a teardown in progress.
+    pub(super) fn tear_down(&mut self, peer: &Peer, reason: DownReason, mode: CloseMode) {
+        let mut close = mode == CloseMode::Now;
         let mut link = peer.link.lock();
         match &mut link.phase {
-            Phase::Ending(ending) => {
-                if ending.guessed && how != How::Wait {
-                    ending.reason = reason;
-                    ending.guessed = false;
+            Phase::Teardown(teardown) => {
+                if teardown.provisional && mode != CloseMode::Wait {
+                    teardown.reason = reason;
+                    teardown.provisional = false;
                 }
-                ending.control_down |= how == How::ControlDown;
-                close &= !ending.control_closed;
-                ending.control_closed |= close;
+                teardown.control_down |= mode == CloseMode::ControlDown;
+                close &= !teardown.control_closed;
+                teardown.control_closed |= close;
             }
             Phase::Connecting { .. } | Phase::Up => {
-                let ending = Ending {
+                let teardown = Teardown {
                     was_up: matches!(link.phase, Phase::Up),
                     reason,
-                    guessed: how == How::Wait,
+                    provisional: mode == CloseMode::Wait,
                     control_closed: close,
-                    control_down: how == How::ControlDown,
-                    deadline: Nanos::monotonic() + Duration::from_millis(RDMA_ENDING_MS),
+                    control_down: mode == CloseMode::ControlDown,
+                    deadline: Nanos::monotonic() + Duration::from_millis(RDMA_DRAIN_MS),
                 };
-                self.fail(peer, &mut link, ending);
+                self.fail(peer, &mut link, teardown);
             }
         }
         drop(link);
-        if how == How::Denied {
-            self.tell(peer, ControlMessage::Denied);
+        if mode == CloseMode::Denied {
+            self.send_control(peer, ControlMessage::Denied);
         }
         if close {
             self.shared.control.disconnect(peer.id);
         }
     }
 
-    /// Stops the traffic at once, and has the device give back what is under way.
-    fn fail(&mut self, peer: &Peer, link: &mut Link, ending: Ending) {
-        link.phase = Phase::Ending(ending);
-        self.unsettled.insert(peer.number);
-        peer.note_failure();
+    /// Moves the queue pair to the error state, which stops traffic and flushes outstanding work requests.
+    fn fail(&mut self, peer: &Peer, link: &mut Link, teardown: Teardown) {
+        link.phase = Phase::Teardown(teardown);
+        self.transitioning.insert(peer.number);
+        peer.mark_failed();
         if let Some(queue_pair) = &link.queue_pair
             && let Err(error) = queue_pair.fail()
         {
             tracing::error!(peer = %peer.id, %error);
         }
-        self.shared.end_all_grants(peer, link);
-        // Comes back last. An unsignaled message before it comes back too, as everything does that fails.
+        self.shared.revoke_all_grants(peer, link);
+        // Post a drain marker, which completes last. Earlier requests are flushed with a completion even if
+        // they were unsignaled.
         let last =
             Work { id: 0, signaled: true, kind: WorkKind::Send { imm: 0 }, payload: Payload::Inline(&[]) };
-        self.shared.post(peer, link, &mut [last], Flying::Other);
+        self.shared.post(peer, link, &mut [last], InFlightKind::Other);
     }
 
-    /// Looks after the connections that are being made or ended.
-    pub(super) fn settle(&mut self, now: Nanos) {
-        for number in self.unsettled.clone() {
+    /// Advances connections in setup or teardown and enforces their deadlines.
+    pub(super) fn advance_transitions(&mut self, now: Nanos) {
+        for number in self.transitioning.clone() {
             let Some(peer) = self.shared.peer_by_number(number) else {
-                self.unsettled.remove(&number);
+                self.transitioning.remove(&number);
                 continue;
             };
             let mut link = peer.link.lock();
@@ -246,37 +252,37 @@ impl Receiver {
                     if now >= *deadline {
                         drop(link);
                         let what = format!("no RDMA connection within {HANDSHAKE_TIMEOUT_MS} ms");
-                        self.end(&peer, DownReason::Lost(what), How::Now);
+                        self.tear_down(&peer, DownReason::Lost(what), CloseMode::Now);
                     }
                 }
-                Phase::Ending(ending) => {
-                    let overdue = now >= ending.deadline;
-                    let close = overdue && !ending.control_closed && !ending.control_down;
-                    let finished = ending.control_down && (drained || overdue);
-                    ending.control_closed |= close;
+                Phase::Teardown(teardown) => {
+                    let overdue = now >= teardown.deadline;
+                    let close = overdue && !teardown.control_closed && !teardown.control_down;
+                    let finished = teardown.control_down && (drained || overdue);
+                    teardown.control_closed |= close;
                     drop(link);
                     if close {
                         self.shared.control.disconnect(peer.id);
                     }
                     if finished {
-                        self.finish(&peer);
+                        self.finish_teardown(&peer);
                     }
                 }
             }
         }
     }
 
-    /// Frees the queue pair and says `Down`, after an end for every operation.
-    pub(super) fn finish(&mut self, peer: &Arc<Peer>) {
-        self.unsettled.remove(&peer.number);
+    /// Destroys the queue pair, fails all outstanding operations and delivers `Down`.
+    pub(super) fn finish_teardown(&mut self, peer: &Arc<Peer>) {
+        self.transitioning.remove(&peer.number);
         let mut done = Done::new();
         let mut link = peer.link.lock();
-        // Freed before operations are given up: from here on the device touches none of their memory.
+        // Destroy the queue pair first, so that DMA has stopped before the operations release their memory.
         drop(link.queue_pair.take());
         link.abandon(&mut done);
-        self.shared.works.fetch_sub(peer.note_completed(link.posted), Ordering::AcqRel);
+        self.shared.work_requests.fetch_sub(peer.advance_completed(link.posted), Ordering::AcqRel);
         let (was_up, reason) = match &link.phase {
-            Phase::Ending(ending) => (ending.was_up, ending.reason.clone()),
+            Phase::Teardown(teardown) => (teardown.was_up, teardown.reason.clone()),
             Phase::Connecting { .. } | Phase::Up => (matches!(link.phase, Phase::Up), DownReason::Closed),
         };
         drop(link);
@@ -289,30 +295,30 @@ impl Receiver {
         }
     }
 
-    /// Only who asked for a connection is told that it wasn't made.
+    /// Delivers `ConnectFailed` if this node initiated the connection.
     fn connect_failed(&self, address: &str, what: String) {
-        if self.shared.asked.lock().remove(address) {
+        if self.shared.connecting.lock().remove(address) {
             let reason = ConnectError::Fabric { address: address.into(), fabric: "verbs", what };
             self.deliver(Event::ConnectFailed { address, reason });
         }
     }
 
-    /// At the end: whoever is still there is told goodbye.
+    /// Closes all remaining connections at shutdown.
     pub(super) fn close_all(&mut self) {
         for peer in self.shared.peers() {
-            self.end(&peer, DownReason::Closed, How::Now);
+            self.tear_down(&peer, DownReason::Closed, CloseMode::Now);
         }
-        // All queue pairs have failed, so this ends.
-        while self.complete() {}
+        // Terminates because all queue pairs are in the error state.
+        while self.process_completions() {}
         for peer in self.shared.peers() {
-            self.finish(&peer);
+            self.finish_teardown(&peer);
         }
     }
 }
 
-fn random_packet() -> Result<u32, VerbsError> {
+fn random_psn() -> Result<u32, VerbsError> {
     let mut bytes = [0; 4];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
-        .map_err(|errno| VerbsError::Call { operation: "drawing a packet number", source: errno.into() })?;
+        .map_err(|errno| VerbsError::Call { operation: "generating a random PSN", source: errno.into() })?;
     Ok(u32::from_le_bytes(bytes) & NUMBER_MASK)
 }

@@ -1,9 +1,9 @@
-//! One connection's state. Everything that is posted to its queue pair is posted under the lock of its [`Link`].
+//! Per-connection state. Work requests are always posted with the connection's [`Link`] locked.
 //!
 //! ```text
 //!   Connecting ──(both ends ready)──▶ Up ──┐
-//!        └────────────(failure)────────────┴──▶ Ending ──(given back what was under way,
-//!                                                         and the TCP connection is gone)──▶ removed
+//!        └────────────(failure)────────────┴──▶ Teardown ──(send queue drained and
+//!                                                           control connection down)──▶ removed
 //! ```
 
 use std::collections::VecDeque;
@@ -17,12 +17,12 @@ use super::credit::Credit;
 use super::ffi::{QueuePair, Registration};
 use super::grants::Grant;
 use super::job::Job;
-use super::slots::{Held, Slot};
-use crate::limits::{OPS_IN_FLIGHT_MAX, RDMA_QUEUE_WORKS, SEND_QUEUE_BYTES_MAX};
+use super::slots::{Slot, SlotUsage};
+use crate::limits::{OPS_IN_FLIGHT_MAX, RDMA_SEND_QUEUE_DEPTH, SEND_QUEUE_BYTES_MAX};
 use crate::verbs::{DownReason, OpError, OpId};
 use crate::{Nanos, NodeId};
 
-/// Marks the ids of work requests; a receive buffer's id is its small index.
+/// Set in the IDs of send work requests. Receive work requests use the buffer index as their ID.
 const WORK_BIT: u64 = 1 << 63;
 const SEQUENCE_BITS: u32 = 40;
 const SEQUENCE_MASK: u64 = (1 << SEQUENCE_BITS) - 1;
@@ -32,77 +32,78 @@ pub(super) const LINK_NUMBER_MASK: u32 = (1 << (63 - SEQUENCE_BITS)) - 1;
 pub(super) struct Peer {
     pub(super) id: NodeId,
     pub(super) address: String,
-    /// Of the connection, unique among the live ones.
+    /// Connection number, unique among live connections.
     pub(super) number: u32,
     pub(super) queue_pair: u32,
-    /// The last work request that is known to have ended, in good order or not.
+    /// Sequence number of the latest completed work request, whether it succeeded or not.
     completed: AtomicU64,
-    /// A work request has failed, so the queue pair has.
+    /// A work request has failed, which puts the queue pair in the error state.
     failed: AtomicBool,
-    /// The immediate number of the last message that came: how much the peer has handled.
-    heard: AtomicU32,
+    /// Immediate data of the latest message received: the peer's cumulative credit ack.
+    latest_ack: AtomicU32,
     pub(super) link: Mutex<Link>,
 }
 
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) phase: Phase,
-    /// Gone when the connection has ended.
+    /// `None` after teardown.
     pub(super) queue_pair: Option<QueuePair>,
-    /// `disconnect` was called: nothing is taken over or delivered any more.
+    /// `disconnect` was called, so sends are rejected and incoming messages are dropped.
     pub(super) closing: bool,
-    /// The first packet number this end uses.
-    pub(super) packet: u32,
-    /// The last work request that was posted.
+    /// Initial local packet sequence number.
+    pub(super) psn: u32,
+    /// Sequence number of the latest posted work request.
     pub(super) posted: u64,
     pub(super) in_flight: VecDeque<InFlight>,
     pub(super) pending: VecDeque<Job>,
-    /// The cost of messages that were taken over and have not arrived.
+    /// Bytes charged for messages that were accepted but have not completed.
     pub(super) queued_bytes: usize,
     pub(super) operations: usize,
-    /// `Full` was said, so `Writable` is owed.
+    /// A sender got `Full` and is waiting for `Writable`.
     pub(super) full: bool,
-    /// Work requests since the last one that asked for a completion.
+    /// Work requests posted since the last signaled one.
     pub(super) unsignaled: u32,
-    pub(super) held: Held,
+    pub(super) usage: SlotUsage,
     pub(super) credit: Credit,
     pub(super) grants: FxHashMap<u32, Grant>,
 }
 
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// `ready`: this end can receive and send; the peer hasn't said so.
+    /// Waiting for the peer's `Ready`. `ready` is set once the local queue pair is in RTS.
     Connecting {
         ready: bool,
         deadline: Nanos,
     },
     Up,
-    Ending(Ending),
+    Teardown(Teardown),
 }
 
 #[derive(Debug)]
-pub(super) struct Ending {
-    /// `Up` was delivered, so `Down` is owed.
+pub(super) struct Teardown {
+    /// `Up` was delivered, so `Down` must be too.
     pub(super) was_up: bool,
     pub(super) reason: DownReason,
-    /// The peer may know the reason better: it has until `deadline` to tell.
-    pub(super) guessed: bool,
-    /// The TCP connection has been closed by this end; has ended.
+    /// The peer may replace `reason` with a more precise one until `deadline`.
+    pub(super) provisional: bool,
+    /// This node has started closing the control connection.
     pub(super) control_closed: bool,
+    /// The control connection has been reported down.
     pub(super) control_down: bool,
     pub(super) deadline: Nanos,
 }
 
-/// Posted, and not known to have ended: one or two work requests.
+/// A posted message or operation (one or two work requests) that has not been retired.
 #[derive(Debug)]
 pub(super) struct InFlight {
     pub(super) first: u64,
     pub(super) last: u64,
-    pub(super) what: Flying,
+    pub(super) what: InFlightKind,
 }
 
 #[derive(Debug)]
-pub(super) enum Flying {
+pub(super) enum InFlightKind {
     Message {
         cost: usize,
         slot: Option<Slot>,
@@ -114,11 +115,11 @@ pub(super) enum Flying {
         slot: Option<Slot>,
         registrations: Vec<Arc<Registration>>,
     },
-    /// A grant being put in place, or the last work of a connection.
+    /// A window bind, an ack-only SEND or a drain marker.
     Other,
 }
 
-/// How operations ended.
+/// Results of completed operations, to be delivered after the link is unlocked.
 pub(super) type Done = Vec<(OpId, Result<u64, OpError>)>;
 
 impl Peer {
@@ -127,7 +128,7 @@ impl Peer {
         address: &str,
         number: u32,
         queue_pair: QueuePair,
-        packet: u32,
+        psn: u32,
         window: u8,
         deadline: Nanos,
     ) -> Self {
@@ -138,12 +139,12 @@ impl Peer {
             queue_pair: queue_pair.number(),
             completed: AtomicU64::new(0),
             failed: AtomicBool::new(false),
-            heard: AtomicU32::new(0),
+            latest_ack: AtomicU32::new(0),
             link: Mutex::new(Link {
                 phase: Phase::Connecting { ready: false, deadline },
                 queue_pair: Some(queue_pair),
                 closing: false,
-                packet,
+                psn,
                 posted: 0,
                 in_flight: VecDeque::new(),
                 pending: VecDeque::new(),
@@ -151,7 +152,7 @@ impl Peer {
                 operations: 0,
                 full: false,
                 unsignaled: 0,
-                held: Held::default(),
+                usage: SlotUsage::default(),
                 credit: Credit::new(window),
                 grants: FxHashMap::default(),
             }),
@@ -170,90 +171,92 @@ impl Peer {
         self.failed.load(Ordering::Acquire)
     }
 
-    pub(super) fn heard(&self) -> u32 {
-        self.heard.load(Ordering::Acquire)
+    pub(super) fn latest_ack(&self) -> u32 {
+        self.latest_ack.load(Ordering::Acquire)
     }
 
-    pub(super) fn note_heard(&self, immediate: u32) {
-        self.heard.store(immediate, Ordering::Release);
+    pub(super) fn set_latest_ack(&self, immediate: u32) {
+        self.latest_ack.store(immediate, Ordering::Release);
     }
 
-    pub(super) fn note_failure(&self) {
+    pub(super) fn mark_failed(&self) {
         self.failed.store(true, Ordering::Release);
     }
 
-    /// Returns how many more work requests are known to have ended.
-    pub(super) fn note_completed(&self, sequence: u64) -> u64 {
+    /// Advances the completed sequence number and returns the number of newly completed requests.
+    pub(super) fn advance_completed(&self, sequence: u64) -> u64 {
         sequence.saturating_sub(self.completed.fetch_max(sequence, Ordering::AcqRel))
     }
 }
 
-/// What the id of a work request says: the connection's number and the request's place; `None` for a receive buffer.
+/// Splits a send work request ID into connection number and sequence number. Returns `None` for a receive.
 pub(super) fn parse_work_id(id: u64) -> Option<(u32, u64)> {
     let number = (id & !WORK_BIT) >> SEQUENCE_BITS;
     (id & WORK_BIT != 0).then_some((number as u32, id & SEQUENCE_MASK))
 }
 
 impl Link {
-    /// Work requests that the queue pair still takes.
-    pub(super) fn works_free(&self, completed: u64) -> u64 {
-        u64::from(RDMA_QUEUE_WORKS).saturating_sub(self.posted.saturating_sub(completed))
+    /// Returns the number of free send queue entries.
+    pub(super) fn send_queue_space(&self, completed: u64) -> u64 {
+        u64::from(RDMA_SEND_QUEUE_DEPTH).saturating_sub(self.posted.saturating_sub(completed))
     }
 
-    /// Whether it takes over work.
+    /// Returns true if the connection accepts new sends and operations.
     pub(super) fn is_up(&self) -> bool {
         matches!(self.phase, Phase::Up) && !self.closing
     }
 
-    /// Whether somebody waits for work to end: that of an operation, or any, for the room.
-    pub(super) fn awaits_work(&self) -> bool {
+    /// Returns true if progress depends on a completion, either to finish an operation or to free resources.
+    pub(super) fn needs_completion(&self) -> bool {
         self.full || self.operations > 0 || !self.pending.is_empty()
     }
 
-    /// Takes note that the work request `sequence` has ended, and all before it in good order.
+    /// Retires work request `sequence` with `result`. All earlier requests have implicitly succeeded.
     pub(super) fn retire(&mut self, sequence: u64, result: Result<(), OpError>, done: &mut Done) {
         while self.in_flight.front().is_some_and(|front| front.last < sequence) {
             self.retire_first(Ok(()), done);
         }
-        // A failed pair of requests completes twice; the first time counts.
+        // A failed two-request chain completes twice. Use the first result.
         let first = self.in_flight.front();
-        let ended = match result {
+        let completed = match result {
             Ok(()) => first.is_some_and(|front| front.last == sequence),
             Err(_) => first.is_some_and(|front| front.first <= sequence),
         };
-        if ended {
+        if completed {
             self.retire_first(result, done);
         }
     }
 
-    /// Retires messages up to the work request `ended`, but no operation: the receiver tells how those ended.
-    pub(super) fn retire_messages(&mut self, ended: u64) {
-        let is_ended =
-            |first: &InFlight| first.last <= ended && !matches!(first.what, Flying::Operation { .. });
-        while self.in_flight.front().is_some_and(is_ended) {
+    /// Retires messages up to sequence number `completed`. Stops at the first operation, because only the
+    /// receive thread may report its result.
+    pub(super) fn retire_messages(&mut self, completed: u64) {
+        let is_completed = |first: &InFlight| {
+            first.last <= completed && !matches!(first.what, InFlightKind::Operation { .. })
+        };
+        while self.in_flight.front().is_some_and(is_completed) {
             self.retire_first(Ok(()), &mut Done::new());
         }
     }
 
     fn retire_first(&mut self, result: Result<(), OpError>, done: &mut Done) {
         match self.in_flight.pop_front().map(|first| first.what) {
-            Some(Flying::Message { cost, slot }) => {
+            Some(InFlightKind::Message { cost, slot }) => {
                 self.queued_bytes = self.queued_bytes.saturating_sub(cost);
-                slot.into_iter().for_each(|slot| slot.release(&mut self.held));
+                slot.into_iter().for_each(|slot| slot.release(&mut self.usage));
             }
-            Some(Flying::Operation { id, atomic, bytes, slot, registrations }) => {
+            Some(InFlightKind::Operation { id, atomic, bytes, slot, registrations }) => {
                 self.operations = self.operations.saturating_sub(1);
                 self.queued_bytes = self.queued_bytes.saturating_sub(bytes);
-                let value = if atomic { slot.as_ref().map_or(0, Slot::word) } else { 0 };
-                slot.into_iter().for_each(|slot| slot.release(&mut self.held));
+                let value = if atomic { slot.as_ref().map_or(0, Slot::atomic_result) } else { 0 };
+                slot.into_iter().for_each(|slot| slot.release(&mut self.usage));
                 drop(registrations);
                 done.push((id, result.map(|()| value)));
             }
-            Some(Flying::Other) | None => {}
+            Some(InFlightKind::Other) | None => {}
         }
     }
 
-    /// Gives up whatever is left, posted or not.
+    /// Discards all posted and pending jobs, failing operations with `PeerLost`.
     pub(super) fn abandon(&mut self, done: &mut Done) {
         while !self.in_flight.is_empty() {
             self.retire_first(Err(OpError::PeerLost), done);
@@ -265,7 +268,7 @@ impl Link {
         }
     }
 
-    /// Whether `Writable` is to be said now.
+    /// Returns true, once per `Full`, when `Writable` should be delivered.
     pub(super) fn take_writable(&mut self) -> bool {
         let drained =
             self.queued_bytes <= SEND_QUEUE_BYTES_MAX / 2 && self.operations <= OPS_IN_FLIGHT_MAX / 2;

@@ -1,15 +1,15 @@
-//! The fabric over RDMA verbs: reliable connections on a card, or on soft-RoCE.
+//! The RDMA backend: reliable-connection queue pairs on an RDMA NIC or soft-RoCE.
 //!
-//! - `ffi`: libibverbs behind safe types; the only `unsafe` here.
-//! - [`adapter`]: the device with what all connections share; `slots` and `cache`: registered memory.
-//! - `control`, `inbox`, `lifecycle`: connections are made and watched over a TCP fabric, which authenticates (and with a
-//!   secret encrypts) what the two ends tell each other, and whose liveness decides when a peer is gone: a queue pair with
-//!   a dead peer may show nothing for longer than ten seconds.
-//! - `sending`, `posting`, `job`, `link`, `credit`: messages and operations on their way to a queue pair.
-//! - `granting`, `grants`: a peer reaches memory through a memory window bound to its queue pair, and through nothing else.
-//! - `receiver`: the thread that takes completions and calls the handler.
+//! Messages are SENDs into a shared receive queue. A `Place` is an RDMA WRITE chained with a SEND.
 //!
-//! Messages are SENDs into buffers of one shared receive queue; a `Place` is a WRITE and a SEND posted together.
+//! - `ffi`: safe wrappers around libibverbs.
+//! - `adapter`: shared device resources. `slots` and `cache`: send buffers and the registration cache.
+//! - `control`, `inbox`, `lifecycle`: connection management over a TCP fabric. That fabric authenticates
+//!   peers, encrypts the setup messages if a secret is set, and detects failures, which a queue pair may not
+//!   report for more than ten seconds.
+//! - `sending`, `posting`, `job`, `link`, `credit`: the send path and flow control.
+//! - `granting`, `grants`: remote access, which is only possible through per-peer memory windows.
+//! - `receiver`: the receive thread, which polls completions and calls the handler.
 
 mod adapter;
 mod cache;
@@ -51,36 +51,36 @@ use crate::limits::CONNECTIONS_MAX;
 use crate::memory::{Region, RegionId, RegionSlice};
 use crate::{Nanos, NodeId};
 
-/// A node's connection to its peers over RDMA verbs.
+/// A [`Fabric`] over RDMA verbs.
 #[derive(Debug)]
 pub struct RdmaFabric {
     shared: Arc<Shared>,
-    receiver: Mutex<Running>,
+    receiver: Mutex<ThreadState>,
 }
 
 #[derive(Debug)]
-enum Running {
-    NotYet,
-    Yes(JoinHandle<()>),
-    NoLonger,
+enum ThreadState {
+    NotStarted,
+    Running(JoinHandle<()>),
+    Stopped,
 }
 
 impl RdmaFabric {
-    /// Opens the device and listens. Without libibverbs, a device or an address on it, the error says what to install or
-    /// load.
+    /// Opens the device and binds the control listener. If libibverbs, a device or a GID is missing, the
+    /// error explains how to fix that.
     pub fn new(config: FabricConfig) -> Result<Arc<Self>, FabricError> {
-        // The TCP connections only carry a few messages: their threads don't spin.
+        // Control connections carry only a few messages, so busy polling would be wasted.
         let control = TcpFabric::new(FabricConfig { spin_us: 0, ..config.clone() })?;
-        Self::over(config, control)
+        Self::with_control(config, control)
     }
 
-    fn over(config: FabricConfig, control: Arc<dyn Fabric>) -> Result<Arc<Self>, FabricError> {
-        let inbox =
-            Inbox::new().map_err(|source| FabricError::System { operation: "making an eventfd", source })?;
+    fn with_control(config: FabricConfig, control: Arc<dyn Fabric>) -> Result<Arc<Self>, FabricError> {
+        let inbox = Inbox::new()
+            .map_err(|source| FabricError::System { operation: "creating an eventfd", source })?;
         let verbs = |error: VerbsError| FabricError::Verbs { what: error.to_string() };
         let adapter = Adapter::open(&control.address()).map_err(verbs)?;
         let shared = Shared::new(config, control, inbox, adapter).map_err(verbs)?;
-        Ok(Arc::new(Self { shared: Arc::new(shared), receiver: Mutex::new(Running::NotYet) }))
+        Ok(Arc::new(Self { shared: Arc::new(shared), receiver: Mutex::new(ThreadState::NotStarted) }))
     }
 }
 
@@ -98,22 +98,22 @@ impl Fabric for RdmaFabric {
     }
 
     fn start(&self, handler: Arc<dyn Handler>) -> Result<(), FabricError> {
-        let mut running = self.receiver.lock();
-        if !matches!(*running, Running::NotYet) {
+        let mut state = self.receiver.lock();
+        if !matches!(*state, ThreadState::NotStarted) {
             return Err(FabricError::Stopped);
         }
-        let failed = |source| FabricError::System { operation: "starting the receiver", source };
+        let failed = |source| FabricError::System { operation: "starting the receive thread", source };
         let receiver = Receiver::new(Arc::clone(&self.shared), handler).map_err(failed)?;
         let thread = std::thread::Builder::new()
             .name("scifs-rdma".into())
             .spawn(move || receiver.run())
             .map_err(failed)?;
-        *running = Running::Yes(thread);
-        drop(running);
+        *state = ThreadState::Running(thread);
+        drop(state);
         self.shared.control.start(Arc::new(ControlHandler {
             inbox: Arc::clone(&self.shared.inbox),
             control: Arc::downgrade(&self.shared.control),
-            said: Mutex::new(FxHashMap::default()),
+            message_counts: Mutex::new(FxHashMap::default()),
         }))
     }
 
@@ -121,13 +121,13 @@ impl Fabric for RdmaFabric {
         if self.shared.inbox.is_stopping() {
             return Err(FabricError::Stopped);
         }
-        let mut asked = self.shared.asked.lock();
-        if asked.len() < CONNECTIONS_MAX {
-            asked.insert(address.into());
+        let mut connecting = self.shared.connecting.lock();
+        if connecting.len() < CONNECTIONS_MAX {
+            connecting.insert(address.into());
         }
-        drop(asked);
+        drop(connecting);
         self.shared.control.connect(address).inspect_err(|_| {
-            self.shared.asked.lock().remove(address);
+            self.shared.connecting.lock().remove(address);
         })
     }
 
@@ -143,7 +143,7 @@ impl Fabric for RdmaFabric {
     }
 
     fn forget(&self, region: RegionId) {
-        self.shared.forget(region);
+        self.shared.deregister(region);
     }
 
     fn grant(
@@ -165,23 +165,23 @@ impl Fabric for RdmaFabric {
     }
 
     fn post(&self, peer: NodeId, op: OpId, operation: Operation<'_>) -> Result<(), SendError> {
-        self.shared.begin(peer, op, &operation)
+        self.shared.submit(peer, op, &operation)
     }
 
-    fn look_after(&self, aside: Weak<dyn Aside>) {
-        self.shared.aside.set(aside);
+    fn look_after(&self, hook: Weak<dyn Aside>) {
+        self.shared.hook.set(hook);
     }
 
     fn stop(&self) {
-        let running = std::mem::replace(&mut *self.receiver.lock(), Running::NoLonger);
-        if let Running::Yes(thread) = running {
+        let state = std::mem::replace(&mut *self.receiver.lock(), ThreadState::Stopped);
+        if let ThreadState::Running(thread) = state {
             let from_handler = thread.thread().id() == std::thread::current().id();
             if from_handler {
-                self.shared.inbox.be_quiet();
+                self.shared.inbox.mute();
             }
             self.shared.inbox.stop();
             if !from_handler && thread.join().is_err() {
-                tracing::error!("the RDMA receiver has panicked");
+                tracing::error!("the RDMA receive thread panicked");
             }
         }
         self.shared.control.stop();

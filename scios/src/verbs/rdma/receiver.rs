@@ -1,7 +1,7 @@
-//! The receiver: the one thread that takes completions and calls the handler.
+//! The receive thread, which processes completions and is the only caller of the handler.
 //!
-//! It polls while there is something to do and for `spin_us` after that, then arms the completion queue and sleeps until a
-//! completion, an input of another thread, the next tick or the end of a lease.
+//! It busy-polls until it has been idle for `spin_us`. It then arms the completion queue and sleeps until a
+//! completion, input from another thread, the next tick or the next grant expiry.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -12,34 +12,34 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno;
 
-use super::credit::NO_MESSAGE;
+use super::credit::ACK_ONLY;
 use super::ffi::{Completion, CompletionKind, Outcome, ReceiveBuffer, VerbsError};
-use super::lifecycle::How;
+use super::lifecycle::CloseMode;
 use super::link::{Done, Link, Peer, parse_work_id};
-use super::shared::{Shared, Taken};
+use super::shared::{Polled, Shared};
 use crate::limits::{MESSAGE_BYTES_MAX, TICK_MS};
 use crate::verbs::{DownReason, Event, Handler, OpError};
 use crate::{Alarm, Nanos};
 
-/// A message that found its buffer too small, in the numbers of `enum ibv_wc_status`.
+/// `IBV_WC_LOC_LEN_ERR`: a message did not fit in the receive buffer.
 const STATUS_LENGTH: u32 = 1;
 
-/// Empty polls after which the processor is offered to others: whoever is waited for may be waiting for it. Some microseconds.
+/// Yield after this many empty polls (a few microseconds), in case the sender is waiting for this CPU.
 const POLLS_PER_YIELD: u32 = 128;
 
 pub(super) struct Receiver {
     pub(super) shared: Arc<Shared>,
     handler: Arc<dyn Handler>,
-    /// Connections that are being made or ended, by number.
-    pub(super) unsettled: BTreeSet<u32>,
-    batch: VecDeque<Taken>,
+    /// Numbers of the connections in setup or teardown.
+    pub(super) transitioning: BTreeSet<u32>,
+    batch: VecDeque<Polled>,
     next_tick: Nanos,
     alarm: Alarm,
-    /// There is only one processor.
-    alone: bool,
-    /// A tick after another thread was last seen to send. Not until the next sleep only: whoever is woken within a `send`
-    /// would take its sender for gone.
-    crowded_until: Nanos,
+    single_cpu: bool,
+    /// Other threads count as actively sending until this time, one tick after the last observed send. It
+    /// must persist across sleeps: after a wakeup in the middle of a `send`, the sender would otherwise
+    /// appear idle.
+    senders_active_until: Nanos,
 }
 
 impl Receiver {
@@ -48,11 +48,11 @@ impl Receiver {
             alarm: Alarm::new()?,
             shared,
             handler,
-            unsettled: BTreeSet::new(),
+            transitioning: BTreeSet::new(),
             batch: VecDeque::new(),
             next_tick: Nanos::monotonic(),
-            alone: std::thread::available_parallelism().is_ok_and(|count| count.get() == 1),
-            crowded_until: Nanos(0),
+            single_cpu: std::thread::available_parallelism().is_ok_and(|count| count.get() == 1),
+            senders_active_until: Nanos(0),
         })
     }
 
@@ -60,48 +60,48 @@ impl Receiver {
         let spin = Duration::from_micros(self.shared.config.spin_us);
         let mut last_work = Nanos::monotonic();
         while !self.shared.inbox.is_stopping() {
-            // Set between two rounds, so not by the handler.
-            let crowded = self.shared.sending.swap(false, Ordering::Relaxed);
+            // The flag is cleared after the handler runs, so here it reflects other threads only.
+            let senders_active = self.shared.sending.swap(false, Ordering::Relaxed);
             let worked = self.work();
-            // Read after the work, for which somebody waits.
+            // Read the clock afterwards to keep it off the latency-critical path.
             let now = Nanos::monotonic();
-            self.look_after_time(now);
+            self.run_timers(now);
             self.shared.sending.store(false, Ordering::Relaxed);
-            if crowded {
-                self.crowded_until = now + Duration::from_millis(TICK_MS);
+            if senders_active {
+                self.senders_active_until = now + Duration::from_millis(TICK_MS);
             }
             let done = if worked {
                 last_work = now;
                 Ok(())
-            } else if now.since(last_work) < spin && !self.is_in_the_way(now) {
-                if self.shared.aside.poll() {
+            } else if now.since(last_work) < spin && !self.would_starve_sender(now) {
+                if self.shared.hook.poll() {
                     last_work = now;
                     self.shared.sending.store(false, Ordering::Relaxed);
                 }
-                self.poll_on()
+                self.spin()
             } else {
-                self.shared.aside.leave();
+                self.shared.hook.release();
                 self.sleep(now)
             };
             if let Err(error) = done {
-                tracing::error!(%error, "the RDMA fabric stops");
+                tracing::error!(%error, "stopping the RDMA fabric");
                 self.shared.inbox.stop();
             }
         }
-        self.shared.aside.leave();
+        self.shared.hook.release();
         self.close_all();
     }
 
-    /// On the only processor, polling takes half of the time from whoever sends: the kernel lets a thread yield no more than
-    /// its fair share.
-    fn is_in_the_way(&self, now: Nanos) -> bool {
-        self.alone && now < self.crowded_until
+    /// Returns true if busy polling would compete with a sender for the only CPU. Yielding does not help
+    /// there: the scheduler still gives the polling thread half of the CPU time.
+    fn would_starve_sender(&self, now: Nanos) -> bool {
+        self.single_cpu && now < self.senders_active_until
     }
 
-    /// Looks for completions, as often as it may before others are offered the processor, and for nothing else.
-    fn poll_on(&self) -> Result<(), VerbsError> {
+    /// Polls in a tight loop until there is work, or yields after `POLLS_PER_YIELD` attempts.
+    fn spin(&self) -> Result<(), VerbsError> {
         for _ in 0..POLLS_PER_YIELD {
-            if self.shared.pump()? > 0 || self.shared.inbox.has_news() {
+            if self.shared.poll_completions()? > 0 || self.shared.inbox.has_input() {
                 return Ok(());
             }
         }
@@ -109,23 +109,23 @@ impl Receiver {
         Ok(())
     }
 
-    /// One round; whether there was anything to do.
+    /// Processes completions and input once. Returns true if there were any.
     fn work(&mut self) -> bool {
-        let worked = self.complete();
-        let news = self.shared.inbox.has_news();
-        if news {
-            self.take_inputs();
+        let worked = self.process_completions();
+        let pending_input = self.shared.inbox.has_input();
+        if pending_input {
+            self.process_inputs();
         }
-        worked || news
+        worked || pending_input
     }
 
-    /// Ends what has had its time, and delivers the next tick.
-    fn look_after_time(&mut self, now: Nanos) {
-        if self.shared.grants.first_end() <= now {
-            self.shared.end_leases(now);
+    /// Handles grant expiry, connection deadlines and the periodic tick.
+    fn run_timers(&mut self, now: Nanos) {
+        if self.shared.grants.next_expiry() <= now {
+            self.shared.expire_grants(now);
         }
-        if !self.unsettled.is_empty() {
-            self.settle(now);
+        if !self.transitioning.is_empty() {
+            self.advance_transitions(now);
         }
         if now >= self.next_tick {
             self.next_tick = now + Duration::from_millis(TICK_MS);
@@ -133,23 +133,23 @@ impl Receiver {
         }
     }
 
-    /// Takes and delivers what has completed.
-    pub(super) fn complete(&mut self) -> bool {
+    /// Processes a batch of completions. Returns true if there were any.
+    pub(super) fn process_completions(&mut self) -> bool {
         if let Err(error) = self.shared.take_completed(&mut self.batch) {
-            tracing::error!(%error, "the RDMA fabric stops");
+            tracing::error!(%error, "stopping the RDMA fabric");
             self.shared.inbox.stop();
         }
         let worked = !self.batch.is_empty();
         let mut sent = false;
-        while let Some(Taken { completion, peer }) = self.batch.pop_front() {
+        while let Some(Polled { completion, peer }) = self.batch.pop_front() {
             match parse_work_id(completion.id) {
                 Some((_, sequence)) => {
                     sent = true;
                     if let Some(peer) = peer {
-                        self.sent(&peer, sequence, completion.outcome);
+                        self.on_send_completion(&peer, sequence, completion.outcome);
                     }
                 }
-                None => self.received(completion, peer),
+                None => self.on_receive_completion(completion, peer),
             }
         }
         if sent {
@@ -158,8 +158,8 @@ impl Receiver {
         worked
     }
 
-    /// Work of ours has ended: tell whose it was, and post what waited for the room.
-    fn sent(&mut self, peer: &Arc<Peer>, sequence: u64, outcome: Outcome) {
+    /// Handles a send completion: reports finished operations and posts jobs that were waiting for resources.
+    fn on_send_completion(&mut self, peer: &Arc<Peer>, sequence: u64, outcome: Outcome) {
         let result = match outcome {
             Outcome::Done(_) => Ok(()),
             Outcome::Denied => Err(OpError::Denied),
@@ -170,17 +170,19 @@ impl Receiver {
             let mut link = peer.link.lock();
             link.retire(sequence, result, &mut done);
             self.shared.post_pending(peer, &mut link);
-            self.shared.pay_credit(peer, &mut link);
+            self.shared.send_ack_if_due(peer, &mut link);
             link.take_writable()
         };
         self.deliver_done(peer, done);
         match outcome {
             Outcome::Done(_) => {}
-            Outcome::Denied => self.end(peer, DownReason::Denied, How::Denied),
-            Outcome::Flushed => self.end(peer, DownReason::Lost("the queue pair failed".into()), How::Wait),
+            Outcome::Denied => self.tear_down(peer, DownReason::Denied, CloseMode::Denied),
+            Outcome::Flushed => {
+                self.tear_down(peer, DownReason::Lost("the queue pair failed".into()), CloseMode::Wait)
+            }
             Outcome::Failed(status) => {
                 let what = self.shared.adapter.completions.status_name(status).to_owned();
-                self.end(peer, DownReason::Lost(what), How::Wait);
+                self.tear_down(peer, DownReason::Lost(what), CloseMode::Wait);
             }
         }
         if writable {
@@ -189,7 +191,7 @@ impl Receiver {
     }
 
     pub(super) fn deliver(&self, event: Event<'_>) {
-        if !self.shared.inbox.is_quiet() {
+        if !self.shared.inbox.is_muted() {
             self.handler.on_event(event);
         }
     }
@@ -200,7 +202,7 @@ impl Receiver {
         }
     }
 
-    /// Connections that waited for something that all share.
+    /// Retries connections that were blocked on shared resources.
     fn serve_waiters(&self) {
         for number in self.shared.slots.take_waiters() {
             if let Some(peer) = self.shared.peer_by_number(number) {
@@ -209,91 +211,101 @@ impl Receiver {
         }
     }
 
-    fn received(&mut self, completion: Completion, peer: Option<Arc<Peer>>) {
+    fn on_receive_completion(&mut self, completion: Completion, peer: Option<Arc<Peer>>) {
         let Some(buffer) = self.shared.adapter.receives.take(completion.id) else {
-            tracing::error!(?completion, "a completion without its work");
+            tracing::error!(?completion, "completion for a receive buffer that was not posted");
             return;
         };
         let Some(peer) = peer else { return };
         match completion.outcome {
             Outcome::Done(kind) => self.deliver_received(&peer, buffer, kind),
-            // The other end of the queue pair says why.
+            // The cause of the queue pair error is reported separately.
             Outcome::Flushed => {}
             Outcome::Failed(STATUS_LENGTH) => {
-                let what = format!("a message of more than {MESSAGE_BYTES_MAX} bytes");
-                self.end(&peer, DownReason::Protocol(what), How::Now);
+                let what = format!("message exceeds {MESSAGE_BYTES_MAX} bytes");
+                self.tear_down(&peer, DownReason::Protocol(what), CloseMode::Now);
             }
-            Outcome::Denied => self.end(&peer, DownReason::Protocol("bad message".into()), How::Now),
+            Outcome::Denied => {
+                self.tear_down(&peer, DownReason::Protocol("bad message".into()), CloseMode::Now)
+            }
             Outcome::Failed(status) => {
                 let what = self.shared.adapter.completions.status_name(status).to_owned();
-                self.end(&peer, DownReason::Lost(what), How::Wait);
+                self.tear_down(&peer, DownReason::Lost(what), CloseMode::Wait);
             }
         }
     }
 
     fn deliver_received(&mut self, peer: &Arc<Peer>, buffer: ReceiveBuffer, kind: CompletionKind) {
         let id = peer.id;
-        let Some(mut link) = self.begin_if_ready(peer) else { return };
-        let sound = !matches!(kind, CompletionKind::Received { .. }) || self.hear(peer, &mut link);
+        let Some(mut link) = self.on_peer_ready(peer) else { return };
+        let valid = !matches!(kind, CompletionKind::Received { .. }) || self.on_ack(peer, &mut link);
         drop(link);
         match kind {
-            _ if !sound => {
-                let what = "it claims to have handled what was not sent".into();
-                return self.end(peer, DownReason::Protocol(what), How::Now);
+            _ if !valid => {
+                let what = "peer acknowledged messages that were not sent".into();
+                return self.tear_down(peer, DownReason::Protocol(what), CloseMode::Now);
             }
-            CompletionKind::Received { imm, .. } if imm & NO_MESSAGE != 0 => return,
+            CompletionKind::Received { imm, .. } if imm & ACK_ONLY != 0 => return,
             CompletionKind::Received { bytes, .. } => {
                 self.deliver(Event::Message { peer: id, bytes: buffer.bytes(bytes) });
             }
             CompletionKind::Written { bytes, imm } => self.deliver(Event::Written { peer: id, imm, bytes }),
-            CompletionKind::Sent => return tracing::error!(peer = %id, "sent from a receive buffer"),
+            CompletionKind::Sent => {
+                return tracing::error!(peer = %id, "send completion for a receive buffer");
+            }
         }
-        // The buffer first: whoever is told that it is free may fill it.
+        // Repost the buffer before returning the credit that lets the peer use it.
         drop(buffer);
         let mut link = peer.link.lock();
-        link.credit.note_handled();
-        self.shared.pay_credit(peer, &mut link);
+        link.credit.on_handled();
+        self.shared.send_ack_if_due(peer, &mut link);
     }
 
-    /// Takes note of how much the peer has handled, and posts what waited for that. False if it can't be true.
-    fn hear(&self, peer: &Peer, link: &mut Link) -> bool {
-        // The last that came, since a sender may have heard of it already.
-        let sound = link.credit.hear(peer.heard());
+    /// Applies the peer's credit ack and posts the jobs it unblocks. Returns false if the ack is invalid.
+    fn on_ack(&self, peer: &Peer, link: &mut Link) -> bool {
+        // Use the latest ack rather than this message's: a sending thread may already have applied a newer
+        // one.
+        let valid = link.credit.on_ack(peer.latest_ack());
         if !link.pending.is_empty() {
             self.shared.post_pending(peer, link);
         }
-        sound
+        valid
     }
 
-    /// Sleeps until there is something to do; not at all if it came while the queue was being armed.
+    /// Arms the completion queue and blocks, unless work arrived in the meantime.
     fn sleep(&mut self, now: Nanos) -> Result<(), VerbsError> {
         let completions = Arc::clone(&self.shared.adapter.completions);
-        // A message can end within the call that posts it, under the link's lock: who is woken then only waits for the sender.
-        // So while others send, what has ended is taken back with the next message or tick, unless somebody waits for it.
-        if now < self.crowded_until && self.unsettled.is_empty() && self.shared.deafen() {
+        // A send can complete inside the posting call, with the link locked, so waking for it would only
+        // contend with the sender. While other threads are sending and none depends on a completion, wake for
+        // incoming messages only and retire sends on the next message or tick.
+        if now < self.senders_active_until
+            && self.transitioning.is_empty()
+            && self.shared.try_enter_solicited_only()
+        {
             completions.arm_for_messages()?;
         } else {
             completions.arm()?;
         }
-        if self.shared.pump()? > 0 || self.shared.inbox.has_news() {
+        if self.shared.poll_completions()? > 0 || self.shared.inbox.has_input() {
             return Ok(());
         }
-        let waiting = |errno: Errno| VerbsError::Call { operation: "waiting", source: errno.into() };
-        self.alarm.set(self.next_tick.min(self.shared.grants.first_end())).map_err(waiting)?;
-        let mut files = [
+        let wait_error =
+            |errno: Errno| VerbsError::Call { operation: "waiting for completions", source: errno.into() };
+        self.alarm.set(self.next_tick.min(self.shared.grants.next_expiry())).map_err(wait_error)?;
+        let mut fds = [
             PollFd::new(completions.channel(), PollFlags::IN),
             PollFd::new(&*self.shared.inbox, PollFlags::IN),
             PollFd::new(&self.alarm, PollFlags::IN),
         ];
-        match rustix::event::poll(&mut files, None) {
+        match rustix::event::poll(&mut fds, None) {
             Ok(_) | Err(Errno::INTR) => {}
-            Err(errno) => return Err(waiting(errno)),
+            Err(errno) => return Err(wait_error(errno)),
         }
-        let [completed, told, _] = files.map(|file| !file.revents().is_empty());
+        let [completed, notified, _] = fds.map(|fd| !fd.revents().is_empty());
         if completed {
             completions.take_wakeups();
         }
-        if told {
+        if notified {
             self.shared.inbox.take_wakeups();
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! `Fabric::send` and `Fabric::post`: check, take over, and post at once when nothing waits.
+//! `Fabric::send` and `Fabric::post`: validates a request, then posts it directly or queues it behind earlier
+//! ones.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,25 +26,26 @@ impl Shared {
         self.sending.store(true, Ordering::Relaxed);
         let mut link = peer.link.lock();
         if !link.pending.is_empty() {
-            // Left to the receiver, something would wait for as long as messages are sent as fast as it posts them.
-            self.take_back(&peer, &mut link);
+            // Help drain the queue. The receive thread alone would never catch up with an equally fast
+            // sender.
+            self.reclaim(&peer, &mut link);
             self.post_pending(&peer, &mut link);
         }
         admit(&peer, &mut link, bytes + MESSAGE_COST_BYTES, 0)?;
         link.queued_bytes += bytes + MESSAGE_COST_BYTES;
         if link.pending.is_empty() {
             let needs = message_needs(bytes, inline_bytes(&link));
-            let mut taken = false;
+            let mut reclaimed = false;
             let slot = self.reserve(&peer, &mut link, needs).or_else(|| {
-                self.take_back(&peer, &mut link);
-                taken = true;
+                self.reclaim(&peer, &mut link);
+                reclaimed = true;
                 self.reserve(&peer, &mut link, needs)
             });
             if let Some(slot) = slot {
                 let posted = self.post_message(&peer, &mut link, head, body, slot);
-                // As below.
+                // Unlock before waking the receive thread, which needs the link.
                 drop(link);
-                if taken && self.backlog_is_long() {
+                if reclaimed && self.backlog_is_long() {
                     self.wake_receiver();
                 }
                 return posted.map_err(|_| SendError::NotConnected(peer.id));
@@ -52,22 +54,22 @@ impl Shared {
         let mut copy = vec![0; bytes];
         copy_out(&mut copy, head, body).map_err(|_| SendError::Shape)?;
         link.pending.push_back(Job::Message(copy.into()));
-        // The receiver, which this may wake, will want the link.
+        // Unlock before waking the receive thread, which needs the link.
         drop(link);
-        self.await_work(&peer);
+        self.watch_completions(&peer);
         Ok(())
     }
 
-    pub(super) fn begin(
+    pub(super) fn submit(
         &self,
         peer: NodeId,
         id: OpId,
         operation: &verbs::Operation<'_>,
     ) -> Result<(), SendError> {
-        let shape = Shape::of(operation)?;
+        let validated = Validated::new(operation)?;
         let peer = self.peer(peer).ok_or(SendError::NotConnected(peer))?;
-        // Before the lock: registering memory may take long, and other threads have other things to send.
-        let operation = self.prepare(id, shape);
+        // Registration can be slow, so do it before locking the link.
+        let operation = self.prepare(id, validated);
         let mut link = peer.link.lock();
         let Some(operation) = operation else {
             link.full = true;
@@ -77,7 +79,7 @@ impl Shared {
         admit(&peer, &mut link, head_bytes, 1)?;
         link.queued_bytes += head_bytes;
         link.operations += 1;
-        self.await_work(&peer);
+        self.watch_completions(&peer);
         if link.pending.is_empty() {
             let needs = operation.needs(inline_bytes(&link));
             if let Some(slot) = self.reserve(&peer, &mut link, needs) {
@@ -89,19 +91,21 @@ impl Shared {
         Ok(())
     }
 
-    /// Registers the local memory. `None` if the kernel doesn't let us lock so much.
-    fn prepare(&self, id: OpId, shape: Shape<'_>) -> Option<Operation> {
+    /// Registers the local memory. Returns `None` if it cannot be pinned.
+    fn prepare(&self, id: OpId, validated: Validated<'_>) -> Option<Operation> {
         let mut operation = Operation {
             id,
-            kind: shape.kind,
-            sges: Vec::with_capacity(shape.local.len() + 1),
-            registrations: Vec::with_capacity(shape.local.len()),
-            head: shape.head.map(Into::into),
+            kind: validated.kind,
+            sges: Vec::with_capacity(validated.local.len() + 1),
+            registrations: Vec::with_capacity(validated.local.len()),
+            head: validated.head.map(Into::into),
         };
         let mut cache = self.cache.lock();
-        for slice in shape.local.iter().filter(|slice| slice.bytes() > 0) {
-            let registration =
-                cache.get(slice).inspect_err(|error| tracing::error!(%error, "cannot transfer")).ok()?;
+        for slice in validated.local.iter().filter(|slice| slice.bytes() > 0) {
+            let registration = cache
+                .get(slice)
+                .inspect_err(|error| tracing::error!(%error, "memory registration failed"))
+                .ok()?;
             operation.sges.push(registration.sge(slice)?);
             if operation.registrations.last().is_none_or(|last| !Arc::ptr_eq(last, &registration)) {
                 operation.registrations.push(registration);
@@ -111,7 +115,7 @@ impl Shared {
     }
 }
 
-/// Whether the connection takes over so much more.
+/// Checks that the connection is up and that its queue limits allow the additional bytes and operations.
 fn admit(peer: &Peer, link: &mut Link, bytes: usize, operations: usize) -> Result<(), SendError> {
     if !link.is_up() {
         return Err(SendError::NotConnected(peer.id));
@@ -127,42 +131,47 @@ fn total(slices: &[RegionSlice]) -> usize {
     slices.iter().map(RegionSlice::bytes).sum()
 }
 
-/// An operation that has been found sound.
-struct Shape<'a> {
+/// An operation whose lengths and alignment have been checked.
+struct Validated<'a> {
     kind: OperationKind,
     local: &'a [RegionSlice],
     head: Option<&'a [u8]>,
 }
 
-impl<'a> Shape<'a> {
-    fn of(operation: &'a verbs::Operation<'_>) -> Result<Self, SendError> {
+impl<'a> Validated<'a> {
+    fn new(operation: &'a verbs::Operation<'_>) -> Result<Self, SendError> {
         use verbs::Operation as Op;
         let (kind, local, head) = match operation {
             Op::Read { from, into } => {
                 let local = std::slice::from_ref(into);
-                (OperationKind::Read { from: transfer(from, local)? }, local, None)
+                (OperationKind::Read { from: transfer_target(from, local)? }, local, None)
             }
-            Op::Write { from, into } => (OperationKind::Write { into: transfer(into, from)? }, *from, None),
+            Op::Write { from, into } => {
+                (OperationKind::Write { into: transfer_target(into, from)? }, *from, None)
+            }
             Op::WriteImm { from, into, imm } => {
-                (OperationKind::WriteImm { into: transfer(into, from)?, imm: *imm }, *from, None)
+                (OperationKind::WriteImm { into: transfer_target(into, from)?, imm: *imm }, *from, None)
             }
             Op::Place { head, from, into } => {
                 if head.len() > MESSAGE_BYTES_MAX {
                     return Err(SendError::TooLong { bytes: head.len(), max: MESSAGE_BYTES_MAX });
                 }
-                (OperationKind::Write { into: transfer(into, from)? }, *from, Some(*head))
+                (OperationKind::Write { into: transfer_target(into, from)? }, *from, Some(*head))
             }
             Op::CompareAndSwap { at, expected, new } => {
-                let kind = OperationKind::CompareAndSwap { at: word(at)?, expected: *expected, new: *new };
+                let kind =
+                    OperationKind::CompareAndSwap { at: atomic_target(at)?, expected: *expected, new: *new };
                 (kind, &[][..], None)
             }
-            Op::FetchAdd { at, add } => (OperationKind::FetchAdd { at: word(at)?, add: *add }, &[][..], None),
+            Op::FetchAdd { at, add } => {
+                (OperationKind::FetchAdd { at: atomic_target(at)?, add: *add }, &[][..], None)
+            }
         };
         Ok(Self { kind, local, head })
     }
 }
 
-fn transfer(remote: &RemoteSlice, local: &[RegionSlice]) -> Result<Remote, SendError> {
+fn transfer_target(remote: &RemoteSlice, local: &[RegionSlice]) -> Result<Remote, SendError> {
     let bytes = total(local);
     if bytes != remote.bytes {
         return Err(SendError::Shape);
@@ -176,13 +185,13 @@ fn transfer(remote: &RemoteSlice, local: &[RegionSlice]) -> Result<Remote, SendE
     Ok(remote_of(remote))
 }
 
-fn word(at: &RemoteSlice) -> Result<Remote, SendError> {
+fn atomic_target(at: &RemoteSlice) -> Result<Remote, SendError> {
     let remote = remote_of(at);
     if at.bytes == 8 && remote.address.is_multiple_of(8) { Ok(remote) } else { Err(SendError::Shape) }
 }
 
 fn remote_of(slice: &RemoteSlice) -> Remote {
-    // A key of more than 32 bits was never given by this fabric; neither is 0, so the peer's device denies it.
+    // Real rkeys are nonzero and 32 bits wide. Map larger values to 0, which the remote device rejects.
     let key = u32::try_from(slice.key.key).unwrap_or(0);
     Remote { address: slice.key.base.wrapping_add(slice.offset), key }
 }

@@ -1,8 +1,8 @@
-//! What all threads of a node's RDMA fabric share: the device, the connections, and the completions on their way to
-//! the receiver.
+//! State shared by the sending threads and the receive thread: the device, the connection table and the
+//! completion backlog.
 //!
-//! Locks, in the order in which they may be taken: a connection's `link`, then `backlog`, then any one of the others. The
-//! handler is called with none of them held.
+//! Lock order: a connection's `link`, then `backlog`, then at most one other lock. No lock is held while the
+//! handler runs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::link::{LINK_NUMBER_MASK, Peer, parse_work_id};
 use super::slots::SlotPool;
 use crate::NodeId;
 use crate::limits::RDMA_BACKLOG;
-use crate::verbs::{AsideSlot, Fabric, FabricConfig};
+use crate::verbs::{Fabric, FabricConfig, PollHookSlot};
 
 pub(super) struct Shared {
     pub(super) config: FabricConfig,
@@ -30,25 +30,25 @@ pub(super) struct Shared {
     pub(super) cache: Mutex<RegistrationCache>,
     pub(super) grants: GrantIndex,
     pub(super) slots: Arc<SlotPool>,
-    /// Work requests under way, over all connections.
-    pub(super) works: AtomicU64,
-    /// Somebody has sent a message since the receiver looked last.
+    /// Outstanding work requests across all connections.
+    pub(super) work_requests: AtomicU64,
+    /// Set by `send` and cleared by the receive thread, to detect concurrent senders.
     pub(super) sending: AtomicBool,
-    /// The receiver may be asleep until a message comes.
-    deaf: AtomicBool,
-    /// Connections, by number, on which somebody has waited for work to end, and may still.
+    /// The receive thread may be sleeping with the queue armed for solicited completions only.
+    solicited_only: AtomicBool,
+    /// Numbers of the connections that may be waiting for a completion.
     awaiting: Mutex<BTreeSet<u32>>,
-    /// What has been taken and not been looked at, in order.
-    backlog: Mutex<VecDeque<Taken>>,
-    /// Addresses whose `connect` has not ended.
-    pub(super) asked: Mutex<FxHashSet<String>>,
-    pub(super) aside: AsideSlot,
+    /// Completions that have been polled but not yet processed by the receive thread, in order.
+    backlog: Mutex<VecDeque<Polled>>,
+    /// Addresses with a `connect` in progress.
+    pub(super) connecting: Mutex<FxHashSet<String>>,
+    pub(super) hook: PollHookSlot,
     pub(super) adapter: Adapter,
 }
 
-/// A completion, and the connection whose it is, if that was still there.
+/// A polled completion and its connection, if that still exists.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct Polled {
     pub(super) completion: Completion,
     pub(super) peer: Option<Arc<Peer>>,
 }
@@ -76,13 +76,13 @@ impl Shared {
             cache: Mutex::new(RegistrationCache::new(&adapter.domain)),
             grants: GrantIndex::new(),
             slots: SlotPool::new(&adapter.domain)?,
-            works: AtomicU64::new(0),
+            work_requests: AtomicU64::new(0),
             sending: AtomicBool::new(false),
-            deaf: AtomicBool::new(false),
+            solicited_only: AtomicBool::new(false),
             awaiting: Mutex::default(),
             backlog: Mutex::default(),
-            asked: Mutex::default(),
-            aside: AsideSlot::default(),
+            connecting: Mutex::default(),
+            hook: PollHookSlot::default(),
             adapter,
         })
     }
@@ -103,7 +103,7 @@ impl Shared {
         self.peers.read().by_id.values().cloned().collect()
     }
 
-    /// Makes the entry of a new connection, under a number that no other has.
+    /// Inserts a new connection under an unused number.
     pub(super) fn add(&self, make: impl FnOnce(u32) -> Peer) -> Arc<Peer> {
         let mut peers = self.peers.write();
         loop {
@@ -125,86 +125,89 @@ impl Shared {
         peers.by_number.remove(&peer.number);
         peers.by_queue_pair.remove(&peer.queue_pair);
         drop(peers);
-        // The receive buffers among these still have to go back.
-        for taken in self.backlog.lock().iter_mut() {
-            taken.peer.take_if(|owner| owner.number == peer.number);
+        // Keep the completions themselves: their receive buffers must still be reposted.
+        for polled in self.backlog.lock().iter_mut() {
+            polled.peer.take_if(|owner| owner.number == peer.number);
         }
     }
 
-    /// Takes what has completed; returns how much waits for the receiver now. What was posted and how much peers have handled is
-    /// noted at once, so that a thread that waits for room need not be, or wait for, the receiver; everything else the
-    /// receiver does, in order.
-    pub(super) fn pump(&self) -> Result<usize, VerbsError> {
+    /// Polls the completion queue into the backlog and returns the backlog's length.
+    ///
+    /// Any thread may call this. Send progress and credit acks are recorded immediately, so that a sender
+    /// short of resources does not depend on the receive thread. That thread does all other processing, in
+    /// order.
+    pub(super) fn poll_completions(&self) -> Result<usize, VerbsError> {
         let mut backlog = self.backlog.lock();
-        self.pump_into(&mut backlog)?;
+        self.poll_into(&mut backlog)?;
         Ok(backlog.len())
     }
 
-    /// For the receiver: moves all that waits to its own queue, and takes what has completed if nothing does.
-    pub(super) fn take_completed(&self, into: &mut VecDeque<Taken>) -> Result<(), VerbsError> {
+    /// Moves the backlog to the receive thread's batch, polling first if it is empty.
+    pub(super) fn take_completed(&self, into: &mut VecDeque<Polled>) -> Result<(), VerbsError> {
         let mut backlog = self.backlog.lock();
         if backlog.is_empty() {
-            self.pump_into(&mut backlog)?;
+            self.poll_into(&mut backlog)?;
         }
         into.append(&mut backlog);
         Ok(())
     }
 
-    fn pump_into(&self, backlog: &mut VecDeque<Taken>) -> Result<(), VerbsError> {
+    fn poll_into(&self, backlog: &mut VecDeque<Polled>) -> Result<(), VerbsError> {
         self.adapter.completions.poll(|completion| {
             let peer = match parse_work_id(completion.id) {
                 Some((number, sequence)) => self.peer_by_number(number).inspect(|peer| {
                     if !matches!(completion.outcome, Outcome::Done(_)) {
-                        peer.note_failure();
+                        peer.mark_failed();
                     }
-                    let ended = peer.note_completed(sequence);
-                    self.works.fetch_sub(ended, Ordering::AcqRel);
+                    let completed = peer.advance_completed(sequence);
+                    self.work_requests.fetch_sub(completed, Ordering::AcqRel);
                 }),
                 None => self.peer_by_queue_pair(completion.queue_pair).inspect(|peer| {
                     if let Outcome::Done(CompletionKind::Received { imm, .. }) = completion.outcome {
-                        peer.note_heard(imm);
+                        peer.set_latest_ack(imm);
                     }
                 }),
             };
-            let taken = Taken { completion, peer };
-            // What has been sent in good order says so of all before it.
+            let polled = Polled { completion, peer };
+            // Coalesce: a successful send completion implies all earlier ones on that queue pair.
             match backlog.back_mut() {
-                Some(last) if completion.includes(&last.completion) => *last = taken,
-                _ => backlog.push_back(taken),
+                Some(last) if completion.implies(&last.completion) => *last = polled,
+                _ => backlog.push_back(polled),
             }
         })?;
         Ok(())
     }
 
-    /// Whether so much was taken that the receiver must look at it: it has the buffers back that messages came in.
+    /// Returns true if the receive thread must be woken to repost the receive buffers held in the backlog.
     pub(super) fn backlog_is_long(&self) -> bool {
         self.backlog.lock().len() >= RDMA_BACKLOG
     }
 
-    /// Somebody waits for work of this connection to end, so the receiver has to hear of it.
-    pub(super) fn await_work(&self, peer: &Peer) {
+    /// Makes the receive thread wake for all completions, because this connection depends on one.
+    pub(super) fn watch_completions(&self, peer: &Peer) {
         self.awaiting.lock().insert(peer.number);
         self.wake_receiver();
     }
 
-    /// Wakes the receiver if it is asleep until a message comes.
+    /// Wakes the receive thread if it is sleeping in solicited-only mode.
     pub(super) fn wake_receiver(&self) {
-        if self.deaf.swap(false, Ordering::SeqCst) {
+        if self.solicited_only.swap(false, Ordering::SeqCst) {
             self.inbox.wake();
         }
     }
 
-    /// Whether the receiver may sleep until a message comes. Who begins to wait for anything else after this wakes it.
-    pub(super) fn deafen(&self) -> bool {
-        self.deaf.store(true, Ordering::SeqCst);
+    /// Enters solicited-only mode and returns true, unless a connection is waiting for a completion. A
+    /// connection that starts waiting later wakes the receive thread.
+    pub(super) fn try_enter_solicited_only(&self) -> bool {
+        self.solicited_only.store(true, Ordering::SeqCst);
         let mut awaiting = std::mem::take(&mut *self.awaiting.lock());
-        // Whoever has the lock may be about to wait.
-        let awaits = |peer: Arc<Peer>| peer.link.try_lock().is_none_or(|link| link.awaits_work());
+        // Treat a locked link as waiting, since the lock holder may be about to wait.
+        let awaits = |peer: Arc<Peer>| peer.link.try_lock().is_none_or(|link| link.needs_completion());
         awaiting.retain(|number| self.peer_by_number(*number).is_some_and(awaits));
-        let deaf = awaiting.is_empty();
+        let solicited_only = awaiting.is_empty();
         self.awaiting.lock().append(&mut awaiting);
-        self.deaf.fetch_and(deaf, Ordering::SeqCst);
-        deaf
+        self.solicited_only.fetch_and(solicited_only, Ordering::SeqCst);
+        solicited_only
     }
 }
 

@@ -1,7 +1,7 @@
-//! Registered buffers that hold what a `send` has read until the device has sent it, and the results of atomics.
+//! Pool of registered buffers (slots) for outgoing messages and the results of atomics.
 //!
-//! One pool serves all peers, because locked memory is scarce; so no peer may have more than a quarter of it under way, and a
-//! peer that found nothing free is remembered and served when something is.
+//! Pinned memory is scarce, so all connections share one pool and each may hold at most a quarter of it. A
+//! connection that finds the pool empty joins a wait list and is retried when buffers are freed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use crate::limits::{
 };
 use crate::memory::{Region, RegionSlice};
 
-/// What one connection may hold of each kind.
-const SHARE: u32 = 4;
+/// A connection's quota is the number of buffers in a size class divided by this.
+const QUOTA_DIVISOR: u32 = 4;
 
 #[derive(Debug)]
 pub(super) struct SlotPool {
@@ -26,23 +26,23 @@ pub(super) struct SlotPool {
 
 #[derive(Debug, Default)]
 struct Free {
-    /// Offsets of free buffers, by kind.
+    /// Offsets of the free buffers, per size class.
     offsets: [Vec<u32>; 2],
-    /// Connections that found nothing, in order.
+    /// Connections waiting for a shared resource, in FIFO order.
     waiting: VecDeque<u32>,
 }
 
-/// How many buffers of each kind one connection holds.
+/// The number of buffers that one connection holds, per size class.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Held([u32; 2]);
+pub(super) struct SlotUsage([u32; 2]);
 
-/// A buffer; goes back to the pool when dropped.
+/// An allocated buffer, which returns to the pool on drop.
 #[derive(Debug)]
 pub(super) struct Slot {
     pool: Arc<SlotPool>,
-    kind: usize,
+    class: usize,
     offset: u32,
-    /// Fewer than half of its kind were left when it was taken.
+    /// Less than half of the size class was free at allocation time.
     pub(super) scarce: bool,
 }
 
@@ -58,43 +58,49 @@ impl SlotPool {
             offset += count * bytes as u32;
         }
         let region = Region::new("scifs-send", offset.into()).map_err(|error| VerbsError::Call {
-            operation: "making send buffers",
+            operation: "creating send buffers",
             source: std::io::Error::other(error),
         })?;
         let registration = Registration::new(domain, &region.whole(), Access::Local)?;
         Ok(Arc::new(Self { registration, free: Mutex::new(free) }))
     }
 
-    /// A buffer of at least `bytes` for connection `who`, which holds `held`. `None` if it has its share already (one
-    /// of its own will come back), or if nothing is free (then it is among the `take_waiters`).
-    pub(super) fn take(self: &Arc<Self>, bytes: usize, who: u32, held: &mut Held) -> Option<Slot> {
-        let kind = usize::from(bytes > RDMA_SEND_BUFFER_SHORT_BYTES);
-        let (holds, count) = (held.0.get_mut(kind)?, COUNTS.get(kind)?);
-        if *holds >= count / SHARE {
+    /// Allocates a buffer of at least `bytes`. Returns `None` if the connection is at its quota, in which
+    /// case one of its own completions unblocks it, or if the pool is empty, in which case it joins the wait
+    /// list.
+    pub(super) fn take(
+        self: &Arc<Self>,
+        bytes: usize,
+        connection: u32,
+        usage: &mut SlotUsage,
+    ) -> Option<Slot> {
+        let class = usize::from(bytes > RDMA_SEND_BUFFER_SHORT_BYTES);
+        let (holds, count) = (usage.0.get_mut(class)?, COUNTS.get(class)?);
+        if *holds >= count / QUOTA_DIVISOR {
             return None;
         }
         let mut free = self.free.lock();
-        let offsets = free.offsets.get_mut(kind)?;
+        let offsets = free.offsets.get_mut(class)?;
         let scarce = offsets.len() < *count as usize / 2;
         let Some(offset) = offsets.pop() else {
-            if !free.waiting.contains(&who) {
-                free.waiting.push_back(who);
+            if !free.waiting.contains(&connection) {
+                free.waiting.push_back(connection);
             }
             return None;
         };
         *holds += 1;
-        Some(Slot { pool: Arc::clone(self), kind, offset, scarce })
+        Some(Slot { pool: Arc::clone(self), class, offset, scarce })
     }
 
-    /// Remembers a connection that could not go on for want of something that all share.
-    pub(super) fn wait(&self, who: u32) {
+    /// Adds a connection that is blocked on a shared resource to the wait list.
+    pub(super) fn wait(&self, connection: u32) {
         let mut free = self.free.lock();
-        if !free.waiting.contains(&who) {
-            free.waiting.push_back(who);
+        if !free.waiting.contains(&connection) {
+            free.waiting.push_back(connection);
         }
     }
 
-    /// The connections that found nothing; who finds nothing again is remembered again.
+    /// Empties and returns the wait list. A connection whose retry fails is added again.
     pub(super) fn take_waiters(&self) -> VecDeque<u32> {
         std::mem::take(&mut self.free.lock().waiting)
     }
@@ -102,10 +108,10 @@ impl SlotPool {
 
 impl Slot {
     pub(super) fn is_long(&self) -> bool {
-        self.kind > 0
+        self.class > 0
     }
 
-    /// The first `bytes` of it; at most those it was taken for.
+    /// Returns the first `bytes` of the buffer, which must not exceed the allocated size.
     pub(super) fn part(&self, bytes: usize) -> Option<RegionSlice> {
         self.pool.registration.slice().part(self.offset as usize, bytes).ok()
     }
@@ -114,17 +120,17 @@ impl Slot {
         self.pool.registration.sge(part)
     }
 
-    /// The result of an atomic operation.
-    pub(super) fn word(&self) -> u64 {
+    /// Reads the result of an atomic operation.
+    pub(super) fn atomic_result(&self) -> u64 {
         let mut bytes = [0; ATOMIC_BYTES];
-        // A slot is longer than a word, so neither step fails.
+        // Cannot fail: every slot is larger than 8 bytes.
         let read = self.part(ATOMIC_BYTES).is_some_and(|part| part.read_to(&mut bytes).is_ok());
         if read { u64::from_le_bytes(bytes) } else { 0 }
     }
 
-    /// Gives it back, and takes it off what its connection holds.
-    pub(super) fn release(self, held: &mut Held) {
-        if let Some(holds) = held.0.get_mut(self.kind) {
+    /// Frees the buffer and credits it to the connection's quota.
+    pub(super) fn release(self, usage: &mut SlotUsage) {
+        if let Some(holds) = usage.0.get_mut(self.class) {
             *holds = holds.saturating_sub(1);
         }
     }
@@ -132,7 +138,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        if let Some(offsets) = self.pool.free.lock().offsets.get_mut(self.kind) {
+        if let Some(offsets) = self.pool.free.lock().offsets.get_mut(self.class) {
             offsets.push(self.offset);
         }
     }

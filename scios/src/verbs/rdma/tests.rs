@@ -1,5 +1,5 @@
-//! Two nodes of one process over a real device. The conformance suite tries every promise; this is what it takes to
-//! know, within this crate, that the parts fit together. `cargo xtask test` runs it in the guest, with `--ignored`.
+//! Smoke tests with two in-process nodes on a real device; the conformance suite covers the full contract.
+//! `cargo xtask test` runs them in the guest VM with `--ignored`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,9 +11,9 @@ use crate::memory::Region;
 use crate::verbs::{Event, Fabric, FabricConfig, Handler, OpError, OpId, Operation, RemoteKey, Rights};
 use crate::{Nanos, NodeId};
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Keeps what it is told, as text.
+/// Records events as text.
 #[derive(Default)]
 struct Log {
     lines: Mutex<Vec<String>>,
@@ -38,10 +38,10 @@ impl Handler for Log {
 
 impl Log {
     fn wait(&self, line: &str) {
-        let end = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut lines = self.lines.lock();
         while !lines.iter().any(|seen| seen == line) {
-            assert!(!self.more.wait_until(&mut lines, end).timed_out(), "no {line:?} in {lines:?}");
+            assert!(!self.more.wait_until(&mut lines, deadline).timed_out(), "no {line:?} in {lines:?}");
         }
     }
 }
@@ -68,21 +68,21 @@ fn pair() -> (Node, Node) {
     (a, b)
 }
 
-fn lend(owner: &Node, to: &Node, region: &Arc<Region>, rights: Rights) -> RemoteKey {
-    let until = Nanos::monotonic() + DEADLINE;
+fn grant(owner: &Node, to: &Node, region: &Arc<Region>, rights: Rights) -> RemoteKey {
+    let until = Nanos::monotonic() + TIMEOUT;
     owner.fabric.grant(to.id, &region.slice(64, 4096).unwrap(), rights, until).unwrap()
 }
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn messages_operations_and_the_end_arrive_in_order() {
+fn messages_operations_and_close_arrive_in_order() {
     let (a, b) = pair();
-    let (theirs, mine) = (Region::new("b", 8192).unwrap(), Region::new("a", 8192).unwrap());
-    mine.whole().write_from(b"page").unwrap();
-    let key = lend(&b, &a, &theirs, Rights::ALL);
+    let (remote_region, local_region) = (Region::new("b", 8192).unwrap(), Region::new("a", 8192).unwrap());
+    local_region.whole().write_from(b"page").unwrap();
+    let key = grant(&b, &a, &remote_region, Rights::ALL);
 
     a.fabric.send(b.id, b"hello", &[]).unwrap();
-    let from = [mine.slice(0, 4000).unwrap(), mine.slice(4096, 96).unwrap()];
+    let from = [local_region.slice(0, 4000).unwrap(), local_region.slice(4096, 96).unwrap()];
     let place = Operation::Place { head: b"placed", from: &from, into: key.slice(0, 4096) };
     a.fabric.post(b.id, OpId(1), place).unwrap();
     let write = Operation::WriteImm { from: &from[..1], into: key.slice(0, 4000), imm: 7 };
@@ -92,15 +92,15 @@ fn messages_operations_and_the_end_arrive_in_order() {
     let swap = Operation::CompareAndSwap { at: key.slice(8, 8), expected: 5, new: 6 };
     a.fabric.post(b.id, OpId(4), swap).unwrap();
     a.log.wait("done 4 Ok(5)");
-    let read = Operation::Read { from: key.slice(0, 16), into: mine.slice(4096, 16).unwrap() };
+    let read = Operation::Read { from: key.slice(0, 16), into: local_region.slice(4096, 16).unwrap() };
     a.fabric.post(b.id, OpId(5), read).unwrap();
     a.log.wait("done 5 Ok(0)");
-    assert_eq!(mine.slice(4096, 16).unwrap().to_vec(), b"page\0\0\0\0\x06\0\0\0\0\0\0\0");
+    assert_eq!(local_region.slice(4096, 16).unwrap().to_vec(), b"page\0\0\0\0\x06\0\0\0\0\0\0\0");
 
     b.log.wait("written 7 4000");
     b.fabric.stop();
-    let goodbye = format!("down {}: closed", b.id);
-    a.log.wait(&goodbye);
+    let closed = format!("down {}: closed", b.id);
+    a.log.wait(&closed);
     assert_eq!(
         *b.log.lines.lock(),
         [
@@ -115,12 +115,12 @@ fn messages_operations_and_the_end_arrive_in_order() {
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn an_attempt_at_what_was_revoked_is_denied_and_costs_the_connection() {
+fn access_after_revocation_is_denied_and_closes_the_connection() {
     let (a, b) = pair();
-    let (theirs, mine) = (Region::new("b", 8192).unwrap(), Region::new("a", 4096).unwrap());
-    let key = lend(&b, &a, &theirs, Rights::READ);
+    let (remote_region, local_region) = (Region::new("b", 8192).unwrap(), Region::new("a", 4096).unwrap());
+    let key = grant(&b, &a, &remote_region, Rights::READ);
     let read = |op| {
-        let read = Operation::Read { from: key.slice(0, 4096), into: mine.whole() };
+        let read = Operation::Read { from: key.slice(0, 4096), into: local_region.whole() };
         a.fabric.post(b.id, OpId(op), read).unwrap();
     };
     read(1);
@@ -128,8 +128,8 @@ fn an_attempt_at_what_was_revoked_is_denied_and_costs_the_connection() {
     b.fabric.revoke(a.id, &key);
     read(2);
     a.log.wait(&format!("done 2 {:?}", Err::<u64, _>(OpError::Denied)));
-    a.log.wait(&format!("down {}: reached for memory that was not granted", b.id));
-    b.log.wait(&format!("down {}: protocol broken: it reached for memory that it was not granted", a.id));
+    a.log.wait(&format!("down {}: remote memory access denied", b.id));
+    b.log.wait(&format!("down {}: protocol violation: peer accessed memory that was not granted", a.id));
 }
 
 #[test]

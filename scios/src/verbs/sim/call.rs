@@ -1,4 +1,5 @@
-//! What a node is to be told, kept until the simulator's lock is free: handlers call back into it.
+//! Deferred handler calls. They run after the simulator's lock is released, because handlers re-enter the
+//! fabric.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +10,7 @@ use crate::{Nanos, NodeId};
 
 /// An [`Event`] that owns its bytes.
 #[derive(Debug)]
-pub(super) enum Told {
+pub(super) enum OwnedEvent {
     Up { peer: NodeId, address: String },
     Down { peer: NodeId, reason: DownReason },
     ConnectFailed { address: String, reason: ConnectError },
@@ -22,21 +23,21 @@ pub(super) enum Told {
 
 pub(super) struct Call {
     pub(super) handler: Arc<dyn Handler>,
-    /// Of the node; an earlier call of the same step may have stopped it.
+    /// Whether the node is still running. An earlier call in the same step may have stopped it.
     pub(super) running: Arc<AtomicBool>,
-    pub(super) told: Told,
+    pub(super) event: OwnedEvent,
 }
 
 impl Call {
-    pub(super) fn make(&self) {
+    pub(super) fn invoke(&self) {
         if self.running.load(Ordering::Relaxed) {
-            self.handler.on_event(self.told.event());
+            self.handler.on_event(self.event.as_event());
         }
     }
 }
 
-impl Told {
-    fn event(&self) -> Event<'_> {
+impl OwnedEvent {
+    fn as_event(&self) -> Event<'_> {
         match self {
             Self::Up { peer, address } => Event::Up { peer: *peer, address },
             Self::Down { peer, reason } => Event::Down { peer: *peer, reason: reason.clone() },
@@ -51,7 +52,7 @@ impl Told {
         }
     }
 
-    /// All of it, so that two runs that differ in any byte told to anybody differ in their digest.
+    /// Hashes the event, including its payload, into the trace digest.
     pub(super) fn record(&self, trace: &mut Trace) {
         let (kind, peer, value) = match self {
             Self::Up { peer, .. } => (1, *peer, 0),

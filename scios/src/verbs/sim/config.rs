@@ -1,33 +1,33 @@
-//! How rough the simulated network and its clocks are.
+//! Simulator parameters: latency, loss, bandwidth and clock error.
 
 use crate::limits::TICK_MS;
 
-/// The faults that happen by themselves. Partitions, crashes and pauses are done by calls of `SimNet`.
+/// Background fault model. Partitions, crashes and pauses are injected explicitly through `SimNet`.
 #[derive(Clone, Debug)]
 pub struct SimConfig {
-    /// Each frame takes a time drawn from this range, so frames of different peers overtake each other.
+    /// Range of the random per-frame latency, which reorders frames from different peers.
     pub delay_min_us: u64,
     pub delay_max_us: u64,
-    /// How many of a million frames are lost. A lost frame is sent again, so what is seen of it is delay, also of
-    /// everything behind it: the order per peer is kept.
+    /// Frame loss rate in parts per million. Lost frames are retransmitted in order, so loss appears as
+    /// head-of-line blocking.
     pub loss_ppm: u32,
-    /// How long the loss of a frame goes unnoticed; doubled at each further loss of the same frame.
+    /// Initial retransmission timeout. Doubles with each further loss of the same frame.
     pub retransmit_us: u64,
-    /// What a link carries; 0 for no limit.
+    /// Link bandwidth, or 0 for unlimited.
     pub bytes_per_us: u64,
-    /// Each node's clock runs faster or slower than true time by up to this much.
+    /// Maximum drift of a node's clock, in either direction.
     pub drift_ppm_max: u32,
-    /// Each node's clock starts up to this late.
+    /// Maximum initial offset of a node's clock.
     pub skew_ms_max: u64,
-    /// Whether a crash is the end of a process, whose kernel resets its connections, or the end of a machine, of which
-    /// nobody hears again.
+    /// If true, a crash models a process exit, and the kernel resets its connections. If false, it models a
+    /// host failure, which peers detect only by timeout.
     pub crash_resets: bool,
-    /// How often nodes get `Event::Tick`.
+    /// Interval of `Event::Tick`.
     pub tick_ms: u64,
 }
 
 impl Default for SimConfig {
-    /// A quiet network with good clocks.
+    /// Returns a lossless low-latency network with perfect clocks.
     fn default() -> Self {
         Self {
             delay_min_us: 5,
@@ -44,7 +44,8 @@ impl Default for SimConfig {
 }
 
 impl SimConfig {
-    /// Long and very different delays, a loss of 2 %, bad clocks, machines that vanish without a word.
+    /// Returns a network with high latency and jitter, 2% loss, inaccurate clocks and silent host failures.
+    // RENAME: unreliable
     pub fn rough() -> Self {
         Self {
             delay_min_us: 10,

@@ -1,12 +1,12 @@
-//! A connection: two sides, each with its own idea of how far it is, and two lanes of frames from each.
+//! Simulated connections. Each of the two endpoints has its own state and two outgoing frame channels.
 //!
 //! ```text
 //!  dialer:    Dialing ──Accept──► Up ──► Closing ──► Closed
-//!  listener:  Called ──Hello──► Accepted ──Confirm──► Up ──► Closing ──► Closed
+//!  listener:  Listening ──Hello──► Accepted ──Confirm──► Up ──► Closing ──► Closed
 //! ```
 //!
-//! `Closing` is the time from the call that ends a connection to the `Down` that says so. Everything else ends at
-//! `Closed` directly. The sides close at different times, as in life: one may be up long after the other is gone.
+//! `Closing` lasts from the start of a close until `Down` is delivered. An endpoint that was never up goes
+//! directly to `Closed`. Connections can be half-open: one side may stay up long after the other has closed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +16,7 @@ use crate::{Nanos, NodeId};
 
 pub(super) type ConnId = usize;
 
-/// What a frame costs in the queue beside its bytes, so that empty messages are bounded too.
+/// Per-frame overhead charged against the send queue limit, so that empty messages are bounded too.
 pub(super) const FRAME_BYTES: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,25 +34,25 @@ impl Side {
     }
 }
 
-/// Answers to one-sided operations travel by themselves, as a network card's do: they and the messages of the same
-/// peer overtake each other.
+/// As on an RDMA NIC, responses to one-sided operations use their own channel and are not ordered with
+/// messages from the same peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Lane {
+pub(super) enum Channel {
     Requests,
-    Answers,
+    Responses,
 }
 
-pub(super) const LANES: [(Side, Lane); 4] = [
-    (Side::Dialer, Lane::Requests),
-    (Side::Dialer, Lane::Answers),
-    (Side::Listener, Lane::Requests),
-    (Side::Listener, Lane::Answers),
+pub(super) const CHANNELS: [(Side, Channel); 4] = [
+    (Side::Dialer, Channel::Requests),
+    (Side::Dialer, Channel::Responses),
+    (Side::Listener, Channel::Requests),
+    (Side::Listener, Channel::Responses),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Dialing,
-    Called,
+    Listening,
     Accepted,
     Up,
     Closing,
@@ -64,88 +64,89 @@ pub(super) enum Frame {
     Hello,
     Accept,
     Confirm,
-    /// `None` says that there is another connection of the two already, or one in the making.
+    /// `None` rejects a duplicate of an existing or pending connection.
     Reject(Option<ConnectError>),
     Message(Vec<u8>),
     Request {
         number: u64,
         request: Request,
     },
-    Answer {
+    Response {
         number: u64,
         value: u64,
         bytes: Vec<u8>,
     },
-    /// The operation reached beyond what is granted; the connection is closed.
+    /// The operation had no valid grant, and the connection has been closed.
     Denied {
         number: u64,
     },
     Close(DownReason),
 }
 
-/// A one-sided operation on its way.
+/// A one-sided operation in flight.
 #[derive(Debug)]
 pub(super) enum Request {
     Read { from: RemoteSlice },
-    Write { from: Source, into: RemoteSlice, then: Then },
+    Write { from: Source, into: RemoteSlice, notify: Notification },
     CompareAndSwap { at: RemoteSlice, expected: u64, new: u64 },
     FetchAdd { at: RemoteSlice, add: u64 },
 }
 
-/// Bytes to be written: read from memory at the last moment, or long before. Both are allowed until `Done`.
+/// Source data of a write, read either on arrival or when posted. The contract allows any time before `Done`.
 #[derive(Debug)]
 pub(super) enum Source {
     Memory(Vec<RegionSlice>),
     Copied(Vec<u8>),
 }
 
-/// What the peer is told after a write.
+/// The event delivered to the target after a write.
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum Notification {
     Nothing,
     Imm(u32),
     Message(Vec<u8>),
 }
 
-/// Frames on their way, in order. One `Happening::Arrive` is planned for the first, unless the way is blocked.
+/// The frames in flight on one channel, as (arrival time, size, frame). Unless the path is blocked, one
+/// `SimEvent::Arrive` is scheduled for the first frame.
 #[derive(Debug, Default)]
-pub(super) struct Way {
+pub(super) struct FrameQueue {
     pub(super) frames: VecDeque<(Nanos, usize, Frame)>,
-    pub(super) planned: bool,
+    pub(super) scheduled: bool,
     pub(super) last_arrival: Nanos,
     pub(super) busy_until: Nanos,
 }
 
-/// An operation that has not ended.
+/// An outstanding one-sided operation.
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) op: OpId,
     pub(super) into: Option<RegionSlice>,
-    /// `Done` was told already, when the memory was read early.
-    pub(super) told: bool,
+    /// `Done` has already been delivered, because the source buffer was copied early.
+    pub(super) completed: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct End {
+pub(super) struct Endpoint {
     pub(super) node: usize,
     pub(super) host: usize,
     pub(super) id: NodeId,
     pub(super) state: State,
     pub(super) reason: Option<DownReason>,
-    requests: Way,
-    answers: Way,
+    requests: FrameQueue,
+    responses: FrameQueue,
     pub(super) queued_bytes: usize,
-    /// What reads under way have asked for.
+    /// Total length of the outstanding reads.
     pub(super) read_bytes: usize,
-    pub(super) wants_room: bool,
+    pub(super) wants_writable: bool,
     pub(super) ops: BTreeMap<u64, Pending>,
     pub(super) next_op: u64,
-    /// Raised each time something is heard; a planned `Silence` of an older round is void.
-    pub(super) round: u32,
-    pub(super) unheard: bool,
+    /// Incremented when the liveness timer is re-armed or cancelled, which invalidates scheduled timeouts.
+    pub(super) generation: u32,
+    pub(super) timer_armed: bool,
 }
 
-impl End {
+impl Endpoint {
     pub(super) fn new(node: usize, host: usize, id: NodeId, state: State) -> Self {
         Self {
             node,
@@ -153,28 +154,28 @@ impl End {
             id,
             state,
             reason: None,
-            requests: Way::default(),
-            answers: Way::default(),
+            requests: FrameQueue::default(),
+            responses: FrameQueue::default(),
             queued_bytes: 0,
             read_bytes: 0,
-            wants_room: false,
+            wants_writable: false,
             ops: BTreeMap::new(),
             next_op: 0,
-            round: 0,
-            unheard: false,
+            generation: 0,
+            timer_armed: false,
         }
     }
 
-    pub(super) fn way(&mut self, lane: Lane) -> &mut Way {
-        match lane {
-            Lane::Requests => &mut self.requests,
-            Lane::Answers => &mut self.answers,
+    pub(super) fn queue_mut(&mut self, channel: Channel) -> &mut FrameQueue {
+        match channel {
+            Channel::Requests => &mut self.requests,
+            Channel::Responses => &mut self.responses,
         }
     }
 
-    /// Frames whose bytes are still to be read from memory can't be sent once that memory isn't ours any more, and
-    /// nothing may overtake them.
-    pub(super) fn cut_lazy_frames(&mut self) {
+    /// Drops the first write that still references the caller's memory, which is handed back on close. All
+    /// later frames are dropped too, to preserve ordering.
+    pub(super) fn drop_uncopied_writes(&mut self) {
         let lazy = |frame: &Frame| {
             matches!(frame, Frame::Request { request: Request::Write { from: Source::Memory(_), .. }, .. })
         };
@@ -186,32 +187,32 @@ impl End {
 
 #[derive(Debug)]
 pub(super) struct Conn {
-    /// What the dialer called.
+    /// The address that was dialed.
     pub(super) address: String,
-    dialer: End,
-    listener: End,
+    dialer: Endpoint,
+    listener: Endpoint,
 }
 
 impl Conn {
-    pub(super) fn new(address: String, dialer: End, listener: End) -> Self {
+    pub(super) fn new(address: String, dialer: Endpoint, listener: Endpoint) -> Self {
         Self { address, dialer, listener }
     }
 
-    pub(super) fn end(&mut self, side: Side) -> &mut End {
+    pub(super) fn endpoint_mut(&mut self, side: Side) -> &mut Endpoint {
         match side {
             Side::Dialer => &mut self.dialer,
             Side::Listener => &mut self.listener,
         }
     }
 
-    pub(super) fn look(&self, side: Side) -> &End {
+    pub(super) fn endpoint(&self, side: Side) -> &Endpoint {
         match side {
             Side::Dialer => &self.dialer,
             Side::Listener => &self.listener,
         }
     }
 
-    /// The side that `node` is on.
+    /// Returns the side that belongs to `node`.
     pub(super) fn side_of(&self, node: usize) -> Option<Side> {
         match node {
             n if n == self.dialer.node => Some(Side::Dialer),

@@ -1,4 +1,4 @@
-//! The node's end of the simulator: the `Fabric` that its code calls.
+//! The simulator's implementation of `Fabric`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::net::Net;
-use super::node::Life;
+use super::node::NodeState;
 use crate::memory::{Region, RegionId, RegionSlice};
 use crate::verbs::{Fabric, FabricError, Handler, OpId, Operation, RemoteKey, Rights, SendError};
 use crate::{Nanos, NodeId};
@@ -51,14 +51,14 @@ impl Fabric for SimFabric {
 
     fn register(&self, _region: &Arc<Region>) -> Result<(), FabricError> {
         match self.net.lock().nodes.get(self.node) {
-            Some(node) if matches!(node.life, Life::New | Life::Running) => Ok(()),
+            Some(node) if matches!(node.state, NodeState::New | NodeState::Running) => Ok(()),
             _ => Err(FabricError::Stopped),
         }
     }
 
     fn forget(&self, region: RegionId) {
         if let Some(node) = self.net.lock().nodes.get_mut(self.node) {
-            node.grants.forget_region(region);
+            node.grants.revoke_region(region);
         }
     }
 
@@ -73,7 +73,7 @@ impl Fabric for SimFabric {
         let key = net.random.any();
         let now = net.now;
         let node = net.nodes.get_mut(self.node).ok_or(FabricError::Stopped)?;
-        if !matches!(node.life, Life::New | Life::Running) {
+        if !matches!(node.state, NodeState::New | NodeState::Running) {
             return Err(FabricError::Stopped);
         }
         if !node.peers.contains_key(&peer) {

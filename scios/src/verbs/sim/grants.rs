@@ -1,5 +1,5 @@
-//! What a node lets its peers reach. The check is made here, when an operation arrives, and believes nothing that the
-//! peer says about its key.
+//! A simulated node's grant table. Incoming operations are validated against it; the bounds in the peer's
+//! `RemoteKey` are not trusted.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ struct Grant {
 pub(super) struct Grants(BTreeMap<u64, Grant>);
 
 impl Grants {
-    /// `None` when too many are live. `key` is drawn at random: who guesses one still isn't the peer it was made for.
+    /// Adds a grant, or returns `None` if the table is full. A guessed `key` is useless, because each grant
+    /// is also bound to its peer.
     pub(super) fn add(
         &mut self,
         key: u64,
@@ -46,11 +47,11 @@ impl Grants {
         }
     }
 
-    pub(super) fn forget_region(&mut self, region: RegionId) {
+    pub(super) fn revoke_region(&mut self, region: RegionId) {
         self.0.retain(|_, grant| grant.slice.region().id() != region);
     }
 
-    pub(super) fn forget_peer(&mut self, peer: NodeId) {
+    pub(super) fn revoke_peer(&mut self, peer: NodeId) {
         self.0.retain(|_, grant| grant.peer != peer);
     }
 
@@ -58,8 +59,8 @@ impl Grants {
         self.0.clear();
     }
 
-    /// The memory that `peer` means, if it may use it in this way now.
-    pub(super) fn reach(
+    /// Returns the target memory if `peer` holds an unexpired grant for it with the required rights.
+    pub(super) fn authorize(
         &self,
         peer: NodeId,
         at: &RemoteSlice,

@@ -1,14 +1,14 @@
-//! How two nodes become peers: `Hello`, `Accept`, `Confirm`, with the refusals of the real handshakes, and one connection
-//! of the two that remains when both call each other.
+//! Simulated connection setup (`Hello`, `Accept`, `Confirm`). It produces the same errors as the real
+//! handshake and resolves simultaneous connects to a single connection.
 
 use std::io;
 
-use super::call::Told;
-use super::closing::Parting;
-use super::conn::{Conn, ConnId, End, FRAME_BYTES, Frame, Lane, Side, State};
+use super::call::OwnedEvent;
+use super::closing::CloseKind;
+use super::conn::{Channel, Conn, ConnId, Endpoint, FRAME_BYTES, Frame, Side, State};
 use super::net::Net;
-use super::node::{Life, Node};
-use super::queue::Happening;
+use super::node::{Node, NodeState};
+use super::queue::SimEvent;
 use crate::Nanos;
 use crate::limits::{ADDRESS_BYTES_MAX, HANDSHAKE_TIMEOUT_MS};
 use crate::verbs::{ConnectError, DownReason, FabricError};
@@ -16,7 +16,7 @@ use crate::verbs::{ConnectError, DownReason, FabricError};
 impl Net {
     pub(super) fn connect(&mut self, node: usize, address: &str) -> Result<(), FabricError> {
         let this = self.nodes.get(node).ok_or(FabricError::Stopped)?;
-        if this.life != Life::Running {
+        if this.state != NodeState::Running {
             return Err(FabricError::Stopped);
         }
         let host = self.resolve(address)?;
@@ -26,23 +26,23 @@ impl Net {
             return Ok(());
         }
         let peer_id = peer.map_or(this.id, |peer| peer.id);
-        let dialer = End::new(node, this.host, this.id, State::Dialing);
+        let dialer = Endpoint::new(node, this.host, this.id, State::Dialing);
         self.attempts += 1;
         let attempt = self.attempts;
         self.nodes[node].attempts.insert(address.to_string(), attempt);
-        let over = Nanos(self.now.0 + HANDSHAKE_TIMEOUT_MS * 1_000_000);
-        self.queue.plan(over, Happening::AttemptOver { node, attempt });
+        let deadline = Nanos(self.now.0 + HANDSHAKE_TIMEOUT_MS * 1_000_000);
+        self.queue.schedule(deadline, SimEvent::ConnectTimeout { node, attempt });
         let conn = self.conns.len();
-        // Nobody at that port: the machine itself refuses.
+        // If nothing listens on the port, the host refuses the connection.
         let target = host.unwrap_or(usize::MAX);
-        let listener = End::new(usize::MAX, target, peer_id, State::Called);
+        let listener = Endpoint::new(usize::MAX, target, peer_id, State::Listening);
         self.conns.push(Some(Box::new(Conn::new(address.to_string(), dialer, listener))));
-        self.queue.plan(over, Happening::HandshakeOver { conn });
-        self.transmit(conn, Side::Dialer, Lane::Requests, FRAME_BYTES, Frame::Hello);
+        self.queue.schedule(deadline, SimEvent::HandshakeTimeout { conn });
+        self.transmit(conn, Side::Dialer, Channel::Requests, FRAME_BYTES, Frame::Hello);
         Ok(())
     }
 
-    /// `None` when the machine exists and nothing ever listened at the port.
+    /// Resolves an address to a host index. Returns `None` if the host name exists but the port does not.
     fn resolve(&self, address: &str) -> Result<Option<usize>, FabricError> {
         let bad = || FabricError::Address { address: address.to_string() };
         let (name, port) = address.rsplit_once(':').ok_or_else(bad)?;
@@ -60,17 +60,16 @@ impl Net {
         Err(FabricError::Resolve { address: address.to_string(), source })
     }
 
-    pub(super) fn hello(&mut self, conn: ConnId) {
+    pub(super) fn on_hello(&mut self, conn: ConnId) {
         let Some(connection) = self.conn(conn) else { return };
-        let (dialer, host) = (connection.look(Side::Dialer).node, connection.look(Side::Listener).host);
+        let (dialer, host) =
+            (connection.endpoint(Side::Dialer).node, connection.endpoint(Side::Listener).host);
         let listener = self.hosts.get(host).map(|host| host.node);
         let address = connection.address.clone();
         let refusal = match listener {
             None => Some(refused(address)),
-            Some(None) => {
-                Some(ConnectError::NotSciFs { address, what: "it answered with other bytes".into() })
-            }
-            Some(Some(node)) if self.nodes[node].life != Life::Running => Some(refused(address)),
+            Some(None) => Some(ConnectError::NotSciFs { address, what: "unexpected response".into() }),
+            Some(Some(node)) if self.nodes[node].state != NodeState::Running => Some(refused(address)),
             Some(Some(node)) if node == dialer => Some(ConnectError::Itself { address }),
             Some(Some(node)) => mismatch(&self.nodes[dialer], &self.nodes[node], address),
         };
@@ -82,49 +81,49 @@ impl Net {
             return self.reject(conn, None);
         }
         let id = self.nodes[listener].id;
-        if let Some(end) = self.end(conn, Side::Listener) {
-            (end.node, end.id, end.state) = (listener, id, State::Accepted);
+        if let Some(endpoint) = self.endpoint_mut(conn, Side::Listener) {
+            (endpoint.node, endpoint.id, endpoint.state) = (listener, id, State::Accepted);
         }
-        self.transmit(conn, Side::Listener, Lane::Requests, FRAME_BYTES, Frame::Accept);
+        self.transmit(conn, Side::Listener, Channel::Requests, FRAME_BYTES, Frame::Accept);
     }
 
-    fn reject(&mut self, conn: ConnId, why: Option<ConnectError>) {
-        if let Some(end) = self.end(conn, Side::Listener) {
-            end.state = State::Closed;
+    fn reject(&mut self, conn: ConnId, error: Option<ConnectError>) {
+        if let Some(endpoint) = self.endpoint_mut(conn, Side::Listener) {
+            endpoint.state = State::Closed;
         }
-        self.transmit(conn, Side::Listener, Lane::Requests, FRAME_BYTES, Frame::Reject(why));
+        self.transmit(conn, Side::Listener, Channel::Requests, FRAME_BYTES, Frame::Reject(error));
     }
 
-    /// Whether another connection of the two makes this one unnecessary. Those that the caller has given up are closed
-    /// here, since it calls again.
+    /// Returns true if `conn` duplicates another connection between the same nodes. Also closes half-open
+    /// connections that the dialer has abandoned.
     fn duplicate(&mut self, conn: ConnId, dialer: usize, listener: usize) -> bool {
         for other in 0..self.conns.len() {
             if other == conn {
                 continue;
             }
             let Some(connection) = self.conn(other) else { continue };
-            let called_back = connection.look(Side::Listener).state == State::Called
-                && connection.look(Side::Dialer).state == State::Dialing
-                && connection.look(Side::Dialer).node == listener
-                && Some(&connection.look(Side::Listener).host) == self.nodes.get(dialer).map(|n| &n.host);
-            let mine = connection.side_of(listener);
-            let (Some(mine), Some(theirs)) = (mine, mine.map(Side::other)) else { continue };
-            if called_back {
-                // Both called at once. The lower id's call goes on, the other's is answered with this rule too.
+            let simultaneous = connection.endpoint(Side::Listener).state == State::Listening
+                && connection.endpoint(Side::Dialer).state == State::Dialing
+                && connection.endpoint(Side::Dialer).node == listener
+                && Some(&connection.endpoint(Side::Listener).host) == self.nodes.get(dialer).map(|n| &n.host);
+            let local = connection.side_of(listener);
+            let (Some(local), Some(remote)) = (local, local.map(Side::other)) else { continue };
+            if simultaneous {
+                // Simultaneous connect: both sides keep the connection dialed by the lower ID.
                 if self.nodes[listener].id < self.nodes[dialer].id {
                     return true;
                 }
                 continue;
             }
-            if connection.look(theirs).node != dialer {
+            if connection.endpoint(remote).node != dialer {
                 continue;
             }
-            let over = |state| matches!(state, State::Closing | State::Closed);
-            match (connection.look(mine).state, connection.look(theirs).state) {
-                (state, _) if over(state) => {}
-                (_, state) if over(state) => {
+            let closed = |state| matches!(state, State::Closing | State::Closed);
+            match (connection.endpoint(local).state, connection.endpoint(remote).state) {
+                (state, _) if closed(state) => {}
+                (_, state) if closed(state) => {
                     let lost = DownReason::Lost("replaced by a new connection".into());
-                    self.close_now(other, mine, lost, Parting::Reset(DownReason::Closed));
+                    self.close_now(other, local, lost, CloseKind::Reset(DownReason::Closed));
                 }
                 _ => return true,
             }
@@ -132,53 +131,53 @@ impl Net {
         false
     }
 
-    pub(super) fn accepted(&mut self, conn: ConnId) {
-        if self.end(conn, Side::Dialer).is_some_and(|end| end.state == State::Dialing) {
-            self.transmit(conn, Side::Dialer, Lane::Requests, FRAME_BYTES, Frame::Confirm);
-            self.go_up(conn, Side::Dialer);
+    pub(super) fn on_accept(&mut self, conn: ConnId) {
+        if self.endpoint_mut(conn, Side::Dialer).is_some_and(|endpoint| endpoint.state == State::Dialing) {
+            self.transmit(conn, Side::Dialer, Channel::Requests, FRAME_BYTES, Frame::Confirm);
+            self.establish(conn, Side::Dialer);
         }
     }
 
-    pub(super) fn confirmed(&mut self, conn: ConnId) {
-        if self.end(conn, Side::Listener).is_some_and(|end| end.state == State::Accepted) {
-            self.go_up(conn, Side::Listener);
+    pub(super) fn on_confirm(&mut self, conn: ConnId) {
+        if self.endpoint_mut(conn, Side::Listener).is_some_and(|endpoint| endpoint.state == State::Accepted) {
+            self.establish(conn, Side::Listener);
         }
     }
 
-    fn go_up(&mut self, conn: ConnId, side: Side) {
+    fn establish(&mut self, conn: ConnId, side: Side) {
         let Some(connection) = self.conn(conn) else { return };
-        let (node, other) = (connection.look(side).node, connection.look(side.other()));
+        let (node, other) = (connection.endpoint(side).node, connection.endpoint(side.other()));
         let (peer, host) = (other.id, other.host);
         let Some(address) = self.hosts.get(host).map(|host| host.address.clone()) else { return };
         if let Some(&(old, old_side)) = self.nodes[node].peers.get(&peer) {
             let lost = DownReason::Lost("replaced by a new connection".into());
-            self.close_now(old, old_side, lost, Parting::Reset(DownReason::Closed));
+            self.close_now(old, old_side, lost, CloseKind::Reset(DownReason::Closed));
         }
-        if let Some(end) = self.end(conn, side) {
-            end.state = State::Up;
+        if let Some(endpoint) = self.endpoint_mut(conn, side) {
+            endpoint.state = State::Up;
         }
         self.nodes[node].peers.insert(peer, (conn, side));
         self.nodes[node].attempts.remove(&address);
         tracing::debug!(node = %self.nodes[node].id, %peer, now = %self.now, "up");
-        self.tell(node, Told::Up { peer, address });
-        self.watch(conn, side);
+        self.emit(node, OwnedEvent::Up { peer, address });
+        self.update_liveness(conn, side);
     }
 
-    pub(super) fn rejected(&mut self, conn: ConnId, why: Option<ConnectError>) {
-        let Some(end) = self.end(conn, Side::Dialer) else { return };
-        if end.state != State::Dialing {
+    pub(super) fn on_reject(&mut self, conn: ConnId, error: Option<ConnectError>) {
+        let Some(endpoint) = self.endpoint_mut(conn, Side::Dialer) else { return };
+        if endpoint.state != State::Dialing {
             return;
         }
-        end.state = State::Closed;
-        let node = end.node;
-        match why {
+        endpoint.state = State::Closed;
+        let node = endpoint.node;
+        match error {
             Some(reason) => self.attempt_failed(conn, node, reason),
             None => self.attempt_superseded(conn, node),
         }
-        self.remove_if_over(conn);
+        self.remove_if_closed(conn);
     }
 
-    /// The attempt goes on in the other connection; only when that is up already, there is nothing left to wait for.
+    /// Handles a rejected duplicate. The attempt stays pending unless the surviving connection is already up.
     fn attempt_superseded(&mut self, conn: ConnId, node: usize) {
         let Some(connection) = self.conn(conn) else { return };
         let peer = self.by_address.get(&connection.address).and_then(|host| self.hosts.get(*host)?.node);
@@ -189,45 +188,46 @@ impl Net {
         }
     }
 
-    /// The peer closed in the middle of the handshake.
-    pub(super) fn broken_off(&mut self, conn: ConnId, reason: &DownReason) {
+    /// Handles a close by the peer during the handshake.
+    pub(super) fn on_handshake_aborted(&mut self, conn: ConnId, reason: &DownReason) {
         let Some(connection) = self.conn(conn) else { return };
-        let (node, address) = (connection.look(Side::Dialer).node, connection.address.clone());
-        if let Some(end) = self.end(conn, Side::Dialer) {
-            end.state = State::Closed;
+        let (node, address) = (connection.endpoint(Side::Dialer).node, connection.address.clone());
+        if let Some(endpoint) = self.endpoint_mut(conn, Side::Dialer) {
+            endpoint.state = State::Closed;
         }
-        let what = format!("it closed during the handshake ({reason})");
+        let what = format!("closed during the handshake ({reason})");
         self.attempt_failed(conn, node, ConnectError::Unreachable { address, what });
-        self.remove_if_over(conn);
+        self.remove_if_closed(conn);
     }
 
     fn attempt_failed(&mut self, conn: ConnId, node: usize, reason: ConnectError) {
         let Some(address) = self.conn(conn).map(|c| c.address.clone()) else { return };
         if self.nodes[node].attempts.remove(&address).is_some() {
-            self.tell(node, Told::ConnectFailed { address, reason });
+            self.emit(node, OwnedEvent::ConnectFailed { address, reason });
         }
     }
 
-    pub(super) fn attempt_over(&mut self, node: usize, attempt: u64) {
+    pub(super) fn on_connect_timeout(&mut self, node: usize, attempt: u64) {
         let Some(this) = self.nodes.get_mut(node) else { return };
         let Some(address) = this.attempts.iter().find(|(_, n)| **n == attempt).map(|(a, _)| a.clone()) else {
             return;
         };
         this.attempts.remove(&address);
         let reason = ConnectError::Timeout { address: address.clone(), timeout_ms: HANDSHAKE_TIMEOUT_MS };
-        self.tell(node, Told::ConnectFailed { address, reason });
+        self.emit(node, OwnedEvent::ConnectFailed { address, reason });
     }
 
-    /// Ends what has not become a connection in time.
-    pub(super) fn handshake_over(&mut self, conn: ConnId) {
+    /// Closes the endpoints that have not completed the handshake by the deadline.
+    pub(super) fn on_handshake_timeout(&mut self, conn: ConnId) {
         let Some(connection) = self.conn(conn) else { return };
-        let (dialer, listener) = (connection.look(Side::Dialer).state, connection.look(Side::Listener).state);
-        let late = DownReason::Lost("the handshake took too long".into());
-        if matches!(listener, State::Called | State::Accepted) {
-            self.begin_close(conn, Side::Listener, late.clone(), Parting::Reset(late.clone()));
+        let (dialer, listener) =
+            (connection.endpoint(Side::Dialer).state, connection.endpoint(Side::Listener).state);
+        let late = DownReason::Lost("handshake timed out".into());
+        if matches!(listener, State::Listening | State::Accepted) {
+            self.begin_close(conn, Side::Listener, late.clone(), CloseKind::Reset(late.clone()));
         }
         if dialer == State::Dialing {
-            self.begin_close(conn, Side::Dialer, late.clone(), Parting::Reset(late));
+            self.begin_close(conn, Side::Dialer, late.clone(), CloseKind::Reset(late));
         }
     }
 }
@@ -236,7 +236,7 @@ fn refused(address: String) -> ConnectError {
     ConnectError::Unreachable { address, what: "connection refused".into() }
 }
 
-/// Version before secret: the one is said in the clear, the other is what the rest is proven by.
+/// Checks that two nodes are compatible. A version mismatch takes precedence over a secret mismatch.
 fn mismatch(dialer: &Node, listener: &Node, address: String) -> Option<ConnectError> {
     let (ours, theirs) = (dialer.config.version, listener.config.version);
     if ours != theirs {

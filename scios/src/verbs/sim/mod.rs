@@ -1,5 +1,5 @@
-//! The simulated fabric: any number of nodes in one process, on one thread, in virtual time. All chance comes from one
-//! seed, so a run can be repeated byte for byte.
+//! The simulated backend: a deterministic discrete-event simulator that runs any number of nodes on one
+//! thread in virtual time. All randomness derives from one seed, so runs are exactly reproducible.
 //!
 //! ```text
 //! let net = SimNet::new(seed, SimConfig::default());
@@ -8,14 +8,14 @@
 //! net.run_until(deadline, |net| everything_is_done(net));
 //! ```
 //!
-//! Nothing happens between calls of `step`: each lets one thing happen and calls the handlers that it concerns, on the
-//! caller's thread, with no lock held. What is simulated is what the contract of [`Fabric`](crate::verbs::Fabric) leaves
-//! open, and nothing beyond: frames take any time, memory is read early or late, an answer overtakes a message, a
-//! close swallows what was under way or not.
+//! Each `step` processes one event and calls the affected handlers on the caller's thread, with no lock held.
+//! The simulator randomizes exactly the behavior that the [`Fabric`](crate::verbs::Fabric) contract leaves
+//! unspecified: latency, when source buffers are read, the order of completions relative to messages, and
+//! whether a close drops data in flight.
 //!
-//! - `net`: the state, and how frames travel; `queue`: what will happen;
-//! - `conn`, `handshake`, `closing`, `transfer`: a connection's life;
-//! - `faults`: what is done to it.
+//! - `net`, `queue`: global state, frame delivery and the event queue.
+//! - `conn`, `handshake`, `transfer`, `closing`: connection state, setup, data transfer and teardown.
+//! - `faults`: fault injection.
 
 mod call;
 mod clock;
@@ -52,10 +52,9 @@ use self::node::Node;
 use crate::verbs::FabricConfig;
 use crate::{Nanos, NodeId};
 
-/// A simulated network, and the hand that moves it.
+/// A simulated network, with methods to advance time and inject faults.
 ///
-/// Nodes are named by their ids here, also after their end; a name that was never given is a mistake of the test
-/// and panics.
+/// Node IDs remain valid after a node has stopped. Methods panic on an ID that was never added.
 pub struct SimNet {
     net: Arc<Mutex<Net>>,
     calls: RefCell<Vec<Call>>,
@@ -66,30 +65,31 @@ impl SimNet {
         Self { net: Arc::new(Mutex::new(Net::new(seed, config))), calls: RefCell::default() }
     }
 
-    /// A node on a machine of its own, which is called `sim-1`, `sim-2` and so on. `listen` is not used.
+    /// Adds a node on a new host, named `sim-1`, `sim-2` and so on. `config.listen` is ignored.
     pub fn add_node(&self, config: FabricConfig) -> Arc<SimFabric> {
         let host = self.add_host();
-        self.place(host, config)
+        self.create_node(host, config)
     }
 
-    /// The address of something that listens and isn't SciFS.
+    /// Adds a server that does not speak the SciFS protocol and returns its address.
+    // RENAME: add_foreign_server
     pub fn add_stranger(&self) -> String {
         let host = self.add_host();
         self.net.lock().hosts[host].address.clone()
     }
 
-    /// A new node at the address of another, which is crashed first if it still runs. Partitions stay.
+    /// Creates a new node at the address of `old`, crashing `old` if it is still running. Partitions persist.
     pub fn restart(&self, old: NodeId, config: FabricConfig) -> Arc<SimFabric> {
         let old = self.node(old);
         let handler = self.net.lock().crash(old);
         drop(handler);
         let host = self.net.lock().nodes[old].host;
-        let fabric = self.place(host, config);
-        self.net.lock().came_back(old);
+        let fabric = self.create_node(host, config);
+        self.net.lock().reboot_host(old);
         fabric
     }
 
-    /// Lets the next thing happen. `false` if there is nothing that ever will.
+    /// Processes the next event. Returns false if the event queue is empty.
     pub fn step(&self) -> bool {
         let mut calls = self.calls.try_borrow_mut().expect("step was called from within a handler");
         {
@@ -100,12 +100,12 @@ impl SimNet {
             std::mem::swap(&mut *calls, &mut net.calls);
         }
         for call in calls.drain(..) {
-            call.make();
+            call.invoke();
         }
         true
     }
 
-    /// Steps until `done` or until the virtual time is `deadline`; says whether it was `done`.
+    /// Runs until `done` holds or virtual time reaches `deadline`. Returns false on timeout.
     pub fn run_until(&self, deadline: Nanos, mut done: impl FnMut(&Self) -> bool) -> bool {
         loop {
             if done(self) {
@@ -121,27 +121,27 @@ impl SimNet {
         }
     }
 
-    /// Lets everything happen that does within `time`.
+    /// Advances the simulation by `time`.
     pub fn run_for(&self, time: Duration) {
         self.run_until(self.now() + time, |_| false);
     }
 
-    /// The true time. Nodes see it through their own clocks.
+    /// Returns the global time, from which each node's clock may deviate.
     pub fn now(&self) -> Nanos {
         self.net.lock().now
     }
 
-    /// How many things have happened.
+    /// Returns the number of events processed.
     pub fn events(&self) -> u64 {
         self.net.lock().trace.events
     }
 
-    /// A digest of all that happened and of every byte that was told to a node. Equal for equal seeds.
+    /// Returns a digest of all events and delivered payloads. The same seed yields the same digest.
     pub fn trace_digest(&self) -> u64 {
         self.net.lock().trace.digest()
     }
 
-    /// Nothing gets through between the two groups any more, in both directions.
+    /// Blocks traffic between two groups in both directions.
     pub fn partition(&self, some: &[NodeId], others: &[NodeId]) {
         let (some, others) = (self.hosts(some), self.hosts(others));
         let mut net = self.net.lock();
@@ -149,13 +149,13 @@ impl SimNet {
         net.block(&others, &some);
     }
 
-    /// Nothing gets through from one group to the other any more; the way back stays as it is.
+    /// Blocks traffic from one group to the other, leaving the reverse direction unchanged.
     pub fn partition_one_way(&self, from: &[NodeId], to: &[NodeId]) {
         let (from, to) = (self.hosts(from), self.hosts(to));
         self.net.lock().block(&from, &to);
     }
 
-    /// Opens all ways between two groups, in both directions.
+    /// Unblocks traffic between two groups in both directions.
     pub fn heal_between(&self, some: &[NodeId], others: &[NodeId]) {
         let (some, others) = (self.hosts(some), self.hosts(others));
         let mut net = self.net.lock();
@@ -163,20 +163,20 @@ impl SimNet {
         net.open(&others, &some);
     }
 
-    /// Opens all ways.
+    /// Removes all partitions.
     pub fn heal(&self) {
         self.net.lock().heal();
     }
 
-    /// The node ends at once. Its handler is dropped and hears nothing any more; its fabric refuses everything. Whether
-    /// its peers are reset or find out by its silence, `SimConfig::crash_resets` says.
+    /// Crashes a node: its handler is dropped and calls on its fabric fail. `SimConfig::crash_resets`
+    /// determines whether peers see a reset or a timeout.
     pub fn crash(&self, node: NodeId) {
         let node = self.node(node);
         let handler = self.net.lock().crash(node);
         drop(handler);
     }
 
-    /// As SIGSTOP: the node does nothing and notices nothing until `resume`.
+    /// Freezes a node until `resume`, like SIGSTOP.
     pub fn pause(&self, node: NodeId) {
         let node = self.node(node);
         self.net.lock().pause(node);
@@ -187,28 +187,29 @@ impl SimNet {
         self.net.lock().resume(node);
     }
 
-    /// From now on the node's clock gains `ppm` millionths, or loses them.
+    /// Sets the drift of a node's clock in parts per million.
     pub fn set_drift(&self, node: NodeId, ppm: i64) {
-        assert!(ppm > -1_000_000, "a clock does not go back");
+        assert!(ppm > -1_000_000, "clocks must be monotonic");
         let node = self.node(node);
         let mut net = self.net.lock();
         let now = net.now;
         net.nodes[node].clock.set_drift(now, ppm);
     }
 
-    /// Puts the node's clock forward, as a machine that was suspended may find it.
+    /// Steps a node's clock forward, as after a suspend and resume.
     pub fn jump_clock(&self, node: NodeId, by: Duration) {
         let node = self.node(node);
         let by = u64::try_from(by.as_nanos()).unwrap_or(u64::MAX);
         self.net.lock().nodes[node].clock.jump(by);
     }
 
-    /// Bytes queued and operations under way from one node to another; zero if they aren't connected.
+    /// Returns the queued bytes and outstanding operations from one node to another, or zeros if not
+    /// connected.
     pub fn load(&self, from: NodeId, to: NodeId) -> (usize, usize) {
         let node = self.node(from);
         let net = self.net.lock();
         let link = net.nodes[node].peers.get(&to);
-        link.and_then(|(conn, side)| Some(net.conn(*conn)?.look(*side).load())).unwrap_or_default()
+        link.and_then(|(conn, side)| Some(net.conn(*conn)?.endpoint(*side).load())).unwrap_or_default()
     }
 
     fn add_host(&self) -> usize {
@@ -220,14 +221,14 @@ impl SimNet {
         host
     }
 
-    fn place(&self, host: usize, config: FabricConfig) -> Arc<SimFabric> {
+    fn create_node(&self, host: usize, config: FabricConfig) -> Arc<SimFabric> {
         let mut net = self.net.lock();
         let id = config.id;
         assert!(net.nodes.iter().all(|node| node.id != id), "node {id} exists already");
         let (skew, drift) = (net.config.skew_ms_max, u64::from(net.config.drift_ppm_max));
-        let shown = Nanos(net.now.0 + net.random.up_to(skew * 1_000_000));
+        let reading = Nanos(net.now.0 + net.random.up_to(skew * 1_000_000));
         let drift = net.random.up_to(2 * drift) as i64 - drift as i64;
-        let clock = Clock::new(shown, net.now, drift);
+        let clock = Clock::new(reading, net.now, drift);
         let node = net.nodes.len();
         net.nodes.push(Node::new(host, config, clock));
         net.hosts[host].node = Some(node);
@@ -246,9 +247,9 @@ impl SimNet {
 }
 
 impl Drop for SimNet {
-    /// Handlers hold their fabrics, and those hold the network.
+    /// Breaks the reference cycle from the network through the handlers and their fabrics.
     fn drop(&mut self) {
-        let handlers = self.net.lock().end_all();
+        let handlers = self.net.lock().terminate_all();
         drop(handlers);
     }
 }

@@ -1,14 +1,14 @@
-//! The state of the whole simulated network, and how frames travel through it.
+//! Global simulator state, event dispatch and frame delivery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use super::call::{Call, Told};
+use super::call::{Call, OwnedEvent};
 use super::config::SimConfig;
-use super::conn::{Conn, ConnId, End, Frame, LANES, Lane, Side, State};
-use super::node::{Life, Node};
-use super::queue::{Happening, Queue};
+use super::conn::{CHANNELS, Channel, Conn, ConnId, Endpoint, Frame, Side, State};
+use super::node::{Node, NodeState};
+use super::queue::{Queue, SimEvent};
 use super::random::Random;
 use super::trace::Trace;
 use crate::Nanos;
@@ -17,11 +17,11 @@ use crate::verbs::Handler;
 
 const US: u64 = 1_000;
 
-/// An address, and who listens there.
+/// An address and the node that listens on it.
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) address: String,
-    /// `None` for something that isn't SciFS.
+    /// `None` for a non-SciFS server.
     pub(super) node: Option<usize>,
 }
 
@@ -33,9 +33,9 @@ pub(super) struct Net {
     pub(super) hosts: Vec<Host>,
     pub(super) by_address: BTreeMap<String, usize>,
     pub(super) nodes: Vec<Node>,
-    /// Numbers are not used again, so that what was planned for a connection finds it or nothing.
+    /// Indexes are never reused, so a stale event cannot hit a newer connection.
     pub(super) conns: Vec<Option<Box<Conn>>>,
-    /// Ways between hosts on which nothing gets through.
+    /// Partitioned (source, destination) host pairs.
     pub(super) blocked: BTreeSet<(usize, usize)>,
     pub(super) attempts: u64,
     pub(super) calls: Vec<Call>,
@@ -60,40 +60,43 @@ impl Net {
         }
     }
 
-    /// Lets the next thing happen. What nodes are to be told of it is in `calls` then.
+    /// Processes the next event and appends the resulting handler calls to `calls`.
     pub(super) fn advance(&mut self) -> bool {
-        let Some((at, what)) = self.queue.next() else { return false };
+        let Some((at, event)) = self.queue.next() else { return false };
         self.now = self.now.max(at);
         self.trace.events += 1;
         self.trace.word(self.now.0);
-        if let Some(node) = self.concerned(what).and_then(|node| self.nodes.get_mut(node))
+        if let Some(node) = self.target_node(event).and_then(|node| self.nodes.get_mut(node))
             && node.paused
         {
-            node.deferred.push(what);
+            node.deferred.push(event);
             return true;
         }
-        match what {
-            Happening::Arrive { conn, from, lane } => self.arrive(conn, from, lane),
-            Happening::Close { conn, side } => self.finish_close(conn, side),
-            Happening::Room { conn, side } => self.tell_room(conn, side),
-            Happening::Silence { conn, side, round } => self.silence(conn, side, round),
-            Happening::Taken { conn, side, op } => self.taken(conn, side, op),
-            Happening::HandshakeOver { conn } => self.handshake_over(conn),
-            Happening::AttemptOver { node, attempt } => self.attempt_over(node, attempt),
-            Happening::Tick { node } => self.tick(node),
+        match event {
+            SimEvent::Arrive { conn, from, channel } => self.arrive(conn, from, channel),
+            SimEvent::Close { conn, side } => self.finish_close(conn, side),
+            SimEvent::Writable { conn, side } => self.emit_writable(conn, side),
+            SimEvent::LivenessTimeout { conn, side, generation } => {
+                self.on_liveness_timeout(conn, side, generation)
+            }
+            SimEvent::SourceCopied { conn, side, op } => self.on_source_copied(conn, side, op),
+            SimEvent::HandshakeTimeout { conn } => self.on_handshake_timeout(conn),
+            SimEvent::ConnectTimeout { node, attempt } => self.on_connect_timeout(node, attempt),
+            SimEvent::Tick { node } => self.tick(node),
         }
         true
     }
 
-    /// The node that can't notice this while it is paused. Arriving frames wait in their lanes instead.
-    fn concerned(&self, what: Happening) -> Option<usize> {
-        match what {
-            Happening::Close { conn, side }
-            | Happening::Room { conn, side }
-            | Happening::Silence { conn, side, .. }
-            | Happening::Taken { conn, side, .. } => Some(self.conn(conn)?.look(side).node),
-            Happening::AttemptOver { node, .. } | Happening::Tick { node } => Some(node),
-            Happening::Arrive { .. } | Happening::HandshakeOver { .. } => None,
+    /// Returns the node whose pause would defer this event. Frames for a paused node stay in their channel
+    /// instead.
+    fn target_node(&self, event: SimEvent) -> Option<usize> {
+        match event {
+            SimEvent::Close { conn, side }
+            | SimEvent::Writable { conn, side }
+            | SimEvent::LivenessTimeout { conn, side, .. }
+            | SimEvent::SourceCopied { conn, side, .. } => Some(self.conn(conn)?.endpoint(side).node),
+            SimEvent::ConnectTimeout { node, .. } | SimEvent::Tick { node } => Some(node),
+            SimEvent::Arrive { .. } | SimEvent::HandshakeTimeout { .. } => None,
         }
     }
 
@@ -101,165 +104,177 @@ impl Net {
         self.conns.get(conn)?.as_deref()
     }
 
-    pub(super) fn end(&mut self, conn: ConnId, side: Side) -> Option<&mut End> {
-        Some(self.conns.get_mut(conn)?.as_mut()?.end(side))
+    pub(super) fn endpoint_mut(&mut self, conn: ConnId, side: Side) -> Option<&mut Endpoint> {
+        Some(self.conns.get_mut(conn)?.as_mut()?.endpoint_mut(side))
     }
 
-    pub(super) fn tell(&mut self, node: usize, told: Told) {
+    pub(super) fn emit(&mut self, node: usize, event: OwnedEvent) {
         let Some(node) = self.nodes.get(node) else { return };
         if let Some(handler) = &node.handler {
-            told.record(&mut self.trace);
+            event.record(&mut self.trace);
             let (handler, running) = (Arc::clone(handler), Arc::clone(&node.running));
-            self.calls.push(Call { handler, running, told });
+            self.calls.push(Call { handler, running, event });
         }
     }
 
-    /// How long one frame takes, with the losses on its way.
+    /// Samples the latency of one frame, including retransmissions.
     pub(super) fn delay_ns(&mut self) -> u64 {
         let config = &self.config;
         let mut delay_us = self.random.between(config.delay_min_us, config.delay_max_us);
         let mut wait_us = config.retransmit_us;
-        while wait_us < config.retransmit_us << 6 && self.random.happens(config.loss_ppm) {
+        while wait_us < config.retransmit_us << 6 && self.random.chance(config.loss_ppm) {
             delay_us += wait_us;
             wait_us *= 2;
         }
         delay_us * US
     }
 
-    pub(super) fn transmit(&mut self, conn: ConnId, from: Side, lane: Lane, bytes: usize, frame: Frame) {
+    pub(super) fn transmit(
+        &mut self,
+        conn: ConnId,
+        from: Side,
+        channel: Channel,
+        bytes: usize,
+        frame: Frame,
+    ) {
         let delay = self.delay_ns();
         let now = self.now;
-        let takes = (bytes as u64 * US).checked_div(self.config.bytes_per_us).unwrap_or(0);
-        let Some(end) = self.end(conn, from) else { return };
-        let way = end.way(lane);
-        way.busy_until = Nanos(way.busy_until.max(now).0 + takes);
-        way.last_arrival = way.last_arrival.max(Nanos(way.busy_until.0 + delay));
-        let arrival = way.last_arrival;
-        way.frames.push_back((arrival, bytes, frame));
-        if !std::mem::replace(&mut way.planned, true) {
-            self.queue.plan(arrival, Happening::Arrive { conn, from, lane });
+        let transmit_ns = (bytes as u64 * US).checked_div(self.config.bytes_per_us).unwrap_or(0);
+        let Some(endpoint) = self.endpoint_mut(conn, from) else { return };
+        let queue = endpoint.queue_mut(channel);
+        queue.busy_until = Nanos(queue.busy_until.max(now).0 + transmit_ns);
+        queue.last_arrival = queue.last_arrival.max(Nanos(queue.busy_until.0 + delay));
+        let arrival = queue.last_arrival;
+        queue.frames.push_back((arrival, bytes, frame));
+        if !std::mem::replace(&mut queue.scheduled, true) {
+            self.queue.schedule(arrival, SimEvent::Arrive { conn, from, channel });
         }
     }
 
-    fn arrive(&mut self, conn: ConnId, from: Side, lane: Lane) {
-        let through = self.gets_through(conn, from, lane);
+    fn arrive(&mut self, conn: ConnId, from: Side, channel: Channel) {
+        let deliverable = self.can_deliver(conn, from, channel);
         let now = self.now;
-        let Some(end) = self.end(conn, from) else { return };
-        let way = end.way(lane);
-        match way.frames.front() {
+        let Some(endpoint) = self.endpoint_mut(conn, from) else { return };
+        let queue = endpoint.queue_mut(channel);
+        match queue.frames.front() {
             Some((at, ..)) if *at > now => {
                 let at = *at;
-                return self.queue.plan(at, Happening::Arrive { conn, from, lane });
+                return self.queue.schedule(at, SimEvent::Arrive { conn, from, channel });
             }
-            Some(_) if through => {}
+            Some(_) if deliverable => {}
             _ => {
-                way.planned = false;
+                queue.scheduled = false;
                 return;
             }
         }
-        let Some((_, bytes, frame)) = way.frames.pop_front() else { return };
-        let next = way.frames.front().map(|(at, ..)| (*at).max(now));
-        way.planned = next.is_some();
+        let Some((_, bytes, frame)) = queue.frames.pop_front() else { return };
+        let next = queue.frames.front().map(|(at, ..)| (*at).max(now));
+        queue.scheduled = next.is_some();
         if let Some(at) = next {
-            self.queue.plan(at, Happening::Arrive { conn, from, lane });
+            self.queue.schedule(at, SimEvent::Arrive { conn, from, channel });
         }
-        if lane == Lane::Requests {
+        if channel == Channel::Requests {
             self.drained(conn, from, bytes);
         }
-        self.heard(conn, from.other());
+        self.refresh_liveness(conn, from.other());
         self.dispatch(conn, from.other(), frame);
     }
 
     fn drained(&mut self, conn: ConnId, side: Side, bytes: usize) {
-        if let Some(end) = self.end(conn, side) {
-            end.queued_bytes = end.queued_bytes.saturating_sub(bytes);
+        if let Some(endpoint) = self.endpoint_mut(conn, side) {
+            endpoint.queued_bytes = endpoint.queued_bytes.saturating_sub(bytes);
         }
-        self.make_room(conn, side);
+        self.check_writable(conn, side);
     }
 
-    /// Plans `Writable` once half of both queues is free.
-    pub(super) fn make_room(&mut self, conn: ConnId, side: Side) {
-        let Some(end) = self.end(conn, side) else { return };
-        let half_free = end.queued_bytes <= SEND_QUEUE_BYTES_MAX / 2
-            && end.ops.len() <= OPS_IN_FLIGHT_MAX / 2
-            && end.read_bytes <= READ_BYTES_IN_FLIGHT_MAX / 2;
-        if end.wants_room && half_free {
-            end.wants_room = false;
-            self.queue.plan(self.now, Happening::Room { conn, side });
+    /// Schedules `Writable` for a blocked sender once usage has dropped to half of every limit.
+    pub(super) fn check_writable(&mut self, conn: ConnId, side: Side) {
+        let Some(endpoint) = self.endpoint_mut(conn, side) else { return };
+        let half_free = endpoint.queued_bytes <= SEND_QUEUE_BYTES_MAX / 2
+            && endpoint.ops.len() <= OPS_IN_FLIGHT_MAX / 2
+            && endpoint.read_bytes <= READ_BYTES_IN_FLIGHT_MAX / 2;
+        if endpoint.wants_writable && half_free {
+            endpoint.wants_writable = false;
+            self.queue.schedule(self.now, SimEvent::Writable { conn, side });
         }
     }
 
-    fn tell_room(&mut self, conn: ConnId, side: Side) {
+    fn emit_writable(&mut self, conn: ConnId, side: Side) {
         let Some(connection) = self.conn(conn) else { return };
-        let (end, peer) = (connection.look(side), connection.look(side.other()).id);
-        if end.state == State::Up {
-            self.tell(end.node, Told::Writable { peer });
+        let (endpoint, peer) = (connection.endpoint(side), connection.endpoint(side.other()).id);
+        if endpoint.state == State::Up {
+            self.emit(endpoint.node, OwnedEvent::Writable { peer });
         }
     }
 
-    /// Whether the first frame of a lane reaches a machine that takes it.
-    fn gets_through(&self, conn: ConnId, from: Side, lane: Lane) -> bool {
+    /// Returns true if the path is not partitioned and the destination can accept the channel's next frame.
+    fn can_deliver(&self, conn: ConnId, from: Side, channel: Channel) -> bool {
         let Some(connection) = self.conn(conn) else { return false };
-        let (sender, receiver) = (connection.look(from), connection.look(from.other()));
-        // A first frame goes to whoever listens at the address by now.
-        let called = receiver.state == State::Called && lane == Lane::Requests;
-        let node = if called {
+        let (sender, receiver) = (connection.endpoint(from), connection.endpoint(from.other()));
+        // A connection request goes to the node that currently listens on the address.
+        let listening = receiver.state == State::Listening && channel == Channel::Requests;
+        let node = if listening {
             self.hosts.get(receiver.host).and_then(|host| host.node)
         } else {
             Some(receiver.node)
         };
-        let takes =
-            node.and_then(|node| self.nodes.get(node)).is_none_or(|n| !n.paused && n.life != Life::Vanished);
-        takes && !self.blocked.contains(&(sender.host, receiver.host))
+        let accepts = node
+            .and_then(|node| self.nodes.get(node))
+            .is_none_or(|n| !n.paused && n.state != NodeState::HostDown);
+        accepts && !self.blocked.contains(&(sender.host, receiver.host))
     }
 
-    /// Goes on with lanes that were blocked, after something was healed or resumed.
+    /// Restarts stalled channels after a partition heals or a node resumes.
     pub(super) fn unblock(&mut self) {
         for conn in 0..self.conns.len() {
-            for (from, lane) in LANES {
-                if self.gets_through(conn, from, lane) {
-                    self.unblock_lane(conn, from, lane);
+            for (from, channel) in CHANNELS {
+                if self.can_deliver(conn, from, channel) {
+                    self.unblock_channel(conn, from, channel);
                 }
             }
         }
     }
 
-    fn unblock_lane(&mut self, conn: ConnId, from: Side, lane: Lane) {
-        let Some(end) = self.end(conn, from) else { return };
-        let way = end.way(lane);
-        if way.planned || way.frames.is_empty() {
+    fn unblock_channel(&mut self, conn: ConnId, from: Side, channel: Channel) {
+        let Some(endpoint) = self.endpoint_mut(conn, from) else { return };
+        let queue = endpoint.queue_mut(channel);
+        if queue.scheduled || queue.frames.is_empty() {
             return;
         }
-        way.planned = true;
+        queue.scheduled = true;
         let at = Nanos(self.now.0 + self.delay_ns());
-        if let Some((arrival, ..)) = self.end(conn, from).and_then(|end| end.way(lane).frames.front_mut()) {
+        if let Some((arrival, ..)) =
+            self.endpoint_mut(conn, from).and_then(|endpoint| endpoint.queue_mut(channel).frames.front_mut())
+        {
             *arrival = at;
         }
-        self.queue.plan(at, Happening::Arrive { conn, from, lane });
+        self.queue.schedule(at, SimEvent::Arrive { conn, from, channel });
     }
 
     fn tick(&mut self, node: usize) {
         let Some(this) = self.nodes.get(node) else { return };
-        if this.life == Life::Running {
+        if this.state == NodeState::Running {
             let now = this.clock.at(self.now);
-            self.tell(node, Told::Tick { now });
-            self.queue.plan(Nanos(self.now.0 + self.config.tick_ms * 1_000 * US), Happening::Tick { node });
+            self.emit(node, OwnedEvent::Tick { now });
+            self.queue
+                .schedule(Nanos(self.now.0 + self.config.tick_ms * 1_000 * US), SimEvent::Tick { node });
         }
     }
 
-    /// Removes a connection when both sides are done with it.
-    pub(super) fn remove_if_over(&mut self, conn: ConnId) {
-        let over = self.conn(conn).is_some_and(|c| {
-            c.look(Side::Dialer).state == State::Closed && c.look(Side::Listener).state == State::Closed
+    /// Removes a connection once both sides are closed.
+    pub(super) fn remove_if_closed(&mut self, conn: ConnId) {
+        let closed = self.conn(conn).is_some_and(|c| {
+            c.endpoint(Side::Dialer).state == State::Closed
+                && c.endpoint(Side::Listener).state == State::Closed
         });
-        if over && let Some(slot) = self.conns.get_mut(conn) {
+        if closed && let Some(slot) = self.conns.get_mut(conn) {
             *slot = None;
         }
     }
 
-    /// All handlers, to be dropped when no lock is held.
-    pub(super) fn end_all(&mut self) -> Vec<Option<Arc<dyn Handler>>> {
-        self.nodes.iter_mut().map(|node| node.end(Life::Ended)).collect()
+    /// Terminates all nodes and returns their handlers, which must be dropped with no lock held.
+    pub(super) fn terminate_all(&mut self) -> Vec<Option<Arc<dyn Handler>>> {
+        self.nodes.iter_mut().map(|node| node.terminate(NodeState::Exited)).collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! A node as the simulator sees it.
+//! Per-node simulator state.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,19 +8,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::clock::Clock;
 use super::conn::{ConnId, Side};
 use super::grants::Grants;
-use super::queue::Happening;
+use super::queue::SimEvent;
 use crate::NodeId;
 use crate::verbs::{FabricConfig, Handler};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Life {
-    /// Made, and not started.
+pub(super) enum NodeState {
+    /// Created but not started.
     New,
     Running,
-    /// Ended; its machine still answers, by refusing.
-    Ended,
-    /// Its machine is gone and answers nothing.
-    Vanished,
+    /// The process has exited. Its host refuses connections.
+    Exited,
+    /// The host is down and does not respond.
+    HostDown,
 }
 
 pub(super) struct Node {
@@ -28,16 +28,16 @@ pub(super) struct Node {
     pub(super) host: usize,
     pub(super) config: FabricConfig,
     pub(super) clock: Clock,
-    pub(super) life: Life,
+    pub(super) state: NodeState,
     pub(super) handler: Option<Arc<dyn Handler>>,
     pub(super) running: Arc<AtomicBool>,
     pub(super) paused: bool,
-    /// What happened to it while it was paused.
-    pub(super) deferred: Vec<Happening>,
-    /// Those that are up.
+    /// Events deferred while the node is paused.
+    pub(super) deferred: Vec<SimEvent>,
+    /// Connected peers.
     pub(super) peers: BTreeMap<NodeId, (ConnId, Side)>,
     pub(super) grants: Grants,
-    /// Addresses that it is trying to connect to.
+    /// Connection attempts in progress, by address.
     pub(super) attempts: BTreeMap<String, u64>,
 }
 
@@ -48,7 +48,7 @@ impl Node {
             host,
             config,
             clock,
-            life: Life::New,
+            state: NodeState::New,
             handler: None,
             running: Arc::default(),
             paused: false,
@@ -59,9 +59,10 @@ impl Node {
         }
     }
 
-    /// Returns the handler, to be dropped when no lock is held: its drop may call back.
-    pub(super) fn end(&mut self, life: Life) -> Option<Arc<dyn Handler>> {
-        self.life = life;
+    /// Terminates the node. The returned handler must be dropped with no lock held, because its destructor
+    /// may re-enter the fabric.
+    pub(super) fn terminate(&mut self, state: NodeState) -> Option<Arc<dyn Handler>> {
+        self.state = state;
         self.running.store(false, Ordering::Relaxed);
         self.deferred.clear();
         self.peers.clear();
@@ -73,6 +74,6 @@ impl Node {
 
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node").field("id", &self.id).field("life", &self.life).finish_non_exhaustive()
+        f.debug_struct("Node").field("id", &self.id).field("state", &self.state).finish_non_exhaustive()
     }
 }

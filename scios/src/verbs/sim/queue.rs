@@ -1,47 +1,47 @@
-//! What will happen, in the order of virtual time. Things of the same time happen in the order they were planned.
+//! The event queue, ordered by virtual time. Simultaneous events run in FIFO order.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::conn::{ConnId, Lane, Side};
+use super::conn::{Channel, ConnId, Side};
 use crate::Nanos;
 use crate::verbs::OpId;
 
-/// Things that happen. They name connections and nodes by number; one that has gone meanwhile is simply not found.
+/// A simulator event. Events that refer to a removed connection or a stopped node are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Happening {
-    /// The first frame of a lane gets to the other side.
+pub(super) enum SimEvent {
+    /// The first frame on a channel reaches its destination.
     Arrive {
         conn: ConnId,
         from: Side,
-        lane: Lane,
+        channel: Channel,
     },
-    /// A side that began to close tells its node.
+    /// Delivers `Down` for a closing endpoint.
     Close {
         conn: ConnId,
         side: Side,
     },
-    /// A queue that was full has drained.
-    Room {
+    /// A full send queue has drained.
+    Writable {
         conn: ConnId,
         side: Side,
     },
-    /// Nothing was heard at this side for the liveness timeout, unless `round` has passed.
-    Silence {
+    /// The liveness timer expires. Ignored if `generation` is stale.
+    LivenessTimeout {
         conn: ConnId,
         side: Side,
-        round: u32,
+        generation: u32,
     },
-    /// The memory of a placed page was read early.
-    Taken {
+    /// A `Place` completes early because its source buffer has been copied.
+    SourceCopied {
         conn: ConnId,
         side: Side,
         op: OpId,
     },
-    HandshakeOver {
+    HandshakeTimeout {
         conn: ConnId,
     },
-    AttemptOver {
+    ConnectTimeout {
         node: usize,
         attempt: u64,
     },
@@ -52,18 +52,18 @@ pub(super) enum Happening {
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    heap: BinaryHeap<Reverse<(Nanos, u64, Happening)>>,
-    planned: u64,
+    heap: BinaryHeap<Reverse<(Nanos, u64, SimEvent)>>,
+    scheduled: u64,
 }
 
 impl Queue {
-    pub(super) fn plan(&mut self, at: Nanos, what: Happening) {
-        self.planned += 1;
-        self.heap.push(Reverse((at, self.planned, what)));
+    pub(super) fn schedule(&mut self, at: Nanos, event: SimEvent) {
+        self.scheduled += 1;
+        self.heap.push(Reverse((at, self.scheduled, event)));
     }
 
-    pub(super) fn next(&mut self) -> Option<(Nanos, Happening)> {
-        self.heap.pop().map(|Reverse((at, _, what))| (at, what))
+    pub(super) fn next(&mut self) -> Option<(Nanos, SimEvent)> {
+        self.heap.pop().map(|Reverse((at, _, event))| (at, event))
     }
 
     pub(super) fn next_at(&self) -> Option<Nanos> {

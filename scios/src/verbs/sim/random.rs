@@ -1,4 +1,4 @@
-//! The simulator's only source of chance.
+//! The seeded PRNG, which is the simulator's only source of randomness.
 
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -15,9 +15,9 @@ impl Random {
         self.0.next_u64()
     }
 
-    /// From 0 to `max`, both possible.
+    /// Returns a value in `0..=max`.
     pub(super) fn up_to(&mut self, max: u64) -> u64 {
-        // The high half of the product; its bias is below 2^-40 for the ranges used here.
+        // Multiply-shift range reduction. Its bias is below 2^-40 for the ranges used here.
         ((u128::from(self.any()) * (u128::from(max) + 1)) >> 64) as u64
     }
 
@@ -25,8 +25,8 @@ impl Random {
         min + self.up_to(max.saturating_sub(min))
     }
 
-    /// True `ppm` times in a million.
-    pub(super) fn happens(&mut self, ppm: u32) -> bool {
+    /// Returns true with a probability of `ppm` parts per million.
+    pub(super) fn chance(&mut self, ppm: u32) -> bool {
         ppm != 0 && self.up_to(999_999) < u64::from(ppm)
     }
 

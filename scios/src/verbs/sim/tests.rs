@@ -1,5 +1,4 @@
-//! What only the simulator has: repeatability, faults, clocks. The promises of every fabric are tested by the
-//! conformance suite.
+//! Tests of determinism, fault injection and clocks. The conformance suite covers the `Fabric` contract.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use super::{SimConfig, SimFabric, SimNet};
 use crate::verbs::{DownReason, Event, Fabric, FabricConfig, Handler};
 use crate::{Nanos, NodeId};
 
-/// Keeps what it is told as text, and answers messages that end in `?` with the rest.
+/// Records events as text. Echoes messages that end in `?`, without that character.
 struct Log {
     fabric: Arc<SimFabric>,
     lines: Mutex<Vec<String>>,
@@ -67,7 +66,7 @@ fn within(net: &SimNet, ms: u64, done: impl Fn() -> bool) -> bool {
     net.run_until(net.now() + Duration::from_millis(ms), |_| done())
 }
 
-/// A little of everything; returns what the nodes saw and the digest.
+/// Runs a mixed workload with faults, and returns the node logs and the trace digest.
 fn busy_run(seed: u64) -> (Vec<Vec<String>>, u64) {
     let net = SimNet::new(seed, SimConfig::rough());
     let mut logs = nodes(&net, 5);
@@ -98,14 +97,14 @@ fn busy_run(seed: u64) -> (Vec<Vec<String>>, u64) {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_to_the_byte() {
+fn the_same_seed_gives_an_identical_run() {
     let (seen, digest) = busy_run(7);
     assert_eq!((seen, digest), busy_run(7));
     assert_ne!(digest, busy_run(8).1);
 }
 
 #[test]
-fn a_partition_delays_messages_and_one_that_lasts_ends_the_connection() {
+fn a_short_partition_delays_messages_and_a_long_one_disconnects() {
     let (net, a, b) = pair(SimConfig::default());
     net.partition(&[id(1)], &[id(2)]);
     a.fabric.send(id(2), b"late", &[]).unwrap();
@@ -115,21 +114,21 @@ fn a_partition_delays_messages_and_one_that_lasts_ends_the_connection() {
     assert!(within(&net, 100, || b.has("late")));
     net.partition(&[id(1)], &[id(2)]);
     net.run_for(Duration::from_millis(2_100));
-    assert!(a.has("down nothing heard for 2000 ms") && b.has("down nothing heard for 2000 ms"));
+    assert!(a.has("down nothing received for 2000 ms") && b.has("down nothing received for 2000 ms"));
 }
 
 #[test]
-fn a_one_way_partition_is_noticed_by_the_deaf_side_which_hangs_up_on_the_other() {
+fn a_one_way_partition_times_out_at_the_receiver_and_resets_the_sender() {
     let (net, a, b) = pair(SimConfig::default());
     net.partition_one_way(&[id(1)], &[id(2)]);
-    b.fabric.send(id(1), b"still heard", &[]).unwrap();
-    assert!(within(&net, 100, || a.has("still heard")));
-    assert!(within(&net, 2_100, || b.has("down nothing heard for 2000 ms")));
-    assert!(within(&net, 100, || a.has("down connection lost: closed by a peer that heard nothing")));
+    b.fabric.send(id(1), b"reverse path", &[]).unwrap();
+    assert!(within(&net, 100, || a.has("reverse path")));
+    assert!(within(&net, 2_100, || b.has("down nothing received for 2000 ms")));
+    assert!(within(&net, 100, || a.has("down connection lost: reset by peer after liveness timeout")));
 }
 
 #[test]
-fn a_vanished_machine_is_noticed_by_its_silence_and_a_dead_process_by_its_reset() {
+fn host_failure_is_detected_by_timeout_and_process_exit_by_reset() {
     for (crash_resets, after_ms) in [(true, 10), (false, 2_100)] {
         let (net, a, _) = pair(SimConfig { crash_resets, ..SimConfig::default() });
         net.crash(id(2));
@@ -140,7 +139,7 @@ fn a_vanished_machine_is_noticed_by_its_silence_and_a_dead_process_by_its_reset(
 }
 
 #[test]
-fn a_paused_node_goes_on_where_it_stopped_if_nobody_gave_it_up() {
+fn a_short_pause_keeps_the_connection() {
     let (net, a, b) = pair(SimConfig::default());
     net.pause(id(2));
     a.fabric.send(id(2), b"hello?", &[]).unwrap();
@@ -153,24 +152,24 @@ fn a_paused_node_goes_on_where_it_stopped_if_nobody_gave_it_up() {
 }
 
 #[test]
-fn a_node_paused_for_too_long_finds_itself_given_up() {
+fn a_long_pause_loses_the_connection() {
     let (net, a, b) = pair(SimConfig::default());
     net.pause(id(2));
-    assert!(within(&net, 2_100, || a.has("down nothing heard for 2000 ms")));
+    assert!(within(&net, 2_100, || a.has("down nothing received for 2000 ms")));
     net.run_for(Duration::from_secs(5));
     net.resume(id(2));
     assert!(within(&net, 100, || b.lines.lock().iter().any(|line| line.starts_with("down"))));
 }
 
 #[test]
-fn a_restarted_node_is_found_at_the_old_address_with_its_new_name() {
+fn a_restarted_node_has_the_same_address_and_a_new_id() {
     let (net, a, b) = pair(SimConfig { crash_resets: false, ..SimConfig::default() });
     let again = started(net.restart(id(2), FabricConfig::new(id(3))));
     assert_eq!(again.fabric.address(), b.fabric.address());
     assert!(within(&net, 100, || a.lines.lock().iter().any(|line| line.starts_with("down"))));
     a.fabric.connect(&b.fabric.address()).unwrap();
     assert!(within(&net, 100, || a.has("up 3") && again.has("up 1")));
-    assert!(b.fabric.connect(&a.fabric.address()).is_err(), "the old one is dead");
+    assert!(b.fabric.connect(&a.fabric.address()).is_err(), "the old incarnation must be stopped");
 }
 
 #[test]
@@ -186,7 +185,7 @@ fn clocks_drift_and_jump_apart() {
 }
 
 #[test]
-fn a_stopped_node_says_goodbye_and_hears_nothing_any_more() {
+fn a_stopped_node_closes_gracefully_and_gets_no_more_events() {
     let (net, a, b) = pair(SimConfig::default());
     b.fabric.stop();
     assert!(within(&net, 100, || a

@@ -1,4 +1,4 @@
-//! A digest of everything that happened, to show that two runs of one seed are the same run.
+//! A running digest of all events, used to verify that the simulation is deterministic.
 
 const PRIME: u64 = 0x9e37_79b9_7f4a_7c15;
 

@@ -1,4 +1,4 @@
-//! Addresses: `HOST:PORT` as people write it, what it resolves to, and the socket that listens on it.
+//! Parsing, resolving and binding `HOST:PORT` addresses.
 
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
@@ -21,7 +21,7 @@ fn split(address: &str) -> Result<(&str, u16), FabricError> {
     }
 }
 
-/// Looks the name up, which may take as long as the network's name service does.
+/// Resolves an address. May block on DNS.
 pub(super) fn resolve(address: &str) -> Result<Vec<SocketAddr>, FabricError> {
     let (host, port) = split(address)?;
     let resolved = (host, port)
@@ -35,7 +35,7 @@ pub(super) fn resolve(address: &str) -> Result<Vec<SocketAddr>, FabricError> {
     Ok(resolved)
 }
 
-/// Binds, and says where peers reach it. Without a secret on loopback only.
+/// Binds a listener and returns it with the address to advertise. Without a secret, only loopback is allowed.
 pub(super) fn listen(address: &str, secret: bool) -> Result<(TcpListener, String), FabricError> {
     let resolved = resolve(address)?;
     if !secret && !resolved.iter().all(|socket| socket.ip().is_loopback()) {
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_understood_or_refused() {
+    fn valid_addresses_parse_and_invalid_ones_are_rejected() {
         assert_eq!(split("node1.example:7000").unwrap(), ("node1.example", 7000));
         assert_eq!(split("[::1]:7").unwrap(), ("::1", 7));
         for bad in
@@ -68,17 +68,17 @@ mod tests {
     }
 
     #[test]
-    fn without_a_secret_only_loopback_is_listened_on() {
+    fn listening_without_a_secret_requires_loopback() {
         assert!(matches!(listen("0.0.0.0:0", false), Err(FabricError::SecretNeeded { .. })));
         assert!(matches!(listen("[::]:0", false), Err(FabricError::SecretNeeded { .. })));
-        // Others would be told to connect to themselves.
+        // Advertising a wildcard address would make peers connect to themselves.
         assert!(matches!(listen("0.0.0.0:0", true), Err(FabricError::Everywhere { .. })));
         let (_listener, address) = listen("127.0.0.1:0", false).unwrap();
         assert!(!address.ends_with(":0"), "{address}");
     }
 
     #[test]
-    fn an_address_in_use_is_refused_with_its_name() {
+    fn address_in_use_error_includes_the_address() {
         let (_listener, address) = listen("127.0.0.1:0", false).unwrap();
         let again = listen(&address, false).map(|_| ());
         assert!(matches!(again, Err(FabricError::Listen { address: named, .. }) if named == address));

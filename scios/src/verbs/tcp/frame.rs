@@ -1,27 +1,27 @@
-//! The frames that travel on an authenticated connection: their byte layouts, in one place. `WIRE.md` draws them.
-//! Pure: bytes in, a header or an error out. Whatever the bytes are, decoding neither panics nor allocates.
+//! Encoding and decoding of frame headers, as specified in `WIRE.md`. Decoding never panics or allocates,
+//! whatever the input.
 
 use thiserror::Error;
 
 use crate::limits::{MESSAGE_BYTES_MAX, PLACED_BYTES_MAX};
 
-/// What every frame starts with: kind, three more bytes, length.
+/// Size of the common frame prefix: kind, flags, padding length, a reserved byte and the length.
 pub const PREFIX_BYTES: usize = 8;
 
-/// The most padding that a header may have behind it.
+/// Maximum padding after a header.
 pub const PADDING_BYTES_MAX: usize = 56;
 
-/// What comes before a page in its frame, at least: padding makes up for what is missing, for the reason that is given at
-/// `Header::encode_padded`. The receiver's buffer begins so far before a page.
+/// Offset within a frame to which page data is padded (see `Header::encode_padded`). The receive buffer
+/// starts this far before a page boundary, so that the data arrives page-aligned.
 pub(super) const LEAD_BYTES: usize = 80;
 
-/// The longest header with the operands of an atomic behind it, and padding.
+/// Maximum header size, including atomic operands and padding.
 pub const HEADER_BYTES_MAX: usize = 48 + PADDING_BYTES_MAX;
 
-/// Where the prefix says how much padding there is.
+/// Offset of the padding length in the prefix.
 const PADDING_AT: usize = 2;
 
-/// Raise `PROTOCOL_VERSION` with every change to these or to what follows them.
+/// Frame kinds. Changing these or their layouts requires a new `PROTOCOL_VERSION`.
 mod kind {
     pub(super) const MESSAGE: u8 = 1;
     pub(super) const PING: u8 = 2;
@@ -40,30 +40,30 @@ mod kind {
 pub enum FrameError {
     #[error("unknown frame kind {0}")]
     Kind(u8),
-    #[error("a frame of kind {kind} names {bytes} bytes, more than the {max} allowed")]
+    #[error("frame of kind {kind} has {bytes} bytes, more than the {max} allowed")]
     Oversized { kind: u8, bytes: usize, max: usize },
-    #[error("a frame of kind {0} has bits set that mean nothing")]
+    #[error("frame of kind {0} has reserved bits set")]
     Reserved(u8),
 }
 
-/// Why a peer says goodbye.
+/// The close reason carried by a `Bye` frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bye {
     Closed,
-    /// The receiver of this reached for memory that was not granted to it.
+    /// The recipient accessed memory without a valid grant.
     Denied,
-    /// The receiver of this broke the protocol.
+    /// The recipient violated the protocol.
     Protocol,
 }
 
-/// Where in granted memory an operation works: the grant's key and an offset into it.
+/// The target of a one-sided operation: a grant key and an offset within that grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
     pub key: u64,
     pub at: u64,
 }
 
-/// One frame without the bytes that follow it. `tag` is the requester's name for an operation, given back with its end.
+/// A frame header. `tag` is chosen by the requester and echoed in the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Header {
     Message { bytes: u32 },
@@ -80,7 +80,7 @@ pub enum Header {
 }
 
 impl Header {
-    /// Bytes of the frame that follow the header.
+    /// Returns the number of bytes that follow the header.
     pub fn body_bytes(&self) -> usize {
         match *self {
             Self::Message { bytes }
@@ -96,10 +96,11 @@ impl Header {
         self.encode_padded(0)
     }
 
-    /// With up to `PADDING_BYTES_MAX` bytes behind it that mean nothing, for frames that have a body.
+    /// Encodes the header with up to `PADDING_BYTES_MAX` bytes of padding, if the frame has a body.
     ///
-    /// What for: a page that is copied to an address a little beyond its own, modulo 4096, makes `rep movsb` ten times
-    /// slower on current CPUs (1900 cycles instead of 200, AMD Zen 4), and that is where a short header puts it.
+    /// Padding avoids 4K aliasing. After a short header, a page's copy destination lies slightly above its
+    /// source, modulo 4096, which makes `rep movsb` ten times slower (1900 cycles instead of 200 on AMD Zen
+    /// 4).
     pub fn encode_padded(&self, padding_bytes: usize) -> Encoded {
         let mut out = self.encode_bare();
         let padding = u8::try_from(padding_bytes.min(PADDING_BYTES_MAX)).unwrap_or_default();
@@ -128,7 +129,7 @@ impl Header {
         match *self {
             Self::Message { bytes } => out.prefix(kind::MESSAGE, 0, bytes),
             Self::Ping => out.prefix(kind::PING, 0, 0),
-            Self::Bye(why) => out.prefix(kind::BYE, bye_byte(why), 0),
+            Self::Bye(reason) => out.prefix(kind::BYE, bye_byte(reason), 0),
             Self::Read { tag, target, bytes } => out.operation(kind::READ, bytes, tag, 0, target),
             Self::Write { tag, target, bytes } => out.operation(kind::WRITE, bytes, tag, 0, target),
             Self::WriteImm { tag, target, bytes, imm } => {
@@ -161,7 +162,8 @@ impl Header {
         out
     }
 
-    /// The header at the start of `bytes` and its length; `None` while more bytes are needed to tell.
+    /// Decodes the header at the start of `bytes` and returns it with its size, or `None` if it is
+    /// incomplete.
     pub fn decode(bytes: &[u8]) -> Result<Option<(Self, usize)>, FrameError> {
         let Some((prefix, rest)) = bytes.split_first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
         let [kind, flags, padding, zero, length @ ..] = *prefix;
@@ -193,8 +195,8 @@ impl Header {
     }
 }
 
-fn bye_byte(why: Bye) -> u8 {
-    match why {
+fn bye_byte(reason: Bye) -> u8 {
+    match reason {
         Bye::Closed => 0,
         Bye::Denied => 1,
         Bye::Protocol => 2,
@@ -209,7 +211,8 @@ fn bye_of(flags: u8) -> Bye {
     }
 }
 
-/// The length field alone already tells most garbage from frames, so it is judged before anything is waited for.
+/// Validates the length field. This rejects most garbage from the prefix alone, without waiting for more
+/// data.
 fn check_length(kind: u8, bytes: u32) -> Result<(), FrameError> {
     let (min, max) = match kind {
         kind::MESSAGE => (0, MESSAGE_BYTES_MAX),
@@ -290,7 +293,7 @@ fn halves(fields: [u8; 8]) -> (u32, u32) {
     (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes(rest))
 }
 
-/// A header as it travels.
+/// An encoded header.
 #[derive(Clone, Copy, Debug)]
 pub struct Encoded {
     bytes: [u8; HEADER_BYTES_MAX],

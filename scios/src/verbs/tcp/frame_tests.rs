@@ -1,9 +1,11 @@
+//! Golden-byte and malformed-input tests for frame headers.
+
 use super::*;
 
 const TARGET: Target = Target { key: 0x1122_3344_5566_7788, at: 0x0a0b };
 
 fn every_header() -> Vec<(Header, &'static [u8])> {
-    // The golden bytes of WIRE.md. A change here is a new PROTOCOL_VERSION.
+    // These match WIRE.md. Changing them requires a new PROTOCOL_VERSION.
     vec![
         (Header::Message { bytes: 0x0102 }, &[1, 0, 0, 0, 2, 1, 0, 0]),
         (Header::Ping, &[2, 0, 0, 0, 0, 0, 0, 0]),
@@ -45,7 +47,7 @@ fn every_header() -> Vec<(Header, &'static [u8])> {
 }
 
 #[test]
-fn every_frame_has_exactly_the_bytes_of_the_document() {
+fn headers_match_the_golden_bytes() {
     for (header, golden) in every_header() {
         assert_eq!(header.encode().bytes(), golden, "{header:?}");
         assert_eq!(Header::decode(golden), Ok(Some((header, golden.len()))));
@@ -53,10 +55,10 @@ fn every_frame_has_exactly_the_bytes_of_the_document() {
 }
 
 #[test]
-fn a_header_cut_short_asks_for_more_and_never_errs() {
+fn a_truncated_header_is_incomplete_rather_than_invalid() {
     for (header, golden) in every_header() {
-        for cut in 0..golden.len() {
-            assert_eq!(Header::decode(&golden[..cut]), Ok(None), "{header:?} cut at {cut}");
+        for len in 0..golden.len() {
+            assert_eq!(Header::decode(&golden[..len]), Ok(None), "{header:?} truncated to {len} bytes");
         }
     }
 }
@@ -69,7 +71,7 @@ fn an_unknown_kind_is_refused() {
 }
 
 #[test]
-fn a_length_beyond_the_limit_is_refused_before_its_bytes_are_waited_for() {
+fn an_oversized_length_is_rejected_before_the_body_arrives() {
     let message = (MESSAGE_BYTES_MAX as u32 + 1).to_le_bytes();
     let placed = (PLACED_BYTES_MAX as u32 + 1).to_le_bytes();
     for (kind, length) in [(1u8, message), (4, placed), (5, placed), (6, placed), (7, placed), (10, placed)] {
@@ -84,7 +86,7 @@ fn a_length_beyond_the_limit_is_refused_before_its_bytes_are_waited_for() {
 }
 
 #[test]
-fn bits_that_mean_nothing_are_refused() {
+fn reserved_bits_are_rejected() {
     for (header, golden) in every_header() {
         let mut bytes = golden.to_vec();
         bytes[3] = 1;
@@ -97,7 +99,7 @@ fn bits_that_mean_nothing_are_refused() {
 }
 
 #[test]
-fn padding_is_part_of_the_header_and_means_nothing() {
+fn padding_counts_toward_the_header_and_is_ignored() {
     let header = Header::Data { tag: 7, bytes: 4096 };
     let golden = b"\x0a\0\x05\0\0\x10\0\0\x07\0\0\0\0\0\0\0\0\0\0\0\0";
     assert_eq!(header.encode_padded(5).bytes(), golden);

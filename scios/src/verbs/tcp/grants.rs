@@ -1,7 +1,7 @@
-//! Which peer may reach what of this node's memory, until when. Pure.
+//! The grant table, which authorizes one-sided operations on local memory (no I/O).
 //!
-//! A grant is found by a random key and belongs to one peer: the key of somebody else's grant is worth nothing. Every
-//! index here is by what it is asked for, so that no call costs more than what it changes.
+//! A grant has a random key and is bound to one peer, so a leaked key is useless to other peers. Secondary
+//! indexes by peer, region and expiry time make bulk revocation proportional to the number of grants removed.
 
 use std::collections::BTreeSet;
 
@@ -21,9 +21,9 @@ struct Grant {
     until: Nanos,
 }
 
-/// What an operation needs.
+/// The access right that an operation requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Access {
     Read,
     Write,
     Atomic,
@@ -34,11 +34,11 @@ pub(super) struct Grants {
     by_key: FxHashMap<u64, Grant>,
     by_peer: FxHashMap<NodeId, FxHashSet<u64>>,
     by_region: FxHashMap<RegionId, FxHashSet<u64>>,
-    by_end: BTreeSet<(Nanos, u64)>,
+    by_expiry: BTreeSet<(Nanos, u64)>,
 }
 
 impl Grants {
-    /// False when the key is taken or there are too many grants.
+    /// Adds a grant. Returns false if the key is in use or the table is full.
     pub(super) fn insert(
         &mut self,
         key: u64,
@@ -52,7 +52,7 @@ impl Grants {
         }
         self.by_peer.entry(peer).or_default().insert(key);
         self.by_region.entry(slice.region().id()).or_default().insert(key);
-        self.by_end.insert((until, key));
+        self.by_expiry.insert((until, key));
         self.by_key.insert(key, Grant { peer, slice, rights, until });
         true
     }
@@ -61,20 +61,20 @@ impl Grants {
         self.by_key.len() >= GRANTS_MAX
     }
 
-    /// The memory that `peer` may work on, if it may.
-    pub(super) fn reach(
+    /// Returns the target memory if `peer` holds an unexpired grant for it with the required right.
+    pub(super) fn authorize(
         &self,
         peer: NodeId,
         target: Target,
         bytes: usize,
-        need: Need,
+        access: Access,
         now: Nanos,
     ) -> Option<RegionSlice> {
         let grant = self.by_key.get(&target.key)?;
-        let allowed = match need {
-            Need::Read => grant.rights.read,
-            Need::Write => grant.rights.write,
-            Need::Atomic => grant.rights.atomic,
+        let allowed = match access {
+            Access::Read => grant.rights.read,
+            Access::Write => grant.rights.write,
+            Access::Atomic => grant.rights.atomic,
         };
         if grant.peer != peer || !allowed || now >= grant.until {
             return None;
@@ -88,21 +88,21 @@ impl Grants {
         }
     }
 
-    pub(super) fn forget_peer(&mut self, peer: NodeId) {
+    pub(super) fn revoke_peer(&mut self, peer: NodeId) {
         for key in self.by_peer.remove(&peer).unwrap_or_default() {
             self.remove(key);
         }
     }
 
-    pub(super) fn forget_region(&mut self, region: RegionId) {
+    pub(super) fn revoke_region(&mut self, region: RegionId) {
         for key in self.by_region.remove(&region).unwrap_or_default() {
             self.remove(key);
         }
     }
 
-    /// Lets go of the memory of grants that have ended.
+    /// Removes expired grants, releasing their references to memory.
     pub(super) fn expire(&mut self, now: Nanos) {
-        while let Some(&(until, key)) = self.by_end.first() {
+        while let Some(&(until, key)) = self.by_expiry.first() {
             if until > now {
                 return;
             }
@@ -112,7 +112,7 @@ impl Grants {
 
     fn remove(&mut self, key: u64) {
         let Some(grant) = self.by_key.remove(&key) else { return };
-        self.by_end.remove(&(grant.until, key));
+        self.by_expiry.remove(&(grant.until, key));
         drop_from(&mut self.by_peer, grant.peer, key);
         drop_from(&mut self.by_region, grant.slice.region().id(), key);
     }
@@ -148,46 +148,46 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_reaches_its_range_and_not_one_byte_more() {
+    fn a_grant_covers_exactly_its_range() {
         let grants = one_grant(Rights::ALL);
         let now = Nanos(99);
-        assert_eq!(grants.reach(peer(1), at(0), 4096, Need::Read, now).unwrap().offset(), 4096);
-        assert!(grants.reach(peer(1), at(0), 4097, Need::Read, now).is_none());
-        assert!(grants.reach(peer(1), at(4096), 1, Need::Read, now).is_none());
-        assert!(grants.reach(peer(1), at(u64::MAX), 2, Need::Read, now).is_none());
-        assert!(grants.reach(peer(1), Target { key: 8, at: 0 }, 1, Need::Read, now).is_none());
+        assert_eq!(grants.authorize(peer(1), at(0), 4096, Access::Read, now).unwrap().offset(), 4096);
+        assert!(grants.authorize(peer(1), at(0), 4097, Access::Read, now).is_none());
+        assert!(grants.authorize(peer(1), at(4096), 1, Access::Read, now).is_none());
+        assert!(grants.authorize(peer(1), at(u64::MAX), 2, Access::Read, now).is_none());
+        assert!(grants.authorize(peer(1), Target { key: 8, at: 0 }, 1, Access::Read, now).is_none());
     }
 
     #[test]
-    fn a_grant_is_for_one_peer_for_its_rights_and_for_its_time() {
+    fn a_grant_checks_peer_rights_and_expiry() {
         let grants = one_grant(Rights::READ);
-        assert!(grants.reach(peer(1), at(0), 8, Need::Read, Nanos(0)).is_some());
-        assert!(grants.reach(peer(2), at(0), 8, Need::Read, Nanos(0)).is_none());
-        assert!(grants.reach(peer(1), at(0), 8, Need::Write, Nanos(0)).is_none());
-        assert!(grants.reach(peer(1), at(0), 8, Need::Atomic, Nanos(0)).is_none());
-        assert!(grants.reach(peer(1), at(0), 8, Need::Read, Nanos(100)).is_none());
+        assert!(grants.authorize(peer(1), at(0), 8, Access::Read, Nanos(0)).is_some());
+        assert!(grants.authorize(peer(2), at(0), 8, Access::Read, Nanos(0)).is_none());
+        assert!(grants.authorize(peer(1), at(0), 8, Access::Write, Nanos(0)).is_none());
+        assert!(grants.authorize(peer(1), at(0), 8, Access::Atomic, Nanos(0)).is_none());
+        assert!(grants.authorize(peer(1), at(0), 8, Access::Read, Nanos(100)).is_none());
     }
 
     #[test]
-    fn nothing_is_left_of_a_grant_however_it_ends() {
+    fn every_removal_path_clears_all_indexes() {
         let region = Region::new("test", 4096).unwrap();
-        let ends: [fn(&mut Grants, RegionId); 4] = [
+        let removals: [fn(&mut Grants, RegionId); 4] = [
             |grants, _| grants.revoke(NodeId::new(1).unwrap(), 7),
-            |grants, _| grants.forget_peer(NodeId::new(1).unwrap()),
-            |grants, region| grants.forget_region(region),
+            |grants, _| grants.revoke_peer(NodeId::new(1).unwrap()),
+            |grants, region| grants.revoke_region(region),
             |grants, _| grants.expire(Nanos(100)),
         ];
-        for end in ends {
+        for remove in removals {
             let mut grants = Grants::default();
             assert!(grants.insert(7, peer(1), region.whole(), Rights::ALL, Nanos(100)));
-            assert!(!grants.insert(7, peer(2), region.whole(), Rights::ALL, Nanos(100)), "the key is taken");
+            assert!(!grants.insert(7, peer(2), region.whole(), Rights::ALL, Nanos(100)), "duplicate key");
             grants.revoke(peer(2), 7);
             grants.expire(Nanos(99));
-            assert!(grants.reach(peer(1), at(0), 8, Need::Read, Nanos(0)).is_some());
-            end(&mut grants, region.id());
-            assert!(grants.reach(peer(1), at(0), 8, Need::Read, Nanos(0)).is_none());
-            let Grants { by_key, by_peer, by_region, by_end } = grants;
-            assert!(by_key.is_empty() && by_peer.is_empty() && by_region.is_empty() && by_end.is_empty());
+            assert!(grants.authorize(peer(1), at(0), 8, Access::Read, Nanos(0)).is_some());
+            remove(&mut grants, region.id());
+            assert!(grants.authorize(peer(1), at(0), 8, Access::Read, Nanos(0)).is_none());
+            let Grants { by_key, by_peer, by_region, by_expiry } = grants;
+            assert!(by_key.is_empty() && by_peer.is_empty() && by_region.is_empty() && by_expiry.is_empty());
         }
     }
 }

@@ -1,18 +1,18 @@
-//! The decoder of one connection's byte stream: a buffer of fixed size that bytes are put into at one end and whole
-//! frames come out of at the other. Pure, so that it can be fuzzed; it never grows, whatever a peer sends.
+//! A connection's receive buffer and incremental frame decoder. The buffer has a fixed size, and the decoder
+//! does no I/O so that it can be fuzzed.
 
 use super::frame::{FrameError, Header, LEAD_BYTES};
 use crate::limits::{MESSAGE_BYTES_MAX, PAGE_BYTES, RECEIVE_BUFFER_BYTES};
 
-/// Everything that must be in the buffer at once: a header and a message or the head of a `Place`.
+/// The largest unit that must be buffered contiguously: a header plus a message or the head of a `Place`.
 const WHOLE_BYTES_MAX: usize = super::frame::HEADER_BYTES_MAX + MESSAGE_BYTES_MAX;
 const _: () = assert!(RECEIVE_BUFFER_BYTES >= 2 * WHOLE_BYTES_MAX);
 
-/// What `next_frame` finds.
+/// An item produced by the decoder.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
     Message(&'a [u8]),
-    /// Its `header` says how many payload bytes come next, `head` is the message that a `Place` carries.
+    /// The start of a frame whose payload follows as `Payload` items. `head` is the message of a `Place`.
     Begin {
         header: Header,
         head: &'a [u8],
@@ -20,17 +20,17 @@ pub enum Frame<'a> {
     },
     /// A frame without payload.
     Control(Header),
-    /// The payload's next bytes.
+    /// The next chunk of the current payload.
     Payload(&'a [u8]),
 }
 
 pub struct Inbox {
     buffer: Box<[u8]>,
-    /// Where the first frame of several begins.
+    /// The offset at which data starts when the buffer is reset or compacted.
     first: usize,
     start: usize,
     end: usize,
-    /// Payload bytes of the frame that has begun which have not been taken yet.
+    /// Unconsumed payload bytes of the current frame.
     payload_left: usize,
 }
 
@@ -45,16 +45,17 @@ impl std::fmt::Debug for Inbox {
 
 impl Default for Inbox {
     fn default() -> Self {
-        // Zeroed memory from the kernel: what is never received into is never paid for.
+        // Zeroed allocations are faulted in lazily, so unused parts of the buffer cost no memory.
         let buffer: Box<[u8]> = vec![0; RECEIVE_BUFFER_BYTES + PAGE_BYTES].into();
-        // A page that a frame brings comes to lie as a page: the kernel takes it in one piece, and faster.
+        // Choose the start so that page data lands page-aligned, which lets the kernel copy it faster.
         let first = (buffer.as_ptr().addr() + LEAD_BYTES).wrapping_neg() % PAGE_BYTES;
         Self { buffer, first, start: first, end: first, payload_left: 0 }
     }
 }
 
 impl Inbox {
-    /// Where to receive to. Never empty as long as `next_frame` was called until it had nothing left.
+    /// Returns the free space to receive into. Never empty if `next_frame` was called until it returned
+    /// `None`.
     pub fn spare(&mut self) -> &mut [u8] {
         if self.start == self.end {
             self.start = self.first;
@@ -67,12 +68,12 @@ impl Inbox {
         self.buffer.get_mut(self.end..).unwrap_or_default()
     }
 
-    /// Says that `bytes` of `spare` have been filled.
+    /// Commits `bytes` bytes written to `spare`.
     pub fn filled(&mut self, bytes: usize) {
         self.end = (self.end + bytes).min(self.buffer.len());
     }
 
-    /// Copies in as much of `bytes` as fits; says how much.
+    /// Copies in as much of `bytes` as fits and returns the number of bytes copied.
     pub fn put(&mut self, bytes: &[u8]) -> usize {
         let spare = self.spare();
         let fits = spare.len().min(bytes.len());
@@ -83,22 +84,22 @@ impl Inbox {
         fits
     }
 
-    /// How much of the begun frame's payload has neither been taken from here nor received past the buffer.
+    /// Returns the number of payload bytes that remain in the current frame.
     pub fn payload_left(&self) -> usize {
         self.payload_left
     }
 
-    /// Nothing is buffered: the next byte of the stream is still in the kernel.
+    /// Returns true if no data is buffered.
     pub fn is_empty(&self) -> bool {
         self.start == self.end
     }
 
-    /// Says that `bytes` of payload were received elsewhere, past this buffer (which must be empty).
+    /// Accounts for payload that was received directly into its destination. The buffer must be empty.
     pub fn payload_received(&mut self, bytes: usize) {
         self.payload_left = self.payload_left.saturating_sub(bytes);
     }
 
-    /// The next frame, or the next piece of payload; `None` while more bytes are needed.
+    /// Decodes the next frame or payload chunk. Returns `None` if more data is needed.
     pub fn next_frame(&mut self) -> Result<Option<Frame<'_>>, FrameError> {
         if self.payload_left > 0 {
             return Ok(self.next_payload());
@@ -139,9 +140,8 @@ mod tests {
     use super::*;
     use crate::verbs::tcp::frame::Target;
 
-    /// What arrives is the same however the bytes were cut on their way.
     #[test]
-    fn frames_come_out_whole_whatever_pieces_they_arrive_in() {
+    fn decoding_is_independent_of_fragmentation() {
         let target = Target { key: 1, at: 2 };
         let mut stream = Vec::new();
         stream.extend_from_slice(Header::Message { bytes: 5 }.encode().bytes());
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_a_frame_brings_lies_as_a_page() {
+    fn page_data_is_page_aligned_in_the_buffer() {
         let mut inbox = Inbox::default();
         for head_bytes in [LEAD_BYTES - 64, LEAD_BYTES - 8] {
             let header = Header::Message { bytes: (head_bytes + PAGE_BYTES) as u32 };
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_always_room_for_the_rest_of_the_longest_frame() {
+    fn a_maximum_size_frame_always_fits() {
         let mut inbox = Inbox::default();
         let bytes = vec![7; MESSAGE_BYTES_MAX];
         let mut stream = Vec::new();
@@ -200,7 +200,7 @@ mod tests {
         let mut rest = stream.as_slice();
         while !rest.is_empty() {
             let put = inbox.put(rest.get(..rest.len().min(50_001)).unwrap());
-            assert!(put > 0, "the buffer is full and no frame comes out");
+            assert!(put > 0, "buffer is full but yields no frame");
             rest = &rest[put..];
             while let Some(frame) = inbox.next_frame().unwrap() {
                 assert_eq!(frame, Frame::Message(&bytes));

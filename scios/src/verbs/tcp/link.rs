@@ -1,5 +1,6 @@
-//! One connection as its senders see it. Whoever sends does so on its own thread: one system call under the
-//! connection's lock. Only what the kernel doesn't take is copied, into a bounded queue that the receiver flushes.
+//! The send side of a connection. Callers send on their own thread, with one system call under the
+//! connection's lock. Data that does not fit in the socket buffer is copied to a bounded queue, which the
+//! receive thread flushes.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -21,23 +22,23 @@ use crate::limits::{
 use crate::memory::{RegionSlice, in_one_piece, send_gather};
 use crate::verbs::{OpId, SendError};
 
-/// What may wait when this node answers its peer's requests: a peer that keeps to its own limits never gets there.
-const ANSWERS_BYTES_MAX: usize =
+/// Send queue limit for responses. A peer that respects the in-flight limits never reaches it.
+const RESPONSE_BYTES_MAX: usize =
     SEND_QUEUE_BYTES_MAX + PLACED_BYTES_MAX + READ_BYTES_IN_FLIGHT_MAX + HEADERS_IN_FLIGHT_BYTES_MAX;
 
-/// Buffers that one long frame has grown beyond this are not kept.
+/// Encryption buffers are shrunk to this size after a large frame.
 const SCRATCH_KEPT_BYTES: usize = 128 << 10;
 
-/// More than this is not held back for another frame.
-const HELD_BACK_BYTES_MAX: usize = 1024;
+/// Maximum size of the frames deferred for piggybacking.
+const DEFERRED_BYTES_MAX: usize = 1024;
 
-/// So much is taken along by any frame. A hurried one leaves less behind: whoever waits for it would wait for that as well.
-const TAKEN_ALONG_BYTES: usize = HELD_BACK_BYTES_MAX / 2;
+/// An urgent frame carries deferred frames only once they reach this size, because they add to its latency.
+const URGENT_PIGGYBACK_BYTES_MIN: usize = DEFERRED_BYTES_MAX / 2;
 
-/// Frames without slices up to this length are copied together before they are sent.
+/// Frames up to this size that have no memory slices are copied into one buffer instead of being gathered.
 const SHORT_FRAME_BYTES: usize = 256;
 
-/// The parts of one frame.
+/// The contents of a frame, excluding its header.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parts<'a> {
     pub(super) head: &'a [u8],
@@ -52,7 +53,8 @@ impl Parts<'_> {
     }
 }
 
-/// Frames that leave together: `heads` and `body` are one, or more; `tail` are whole ones.
+/// The gather list of one send. `heads` and `body` form one or more frames; `tail` holds further complete
+/// frames.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frames<'a> {
     pub(super) heads: [&'a [u8]; 2],
@@ -67,13 +69,14 @@ impl Frames<'_> {
     }
 }
 
-/// Where a frame goes that takes along those that were held back.
+/// The position of a new frame relative to the deferred frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    /// Behind them: they were first.
-    Kept,
-    /// Before them, if there are many; a few go on waiting.
-    Ahead,
+    /// Send the deferred frames first.
+    Fifo,
+    /// Send the new frame first. The deferred frames follow only if they have reached
+    /// `URGENT_PIGGYBACK_BYTES_MIN`.
+    Urgent,
 }
 
 pub(super) fn body_bytes(body: &[RegionSlice]) -> usize {
@@ -88,37 +91,37 @@ pub(super) struct Link {
     shared: Arc<Shared>,
     outbox: Mutex<Outbox>,
     ops: Mutex<Ops>,
-    /// Something was sent, or received, since the last look; for liveness.
+    /// Whether data was sent or received since the last liveness check.
     sent: AtomicBool,
-    heard: AtomicBool,
-    /// Something was sent since its receiver looked.
-    spoken: AtomicBool,
-    /// Frames wait for another to take them along.
-    holds_back: AtomicBool,
-    /// It is being closed here: what still arrives is thrown away.
-    ending: AtomicBool,
-    /// Held by the thread that calls the handler about this peer, where more than one could.
+    received: AtomicBool,
+    /// Whether data was sent since the last receive. Used to disable receive coalescing.
+    sent_since_receive: AtomicBool,
+    /// Whether there are deferred frames. Can be read without locking `outbox`.
+    has_deferred: AtomicBool,
+    /// The connection is being closed locally, so incoming data is discarded.
+    closing: AtomicBool,
+    /// Serializes handler calls for this peer between its reader thread and the receive thread.
     delivery: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct Outbox {
     queue: SendQueue,
-    /// Frames that leave with the next one, or when they are let go.
-    held_back: Vec<u8>,
+    /// Encoded frames waiting to be piggybacked on the next frame or flushed.
+    deferred: Vec<u8>,
     sealer: Option<Sealer>,
-    /// Scratch of encrypted connections: a frame in one piece, and its records.
+    /// Scratch buffers for the plaintext and ciphertext of an encrypted send.
     plain: Vec<u8>,
     sealed: Vec<u8>,
-    /// Its receiver does without the poller, which hears of this socket only while bytes wait to be sent.
-    unpolled: bool,
-    /// Nothing new goes out.
+    /// Receives bypass epoll. The socket is then registered only while the send queue is non-empty.
+    epoll_bypassed: bool,
+    /// New sends are rejected.
     closed: bool,
-    /// The other side is told that nothing more comes, once the queue is empty.
-    finish: bool,
+    /// Call `shutdown(SHUT_WR)` once the queue is empty.
+    shutdown_pending: bool,
     broken: Option<Errno>,
-    /// Somebody was told `Full` and waits for `Writable`.
-    starved: bool,
+    /// A sender got `Full` and is waiting for `Writable`.
+    wants_writable: bool,
 }
 
 impl Link {
@@ -138,50 +141,50 @@ impl Link {
             outbox,
             ops: Mutex::default(),
             sent: AtomicBool::new(true),
-            heard: AtomicBool::new(true),
-            spoken: AtomicBool::new(false),
-            holds_back: AtomicBool::new(false),
-            ending: AtomicBool::new(false),
+            received: AtomicBool::new(true),
+            sent_since_receive: AtomicBool::new(false),
+            has_deferred: AtomicBool::new(false),
+            closing: AtomicBool::new(false),
             delivery: Mutex::default(),
         }
     }
 
-    /// Sends a frame of which no answer is awaited.
+    /// Sends a frame that has no response.
     pub(super) fn send(&self, header: &Header, parts: Parts<'_>, order: Order) -> Result<(), SendError> {
         let mut outbox = self.admit(parts.bytes())?;
-        self.transmit_in(&mut outbox, header, parts, order);
+        self.transmit_ordered(&mut outbox, header, parts, order);
         Ok(())
     }
 
-    /// Keeps a frame back for the next one to take along. If there is none, the sweep lets it go.
-    pub(super) fn hold_back(&self, header: &Header, head: &[u8]) -> Result<(), SendError> {
+    /// Defers a frame until the next send or the next tick, whichever comes first.
+    pub(super) fn defer(&self, header: &Header, head: &[u8]) -> Result<(), SendError> {
         let mut outbox = self.admit(head.len())?;
-        if outbox.held_back.len() + head.len() > HELD_BACK_BYTES_MAX {
+        if outbox.deferred.len() + head.len() > DEFERRED_BYTES_MAX {
             self.transmit(&mut outbox, header, Parts { head, body: &[] });
         } else {
-            outbox.held_back.extend_from_slice(header.encode().bytes());
-            outbox.held_back.extend_from_slice(head);
-            self.holds_back.store(true, Ordering::Relaxed);
+            outbox.deferred.extend_from_slice(header.encode().bytes());
+            outbox.deferred.extend_from_slice(head);
+            self.has_deferred.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    pub(super) fn holds_back(&self) -> bool {
-        self.holds_back.load(Ordering::Relaxed)
+    pub(super) fn has_deferred(&self) -> bool {
+        self.has_deferred.load(Ordering::Relaxed)
     }
 
-    /// Sends what is held back, if no other frame has taken it along.
-    pub(super) fn let_go(&self) {
-        if !self.holds_back() {
+    /// Sends any deferred frames.
+    pub(super) fn flush_deferred(&self) {
+        if !self.has_deferred() {
             return;
         }
         let mut outbox = self.outbox.lock();
-        if !outbox.held_back.is_empty() && !outbox.closed {
-            self.transmit_bytes(&mut outbox, [&[], &[]], &[], Order::Kept);
+        if !outbox.deferred.is_empty() && !outbox.closed {
+            self.transmit_bytes(&mut outbox, [&[], &[]], &[], Order::Fifo);
         }
     }
 
-    /// Begins an operation that the peer answers.
+    /// Sends a request and tracks it until the response arrives.
     pub(super) fn request(
         &self,
         op: OpId,
@@ -190,15 +193,15 @@ impl Link {
         header: impl FnOnce(u32) -> Header,
     ) -> Result<(), SendError> {
         let mut outbox = self.admit(parts.bytes())?;
-        // Noted before anything is sent: the answer may come before `transmit` returns. Under the outbox's lock, so
-        // that the order of operations is the order of frames.
+        // Register the operation first, because the response can arrive before `transmit` returns. Holding
+        // the outbox lock keeps the operations in wire order.
         let tag = self.ops.lock().begin(op, expect).ok_or(SendError::Full)?;
         self.transmit(&mut outbox, &header(tag), parts);
         Ok(())
     }
 
-    /// Sends a `Place`. It is done as soon as it is sent, and the receiving thread has to say so. True when that
-    /// thread must be told: it doesn't know of earlier ones.
+    /// Sends a `Place`, which completes as soon as it is sent. Its `Done` must come from the receive thread;
+    /// returns true if the caller needs to notify that thread because no earlier `Place` is pending.
     pub(super) fn place(&self, op: OpId, header: &Header, parts: Parts<'_>) -> Result<bool, SendError> {
         let mut outbox = self.admit(parts.bytes())?;
         let first = self.ops.lock().begin_place(op).ok_or(SendError::Full)?;
@@ -206,21 +209,21 @@ impl Link {
         Ok(first)
     }
 
-    /// Answers a request of the peer. False when the peer lets more answers wait than it may ask for.
-    pub(super) fn answer(&self, header: &Header, body: &[RegionSlice]) -> bool {
+    /// Sends a response. Returns false if the peer has exceeded its limit of unread responses.
+    pub(super) fn respond(&self, header: &Header, body: &[RegionSlice]) -> bool {
         let mut outbox = self.outbox.lock();
-        if outbox.queue.bytes() > ANSWERS_BYTES_MAX {
+        if outbox.queue.bytes() > RESPONSE_BYTES_MAX {
             return false;
         }
         self.transmit(&mut outbox, header, Parts { head: &[], body });
         true
     }
 
-    /// Makes this side heard, unless bytes are waiting to be sent anyway.
+    /// Sends a heartbeat, unless data is already queued.
     pub(super) fn ping(&self) {
         let mut outbox = self.outbox.lock();
         if outbox.queue.is_empty() {
-            // Nothing was sent for a while, so it is idle.
+            // The connection is idle, so free its cached chunks.
             outbox.queue.shrink();
             self.transmit(&mut outbox, &Header::Ping, Parts::NONE);
         }
@@ -232,17 +235,17 @@ impl Link {
             return Err(SendError::NotConnected(self.peer));
         }
         if !outbox.queue.is_empty() && outbox.queue.bytes() + bytes > SEND_QUEUE_BYTES_MAX {
-            outbox.starved = true;
+            outbox.wants_writable = true;
             return Err(SendError::Full);
         }
         Ok(outbox)
     }
 
     fn transmit(&self, outbox: &mut Outbox, frame: &Header, parts: Parts<'_>) {
-        self.transmit_in(outbox, frame, parts, Order::Kept);
+        self.transmit_ordered(outbox, frame, parts, Order::Fifo);
     }
 
-    fn transmit_in(&self, outbox: &mut Outbox, frame: &Header, parts: Parts<'_>, order: Order) {
+    fn transmit_ordered(&self, outbox: &mut Outbox, frame: &Header, parts: Parts<'_>, order: Order) {
         let mut header = frame.encode();
         let lead_bytes = header.bytes().len() + parts.head.len();
         if !parts.body.is_empty() && lead_bytes < LEAD_BYTES {
@@ -251,28 +254,28 @@ impl Link {
         self.transmit_bytes(outbox, [header.bytes(), parts.head], parts.body, order);
     }
 
-    /// Together with what was held back, as `order` says.
+    /// Sends the given data, piggybacking deferred frames according to `order`.
     fn transmit_bytes(&self, outbox: &mut Outbox, heads: [&[u8]; 2], body: &[RegionSlice], order: Order) {
-        let waits_on = order == Order::Ahead && outbox.held_back.len() < TAKEN_ALONG_BYTES;
-        if outbox.held_back.is_empty() || waits_on {
+        let keep_deferred = order == Order::Urgent && outbox.deferred.len() < URGENT_PIGGYBACK_BYTES_MIN;
+        if outbox.deferred.is_empty() || keep_deferred {
             self.transmit_frames(outbox, Frames { heads, body, tail: &[] });
         } else {
-            let mut held_back = std::mem::take(&mut outbox.held_back);
-            self.holds_back.store(false, Ordering::Relaxed);
+            let mut deferred = std::mem::take(&mut outbox.deferred);
+            self.has_deferred.store(false, Ordering::Relaxed);
             let [header, head] = heads;
             let frames = match order {
-                Order::Ahead => Frames { heads, body, tail: &held_back },
-                Order::Kept => {
-                    held_back.extend_from_slice(header);
-                    Frames { heads: [&held_back, head], body, tail: &[] }
+                Order::Urgent => Frames { heads, body, tail: &deferred },
+                Order::Fifo => {
+                    deferred.extend_from_slice(header);
+                    Frames { heads: [&deferred, head], body, tail: &[] }
                 }
             };
             self.transmit_frames(outbox, frames);
-            held_back.clear();
-            outbox.held_back = held_back;
+            deferred.clear();
+            outbox.deferred = deferred;
         }
-        note(&self.sent);
-        note(&self.spoken);
+        set_flag(&self.sent);
+        set_flag(&self.sent_since_receive);
     }
 
     fn transmit_frames(&self, outbox: &mut Outbox, frames: Frames<'_>) {
@@ -288,34 +291,35 @@ impl Link {
             outbox.queue.push_frames(frames, 0);
             return;
         }
-        match self.hand_over(outbox, frames) {
-            Some(taken) if taken < frames.bytes() => {
-                outbox.queue.push_frames(frames, taken);
-                self.watch(outbox, true);
+        match self.try_send(outbox, frames) {
+            Some(written) if written < frames.bytes() => {
+                outbox.queue.push_frames(frames, written);
+                self.watch_writable(outbox, true);
             }
             _ => {}
         }
     }
 
-    /// Gives bytes to the kernel; how many it took, `None` when the connection is broken.
-    fn hand_over(&self, outbox: &mut Outbox, frames: Frames<'_>) -> Option<usize> {
+    /// Writes to the socket without blocking. Returns the bytes written, or `None` if the connection has
+    /// failed.
+    fn try_send(&self, outbox: &mut Outbox, frames: Frames<'_>) -> Option<usize> {
         if outbox.broken.is_some() {
             return None;
         }
         loop {
             match self.send_once(frames) {
-                Ok(taken) => return Some(taken),
+                Ok(written) => return Some(written),
                 Err(Errno::AGAIN) => return Some(0),
                 Err(Errno::INTR) => {}
                 Err(error) => {
-                    self.break_off(outbox, error);
+                    self.fail(outbox, error);
                     return None;
                 }
             }
         }
     }
 
-    /// One system call.
+    /// Performs a single `send` or `sendmsg`.
     fn send_once(&self, frames: Frames<'_>) -> Result<usize, Errno> {
         let Frames { heads: [first, second], body, tail } = frames;
         let mut short = [0u8; SHORT_FRAME_BYTES];
@@ -339,7 +343,7 @@ impl Link {
             let start = plain.len();
             plain.resize(start + slice.bytes(), 0);
             if let Some(into) = plain.get_mut(start..) {
-                // As long as the slice.
+                // Cannot fail: the lengths are equal.
                 let _ = slice.read_to(into);
             }
         }
@@ -347,7 +351,7 @@ impl Link {
         let Some(sealer) = sealer else { return };
         if let Err(error) = sealer.seal(plain, sealed) {
             tracing::error!(peer = %self.peer, %error, "cannot encrypt; closing the connection");
-            self.break_off(outbox, Errno::IO);
+            self.fail(outbox, Errno::IO);
             return;
         }
         let sealed = std::mem::take(&mut outbox.sealed);
@@ -357,18 +361,19 @@ impl Link {
         outbox.sealed.shrink_to(SCRATCH_KEPT_BYTES);
     }
 
-    /// The receiver will find the end of the stream and take the connection down.
-    fn break_off(&self, outbox: &mut Outbox, why: Errno) {
-        outbox.broken = Some(why);
+    /// Records a send error and shuts the socket down. The receive side then sees EOF and tears the
+    /// connection down.
+    fn fail(&self, outbox: &mut Outbox, error: Errno) {
+        outbox.broken = Some(error);
         outbox.queue.clear();
-        // Fails only when the connection is gone already.
+        // Fails only if the socket is already disconnected.
         let _ = rustix::net::shutdown(&*self.socket, Shutdown::Both);
     }
 
-    /// Has the receiver flush the queue as soon as the kernel takes more, or no longer.
-    fn watch(&self, outbox: &Outbox, writable: bool) {
+    /// Enables or disables EPOLLOUT, on which the receive thread flushes the queue.
+    fn watch_writable(&self, outbox: &Outbox, writable: bool) {
         let poller = &self.shared.poller;
-        let outcome = match (outbox.unpolled, writable) {
+        let outcome = match (outbox.epoll_bypassed, writable) {
             (false, writable) => poller.watch_writable(&*self.socket, self.token, writable),
             (true, true) => poller.add_writable_only(&*self.socket, self.token),
             (true, false) => poller.remove(&*self.socket),
@@ -378,47 +383,49 @@ impl Link {
         }
     }
 
-    /// Receiver: hands receiving over to a lane, or takes it back.
-    pub(super) fn set_lane(&self, lane: bool) -> Result<(), Errno> {
-        rustix::io::ioctl_fionbio(&*self.socket, !lane)?;
-        self.set_unpolled(lane)
+    /// Switches between blocking reads on a reader thread and non-blocking reads through epoll. Called by the
+    /// receive thread.
+    pub(super) fn set_blocking(&self, reader: bool) -> Result<(), Errno> {
+        rustix::io::ioctl_fionbio(&*self.socket, !reader)?;
+        self.set_epoll_bypassed(reader)
     }
 
-    /// Receiver: whether what arrives is found without the poller.
-    pub(super) fn set_unpolled(&self, unpolled: bool) -> Result<(), Errno> {
+    /// Removes the socket's EPOLLIN registration or restores it. Called by the receive thread.
+    pub(super) fn set_epoll_bypassed(&self, epoll_bypassed: bool) -> Result<(), Errno> {
         let mut outbox = self.outbox.lock();
-        if outbox.unpolled == unpolled {
+        if outbox.epoll_bypassed == epoll_bypassed {
             return Ok(());
         }
         let waiting = !outbox.queue.is_empty();
         let poller = &self.shared.poller;
-        if unpolled || waiting {
+        if epoll_bypassed || waiting {
             poller.remove(&*self.socket)?;
         }
-        match (unpolled, waiting) {
+        match (epoll_bypassed, waiting) {
             (true, true) => poller.add_writable_only(&*self.socket, self.token)?,
             (true, false) => {}
             (false, waiting) => poller.add(&*self.socket, self.token, waiting)?,
         }
-        outbox.unpolled = unpolled;
+        outbox.epoll_bypassed = epoll_bypassed;
         Ok(())
     }
 
-    /// Receiver: the kernel takes bytes again. True when senders that were told `Full` may go on; there may be more to
-    /// flush then, and the poller will say so.
+    /// Flushes the queue; called by the receive thread on EPOLLOUT. Returns true as soon as `Writable` is
+    /// due. Any data left at that point triggers another EPOLLOUT.
     pub(super) fn flush(&self) -> bool {
         let mut outbox = self.outbox.lock();
         while let Some(chunk) = outbox.queue.take_front() {
-            // Sent without the lock: the chunk still counts as waiting, so senders queue behind it meanwhile.
+            // Send without the lock. The chunk still counts as queued, so concurrent senders append behind
+            // it.
             drop(outbox);
             let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
             let sent = rustix::net::send(&*self.socket, chunk.rest(), flags);
             outbox = self.outbox.lock();
             match sent {
-                Ok(taken) => {
-                    let all = taken == chunk.rest().len();
-                    outbox.queue.put_back(chunk, taken);
-                    if relieved(&mut outbox) {
+                Ok(written) => {
+                    let all = written == chunk.rest().len();
+                    outbox.queue.put_back(chunk, written);
+                    if take_writable(&mut outbox) {
                         return true;
                     }
                     if !all {
@@ -428,29 +435,29 @@ impl Link {
                 Err(Errno::INTR) => outbox.queue.put_back(chunk, 0),
                 Err(Errno::AGAIN) => {
                     outbox.queue.put_back(chunk, 0);
-                    return relieved(&mut outbox);
+                    return take_writable(&mut outbox);
                 }
                 Err(error) => {
-                    self.break_off(&mut outbox, error);
+                    self.fail(&mut outbox, error);
                 }
             }
         }
-        self.watch(&outbox, false);
-        if outbox.finish {
+        self.watch_writable(&outbox, false);
+        if outbox.shutdown_pending {
             let _ = rustix::net::shutdown(&*self.socket, Shutdown::Write);
         }
-        relieved(&mut outbox)
+        take_writable(&mut outbox)
     }
 
-    /// Receiver: ends sending, with a goodbye unless the connection is broken. Operations under way stay to be
-    /// abandoned.
+    /// Closes the send side, after sending `bye` if given. The caller, the receive thread, must then fail the
+    /// outstanding operations.
     pub(super) fn close(&self, bye: Option<Bye>) {
         let mut outbox = self.outbox.lock();
         if let Some(bye) = bye
             && !outbox.closed
         {
             self.transmit(&mut outbox, &Header::Bye(bye), Parts::NONE);
-            outbox.finish = true;
+            outbox.shutdown_pending = true;
             if outbox.queue.is_empty() {
                 let _ = rustix::net::shutdown(&*self.socket, Shutdown::Write);
             }
@@ -462,47 +469,48 @@ impl Link {
         self.ops.lock()
     }
 
-    /// Whether anything was sent since this was asked last.
+    /// Returns true if data was sent since the previous call.
     pub(super) fn take_sent(&self) -> bool {
-        take(&self.sent)
+        take_flag(&self.sent)
     }
 
-    /// Whether anything was sent since `take_spoken`: then an answer may be on its way.
-    pub(super) fn has_spoken(&self) -> bool {
-        self.spoken.load(Ordering::Relaxed)
+    /// Returns true if data was sent since the last `take_expects_reply`, in which case a reply may be in
+    /// flight.
+    pub(super) fn expects_reply(&self) -> bool {
+        self.sent_since_receive.load(Ordering::Relaxed)
     }
 
-    /// Who receives: whether anything was sent since this was asked last.
-    pub(super) fn take_spoken(&self) -> bool {
-        take(&self.spoken)
+    /// Returns and clears `expects_reply`. Called after each receive.
+    pub(super) fn take_expects_reply(&self) -> bool {
+        take_flag(&self.sent_since_receive)
     }
 
-    pub(super) fn note_heard(&self) {
-        note(&self.heard);
+    pub(super) fn mark_received(&self) {
+        set_flag(&self.received);
     }
 
-    /// Whether anything was received since this was asked last.
-    pub(super) fn take_heard(&self) -> bool {
-        take(&self.heard)
+    /// Returns true if data was received since the previous call.
+    pub(super) fn take_received(&self) -> bool {
+        take_flag(&self.received)
     }
 
-    /// Receiver: whatever a lane still receives is to be thrown away.
-    pub(super) fn set_ending(&self) {
-        self.ending.store(true, Ordering::Release);
+    /// Makes the reader thread discard all further input.
+    pub(super) fn set_closing(&self) {
+        self.closing.store(true, Ordering::Release);
     }
 
-    pub(super) fn is_ending(&self) -> bool {
-        self.ending.load(Ordering::Acquire)
+    pub(super) fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Acquire)
     }
 
-    /// Receiver: wakes a lane that waits for bytes. Nothing of the peer is read any more.
+    /// Shuts the socket down in both directions, which wakes a reader thread blocked in `recv`.
     pub(super) fn abort(&self) {
-        self.set_ending();
-        // Fails only when the connection is gone, and then nobody waits.
+        self.set_closing();
+        // Fails only if the socket is already disconnected, in which case no reader is blocked.
         let _ = rustix::net::shutdown(&*self.socket, Shutdown::Both);
     }
 
-    /// To be held while the handler is called about this peer.
+    /// Takes the lock that serializes handler calls for this peer.
     pub(super) fn delivery(&self) -> MutexGuard<'_, ()> {
         self.delivery.lock()
     }
@@ -512,21 +520,21 @@ impl Link {
     }
 }
 
-/// Sets a flag that is mostly set already, without taking its cache line away from others each time.
-fn note(flag: &AtomicBool) {
+/// Sets a flag, skipping the store if it is already set to avoid cache-line bouncing.
+fn set_flag(flag: &AtomicBool) {
     if !flag.load(Ordering::Relaxed) {
         flag.store(true, Ordering::Relaxed);
     }
 }
 
-fn take(flag: &AtomicBool) -> bool {
+fn take_flag(flag: &AtomicBool) -> bool {
     flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
 }
 
-fn relieved(outbox: &mut Outbox) -> bool {
-    let relieved = outbox.starved && outbox.queue.bytes() <= SEND_QUEUE_BYTES_MAX / 2;
-    if relieved {
-        outbox.starved = false;
+fn take_writable(outbox: &mut Outbox) -> bool {
+    let writable = outbox.wants_writable && outbox.queue.bytes() <= SEND_QUEUE_BYTES_MAX / 2;
+    if writable {
+        outbox.wants_writable = false;
     }
-    relieved
+    writable
 }

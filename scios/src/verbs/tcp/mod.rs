@@ -1,17 +1,18 @@
-//! The fabric over TCP: the embedded default, needs no set-up.
+//! The TCP backend, which is the default and needs no setup. It emulates one-sided operations in software.
 //!
-//! - [`frame`], [`inbox`]: the bytes and their decoder, pure. `WIRE.md` draws them.
-//! - `link`: sending, on the callers' own threads; `queue`, `ops`: what waits there.
-//! - `receiver`: the thread that accepts, receives and calls the handler; `stream`: one connection of it.
-//! - `grants`: who may reach what.
+//! - [`frame`], [`inbox`]: the wire format (`WIRE.md`) and its decoder.
+//! - `link`: the send path, which runs on the caller's thread. `queue` holds unsent data, and `ops` tracks
+//!   outstanding operations.
+//! - `receiver`: the receive thread and connection management. `stream` is the per-connection receive path.
+//! - `grants`: access control for one-sided operations.
 
 mod address;
-mod fill;
 pub mod frame;
 mod grants;
 pub mod inbox;
 mod link;
 mod ops;
+mod payload;
 mod poll;
 mod queue;
 mod receiver;
@@ -40,26 +41,26 @@ use crate::limits::{GATHER_SLICES_MAX, GRANTS_MAX, MESSAGE_BYTES_MAX, PLACED_BYT
 use crate::memory::{Region, RegionId, RegionSlice};
 use crate::{Nanos, NodeId};
 
-/// See the module.
+/// A [`Fabric`] over TCP.
 #[derive(Debug)]
 pub struct TcpFabric {
     shared: Arc<Shared>,
-    /// Until `start`.
+    /// Moved to the receive thread by `start`.
     listener: Mutex<Option<TcpListener>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl TcpFabric {
-    /// Binds at once; nothing is accepted before `start`.
+    /// Binds the listener. Connections are not accepted until `start`.
     pub fn new(config: FabricConfig) -> Result<Arc<Self>, FabricError> {
         let (listener, address) = address::listen(&config.listen, config.secret.is_some())?;
         if config.secret.is_none() {
             tracing::warn!(
                 address,
-                "no secret is set: traffic is not encrypted, and only processes of this machine can connect"
+                "no secret is set: traffic is not encrypted, and only local processes can connect"
             );
         }
-        let poller = poll::Poller::new().map_err(system("creating an epoll"))?;
+        let poller = poll::Poller::new().map_err(system_error("creating an epoll instance"))?;
         let local = Local::new(config.id, address, config.version, config.secret.as_ref());
         let shared = Shared {
             local: Arc::new(local),
@@ -69,7 +70,7 @@ impl TcpFabric {
             peers: Default::default(),
             grants: Default::default(),
             commands: Default::default(),
-            aside: Default::default(),
+            hook: Default::default(),
             stopping: Default::default(),
         };
         let listener = Mutex::new(Some(listener));
@@ -84,7 +85,7 @@ impl TcpFabric {
         self.shared.link(peer).ok_or(SendError::NotConnected(peer))
     }
 
-    fn send_in(
+    fn send_ordered(
         &self,
         order: Order,
         peer: NodeId,
@@ -93,13 +94,13 @@ impl TcpFabric {
     ) -> Result<(), SendError> {
         let links = self.shared.peers.load();
         let link = links.get(&peer).ok_or(SendError::NotConnected(peer))?;
-        let bytes = head.len().saturating_add(gathered(body)?);
-        let header = Header::Message { bytes: within(bytes, MESSAGE_BYTES_MAX)? };
+        let bytes = head.len().saturating_add(gather_len(body)?);
+        let header = Header::Message { bytes: checked_len(bytes, MESSAGE_BYTES_MAX)? };
         link.send(&header, Parts { head, body }, order)
     }
 }
 
-fn system(operation: &'static str) -> impl Fn(rustix::io::Errno) -> FabricError {
+fn system_error(operation: &'static str) -> impl Fn(rustix::io::Errno) -> FabricError {
     move |error| FabricError::System { operation, source: error.into() }
 }
 
@@ -120,11 +121,11 @@ impl Fabric for TcpFabric {
         let mut thread = self.thread.lock();
         let listener = self.listener.lock().take().ok_or(FabricError::Stopped)?;
         let receiver = Receiver::new(Arc::clone(&self.shared), handler, listener)
-            .map_err(system("watching the listener"))?;
+            .map_err(system_error("watching the listener"))?;
         let builder = std::thread::Builder::new().name(format!("scifs-tcp-{:04x}", self.id().get() as u16));
         let spawned = builder
             .spawn(move || receiver.run())
-            .map_err(|source| FabricError::System { operation: "starting the receiving thread", source })?;
+            .map_err(|source| FabricError::System { operation: "starting the receive thread", source })?;
         *thread = Some(spawned);
         Ok(())
     }
@@ -142,13 +143,13 @@ impl Fabric for TcpFabric {
         self.shared.command(Command::Disconnect(peer));
     }
 
-    /// Any memory is as good as any other here.
+    /// Does nothing: TCP needs no memory registration.
     fn register(&self, _region: &Arc<Region>) -> Result<(), FabricError> {
         Ok(())
     }
 
     fn forget(&self, region: RegionId) {
-        self.shared.grants.lock().forget_region(region);
+        self.shared.grants.lock().revoke_region(region);
     }
 
     fn grant(
@@ -161,7 +162,8 @@ impl Fabric for TcpFabric {
         loop {
             let key = random_key()?;
             let mut grants = self.shared.grants.lock();
-            // Looked up under the lock that a peer's end takes, so no grant outlives its peer.
+            // Check under the grants lock, which teardown also takes, so that no grant outlives its
+            // connection.
             if !self.shared.peers.load().contains_key(&peer) {
                 return Err(FabricError::NotConnected(peer));
             }
@@ -179,85 +181,85 @@ impl Fabric for TcpFabric {
     }
 
     fn send(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
-        self.send_in(Order::Kept, peer, head, body)
+        self.send_ordered(Order::Fifo, peer, head, body)
     }
 
     fn send_first(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
-        self.send_in(Order::Ahead, peer, head, body)
+        self.send_ordered(Order::Urgent, peer, head, body)
     }
 
     fn send_along(&self, peer: NodeId, head: &[u8]) -> Result<(), SendError> {
-        let header = Header::Message { bytes: within(head.len(), MESSAGE_BYTES_MAX)? };
-        self.link(peer)?.hold_back(&header, head)
+        let header = Header::Message { bytes: checked_len(head.len(), MESSAGE_BYTES_MAX)? };
+        self.link(peer)?.defer(&header, head)
     }
 
     fn hurry(&self) {
-        self.shared.let_go();
+        self.shared.flush_deferred();
     }
 
     fn post(&self, peer: NodeId, op: OpId, operation: Operation<'_>) -> Result<(), SendError> {
         let link = self.link(peer)?;
         match operation {
             Operation::Read { from, into } => {
-                let bytes = placed(into.bytes(), &from)?;
+                let bytes = transfer_len(into.bytes(), &from)?;
                 let target = target(&from);
                 let header = |tag| Header::Read { tag, target, bytes };
                 link.request(op, Expect::Data(into), Parts::NONE, header)
             }
             Operation::Write { from, into } => {
-                let bytes = placed(gathered(from)?, &into)?;
+                let bytes = transfer_len(gather_len(from)?, &into)?;
                 let target = target(&into);
                 let header = |tag| Header::Write { tag, target, bytes };
                 link.request(op, Expect::Done, Parts { head: &[], body: from }, header)
             }
             Operation::WriteImm { from, into, imm } => {
-                let bytes = placed(gathered(from)?, &into)?;
+                let bytes = transfer_len(gather_len(from)?, &into)?;
                 let target = target(&into);
                 let header = |tag| Header::WriteImm { tag, target, bytes, imm };
                 link.request(op, Expect::Done, Parts { head: &[], body: from }, header)
             }
             Operation::Place { head, from, into } => {
-                let bytes = placed(gathered(from)?, &into)?;
-                let head_bytes = within(head.len(), MESSAGE_BYTES_MAX)?;
+                let bytes = transfer_len(gather_len(from)?, &into)?;
+                let head_bytes = checked_len(head.len(), MESSAGE_BYTES_MAX)?;
                 let header = Header::Place { head_bytes, target: target(&into), bytes };
                 let first = link.place(op, &header, Parts { head, body: from })?;
-                // A lane that is at it looks by itself.
-                if first && !receiver::note_place(link.token) {
+                // The connection's own reader thread reports completions without being notified.
+                if first && !receiver::record_place(link.token) {
                     self.shared.command(Command::Placed(link));
                 }
                 Ok(())
             }
             Operation::CompareAndSwap { at, expected, new } => {
-                let target = word(&at)?;
+                let target = atomic_target(&at)?;
                 let header = |tag| Header::CompareAndSwap { tag, target, expected, new };
                 link.request(op, Expect::Done, Parts::NONE, header)
             }
             Operation::FetchAdd { at, add } => {
-                let target = word(&at)?;
+                let target = atomic_target(&at)?;
                 let header = |tag| Header::FetchAdd { tag, target, add };
                 link.request(op, Expect::Done, Parts::NONE, header)
             }
         }
     }
 
-    fn look_after(&self, aside: Weak<dyn Aside>) {
-        self.shared.aside.set(aside);
+    fn look_after(&self, hook: Weak<dyn Aside>) {
+        self.shared.hook.set(hook);
     }
 
     fn stop(&self) {
         self.shared.stopping.store(true, Ordering::SeqCst);
         self.listener.lock().take();
         self.shared.poller.wake();
-        // The last owner may be a receiving thread itself, which can't wait for its own end.
+        // A fabric thread may drop the last reference, and it cannot join itself.
         if receiver::is_fabric_thread() {
             return;
         }
-        // Locked until it has ended: whoever else stops at the same time returns no earlier.
+        // Hold the lock across the join so that concurrent `stop` calls also wait.
         let mut owned = self.thread.lock();
         if let Some(thread) = owned.take()
             && thread.join().is_err()
         {
-            tracing::error!("a handler panicked on the receiving thread");
+            tracing::error!("a handler panicked on the receive thread");
         }
     }
 }
@@ -271,7 +273,7 @@ impl Drop for TcpFabric {
 fn random_key() -> Result<u64, FabricError> {
     let mut key = [0u8; 8];
     let flags = rustix::rand::GetRandomFlags::empty();
-    rustix::rand::getrandom(&mut key[..], flags).map_err(system("drawing a random key"))?;
+    rustix::rand::getrandom(&mut key[..], flags).map_err(system_error("generating a random key"))?;
     Ok(u64::from_le_bytes(key))
 }
 
@@ -279,27 +281,27 @@ fn target(slice: &RemoteSlice) -> Target {
     Target { key: slice.key.key, at: slice.key.base.wrapping_add(slice.offset) }
 }
 
-/// An atomic's target.
-fn word(at: &RemoteSlice) -> Result<Target, SendError> {
+/// Checks the size and alignment of an atomic and returns its target.
+fn atomic_target(at: &RemoteSlice) -> Result<Target, SendError> {
     if at.bytes != 8 || !at.offset.is_multiple_of(8) {
         return Err(SendError::Shape);
     }
     Ok(target(at))
 }
 
-fn gathered(slices: &[RegionSlice]) -> Result<usize, SendError> {
+fn gather_len(slices: &[RegionSlice]) -> Result<usize, SendError> {
     if slices.len() > GATHER_SLICES_MAX {
         return Err(SendError::Shape);
     }
     Ok(body_bytes(slices))
 }
 
-fn placed(local_bytes: usize, remote: &RemoteSlice) -> Result<u32, SendError> {
-    let bytes = within(local_bytes, PLACED_BYTES_MAX)?;
+fn transfer_len(local_bytes: usize, remote: &RemoteSlice) -> Result<u32, SendError> {
+    let bytes = checked_len(local_bytes, PLACED_BYTES_MAX)?;
     if local_bytes == remote.bytes { Ok(bytes) } else { Err(SendError::Shape) }
 }
 
-fn within(bytes: usize, max: usize) -> Result<u32, SendError> {
+fn checked_len(bytes: usize, max: usize) -> Result<u32, SendError> {
     match u32::try_from(bytes) {
         Ok(fits) if bytes <= max => Ok(fits),
         _ => Err(SendError::TooLong { bytes, max }),

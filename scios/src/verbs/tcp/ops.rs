@@ -1,7 +1,7 @@
-//! The one-sided operations that this node has under way to one peer. Pure.
+//! Tracks the outstanding one-sided operations to one peer (no I/O).
 //!
-//! The peer works on one stream in order, so answers come in the order of the requests: the oldest one under way is
-//! the only one that may end next. An answer to anything else is the peer's mistake, or worse.
+//! The peer processes requests in order, so each response must match the oldest outstanding request. Any
+//! other response is a protocol violation.
 
 use std::collections::VecDeque;
 
@@ -9,12 +9,12 @@ use crate::limits::{OPS_IN_FLIGHT_MAX, READ_BYTES_IN_FLIGHT_MAX};
 use crate::memory::RegionSlice;
 use crate::verbs::OpId;
 
-/// What the answer to an operation will be.
+/// The response that an operation expects.
 #[derive(Debug)]
 pub(super) enum Expect {
-    /// Bytes for this memory.
+    /// A `Data` frame, to be stored in this buffer.
     Data(RegionSlice),
-    /// Only that it is done.
+    /// A `Done` frame.
     Done,
 }
 
@@ -37,20 +37,20 @@ struct Pending {
 #[derive(Debug, Default)]
 pub(super) struct Ops {
     pending: VecDeque<Pending>,
-    /// `Place`s whose bytes have left; their `Done` is due from the receiving thread.
+    /// `Place` operations that have been sent but whose `Done` has not been delivered.
     placed: Vec<OpId>,
     next_tag: u32,
     read_bytes: usize,
-    /// Somebody was told `Full` and waits for `Writable`.
-    starved: bool,
+    /// A caller got `Full` and is waiting for `Writable`.
+    wants_writable: bool,
 }
 
 impl Ops {
-    /// The tag of a new operation; `None` when there are too many.
+    /// Registers an operation and returns its tag, or `None` if an in-flight limit has been reached.
     pub(super) fn begin(&mut self, op: OpId, expect: Expect) -> Option<u32> {
         let read_bytes = self.read_bytes + expect.read_bytes();
         if self.in_flight() >= OPS_IN_FLIGHT_MAX || read_bytes > READ_BYTES_IN_FLIGHT_MAX {
-            self.starved = true;
+            self.wants_writable = true;
             return None;
         }
         let tag = self.next_tag;
@@ -60,10 +60,11 @@ impl Ops {
         Some(tag)
     }
 
-    /// Notes a `Place` and says whether it is the only one; `None` when there are too many.
+    /// Registers a `Place` and returns whether it is the only one pending, or `None` if the limit has been
+    /// reached.
     pub(super) fn begin_place(&mut self, op: OpId) -> Option<bool> {
         if self.in_flight() >= OPS_IN_FLIGHT_MAX {
-            self.starved = true;
+            self.wants_writable = true;
             return None;
         }
         self.placed.push(op);
@@ -78,17 +79,17 @@ impl Ops {
         std::mem::take(&mut self.placed)
     }
 
-    /// The operation that an answer with `tag` ends. `None` when the peer answers what it wasn't asked.
-    pub(super) fn end(&mut self, tag: u32) -> Option<(OpId, Expect)> {
+    /// Removes the operation that a response completes. Returns `None` if `tag` is not the oldest one's.
+    pub(super) fn complete(&mut self, tag: u32) -> Option<(OpId, Expect)> {
         if self.pending.front()?.tag != tag {
             return None;
         }
-        let ended = self.pending.pop_front()?;
-        self.read_bytes -= ended.expect.read_bytes();
-        Some((ended.op, ended.expect))
+        let completed = self.pending.pop_front()?;
+        self.read_bytes -= completed.expect.read_bytes();
+        Some((completed.op, completed.expect))
     }
 
-    /// The oldest operation, when an answer with `tag` may carry data for it.
+    /// Returns the destination for a `Data` frame if its tag and length match the oldest operation.
     pub(super) fn data_target(&self, tag: u32, bytes: usize) -> Option<RegionSlice> {
         match self.pending.front()? {
             Pending { tag: oldest, expect: Expect::Data(into), .. }
@@ -100,18 +101,18 @@ impl Ops {
         }
     }
 
-    /// True once after a `Full`, when half of what was under way has ended.
-    pub(super) fn relieved(&mut self) -> bool {
-        let relieved = self.starved
+    /// Returns true, once per `Full`, when usage has dropped to half of the limits.
+    pub(super) fn take_writable(&mut self) -> bool {
+        let writable = self.wants_writable
             && self.in_flight() <= OPS_IN_FLIGHT_MAX / 2
             && self.read_bytes <= READ_BYTES_IN_FLIGHT_MAX / 2;
-        if relieved {
-            self.starved = false;
+        if writable {
+            self.wants_writable = false;
         }
-        relieved
+        writable
     }
 
-    /// The oldest operation that will not be answered any more.
+    /// Removes the oldest operation during teardown.
     pub(super) fn abandon(&mut self) -> Option<OpId> {
         self.read_bytes = 0;
         self.pending.pop_front().map(|pending| pending.op)
@@ -124,45 +125,45 @@ mod tests {
     use crate::memory::Region;
 
     #[test]
-    fn answers_are_taken_in_the_order_of_the_requests_only() {
+    fn responses_must_arrive_in_request_order() {
         let mut ops = Ops::default();
         let first = ops.begin(OpId(10), Expect::Done).unwrap();
         let second = ops.begin(OpId(11), Expect::Done).unwrap();
-        assert!(ops.end(second).is_none());
-        assert_eq!(ops.end(first).unwrap().0, OpId(10));
-        assert!(ops.end(first).is_none(), "an answer that is repeated ends nothing");
+        assert!(ops.complete(second).is_none());
+        assert_eq!(ops.complete(first).unwrap().0, OpId(10));
+        assert!(ops.complete(first).is_none(), "duplicate response must be rejected");
         assert_eq!(ops.abandon(), Some(OpId(11)));
         assert_eq!(ops.abandon(), None);
     }
 
     #[test]
-    fn data_goes_only_where_it_was_asked_for_and_in_the_length_that_was() {
+    fn read_data_must_match_the_request_tag_and_length() {
         let region = Region::new("test", 4096).unwrap();
         let mut ops = Ops::default();
         let tag = ops.begin(OpId(1), Expect::Data(region.whole())).unwrap();
         assert!(ops.data_target(tag, 4096).is_some());
         assert!(ops.data_target(tag, 4095).is_none());
         assert!(ops.data_target(tag + 1, 4096).is_none());
-        ops.end(tag);
+        ops.complete(tag);
         let tag = ops.begin(OpId(2), Expect::Done).unwrap();
         assert!(ops.data_target(tag, 0).is_none());
     }
 
     #[test]
-    fn too_many_operations_are_refused_until_half_have_ended() {
+    fn a_full_table_becomes_writable_when_half_has_completed() {
         let mut ops = Ops::default();
         for op in 0..OPS_IN_FLIGHT_MAX {
             ops.begin(OpId(op as u64), Expect::Done).unwrap();
         }
-        assert!(!ops.relieved());
+        assert!(!ops.take_writable());
         assert!(ops.begin(OpId(9999), Expect::Done).is_none());
         assert!(ops.begin_place(OpId(9999)).is_none());
         for tag in 0..OPS_IN_FLIGHT_MAX as u32 / 2 {
-            assert!(!ops.relieved());
-            ops.end(tag).unwrap();
+            assert!(!ops.take_writable());
+            ops.complete(tag).unwrap();
         }
-        assert!(ops.relieved());
-        assert!(!ops.relieved(), "told once");
+        assert!(ops.take_writable());
+        assert!(!ops.take_writable(), "Writable must be reported only once");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What the receiving thread waits on: sockets, a timer, and being woken by other threads of this process.
+//! The receive thread's epoll instance, with an eventfd for cross-thread wakeups and a timerfd for ticks.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,14 +9,14 @@ use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, 
 
 use crate::limits::TICK_MS;
 
-/// Tokens that are no connection's; connections have an index below 2^32 and a generation below 2^31.
+/// Reserved tokens. They cannot collide with connection tokens, whose top bit is always clear.
 pub(super) const LISTENER: u64 = u64::MAX;
 pub(super) const TIMER: u64 = u64::MAX - 1;
 pub(super) const WAKER: u64 = u64::MAX - 2;
 
 const WAIT_EVENTS: usize = 64;
 
-/// Something that epoll reports.
+/// A readiness event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ready {
     pub(super) token: u64,
@@ -28,9 +28,9 @@ pub(super) struct Ready {
 pub(super) struct Poller {
     epoll: OwnedFd,
     wake: OwnedFd,
-    /// Set by a thread that has left work, cleared by the receiver when it looks for it.
+    /// Set by threads that queue work and cleared by the receive thread.
     work: AtomicBool,
-    /// The receiver is, or is about to be, blocked in epoll: work needs a wake-up.
+    /// The receive thread is blocked in epoll or about to block, so `wake` must signal the eventfd.
     asleep: AtomicBool,
 }
 
@@ -47,17 +47,16 @@ impl Poller {
         epoll::add(&self.epoll, file, epoll::EventData::new_u64(token), flags(writable))
     }
 
-    /// Reports `file` only when it can be written to.
+    /// Registers `file` for EPOLLOUT only.
     pub(super) fn add_writable_only(&self, file: impl AsFd, token: u64) -> Result<(), Errno> {
         epoll::add(&self.epoll, file, epoll::EventData::new_u64(token), epoll::EventFlags::OUT)
     }
 
-    /// Reports `file` from now on also, or no longer, when it can be written to.
+    /// Sets the interest of `file` to EPOLLIN, plus EPOLLOUT if `writable`.
     pub(super) fn watch_writable(&self, file: impl AsFd, token: u64, writable: bool) -> Result<(), Errno> {
         epoll::modify(&self.epoll, file, epoll::EventData::new_u64(token), flags(writable))
     }
 
-    /// Forgets `file`.
     pub(super) fn remove(&self, file: impl AsFd) -> Result<(), Errno> {
         epoll::delete(&self.epoll, file)
     }
@@ -67,11 +66,11 @@ impl Poller {
         epoll::modify(&self.epoll, file, epoll::EventData::new_u64(token), epoll::EventFlags::empty())
     }
 
-    /// From any thread: `take_work` will say yes soon.
+    /// Signals pending work from any thread, waking the receive thread if necessary.
     pub(super) fn wake(&self) {
         self.work.store(true, Ordering::SeqCst);
         if self.asleep.swap(false, Ordering::SeqCst) {
-            // Fails only when the counter is full, and then the receiver is awake anyway.
+            // Fails only if the counter is saturated, in which case a wakeup is already pending.
             let _ = rustix::io::write(&self.wake, &1u64.to_ne_bytes());
         }
     }
@@ -80,15 +79,15 @@ impl Poller {
         self.work.load(Ordering::Relaxed) && self.work.swap(false, Ordering::SeqCst)
     }
 
-    /// Looks for events without waiting.
-    pub(super) fn peek(&self, into: &mut Vec<Ready>) {
+    /// Collects ready events without blocking.
+    pub(super) fn try_wait(&self, into: &mut Vec<Ready>) {
         self.collect(into, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
     }
 
     /// Waits for events, or for `wake`.
     pub(super) fn wait(&self, into: &mut Vec<Ready>) {
         self.asleep.store(true, Ordering::SeqCst);
-        // Looked at after `asleep` is visible: whoever leaves work later wakes us.
+        // Check `work` after publishing `asleep`, so that a concurrent `wake` cannot be lost.
         if self.work.load(Ordering::SeqCst) {
             self.asleep.store(false, Ordering::SeqCst);
             return;
@@ -100,7 +99,7 @@ impl Poller {
     fn collect(&self, into: &mut Vec<Ready>, timeout: Option<&Timespec>) {
         let none = epoll::Event { flags: epoll::EventFlags::empty(), data: epoll::EventData::new_u64(0) };
         let mut events = [none; WAIT_EVENTS];
-        // EINTR is the only error a valid epoll gives; the caller's loop comes back.
+        // EINTR is the only possible error on a valid epoll instance, and the caller retries.
         let Ok(count) = epoll::wait(&self.epoll, &mut events, timeout) else { return };
         for event in events.iter().take(count) {
             let (flags, data) = (event.flags, event.data);
@@ -123,7 +122,8 @@ fn flags(writable: bool) -> epoll::EventFlags {
     if writable { epoll::EventFlags::IN | epoll::EventFlags::OUT } else { epoll::EventFlags::IN }
 }
 
-/// A timer that is readable every `TICK_MS`. Cheaper than a timeout given to each wait: it is armed once.
+/// Creates a timerfd that fires every `TICK_MS`. Arming it once is cheaper than passing a timeout to every
+/// wait.
 pub(super) fn tick_timer() -> Result<OwnedFd, Errno> {
     let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
     let timer = rustix::time::timerfd_create(TimerfdClockId::Monotonic, flags)?;

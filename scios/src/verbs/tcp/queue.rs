@@ -1,4 +1,5 @@
-//! Bytes that the kernel didn't take at once, in chunks, so that growing never moves what waits. The callers bound it.
+//! Queue for data that did not fit in the socket buffer. It consists of fixed-size chunks, so growing it
+//! never moves queued data. Callers enforce the size limit.
 
 use std::collections::VecDeque;
 
@@ -6,13 +7,13 @@ use super::link::Frames;
 use crate::limits::SEND_QUEUE_BYTES_MAX;
 use crate::memory::RegionSlice;
 
-/// What one `send` of the flushing thread hands over.
+/// Chunk size, and thus the maximum length of one `send` during a flush.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Emptied chunks that are kept while there is traffic.
+/// Maximum empty chunks cached for reuse while the connection is active.
 const SPARES_MAX: usize = SEND_QUEUE_BYTES_MAX / CHUNK_BYTES;
 
-/// Bytes in one piece: those from `start` to `used` are still to be sent.
+/// A buffer whose range `start..used` has not been sent yet.
 #[derive(Debug)]
 pub(super) struct Chunk {
     bytes: Box<[u8]>,
@@ -29,7 +30,7 @@ impl Chunk {
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
     chunks: VecDeque<Chunk>,
-    /// Of all chunks, and of the one that was taken out.
+    /// Total unsent bytes, including a chunk removed by `take_front`.
     bytes: usize,
     spares: Vec<Chunk>,
 }
@@ -43,51 +44,51 @@ impl SendQueue {
         self.bytes == 0
     }
 
-    /// Queues frames without the first `skip` bytes, which have been sent.
+    /// Appends `frames`, omitting the first `skip` bytes, which have already been sent.
     pub(super) fn push_frames(&mut self, frames: Frames<'_>, skip: usize) {
         let mut skip = skip;
-        let mut left_out = |bytes: usize| {
-            let now = skip.min(bytes);
-            skip -= now;
-            now
+        let mut skipped = |bytes: usize| {
+            let len = skip.min(bytes);
+            skip -= len;
+            len
         };
         for head in frames.heads {
-            self.push(head.get(left_out(head.len())..).unwrap_or_default());
+            self.push(head.get(skipped(head.len())..).unwrap_or_default());
         }
         for slice in frames.body {
-            self.push_slice(slice, left_out(slice.bytes()));
+            self.push_slice(slice, skipped(slice.bytes()));
         }
-        self.push(frames.tail.get(left_out(frames.tail.len())..).unwrap_or_default());
+        self.push(frames.tail.get(skipped(frames.tail.len())..).unwrap_or_default());
     }
 
     fn push(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let room = self.room();
-            let (now, later) = bytes.split_at(room.len().min(bytes.len()));
-            if let Some(into) = room.get_mut(..now.len()) {
-                into.copy_from_slice(now);
+            let tail_space = self.tail_space();
+            let (part, rest) = bytes.split_at(tail_space.len().min(bytes.len()));
+            if let Some(into) = tail_space.get_mut(..part.len()) {
+                into.copy_from_slice(part);
             }
-            self.pushed(now.len());
-            bytes = later;
+            self.commit(part.len());
+            bytes = rest;
         }
     }
 
     fn push_slice(&mut self, slice: &RegionSlice, from: usize) {
         let mut from = from;
         while from < slice.bytes() {
-            let room = self.room();
-            let now = room.len().min(slice.bytes() - from);
-            if let (Ok(part), Some(into)) = (slice.part(from, now), room.get_mut(..now)) {
-                // Both are `now` bytes long.
+            let tail_space = self.tail_space();
+            let len = tail_space.len().min(slice.bytes() - from);
+            if let (Ok(part), Some(into)) = (slice.part(from, len), tail_space.get_mut(..len)) {
+                // Cannot fail: the lengths are equal.
                 let _ = part.read_to(into);
             }
-            self.pushed(now);
-            from += now;
+            self.commit(len);
+            from += len;
         }
     }
 
-    /// What is free of the last chunk; never empty.
-    fn room(&mut self) -> &mut [u8] {
+    /// Returns the free space in the last chunk, appending a new chunk if there is none.
+    fn tail_space(&mut self) -> &mut [u8] {
         if self.chunks.back().is_none_or(|chunk| chunk.used == CHUNK_BYTES) {
             let fresh = || Chunk { bytes: vec![0; CHUNK_BYTES].into(), start: 0, used: 0 };
             let chunk = self.spares.pop().unwrap_or_else(fresh);
@@ -96,19 +97,19 @@ impl SendQueue {
         self.chunks.back_mut().and_then(|chunk| chunk.bytes.get_mut(chunk.used..)).unwrap_or_default()
     }
 
-    fn pushed(&mut self, bytes: usize) {
+    fn commit(&mut self, bytes: usize) {
         self.bytes += bytes;
         if let Some(chunk) = self.chunks.back_mut() {
             chunk.used += bytes;
         }
     }
 
-    /// Takes out what to send next. It counts as waiting until `put_back` says how much of it was sent.
+    /// Removes the first chunk for sending. Its bytes count as queued until `put_back`.
     pub(super) fn take_front(&mut self) -> Option<Chunk> {
         self.chunks.pop_front()
     }
 
-    /// Ends what `take_front` began: the first `sent` bytes are gone.
+    /// Consumes `sent` bytes of a chunk from `take_front` and requeues the remainder.
     pub(super) fn put_back(&mut self, mut chunk: Chunk, sent: usize) {
         self.bytes = self.bytes.saturating_sub(sent);
         chunk.start += sent;
@@ -119,7 +120,7 @@ impl SendQueue {
         }
     }
 
-    /// Gives back what only traffic is worth keeping.
+    /// Frees the cached chunks.
     pub(super) fn shrink(&mut self) {
         self.spares = Vec::new();
     }
@@ -135,7 +136,7 @@ mod tests {
     use crate::memory::Region;
 
     #[test]
-    fn what_comes_out_is_what_went_in_without_what_was_sent() {
+    fn queue_yields_exactly_the_unsent_bytes() {
         let region = Region::new("test", 200_000).unwrap();
         let body: Vec<u8> = (0..200_000u32).map(|i| i as u8).collect();
         region.whole().write_from(&body).unwrap();

@@ -1,9 +1,9 @@
-//! Encrypted records on their way to the decoder: a buffer of fixed size in front of the inbox.
+//! Fixed-size receive buffer for encrypted records, which are decrypted into the frame decoder's buffer.
 
 use super::inbox::Inbox;
 use crate::auth::{Opener, RecordError};
 
-/// Two of the longest records.
+/// Space for two records of maximum size.
 const BYTES: usize = 2 * (2 + 65_535);
 
 #[derive(Debug)]
@@ -19,7 +19,7 @@ impl SealedInbox {
         Self { opener, buffer: vec![0; BYTES].into(), start: 0, end: 0 }
     }
 
-    /// Where to receive to. Never empty as long as `open_into` was called until it had nothing left.
+    /// Returns the free space to receive into. Never empty if `open_into` was called until it returned false.
     pub(super) fn spare(&mut self) -> &mut [u8] {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
@@ -34,7 +34,7 @@ impl SealedInbox {
         self.end = (self.end + bytes).min(self.buffer.len());
     }
 
-    /// Copies in as much of `bytes` as fits; says how much.
+    /// Copies in as much of `bytes` as fits and returns the number of bytes copied.
     pub(super) fn put(&mut self, bytes: &[u8]) -> usize {
         let spare = self.spare();
         let fits = spare.len().min(bytes.len());
@@ -45,7 +45,7 @@ impl SealedInbox {
         fits
     }
 
-    /// Opens the next record, if it is there whole.
+    /// Decrypts the next record into `inbox`. Returns false if no complete record is buffered.
     pub(super) fn open_into(&mut self, inbox: &mut Inbox) -> Result<bool, RecordError> {
         let waiting = self.buffer.get(self.start..self.end).unwrap_or_default();
         let Some(bytes) = Opener::record_bytes(waiting)? else { return Ok(false) };

@@ -1,4 +1,4 @@
-//! What the callers of the fabric and its receiving thread share.
+//! State shared between the fabric's callers and its receive thread.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use rustc_hash::FxHashMap;
 use super::grants::Grants;
 use super::link::Link;
 use super::poll::Poller;
-use super::stream::End;
+use super::stream::CloseCause;
 use crate::NodeId;
 use crate::auth::Local;
-use crate::verbs::AsideSlot;
+use crate::verbs::PollHookSlot;
 
-/// What callers leave for the receiving thread to do.
+/// Work queued for the receive thread.
 #[derive(Debug)]
 pub(super) enum Command {
     Connect {
@@ -24,12 +24,12 @@ pub(super) enum Command {
         resolved: Vec<SocketAddr>,
     },
     Disconnect(NodeId),
-    /// `Place`s of this connection have left; tell the handler.
+    /// Deliver `Done` for the `Place` operations sent on this link.
     Placed(Arc<Link>),
-    /// A lane has ended: its connection is the receiver's again.
-    LaneEnded {
+    /// A reader thread is exiting and returns its connection to the receive thread.
+    ReaderExited {
         token: u64,
-        end: End,
+        cause: CloseCause,
     },
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Shared {
     pub(super) peers: ArcSwap<FxHashMap<NodeId, Arc<Link>>>,
     pub(super) grants: Mutex<Grants>,
     pub(super) commands: Mutex<Vec<Command>>,
-    pub(super) aside: AsideSlot,
+    pub(super) hook: PollHookSlot,
     pub(super) stopping: AtomicBool,
 }
 
@@ -52,11 +52,11 @@ impl Shared {
         self.peers.load().get(&peer).cloned()
     }
 
-    pub(super) fn went_up(&self, link: &Arc<Link>) {
+    pub(super) fn add_peer(&self, link: &Arc<Link>) {
         self.change(|peers| peers.insert(link.peer, Arc::clone(link)));
     }
 
-    pub(super) fn went_down(&self, peer: NodeId) {
+    pub(super) fn remove_peer(&self, peer: NodeId) {
         self.change(|peers| peers.remove(&peer));
     }
 
@@ -68,9 +68,9 @@ impl Shared {
         });
     }
 
-    /// What is held back for any peer leaves now.
-    pub(super) fn let_go(&self) {
-        self.peers.load().values().for_each(|link| link.let_go());
+    /// Sends the deferred frames of all connections.
+    pub(super) fn flush_deferred(&self) {
+        self.peers.load().values().for_each(|link| link.flush_deferred());
     }
 
     pub(super) fn command(&self, command: Command) {

@@ -1,5 +1,5 @@
-//! The receiving side of one connection that is up: bytes from the socket become frames, frames become events and
-//! answers, all on the receiving thread. Payloads go to where they belong without a stop where that is possible.
+//! The receive side of an established connection: decodes frames, delivers events and executes one-sided
+//! operations. Where possible, payloads are received directly into their destination.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -7,12 +7,12 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use rustix::net::RecvFlags;
 
-use super::fill::{Fill, Then};
 use super::frame::{Bye, FrameError, Header, Target};
-use super::grants::Need;
+use super::grants::Access;
 use super::inbox::{Frame, Inbox};
 use super::link::Link;
 use super::ops::Expect;
+use super::payload::{OnComplete, Payload};
 use super::sealed::SealedInbox;
 use super::shared::Shared;
 use crate::Nanos;
@@ -20,30 +20,30 @@ use crate::auth::{Opener, RecordError};
 use crate::memory::{RegionSlice, recv_into};
 use crate::verbs::{DownReason, Event, Handler, OpError};
 
-/// Why a connection that was up ends.
+/// The cause of closing an established connection.
 #[derive(Debug)]
-pub(super) enum End {
-    /// It was the peer who said so.
+pub(super) enum CloseCause {
+    /// The peer sent `Bye`.
     Bye(Bye),
     Lost(String),
-    /// The peer did what it must not: it is told which of the two.
-    Offence(Bye, String),
-    Here(DownReason),
+    /// The peer committed a protocol or access violation, which is reported to it with this `Bye`.
+    Violation(Bye, String),
+    Local(DownReason),
 }
 
-impl From<FrameError> for End {
+impl From<FrameError> for CloseCause {
     fn from(error: FrameError) -> Self {
-        Self::Offence(Bye::Protocol, error.to_string())
+        Self::Violation(Bye::Protocol, error.to_string())
     }
 }
 
-impl From<RecordError> for End {
+impl From<RecordError> for CloseCause {
     fn from(error: RecordError) -> Self {
-        Self::Offence(Bye::Protocol, error.to_string())
+        Self::Violation(Bye::Protocol, error.to_string())
     }
 }
 
-/// What frames act on.
+/// The fabric state needed to process frames.
 pub(super) struct Context<'a> {
     pub(super) shared: &'a Shared,
     pub(super) handler: &'a dyn Handler,
@@ -52,29 +52,29 @@ pub(super) struct Context<'a> {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) link: Arc<Link>,
-    /// A lane of its own has it, and `receive` waits for bytes.
-    pub(super) waits: bool,
+    /// The stream is owned by a reader thread, and `receive` blocks.
+    pub(super) blocking: bool,
     socket: Arc<OwnedFd>,
     inbox: Inbox,
     sealed: Option<SealedInbox>,
-    fill: Option<Fill>,
+    payload: Option<Payload>,
 }
 
 impl Stream {
     pub(super) fn new(link: Arc<Link>, socket: Arc<OwnedFd>, opener: Option<Opener>) -> Self {
         let sealed = opener.map(SealedInbox::new);
-        Self { link, waits: false, socket, inbox: Inbox::default(), sealed, fill: None }
+        Self { link, blocking: false, socket, inbox: Inbox::default(), sealed, payload: None }
     }
 
-    /// Takes bytes that came together with the end of the handshake.
-    pub(super) fn first_bytes(&mut self, bytes: &[u8], cx: &Context<'_>) -> Result<(), End> {
+    /// Processes data that was received together with the last handshake message.
+    pub(super) fn process_early_data(&mut self, bytes: &[u8], cx: &Context<'_>) -> Result<(), CloseCause> {
         let mut rest = bytes;
         while !rest.is_empty() {
-            let taken = match &mut self.sealed {
+            let copied = match &mut self.sealed {
                 Some(sealed) => sealed.put(rest),
                 None => self.inbox.put(rest),
             };
-            rest = rest.get(taken..).unwrap_or_default();
+            rest = rest.get(copied..).unwrap_or_default();
             self.deliver_all(cx)?;
         }
         Ok(())
@@ -84,26 +84,26 @@ impl Stream {
         &self.socket
     }
 
-    /// One receive, and everything that came of it. False when there was nothing to receive.
+    /// Reads from the socket once and processes all complete frames. Returns false if no data was available.
     #[inline(always)]
-    pub(super) fn receive(&mut self, cx: &Context<'_>) -> Result<bool, End> {
-        self.receive_or(self.waits, cx)
+    pub(super) fn receive(&mut self, cx: &Context<'_>) -> Result<bool, CloseCause> {
+        self.receive_with(self.blocking, cx)
     }
 
-    /// As `receive`, also in a lane without waiting.
-    pub(super) fn receive_now(&mut self, cx: &Context<'_>) -> Result<bool, End> {
-        self.receive_or(false, cx)
+    /// Performs a `receive` that never blocks, even on a reader thread.
+    pub(super) fn try_receive(&mut self, cx: &Context<'_>) -> Result<bool, CloseCause> {
+        self.receive_with(false, cx)
     }
 
     #[inline(always)]
-    fn receive_or(&mut self, wait: bool, cx: &Context<'_>) -> Result<bool, End> {
+    fn receive_with(&mut self, wait: bool, cx: &Context<'_>) -> Result<bool, CloseCause> {
         match self.receive_bytes(wait) {
-            Ok(0) => Err(End::Lost("the peer closed it without a goodbye".into())),
+            Ok(0) => Err(CloseCause::Lost("unexpected EOF".into())),
             Ok(_) => {
-                self.link.note_heard();
-                if !self.waits {
+                self.link.mark_received();
+                if !self.blocking {
                     self.deliver_all(cx)?;
-                } else if !self.link.is_ending() {
+                } else if !self.link.is_closing() {
                     let link = Arc::clone(&self.link);
                     let _delivery = link.delivery();
                     self.deliver_all(cx)?;
@@ -111,7 +111,7 @@ impl Stream {
                 Ok(true)
             }
             Err(Errno::AGAIN | Errno::INTR) => Ok(false),
-            Err(error) => Err(End::Lost(self.link.broken().unwrap_or(error).to_string())),
+            Err(error) => Err(CloseCause::Lost(self.link.broken().unwrap_or(error).to_string())),
         }
     }
 
@@ -119,33 +119,33 @@ impl Stream {
     fn receive_bytes(&mut self, wait: bool) -> Result<usize, Errno> {
         let flags = if wait { RecvFlags::empty() } else { RecvFlags::DONTWAIT };
         if let Some(sealed) = &mut self.sealed {
-            let got = rustix::net::recv(&*self.socket, sealed.spare(), flags)?.0;
-            sealed.filled(got);
-            return Ok(got);
+            let received = rustix::net::recv(&*self.socket, sealed.spare(), flags)?.0;
+            sealed.filled(received);
+            return Ok(received);
         }
-        // The rest of a payload goes straight to where it belongs, what follows it into the buffer.
+        // Scatter read: the rest of the payload goes to its destination, and any further data to the buffer.
         if let Some(target) = self.direct_target() {
             let left = target.bytes();
-            let got = recv_into(self.socket.as_fd(), &target, self.inbox.spare(), wait)
+            let received = recv_into(self.socket.as_fd(), &target, self.inbox.spare(), wait)
                 .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?;
-            let placed = got.min(left);
+            let placed = received.min(left);
             self.inbox.payload_received(placed);
-            self.inbox.filled(got - placed);
-            if let Some(fill) = &mut self.fill {
-                fill.placed(placed);
+            self.inbox.filled(received - placed);
+            if let Some(payload) = &mut self.payload {
+                payload.placed(placed);
             }
-            return Ok(got);
+            return Ok(received);
         }
-        let got = rustix::net::recv(&*self.socket, self.inbox.spare(), flags)?.0;
-        self.inbox.filled(got);
-        Ok(got)
+        let received = rustix::net::recv(&*self.socket, self.inbox.spare(), flags)?.0;
+        self.inbox.filled(received);
+        Ok(received)
     }
 
-    /// Lane of a connection that is closed here: reads to the end, so that the peer gets to see our goodbye.
+    /// Discards input until EOF after a local close, so that the peer receives the `Bye` rather than a reset.
     pub(super) fn discard(&mut self) {
         loop {
             match rustix::net::recv(&*self.socket, self.inbox.spare(), RecvFlags::empty()) {
-                Ok((got, _)) if got > 0 => {}
+                Ok((received, _)) if received > 0 => {}
                 Err(Errno::INTR) => {}
                 _ => return,
             }
@@ -156,10 +156,10 @@ impl Stream {
         if !self.inbox.is_empty() {
             return None;
         }
-        self.fill.as_ref()?.rest()
+        self.payload.as_ref()?.rest()
     }
 
-    fn deliver_all(&mut self, cx: &Context<'_>) -> Result<(), End> {
+    fn deliver_all(&mut self, cx: &Context<'_>) -> Result<(), CloseCause> {
         loop {
             let opened = match &mut self.sealed {
                 Some(sealed) => sealed.open_into(&mut self.inbox)?,
@@ -172,190 +172,190 @@ impl Stream {
         }
     }
 
-    fn deliver(&mut self, cx: &Context<'_>) -> Result<(), End> {
-        let Self { link, inbox, fill, .. } = self;
+    fn deliver(&mut self, cx: &Context<'_>) -> Result<(), CloseCause> {
+        let Self { link, inbox, payload, .. } = self;
         let peer = link.peer;
-        finish_if_full(fill, link, cx)?;
+        finish_if_full(payload, link, cx)?;
         while let Some(frame) = inbox.next_frame()? {
             match frame {
                 Frame::Message(bytes) => cx.handler.on_event(Event::Message { peer, bytes }),
                 Frame::Begin { header, head, .. } => {
-                    *fill = Some(begin(&header, head, link, cx)?);
-                    finish_if_full(fill, link, cx)?;
+                    *payload = Some(begin_payload(&header, head, link, cx)?);
+                    finish_if_full(payload, link, cx)?;
                 }
                 Frame::Payload(bytes) => {
-                    if let Some(fill) = fill {
-                        fill.write(bytes);
+                    if let Some(payload) = payload {
+                        payload.write(bytes);
                     }
-                    finish_if_full(fill, link, cx)?;
+                    finish_if_full(payload, link, cx)?;
                 }
-                Frame::Control(header) => control(&header, link, cx)?,
+                Frame::Control(header) => handle_control(&header, link, cx)?,
             }
         }
-        // A grant can end while its payload is still coming in: from here on the rest goes nowhere.
-        if let Some(Fill { granted: Some((target, bytes)), .. }) = fill {
-            reach(*target, *bytes, Need::Write, link, cx).map(drop)?;
+        // Revalidate a partially received write, since its grant may have expired or been revoked.
+        if let Some(Payload { granted: Some((target, bytes)), .. }) = payload {
+            authorize(*target, *bytes, Access::Write, link, cx).map(drop)?;
         }
         Ok(())
     }
 }
 
-/// A frame with a payload: finds where that goes.
-fn begin(header: &Header, head: &[u8], link: &Link, cx: &Context<'_>) -> Result<Fill, End> {
-    let (target, bytes, then) = match *header {
-        Header::Write { tag, target, bytes } => (target, bytes, Then::Acknowledge { tag, imm: None }),
+/// Validates the header of a frame with a payload and determines the payload's destination.
+fn begin_payload(header: &Header, head: &[u8], link: &Link, cx: &Context<'_>) -> Result<Payload, CloseCause> {
+    let (target, bytes, on_complete) = match *header {
+        Header::Write { tag, target, bytes } => (target, bytes, OnComplete::Acknowledge { tag, imm: None }),
         Header::WriteImm { tag, target, bytes, imm } => {
-            (target, bytes, Then::Acknowledge { tag, imm: Some(imm) })
+            (target, bytes, OnComplete::Acknowledge { tag, imm: Some(imm) })
         }
-        Header::Place { target, bytes, .. } => (target, bytes, Then::Message(head.into())),
+        Header::Place { target, bytes, .. } => (target, bytes, OnComplete::Message(head.into())),
         Header::Data { tag, bytes } => {
-            let into = link.ops().data_target(tag, bytes as usize).ok_or_else(unasked)?;
-            return Ok(Fill::new(into, None, Then::Done { tag }));
+            let into = link.ops().data_target(tag, bytes as usize).ok_or_else(unsolicited_response)?;
+            return Ok(Payload::new(into, None, OnComplete::Done { tag }));
         }
-        _ => return Err(End::Offence(Bye::Protocol, "a frame has a payload that it cannot have".into())),
+        _ => return Err(CloseCause::Violation(Bye::Protocol, "frame has an unexpected payload".into())),
     };
     let bytes = bytes as usize;
-    let tag = if let Then::Acknowledge { tag, .. } = then { Some(tag) } else { None };
-    let slice = reach(target, bytes, Need::Write, link, cx).inspect_err(|_| {
+    let tag = if let OnComplete::Acknowledge { tag, .. } = on_complete { Some(tag) } else { None };
+    let slice = authorize(target, bytes, Access::Write, link, cx).inspect_err(|_| {
         if let Some(tag) = tag {
-            link.answer(&Header::Done { tag, denied: true, value: 0 }, &[]);
+            link.respond(&Header::Done { tag, denied: true, value: 0 }, &[]);
         }
     })?;
-    Ok(Fill::new(slice, Some((target, bytes)), then))
+    Ok(Payload::new(slice, Some((target, bytes)), on_complete))
 }
 
-fn unasked() -> End {
-    End::Offence(Bye::Protocol, "it answers an operation that was not asked of it".into())
+fn unsolicited_response() -> CloseCause {
+    CloseCause::Violation(Bye::Protocol, "unsolicited response".into())
 }
 
-fn reach(
+fn authorize(
     target: Target,
     bytes: usize,
-    need: Need,
+    access: Access,
     link: &Link,
     cx: &Context<'_>,
-) -> Result<RegionSlice, End> {
+) -> Result<RegionSlice, CloseCause> {
     let now = Nanos::monotonic();
-    cx.shared.grants.lock().reach(link.peer, target, bytes, need, now).ok_or_else(|| {
-        let what = format!("it reached for {bytes} bytes of memory that it was not granted ({need:?})");
-        End::Offence(Bye::Denied, what)
+    cx.shared.grants.lock().authorize(link.peer, target, bytes, access, now).ok_or_else(|| {
+        let what = format!("{access:?} access to {bytes} bytes that were not granted");
+        CloseCause::Violation(Bye::Denied, what)
     })
 }
 
-fn finish_if_full(fill: &mut Option<Fill>, link: &Link, cx: &Context<'_>) -> Result<(), End> {
-    let Some(full) = fill.take_if(|fill| fill.is_full()) else { return Ok(()) };
+fn finish_if_full(payload: &mut Option<Payload>, link: &Link, cx: &Context<'_>) -> Result<(), CloseCause> {
+    let Some(full) = payload.take_if(|payload| payload.is_full()) else { return Ok(()) };
     let (peer, bytes) = (link.peer, full.bytes());
-    match full.then {
-        Then::Message(head) => cx.handler.on_event(Event::Message { peer, bytes: &head }),
-        Then::Acknowledge { tag, imm } => {
-            // The requester waits for this, the handler's work can come after.
-            answer(link, &Header::Done { tag, denied: false, value: 0 }, &[])?;
+    match full.on_complete {
+        OnComplete::Message(head) => cx.handler.on_event(Event::Message { peer, bytes: &head }),
+        OnComplete::Acknowledge { tag, imm } => {
+            // Acknowledge before running the handler, because the requester is waiting.
+            respond(link, &Header::Done { tag, denied: false, value: 0 }, &[])?;
             if let Some(imm) = imm {
                 cx.handler.on_event(Event::Written { peer, imm, bytes });
             }
         }
-        Then::Done { tag } => end_operation(tag, Answer::Data, link, cx)?,
+        OnComplete::Done { tag } => complete_operation(tag, Response::Data, link, cx)?,
     }
     Ok(())
 }
 
-/// A frame without a payload.
-fn control(header: &Header, link: &Link, cx: &Context<'_>) -> Result<(), End> {
+/// Handles a frame without a payload.
+fn handle_control(header: &Header, link: &Link, cx: &Context<'_>) -> Result<(), CloseCause> {
     match *header {
         Header::Ping => Ok(()),
-        Header::Bye(why) => Err(End::Bye(why)),
+        Header::Bye(reason) => Err(CloseCause::Bye(reason)),
         Header::Read { tag, target, bytes } => {
-            let slice = granted(tag, target, bytes as usize, Need::Read, link, cx)?;
-            answer(link, &Header::Data { tag, bytes }, &[slice])
+            let slice = authorize_request(tag, target, bytes as usize, Access::Read, link, cx)?;
+            respond(link, &Header::Data { tag, bytes }, &[slice])
         }
         Header::CompareAndSwap { tag, target, expected, new } => {
             use std::sync::atomic::Ordering::SeqCst;
-            let slice = granted(tag, target, 8, Need::Atomic, link, cx)?;
-            let word = slice.atomic().map_err(|_| deny(tag, link, "an atomic isn't aligned".into()))?;
+            let slice = authorize_request(tag, target, 8, Access::Atomic, link, cx)?;
+            let word = slice.atomic().map_err(|_| deny(tag, link, "misaligned atomic".into()))?;
             let (Ok(value) | Err(value)) = word.compare_exchange(expected, new, SeqCst, SeqCst);
-            answer(link, &Header::Done { tag, denied: false, value }, &[])
+            respond(link, &Header::Done { tag, denied: false, value }, &[])
         }
         Header::FetchAdd { tag, target, add } => {
-            let slice = granted(tag, target, 8, Need::Atomic, link, cx)?;
-            let word = slice.atomic().map_err(|_| deny(tag, link, "an atomic isn't aligned".into()))?;
+            let slice = authorize_request(tag, target, 8, Access::Atomic, link, cx)?;
+            let word = slice.atomic().map_err(|_| deny(tag, link, "misaligned atomic".into()))?;
             let value = word.fetch_add(add, std::sync::atomic::Ordering::SeqCst);
-            answer(link, &Header::Done { tag, denied: false, value }, &[])
+            respond(link, &Header::Done { tag, denied: false, value }, &[])
         }
         Header::Done { tag, denied, value } => {
-            let answer = if denied { Answer::Denied } else { Answer::Value(value) };
-            end_operation(tag, answer, link, cx)
+            let response = if denied { Response::Denied } else { Response::Value(value) };
+            complete_operation(tag, response, link, cx)
         }
-        _ => Err(End::Offence(Bye::Protocol, "a frame lacks the payload that it must have".into())),
+        _ => Err(CloseCause::Violation(Bye::Protocol, "frame is missing its payload".into())),
     }
 }
 
-/// The memory of an operation; where it is denied, the requester is told which one it was.
-fn granted(
+/// Returns a request's target memory, or sends a denial for `tag` if it has no valid grant.
+fn authorize_request(
     tag: u32,
     target: Target,
     bytes: usize,
-    need: Need,
+    access: Access,
     link: &Link,
     cx: &Context<'_>,
-) -> Result<RegionSlice, End> {
-    reach(target, bytes, need, link, cx).inspect_err(|_| {
-        link.answer(&Header::Done { tag, denied: true, value: 0 }, &[]);
+) -> Result<RegionSlice, CloseCause> {
+    authorize(target, bytes, access, link, cx).inspect_err(|_| {
+        link.respond(&Header::Done { tag, denied: true, value: 0 }, &[]);
     })
 }
 
-fn deny(tag: u32, link: &Link, what: String) -> End {
-    link.answer(&Header::Done { tag, denied: true, value: 0 }, &[]);
-    End::Offence(Bye::Denied, what)
+fn deny(tag: u32, link: &Link, what: String) -> CloseCause {
+    link.respond(&Header::Done { tag, denied: true, value: 0 }, &[]);
+    CloseCause::Violation(Bye::Denied, what)
 }
 
-fn answer(link: &Link, header: &Header, body: &[RegionSlice]) -> Result<(), End> {
-    if link.answer(header, body) {
+fn respond(link: &Link, header: &Header, body: &[RegionSlice]) -> Result<(), CloseCause> {
+    if link.respond(header, body) {
         return Ok(());
     }
-    Err(End::Offence(Bye::Protocol, "it asks for more than it takes".into()))
+    Err(CloseCause::Violation(Bye::Protocol, "too many unread responses".into()))
 }
 
-/// How the peer answered an operation of this node.
+/// The peer's response to a one-sided operation.
 #[derive(Clone, Copy, Debug)]
-enum Answer {
+enum Response {
     Data,
     Value(u64),
     Denied,
 }
 
-fn end_operation(tag: u32, answer: Answer, link: &Link, cx: &Context<'_>) -> Result<(), End> {
-    let ((op, expect), relieved) = {
+fn complete_operation(tag: u32, response: Response, link: &Link, cx: &Context<'_>) -> Result<(), CloseCause> {
+    let ((op, expect), writable) = {
         let mut ops = link.ops();
-        (ops.end(tag).ok_or_else(unasked)?, ops.relieved())
+        (ops.complete(tag).ok_or_else(unsolicited_response)?, ops.take_writable())
     };
     let peer = link.peer;
-    let result = match (answer, expect) {
-        (Answer::Denied, _) => Err(OpError::Denied),
-        (Answer::Data, _) => Ok(0),
-        (Answer::Value(value), Expect::Done) => Ok(value),
-        (Answer::Value(_), Expect::Data(_)) => {
+    let result = match (response, expect) {
+        (Response::Denied, _) => Err(OpError::Denied),
+        (Response::Data, _) => Ok(0),
+        (Response::Value(value), Expect::Done) => Ok(value),
+        (Response::Value(_), Expect::Data(_)) => {
             cx.handler.on_event(Event::Done { peer, op, result: Err(OpError::PeerLost) });
-            return Err(unasked());
+            return Err(unsolicited_response());
         }
     };
     cx.handler.on_event(Event::Done { peer, op, result });
-    if relieved {
+    if writable {
         cx.handler.on_event(Event::Writable { peer });
     }
     Ok(())
 }
 
-/// Tells the handler of `Place`s whose bytes have left.
+/// Delivers `Done` for the `Place` operations that have been sent.
 pub(super) fn report_placed(link: &Link, cx: &Context<'_>) {
     let peer = link.peer;
-    let (placed, relieved) = {
+    let (placed, writable) = {
         let mut ops = link.ops();
-        (ops.take_placed(), ops.relieved())
+        (ops.take_placed(), ops.take_writable())
     };
     for op in placed {
         cx.handler.on_event(Event::Done { peer, op, result: Ok(0) });
     }
-    if relieved {
+    if writable {
         cx.handler.on_event(Event::Writable { peer });
     }
 }

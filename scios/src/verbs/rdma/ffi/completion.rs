@@ -1,4 +1,4 @@
-//! What has been done: completion queues, and the channel on which a sleeper is woken.
+//! Completion queues, work completions and completion channels.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -12,24 +12,24 @@ use super::bindings::{
 use super::protection::unsupported;
 use super::{Device, VerbsError};
 
-/// How many completions one call takes.
+/// Maximum completions returned by one `ibv_poll_cq` call.
 const POLL_BATCH: usize = 32;
 
-/// A file that becomes readable when an armed completion queue gets a completion.
+/// A completion channel. Its descriptor becomes readable when an armed completion queue gets an entry.
 #[derive(Debug)]
 pub struct Channel {
     channel: NonNull<bindings::ibv_comp_channel>,
     device: Arc<Device>,
 }
 
-// SAFETY: libibverbs may be called from any thread.
+// SAFETY: libibverbs is thread-safe.
 unsafe impl Send for Channel {}
 // SAFETY: as above.
 unsafe impl Sync for Channel {}
 
 impl Channel {
     pub fn new(device: &Arc<Device>) -> Result<Arc<Self>, VerbsError> {
-        const OPERATION: &str = "making a completion channel";
+        const OPERATION: &str = "creating a completion channel";
         // SAFETY: the device is open.
         let channel = unsafe { device.library().verbs().ibv_create_comp_channel(device.raw()) };
         let channel = NonNull::new(channel).ok_or_else(|| VerbsError::last(OPERATION))?;
@@ -44,28 +44,27 @@ impl Channel {
 
 impl AsFd for Channel {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        // SAFETY: the channel's file is open as long as the channel is.
+        // SAFETY: the descriptor stays open for the lifetime of the channel.
         unsafe { BorrowedFd::borrow_raw((*self.channel.as_ptr()).fd) }
     }
 }
 
 impl Drop for Channel {
     fn drop(&mut self) {
-        // SAFETY: its completion queues hold it, so none is left.
-        let returned =
-            unsafe { self.device.library().verbs().ibv_destroy_comp_channel(self.channel.as_ptr()) };
-        if let Err(error) = VerbsError::check("closing a completion channel", returned) {
+        // SAFETY: completion queues hold a reference to their channel, so none remain.
+        let ret = unsafe { self.device.library().verbs().ibv_destroy_comp_channel(self.channel.as_ptr()) };
+        if let Err(error) = VerbsError::check("destroying a completion channel", ret) {
             tracing::error!(%error);
         }
     }
 }
 
-/// One completed piece of work.
+/// A work completion (`ibv_wc`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// As given with the work.
+    /// The work request's ID.
     pub id: u64,
-    /// This side's number of the queue pair.
+    /// Local queue pair number.
     pub queue_pair: u32,
     pub outcome: Outcome,
 }
@@ -73,9 +72,9 @@ pub struct Completion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done(CompletionKind),
-    /// The queue pair had failed before.
+    /// The request was flushed because the queue pair is in the error state.
     Flushed,
-    /// The peer's device refused the access.
+    /// Remote access error or remote invalid request.
     Denied,
     /// Any other failure, as `enum ibv_wc_status`.
     Failed(u32),
@@ -88,7 +87,7 @@ pub enum CompletionKind {
         bytes: usize,
         imm: u32,
     },
-    /// A peer's write with an immediate number.
+    /// An inbound RDMA write with immediate data.
     Written {
         bytes: usize,
         imm: u32,
@@ -101,7 +100,7 @@ pub struct CompletionQueue {
     channel: Arc<Channel>,
 }
 
-// SAFETY: libibverbs may be called from any thread.
+// SAFETY: libibverbs is thread-safe.
 unsafe impl Send for CompletionQueue {}
 // SAFETY: as above.
 unsafe impl Sync for CompletionQueue {}
@@ -111,11 +110,11 @@ impl CompletionQueue {
         let device = &channel.device;
         let entries = i32::try_from(entries).unwrap_or(i32::MAX);
         let verbs = device.library().verbs();
-        // SAFETY: device and channel are alive, and kept so by the result.
+        // SAFETY: the device and channel are valid, and the returned queue keeps them alive.
         let cq = unsafe {
             verbs.ibv_create_cq(device.raw(), entries, std::ptr::null_mut(), channel.channel.as_ptr(), 0)
         };
-        let cq = NonNull::new(cq).ok_or_else(|| VerbsError::last("making a completion queue"))?;
+        let cq = NonNull::new(cq).ok_or_else(|| VerbsError::last("creating a completion queue"))?;
         Ok(Arc::new(Self { cq, channel: Arc::clone(channel) }))
     }
 
@@ -131,31 +130,33 @@ impl CompletionQueue {
         self.channel.device.library().status_name(status)
     }
 
-    /// Takes up to [`POLL_BATCH`] completions and hands them to `each`, in order. Returns how many there were.
+    /// Passes up to [`POLL_BATCH`] completions to `each`, in order, and returns their number.
     pub fn poll(&self, mut each: impl FnMut(Completion)) -> Result<usize, VerbsError> {
         const OPERATION: &str = "polling a completion queue";
         let poll = self.channel.device.ops().poll_cq.ok_or_else(|| unsupported(OPERATION))?;
-        let mut taken = [const { std::mem::MaybeUninit::<bindings::ibv_wc>::uninit() }; POLL_BATCH];
-        // SAFETY: room for POLL_BATCH entries, of which the driver fills in the first ones.
-        let count = unsafe { poll(self.raw(), POLL_BATCH as i32, taken.as_mut_ptr().cast()) };
+        let mut entries = [const { std::mem::MaybeUninit::<bindings::ibv_wc>::uninit() }; POLL_BATCH];
+        // SAFETY: the array has space for POLL_BATCH entries.
+        let count = unsafe { poll(self.raw(), POLL_BATCH as i32, entries.as_mut_ptr().cast()) };
         let count = usize::try_from(count).map_err(|_| VerbsError::Call {
             operation: OPERATION,
             source: io::Error::from_raw_os_error(-count),
         })?;
-        for entry in taken.iter().take(count) {
-            // SAFETY: among the `count` entries that the driver has filled in.
+        for entry in entries.iter().take(count) {
+            // SAFETY: the provider initialized the first `count` entries.
             each(Completion::from_raw(unsafe { entry.assume_init_ref() }));
         }
         Ok(count)
     }
 
-    /// Asks for the channel to become readable with the next completion. One that came before doesn't count: poll
-    /// once more before sleeping.
+    /// Requests a channel event for the next completion. Completions that are already queued do not trigger
+    /// one, so the caller must poll again before sleeping.
     pub fn arm(&self) -> Result<(), VerbsError> {
         self.arm_for(0)
     }
 
-    /// As `arm`, but only what a peer has sent counts, and what has failed (though not with soft-RoCE, if it was sent here).
+    /// Requests a channel event for solicited receives and errors only. soft-RoCE does not raise it for send
+    /// errors.
+    // RENAME: arm_solicited
     pub fn arm_for_messages(&self) -> Result<(), VerbsError> {
         self.arm_for(1)
     }
@@ -167,13 +168,15 @@ impl CompletionQueue {
         VerbsError::check(OPERATION, unsafe { arm(self.raw(), solicited_only) })
     }
 
-    /// Takes the channel's wake-ups, so that it isn't readable any longer.
+    /// Reads and acknowledges all pending channel events.
+    // RENAME: drain_events
     pub fn take_wakeups(&self) {
         let verbs = self.channel.device.library().verbs();
         let (mut cq, mut context) = (std::ptr::null_mut(), std::ptr::null_mut());
-        // SAFETY: both pointers are written; the channel doesn't block.
+        // SAFETY: both out-pointers are valid, and the channel is non-blocking.
         while unsafe { verbs.ibv_get_cq_event(self.channel.channel.as_ptr(), &mut cq, &mut context) } == 0 {
-            // SAFETY: the channel has this queue only. Unacknowledged, the wake-up would block its destruction.
+            // SAFETY: `cq` is this queue, the only one on the channel. An unacknowledged event would block
+            // `ibv_destroy_cq`.
             unsafe { verbs.ibv_ack_cq_events(cq, 1) };
         }
     }
@@ -181,27 +184,28 @@ impl CompletionQueue {
 
 impl Drop for CompletionQueue {
     fn drop(&mut self) {
-        // SAFETY: its queue pairs hold it, so none is left.
-        let returned = unsafe { self.channel.device.library().verbs().ibv_destroy_cq(self.raw()) };
-        if let Err(error) = VerbsError::check("closing a completion queue", returned) {
+        // SAFETY: queue pairs hold a reference to their completion queue, so none remain.
+        let ret = unsafe { self.channel.device.library().verbs().ibv_destroy_cq(self.raw()) };
+        if let Err(error) = VerbsError::check("destroying a completion queue", ret) {
             tracing::error!(%error);
         }
     }
 }
 
 impl Completion {
-    /// Whether it says all that `earlier` says, the one before it in the queue: both are work of one queue pair that was done.
-    pub fn includes(&self, earlier: &Self) -> bool {
+    /// Returns true if this completion implies its predecessor `earlier`, which is the case when both are
+    /// successful send completions on the same queue pair.
+    pub fn implies(&self, earlier: &Self) -> bool {
         let sent = Outcome::Done(CompletionKind::Sent);
         self.outcome == sent && earlier.outcome == sent && self.queue_pair == earlier.queue_pair
     }
 
     fn from_raw(wc: &bindings::ibv_wc) -> Self {
         let bytes = wc.byte_len as usize;
-        // Everything that is sent here carries a number; what doesn't is a stranger's, and counts as 0.
+        // SciFS always sends immediate data. If it is missing, treat it as 0.
         let imm = match wc.wc_flags & IBV_WC_WITH_IMM {
             0 => 0,
-            // SAFETY: the flag says which member of the union is filled in.
+            // SAFETY: IBV_WC_WITH_IMM indicates that `imm_data` is the active union member.
             _ => u32::from_be(unsafe { wc.__bindgen_anon_1.imm_data }),
         };
         let outcome = match (wc.status, wc.opcode) {

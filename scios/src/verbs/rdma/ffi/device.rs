@@ -1,4 +1,4 @@
-//! A device: what it can do, its ports, and the addresses (GIDs) that it has on them.
+//! RDMA devices: capabilities, ports and GID tables.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -11,8 +11,8 @@ use super::bindings::{
 };
 use super::{Library, VerbsError};
 
-/// rxe's vendor number. It checks an operation through a memory window against the window's rights and queue pair,
-/// but against the range of the whole registration below it.
+/// Vendor ID of soft-RoCE (rxe). It enforces a memory window's access flags and queue pair, but checks bounds
+/// against the underlying memory region instead of the window.
 const VENDOR_RXE: u32 = 0xff_ffff;
 
 pub struct Device {
@@ -21,24 +21,24 @@ pub struct Device {
     library: Arc<Library>,
 }
 
-// SAFETY: libibverbs may be called from any thread.
+// SAFETY: libibverbs is thread-safe.
 unsafe impl Send for Device {}
 // SAFETY: as above.
 unsafe impl Sync for Device {}
 
 #[derive(Clone, Copy, Debug)]
 pub struct DeviceLimits {
-    pub queue_works_max: u32,
+    pub send_queue_depth_max: u32,
     pub gather_max: u32,
     pub completions_max: u32,
     pub receives_max: u32,
-    /// Reads and atomics under way that a queue pair answers, and asks for.
-    pub reads_answered_max: u8,
-    pub reads_asked_max: u8,
+    /// Maximum outstanding reads and atomics per queue pair, as responder and as initiator.
+    pub responder_resources_max: u8,
+    pub initiator_depth_max: u8,
     pub atomics: bool,
-    /// Type 2B memory windows: bound to one queue pair.
+    /// Supports type 2B memory windows, which are bound to one queue pair.
     pub windows: bool,
-    /// False where a window protects its whole registration instead of its range.
+    /// False if a window exposes its entire memory region rather than just the bound range.
     pub window_range_checked: bool,
 }
 
@@ -66,14 +66,14 @@ pub struct Gid {
 }
 
 impl Gid {
-    /// RoCE's GIDs are IP addresses.
+    /// Interprets a RoCE GID as an IP address.
     pub fn ip(&self) -> IpAddr {
         Ipv6Addr::from(self.raw).to_canonical()
     }
 }
 
 impl Device {
-    /// `entry` is of a live device list.
+    /// Opens `entry`, which must belong to a device list that has not been freed.
     pub(super) fn open(
         library: &Arc<Library>,
         entry: *mut bindings::ibv_device,
@@ -96,7 +96,7 @@ impl Device {
         self.context.as_ptr()
     }
 
-    /// The driver's own functions.
+    /// Returns the provider's function table.
     pub(super) fn ops(&self) -> &bindings::ibv_context_ops {
         // SAFETY: the table is filled in when the device is opened and not changed until it is closed.
         unsafe { &(*self.context.as_ptr()).ops }
@@ -104,18 +104,18 @@ impl Device {
 
     pub fn limits(&self) -> Result<DeviceLimits, VerbsError> {
         let mut attr = bindings::ibv_device_attr::default();
-        // SAFETY: fills in `attr`.
-        let returned = unsafe { self.library.verbs().ibv_query_device(self.raw(), &mut attr) };
-        VerbsError::check("asking an RDMA device for its limits", returned)?;
+        // SAFETY: the device is open and `attr` is valid for writes.
+        let ret = unsafe { self.library.verbs().ibv_query_device(self.raw(), &mut attr) };
+        VerbsError::check("querying RDMA device limits", ret)?;
         let count = |value: i32| u32::try_from(value).unwrap_or(0);
         let small = |value: i32| u8::try_from(value.clamp(0, 255)).unwrap_or(u8::MAX);
         Ok(DeviceLimits {
-            queue_works_max: count(attr.max_qp_wr),
+            send_queue_depth_max: count(attr.max_qp_wr),
             gather_max: count(attr.max_sge),
             completions_max: count(attr.max_cqe),
             receives_max: count(attr.max_srq_wr),
-            reads_answered_max: small(attr.max_qp_rd_atom),
-            reads_asked_max: small(attr.max_qp_init_rd_atom),
+            responder_resources_max: small(attr.max_qp_rd_atom),
+            initiator_depth_max: small(attr.max_qp_init_rd_atom),
             atomics: attr.atomic_cap != IBV_ATOMIC_NONE,
             windows: attr.device_cap_flags & IBV_DEVICE_MEM_WINDOW_TYPE_2B != 0,
             window_range_checked: attr.vendor_id != VENDOR_RXE,
@@ -124,19 +124,18 @@ impl Device {
 
     pub fn ports(&self) -> Result<Vec<Port>, VerbsError> {
         let mut attr = bindings::ibv_device_attr::default();
-        // SAFETY: fills in `attr`.
-        let returned = unsafe { self.library.verbs().ibv_query_device(self.raw(), &mut attr) };
-        VerbsError::check("asking an RDMA device for its ports", returned)?;
+        // SAFETY: the device is open and `attr` is valid for writes.
+        let ret = unsafe { self.library.verbs().ibv_query_device(self.raw(), &mut attr) };
+        VerbsError::check("querying RDMA device ports", ret)?;
         (1..=attr.phys_port_cnt).map(|number| self.port(number)).collect()
     }
 
     fn port(&self, number: u8) -> Result<Port, VerbsError> {
         let mut attr = bindings::ibv_port_attr::default();
-        // SAFETY: the exported function fills in the older, shorter struct, which is a prefix of this one; `verbs.h`
-        // wraps it in the same way.
-        let returned =
-            unsafe { self.library.verbs().ibv_query_port(self.raw(), number, (&raw mut attr).cast()) };
-        VerbsError::check("asking for the state of an RDMA port", returned)?;
+        // SAFETY: the exported function fills in the older, shorter struct, which is a prefix of this one;
+        // `verbs.h` wraps it in the same way.
+        let ret = unsafe { self.library.verbs().ibv_query_port(self.raw(), number, (&raw mut attr).cast()) };
+        VerbsError::check("querying an RDMA port", ret)?;
         Ok(Port {
             number,
             active: attr.state == IBV_PORT_ACTIVE,
@@ -146,19 +145,18 @@ impl Device {
         })
     }
 
-    /// The addresses that a port has now. They appear some time after the link and its IP addresses do.
+    /// Returns the port's current GIDs. They appear some time after the link and its IP addresses come up.
     pub fn gids(&self, port: &Port) -> Vec<Gid> {
         (0..port.gid_slots).filter_map(|index| self.gid(port.number, index)).collect()
     }
 
-    /// `None` for an empty slot and for RoCE's first version, which doesn't leave an Ethernet segment.
+    /// Reads a GID table entry. Returns `None` for empty entries and for RoCE v1, which is not routable.
     fn gid(&self, port: u8, index: u32) -> Option<Gid> {
         let mut entry = bindings::ibv_gid_entry::default();
         let bytes = size_of::<bindings::ibv_gid_entry>();
         let verbs = self.library.verbs();
-        // SAFETY: fills in `entry`, whose size it is told.
-        let returned =
-            unsafe { verbs._ibv_query_gid_ex(self.raw(), port.into(), index, &mut entry, 0, bytes) };
+        // SAFETY: `entry` is valid for writes of the size passed.
+        let ret = unsafe { verbs._ibv_query_gid_ex(self.raw(), port.into(), index, &mut entry, 0, bytes) };
         let kind = match entry.gid_type {
             IBV_GID_TYPE_IB => GidKind::InfiniBand,
             IBV_GID_TYPE_ROCE_V2 => GidKind::RoceV2,
@@ -167,15 +165,15 @@ impl Device {
         // SAFETY: all bit patterns are valid for both members of the union.
         let raw = unsafe { entry.gid.raw };
         let index = u8::try_from(index).ok()?;
-        (returned == 0 && raw != [0; 16]).then_some(Gid { raw, index, kind })
+        (ret == 0 && raw != [0; 16]).then_some(Gid { raw, index, kind })
     }
 }
 
 impl Drop for Device {
     fn drop(&mut self) {
-        // SAFETY: every object made on the device holds it, so none is left.
-        let returned = unsafe { self.library.verbs().ibv_close_device(self.raw()) };
-        if let Err(error) = VerbsError::check("closing an RDMA device", returned) {
+        // SAFETY: all child objects hold a reference to the device, so none remain.
+        let ret = unsafe { self.library.verbs().ibv_close_device(self.raw()) };
+        if let Err(error) = VerbsError::check("closing an RDMA device", ret) {
             tracing::error!(device = self.name, %error);
         }
     }

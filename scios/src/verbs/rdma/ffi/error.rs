@@ -1,4 +1,4 @@
-//! What can go wrong between here and a card, each with what to do about it.
+//! Errors from libibverbs and device setup. The messages include the remedy where one is known.
 
 use std::io;
 
@@ -8,16 +8,16 @@ use thiserror::Error;
 pub enum VerbsError {
     #[error(
         "cannot load {name} ({what}); install it: apt install libibverbs1 ibverbs-providers; \
-         without a card, make a soft-RoCE device too: sudo rxe-setup/up.sh"
+         without an RDMA NIC, create a soft-RoCE device too: sudo rxe-setup/up.sh"
     )]
     Library { name: String, what: String },
     #[error(
-        "this kernel has no InfiniBand support loaded; load your card's driver, or make a soft-RoCE device: \
+        "this kernel has no InfiniBand support loaded; load the NIC's driver, or create a soft-RoCE device: \
          sudo rxe-setup/up.sh"
     )]
     Kernel,
     #[error(
-        "there is no RDMA device; load your card's driver, or make a soft-RoCE device: sudo rxe-setup/up.sh"
+        "there is no RDMA device; load the NIC's driver, or create a soft-RoCE device: sudo rxe-setup/up.sh"
     )]
     NoDevice,
     #[error(
@@ -27,16 +27,16 @@ pub enum VerbsError {
     NoProvider { device: String },
     #[error(
         "no RDMA device can be used ({what}); bring the link and its IP address up, \
-         or make a soft-RoCE device: sudo rxe-setup/up.sh"
+         or create a soft-RoCE device: sudo rxe-setup/up.sh"
     )]
     NoPort { what: String },
     #[error("the RDMA device {device} cannot {what}; use fabric=tcp with it")]
-    Lacks { device: String, what: &'static str },
+    Unsupported { device: String, what: &'static str },
     #[error(
-        "{operation} failed: {source}; more memory must be lockable than `ulimit -l` allows ({bytes} bytes were asked \
-         for): raise it, or run as root"
+        "{operation} failed: {source}; locking {bytes} bytes would exceed `ulimit -l`: \
+         raise the limit, or run as root"
     )]
-    Lockable { operation: &'static str, bytes: usize, source: io::Error },
+    MemlockLimit { operation: &'static str, bytes: usize, source: io::Error },
     #[error("{operation} failed: {source}")]
     Call { operation: &'static str, source: io::Error },
 }
@@ -48,8 +48,8 @@ impl VerbsError {
     }
 
     /// For the calls that return 0 or an error number.
-    pub(super) fn check(operation: &'static str, returned: i32) -> Result<(), Self> {
-        match returned {
+    pub(super) fn check(operation: &'static str, ret: i32) -> Result<(), Self> {
+        match ret {
             0 => Ok(()),
             // Some providers return -1 and set errno, others the number, others its negative.
             -1 => Err(Self::last(operation)),

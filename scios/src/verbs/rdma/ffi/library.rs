@@ -1,4 +1,4 @@
-//! libibverbs, loaded when it is asked for.
+//! Run-time loading of libibverbs, and device enumeration.
 
 use std::ffi::CStr;
 use std::fmt;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::bindings::{self, Verbs};
 use super::{Device, VerbsError};
 
-/// The name that every distribution gives the library's first (and so far only) binary interface.
+/// The soname, which is the same on all distributions.
 const LIBRARY_NAME: &str = "libibverbs.so.1";
 
 pub struct Library {
@@ -21,8 +21,8 @@ impl Library {
     }
 
     pub(super) fn load_named(name: &str) -> Result<Arc<Self>, VerbsError> {
-        // SAFETY: libibverbs' initializers do nothing that this process could break, and the functions have the types
-        // of its header, from which the bindings were generated.
+        // SAFETY: the library's initializers have no preconditions, and the function signatures were
+        // generated from its header.
         let loaded = unsafe { Verbs::new(name) };
         let verbs =
             loaded.map_err(|error| VerbsError::Library { name: name.into(), what: error.to_string() })?;
@@ -33,7 +33,7 @@ impl Library {
         &self.verbs
     }
 
-    /// Opens every device that there is; at least one.
+    /// Opens all RDMA devices. Fails if there are none.
     pub fn devices(self: &Arc<Self>) -> Result<Vec<Arc<Device>>, VerbsError> {
         let mut count = 0;
         // SAFETY: writes the number of devices to `count`, returns an array of them that is freed below.
@@ -48,27 +48,27 @@ impl Library {
         // SAFETY: the array has `count` entries and outlives this use of it.
         let entries = unsafe { std::slice::from_raw_parts(list, usize::try_from(count).unwrap_or(0)) };
         let opened = entries.iter().map(|&entry| Device::open(self, entry)).collect();
-        // SAFETY: the list is ours; an open device keeps what it needs of its entry.
+        // SAFETY: this function owns the list, and opened devices remain valid after it is freed.
         unsafe { self.verbs.ibv_free_device_list(list) };
         let opened: Vec<_> = Result::from_iter::<Vec<Result<_, _>>>(opened)?;
-        if opened.is_empty() { Err(without_devices()) } else { Ok(opened) }
+        if opened.is_empty() { Err(no_device_error()) } else { Ok(opened) }
     }
 
     pub(super) fn device_name(&self, device: *mut bindings::ibv_device) -> String {
-        // SAFETY: `device` is of the live device list; its name is a C string inside of it.
+        // SAFETY: `device` belongs to a live device list and contains its name as a C string.
         unsafe { CStr::from_ptr(self.verbs.ibv_get_device_name(device)) }.to_string_lossy().into_owned()
     }
 
-    /// What libibverbs calls a completion status.
+    /// Returns the description of a completion status.
     pub(super) fn status_name(&self, status: bindings::ibv_wc_status) -> &str {
-        // SAFETY: a static C string, also for numbers that it doesn't know.
+        // SAFETY: returns a static C string, even for unknown values.
         let name = unsafe { CStr::from_ptr(self.verbs.ibv_wc_status_str(status)) };
         name.to_str().unwrap_or("unknown status")
     }
 }
 
-/// An empty list has two causes with different remedies: no device, or no driver in user space for it.
-fn without_devices() -> VerbsError {
+/// Diagnoses an empty device list: either the kernel has no device, or the userspace provider is missing.
+fn no_device_error() -> VerbsError {
     let known = std::fs::read_dir("/sys/class/infiniband").ok().and_then(|mut entries| entries.next());
     match known {
         Some(Ok(entry)) => {

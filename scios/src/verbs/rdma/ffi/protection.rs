@@ -1,5 +1,4 @@
-//! Who may reach which memory: protection domains, registrations (the device's own right to a range) and windows (a
-//! peer's right to a part of one).
+//! Memory protection: protection domains, memory regions (local access) and memory windows (remote access).
 
 use std::io;
 use std::ptr::NonNull;
@@ -13,14 +12,14 @@ use super::{Device, Sge, VerbsError};
 use crate::memory::RegionSlice;
 use crate::verbs::Rights;
 
-/// What belongs together; objects of one domain can't be used with those of another.
+/// A protection domain (`ibv_pd`). Objects from different domains cannot be used together.
 #[derive(Debug)]
 pub struct ProtectionDomain {
     pd: NonNull<bindings::ibv_pd>,
     device: Arc<Device>,
 }
 
-// SAFETY: libibverbs may be called from any thread.
+// SAFETY: libibverbs is thread-safe.
 unsafe impl Send for ProtectionDomain {}
 // SAFETY: as above.
 unsafe impl Sync for ProtectionDomain {}
@@ -29,7 +28,7 @@ impl ProtectionDomain {
     pub fn new(device: &Arc<Device>) -> Result<Arc<Self>, VerbsError> {
         // SAFETY: the device is open.
         let pd = unsafe { device.library().verbs().ibv_alloc_pd(device.raw()) };
-        let pd = NonNull::new(pd).ok_or_else(|| VerbsError::last("making a protection domain"))?;
+        let pd = NonNull::new(pd).ok_or_else(|| VerbsError::last("creating a protection domain"))?;
         Ok(Arc::new(Self { pd, device: Arc::clone(device) }))
     }
 
@@ -44,24 +43,24 @@ impl ProtectionDomain {
 
 impl Drop for ProtectionDomain {
     fn drop(&mut self) {
-        // SAFETY: whatever was made in the domain holds it, so nothing is left.
-        let returned = unsafe { self.device.library().verbs().ibv_dealloc_pd(self.raw()) };
-        if let Err(error) = VerbsError::check("freeing a protection domain", returned) {
+        // SAFETY: all objects in the domain hold a reference to it, so none remain.
+        let ret = unsafe { self.device.library().verbs().ibv_dealloc_pd(self.raw()) };
+        if let Err(error) = VerbsError::check("freeing a protection domain", ret) {
             tracing::error!(%error);
         }
     }
 }
 
-/// How the device may use registered memory. No registration gives a peer any right; windows do.
+/// Access flags of a registration. Remote access is only ever granted through memory windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Source and destination of this node's own operations.
+    /// Source or destination of local work requests.
     Local,
-    /// That, and windows may be bound to it.
+    /// Like `Local`, and memory windows may be bound to it.
     Windows,
 }
 
-/// Memory that the device may reach: pinned for as long as this lives.
+/// A registered memory region (`ibv_mr`). Its pages stay pinned until it is dropped.
 #[derive(Debug)]
 pub struct Registration {
     mr: NonNull<bindings::ibv_mr>,
@@ -69,7 +68,7 @@ pub struct Registration {
     domain: Arc<ProtectionDomain>,
 }
 
-// SAFETY: libibverbs may be called from any thread.
+// SAFETY: libibverbs is thread-safe.
 unsafe impl Send for Registration {}
 // SAFETY: as above.
 unsafe impl Sync for Registration {}
@@ -86,7 +85,8 @@ impl Registration {
             Access::Windows => IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_MW_BIND,
         };
         let verbs = domain.device.library().verbs();
-        // SAFETY: the slice is mapped, and kept so by the copy of it in the result, which outlives the registration.
+        // SAFETY: the slice is mapped, and the clone stored in `Self` keeps it mapped until after
+        // deregistration.
         let mr = unsafe {
             verbs.ibv_reg_mr(domain.raw(), slice.base().cast(), slice.bytes(), flags.cast_signed())
         };
@@ -94,7 +94,7 @@ impl Registration {
             let source = io::Error::last_os_error();
             return Err(match source.raw_os_error() {
                 Some(libc::ENOMEM) => {
-                    VerbsError::Lockable { operation: OPERATION, bytes: slice.bytes(), source }
+                    VerbsError::MemlockLimit { operation: OPERATION, bytes: slice.bytes(), source }
                 }
                 _ => VerbsError::Call { operation: OPERATION, source },
             });
@@ -110,15 +110,15 @@ impl Registration {
         &self.slice
     }
 
-    /// Whether all of `slice` is registered by this.
+    /// Returns true if `slice` lies entirely within this registration.
     pub fn covers(&self, slice: &RegionSlice) -> bool {
-        let (mine, theirs) = (&self.slice, slice);
-        mine.region().id() == theirs.region().id()
-            && mine.offset() <= theirs.offset()
-            && theirs.offset() + theirs.bytes() as u64 <= mine.offset() + mine.bytes() as u64
+        let (outer, inner) = (&self.slice, slice);
+        outer.region().id() == inner.region().id()
+            && outer.offset() <= inner.offset()
+            && inner.offset() + inner.bytes() as u64 <= outer.offset() + outer.bytes() as u64
     }
 
-    /// What names a covered slice to the device; `None` for a slice that isn't covered.
+    /// Returns a scatter/gather entry for `slice`, or `None` if this registration does not cover it.
     pub fn sge(&self, slice: &RegionSlice) -> Option<Sge> {
         let bytes = u32::try_from(slice.bytes()).ok()?;
         // SAFETY: the registration lives as long as self.
@@ -129,39 +129,39 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        // SAFETY: made by `new`, dropped once.
-        let returned = unsafe { self.domain.device.library().verbs().ibv_dereg_mr(self.raw()) };
-        if let Err(error) = VerbsError::check("deregistering memory", returned) {
+        // SAFETY: created by `new` and destroyed once.
+        let ret = unsafe { self.domain.device.library().verbs().ibv_dereg_mr(self.raw()) };
+        if let Err(error) = VerbsError::check("deregistering memory", ret) {
             tracing::error!(%error);
         }
     }
 }
 
-/// A memory window of type 2: what one peer may do with one range. It gives nothing until it is bound
-/// (`WorkKind::Bind`); dropping it ends, before the drop returns, what it gave. Drop it before its queue pair.
+/// A type 2 memory window, which grants one peer access to one range once it is bound (`WorkKind::Bind`).
+/// Dropping it revokes access synchronously. It must be dropped before its queue pair.
 #[derive(Debug)]
 pub struct Window {
     mw: NonNull<bindings::ibv_mw>,
-    /// Under the window, and so must outlive it: fields drop in order, after `drop`.
+    /// The underlying region. It outlives the window because fields are dropped after `Drop::drop` has run.
     registration: Arc<Registration>,
 }
 
-// SAFETY: libibverbs may be called from any thread.
+// SAFETY: libibverbs is thread-safe.
 unsafe impl Send for Window {}
 // SAFETY: as above.
 unsafe impl Sync for Window {}
 
 impl Window {
     pub fn new(registration: Arc<Registration>) -> Result<Self, VerbsError> {
-        const OPERATION: &str = "making a memory window";
+        const OPERATION: &str = "creating a memory window";
         let device = &registration.domain.device;
         let Some(alloc) = device.ops().alloc_mw else {
             return Err(unsupported(OPERATION));
         };
-        // SAFETY: the domain is alive, which the registration sees to.
+        // SAFETY: the registration keeps the domain alive.
         let mw = unsafe { alloc(registration.domain.raw(), IBV_MW_TYPE_2) };
         let mw = NonNull::new(mw).ok_or_else(|| VerbsError::last(OPERATION))?;
-        // SAFETY: just made. The driver leaves the domain and context to its caller, as `ibv_alloc_mw` shows.
+        // SAFETY: `mw` was just allocated. As in `ibv_alloc_mw`, the caller must set the context and domain.
         unsafe {
             (*mw.as_ptr()).context = device.raw();
             (*mw.as_ptr()).pd = registration.domain.raw();
@@ -177,9 +177,10 @@ impl Window {
         &self.registration
     }
 
-    /// The key that a bind of this window gives it: the next one, so that keys of the past don't work.
+    /// Returns the rkey for the next bind. Like `ibv_inc_rkey`, it increments the tag to invalidate stale
+    /// keys.
     pub fn next_key(&self) -> u32 {
-        // SAFETY: alive as long as self.
+        // SAFETY: the pointer is valid for the lifetime of `self`.
         let key = unsafe { (*self.raw()).rkey };
         (key & !0xff) | (key.wrapping_add(1) & 0xff)
     }
@@ -189,7 +190,7 @@ impl Drop for Window {
     fn drop(&mut self) {
         let device = &self.registration.domain.device;
         let result = match device.ops().dealloc_mw {
-            // SAFETY: made by `new`, dropped once.
+            // SAFETY: created by `new` and destroyed once.
             Some(dealloc) => VerbsError::check("freeing a memory window", unsafe { dealloc(self.raw()) }),
             None => Err(unsupported("freeing a memory window")),
         };
@@ -203,7 +204,7 @@ pub(super) fn unsupported(operation: &'static str) -> VerbsError {
     VerbsError::Call { operation, source: io::Error::from_raw_os_error(libc::EOPNOTSUPP) }
 }
 
-/// A peer's rights as the device knows them.
+/// Converts `rights` to `ibv_access_flags`.
 pub(super) fn window_flags(rights: Rights) -> u32 {
     let flag = |given, flag| if given { flag } else { 0 };
     flag(rights.read, IBV_ACCESS_REMOTE_READ)

@@ -1,4 +1,4 @@
-//! A reliable connection's end.
+//! Reliable-connection (RC) queue pairs.
 
 use std::ptr::NonNull;
 use std::sync::Arc;
@@ -13,40 +13,47 @@ use super::bindings::{
 use super::protection::unsupported;
 use super::{CompletionQueue, ProtectionDomain, ReceiveQueue, VerbsError, Work};
 
-/// How long a sender waits for an acknowledgement: 4.096 µs << 14 = 67 ms, and how often it asks again. Together half a
-/// second, which 5 % of lost packets don't exhaust; whether a peer is alive is decided elsewhere.
+/// Local ack timeout (4.096 µs << 14 = 67 ms) and retry count. The total of about 0.5 s tolerates 5% packet
+/// loss. Dead peers are detected by the control connection, not by this timeout.
 const ACK_TIMEOUT: u8 = 14;
 const ACK_RETRIES: u8 = 7;
 
-/// A receiver without a free buffer is asked again after 1.28 ms, and for ever: the peer is slow, not gone.
-const NOT_READY_TIMER: u8 = 14;
-const NOT_READY_RETRIES_UNLIMITED: u8 = 7;
+/// Receiver-not-ready NAKs are retried every 1.28 ms, indefinitely: they indicate a slow peer, not a dead
+/// one.
+const RNR_TIMER: u8 = 14;
+const RNR_RETRY_INFINITE: u8 = 7;
 
 const HOP_LIMIT: u8 = 64;
 
-/// The most pieces of work that one call posts.
-const WORKS_MAX: usize = 2;
+/// Maximum work requests per `post` call.
+const CHAIN_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub struct QueuePairSizes {
+    // RENAME: send_queue_depth
     pub works: u32,
+    // RENAME: max_sge
     pub gather: u32,
-    /// Asked for; a device that has less gives less.
+    /// Requested inline data size. The device may provide less.
     pub inline_bytes: u32,
 }
 
-/// Where the peer's end is, and what both devices can do.
+/// Addressing and negotiated parameters for connecting a queue pair.
 #[derive(Clone, Copy, Debug)]
 pub struct PathToPeer {
     pub local_port: u8,
     pub local_gid_index: u8,
+    // RENAME: local_psn
     pub local_packet: u32,
     pub queue_pair: u32,
+    // RENAME: remote_psn
     pub packet: u32,
     pub gid: [u8; 16],
     pub lid: u16,
     pub mtu: u8,
+    // RENAME: initiator_depth
     pub reads_asked: u8,
+    // RENAME: responder_resources
     pub reads_answered: u8,
 }
 
@@ -59,7 +66,7 @@ pub struct QueuePair {
     domain: Arc<ProtectionDomain>,
 }
 
-// SAFETY: libibverbs may be called from any thread.
+// SAFETY: libibverbs is thread-safe.
 unsafe impl Send for QueuePair {}
 // SAFETY: as above.
 unsafe impl Sync for QueuePair {}
@@ -87,7 +94,7 @@ impl QueuePair {
                 qp_type: IBV_QPT_RC,
                 ..Default::default()
             };
-            // SAFETY: domain and queues are alive, and kept so by the result.
+            // SAFETY: the domain and queues are valid, and the returned queue pair keeps them alive.
             if let Some(qp) = NonNull::new(unsafe { verbs.ibv_create_qp(domain.raw(), &mut attr) }) {
                 return Ok(Self {
                     qp,
@@ -98,15 +105,15 @@ impl QueuePair {
                 });
             }
             if inline_bytes == 0 {
-                return Err(VerbsError::last("making a queue pair"));
+                return Err(VerbsError::last("creating a queue pair"));
             }
-            // There is no limit to ask a device for: it refuses what is too much.
+            // The inline limit cannot be queried, so probe for it.
             inline_bytes /= 2;
         }
     }
 
     pub fn number(&self) -> u32 {
-        // SAFETY: alive as long as self.
+        // SAFETY: the pointer is valid for the lifetime of `self`.
         unsafe { (*self.qp.as_ptr()).qp_num }
     }
 
@@ -114,12 +121,12 @@ impl QueuePair {
         self.inline_bytes
     }
 
-    /// From new to ready: INIT, ready to receive, ready to send.
+    /// Transitions the queue pair from RESET through INIT and RTR to RTS.
     pub fn connect(&self, path: &PathToPeer) -> Result<(), VerbsError> {
         let mut init = bindings::ibv_qp_attr {
             qp_state: IBV_QPS_INIT,
             port_num: path.local_port,
-            // What a peer may do at all; the windows say with what.
+            // Enable all remote operations; memory windows restrict what they can access.
             qp_access_flags: IBV_ACCESS_REMOTE_READ | IBV_ACCESS_REMOTE_WRITE | IBV_ACCESS_REMOTE_ATOMIC,
             ..Default::default()
         };
@@ -132,7 +139,7 @@ impl QueuePair {
             dest_qp_num: path.queue_pair,
             rq_psn: path.packet,
             max_dest_rd_atomic: path.reads_answered,
-            min_rnr_timer: NOT_READY_TIMER,
+            min_rnr_timer: RNR_TIMER,
             ..Default::default()
         };
         receive.ah_attr.is_global = 1;
@@ -148,13 +155,13 @@ impl QueuePair {
             | IBV_QP_RQ_PSN
             | IBV_QP_MAX_DEST_RD_ATOMIC
             | IBV_QP_MIN_RNR_TIMER;
-        self.modify("making a queue pair ready to receive", &mut receive, mask)?;
+        self.modify("moving a queue pair to RTR", &mut receive, mask)?;
 
         let mut send = bindings::ibv_qp_attr {
             qp_state: IBV_QPS_RTS,
             timeout: ACK_TIMEOUT,
             retry_cnt: ACK_RETRIES,
-            rnr_retry: NOT_READY_RETRIES_UNLIMITED,
+            rnr_retry: RNR_RETRY_INFINITE,
             sq_psn: path.local_packet,
             max_rd_atomic: path.reads_asked,
             ..Default::default()
@@ -165,13 +172,13 @@ impl QueuePair {
             | IBV_QP_RNR_RETRY
             | IBV_QP_SQ_PSN
             | IBV_QP_MAX_QP_RD_ATOMIC;
-        self.modify("making a queue pair ready to send", &mut send, mask)
+        self.modify("moving a queue pair to RTS", &mut send, mask)
     }
 
-    /// Ends the connection at once. Work that is under way and work posted later complete as `Flushed`.
+    /// Moves the queue pair to the error state. Outstanding and future work requests complete as `Flushed`.
     pub fn fail(&self) -> Result<(), VerbsError> {
         let mut attr = bindings::ibv_qp_attr { qp_state: IBV_QPS_ERR, ..Default::default() };
-        self.modify("ending a queue pair", &mut attr, IBV_QP_STATE)
+        self.modify("moving a queue pair to the error state", &mut attr, IBV_QP_STATE)
     }
 
     fn modify(
@@ -180,42 +187,42 @@ impl QueuePair {
         attr: &mut bindings::ibv_qp_attr,
         mask: bindings::ibv_qp_attr_mask,
     ) -> Result<(), VerbsError> {
-        // SAFETY: the queue pair is alive; the mask names members of `attr` that are set.
-        let returned = unsafe {
+        // SAFETY: the queue pair is alive, and all fields of `attr` selected by the mask are set.
+        let ret = unsafe {
             self.domain.device().library().verbs().ibv_modify_qp(self.qp.as_ptr(), attr, mask.cast_signed())
         };
-        VerbsError::check(operation, returned)
+        VerbsError::check(operation, ret)
     }
 
-    /// Begins up to [`WORKS_MAX`] pieces of work, in order, with one call of the driver. After an error it isn't known how
-    /// much of it was begun: `fail` the queue pair.
+    /// Posts a chain of up to [`CHAIN_MAX`] work requests. After an error, part of the chain may have been
+    /// posted, so the caller must `fail` the queue pair.
     pub fn post(&self, works: &[Work<'_>]) -> Result<(), VerbsError> {
-        const OPERATION: &str = "posting work";
+        const OPERATION: &str = "posting a work request";
         let post = self.domain.device().ops().post_send.ok_or_else(|| unsupported(OPERATION))?;
-        if works.is_empty() || works.len() > WORKS_MAX {
+        if works.is_empty() || works.len() > CHAIN_MAX {
             return VerbsError::check(OPERATION, libc::EINVAL);
         }
-        let mut requests = [bindings::ibv_send_wr::default(); WORKS_MAX];
-        let mut inlines = [bindings::ibv_sge::default(); WORKS_MAX];
+        let mut requests = [bindings::ibv_send_wr::default(); CHAIN_MAX];
+        let mut inlines = [bindings::ibv_sge::default(); CHAIN_MAX];
         for ((work, request), inline) in works.iter().zip(&mut requests).zip(&mut inlines) {
             work.fill(request, inline);
         }
         let [first, second] = &mut requests;
-        if works.len() == WORKS_MAX {
+        if works.len() == CHAIN_MAX {
             first.next = second;
         }
         let mut bad = std::ptr::null_mut();
-        // SAFETY: requests, gather lists and inline bytes live for the call, which copies them. What the device reads
-        // or writes later lies in registrations, and the device checks that it does.
+        // SAFETY: the requests, gather lists and inline data outlive the call, which copies them. Later DMA
+        // targets registered memory only, which the device enforces.
         VerbsError::check(OPERATION, unsafe { post(self.qp.as_ptr(), first, &mut bad) })
     }
 }
 
 impl Drop for QueuePair {
     fn drop(&mut self) {
-        // SAFETY: made by `new`, dropped once; its windows have been dropped before.
-        let returned = unsafe { self.domain.device().library().verbs().ibv_destroy_qp(self.qp.as_ptr()) };
-        if let Err(error) = VerbsError::check("closing a queue pair", returned) {
+        // SAFETY: created by `new` and destroyed once. Its memory windows have already been dropped.
+        let ret = unsafe { self.domain.device().library().verbs().ibv_destroy_qp(self.qp.as_ptr()) };
+        if let Err(error) = VerbsError::check("destroying a queue pair", ret) {
             tracing::error!(%error);
         }
     }

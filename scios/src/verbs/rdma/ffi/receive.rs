@@ -1,4 +1,4 @@
-//! The shared receive queue: one pool of buffers for the messages of all peers.
+//! The shared receive queue (SRQ) and its buffer pool, which serve all connections.
 
 use std::fmt;
 use std::ptr::NonNull;
@@ -12,26 +12,27 @@ use crate::memory::Region;
 
 pub struct ReceiveQueue {
     srq: NonNull<bindings::ibv_srq>,
-    /// Which buffers the device has. A buffer is either there or in a [`ReceiveBuffer`], never both.
+    /// Marks the buffers owned by the device. A buffer is either posted or held by a [`ReceiveBuffer`], never
+    /// both.
     posted: Vec<AtomicBool>,
     buffer_bytes: usize,
     registration: Registration,
     domain: Arc<ProtectionDomain>,
 }
 
-// SAFETY: libibverbs may be called from any thread; the buffers have one owner each, see `posted`.
+// SAFETY: libibverbs is thread-safe, and each buffer has a single owner (see `posted`).
 unsafe impl Send for ReceiveQueue {}
 // SAFETY: as above.
 unsafe impl Sync for ReceiveQueue {}
 
 impl ReceiveQueue {
-    /// With `count` buffers of `buffer_bytes`, all of them given to the device.
+    /// Creates the queue and posts `count` buffers of `buffer_bytes` each.
     pub fn new(
         domain: &Arc<ProtectionDomain>,
         count: u32,
         buffer_bytes: usize,
     ) -> Result<Arc<Self>, VerbsError> {
-        const OPERATION: &str = "making a shared receive queue";
+        const OPERATION: &str = "creating a shared receive queue";
         let region =
             Region::new("scifs-receive", u64::from(count) * buffer_bytes as u64).map_err(|error| {
                 VerbsError::Call { operation: OPERATION, source: std::io::Error::other(error) }
@@ -40,7 +41,7 @@ impl ReceiveQueue {
         let mut attr = bindings::ibv_srq_init_attr::default();
         attr.attr.max_wr = count;
         attr.attr.max_sge = 1;
-        // SAFETY: the domain is alive, and kept so by the result.
+        // SAFETY: the domain is valid, and the returned queue keeps it alive.
         let srq = unsafe { domain.device().library().verbs().ibv_create_srq(domain.raw(), &mut attr) };
         let srq = NonNull::new(srq).ok_or_else(|| VerbsError::last(OPERATION))?;
         let posted = (0..count).map(|_| AtomicBool::new(false)).collect();
@@ -49,7 +50,7 @@ impl ReceiveQueue {
         Ok(this)
     }
 
-    /// How many buffers there are.
+    /// Returns the number of buffers.
     pub fn count(&self) -> u32 {
         u32::try_from(self.posted.len()).unwrap_or(u32::MAX)
     }
@@ -58,14 +59,15 @@ impl ReceiveQueue {
         self.srq.as_ptr()
     }
 
-    /// The buffer that a completion names; `None` if the device doesn't have it, which only a broken driver shows.
+    /// Takes ownership of a completed buffer. Returns `None` if it was not posted, which indicates a driver
+    /// bug.
     pub fn take(self: &Arc<Self>, id: u64) -> Option<ReceiveBuffer> {
         let index = u32::try_from(id).ok()?;
         let posted = self.posted.get(index as usize)?;
         posted.swap(false, Ordering::AcqRel).then(|| ReceiveBuffer { queue: Arc::clone(self), index })
     }
 
-    /// Gives a buffer to the device. The caller owns it.
+    /// Posts a buffer, which the caller must own.
     fn post(&self, index: u32) -> Result<(), VerbsError> {
         const OPERATION: &str = "posting a receive buffer";
         let post = self.domain.device().ops().post_srq_recv.ok_or_else(|| unsupported(OPERATION))?;
@@ -83,17 +85,17 @@ impl ReceiveQueue {
         if let Some(posted) = self.posted.get(index as usize) {
             posted.store(true, Ordering::Release);
         }
-        // SAFETY: request and gather entry live for the call, which copies them; the buffer is registered, and nobody
-        // reads it before its completion.
+        // SAFETY: the request and SGE outlive the call, which copies them. The buffer is registered and is
+        // not read until its completion.
         VerbsError::check(OPERATION, unsafe { post(self.raw(), &mut wr, &mut bad) })
     }
 }
 
 impl Drop for ReceiveQueue {
     fn drop(&mut self) {
-        // SAFETY: its queue pairs and taken buffers hold it, so none is left.
-        let returned = unsafe { self.domain.device().library().verbs().ibv_destroy_srq(self.raw()) };
-        if let Err(error) = VerbsError::check("closing a shared receive queue", returned) {
+        // SAFETY: queue pairs and `ReceiveBuffer`s hold a reference to the queue, so none remain.
+        let ret = unsafe { self.domain.device().library().verbs().ibv_destroy_srq(self.raw()) };
+        if let Err(error) = VerbsError::check("destroying a shared receive queue", ret) {
             tracing::error!(%error);
         }
     }
@@ -105,7 +107,7 @@ impl fmt::Debug for ReceiveQueue {
     }
 }
 
-/// A buffer that the device has filled and given back. Dropping it returns it to the device.
+/// A completed receive buffer. Dropping it reposts it.
 #[derive(Debug)]
 pub struct ReceiveBuffer {
     queue: Arc<ReceiveQueue>,
@@ -113,12 +115,12 @@ pub struct ReceiveBuffer {
 }
 
 impl ReceiveBuffer {
-    /// The first `bytes` of it (or all, where there aren't so many).
+    /// Returns the first `bytes` bytes, clamped to the buffer size.
     pub fn bytes(&self, bytes: usize) -> &[u8] {
         let offset = self.index as usize * self.queue.buffer_bytes;
         let base = self.queue.registration.slice().base().wrapping_add(offset);
-        // SAFETY: inside the pool, which the queue keeps mapped. The device gave the buffer back and gets it again when
-        // self is dropped, so nobody writes to it while the slice lives. No other process has the memory file.
+        // SAFETY: the range lies within the pool, which the queue keeps mapped. It cannot change while
+        // borrowed: the buffer is reposted only on drop, and the memfd is private to this process.
         unsafe { std::slice::from_raw_parts(base, bytes.min(self.queue.buffer_bytes)) }
     }
 }
@@ -126,7 +128,7 @@ impl ReceiveBuffer {
 impl Drop for ReceiveBuffer {
     fn drop(&mut self) {
         if let Err(error) = self.queue.post(self.index) {
-            tracing::error!(%error, "one receive buffer is lost");
+            tracing::error!(%error, "failed to repost a receive buffer");
         }
     }
 }

@@ -1,13 +1,13 @@
 #!/bin/sh
-# Writes bindings.rs anew from infiniband/verbs.h. Only needed when another function or type of libibverbs is wanted:
-# building SciFS needs neither this script, nor libclang, nor a -dev package.
+# Regenerates bindings.rs from infiniband/verbs.h. Run it only to add a libibverbs function or type:
+# a normal build does not need this script, libclang or any -dev package.
 #
 #   apt-get install libibverbs-dev libclang-dev      # written with libibverbs-dev 44.0-2 (Debian 12), libclang 14
 #   cargo install bindgen-cli --version 0.73.2
 #   sh scios/src/verbs/rdma/ffi/regenerate.sh
 #
-# The pthread types come from libc, because their sizes differ between architectures; for the same reason bindgen's
-# layout assertions are off.
+# The pthread types come from libc because their sizes are architecture-specific. bindgen's layout
+# assertions are disabled for the same reason.
 set -eu
 cd "$(dirname "$0")"
 

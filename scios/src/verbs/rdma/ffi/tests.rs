@@ -1,5 +1,5 @@
-//! The bindings against a real device, a card or soft-RoCE: two queue pairs of one process, connected to each other.
-//! `cargo xtask test` runs these in the guest, with `--ignored`; there a missing device is a failure.
+//! Tests of the wrappers on a real NIC or soft-RoCE, using two connected queue pairs in one process. `cargo
+//! xtask test` runs them in the guest VM with `--ignored`, where a missing device is a failure.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -10,15 +10,15 @@ use super::*;
 use crate::memory::{Region, RegionSlice};
 use crate::verbs::Rights;
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Pair {
     device: Arc<Device>,
     domain: Arc<ProtectionDomain>,
     completions: Arc<CompletionQueue>,
     receives: Arc<ReceiveQueue>,
-    ends: [QueuePair; 2],
-    taken: RefCell<VecDeque<Completion>>,
+    queue_pairs: [QueuePair; 2],
+    polled: RefCell<VecDeque<Completion>>,
 }
 
 impl Pair {
@@ -29,8 +29,8 @@ impl Pair {
         let completions = CompletionQueue::new(&Channel::new(&device).unwrap(), 64).unwrap();
         let receives = ReceiveQueue::new(&domain, 4, 8192).unwrap();
         let sizes = QueuePairSizes { works: 16, gather: 4, inline_bytes: 256 };
-        let end = || QueuePair::new(&domain, &completions, &receives, sizes).unwrap();
-        let ends = [end(), end()];
+        let create = || QueuePair::new(&domain, &completions, &receives, sizes).unwrap();
+        let queue_pairs = [create(), create()];
         let port = device.ports().unwrap().into_iter().find(|port| port.active).unwrap();
         let gid = first_gid(&device, &port);
         for (near, far) in [(0, 1), (1, 0)] {
@@ -38,7 +38,7 @@ impl Pair {
                 local_port: port.number,
                 local_gid_index: gid.index,
                 local_packet: 100 + near as u32,
-                queue_pair: ends[far].number(),
+                queue_pair: queue_pairs[far].number(),
                 packet: 100 + far as u32,
                 gid: gid.raw,
                 lid: port.lid,
@@ -46,25 +46,25 @@ impl Pair {
                 reads_asked: 4,
                 reads_answered: 4,
             };
-            ends[near].connect(&path).unwrap();
+            queue_pairs[near].connect(&path).unwrap();
         }
-        Self { device, domain, completions, receives, ends, taken: RefCell::default() }
+        Self { device, domain, completions, receives, queue_pairs, polled: RefCell::default() }
     }
 
     fn next(&self) -> Completion {
-        let end = Instant::now() + DEADLINE;
-        let mut taken = self.taken.borrow_mut();
-        while taken.is_empty() {
-            assert!(Instant::now() < end, "no completion within {DEADLINE:?}");
-            self.completions.poll(|completion| taken.push_back(completion)).unwrap();
+        let deadline = Instant::now() + TIMEOUT;
+        let mut polled = self.polled.borrow_mut();
+        while polled.is_empty() {
+            assert!(Instant::now() < deadline, "no completion within {TIMEOUT:?}");
+            self.completions.poll(|completion| polled.push_back(completion)).unwrap();
         }
-        taken.pop_front().unwrap()
+        polled.pop_front().unwrap()
     }
 
-    fn run(&self, end: usize, kind: WorkKind<'_>, payload: Payload<'_>) -> Outcome {
-        self.ends[end].post(&[Work { id: 7, signaled: true, kind, payload }]).unwrap();
+    fn run(&self, side: usize, kind: WorkKind<'_>, payload: Payload<'_>) -> Outcome {
+        self.queue_pairs[side].post(&[Work { id: 7, signaled: true, kind, payload }]).unwrap();
         let done = self.next();
-        assert_eq!((done.id, done.queue_pair), (7, self.ends[end].number()));
+        assert_eq!((done.id, done.queue_pair), (7, self.queue_pairs[side].number()));
         done.outcome
     }
 
@@ -74,7 +74,7 @@ impl Pair {
         (region, Arc::new(registration))
     }
 
-    /// Gives end 0 the range, over a window bound by end 1.
+    /// Grants queue pair 0 access to `range` by binding a window on queue pair 1.
     fn grant(
         &self,
         registration: &Arc<Registration>,
@@ -92,18 +92,18 @@ impl Pair {
 const SENT: Outcome = Outcome::Done(CompletionKind::Sent);
 
 fn first_gid(device: &Device, port: &Port) -> Gid {
-    let end = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(gid) = device.gids(port).into_iter().find(|gid| gid.ip().is_ipv4()) {
             return gid;
         }
-        assert!(Instant::now() < end, "no GID within {DEADLINE:?}");
+        assert!(Instant::now() < deadline, "no GID within {TIMEOUT:?}");
     }
 }
 
 #[test]
 fn a_missing_library_says_what_to_install() {
-    let error = Library::load_named("libibverbs-of-nobody.so.9").unwrap_err().to_string();
+    let error = Library::load_named("libibverbs-missing.so.9").unwrap_err().to_string();
     assert!(error.contains("apt install libibverbs1 ibverbs-providers"), "{error}");
 }
 
@@ -118,13 +118,13 @@ fn messages_arrive_in_shared_buffers_in_order() {
         Work { id: 1, signaled: false, kind: WorkKind::Send { imm: 9 }, payload: Payload::Inline(b"small") };
     let large =
         Work { id: 2, signaled: false, kind: WorkKind::Send { imm: 9 }, payload: Payload::Gather(&sges) };
-    // More messages than buffers: each buffer is used again.
+    // Send more messages than there are buffers, to exercise reposting.
     for _ in 0..10 {
-        pair.ends[0].post(&[small, large]).unwrap();
+        pair.queue_pairs[0].post(&[small, large]).unwrap();
         for (bytes, text) in [(5, b"small"), (5000, b"large")] {
             let got = pair.next();
             assert_eq!(got.outcome, Outcome::Done(CompletionKind::Received { bytes, imm: 9 }));
-            assert_eq!(got.queue_pair, pair.ends[1].number());
+            assert_eq!(got.queue_pair, pair.queue_pairs[1].number());
             let buffer = pair.receives.take(got.id).unwrap();
             assert!(pair.receives.take(got.id).is_none());
             assert_eq!(&buffer.bytes(bytes)[..5], text);
@@ -136,31 +136,31 @@ fn messages_arrive_in_shared_buffers_in_order() {
 #[ignore = "needs an RDMA device"]
 fn a_window_lets_a_peer_read_write_and_do_atomics() {
     let pair = Pair::new();
-    let (theirs, registration) = pair.memory(8192);
-    let (mine, local) = pair.memory(8192);
-    let (_window, remote) = pair.grant(&registration, &theirs.whole(), Rights::ALL);
+    let (remote_region, registration) = pair.memory(8192);
+    let (local_region, local) = pair.memory(8192);
+    let (_window, remote) = pair.grant(&registration, &remote_region.whole(), Rights::ALL);
 
-    mine.whole().write_from(b"written").unwrap();
-    let sges = [local.sge(&mine.slice(0, 7).unwrap()).unwrap()];
+    local_region.whole().write_from(b"written").unwrap();
+    let sges = [local.sge(&local_region.slice(0, 7).unwrap()).unwrap()];
     assert_eq!(pair.run(0, WorkKind::Write { into: remote }, Payload::Gather(&sges)), SENT);
-    assert_eq!(theirs.slice(0, 7).unwrap().to_vec(), b"written");
+    assert_eq!(remote_region.slice(0, 7).unwrap().to_vec(), b"written");
 
-    let sges = [local.sge(&mine.slice(4096, 4096).unwrap()).unwrap()];
+    let sges = [local.sge(&local_region.slice(4096, 4096).unwrap()).unwrap()];
     assert_eq!(pair.run(0, WorkKind::Read { from: remote }, Payload::Gather(&sges)), SENT);
-    assert_eq!(mine.slice(4096, 7).unwrap().to_vec(), b"written");
+    assert_eq!(local_region.slice(4096, 7).unwrap().to_vec(), b"written");
 
     let at = Remote { address: remote.address + 4096, ..remote };
-    let sges = [local.sge(&mine.slice(0, 8).unwrap()).unwrap()];
+    let sges = [local.sge(&local_region.slice(0, 8).unwrap()).unwrap()];
     assert_eq!(pair.run(0, WorkKind::FetchAdd { at, add: 5 }, Payload::Gather(&sges)), SENT);
     let swap = WorkKind::CompareAndSwap { at, expected: 5, new: 9 };
     assert_eq!(pair.run(0, swap, Payload::Gather(&sges)), SENT);
-    assert_eq!(mine.slice(0, 8).unwrap().to_vec(), 5u64.to_le_bytes());
-    assert_eq!(theirs.slice(4096, 8).unwrap().to_vec(), 9u64.to_le_bytes());
+    assert_eq!(local_region.slice(0, 8).unwrap().to_vec(), 5u64.to_le_bytes());
+    assert_eq!(remote_region.slice(4096, 8).unwrap().to_vec(), 9u64.to_le_bytes());
 
     let write = WorkKind::WriteImm { into: remote, imm: 0xfedc_ba98 };
-    let sges = [local.sge(&mine.slice(0, 6000).unwrap()).unwrap()];
+    let sges = [local.sge(&local_region.slice(0, 6000).unwrap()).unwrap()];
     let work = Work { id: 3, signaled: false, kind: write, payload: Payload::Gather(&sges) };
-    pair.ends[0].post(&[work]).unwrap();
+    pair.queue_pairs[0].post(&[work]).unwrap();
     let got = pair.next();
     assert_eq!(got.outcome, Outcome::Done(CompletionKind::Written { bytes: 6000, imm: 0xfedc_ba98 }));
     assert!(pair.receives.take(got.id).is_some());
@@ -168,20 +168,20 @@ fn a_window_lets_a_peer_read_write_and_do_atomics() {
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn a_window_refuses_what_it_does_not_give() {
+fn a_window_denies_access_without_rights_or_after_drop() {
     let read = |pair: &Pair, remote| {
-        let (mine, local) = pair.memory(4096);
-        let sges = [local.sge(&mine.slice(0, 64).unwrap()).unwrap()];
+        let (local_region, local) = pair.memory(4096);
+        let sges = [local.sge(&local_region.slice(0, 64).unwrap()).unwrap()];
         pair.run(0, WorkKind::Read { from: remote }, Payload::Gather(&sges))
     };
     let pair = Pair::new();
-    let (theirs, registration) = pair.memory(8192);
-    let (_window, remote) = pair.grant(&registration, &theirs.slice(0, 4096).unwrap(), Rights::WRITE);
+    let (remote_region, registration) = pair.memory(8192);
+    let (_window, remote) = pair.grant(&registration, &remote_region.slice(0, 4096).unwrap(), Rights::WRITE);
     assert_eq!(read(&pair, remote), Outcome::Denied);
 
     let pair = Pair::new();
-    let (theirs, registration) = pair.memory(8192);
-    let (window, remote) = pair.grant(&registration, &theirs.whole(), Rights::READ);
+    let (remote_region, registration) = pair.memory(8192);
+    let (window, remote) = pair.grant(&registration, &remote_region.whole(), Rights::READ);
     assert_eq!(read(&pair, remote), SENT);
     drop(window);
     assert_eq!(read(&pair, remote), Outcome::Denied);
@@ -189,21 +189,21 @@ fn a_window_refuses_what_it_does_not_give() {
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn a_window_refuses_what_lies_beside_it_if_it_is_all_of_its_registration_or_the_device_checks() {
+fn window_bounds_are_enforced_by_the_device_or_an_exact_registration() {
     for exact in [true, false] {
         let pair = Pair::new();
-        let (theirs, mut registration) = pair.memory(8192);
-        let range = theirs.slice(64, 4096).unwrap();
+        let (remote_region, mut registration) = pair.memory(8192);
+        let range = remote_region.slice(64, 4096).unwrap();
         if exact {
             registration = Arc::new(Registration::new(&pair.domain, &range, Access::Windows).unwrap());
         }
         let (_window, remote) = pair.grant(&registration, &range, Rights::READ);
-        let (mine, local) = pair.memory(4096);
-        let sges = [local.sge(&mine.slice(0, 64).unwrap()).unwrap()];
+        let (local_region, local) = pair.memory(4096);
+        let sges = [local.sge(&local_region.slice(0, 64).unwrap()).unwrap()];
         let last = Remote { address: remote.address + 4032, ..remote };
         assert_eq!(pair.run(0, WorkKind::Read { from: last }, Payload::Gather(&sges)), SENT);
-        let beside = Remote { address: remote.address + 4033, ..remote };
-        let outcome = pair.run(0, WorkKind::Read { from: beside }, Payload::Gather(&sges));
+        let past_end = Remote { address: remote.address + 4033, ..remote };
+        let outcome = pair.run(0, WorkKind::Read { from: past_end }, Payload::Gather(&sges));
         let refused = exact || pair.device.limits().unwrap().window_range_checked;
         assert_eq!(outcome == Outcome::Denied, refused, "{outcome:?}");
     }
@@ -211,9 +211,9 @@ fn a_window_refuses_what_lies_beside_it_if_it_is_all_of_its_registration_or_the_
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn a_failed_queue_pair_flushes_what_is_posted() {
+fn a_failed_queue_pair_flushes_work_requests() {
     let pair = Pair::new();
-    pair.ends[0].fail().unwrap();
+    pair.queue_pairs[0].fail().unwrap();
     assert_eq!(pair.run(0, WorkKind::Send { imm: 9 }, Payload::Inline(b"late")), Outcome::Flushed);
 }
 
@@ -223,7 +223,7 @@ fn an_armed_queue_wakes_its_channel() {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     let pair = Pair::new();
     pair.completions.arm().unwrap();
-    pair.ends[0]
+    pair.queue_pairs[0]
         .post(&[Work {
             id: 1,
             signaled: false,

@@ -1,4 +1,4 @@
-//! What a queue pair is asked to do, and how `verbs.h` wants it written.
+//! Send work requests and their conversion to `ibv_send_wr`.
 
 use super::Window;
 use super::bindings::{
@@ -10,7 +10,7 @@ use super::protection::window_flags;
 use crate::memory::RegionSlice;
 use crate::verbs::Rights;
 
-/// A registered range, as the device names it.
+/// A scatter/gather entry that refers to registered memory.
 #[derive(Clone, Copy, Debug)]
 #[repr(transparent)]
 pub struct Sge(bindings::ibv_sge);
@@ -25,7 +25,7 @@ impl Sge {
     }
 }
 
-/// The peer's memory.
+/// A remote address and its rkey.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Remote {
     pub address: u64,
@@ -34,13 +34,13 @@ pub struct Remote {
 
 #[derive(Clone, Copy, Debug)]
 pub enum WorkKind<'a> {
-    /// `imm` arrives with the message.
+    /// A solicited SEND with immediate data.
     Send {
         imm: u32,
     },
-    /// A `Send` for which nobody is woken who sleeps until a message comes ([`CompletionQueue::arm_for_messages`]).
-    ///
-    /// [`CompletionQueue::arm_for_messages`]: super::CompletionQueue::arm_for_messages
+    /// A SEND without the solicited flag. It does not wake a receiver that armed its queue with
+    /// `arm_solicited`.
+    // RENAME: SendUnsolicited
     SendQuietly {
         imm: u32,
     },
@@ -63,7 +63,7 @@ pub enum WorkKind<'a> {
         at: Remote,
         add: u64,
     },
-    /// Gives this queue pair's peer a range inside of the window's registration.
+    /// Binds a memory window to `range`, granting access to this queue pair's peer.
     Bind {
         window: &'a Window,
         key: u32,
@@ -72,32 +72,33 @@ pub enum WorkKind<'a> {
     },
 }
 
-/// This node's side of the transfer.
+/// The local buffers of a work request.
 #[derive(Clone, Copy, Debug)]
 pub enum Payload<'a> {
-    /// Copied by the call itself; at most the queue pair's `inline_bytes`.
+    /// Copied when posted. Must not exceed the queue pair's `inline_bytes`.
     Inline(&'a [u8]),
-    /// Read or written by the device until the work completes.
+    /// Accessed by the device until the request completes.
     Gather(&'a [Sge]),
 }
 
 #[derive(Clone, Copy, Debug)]
+// RENAME: WorkRequest
 pub struct Work<'a> {
     pub id: u64,
-    /// Whether success is reported; failure always is.
+    /// Requests a completion on success. Errors always generate one.
     pub signaled: bool,
     pub kind: WorkKind<'a>,
     pub payload: Payload<'a>,
 }
 
 impl Work<'_> {
-    /// Writes the request to `wr`. `inline` is where the gather entry of an inline payload goes; `wr` refers to it.
+    /// Fills in `wr`. For an inline payload, `inline` stores the SGE that `wr` points to.
     pub(super) fn fill(&self, wr: &mut bindings::ibv_send_wr, inline: &mut bindings::ibv_sge) {
         wr.wr_id = self.id;
         wr.send_flags = if self.signaled { IBV_SEND_SIGNALED } else { 0 };
         match self.payload {
             Payload::Inline(bytes) => {
-                // The caller has compared the length with the limit, which is far below 4 GiB.
+                // The caller has checked the length against the inline limit, which is far below 4 GiB.
                 let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
                 *inline = bindings::ibv_sge { addr: bytes.as_ptr() as u64, length, lkey: 0 };
                 wr.sg_list = inline;
@@ -105,7 +106,7 @@ impl Work<'_> {
                 wr.send_flags |= IBV_SEND_INLINE;
             }
             Payload::Gather(sges) => {
-                // `Sge` is an `ibv_sge`, and the driver only reads the list, its `*mut` notwithstanding.
+                // `Sge` is a transparent `ibv_sge`. Despite the `*mut`, the provider only reads the list.
                 wr.sg_list = sges.as_ptr().cast_mut().cast();
                 wr.num_sge = i32::try_from(sges.len()).unwrap_or(i32::MAX);
             }

@@ -1,4 +1,4 @@
-//! Connections begin: accepted ones and those that this node makes.
+//! Accepting inbound connections and initiating outbound ones.
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -31,72 +31,79 @@ impl Receiver {
                     self.pause_listening();
                     return;
                 }
-                // The one who connected is gone again.
+                // The client aborted the connection before it was accepted.
                 Err(_) => {}
             }
         }
     }
 
-    /// Without a free file descriptor the listener would report the same connection for ever. The next sweep goes on.
+    /// Stops polling the listener until the next sweep. Without free descriptors, it would stay readable
+    /// forever.
     fn pause_listening(&mut self) {
         tracing::error!("cannot accept connections: out of file descriptors or memory; raise ulimit -n");
         self.listening = self.poller().pause(&self.listener, LISTENER).is_err();
     }
 
     pub(super) fn resume_listening(&mut self) {
-        if !self.listening && self.stop_by.is_none() {
+        if !self.listening && self.stop_deadline.is_none() {
             self.listening = self.poller().watch_writable(&self.listener, LISTENER, false).is_ok();
         }
     }
 
     fn accepted(&mut self, socket: OwnedFd, remote: Option<SocketAddr>) {
         if self.connections.len() >= CONNECTIONS_MAX {
-            if let Some(others) = self.complaints.speak(Nanos::monotonic()) {
+            if let Some(suppressed) = self.log_limiter.allow(Nanos::monotonic()) {
                 tracing::warn!(
                     ?remote,
                     max = CONNECTIONS_MAX,
-                    others,
-                    "refusing a connection: there are too many"
+                    suppressed,
+                    "connection limit reached; refusing a connection"
                 );
             }
             return;
         }
         let handshake = Box::new(Handshake::responder(&self.shared.local));
         let phase = Phase::Handshaking { handshake, outgoing: None, answered: None };
-        if let Ok(token) = self.adopt(socket, remote, phase) {
-            self.strangers.push_back(token);
-            self.evict_strangers();
+        if let Ok(token) = self.register_socket(socket, remote, phase) {
+            self.unauthenticated.push_back(token);
+            self.evict_unauthenticated();
         }
     }
 
-    /// The oldest stranger makes room for a new one, so that silent connections can't keep others out.
-    fn evict_strangers(&mut self) {
-        if self.strangers.len() <= HANDSHAKES_MAX {
+    /// Closes the oldest unauthenticated connections over the limit, so that idle clients cannot lock out
+    /// peers.
+    fn evict_unauthenticated(&mut self) {
+        if self.unauthenticated.len() <= HANDSHAKES_MAX {
             return;
         }
-        let Self { strangers, connections, .. } = self;
-        let is_stranger = |token: &u64| {
+        let Self { unauthenticated, connections, .. } = self;
+        let is_unauthenticated = |token: &u64| {
             connections
                 .get_mut(*token)
                 .is_some_and(|c| matches!(c.phase, Phase::Handshaking { outgoing: None, .. }))
         };
-        strangers.retain(is_stranger);
-        while self.strangers.len() > HANDSHAKES_MAX {
-            let Some(oldest) = self.strangers.pop_front() else { return };
+        unauthenticated.retain(is_unauthenticated);
+        while self.unauthenticated.len() > HANDSHAKES_MAX {
+            let Some(oldest) = self.unauthenticated.pop_front() else { return };
             if let Some(connection) = self.drop_connection(oldest)
-                && let Some(others) = self.complaints.speak(Nanos::monotonic())
+                && let Some(suppressed) = self.log_limiter.allow(Nanos::monotonic())
             {
                 tracing::warn!(
-                    remote = ?connection.remote, max = HANDSHAKES_MAX, others,
-                    "closing the oldest connection that has not authenticated: there are too many"
+                    remote = ?connection.remote, max = HANDSHAKES_MAX, suppressed,
+                    "too many unauthenticated connections; closing the oldest"
                 );
             }
         }
     }
 
-    /// Takes a socket into the table and the poller.
-    fn adopt(&mut self, socket: OwnedFd, remote: Option<SocketAddr>, phase: Phase) -> Result<u64, Errno> {
-        // Fails only for sockets that are broken already; they are found out soon.
+    /// Adds a socket to the connection table and to epoll.
+    fn register_socket(
+        &mut self,
+        socket: OwnedFd,
+        remote: Option<SocketAddr>,
+        phase: Phase,
+    ) -> Result<u64, Errno> {
+        // Fails only on a broken socket, which the next I/O detects.
         let _ = rustix::net::sockopt::set_tcp_nodelay(&socket, true);
         let socket = Arc::new(socket);
         let now = Nanos::monotonic();
@@ -112,35 +119,35 @@ impl Receiver {
     }
 
     pub(super) fn connect(&mut self, address: String, resolved: Vec<SocketAddr>) {
-        if self.stop_by.is_none() && !self.is_up_at(&address) {
+        if self.stop_deadline.is_none() && !self.is_up_at(&address) {
             self.connect_next(address, resolved.into_iter(), Errno::ADDRNOTAVAIL);
         }
     }
 
-    /// Connecting to a peer that is up does nothing; where the address is the one that it announced, not even that.
+    /// Returns true if a connected peer advertises `address`, in which case there is no need to dial it.
     fn is_up_at(&mut self, address: &str) -> bool {
         self.connections.iter_mut().any(|(_, connection)| match &connection.phase {
-            Phase::Up(up) => up.address == address && up.ending.is_none(),
+            Phase::Up(up) => up.address == address && up.closing.is_none(),
             _ => false,
         })
     }
 
-    /// Tries the next of the addresses; `error` is what the one before gave.
+    /// Dials the next resolved address. If none is left, reports `error`, the result of the previous attempt.
     pub(super) fn connect_next(
         &mut self,
         address: String,
-        mut others: std::vec::IntoIter<SocketAddr>,
+        mut fallbacks: std::vec::IntoIter<SocketAddr>,
         mut error: Errno,
     ) {
-        while let Some(remote) = others.next() {
+        while let Some(remote) = fallbacks.next() {
             if self.connections.len() >= CONNECTIONS_MAX {
                 error = Errno::MFILE;
                 break;
             }
             match begin_connect(&remote) {
                 Ok(socket) => {
-                    let phase = Phase::Connecting { address: address.clone(), others: others.clone() };
-                    match self.adopt(socket, Some(remote), phase) {
+                    let phase = Phase::Connecting { address: address.clone(), fallbacks: fallbacks.clone() };
+                    match self.register_socket(socket, Some(remote), phase) {
                         Ok(_) => return,
                         Err(refused) => error = refused,
                     }
@@ -152,7 +159,7 @@ impl Receiver {
         self.connect_failed(&address, ConnectError::Unreachable { address: address.clone(), what });
     }
 
-    /// The kernel has finished connecting, one way or the other.
+    /// Handles the completion of a non-blocking `connect`.
     pub(super) fn connected(&mut self, token: u64) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let outcome = rustix::net::sockopt::socket_error(&*connection.socket);
@@ -161,10 +168,10 @@ impl Receiver {
             Ok(Err(error)) | Err(error) => Some(error),
         };
         if let Some(error) = error {
-            if let Some(Connection { phase: Phase::Connecting { address, others }, .. }) =
+            if let Some(Connection { phase: Phase::Connecting { address, fallbacks }, .. }) =
                 self.drop_connection(token)
             {
-                self.connect_next(address, others, error);
+                self.connect_next(address, fallbacks, error);
             }
             return;
         }

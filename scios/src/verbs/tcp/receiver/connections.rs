@@ -1,5 +1,5 @@
-//! The table of connections. A token carries the generation of its slot, so an event for a connection that is gone
-//! never reaches the one that took its place.
+//! The connection table. Tokens combine a slot index with a generation, so a stale epoll event cannot be
+//! attributed to a newer connection in the same slot.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use crate::verbs::tcp::link::Link;
 use crate::verbs::tcp::stream::Stream;
 
 /// ```text
-///   connect ──► Connecting ──► Handshaking ──► Up ──► Lingering ──► gone
-///   accept  ──────────────────────▲    any of them ──────────────────▲
+///   connect ──► Connecting ──► Handshaking ──► Up ──► Lingering ──► removed
+///   accept  ──────────────────────▲      any phase ──────────────────▲
 /// ```
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// The kernel is at it; `others` are the addresses to try next.
+    /// A non-blocking `connect` is in progress. `fallbacks` are the fallback addresses.
     Connecting {
         address: String,
-        others: IntoIter<std::net::SocketAddr>,
+        fallbacks: IntoIter<std::net::SocketAddr>,
     },
     Handshaking {
         handshake: Box<Handshake>,
@@ -30,42 +30,42 @@ pub(super) enum Phase {
         answered: Option<Nanos>,
     },
     Up(Up),
-    /// Closed here; what the peer still sends is thrown away until it closes too and so has read our goodbye.
+    /// Closed locally. Input is discarded until EOF, which shows that the peer has read the `Bye` frame.
     Lingering {
         link: Arc<Link>,
     },
-    /// Between two phases, and never seen outside of that.
-    Over,
+    /// Temporary placeholder during a phase transition.
+    Transitioning,
 }
 
 #[derive(Debug)]
 pub(super) struct Up {
     pub(super) link: Arc<Link>,
-    /// Where the peer is reached.
+    /// The peer's advertised listen address.
     pub(super) address: String,
     pub(super) liveness: Liveness,
-    pub(super) receiving: Receiving,
-    /// Why a lane's connection is being closed here; its `Down` is due when the lane has ended.
-    pub(super) ending: Option<DownReason>,
+    pub(super) read_mode: ReadMode,
+    /// The reason for a local close whose `Down` is deferred until the reader thread exits.
+    pub(super) closing: Option<DownReason>,
 }
 
-/// Who receives.
+/// The thread that reads from a connection.
 #[derive(Debug)]
-pub(super) enum Receiving {
-    Here(Box<Stream>),
-    Lane(JoinHandle<()>),
-    /// A lane has ended.
-    Nobody,
+pub(super) enum ReadMode {
+    Inline(Box<Stream>),
+    Thread(JoinHandle<()>),
+    /// The reader thread has exited.
+    Stopped,
 }
 
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) socket: Arc<OwnedFd>,
-    /// The other end as the kernel knows it.
+    /// The remote socket address.
     pub(super) remote: Option<std::net::SocketAddr>,
-    /// When to give up; for connections that are up, only once they are being closed.
+    /// Deadline for connecting, handshaking or closing. Unused while the connection is up.
     pub(super) deadline: Nanos,
-    /// When it came up.
+    /// When the connection was established.
     pub(super) since: Nanos,
     pub(super) phase: Phase,
 }
@@ -114,16 +114,16 @@ impl Connections {
             return None;
         }
         let connection = slot.connection.take()?;
-        // The top bit stays free for the tokens that are no connection's.
+        // Keep the top bit clear to avoid the reserved tokens in `poll`.
         slot.generation = (generation + 1) & (u32::MAX >> 1);
         self.free.push(index as u32);
         Some(connection)
     }
 
-    /// Takes a connection's handshake out, to go on with what comes of it.
+    /// Takes the handshake out of a connection. The caller must set the next phase.
     pub(super) fn take_handshake(&mut self, token: u64) -> Option<Box<Handshake>> {
         let connection = self.get_mut(token)?;
-        match std::mem::replace(&mut connection.phase, Phase::Over) {
+        match std::mem::replace(&mut connection.phase, Phase::Transitioning) {
             Phase::Handshaking { handshake, .. } => Some(handshake),
             other => {
                 connection.phase = other;
@@ -132,7 +132,7 @@ impl Connections {
         }
     }
 
-    /// Every connection with its token.
+    /// Iterates over all connections with their tokens.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut Connection)> {
         self.slots.iter_mut().enumerate().filter_map(|(index, slot)| {
             let token = token(index as u32, slot.generation);

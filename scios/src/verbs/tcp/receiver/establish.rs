@@ -1,4 +1,5 @@
-//! Connections come up and go down: exactly one `Up` and one `Down` of each, with every `Done` in between.
+//! Connection establishment and teardown. Each connection delivers exactly one `Up` and one `Down`, with all
+//! `Done` events in between.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,17 +8,18 @@ use rustix::io::Errno;
 use rustix::net::RecvFlags;
 
 use super::Receiver;
-use super::connections::{Phase, Receiving, Up};
+use super::connections::{Phase, ReadMode, Up};
 use crate::Nanos;
 use crate::limits::LINGER_MS;
 use crate::verbs::liveness::Liveness;
 use crate::verbs::tcp::frame::Bye;
 use crate::verbs::tcp::link::Link;
-use crate::verbs::tcp::stream::{Context, End, Stream, report_placed};
+use crate::verbs::tcp::stream::{CloseCause, Context, Stream, report_placed};
 use crate::verbs::{DownReason, Event, OpError};
 
 impl Receiver {
-    /// A handshake has succeeded: the peer is up. `rest` are the frames that came along.
+    /// Brings a peer up after a successful handshake. `rest` is any data received after the handshake's last
+    /// message.
     pub(super) fn establish(&mut self, token: u64, rest: &[u8]) {
         let Some(handshake) = self.connections.take_handshake(token) else { return };
         let Some(connection) = self.connections.get_mut(token) else { return };
@@ -38,66 +40,67 @@ impl Receiver {
             link: Arc::clone(&link),
             address: address.clone(),
             liveness: Liveness::new(self.shared.liveness_timeout_ms, now),
-            receiving: Receiving::Here(Box::new(stream)),
-            ending: None,
+            read_mode: ReadMode::Inline(Box::new(stream)),
+            closing: None,
         });
         slot.since = now;
         self.deferred.retain(|deferred| deferred.peer != peer);
-        self.shared.went_up(&link);
+        self.shared.add_peer(&link);
         tracing::info!(%peer, address, "peer up");
         self.handler.on_event(Event::Up { peer, address: &address });
-        self.first_bytes(token, rest);
-        self.lend_to_lane(token);
+        self.process_early_data(token, rest);
+        self.start_reader(token);
     }
 
-    fn first_bytes(&mut self, token: u64, rest: &[u8]) {
+    fn process_early_data(&mut self, token: u64, rest: &[u8]) {
         let Some(connection) = self.connections.get_mut(token) else { return };
-        let Phase::Up(Up { receiving: Receiving::Here(stream), .. }) = &mut connection.phase else { return };
+        let Phase::Up(Up { read_mode: ReadMode::Inline(stream), .. }) = &mut connection.phase else { return };
         let cx = Context { shared: &self.shared, handler: &*self.handler };
-        if let Err(end) = stream.first_bytes(rest, &cx) {
-            self.end(token, end);
+        if let Err(cause) = stream.process_early_data(rest, &cx) {
+            self.close(token, cause);
         }
     }
 
-    /// Takes a peer down.
-    pub(super) fn end(&mut self, token: u64, end: End) {
-        // Spinning on a connection that only lingers would hold up all others.
+    /// Closes an established connection and reports the peer down.
+    pub(super) fn close(&mut self, token: u64, cause: CloseCause) {
+        // Busy polling a lingering connection would starve the others.
         if self.hot == Some(token) {
             self.hot = None;
-            self.cool_down();
+            self.restore_epoll();
         }
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Phase::Up(up) = &mut connection.phase else { return };
         let link = Arc::clone(&up.link);
-        let (bye, mut reason) = goodbye(end);
-        let lane = matches!(up.receiving, Receiving::Lane(_));
+        let (bye, mut reason) = close_reasons(cause);
+        let reader = matches!(up.read_mode, ReadMode::Thread(_));
         link.close(bye);
-        if lane && bye.is_some() {
-            // The lane reads on until the peer, who has our goodbye, closes too; then the `Down` comes.
-            link.set_ending();
+        if reader && bye.is_some() {
+            // The reader thread drains the socket until the peer closes in response to `Bye`. `Down` follows
+            // then.
+            link.set_closing();
             connection.deadline = Nanos::monotonic() + Duration::from_millis(LINGER_MS);
-            up.ending.get_or_insert(reason);
+            up.closing.get_or_insert(reason);
             return;
         }
-        if let Some(earlier) = up.ending.take() {
+        if let Some(earlier) = up.closing.take() {
             reason = earlier;
         }
         if bye.is_some() {
             connection.phase = Phase::Lingering { link: Arc::clone(&link) };
             connection.deadline = Nanos::monotonic() + Duration::from_millis(LINGER_MS);
-        } else if let Some(gone) = self.drop_connection(token)
-            && let Phase::Up(Up { receiving: Receiving::Lane(lane), .. }) = gone.phase
+        } else if let Some(removed) = self.drop_connection(token)
+            && let Phase::Up(Up { read_mode: ReadMode::Thread(reader), .. }) = removed.phase
         {
             link.abort();
-            self.join_lane(lane);
+            self.join_reader(reader);
         }
         self.down(&link, reason);
     }
 
     fn down(&mut self, link: &Link, reason: DownReason) {
         let peer = link.peer;
-        self.shared.went_down(peer);
-        self.shared.grants.lock().forget_peer(peer);
+        self.shared.remove_peer(peer);
+        self.shared.grants.lock().revoke_peer(peer);
         let cx = Context { shared: &self.shared, handler: &*self.handler };
         report_placed(link, &cx);
         loop {
@@ -111,12 +114,12 @@ impl Receiver {
         self.handler.on_event(Event::Down { peer, reason });
     }
 
-    /// Of a connection that is closed here: throws away what still comes, until its end.
-    pub(super) fn receive_rest(&mut self, token: u64) {
+    /// Discards input on a lingering connection and drops the connection at EOF.
+    pub(super) fn drain_lingering(&mut self, token: u64) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let mut buffer = [0u8; 16 << 10];
         match rustix::net::recv(&*connection.socket, &mut buffer, RecvFlags::DONTWAIT) {
-            Ok((got, _)) if got > 0 => {}
+            Ok((received, _)) if received > 0 => {}
             Err(Errno::AGAIN | Errno::INTR) => {}
             _ => {
                 self.drop_connection(token);
@@ -124,15 +127,15 @@ impl Receiver {
         }
     }
 
-    /// Says goodbye to everybody.
+    /// Starts a graceful shutdown of all connections.
     pub(super) fn begin_stop(&mut self) {
         let now = Nanos::monotonic();
-        self.stop_by = Some(now + Duration::from_millis(LINGER_MS));
-        // No one is let in any more; fails only when it wasn't watched.
+        self.stop_deadline = Some(now + Duration::from_millis(LINGER_MS));
+        // Stop accepting. Fails only if the listener was not registered.
         let _ = self.poller().remove(&self.listener);
         let tokens: Vec<_> = self.connections.iter_mut().map(|(token, _)| token).collect();
         for token in tokens {
-            self.end(token, End::Here(DownReason::Closed));
+            self.close(token, CloseCause::Local(DownReason::Closed));
             let lingers = self
                 .connections
                 .get_mut(token)
@@ -143,23 +146,21 @@ impl Receiver {
         }
     }
 
-    /// Everybody has seen the goodbye, or had time to.
+    /// Returns true once shutdown has closed all connections or the linger timeout has expired.
     pub(super) fn has_stopped(&self) -> bool {
-        self.stop_by.is_some_and(|by| self.connections.len() == 0 || Nanos::monotonic() >= by)
+        self.stop_deadline.is_some_and(|by| self.connections.len() == 0 || Nanos::monotonic() >= by)
     }
 }
 
-/// What the peer is told, and what the handler is.
-fn goodbye(end: End) -> (Option<Bye>, DownReason) {
-    match end {
-        End::Bye(Bye::Closed) => (None, DownReason::Closed),
-        End::Bye(Bye::Denied) => (None, DownReason::Denied),
-        End::Bye(Bye::Protocol) => {
-            (None, DownReason::Protocol("the peer says that this node broke it".into()))
-        }
-        End::Lost(what) => (None, DownReason::Lost(what)),
-        End::Offence(bye, what) => (Some(bye), DownReason::Protocol(what)),
-        End::Here(reason @ DownReason::Closed) => (Some(Bye::Closed), reason),
-        End::Here(reason) => (None, reason),
+/// Returns the `Bye` to send to the peer, if any, and the reason to report to the handler.
+fn close_reasons(cause: CloseCause) -> (Option<Bye>, DownReason) {
+    match cause {
+        CloseCause::Bye(Bye::Closed) => (None, DownReason::Closed),
+        CloseCause::Bye(Bye::Denied) => (None, DownReason::Denied),
+        CloseCause::Bye(Bye::Protocol) => (None, DownReason::Protocol("reported by the peer".into())),
+        CloseCause::Lost(what) => (None, DownReason::Lost(what)),
+        CloseCause::Violation(bye, what) => (Some(bye), DownReason::Protocol(what)),
+        CloseCause::Local(reason @ DownReason::Closed) => (Some(Bye::Closed), reason),
+        CloseCause::Local(reason) => (None, reason),
     }
 }

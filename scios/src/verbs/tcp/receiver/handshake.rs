@@ -1,17 +1,20 @@
-//! Handshakes over sockets, and what to do when two nodes end up with two connections.
+//! Drives the authentication handshake over a socket and resolves duplicate connections.
 //!
 //! # Duplicates
 //!
-//! The responder decides, and each side keeps at most one connection:
-//! - It is *up* with the peer already. The peer says in its Confirm whether it thinks so too. If it doesn't, and the
-//!   old connection was up before this handshake's Answer left, then the old one is dead and not yet found out: the
-//!   new one takes its place. Otherwise the new one is a duplicate.
-//! - Both connect at once. Each is responder of one handshake and waits for the verdict of the other: the connection
-//!   that the node with the lower id began is taken, the other is a duplicate. But if the peer says that it is up with
-//!   this node, then it has taken the other one already, and its verdict is on its way.
-//! - A node that already waits for a peer's verdict begins no second wait for the same peer.
+//! Two nodes keep at most one connection. The initiator's Confirm states whether it is already connected to
+//! the responder, and the responder's verdict accepts or rejects the new connection:
 //!
-//! A connect that ends as a duplicate is kept in mind until the other connection is up, or else fails.
+//! - **Already connected.** If the initiator reports no connection, and the existing one was established
+//!   before this handshake's Answer was sent, the existing one is half-open and is replaced. Otherwise the
+//!   new one is a duplicate.
+//! - **Simultaneous connect.** Each node is the responder of one handshake and awaits the verdict of the
+//!   other. The connection initiated by the lower node ID wins, unless the initiator reports that it is
+//!   already connected: it has then accepted the other connection, and that verdict is in flight.
+//! - A node has at most one Confirm outstanding per peer.
+//!
+//! A `connect` rejected as a duplicate stays pending until the surviving connection is up, or fails on
+//! timeout.
 
 use std::time::Duration;
 
@@ -22,11 +25,11 @@ use super::connections::Phase;
 use super::{Deferred, Receiver};
 use crate::auth::{HandshakeError, Progress};
 use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_TIMEOUT_MS};
-use crate::verbs::tcp::stream::End;
+use crate::verbs::tcp::stream::CloseCause;
 use crate::verbs::{ConnectError, DownReason};
 use crate::{Nanos, NodeId};
 
-/// What the driver of a handshake found out.
+/// The result of one handshake step.
 enum Outcome {
     Progress(Progress),
     Refused(HandshakeError),
@@ -39,12 +42,12 @@ impl Receiver {
         let mut buffer = [0u8; 2 * HANDSHAKE_BYTES_MAX];
         let flags = RecvFlags::DONTWAIT;
         match rustix::net::recv(&*connection.socket, &mut buffer, flags) {
-            Ok((got, _)) if got > 0 => {
-                self.advance_handshake(token, buffer.get(..got).unwrap_or_default());
+            Ok((received, _)) if received > 0 => {
+                self.advance_handshake(token, buffer.get(..received).unwrap_or_default());
             }
-            Ok(_) => self.handshake_ended(token, Outcome::Lost("it closed the connection".into())),
+            Ok(_) => self.on_handshake_outcome(token, Outcome::Lost("connection closed by peer".into())),
             Err(Errno::AGAIN | Errno::INTR) => {}
-            Err(error) => self.handshake_ended(token, Outcome::Lost(error.to_string())),
+            Err(error) => self.on_handshake_outcome(token, Outcome::Lost(error.to_string())),
         }
     }
 
@@ -62,16 +65,16 @@ impl Receiver {
             }
             self.send_handshake(token);
             match outcome {
-                Ok((taken, progress)) => {
-                    rest = rest.get(taken..).unwrap_or_default();
+                Ok((consumed, progress)) => {
+                    rest = rest.get(consumed..).unwrap_or_default();
                     if let Progress::Accepted | Progress::Confirmed { .. } = progress {
                         self.decide(token, progress, rest);
                         return;
                     }
-                    self.handshake_ended(token, Outcome::Progress(progress));
+                    self.on_handshake_outcome(token, Outcome::Progress(progress));
                 }
                 Err(error) => {
-                    self.handshake_ended(token, Outcome::Refused(error));
+                    self.on_handshake_outcome(token, Outcome::Refused(error));
                     return;
                 }
             }
@@ -80,18 +83,18 @@ impl Receiver {
 
     fn decide(&mut self, token: u64, progress: Progress, rest: &[u8]) {
         match progress {
-            Progress::Confirmed { connected } => self.judge(token, connected, rest),
+            Progress::Confirmed { connected } => self.send_verdict(token, connected, rest),
             _ => {
                 if let Some(old) = self.peer_of(token).and_then(|peer| self.shared.link(peer)) {
-                    self.end(old.token, End::Here(superseded()));
+                    self.close(old.token, CloseCause::Local(superseded()));
                 }
                 self.establish(token, rest);
             }
         }
     }
 
-    /// Everything but bringing it up.
-    fn handshake_ended(&mut self, token: u64, outcome: Outcome) {
+    /// Handles every outcome that cannot establish the connection.
+    fn on_handshake_outcome(&mut self, token: u64, outcome: Outcome) {
         match outcome {
             Outcome::Progress(Progress::Identified) => self.confirm(token),
             Outcome::Progress(Progress::Duplicate) => self.defer(token),
@@ -109,7 +112,8 @@ impl Receiver {
         }
     }
 
-    /// Sends what the handshake has to say. It is short, so a kernel that doesn't take it at once is as good as gone.
+    /// Sends pending handshake output. Messages are tiny, so a short write means a dead connection and is not
+    /// retried.
     pub(super) fn send_handshake(&mut self, token: u64) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Phase::Handshaking { handshake, .. } = &mut connection.phase else { return };
@@ -123,7 +127,7 @@ impl Receiver {
         }
     }
 
-    /// Initiator: the peer is known; asks it for its verdict, unless that is being asked already.
+    /// Sends the initiator's Confirm, unless another connection already awaits a verdict from this peer.
     fn confirm(&mut self, token: u64) {
         let Some(peer) = self.peer_of(token) else { return };
         if self.awaits_verdict_of(peer, token) {
@@ -135,7 +139,7 @@ impl Receiver {
         let Phase::Handshaking { handshake, answered, .. } = &mut connection.phase else { return };
         *answered = Some(Nanos::monotonic());
         if let Err(error) = handshake.confirm(connected) {
-            self.handshake_ended(token, Outcome::Refused(error));
+            self.on_handshake_outcome(token, Outcome::Refused(error));
             return;
         }
         self.send_handshake(token);
@@ -148,7 +152,7 @@ impl Receiver {
         }
     }
 
-    /// Whether another handshake that this node began with `peer` has come as far as its Confirm.
+    /// Returns true if another outbound handshake with `peer` has sent its Confirm.
     fn awaits_verdict_of(&mut self, peer: NodeId, except: u64) -> bool {
         self.connections.iter_mut().any(|(token, connection)| match &connection.phase {
             Phase::Handshaking { handshake, outgoing: Some(_), answered: Some(_) } => {
@@ -158,28 +162,29 @@ impl Receiver {
         })
     }
 
-    /// Responder: takes the connection or not; the rules are at the top of this file.
-    fn judge(&mut self, token: u64, connected: bool, rest: &[u8]) {
+    /// Sends the responder's verdict, following the rules in the module documentation.
+    fn send_verdict(&mut self, token: u64, connected: bool, rest: &[u8]) {
         let Some(peer) = self.peer_of(token) else { return };
         let up = self.shared.link(peer).map(|link| link.token);
-        let old = up.map(|old| Old { is_stale: self.is_stale(old, token) });
-        let rival =
-            self.awaits_verdict_of(peer, token).then_some(Rival { yields: peer < self.shared.local.id });
-        let accept = is_needed(old, rival, connected);
+        let old = up.map(|old| Existing { is_stale: self.is_stale(old, token) });
+        let competing = self
+            .awaits_verdict_of(peer, token)
+            .then_some(Competing { loses_tie_break: peer < self.shared.local.id });
+        let accept = should_accept(old, competing, connected);
         if let Some(old) = up.filter(|_| accept) {
-            self.end(old, End::Here(superseded()));
+            self.close(old, CloseCause::Local(superseded()));
         }
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Phase::Handshaking { handshake, .. } = &mut connection.phase else { return };
         if let Err(error) = handshake.verdict(accept) {
-            self.handshake_ended(token, Outcome::Refused(error));
+            self.on_handshake_outcome(token, Outcome::Refused(error));
             return;
         }
         self.send_handshake(token);
         if accept {
             self.establish(token, rest);
         } else {
-            tracing::debug!(%peer, "a second connection is not needed");
+            tracing::debug!(%peer, "rejecting a duplicate connection");
             self.drop_connection(token);
         }
     }
@@ -193,7 +198,7 @@ impl Receiver {
         matches!((since, answered), (Some(since), Some(answered)) if since < answered)
     }
 
-    /// The connect's peer has, or will have, another connection with this node. Bringing that up is what was asked.
+    /// Closes a duplicate outbound connection and keeps the `connect` pending until the surviving one is up.
     fn defer(&mut self, token: u64) {
         let peer = self.peer_of(token);
         let Some(connection) = self.drop_connection(token) else { return };
@@ -212,39 +217,39 @@ impl Receiver {
         match outgoing {
             Some(address) => self.connect_failed(&address, reason(&address)),
             None => {
-                if let Some(others) = self.complaints.speak(Nanos::monotonic()) {
-                    tracing::warn!(remote = ?connection.remote, what, others, "a connection did not authenticate; closed");
+                if let Some(suppressed) = self.log_limiter.allow(Nanos::monotonic()) {
+                    tracing::warn!(remote = ?connection.remote, what, suppressed, "handshake failed");
                 }
             }
         }
     }
 }
 
-/// The connection that is up with the peer already.
+/// An established connection to the same peer.
 #[derive(Clone, Copy)]
-struct Old {
-    /// It was up before the new handshake's Answer left.
+struct Existing {
+    /// Established before the new handshake's Answer was sent.
     is_stale: bool,
 }
 
-/// The connection that this node has begun with the peer, and that the peer is to judge.
+/// An outbound connection to the same peer that is awaiting its verdict.
 #[derive(Clone, Copy)]
-struct Rival {
+struct Competing {
     /// The peer has the lower id.
-    yields: bool,
+    loses_tie_break: bool,
 }
 
-/// Whether a responder takes a connection whose initiator is, or isn't, `connected` with it by its own account.
-fn is_needed(old: Option<Old>, rival: Option<Rival>, connected: bool) -> bool {
-    match (old, rival) {
+/// Decides whether the responder accepts a connection. `connected` is the flag from the initiator's Confirm.
+fn should_accept(old: Option<Existing>, competing: Option<Competing>, connected: bool) -> bool {
+    match (old, competing) {
         (Some(old), _) => old.is_stale && !connected,
-        (None, Some(rival)) => rival.yields && !connected,
+        (None, Some(competing)) => competing.loses_tie_break && !connected,
         (None, None) => true,
     }
 }
 
 fn superseded() -> DownReason {
-    DownReason::Lost("the peer has lost it and connects anew".into())
+    DownReason::Lost("replaced by a new connection".into())
 }
 
 pub(super) fn connect_error(address: &str, error: HandshakeError) -> ConnectError {
@@ -267,27 +272,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_that_connect_at_once_one_connection_is_taken() {
-        let rival = |yields| Some(Rival { yields });
-        assert!(is_needed(None, rival(true), false));
-        assert!(!is_needed(None, rival(false), false));
-        assert!(is_needed(None, None, false));
+    fn simultaneous_connect_keeps_one_connection() {
+        let competing = |loses_tie_break| Some(Competing { loses_tie_break });
+        assert!(should_accept(None, competing(true), false));
+        assert!(!should_accept(None, competing(false), false));
+        assert!(should_accept(None, None, false));
     }
 
-    /// Two nodes connect at once. The lower one takes the higher one's connection before its own handshake has come as
-    /// far as Confirm, and says there that it is connected. The higher one waits for that very verdict and used to take
-    /// the second connection as well, because the lower id has precedence: both then had two, and two `Up`s without a `Down`.
+    /// In a simultaneous connect, the lower ID may accept the higher ID's connection before sending its own
+    /// Confirm, which then has `connected` set. The higher ID must reject that second connection despite the
+    /// tie-break, or both nodes would deliver `Up` twice.
     #[test]
-    fn a_peer_that_is_connected_already_is_believed_while_its_verdict_is_on_its_way() {
-        assert!(!is_needed(None, Some(Rival { yields: true }), true));
+    fn the_connected_flag_overrides_the_tie_break() {
+        assert!(!should_accept(None, Some(Competing { loses_tie_break: true }), true));
     }
 
     #[test]
-    fn an_old_connection_gives_way_only_when_the_peer_has_lost_it() {
-        let old = |is_stale| Some(Old { is_stale });
-        assert!(is_needed(old(true), None, false));
-        assert!(!is_needed(old(true), None, true));
-        assert!(!is_needed(old(false), None, false));
-        assert!(is_needed(None, None, true), "the peer does not know yet that the old one is gone");
+    fn an_existing_connection_is_replaced_only_if_half_open() {
+        let old = |is_stale| Some(Existing { is_stale });
+        assert!(should_accept(old(true), None, false));
+        assert!(!should_accept(old(true), None, true));
+        assert!(!should_accept(old(false), None, false));
+        assert!(should_accept(None, None, true), "the peer may not have noticed the disconnect yet");
     }
 }

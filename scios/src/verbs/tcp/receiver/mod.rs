@@ -1,17 +1,19 @@
-//! The receiving thread. It owns every connection (some of which it lends to threads of their own, see `lane`), waits for all of them, and runs each event to its end: receive,
-//! decode, call the handler, answer. Other threads send by themselves and leave everything else in `Shared`.
+//! The receive thread: an epoll loop that owns all connections and runs each event to completion (receive,
+//! decode, call the handler, respond).
 //!
-//! After an event it polls for `spin_us`, because a wake-up costs more than most events; then it blocks.
+//! Other threads send directly and queue all other work as commands in `Shared`. A wakeup costs more than
+//! handling most events, so the thread busy-polls for `spin_us` after an event before it blocks. If `spin_us`
+//! is 0, it delegates reading to per-connection threads (see `reader`).
 
 mod accept;
-mod complaints;
+mod backoff;
+mod coalesce;
 mod connections;
 mod establish;
 mod handshake;
-mod lane;
-mod pace;
+mod log_limiter;
+mod reader;
 mod sweep;
-mod turns;
 
 use std::collections::VecDeque;
 use std::net::TcpListener;
@@ -22,29 +24,30 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use self::complaints::Complaints;
-use self::connections::{Connection, Connections, Phase, Receiving, Up};
-pub(super) use self::lane::{is_fabric_thread, note_place};
-use self::pace::Pace;
-use self::turns::Turns;
+use self::backoff::SpinBackoff;
+use self::coalesce::Coalescer;
+use self::connections::{Connection, Connections, Phase, ReadMode, Up};
+use self::log_limiter::LogLimiter;
+pub(super) use self::reader::{is_fabric_thread, record_place};
 use super::poll::{self, LISTENER, Poller, Ready, TIMER};
 use super::shared::{Command, Shared};
-use super::stream::{Context, End, report_placed};
+use super::stream::{CloseCause, Context, report_placed};
 use crate::Nanos;
 use crate::verbs::{ConnectError, DownReason, Event, Handler};
 
-/// How many times the last active connection is asked before all others are.
-const SPINS_PER_PEEK: u32 = 8;
+/// Empty polls of the hot connection before epoll is checked.
+const EMPTY_POLLS_MAX: u32 = 8;
 
-/// So often in a row the last active connection may be asked, while it has something now and then, before all others are, and the clock.
-const LOOKS_PER_PEEK: u32 = 64;
+/// Maximum polls of a busy hot connection before epoll is checked, so that other sockets and the timer do not
+/// starve.
+const BUSY_POLLS_MAX: u32 = 64;
 
-/// What is done besides messages takes as long as so many looks.
-const LOOKS_PER_REQUEST: u32 = 16;
+/// The cost of handling a poll hook event, in polls.
+const HOOK_EVENT_COST: u32 = 16;
 
-/// After so many receives in a row the last active connection is taken from the poller until the spinning ends: for a
-/// socket that it watches, the kernel spends a tenth of a round trip on telling it of each message.
-const UNPOLL_AFTER: u32 = 16;
+/// After this many consecutive receives, the hot connection is removed from epoll until busy polling ends.
+/// The kernel's epoll callback adds about 10% to each round trip.
+const EPOLL_BYPASS_STREAK: u32 = 16;
 
 pub(super) struct Receiver {
     shared: Arc<Shared>,
@@ -53,34 +56,35 @@ pub(super) struct Receiver {
     listening: bool,
     timer: OwnedFd,
     connections: Connections,
-    /// Incoming connections that have not authenticated, oldest first. May name some that are gone.
-    strangers: VecDeque<u64>,
-    complaints: Complaints,
-    /// Connects that the other side called duplicates; see `handshake`.
+    /// Tokens of unauthenticated inbound connections, oldest first. May contain stale tokens.
+    unauthenticated: VecDeque<u64>,
+    log_limiter: LogLimiter,
+    /// Connection attempts rejected as duplicates; see `handshake`.
     deferred: Vec<Deferred>,
-    lanes: usize,
-    /// Who sent something last: what spinning asks. And when, as of the last time that mattered.
+    reader_count: usize,
+    /// The connection that received data most recently. Busy polling calls `recv` on it directly.
     hot: Option<u64>,
+    /// Consecutive receives on the hot connection.
     streak: u32,
-    pace: Pace,
-    turns: Turns,
-    /// The hot connection, while the poller doesn't watch it.
-    unpolled: Option<u64>,
+    coalescer: Coalescer,
+    backoff: SpinBackoff,
+    /// The hot connection, while it is removed from epoll.
+    epoll_bypassed: Option<u64>,
     was_active: bool,
-    active: Nanos,
-    swept: Nanos,
-    stop_by: Option<Nanos>,
+    last_active: Nanos,
+    last_sweep: Nanos,
+    stop_deadline: Option<Nanos>,
 }
 
-/// What a turn of spinning leads to.
+/// The result of one round of busy polling.
 enum Spin {
-    /// At the last of so many looks.
+    /// Found work after this many polls.
     Received(u32),
-    Peek,
+    CheckEpoll,
     Block,
 }
 
-/// A connect that ended because its peer has, or is about to have, another connection with this node.
+/// A `connect` that was rejected as a duplicate and is waiting for the surviving connection to come up.
 #[derive(Debug)]
 struct Deferred {
     peer: crate::NodeId,
@@ -105,42 +109,42 @@ impl Receiver {
             listening: true,
             timer,
             connections: Connections::default(),
-            strangers: VecDeque::new(),
-            complaints: Complaints::default(),
+            unauthenticated: VecDeque::new(),
+            log_limiter: LogLimiter::default(),
             deferred: Vec::new(),
-            lanes: 0,
+            reader_count: 0,
             hot: None,
             streak: 0,
-            pace: Pace::default(),
-            turns: Turns::default(),
-            unpolled: None,
+            coalescer: Coalescer::default(),
+            backoff: SpinBackoff::default(),
+            epoll_bypassed: None,
             was_active: false,
-            active: now,
-            swept: now,
-            stop_by: None,
+            last_active: now,
+            last_sweep: now,
+            stop_deadline: None,
         })
     }
 
     pub(super) fn run(mut self) {
-        lane::enter(None);
-        let (mut ready, mut looks_in_a_row) = (Vec::new(), 0);
+        reader::enter(None);
+        let (mut ready, mut consecutive_polls) = (Vec::new(), 0);
         while !self.has_stopped() {
             if self.shared.poller.take_work() {
                 self.commands();
             }
             match self.spin() {
-                Spin::Received(looks) => {
-                    looks_in_a_row += looks;
-                    if looks_in_a_row >= LOOKS_PER_PEEK {
-                        looks_in_a_row = 0;
-                        self.shared.aside.poll();
-                        self.shared.poller.peek(&mut ready);
+                Spin::Received(polls) => {
+                    consecutive_polls += polls;
+                    if consecutive_polls >= BUSY_POLLS_MAX {
+                        consecutive_polls = 0;
+                        self.shared.hook.poll();
+                        self.shared.poller.try_wait(&mut ready);
                     }
                 }
-                Spin::Peek => self.shared.poller.peek(&mut ready),
+                Spin::CheckEpoll => self.shared.poller.try_wait(&mut ready),
                 Spin::Block => {
-                    self.cool_down();
-                    self.shared.aside.leave();
+                    self.restore_epoll();
+                    self.shared.hook.release();
                     self.shared.poller.wait(&mut ready);
                 }
             }
@@ -148,63 +152,63 @@ impl Receiver {
                 self.dispatch(event);
             }
         }
-        self.shared.aside.leave();
-        self.end_lanes();
-        // A `Placed` names a connection, and that names what holds the commands.
+        self.shared.hook.release();
+        self.stop_readers();
+        // Break the reference cycle from `Shared` through `Command::Placed` and its `Link`.
         self.shared.commands.lock().clear();
     }
 
-    /// Asks the last active connection for a while; says what to do next.
+    /// Busy-polls the hot connection and the poll hook for one round.
     fn spin(&mut self) -> Spin {
-        if self.shared.spin_us == 0 || self.turns.are_scarce() {
+        if self.shared.spin_us == 0 || self.backoff.is_paused() {
             return Spin::Block;
         }
         if let Some(hot) = self.hot {
-            let gathers = self.gathers(hot);
-            if gathers {
-                // Without getting in the way of what arrives.
-                let end = Nanos::monotonic() + pace::GATHER;
-                while Nanos::monotonic() < end {
+            let should_delay = self.should_delay(hot);
+            if should_delay {
+                // Delay without touching the socket, to avoid contending with incoming data.
+                let until = Nanos::monotonic() + coalesce::DELAY;
+                while Nanos::monotonic() < until {
                     std::hint::spin_loop();
                 }
             }
-            for look in 1..=SPINS_PER_PEEK {
+            for polls in 1..=EMPTY_POLLS_MAX {
                 if self.receive(hot) {
-                    return Spin::Received(look);
+                    return Spin::Received(polls);
                 }
-                if self.shared.aside.poll() {
-                    self.turns.got();
+                if self.shared.hook.poll() {
+                    self.backoff.on_work();
                     self.was_active = true;
-                    return Spin::Received(LOOKS_PER_REQUEST);
+                    return Spin::Received(HOOK_EVENT_COST);
                 }
-                if !self.turns.give_up() {
+                if !self.backoff.yield_cpu() {
                     return Spin::Block;
                 }
             }
-            if gathers {
-                self.pace = Pace::default();
+            if should_delay {
+                self.coalescer = Coalescer::default();
             }
-        } else if !self.turns.give_up() {
+        } else if !self.backoff.yield_cpu() {
             return Spin::Block;
         }
-        // The clock is asked here only, not for each message.
+        // Read the clock only when idle, not for every message.
         let now = Nanos::monotonic();
         if std::mem::take(&mut self.was_active) {
-            self.active = now;
+            self.last_active = now;
         }
-        if now.since(self.active) < Duration::from_micros(self.shared.spin_us) {
-            Spin::Peek
+        if now.since(self.last_active) < Duration::from_micros(self.shared.spin_us) {
+            Spin::CheckEpoll
         } else {
             Spin::Block
         }
     }
 
-    fn gathers(&mut self, hot: u64) -> bool {
-        if !self.pace.gathers() {
+    fn should_delay(&mut self, hot: u64) -> bool {
+        if !self.coalescer.should_delay() {
             return false;
         }
         let phase = self.connections.get_mut(hot).map(|connection| &connection.phase);
-        matches!(phase, Some(Phase::Up(up)) if !up.link.has_spoken())
+        matches!(phase, Some(Phase::Up(up)) if !up.link.expects_reply())
     }
 
     fn dispatch(&mut self, event: Ready) {
@@ -222,7 +226,7 @@ impl Receiver {
         }
     }
 
-    /// Takes what a connection has to say. True when it said something.
+    /// Reads from a connection according to its phase. Returns true if there was activity.
     #[inline(always)]
     fn receive(&mut self, token: u64) -> bool {
         let Some(connection) = self.connections.get_mut(token) else {
@@ -230,61 +234,61 @@ impl Receiver {
             return false;
         };
         match &mut connection.phase {
-            Phase::Up(Up { receiving: Receiving::Lane(_) | Receiving::Nobody, .. }) => false,
-            Phase::Up(Up { receiving: Receiving::Here(stream), link, .. }) => {
+            Phase::Up(Up { read_mode: ReadMode::Thread(_) | ReadMode::Stopped, .. }) => false,
+            Phase::Up(Up { read_mode: ReadMode::Inline(stream), link, .. }) => {
                 let cx = Context { shared: &self.shared, handler: &*self.handler };
                 match stream.receive(&cx) {
                     Ok(false) => false,
                     Ok(true) => {
                         if self.shared.spin_us > 0 {
-                            self.turns.got();
+                            self.backoff.on_work();
                             self.was_active = true;
-                            self.pace.note_receive(link);
+                            self.coalescer.on_receive(link);
                             self.streak =
                                 if self.hot == Some(token) { self.streak.saturating_add(1) } else { 0 };
-                            if self.streak == UNPOLL_AFTER && link.set_unpolled(true).is_ok() {
-                                self.unpolled = Some(token);
+                            if self.streak == EPOLL_BYPASS_STREAK && link.set_epoll_bypassed(true).is_ok() {
+                                self.epoll_bypassed = Some(token);
                             } else if self.streak == 0 {
-                                self.heat(token);
+                                self.set_hot(token);
                             }
                         }
                         true
                     }
-                    Err(end) => {
-                        self.end(token, end);
+                    Err(cause) => {
+                        self.close(token, cause);
                         true
                     }
                 }
             }
-            Phase::Connecting { .. } | Phase::Over => false,
+            Phase::Connecting { .. } | Phase::Transitioning => false,
             Phase::Handshaking { .. } => {
                 self.receive_handshake(token);
                 true
             }
             Phase::Lingering { .. } => {
-                self.receive_rest(token);
+                self.drain_lingering(token);
                 true
             }
         }
     }
 
-    /// From now on spinning asks this connection.
-    fn heat(&mut self, token: u64) {
-        self.cool_down();
-        self.pace = Pace::default();
+    /// Makes `token` the hot connection.
+    fn set_hot(&mut self, token: u64) {
+        self.restore_epoll();
+        self.coalescer = Coalescer::default();
         self.hot = Some(token);
     }
 
-    /// The poller watches every connection again.
-    fn cool_down(&mut self) {
+    /// Returns the hot connection to epoll if it was removed.
+    fn restore_epoll(&mut self) {
         self.streak = 0;
-        let Some(token) = self.unpolled.take() else { return };
+        let Some(token) = self.epoll_bypassed.take() else { return };
         let Some(Phase::Up(up)) = self.connections.get_mut(token).map(|connection| &connection.phase) else {
             return;
         };
-        if let Err(error) = up.link.set_unpolled(false) {
+        if let Err(error) = up.link.set_epoll_bypassed(false) {
             tracing::error!(%error, "epoll_ctl failed; closing a connection");
-            self.end(token, End::Lost(error.to_string()));
+            self.close(token, CloseCause::Lost(error.to_string()));
         }
     }
 
@@ -301,7 +305,7 @@ impl Receiver {
             Phase::Lingering { link } => {
                 link.flush();
             }
-            Phase::Handshaking { .. } | Phase::Over => {}
+            Phase::Handshaking { .. } | Phase::Transitioning => {}
         }
     }
 
@@ -312,7 +316,7 @@ impl Receiver {
                 Command::Connect { address, resolved } => self.connect(address, resolved),
                 Command::Disconnect(peer) => {
                     if let Some(link) = self.shared.link(peer) {
-                        self.end(link.token, End::Here(DownReason::Closed));
+                        self.close(link.token, CloseCause::Local(DownReason::Closed));
                     }
                 }
                 Command::Placed(link) => {
@@ -320,10 +324,10 @@ impl Receiver {
                     let _delivery = link.delivery();
                     report_placed(&link, &cx);
                 }
-                Command::LaneEnded { token, end } => self.lane_ended(token, end),
+                Command::ReaderExited { token, cause } => self.on_reader_exit(token, cause),
             }
         }
-        if self.shared.stopping.load(Ordering::SeqCst) && self.stop_by.is_none() {
+        if self.shared.stopping.load(Ordering::SeqCst) && self.stop_deadline.is_none() {
             self.begin_stop();
         }
     }
@@ -337,10 +341,10 @@ impl Receiver {
         self.handler.on_event(Event::ConnectFailed { address, reason });
     }
 
-    /// Forgets a connection and closes its socket.
+    /// Removes a connection from the table and from epoll. Dropping the result closes its socket.
     fn drop_connection(&mut self, token: u64) -> Option<Connection> {
         let connection = self.connections.remove(token)?;
-        // Before the socket closes, or its number could be another's already. Fails only when it never was added.
+        // Deregister before closing, as the descriptor could be reused. Fails only if it was not registered.
         let _ = self.poller().remove(&*connection.socket);
         Some(connection)
     }

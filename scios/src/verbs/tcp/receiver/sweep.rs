@@ -1,4 +1,4 @@
-//! What happens by the clock: ticks, pings, peers that fell silent, handshakes that take too long.
+//! Periodic work: ticks, heartbeats, liveness checks and handshake timeouts.
 
 use std::time::Duration;
 
@@ -7,81 +7,76 @@ use super::connections::{Connection, Phase};
 use crate::Nanos;
 use crate::limits::{HANDSHAKE_TIMEOUT_MS, TICK_MS};
 use crate::verbs::liveness::Verdict;
-use crate::verbs::tcp::stream::End;
+use crate::verbs::tcp::stream::CloseCause;
 use crate::verbs::{ConnectError, DownReason, Event};
 
-/// The table is gone through this often within a liveness timeout.
+/// Scans of the connection table per liveness timeout.
 const SWEEPS_PER_TIMEOUT: u64 = 16;
 
-/// But never less often than this, for the handshakes' sake.
+/// Maximum interval between scans, so that handshake timeouts fire on time.
 const SWEEP_MS_MAX: u64 = 100;
 
-/// What the sweep finds.
-enum Finding {
-    Silent,
-    Late,
+/// The timeout that a connection has exceeded.
+enum Timeout {
+    Liveness,
+    Deadline,
 }
 
 impl Receiver {
     pub(super) fn tick(&mut self) {
         let mut expirations = [0u8; 8];
-        // Empty when it was read already; the next tick comes anyway.
+        // EAGAIN is harmless, because the timer is periodic.
         let _ = rustix::io::read(&self.timer, &mut expirations);
         let now = Nanos::monotonic();
         self.shared.grants.lock().expire(now);
-        self.shared.let_go();
-        let every_ms = (self.shared.liveness_timeout_ms / SWEEPS_PER_TIMEOUT).clamp(TICK_MS, SWEEP_MS_MAX);
-        if now.since(self.swept) >= Duration::from_millis(every_ms) {
-            self.swept = now;
+        self.shared.flush_deferred();
+        let interval_ms = (self.shared.liveness_timeout_ms / SWEEPS_PER_TIMEOUT).clamp(TICK_MS, SWEEP_MS_MAX);
+        if now.since(self.last_sweep) >= Duration::from_millis(interval_ms) {
+            self.last_sweep = now;
             self.sweep(now);
         }
-        if self.stop_by.is_none() {
+        if self.stop_deadline.is_none() {
             self.handler.on_event(Event::Tick { now });
         }
     }
 
     fn sweep(&mut self, now: Nanos) {
         self.resume_listening();
-        let mut findings = Vec::new();
+        let mut timeouts = Vec::new();
         for (token, connection) in self.connections.iter_mut() {
-            if let Some(finding) = look_at(connection, now) {
-                findings.push((token, finding));
+            if let Some(timeout) = check_timeouts(connection, now) {
+                timeouts.push((token, timeout));
             }
         }
-        for (token, finding) in findings {
-            match finding {
-                Finding::Silent => {
+        for (token, timeout) in timeouts {
+            match timeout {
+                Timeout::Liveness => {
                     let timeout_ms = self.shared.liveness_timeout_ms;
-                    self.end(token, End::Here(DownReason::Silent { timeout_ms }));
+                    self.close(token, CloseCause::Local(DownReason::Silent { timeout_ms }));
                 }
-                Finding::Late => self.give_up(token),
+                Timeout::Deadline => self.on_deadline(token),
             }
         }
-        let late: Vec<_> = self.deferred.extract_if(.., |deferred| now >= deferred.deadline).collect();
-        for deferred in late {
+        let expired: Vec<_> = self.deferred.extract_if(.., |deferred| now >= deferred.deadline).collect();
+        for deferred in expired {
             self.timed_out(&deferred.address);
         }
     }
 
-    fn give_up(&mut self, token: u64) {
+    fn on_deadline(&mut self, token: u64) {
         let Some(connection) = self.drop_connection(token) else { return };
         match connection.phase {
-            Phase::Connecting { address, others } => {
-                self.connect_next(address, others, rustix::io::Errno::TIMEDOUT);
+            Phase::Connecting { address, fallbacks } => {
+                self.connect_next(address, fallbacks, rustix::io::Errno::TIMEDOUT);
             }
             Phase::Handshaking { outgoing: Some(address), .. } => self.timed_out(&address),
             Phase::Handshaking { outgoing: None, .. } => {
-                if let Some(others) = self.complaints.speak(Nanos::monotonic()) {
+                if let Some(suppressed) = self.log_limiter.allow(Nanos::monotonic()) {
                     let remote = connection.remote;
-                    tracing::warn!(
-                        ?remote,
-                        HANDSHAKE_TIMEOUT_MS,
-                        others,
-                        "a connection did not authenticate in time; closed"
-                    );
+                    tracing::warn!(?remote, HANDSHAKE_TIMEOUT_MS, suppressed, "handshake timed out");
                 }
             }
-            Phase::Up(_) | Phase::Lingering { .. } | Phase::Over => {}
+            Phase::Up(_) | Phase::Lingering { .. } | Phase::Transitioning => {}
         }
     }
 
@@ -91,31 +86,31 @@ impl Receiver {
     }
 }
 
-fn look_at(connection: &mut Connection, now: Nanos) -> Option<Finding> {
-    let late = now >= connection.deadline;
+fn check_timeouts(connection: &mut Connection, now: Nanos) -> Option<Timeout> {
+    let expired = now >= connection.deadline;
     let up = match &mut connection.phase {
-        Phase::Up(up) if up.ending.is_none() => up,
+        Phase::Up(up) if up.closing.is_none() => up,
         Phase::Up(up) => {
-            // The lane ends now, and says so.
-            if late {
+            // Force the reader thread to exit. It then sends `ReaderExited`.
+            if expired {
                 up.link.abort();
             }
             return None;
         }
-        _ => return late.then_some(Finding::Late),
+        _ => return expired.then_some(Timeout::Deadline),
     };
-    if up.link.take_heard() {
-        up.liveness.heard(now);
+    if up.link.take_received() {
+        up.liveness.on_receive(now);
     }
     if up.link.take_sent() {
-        up.liveness.sent(now);
+        up.liveness.on_send(now);
     }
     match up.liveness.check(now) {
-        Verdict::Fine => None,
-        Verdict::Silent => Some(Finding::Silent),
+        Verdict::Alive => None,
+        Verdict::TimedOut => Some(Timeout::Liveness),
         Verdict::Ping => {
             up.link.ping();
-            up.liveness.sent(now);
+            up.liveness.on_send(now);
             None
         }
     }

@@ -1,7 +1,7 @@
-//! The backend over real sockets. What every backend must do is in `tests/src/conformance`; here is what only this
-//! one can get wrong: its handshake, its frames and its system calls.
+//! Tests of TCP-specific behavior on real sockets: the handshake, framing and system calls.
+//! `tests/src/conformance` covers the contract common to all backends.
 
-mod aside;
 mod basics;
 mod hostile;
 mod node;
+mod poll_hook;

@@ -1,4 +1,4 @@
-//! A fabric whose events are kept, to be waited for.
+//! Test fixture: a TCP fabric that records its events.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -12,12 +12,12 @@ use crate::verbs::tcp::TcpFabric;
 use crate::verbs::{ConnectError, DownReason, Event, Fabric, FabricConfig, Handler, OpError, OpId};
 use crate::{Nanos, NodeId};
 
-/// No test waits longer than this for anything.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for every wait in these tests.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An event that owns what it names.
+/// An owned copy of an `Event`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum Recorded {
     Up(NodeId),
     Down(NodeId, DownReason),
     ConnectFailed(ConnectError),
@@ -28,23 +28,23 @@ pub(super) enum Seen {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Record {
-    events: Mutex<VecDeque<Seen>>,
+pub(super) struct Recorder {
+    events: Mutex<VecDeque<Recorded>>,
     ticked: Mutex<Nanos>,
     tick: Condvar,
     more: Condvar,
 }
 
-impl Handler for Record {
+impl Handler for Recorder {
     fn on_event(&self, event: Event<'_>) {
         let seen = match event {
-            Event::Up { peer, .. } => Seen::Up(peer),
-            Event::Down { peer, reason } => Seen::Down(peer, reason),
-            Event::ConnectFailed { reason, .. } => Seen::ConnectFailed(reason),
-            Event::Message { bytes, .. } => Seen::Message(bytes.to_vec()),
-            Event::Written { imm, bytes, .. } => Seen::Written { imm, bytes },
-            Event::Done { op, result, .. } => Seen::Done(op, result),
-            Event::Writable { .. } => Seen::Writable,
+            Event::Up { peer, .. } => Recorded::Up(peer),
+            Event::Down { peer, reason } => Recorded::Down(peer, reason),
+            Event::ConnectFailed { reason, .. } => Recorded::ConnectFailed(reason),
+            Event::Message { bytes, .. } => Recorded::Message(bytes.to_vec()),
+            Event::Written { imm, bytes, .. } => Recorded::Written { imm, bytes },
+            Event::Done { op, result, .. } => Recorded::Done(op, result),
+            Event::Writable { .. } => Recorded::Writable,
             Event::Tick { now } => {
                 *self.ticked.lock() = now;
                 self.tick.notify_all();
@@ -68,7 +68,7 @@ impl Mode {
 
 pub(super) struct Node {
     pub(super) fabric: Arc<TcpFabric>,
-    record: Arc<Record>,
+    recorder: Arc<Recorder>,
 }
 
 impl Node {
@@ -83,45 +83,45 @@ impl Node {
         let mut config = FabricConfig::new(NodeId::random().unwrap());
         set(&mut config);
         let fabric = TcpFabric::new(config).unwrap();
-        let record = Arc::new(Record::default());
-        fabric.start(Arc::clone(&record) as Arc<dyn Handler>).unwrap();
-        Self { fabric, record }
+        let recorder = Arc::new(Recorder::default());
+        fabric.start(Arc::clone(&recorder) as Arc<dyn Handler>).unwrap();
+        Self { fabric, recorder }
     }
 
     pub(super) fn id(&self) -> NodeId {
         self.fabric.id()
     }
 
-    /// The next event, which has to come.
-    pub(super) fn next(&self) -> Seen {
-        let deadline = Instant::now() + PATIENCE;
-        let mut events = self.record.events.lock();
+    /// Waits for the next event and panics on timeout.
+    pub(super) fn next(&self) -> Recorded {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut events = self.recorder.events.lock();
         loop {
             if let Some(event) = events.pop_front() {
                 return event;
             }
-            let waited = self.record.more.wait_until(&mut events, deadline);
-            assert!(!waited.timed_out(), "no event within {PATIENCE:?}");
+            let waited = self.recorder.more.wait_until(&mut events, deadline);
+            assert!(!waited.timed_out(), "no event within {TIMEOUT:?}");
         }
     }
 
     #[track_caller]
-    pub(super) fn expect(&self, event: Seen) {
+    pub(super) fn expect(&self, event: Recorded) {
         assert_eq!(self.next(), event);
     }
 
-    /// Until a tick says that it is time.
-    pub(super) fn wait_ticks(&self, is: impl Fn(Nanos) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
-        let mut ticked = self.record.ticked.lock();
-        while !is(*ticked) {
-            let waited = self.record.tick.wait_until(&mut ticked, deadline);
-            assert!(!waited.timed_out(), "no tick within {PATIENCE:?}");
+    /// Waits for a tick whose time satisfies `predicate`.
+    pub(super) fn wait_ticks(&self, predicate: impl Fn(Nanos) -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut ticked = self.recorder.ticked.lock();
+        while !predicate(*ticked) {
+            let waited = self.recorder.tick.wait_until(&mut ticked, deadline);
+            assert!(!waited.timed_out(), "no tick within {TIMEOUT:?}");
         }
     }
 
-    pub(super) fn seen_nothing_more(&self) -> bool {
-        self.record.events.lock().is_empty()
+    pub(super) fn has_no_events(&self) -> bool {
+        self.recorder.events.lock().is_empty()
     }
 }
 
@@ -131,11 +131,11 @@ impl Debug for Node {
     }
 }
 
-/// Two nodes, connected.
+/// Creates two connected nodes.
 pub(super) fn pair(mode: Mode) -> (Node, Node) {
     let (a, b) = (Node::new(mode), Node::new(mode));
     a.fabric.connect(&b.fabric.address()).unwrap();
-    a.expect(Seen::Up(b.id()));
-    b.expect(Seen::Up(a.id()));
+    a.expect(Recorded::Up(b.id()));
+    b.expect(Recorded::Up(a.id()));
     (a, b)
 }

@@ -1,31 +1,31 @@
-//! A payload on its way into memory.
+//! Tracks a payload that is being received into its destination memory.
 
 use super::frame::Target;
 use crate::memory::RegionSlice;
 
-/// What to do when all of it is there.
+/// The action to take once the whole payload has arrived.
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum OnComplete {
     /// Deliver the head of a `Place`.
     Message(Box<[u8]>),
-    /// Tell the requester of a write, and the handler when there is an immediate value.
+    /// Acknowledge a write, and notify the handler if it has immediate data.
     Acknowledge { tag: u32, imm: Option<u32> },
-    /// A read of this node has ended.
+    /// Complete a local read operation.
     Done { tag: u32 },
 }
 
 #[derive(Debug)]
-pub(super) struct Fill {
+pub(super) struct Payload {
     slice: RegionSlice,
     filled: usize,
-    /// The grant that allows it, where one has to.
+    /// The granted range, kept for revalidation. `None` for read responses, which need no grant.
     pub(super) granted: Option<(Target, usize)>,
-    pub(super) then: Then,
+    pub(super) on_complete: OnComplete,
 }
 
-impl Fill {
-    pub(super) fn new(slice: RegionSlice, granted: Option<(Target, usize)>, then: Then) -> Self {
-        Self { slice, filled: 0, granted, then }
+impl Payload {
+    pub(super) fn new(slice: RegionSlice, granted: Option<(Target, usize)>, on_complete: OnComplete) -> Self {
+        Self { slice, filled: 0, granted, on_complete }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -36,18 +36,18 @@ impl Fill {
         self.filled >= self.slice.bytes()
     }
 
-    /// What is still to be filled.
+    /// Returns the unfilled part of the destination.
     pub(super) fn rest(&self) -> Option<RegionSlice> {
         self.slice.part(self.filled, self.slice.bytes() - self.filled).ok()
     }
 
-    /// Bytes were received straight into `rest`.
+    /// Records that `bytes` bytes were received directly into `rest`.
     pub(super) fn placed(&mut self, bytes: usize) {
         self.filled = (self.filled + bytes).min(self.slice.bytes());
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) {
-        // The decoder gives no more than the header announced, which is the slice's length.
+        // Always fits: the decoder yields at most the length in the header, which equals the slice's length.
         if let Ok(part) = self.slice.part(self.filled, bytes.len())
             && part.write_from(bytes).is_ok()
         {

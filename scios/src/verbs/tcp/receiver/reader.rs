@@ -1,0 +1,211 @@
+//! Per-connection reader threads, used when busy polling is disabled.
+//!
+//! A reader thread blocks directly in `recv`, which saves an `epoll_wait` per message. A round trip then
+//! takes 1.1 times as long as on a plain socket, instead of 1.4 times. Up to `RECEIVER_THREADS_MAX`
+//! connections get a reader. The main receive thread reads from the rest and does all other work.
+//!
+//! The link's `delivery` lock prevents a reader and the receive thread from calling the handler for the same
+//! peer concurrently. No method that a handler may call takes this lock.
+
+use std::cell::Cell;
+use std::num::NonZeroU64;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, poll};
+
+use super::Receiver;
+use super::coalesce::{self, Coalescer};
+use super::connections::{Connection, Phase, ReadMode, Up};
+use crate::limits::RECEIVER_THREADS_MAX;
+use crate::verbs::Handler;
+use crate::verbs::tcp::shared::{Command, Shared};
+use crate::verbs::tcp::stream::{CloseCause, Context, Stream, report_placed};
+
+/// Release the poll hook after this many receives without a hook event. Watching it costs a `poll` per
+/// message.
+const HOOK_IDLE_RECEIVES_MAX: u32 = 32;
+
+/// Timer slack for the coalescing sleep. The kernel's default is 50 µs.
+const TIMER_SLACK_NS: Option<NonZeroU64> = NonZeroU64::new(10_000);
+
+thread_local! {
+    /// Set on receive and reader threads.
+    static FABRIC: Cell<bool> = const { Cell::new(false) };
+    /// On a reader thread, the token of its connection.
+    static READER: Cell<Option<u64>> = const { Cell::new(None) };
+    /// This reader thread has posted a `Place` on its own connection and not yet delivered its `Done`.
+    static PLACED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Marks the current thread as a fabric thread. A reader passes its connection's token.
+pub(super) fn enter(reader: Option<u64>) {
+    FABRIC.set(true);
+    READER.set(reader);
+}
+
+/// Returns true on a fabric thread, which must not wait for the fabric to stop.
+pub(in crate::verbs::tcp) fn is_fabric_thread() -> bool {
+    FABRIC.get()
+}
+
+/// Records a `Place` on connection `token`. Returns true if the current thread is that connection's reader
+/// and will deliver the `Done` itself.
+pub(in crate::verbs::tcp) fn record_place(token: u64) -> bool {
+    let is_reader = READER.get() == Some(token);
+    if is_reader {
+        PLACED.set(true);
+    }
+    is_reader
+}
+
+impl Receiver {
+    pub(super) fn join_reader(&mut self, reader: JoinHandle<()>) {
+        self.reader_count = self.reader_count.saturating_sub(1);
+        if reader.join().is_err() {
+            tracing::error!("a handler panicked on a reader thread");
+        }
+    }
+
+    /// Starts a reader thread for a new connection, if busy polling is off and the thread limit allows it.
+    pub(super) fn start_reader(&mut self, token: u64) {
+        if self.shared.spin_us > 0 || self.reader_count >= RECEIVER_THREADS_MAX {
+            return;
+        }
+        let Some(Connection { phase: Phase::Up(up), .. }) = self.connections.get_mut(token) else { return };
+        let Err(error) = spawn_reader(up, &self.shared, &self.handler) else {
+            self.reader_count += 1;
+            return;
+        };
+        // The connection stays on the receive thread, which is only slower.
+        tracing::warn!(peer = %up.link.peer, %error, "failed to start a reader thread");
+    }
+
+    /// Joins an exited reader thread and closes its connection.
+    pub(super) fn on_reader_exit(&mut self, token: u64, cause: CloseCause) {
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        let Phase::Up(up) = &mut connection.phase else { return };
+        // Return the socket to epoll to detect the peer's close while lingering. Fails only on a broken
+        // socket.
+        let _ = up.link.set_blocking(false);
+        let cause = if up.closing.is_some() { CloseCause::Lost("closed".into()) } else { cause };
+        if let ReadMode::Thread(reader) = std::mem::replace(&mut up.read_mode, ReadMode::Stopped) {
+            self.join_reader(reader);
+        }
+        self.close(token, cause);
+    }
+
+    /// Aborts the connections that remain at shutdown and joins their reader threads.
+    pub(super) fn stop_readers(&mut self) {
+        let tokens: Vec<_> = self.connections.iter_mut().map(|(token, _)| token).collect();
+        for token in tokens {
+            self.close(token, CloseCause::Lost("stopped".into()));
+        }
+    }
+}
+
+fn spawn_reader(up: &mut Up, shared: &Arc<Shared>, handler: &Arc<dyn Handler>) -> std::io::Result<()> {
+    up.link.set_blocking(true)?;
+    let ReadMode::Inline(mut stream) = std::mem::replace(&mut up.read_mode, ReadMode::Stopped) else {
+        return Ok(());
+    };
+    stream.blocking = true;
+    // Pass the stream through a shared cell so that it can be recovered if spawning fails.
+    let cell = Arc::new(Mutex::new(Some(stream)));
+    let (thread_cell, shared, handler) = (Arc::clone(&cell), Arc::clone(shared), Arc::clone(handler));
+    let name = format!("scifs-lane-{:04x}", up.link.peer.get() as u16);
+    let spawned = std::thread::Builder::new().name(name).spawn(move || {
+        let stream = thread_cell.lock().take();
+        if let Some(stream) = stream {
+            run(*stream, &shared, handler);
+        }
+    });
+    match spawned {
+        Ok(reader) => up.read_mode = ReadMode::Thread(reader),
+        Err(error) => {
+            up.link.set_blocking(false)?;
+            if let Some(mut stream) = cell.lock().take() {
+                stream.blocking = false;
+                up.read_mode = ReadMode::Inline(stream);
+            }
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+fn run(mut stream: Stream, shared: &Shared, handler: Arc<dyn Handler>) {
+    let token = stream.link.token;
+    enter(Some(token));
+    // Best effort: failure only lengthens the coalescing delay.
+    let _ = rustix::thread::set_current_timer_slack(TIMER_SLACK_NS);
+    let cx = Context { shared, handler: &*handler };
+    let (mut coalescer, mut hook_poller) = (Coalescer::default(), HookPoller { shared, messages: 0 });
+    let cause = loop {
+        if coalescer.should_delay() && !stream.link.expects_reply() {
+            std::thread::sleep(coalesce::DELAY);
+        }
+        let received = match shared.hook.watch() {
+            Some(fd) => hook_poller.receive(&mut stream, &cx, &*fd),
+            None => stream.receive(&cx),
+        };
+        if !matches!(received, Ok(false)) {
+            coalescer.on_receive(&stream.link);
+        }
+        if PLACED.take() {
+            let _delivery = stream.link.delivery();
+            report_placed(&stream.link, &cx);
+        }
+        match received {
+            Ok(_) if stream.link.is_closing() => {
+                stream.discard();
+                break CloseCause::Lost("closed".into());
+            }
+            Ok(_) => {}
+            Err(cause) => break cause,
+        }
+    };
+    drop(hook_poller);
+    shared.command(Command::ReaderExited { token, cause });
+}
+
+/// Multiplexes a reader's socket with the poll hook's descriptor, and releases the hook on drop.
+struct HookPoller<'a> {
+    shared: &'a Shared,
+    /// Receives since the last hook event.
+    messages: u32,
+}
+
+impl HookPoller<'_> {
+    /// Waits until the socket or the hook's descriptor is readable, then serves both.
+    fn receive(&mut self, stream: &mut Stream, cx: &Context<'_>, fd: &dyn AsFd) -> Result<bool, CloseCause> {
+        let [socket_ready, hook_ready] = {
+            let fd = fd.as_fd();
+            let mut fds = [PollFd::new(stream.socket(), PollFlags::IN), PollFd::new(&fd, PollFlags::IN)];
+            // On EINTR, neither descriptor is reported ready.
+            let _ = poll(&mut fds, None);
+            fds.map(|fd| !fd.revents().is_empty())
+        };
+        if hook_ready && self.shared.hook.on_readable() {
+            self.messages = 0;
+        } else if socket_ready {
+            self.messages += 1;
+            if self.messages > HOOK_IDLE_RECEIVES_MAX {
+                self.messages = 0;
+                self.shared.hook.release();
+            }
+        } else {
+            return Ok(false);
+        }
+        // Try the socket after a hook event too: the reply to its request has often arrived already.
+        stream.try_receive(cx)
+    }
+}
+
+impl Drop for HookPoller<'_> {
+    fn drop(&mut self) {
+        self.shared.hook.release();
+    }
+}
