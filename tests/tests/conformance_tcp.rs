@@ -1,27 +1,27 @@
-//! The conformance suite on TCP over loopback, in the clear and encrypted.
+//! Runs the conformance suite on the TCP backend over loopback.
 
+use scifs_tests::conformance::backends::{HostBackend, kind};
 use scifs_tests::conformance::cases;
 use scifs_tests::conformance::runner::run;
-use scifs_tests::conformance::worlds::{HostWorld, kind};
 
 fn assert_conforms(fabric: &str, secret: Option<&str>) {
     let tcp = kind(fabric).expect("a known fabric");
-    let tally = run(&cases::all(), "", &|| Box::new(HostWorld::loopback(tcp, secret)));
-    assert!(tally.failed.is_empty(), "{:?}", tally.failed);
-    assert!(tally.passed > 50, "only {} cases ran", tally.passed);
+    let summary = run(&cases::all(), "", &|| Box::new(HostBackend::loopback(tcp, secret)));
+    assert!(summary.failed.is_empty(), "{:?}", summary.failed);
+    assert!(summary.passed > 50, "only {} cases ran", summary.passed);
 }
 
 #[test]
-fn tcp_keeps_every_promise() {
+fn tcp_conforms() {
     assert_conforms("tcp", None);
 }
 
 #[test]
-fn tcp_keeps_every_promise_when_it_is_encrypted() {
-    assert_conforms("tcp", Some("what only the nodes of this test know"));
+fn tcp_conforms_with_encryption() {
+    assert_conforms("tcp", Some("shared secret for the conformance test"));
 }
 
 #[test]
-fn tcp_keeps_every_promise_when_its_receivers_block() {
+fn tcp_conforms_without_busy_polling() {
     assert_conforms("tcp-blocking", None);
 }

@@ -1,28 +1,30 @@
-//! The conformance suite as a program, for fabrics that need the guest: `conformance FABRIC [FILTER] [--loss PERCENT]`.
-//! One line a case, the sum at the end, exit code 1 if any failed. With `--loss`, the cases that a bad wire could break, on
-//! the guest's wire with that loss.
+//! Standalone runner for the conformance suite, used in the guest VM: `conformance FABRIC [FILTER] [--loss
+//! PERCENT]`.
+//!
+//! Prints one line per case and a summary, and exits with 1 if a case failed. `--loss` injects packet loss on
+//! the guest's interfaces and runs only the loss-sensitive cases.
 
 use std::process::ExitCode;
 
+use scifs_tests::conformance::backend::Backend;
+use scifs_tests::conformance::backends::{HostBackend, Kind, SimBackend, kind};
 use scifs_tests::conformance::cases;
-use scifs_tests::conformance::runner::{Tally, run};
-use scifs_tests::conformance::wire::BadWire;
-use scifs_tests::conformance::world::World;
-use scifs_tests::conformance::worlds::{HostWorld, Kind, SimWorld, kind};
+use scifs_tests::conformance::netem::LossyLink;
+use scifs_tests::conformance::runner::{Summary, run};
 use scios::verbs::sim::SimConfig;
 
 const USAGE: &str = "usage: conformance FABRIC [FILTER] [--loss PERCENT]";
 
-struct Wanted {
+struct Options {
     fabric: String,
     filter: String,
     loss_percent: Option<u8>,
 }
 
 fn main() -> ExitCode {
-    let result = parse(std::env::args().skip(1)).and_then(|wanted| conformance(&wanted));
+    let result = parse(std::env::args().skip(1)).and_then(|options| conformance(&options));
     match result {
-        Ok(tally) if tally.failed.is_empty() && tally.passed > 0 => ExitCode::SUCCESS,
+        Ok(summary) if summary.failed.is_empty() && summary.passed > 0 => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(what) => {
             eprintln!("conformance: {what}");
@@ -31,7 +33,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Wanted, String> {
+fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String> {
     let (mut names, mut loss_percent) = (Vec::new(), None);
     while let Some(argument) = arguments.next() {
         if argument == "--loss" {
@@ -43,30 +45,29 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Wanted, String> 
     }
     let mut names = names.into_iter();
     let (fabric, filter) = (names.next().ok_or(USAGE)?, names.next().unwrap_or_default());
-    Ok(Wanted { fabric, filter, loss_percent })
+    Ok(Options { fabric, filter, loss_percent })
 }
 
-fn conformance(wanted: &Wanted) -> Result<Tally, String> {
-    if wanted.fabric == "sim" {
-        let world = || Box::new(SimWorld::new(1, SimConfig::default())) as Box<dyn World>;
-        return Ok(run(&cases::all(), &wanted.filter, &world));
+fn conformance(options: &Options) -> Result<Summary, String> {
+    if options.fabric == "sim" {
+        let backend = || Box::new(SimBackend::new(1, SimConfig::default())) as Box<dyn Backend>;
+        return Ok(run(&cases::all(), &options.filter, &backend));
     }
-    let kind =
-        kind(&wanted.fabric).ok_or_else(|| format!("no fabric is called {}; {USAGE}", wanted.fabric))?;
-    match wanted.loss_percent {
-        Some(percent) => on_a_bad_wire(kind, &wanted.filter, percent),
-        None => Ok(run(&cases::all(), &wanted.filter, &|| Box::new(HostWorld::loopback(kind, None)))),
+    let kind = kind(&options.fabric).ok_or_else(|| format!("unknown fabric {}; {USAGE}", options.fabric))?;
+    match options.loss_percent {
+        Some(percent) => with_packet_loss(kind, &options.filter, percent),
+        None => Ok(run(&cases::all(), &options.filter, &|| Box::new(HostBackend::loopback(kind, None)))),
     }
 }
 
-fn on_a_bad_wire(kind: Kind, filter: &str, loss_percent: u8) -> Result<Tally, String> {
-    let wire = BadWire::new(loss_percent)?;
-    let world = || Box::new(HostWorld::on_a_bad_wire(kind, &wire.addresses)) as Box<dyn World>;
-    let tally = run(&cases::for_a_bad_wire(), filter, &world);
-    let dropped = wire.dropped()?;
+fn with_packet_loss(kind: Kind, filter: &str, loss_percent: u8) -> Result<Summary, String> {
+    let netem = LossyLink::new(loss_percent)?;
+    let backend = || Box::new(HostBackend::with_packet_loss(kind, &netem.addresses)) as Box<dyn Backend>;
+    let summary = run(&cases::loss_sensitive(), filter, &backend);
+    let dropped = netem.dropped()?;
     println!("{dropped} packets were dropped");
     if dropped == 0 && loss_percent > 0 {
-        return Err("the wire lost nothing, so nothing was shown".into());
+        return Err("no packets were dropped, so loss recovery was not tested".into());
     }
-    Ok(tally)
+    Ok(summary)
 }

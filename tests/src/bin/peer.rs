@@ -1,12 +1,12 @@
-//! A node in a process of its own, for tests that kill or stop it: `peer FABRIC ID LISTEN LIVENESS_MS [SECRET]`. Prints its
-//! address and serves until its input ends.
+//! Runs a fabric node in a separate process, for tests that send it SIGKILL or SIGSTOP: `peer FABRIC ID
+//! LISTEN LIVENESS_MS [SECRET]`. Prints its address and serves requests until EOF on stdin.
 
 use std::io::{Read, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use scifs_tests::conformance::backends::kind;
 use scifs_tests::conformance::peer::Peer;
-use scifs_tests::conformance::worlds::kind;
 use scios::NodeId;
 use scios::auth::Secret;
 use scios::verbs::FabricConfig;
@@ -26,7 +26,7 @@ fn main() -> ExitCode {
 
 fn serve(arguments: &[String]) -> Result<(), String> {
     let [fabric, id, listen, liveness_ms, secret @ ..] = arguments else { return Err(USAGE.into()) };
-    let kind = kind(fabric).ok_or_else(|| format!("no fabric is called {fabric}; {USAGE}"))?;
+    let kind = kind(fabric).ok_or_else(|| format!("unknown fabric {fabric}; {USAGE}"))?;
     let id = id.parse().ok().and_then(NodeId::new).ok_or(USAGE)?;
     let mut config = FabricConfig::new(id);
     config.listen.clone_from(listen);

@@ -1,13 +1,14 @@
-//! The conformance suite: what `scios::verbs` promises, tried on every fabric. A case is a plain function with a
-//! sentence for a name; `cases` lists them all. They run under `cargo test` (`tests/tests/conformance_*.rs`) and, for
-//! fabrics that need the guest, in the binary `conformance`.
+//! The conformance suite, which checks the guarantees of `scios::verbs` on every backend.
+//!
+//! Each case is a plain function listed in `cases`. The TCP and simulated backends run under `cargo test`;
+//! the RDMA backend runs in the guest VM through the `conformance` binary.
 
+pub mod backend;
+pub mod backends;
 pub mod cases;
-pub mod lab;
+pub mod harness;
+pub mod netem;
 pub mod peer;
 pub mod recorder;
 pub mod runner;
 pub mod signal;
-pub mod wire;
-pub mod world;
-pub mod worlds;

@@ -1,4 +1,4 @@
-//! The manners of a node in a process of its own (`tests/src/bin/peer.rs`): it answers what it is asked for.
+//! The request handler of an out-of-process test peer (`tests/src/bin/peer.rs`).
 
 use std::sync::Arc;
 
@@ -6,13 +6,13 @@ use scios::NodeId;
 use scios::memory::Region;
 use scios::verbs::{Event, Fabric, Handler, RemoteKey, Rights};
 
-use super::lab::LONG;
+use super::harness::GRANT_LIFETIME;
 
-/// It sends the message back.
+/// Prefix of a message that the peer echoes back.
 pub const ECHO: &[u8] = b"echo ";
 
-/// It grants a page, with all rights, and sends the key.
-pub const LEND: &[u8] = b"lend";
+/// Asks the peer to grant a page with all rights and reply with the key.
+pub const GRANT: &[u8] = b"grant";
 
 const PAGE: u64 = scios::limits::PAGE_BYTES as u64;
 
@@ -27,8 +27,8 @@ impl Peer {
         Self { fabric, page }
     }
 
-    fn lend(&self, peer: NodeId) {
-        let until = self.fabric.now() + LONG;
+    fn grant_region(&self, peer: NodeId) {
+        let until = self.fabric.now() + GRANT_LIFETIME;
         let key = self.fabric.grant(peer, &self.page.whole(), Rights::ALL, until).expect("grant");
         self.fabric.send(peer, &encode(&key), &[]).expect("send");
     }
@@ -37,9 +37,9 @@ impl Peer {
 impl Handler for Peer {
     fn on_event(&self, event: Event<'_>) {
         match event {
-            Event::Message { peer, bytes: LEND } => self.lend(peer),
+            Event::Message { peer, bytes: GRANT } => self.grant_region(peer),
             Event::Message { peer, bytes } if bytes.starts_with(ECHO) => {
-                // A peer that is gone needs no answer.
+                // The requester may have disconnected.
                 let _ = self.fabric.send(peer, bytes, &[]);
             }
             _ => {}
@@ -57,7 +57,7 @@ pub fn encode(key: &RemoteKey) -> Vec<u8> {
     [key.key, key.base, key.bytes].iter().flat_map(|word| word.to_le_bytes()).collect()
 }
 
-/// `None` for anything that isn't an encoded key.
+/// Decodes a key, or returns `None` if the length is wrong.
 pub fn decode(bytes: &[u8]) -> Option<RemoteKey> {
     let word = |at: usize| Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
     (bytes.len() == 24).then_some(RemoteKey { key: word(0)?, base: word(8)?, bytes: word(16)? })

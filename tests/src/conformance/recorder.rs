@@ -1,5 +1,5 @@
-//! The handler of every node in the suite. It keeps what it is told, lets a case react from within the handler, and can
-//! be held, so that it takes nothing until it is released.
+//! The event handler of every test node. It logs events, runs an optional per-case callback, and can be
+//! stalled to simulate a slow receiver.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,9 +11,9 @@ use scios::verbs::{ConnectError, DownReason, Event, Handler, OpError, OpId};
 
 use super::signal::Signal;
 
-/// An event that owns its bytes. Ticks are only counted.
+/// An owned copy of an `Event`. Ticks are counted rather than logged.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Seen {
+pub enum Recorded {
     Up { peer: NodeId, address: String },
     Down { peer: NodeId, reason: DownReason },
     ConnectFailed { address: String, reason: ConnectError },
@@ -23,9 +23,9 @@ pub enum Seen {
     Writable { peer: NodeId },
 }
 
-/// What was seen of one peer.
+/// Summary of the events for one peer.
 #[derive(Clone, Debug, Default)]
-pub struct PeerTally {
+pub struct PeerStats {
     pub ups: usize,
     pub downs: usize,
     pub messages: usize,
@@ -34,145 +34,146 @@ pub struct PeerTally {
     pub reason: Option<DownReason>,
 }
 
-pub type Reaction = dyn Fn(&Event<'_>) + Send + Sync;
+pub type Callback = dyn Fn(&Event<'_>) + Send + Sync;
 
 #[derive(Default)]
 struct Inner {
-    log: Vec<Seen>,
-    /// Of the log, so that a wait for the last of many events doesn't go through all of them at each.
-    tallies: BTreeMap<NodeId, PeerTally>,
+    log: Vec<Recorded>,
+    /// Per-peer summaries, so that wait conditions need not scan the log after each event.
+    stats: BTreeMap<NodeId, PeerStats>,
     ticks: u64,
-    /// Operations that were begun, in order, with the number of events that had been seen then.
-    begun: Vec<(NodeId, OpId)>,
-    /// Peers whose event is being handled, to find two at once.
+    /// Posted operations, in order.
+    posted: Vec<(NodeId, OpId)>,
+    /// Handler calls in progress per peer, used to detect concurrent delivery.
     busy: BTreeMap<NodeId, usize>,
     overlaps: Vec<NodeId>,
-    reaction: Option<Arc<Reaction>>,
-    held: bool,
+    callback: Option<Arc<Callback>>,
+    stalled: bool,
 }
 
 pub struct Recorder {
     signal: Arc<Signal>,
     inner: Mutex<Inner>,
-    released: Condvar,
+    resumed: Condvar,
 }
 
 impl Recorder {
     pub fn new(signal: Arc<Signal>) -> Self {
-        Self { signal, inner: Mutex::default(), released: Condvar::new() }
+        Self { signal, inner: Mutex::default(), resumed: Condvar::new() }
     }
 
-    pub fn log(&self) -> Vec<Seen> {
+    pub fn log(&self) -> Vec<Recorded> {
         self.inner.lock().log.clone()
     }
 
-    /// Looks at the log without copying it.
-    pub fn with<T>(&self, look: impl FnOnce(&[Seen]) -> T) -> T {
-        look(&self.inner.lock().log)
+    /// Runs `f` on the log without copying it.
+    pub fn with<T>(&self, f: impl FnOnce(&[Recorded]) -> T) -> T {
+        f(&self.inner.lock().log)
     }
 
-    pub fn count(&self, like: impl Fn(&Seen) -> bool) -> usize {
-        self.with(|log| log.iter().filter(|seen| like(seen)).count())
+    pub fn count(&self, predicate: impl Fn(&Recorded) -> bool) -> usize {
+        self.with(|log| log.iter().filter(|recorded| predicate(recorded)).count())
     }
 
-    pub fn tally<T>(&self, peer: NodeId, look: impl FnOnce(&PeerTally) -> T) -> T {
-        look(self.inner.lock().tallies.entry(peer).or_default())
+    pub fn peer_stats<T>(&self, peer: NodeId, f: impl FnOnce(&PeerStats) -> T) -> T {
+        f(self.inner.lock().stats.entry(peer).or_default())
     }
 
     pub fn ticks(&self) -> u64 {
         self.inner.lock().ticks
     }
 
-    pub fn react(&self, reaction: Option<Arc<Reaction>>) {
-        let old = std::mem::replace(&mut self.inner.lock().reaction, reaction);
+    pub fn set_callback(&self, callback: Option<Arc<Callback>>) {
+        let old = std::mem::replace(&mut self.inner.lock().callback, callback);
         drop(old);
     }
 
-    /// From now on the handler takes nothing but ticks: it waits, on the thread that called it.
-    pub fn hold(&self) {
-        self.inner.lock().held = true;
+    /// Makes the handler block on every event except ticks, until `resume`.
+    pub fn stall(&self) {
+        self.inner.lock().stalled = true;
     }
 
-    pub fn release(&self) {
-        self.inner.lock().held = false;
-        self.released.notify_all();
+    pub fn resume(&self) {
+        self.inner.lock().stalled = false;
+        self.resumed.notify_all();
     }
 
-    pub fn begin(&self, peer: NodeId, op: OpId) {
-        self.inner.lock().begun.push((peer, op));
+    pub fn record_post(&self, peer: NodeId, op: OpId) {
+        self.inner.lock().posted.push((peer, op));
     }
 
-    /// It was refused after all.
-    pub fn unbegin(&self, peer: NodeId, op: OpId) {
+    /// Undoes `record_post` for an operation that the fabric rejected.
+    pub fn cancel_post(&self, peer: NodeId, op: OpId) {
         let mut inner = self.inner.lock();
-        if let Some(at) = inner.begun.iter().rposition(|begun| *begun == (peer, op)) {
-            inner.begun.remove(at);
+        if let Some(at) = inner.posted.iter().rposition(|posted| *posted == (peer, op)) {
+            inner.posted.remove(at);
         }
     }
 
-    /// What must hold of every log, whatever the case was about.
-    pub fn verdict(&self) -> Result<(), String> {
+    /// Checks the invariants of any event log: a peer's events are serialized and lie between `Up` and
+    /// `Down`, and each posted operation completes exactly once unless its connection is still up.
+    pub fn check_invariants(&self) -> Result<(), String> {
         let inner = self.inner.lock();
         if let Some(peer) = inner.overlaps.first() {
-            return Err(format!("two events of {peer} were handled at once"));
+            return Err(format!("events for {peer} were handled concurrently"));
         }
         let mut peers: BTreeMap<NodeId, bool> = BTreeMap::new();
         let mut done: BTreeMap<(NodeId, OpId), usize> = BTreeMap::new();
-        for seen in &inner.log {
-            let Some(peer) = seen.peer() else { continue };
+        for recorded in &inner.log {
+            let Some(peer) = recorded.peer() else { continue };
             let up = peers.entry(peer).or_default();
-            match seen {
-                Seen::Up { .. } if *up => return Err(format!("{peer} is up twice")),
-                Seen::Up { .. } => *up = true,
-                _ if !*up => return Err(format!("{seen:?} while the peer is not up")),
-                Seen::Down { .. } => *up = false,
-                Seen::Done { op, .. } => *done.entry((peer, *op)).or_default() += 1,
+            match recorded {
+                Recorded::Up { .. } if *up => return Err(format!("duplicate Up for {peer}")),
+                Recorded::Up { .. } => *up = true,
+                _ if !*up => return Err(format!("{recorded:?} while the peer is not up")),
+                Recorded::Down { .. } => *up = false,
+                Recorded::Done { op, .. } => *done.entry((peer, *op)).or_default() += 1,
                 _ => {}
             }
         }
-        for begun in &inner.begun {
-            let (peer, op) = begun;
-            match done.remove(begun) {
+        for posted in &inner.posted {
+            let (peer, op) = posted;
+            match done.remove(posted) {
                 Some(1) => {}
-                Some(times) => return Err(format!("{op:?} of {peer} ended {times} times")),
+                Some(times) => return Err(format!("{op:?} to {peer} completed {times} times")),
                 None if peers.get(peer) == Some(&true) => {}
-                None => return Err(format!("{op:?} of {peer} never ended, and the peer is down")),
+                None => return Err(format!("{op:?} to {peer} did not complete before Down")),
             }
         }
         match done.pop_first() {
-            Some(((peer, op), _)) => Err(format!("{op:?} of {peer} ended and was never begun")),
+            Some(((peer, op), _)) => Err(format!("{op:?} to {peer} completed but was never posted")),
             None => Ok(()),
         }
     }
 
-    fn enter(&self, event: &Event<'_>) -> Option<Arc<Reaction>> {
+    fn enter(&self, event: &Event<'_>) -> Option<Arc<Callback>> {
         let mut inner = self.inner.lock();
-        let Some(seen) = Seen::of(event) else {
+        let Some(recorded) = Recorded::from_event(event) else {
             inner.ticks += 1;
             return None;
         };
-        while inner.held {
-            self.released.wait(&mut inner);
+        while inner.stalled {
+            self.resumed.wait(&mut inner);
         }
-        if let Some(peer) = seen.peer() {
+        if let Some(peer) = recorded.peer() {
             let handled = inner.busy.entry(peer).or_default();
             *handled += 1;
             if *handled > 1 {
                 inner.overlaps.push(peer);
             }
-            inner.tallies.entry(peer).or_default().count(&seen);
+            inner.stats.entry(peer).or_default().count(&recorded);
         }
-        inner.log.push(seen);
-        inner.reaction.clone()
+        inner.log.push(recorded);
+        inner.callback.clone()
     }
 }
 
 impl Handler for Recorder {
     fn on_event(&self, event: Event<'_>) {
-        if let Some(reaction) = self.enter(&event) {
-            reaction(&event);
+        if let Some(callback) = self.enter(&event) {
+            callback(&event);
         }
-        if let Some(peer) = Seen::of(&event).and_then(|seen| seen.peer())
+        if let Some(peer) = Recorded::from_event(&event).and_then(|recorded| recorded.peer())
             && let Some(handled) = self.inner.lock().busy.get_mut(&peer)
         {
             *handled -= 1;
@@ -181,26 +182,26 @@ impl Handler for Recorder {
     }
 }
 
-impl PeerTally {
-    fn count(&mut self, seen: &Seen) {
-        match seen {
-            Seen::Up { .. } => self.ups += 1,
-            Seen::Down { reason, .. } => {
+impl PeerStats {
+    fn count(&mut self, recorded: &Recorded) {
+        match recorded {
+            Recorded::Up { .. } => self.ups += 1,
+            Recorded::Down { reason, .. } => {
                 self.downs += 1;
                 self.reason = Some(reason.clone());
             }
-            Seen::Message { .. } => self.messages += 1,
-            Seen::Writable { .. } => self.writables += 1,
-            Seen::Done { op, result, .. } => {
+            Recorded::Message { .. } => self.messages += 1,
+            Recorded::Writable { .. } => self.writables += 1,
+            Recorded::Done { op, result, .. } => {
                 self.done.insert(*op, *result);
             }
-            Seen::Written { .. } | Seen::ConnectFailed { .. } => {}
+            Recorded::Written { .. } | Recorded::ConnectFailed { .. } => {}
         }
     }
 }
 
-impl Seen {
-    fn of(event: &Event<'_>) -> Option<Self> {
+impl Recorded {
+    fn from_event(event: &Event<'_>) -> Option<Self> {
         Some(match event {
             Event::Up { peer, address } => Self::Up { peer: *peer, address: (*address).into() },
             Event::Down { peer, reason } => Self::Down { peer: *peer, reason: reason.clone() },
@@ -228,8 +229,8 @@ impl Seen {
     }
 }
 
-impl fmt::Debug for Seen {
-    /// Messages in short: a failing case prints whole logs.
+impl fmt::Debug for Recorded {
+    /// Abbreviates message contents, because a failing case prints entire logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Up { peer, address } => write!(f, "Up({peer} at {address})"),
@@ -237,9 +238,9 @@ impl fmt::Debug for Seen {
             Self::ConnectFailed { reason, .. } => write!(f, "ConnectFailed({reason})"),
             Self::Message { peer, bytes } => {
                 let start = String::from_utf8_lossy(bytes.get(..bytes.len().min(16)).unwrap_or_default());
-                write!(f, "Message({} bytes of {peer}: {start:?})", bytes.len())
+                write!(f, "Message({} bytes from {peer}: {start:?})", bytes.len())
             }
-            Self::Written { peer, imm, bytes } => write!(f, "Written({bytes} bytes of {peer}, {imm})"),
+            Self::Written { peer, imm, bytes } => write!(f, "Written({bytes} bytes from {peer}, {imm})"),
             Self::Done { peer, op, result } => write!(f, "Done({} to {peer}: {result:?})", op.0),
             Self::Writable { peer } => write!(f, "Writable({peer})"),
         }

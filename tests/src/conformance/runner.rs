@@ -1,65 +1,65 @@
-//! Runs cases one after the other, one line each.
+//! Runs conformance cases sequentially and prints one result line for each.
 
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use super::lab::Lab;
-use super::world::World;
+use super::backend::Backend;
+use super::harness::Harness;
 
-/// One promise: its sentence, and the code that tries to break it.
+/// A named test of one fabric guarantee.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
     pub name: &'static str,
-    pub run: fn(&Lab<'_>),
-    pub needs: Needs,
+    pub run: fn(&Harness<'_>),
+    pub category: Category,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
-    /// Any fabric keeps it.
-    Nothing,
-    /// As `Nothing`, and it is about what a bad wire could break.
-    BadWire,
-    /// Nodes that take bytes from anybody.
-    RawBytes,
+pub enum Category {
+    /// Runs on every backend.
+    General,
+    /// Runs on every backend, and additionally under packet loss.
+    LossSensitive,
+    /// Runs only on backends that listen on real TCP sockets.
+    RealSockets,
 }
 
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct Summary {
     pub passed: usize,
     pub failed: Vec<&'static str>,
 }
 
-/// Each case gets a world of its own, so that it can't harm the next.
-pub fn run(cases: &[Case], filter: &str, make_world: &dyn Fn() -> Box<dyn World>) -> Tally {
-    let mut tally = Tally::default();
+/// Runs the cases whose name contains `filter`, each on a fresh backend for isolation.
+pub fn run(cases: &[Case], filter: &str, make_backend: &dyn Fn() -> Box<dyn Backend>) -> Summary {
+    let mut summary = Summary::default();
     for case in cases.iter().filter(|case| case.name.contains(filter)) {
-        let world = make_world();
-        if case.needs == Needs::RawBytes && !world.takes_raw_bytes() {
+        let backend = make_backend();
+        if case.category == Category::RealSockets && !backend.uses_real_sockets() {
             continue;
         }
-        let begun = Instant::now();
-        match attempt(case, &*world) {
+        let started = Instant::now();
+        match run_case(case, &*backend) {
             Ok(()) => {
-                tally.passed += 1;
-                say(&format!("ok      {} ({:.1} s)", case.name, begun.elapsed().as_secs_f32()));
+                summary.passed += 1;
+                print_line(&format!("ok      {} ({:.1} s)", case.name, started.elapsed().as_secs_f32()));
             }
             Err(what) => {
-                tally.failed.push(case.name);
-                say(&format!("FAILED  {}\n        {what}", case.name));
+                summary.failed.push(case.name);
+                print_line(&format!("FAILED  {}\n        {what}", case.name));
             }
         }
     }
-    say(&format!("{} passed, {} failed", tally.passed, tally.failed.len()));
-    tally
+    print_line(&format!("{} passed, {} failed", summary.passed, summary.failed.len()));
+    summary
 }
 
-fn attempt(case: &Case, world: &dyn World) -> Result<(), String> {
-    let lab = Lab::new(world);
-    let outcome = catch_unwind(AssertUnwindSafe(|| (case.run)(&lab)));
+fn run_case(case: &Case, backend: &dyn Backend) -> Result<(), String> {
+    let harness = Harness::new(backend);
+    let outcome = catch_unwind(AssertUnwindSafe(|| (case.run)(&harness)));
     match outcome {
-        Ok(()) => lab.verdict(),
+        Ok(()) => harness.check_invariants(),
         Err(panic) => Err(match panic.downcast::<String>() {
             Ok(what) => *what,
             Err(panic) => (*panic.downcast::<&str>().unwrap_or(Box::new("panicked"))).to_string(),
@@ -67,9 +67,9 @@ fn attempt(case: &Case, world: &dyn World) -> Result<(), String> {
     }
 }
 
-/// At once, so that a run that is killed has said how far it came.
-fn say(line: &str) {
+/// Prints and flushes a line, so that progress is visible even if the run is killed.
+fn print_line(line: &str) {
     let mut out = std::io::stdout().lock();
-    // A closed output must not end the run: its exit code still counts.
+    // Ignore a closed stdout: the exit code still reports the result.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }

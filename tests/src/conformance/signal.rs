@@ -1,4 +1,4 @@
-//! How a test waits for what happens on other threads: recorders notify after every event, and waiters look again.
+//! An event count that lets a test wait for a condition. Recorders notify it after every event.
 
 use std::time::Duration;
 use std::time::Instant;
@@ -17,16 +17,16 @@ impl Signal {
         self.changed.notify_all();
     }
 
-    /// Waits until `done`, which is asked after every event. False when `patience` ran out first.
-    pub fn wait(&self, patience: Duration, done: &mut dyn FnMut() -> bool) -> bool {
-        let deadline = Instant::now() + patience;
+    /// Waits until `done` holds, rechecking after each event. Returns false on timeout.
+    pub fn wait(&self, timeout: Duration, done: &mut dyn FnMut() -> bool) -> bool {
+        let deadline = Instant::now() + timeout;
         loop {
             let before = *self.events.lock();
             if done() {
                 return true;
             }
             let mut events = self.events.lock();
-            // What came while `done` looked is looked at again, so nothing is missed.
+            // Recheck without sleeping if an event arrived while `done` was running.
             if *events == before && self.changed.wait_until(&mut events, deadline).timed_out() {
                 drop(events);
                 return done();

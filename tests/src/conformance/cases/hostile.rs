@@ -1,4 +1,4 @@
-//! Bytes from anybody cost the connection that they came on, and nothing else.
+//! Unauthenticated clients: malformed input or idling must affect only the client's own connection.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use scios::limits::HANDSHAKES_MAX;
 
-use crate::conformance::lab::{Lab, Node, pattern};
+use crate::conformance::harness::{Harness, Node, pattern};
 
-fn call(node: &Node) -> TcpStream {
-    let stream = TcpStream::connect(node.fabric.address()).expect("a node that listens");
+fn connect_raw(node: &Node) -> TcpStream {
+    let stream = TcpStream::connect(node.fabric.address()).expect("connect to the node");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("set a timeout");
     stream
 }
 
-/// Reads until the node hangs up.
-fn hangs_up(mut stream: TcpStream) -> bool {
+/// Reads until EOF or a reset. Returns false on a timeout or any other error.
+fn is_closed_by_node(mut stream: TcpStream) -> bool {
     let mut sink = [0; 4096];
     loop {
         match stream.read(&mut sink) {
@@ -26,8 +26,8 @@ fn hangs_up(mut stream: TcpStream) -> bool {
     }
 }
 
-pub(super) fn garbage_costs_its_own_connection_and_nothing_else(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+pub(super) fn garbage_closes_only_its_own_connection(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     let garbage: [Vec<u8>; 6] = [
         b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec(),
         vec![0; 4096],
@@ -37,22 +37,22 @@ pub(super) fn garbage_costs_its_own_connection_and_nothing_else(lab: &Lab<'_>) {
         Vec::new(),
     ];
     for bytes in &garbage {
-        let mut stream = call(&a);
-        // It may hang up in the middle of it.
+        let mut stream = connect_raw(&a);
+        // The node may close the connection mid-write.
         let _ = stream.write_all(bytes);
         let _ = stream.shutdown(Shutdown::Write);
-        assert!(hangs_up(stream), "{} bytes of garbage were not answered by a close", bytes.len());
-        lab.round_trip(&a, &b);
+        assert!(is_closed_by_node(stream), "connection still open after {} bytes of garbage", bytes.len());
+        harness.round_trip(&a, &b);
     }
     assert_eq!((a.downs(b.id), b.downs(a.id)), (0, 0));
 }
 
-/// More callers than may be in a handshake at once: the oldest is closed for a new one.
-pub(super) fn connections_that_say_nothing_do_not_keep_others_out(lab: &Lab<'_>) {
-    let a = lab.node();
-    let silent: Vec<_> = (0..HANDSHAKES_MAX + 10).map(|_| call(&a)).collect();
-    let b = lab.node();
-    lab.join(&b, &a);
-    lab.round_trip(&a, &b);
+/// Exceeds `HANDSHAKES_MAX`, so that the node must evict the oldest unauthenticated connections.
+pub(super) fn idle_clients_do_not_lock_out_peers(harness: &Harness<'_>) {
+    let a = harness.node();
+    let silent: Vec<_> = (0..HANDSHAKES_MAX + 10).map(|_| connect_raw(&a)).collect();
+    let b = harness.node();
+    harness.connect(&b, &a);
+    harness.round_trip(&a, &b);
     drop(silent);
 }

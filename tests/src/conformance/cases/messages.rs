@@ -1,4 +1,4 @@
-//! Messages arrive whole, whatever their size and shape, and a handler answers from within the call.
+//! Message delivery for all sizes and gather lists, and calls into the fabric from within a handler.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use parking_lot::Mutex;
 use scios::limits::{GATHER_SLICES_MAX, MESSAGE_BYTES_MAX, PAGE_BYTES};
 use scios::verbs::{Event, Rights, SendError};
 
-use crate::conformance::lab::{Lab, filled, pattern, region};
+use crate::conformance::harness::{Harness, filled, pattern, region};
 
-/// Every small size, the neighbours of every power of two and of every page, and a sample of the rest.
+/// Returns all small sizes, the sizes around each power of two and page multiple, and a sample of the rest.
 fn sizes() -> Vec<usize> {
     let mut sizes: Vec<usize> = (0..=600).collect();
     let corners = (0..17).map(|power| 1 << power).chain((1..=16).map(|pages| pages * PAGE_BYTES));
@@ -18,20 +18,20 @@ fn sizes() -> Vec<usize> {
     sizes
 }
 
-pub(super) fn messages_of_every_size_arrive_whole(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+pub(super) fn messages_of_every_size_arrive_intact(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     let sizes = sizes();
     for (n, size) in sizes.iter().enumerate() {
-        lab.send(&a, b.id, &pattern(n as u64, *size), &[]);
+        harness.send(&a, b.id, &pattern(n as u64, *size), &[]);
     }
-    lab.wait("all messages", || b.message_count(a.id) == sizes.len());
+    harness.wait("all messages", || b.message_count(a.id) == sizes.len());
     for (n, (size, message)) in sizes.iter().zip(b.messages(a.id)).enumerate() {
-        assert!(message == pattern(n as u64, *size), "message {n} of {size} bytes is not what was sent");
+        assert!(message == pattern(n as u64, *size), "message {n} of {size} bytes does not match");
     }
 }
 
-pub(super) fn heads_and_gathered_bodies_arrive_as_one_message(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+pub(super) fn heads_and_gathered_bodies_arrive_as_one_message(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     let shapes: &[(usize, &[usize])] = &[
         (0, &[0]),
         (0, &[1]),
@@ -49,86 +49,86 @@ pub(super) fn heads_and_gathered_bodies_arrive_as_one_message(lab: &Lab<'_>) {
         let parts: Vec<_> =
             body.iter().zip(100..).map(|(bytes, seed)| pattern(n as u64 + seed, *bytes)).collect();
         let slices: Vec<_> = parts.iter().map(|part| filled(part)).collect();
-        lab.send(&a, b.id, &head, &slices);
+        harness.send(&a, b.id, &head, &slices);
         expected.push([head, parts.concat()].concat());
     }
-    lab.wait("all messages", || b.message_count(a.id) == shapes.len());
+    harness.wait("all messages", || b.message_count(a.id) == shapes.len());
     assert!(b.messages(a.id) == expected);
 }
 
-pub(super) fn a_message_that_is_too_long_is_refused_and_harms_nothing(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+pub(super) fn an_oversized_message_is_rejected_without_side_effects(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     let bytes = MESSAGE_BYTES_MAX + 1;
     let long = vec![0; bytes];
     let refused = Err(SendError::TooLong { bytes, max: MESSAGE_BYTES_MAX });
     assert_eq!(a.fabric.send(b.id, &long, &[]), refused);
     assert_eq!(a.fabric.send(b.id, &long[..1], &[filled(&long[1..])]), refused);
-    lab.round_trip(&a, &b);
+    harness.round_trip(&a, &b);
     assert_eq!(b.message_count(a.id), 1);
 }
 
-pub(super) fn more_slices_than_can_be_gathered_are_refused(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+pub(super) fn an_oversized_gather_list_is_rejected(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     let slices = vec![filled(b"x"); GATHER_SLICES_MAX + 1];
     let refused = a.fabric.send(b.id, b"", &slices);
     assert!(matches!(refused, Err(SendError::Shape | SendError::TooLong { .. })), "{refused:?}");
-    lab.round_trip(&a, &b);
+    harness.round_trip(&a, &b);
 }
 
-pub(super) fn memory_may_change_as_soon_as_send_has_returned(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+pub(super) fn buffers_are_reusable_when_send_returns(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     let page = region(PAGE_BYTES as u64).whole();
     for n in 0..100 {
         page.write_from(&pattern(n, PAGE_BYTES)).expect("in range");
-        lab.send(&a, b.id, &[], std::slice::from_ref(&page));
+        harness.send(&a, b.id, &[], std::slice::from_ref(&page));
     }
     page.write_from(&[0; PAGE_BYTES]).expect("in range");
-    lab.wait("all messages", || b.message_count(a.id) == 100);
+    harness.wait("all messages", || b.message_count(a.id) == 100);
     for (n, message) in (0..).zip(b.messages(a.id)) {
         assert!(message == pattern(n, PAGE_BYTES), "message {n} was changed after send had returned");
     }
 }
 
-pub(super) fn nobody_is_reached_who_is_not_up(lab: &Lab<'_>) {
-    let (a, b) = (lab.node(), lab.node());
+pub(super) fn send_requires_a_connected_peer(harness: &Harness<'_>) {
+    let (a, b) = (harness.node(), harness.node());
     assert_eq!(a.fabric.send(b.id, b"too early", &[]), Err(SendError::NotConnected(b.id)));
-    lab.join(&a, &b);
+    harness.connect(&a, &b);
     a.fabric.disconnect(b.id);
-    lab.wait_down(&a, b.id);
+    harness.wait_down(&a, b.id);
     assert_eq!(a.fabric.send(b.id, b"too late", &[]), Err(SendError::NotConnected(b.id)));
 }
 
-/// The thread that is told of a question is the one that sends the answer.
-pub(super) fn a_handler_answers_from_within_the_call(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+/// Bounces a message between two handlers and checks that each node handles it on a single thread.
+pub(super) fn a_handler_can_reply_inline(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     let threads = Arc::new(Mutex::new(Vec::new()));
     for node in [&a, &b] {
         let (fabric, threads) = (Arc::clone(&node.fabric), Arc::clone(&threads));
-        node.react(move |event| {
+        node.set_callback(move |event| {
             if let Event::Message { peer, bytes: [left, rest @ ..] } = event {
                 threads.lock().push((fabric.id(), std::thread::current().id()));
                 if let Some(left) = left.checked_sub(1) {
-                    fabric.send(*peer, &[&[left][..], rest].concat(), &[]).expect("room for one");
+                    fabric.send(*peer, &[&[left][..], rest].concat(), &[]).expect("queue has space");
                 }
             }
         });
     }
-    lab.send(&a, b.id, &[255, 7], &[]);
-    lab.wait("the last answer", || a.message_count(b.id) + b.message_count(a.id) == 256);
+    harness.send(&a, b.id, &[255, 7], &[]);
+    harness.wait("the last answer", || a.message_count(b.id) + b.message_count(a.id) == 256);
     for node in [&a, &b] {
         let mut of_node: Vec<_> =
             threads.lock().iter().filter(|(id, _)| *id == node.id).map(|(_, thread)| *thread).collect();
         of_node.dedup();
-        assert_eq!(of_node.len(), 1, "questions of one peer hopped between threads");
+        assert_eq!(of_node.len(), 1, "messages from one peer were handled on several threads");
     }
 }
 
-pub(super) fn a_handler_may_call_everything(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
-    let c = lab.node();
+pub(super) fn a_handler_can_reenter_the_fabric(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
+    let c = harness.node();
     let (fabric, elsewhere) = (Arc::clone(&b.fabric), c.fabric.address());
     let memory = region(PAGE_BYTES as u64);
-    b.react(move |event| {
+    b.set_callback(move |event| {
         if let Event::Message { peer, bytes: b"everything" } = event {
             fabric.register(&memory).expect("register");
             let until = fabric.now() + std::time::Duration::from_secs(60);
@@ -136,10 +136,10 @@ pub(super) fn a_handler_may_call_everything(lab: &Lab<'_>) {
             fabric.revoke(*peer, &key);
             fabric.forget(memory.id());
             fabric.connect(&elsewhere).expect("connect");
-            fabric.send(*peer, b"done", &[]).expect("room for one");
+            fabric.send(*peer, b"done", &[]).expect("queue has space");
         }
     });
-    lab.send(&a, b.id, b"everything", &[]);
-    lab.wait("the answer", || a.has_message(b.id, b"done"));
-    lab.wait("the new peer", || b.ups(c.id) == 1);
+    harness.send(&a, b.id, b"everything", &[]);
+    harness.wait("the answer", || a.has_message(b.id, b"done"));
+    harness.wait("the new peer", || b.ups(c.id) == 1);
 }

@@ -1,53 +1,63 @@
-//! The cases, by the promise that they try.
+//! The list of conformance cases, grouped by the guarantee that they test.
 
+mod backpressure;
 mod connecting;
-mod ending;
 mod hostile;
 mod listening;
 mod liveness;
 mod messages;
 mod onesided;
 mod order;
-mod pressure;
 mod protection;
 mod secrets;
+mod shutdown;
 
-use super::runner::{Case, Needs};
+use super::runner::{Case, Category};
 
-/// Cases by their functions' names, so that a name can't differ from what it names.
+/// Builds a list of cases, each named after its function.
 macro_rules! cases {
-    ($module:ident, $needs:ident, $($name:ident),* $(,)?) => {
+    ($module:ident, $category:ident, $($name:ident),* $(,)?) => {
         [$(Case {
             name: concat!(stringify!($module), "::", stringify!($name)),
             run: $module::$name,
-            needs: Needs::$needs,
+            category: Category::$category,
         }),*]
     };
 }
 
 pub fn all() -> Vec<Case> {
-    [connecting(), secrets(), messages(), pressure(), onesided(), protection(), ends(), hostile()].concat()
+    [
+        connecting(),
+        secrets(),
+        messages(),
+        backpressure(),
+        onesided(),
+        protection(),
+        liveness_and_shutdown(),
+        hostile(),
+    ]
+    .concat()
 }
 
-/// Those that a wire which loses packets could break.
-pub fn for_a_bad_wire() -> Vec<Case> {
-    all().into_iter().filter(|case| case.needs == Needs::BadWire).collect()
+/// Returns the cases that are also run under packet loss.
+pub fn loss_sensitive() -> Vec<Case> {
+    all().into_iter().filter(|case| case.category == Category::LossSensitive).collect()
 }
 
 fn connecting() -> Vec<Case> {
     cases!(
         connecting,
-        Nothing,
-        both_sides_see_the_other_up_with_its_address,
-        two_that_connect_at_once_are_up_once,
-        connecting_to_a_peer_that_is_up_delivers_nothing,
+        General,
+        up_reports_the_peer_address_on_both_sides,
+        simultaneous_connect_delivers_up_once,
+        connecting_to_a_connected_peer_is_a_no_op,
         a_node_does_not_connect_to_itself,
-        an_address_where_nobody_listens_is_unreachable,
-        what_cannot_be_understood_as_an_address_is_refused_at_once,
-        what_answers_and_is_no_node_is_told_apart,
-        what_never_answers_is_given_up,
-        five_nodes_that_all_connect_to_all_are_up_once_each,
-        a_peer_that_is_down_can_be_connected_again,
+        a_closed_port_is_unreachable,
+        an_invalid_address_fails_synchronously,
+        a_non_scifs_server_is_detected,
+        an_unresponsive_server_times_out,
+        a_full_mesh_delivers_up_once_per_peer,
+        a_disconnected_peer_can_reconnect,
     )
     .to_vec()
 }
@@ -55,13 +65,13 @@ fn connecting() -> Vec<Case> {
 fn secrets() -> Vec<Case> {
     cases!(
         secrets,
-        Nothing,
-        nodes_with_the_same_secret_are_up,
-        another_secret_is_refused,
-        a_node_without_the_secret_is_told_to_get_it,
-        a_node_with_a_secret_does_not_talk_to_one_without,
-        another_version_is_refused_and_both_are_named,
-        a_refused_node_harms_nobody,
+        General,
+        matching_secrets_connect,
+        a_wrong_secret_is_rejected,
+        a_missing_secret_is_rejected,
+        an_unexpected_secret_is_rejected,
+        a_version_mismatch_reports_both_versions,
+        a_rejected_node_does_not_affect_other_connections,
     )
     .to_vec()
 }
@@ -69,69 +79,73 @@ fn secrets() -> Vec<Case> {
 fn messages() -> Vec<Case> {
     let mut all = cases!(
         messages,
-        Nothing,
-        messages_of_every_size_arrive_whole,
+        General,
+        messages_of_every_size_arrive_intact,
         heads_and_gathered_bodies_arrive_as_one_message,
-        a_message_that_is_too_long_is_refused_and_harms_nothing,
-        more_slices_than_can_be_gathered_are_refused,
-        memory_may_change_as_soon_as_send_has_returned,
-        nobody_is_reached_who_is_not_up,
-        a_handler_answers_from_within_the_call,
-        a_handler_may_call_everything,
+        an_oversized_message_is_rejected_without_side_effects,
+        an_oversized_gather_list_is_rejected,
+        buffers_are_reusable_when_send_returns,
+        send_requires_a_connected_peer,
+        a_handler_can_reply_inline,
+        a_handler_can_reenter_the_fabric,
     )
     .to_vec();
     all.extend(cases!(
         order,
-        BadWire,
+        LossSensitive,
         messages_arrive_once_and_in_order,
         floods_in_both_directions_keep_their_order,
-        what_several_threads_send_arrives_once_and_in_each_ones_order,
+        concurrent_senders_keep_per_thread_order,
         long_and_short_messages_keep_their_order,
-        what_goes_along_with_others_arrives_in_order_and_also_alone,
-        what_is_sent_first_overtakes_only_what_goes_along,
+        piggybacked_messages_keep_order_and_are_flushed,
+        urgent_messages_overtake_only_piggybacked_ones,
     ));
     all
 }
 
-fn pressure() -> Vec<Case> {
+fn backpressure() -> Vec<Case> {
     let mut all = cases!(
-        pressure,
-        Nothing,
-        a_slow_peer_costs_its_sender_errors_and_no_memory,
+        backpressure,
+        General,
+        a_slow_peer_causes_full_and_then_writable,
         a_slow_peer_does_not_slow_down_others,
         empty_messages_are_bounded_too,
-        a_peer_that_goes_with_a_full_queue_is_down,
-        more_bytes_than_fit_are_all_read_in_the_end,
+        disconnect_works_with_a_full_queue,
+        reads_beyond_the_in_flight_limit_eventually_complete,
     )
     .to_vec();
-    all.extend(cases!(pressure, BadWire, more_operations_than_fit_are_all_done_in_the_end));
+    all.extend(cases!(
+        backpressure,
+        LossSensitive,
+        operations_beyond_the_in_flight_limit_eventually_complete
+    ));
     all
 }
 
 fn onesided() -> Vec<Case> {
     let mut all = cases!(
         onesided,
-        Nothing,
-        reads_of_every_size_bring_the_bytes,
-        gathered_writes_of_every_size_are_in_place_when_done,
-        only_the_named_bytes_are_written,
-        what_does_not_fit_into_one_operation_is_refused,
+        General,
+        reads_of_every_size_return_the_data,
+        gathered_writes_are_visible_on_completion,
+        a_write_changes_only_its_range,
+        oversized_operations_are_rejected,
         ranges_of_different_length_and_misaligned_atomics_are_refused,
-        compare_and_swap_changes_what_is_expected_and_nothing_else,
-        fetch_and_add_gives_what_was_there_and_wraps,
-        an_operation_on_a_peer_that_is_not_up_is_refused,
-        a_handler_begins_operations,
+        compare_and_swap_writes_only_on_a_match,
+        fetch_and_add_returns_the_old_value_and_wraps,
+        post_requires_a_connected_peer,
+        a_handler_can_post_operations,
     )
     .to_vec();
     all.extend(cases!(
         onesided,
-        BadWire,
-        a_write_with_a_number_is_told_once_the_bytes_are_in_place,
-        placed_pages_are_there_before_their_message,
-        a_message_finds_the_writes_that_were_begun_before_it,
-        the_last_of_many_writes_stays,
-        what_several_peers_add_sums_exactly,
-        a_lock_taken_by_compare_and_swap_is_held_by_one,
+        LossSensitive,
+        write_with_immediate_notifies_after_the_data_is_visible,
+        placed_pages_are_visible_before_their_message,
+        a_message_does_not_overtake_earlier_writes,
+        the_last_write_wins,
+        fetch_and_add_is_atomic_across_peers,
+        compare_and_swap_provides_mutual_exclusion,
     ));
     all
 }
@@ -139,50 +153,50 @@ fn onesided() -> Vec<Case> {
 fn protection() -> Vec<Case> {
     cases!(
         protection,
-        Nothing,
-        a_read_without_the_right_is_denied,
-        a_write_without_the_right_is_denied,
-        a_placed_page_without_the_right_is_denied,
-        an_atomic_without_the_right_is_denied,
+        General,
+        a_read_without_permission_is_denied,
+        a_write_without_permission_is_denied,
+        a_place_without_permission_is_denied,
+        an_atomic_without_permission_is_denied,
         a_read_beyond_the_end_is_denied,
         a_write_across_the_end_is_denied,
         a_write_before_the_beginning_is_denied,
-        a_forged_key_reaches_no_more_than_the_grant,
+        a_forged_key_cannot_extend_a_grant,
         an_unknown_key_is_denied,
         an_expired_grant_is_denied,
         a_revoked_grant_is_denied,
-        a_forgotten_region_is_denied,
+        a_deregistered_region_is_denied,
         the_key_of_another_peer_is_denied,
-        a_grant_ends_with_the_connection,
-        nothing_is_granted_to_a_peer_that_is_not_up,
-        grants_are_bounded_and_a_revoked_one_makes_room,
-        memory_is_registered_and_forgotten_any_number_of_times,
-        the_offender_may_come_back,
+        disconnect_revokes_grants,
+        grant_requires_a_connected_peer,
+        grants_are_bounded_and_revoke_frees_a_slot,
+        memory_can_be_registered_and_deregistered_repeatedly,
+        a_peer_can_reconnect_after_a_violation,
     )
     .to_vec()
 }
 
-fn ends() -> Vec<Case> {
+fn liveness_and_shutdown() -> Vec<Case> {
     let mut all = cases!(
         liveness,
-        Nothing,
+        General,
         an_idle_peer_stays_up,
         a_frozen_peer_is_down_in_bounded_time,
         a_killed_peer_is_down_in_bounded_time,
-        a_peer_that_was_frozen_for_too_long_can_come_back,
-        a_short_freeze_is_forgiven,
+        a_timed_out_peer_can_reconnect,
+        a_short_freeze_keeps_the_connection,
     )
     .to_vec();
     all.extend(cases!(
-        ending,
-        Nothing,
-        a_disconnect_is_told_to_both,
+        shutdown,
+        General,
+        disconnect_is_reported_on_both_sides,
         every_operation_is_done_before_down,
         nothing_is_delivered_after_stop,
         a_stopped_fabric_refuses_everything,
-        a_disconnect_of_nobody_does_nothing,
+        disconnecting_an_unknown_peer_is_a_no_op,
         a_handler_may_disconnect_its_peer,
-        the_others_do_not_notice_that_one_left,
+        stopping_a_node_does_not_affect_other_connections,
     ));
     all
 }
@@ -190,17 +204,17 @@ fn ends() -> Vec<Case> {
 fn hostile() -> Vec<Case> {
     let mut all = cases!(
         hostile,
-        RawBytes,
-        garbage_costs_its_own_connection_and_nothing_else,
-        connections_that_say_nothing_do_not_keep_others_out,
+        RealSockets,
+        garbage_closes_only_its_own_connection,
+        idle_clients_do_not_lock_out_peers,
     )
     .to_vec();
     all.extend(cases!(
         listening,
-        RawBytes,
+        RealSockets,
         an_address_in_use_is_refused,
-        a_node_without_a_secret_stays_on_loopback,
-        what_cannot_be_listened_on_is_refused,
+        listening_without_a_secret_requires_loopback,
+        invalid_listen_addresses_are_rejected,
     ));
     all
 }

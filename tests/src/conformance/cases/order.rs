@@ -1,11 +1,11 @@
-//! Messages of one peer arrive once and in the order sent, whatever the wire does to packets.
+//! Ordering: a peer's messages arrive exactly once and in order, even under packet loss.
 
 use std::sync::Arc;
 
 use scios::limits::MESSAGE_BYTES_MAX;
 use scios::verbs::{Event, SendError};
 
-use crate::conformance::lab::{Lab, Node, pattern};
+use crate::conformance::harness::{Harness, Node, pattern};
 
 const COUNT: u64 = 2_000;
 
@@ -15,52 +15,52 @@ fn numbered(n: u64, bytes: usize) -> Vec<u8> {
 
 fn assert_numbered(node: &Node, from: &Node, size: impl Fn(u64) -> usize) {
     for (n, message) in (0..).zip(node.messages(from.id)) {
-        assert!(message == numbered(n, size(n)), "message {n} is not what was sent");
+        assert!(message == numbered(n, size(n)), "message {n} does not match");
     }
 }
 
-pub(super) fn messages_arrive_once_and_in_order(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+pub(super) fn messages_arrive_once_and_in_order(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     for n in 0..COUNT {
-        lab.send(&a, b.id, &numbered(n, 24), &[]);
+        harness.send(&a, b.id, &numbered(n, 24), &[]);
     }
-    lab.wait("all messages", || b.message_count(a.id) as u64 >= COUNT);
-    lab.round_trip(&a, &b);
+    harness.wait("all messages", || b.message_count(a.id) as u64 >= COUNT);
+    harness.round_trip(&a, &b);
     assert_eq!(b.message_count(a.id) as u64, COUNT + 1);
     assert_numbered_but_last(&b, &a);
 }
 
-/// All but the ping of the round trip.
+/// Checks all messages except the final ping from `round_trip`.
 fn assert_numbered_but_last(node: &Node, from: &Node) {
     let mut messages = node.messages(from.id);
     messages.pop();
     for (n, message) in (0..).zip(messages) {
-        assert!(message == numbered(n, 24), "message {n} is not what was sent");
+        assert!(message == numbered(n, 24), "message {n} does not match");
     }
 }
 
-pub(super) fn floods_in_both_directions_keep_their_order(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+pub(super) fn floods_in_both_directions_keep_their_order(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     let size = |n: u64| (n % 7 * 300) as usize;
     for n in 0..COUNT {
-        lab.send(&a, b.id, &numbered(n, size(n)), &[]);
-        lab.send(&b, a.id, &numbered(n, size(n)), &[]);
+        harness.send(&a, b.id, &numbered(n, size(n)), &[]);
+        harness.send(&b, a.id, &numbered(n, size(n)), &[]);
     }
     let all = |to: &Node, from: &Node| to.message_count(from.id) as u64 == COUNT;
-    lab.wait("all messages", || all(&a, &b) && all(&b, &a));
+    harness.wait("all messages", || all(&a, &b) && all(&b, &a));
     assert_numbered(&a, &b, size);
     assert_numbered(&b, &a, size);
 }
 
-/// The test's thread and the receiving threads send to the same peer.
-pub(super) fn what_several_threads_send_arrives_once_and_in_each_ones_order(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
-    let c = lab.node();
-    lab.join(&c, &a);
-    // What c sends to a, a passes on to b from its receiving thread.
+/// The test thread and a receive thread send to the same peer concurrently.
+pub(super) fn concurrent_senders_keep_per_thread_order(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
+    let c = harness.node();
+    harness.connect(&c, &a);
+    // Node a forwards c's messages to b from its receive thread.
     let (fabric, to) = (Arc::clone(&a.fabric), b.id);
     let from_c = c.id;
-    a.react(move |event| {
+    a.set_callback(move |event| {
         if let Event::Message { peer, bytes } = event
             && *peer == from_c
         {
@@ -69,10 +69,10 @@ pub(super) fn what_several_threads_send_arrives_once_and_in_each_ones_order(lab:
         }
     });
     for n in 0..500u64 {
-        lab.send(&c, a.id, &[&b"c"[..], &n.to_le_bytes()].concat(), &[]);
-        lab.send(&a, b.id, &[&b"a"[..], &n.to_le_bytes()].concat(), &[]);
+        harness.send(&c, a.id, &[&b"c"[..], &n.to_le_bytes()].concat(), &[]);
+        harness.send(&a, b.id, &[&b"a"[..], &n.to_le_bytes()].concat(), &[]);
     }
-    lab.wait("all messages", || b.message_count(a.id) == 1_000);
+    harness.wait("all messages", || b.message_count(a.id) == 1_000);
     for origin in [b'a', b'c'] {
         let numbers: Vec<u64> = b
             .messages(a.id)
@@ -84,13 +84,13 @@ pub(super) fn what_several_threads_send_arrives_once_and_in_each_ones_order(lab:
     }
 }
 
-/// A node may hold some of its answers back. The others take them along; the last two have none that would, and one of them has
-/// nobody who is in a hurry.
-pub(super) fn what_goes_along_with_others_arrives_in_order_and_also_alone(lab: &Lab<'_>) {
+/// Mixes piggybacked and normal replies. Near the end, two replies have no later message to carry them: one
+/// must be flushed by the tick, the other by `flush_piggybacked`.
+pub(super) fn piggybacked_messages_keep_order_and_are_flushed(harness: &Harness<'_>) {
     const ANSWERS: u64 = 302;
-    let (a, b) = lab.pair();
+    let (a, b) = harness.pair();
     let (fabric, to) = (Arc::clone(&a.fabric), b.id);
-    a.react(move |event| {
+    a.set_callback(move |event| {
         let Event::Message { bytes, .. } = event else { return };
         let n = u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes"));
         let sent = if n % 3 == 0 { fabric.send(to, bytes, &[]) } else { fabric.send_along(to, bytes) };
@@ -100,26 +100,26 @@ pub(super) fn what_goes_along_with_others_arrives_in_order_and_also_alone(lab: &
         }
     });
     for n in 0..ANSWERS {
-        lab.send(&b, a.id, &numbered(n, 24), &[]);
+        harness.send(&b, a.id, &numbered(n, 24), &[]);
         if n >= ANSWERS - 3 {
-            lab.wait("all answers so far", || b.message_count(a.id) as u64 == n + 1);
+            harness.wait("all answers so far", || b.message_count(a.id) as u64 == n + 1);
         }
     }
     assert_numbered(&b, &a, |_| 24);
 }
 
-/// It may overtake what goes along with others, and nothing else: neither kind changes its own order, and nothing stays behind.
-pub(super) fn what_is_sent_first_overtakes_only_what_goes_along(lab: &Lab<'_>) {
+/// Urgent messages may overtake piggybacked ones, but each class stays in FIFO order and all messages arrive.
+pub(super) fn urgent_messages_overtake_only_piggybacked_ones(harness: &Harness<'_>) {
     const MESSAGES: u64 = 300;
-    let (a, b) = lab.pair();
-    let goes_along = |n: u64| !n.is_multiple_of(5);
+    let (a, b) = harness.pair();
+    let is_piggybacked = |n: u64| !n.is_multiple_of(5);
     for n in 0..MESSAGES {
         let bytes = numbered(n, 24);
-        let send = || match goes_along(n) {
+        let send = || match is_piggybacked(n) {
             true => a.fabric.send_along(b.id, &bytes),
             false => a.fabric.send_first(b.id, &bytes, &[]),
         };
-        lab.wait("room for a message", || match send() {
+        harness.wait("send queue space", || match send() {
             Err(SendError::Full) => false,
             sent => {
                 assert_eq!(sent, Ok(()));
@@ -127,23 +127,26 @@ pub(super) fn what_is_sent_first_overtakes_only_what_goes_along(lab: &Lab<'_>) {
             }
         });
     }
-    lab.wait("all messages", || b.message_count(a.id) as u64 == MESSAGES);
+    harness.wait("all messages", || b.message_count(a.id) as u64 == MESSAGES);
     let messages = b.messages(a.id);
-    for along in [true, false] {
-        let sent = (0..MESSAGES).filter(|n| goes_along(*n) == along).map(|n| numbered(n, 24));
-        let is_one = |message: &&Vec<u8>| {
-            goes_along(u64::from_le_bytes(message[..8].try_into().expect("eight bytes"))) == along
+    for piggybacked in [true, false] {
+        let sent = (0..MESSAGES).filter(|n| is_piggybacked(*n) == piggybacked).map(|n| numbered(n, 24));
+        let in_class = |message: &&Vec<u8>| {
+            is_piggybacked(u64::from_le_bytes(message[..8].try_into().expect("eight bytes"))) == piggybacked
         };
-        assert!(messages.iter().filter(is_one).cloned().eq(sent), "those that go along: {along}");
+        assert!(
+            messages.iter().filter(in_class).cloned().eq(sent),
+            "wrong order (piggybacked: {piggybacked})"
+        );
     }
 }
 
-pub(super) fn long_and_short_messages_keep_their_order(lab: &Lab<'_>) {
-    let (a, b) = lab.pair();
+pub(super) fn long_and_short_messages_keep_their_order(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
     let size = |n: u64| if n.is_multiple_of(3) { MESSAGE_BYTES_MAX - 8 } else { n as usize };
     for n in 0..90 {
-        lab.send(&a, b.id, &numbered(n, size(n)), &[]);
+        harness.send(&a, b.id, &numbered(n, size(n)), &[]);
     }
-    lab.wait("all messages", || b.message_count(a.id) == 90);
+    harness.wait("all messages", || b.message_count(a.id) == 90);
     assert_numbered(&b, &a, size);
 }

@@ -1,69 +1,69 @@
-//! Who doesn't know the secret, or speaks another version, is refused with the reason.
+//! Authentication: a secret or version mismatch is rejected with a specific error.
 
 use std::sync::Arc;
 
 use scios::auth::Secret;
 use scios::verbs::{ConnectError, PROTOCOL_VERSION};
 
-use super::connecting::failure;
-use crate::conformance::lab::{Lab, Node};
+use super::connecting::connect_error;
+use crate::conformance::harness::{Harness, Node};
 
-fn node_with(lab: &Lab<'_>, secret: Option<&[u8]>) -> Arc<Node> {
-    let mut config = lab.config();
+fn node_with(harness: &Harness<'_>, secret: Option<&[u8]>) -> Arc<Node> {
+    let mut config = harness.config();
     config.secret = secret.map(Secret::from_bytes);
-    lab.node_with(config)
+    harness.node_with(config)
 }
 
-const OURS: Option<&[u8]> = Some(b"a secret of sufficient length");
-const THEIRS: Option<&[u8]> = Some(b"another one of the same sort!");
+const SECRET_A: Option<&[u8]> = Some(b"a secret of sufficient length");
+const SECRET_B: Option<&[u8]> = Some(b"a different, equally long one");
 
-/// What the first is told when it connects to the second, which is to see nothing.
-fn refusal(lab: &Lab<'_>, dialer: Option<&[u8]>, listener: Option<&[u8]>) -> (ConnectError, String) {
-    let (a, b) = (node_with(lab, dialer), node_with(lab, listener));
-    let reason = failure(lab, &a, &b.fabric.address());
-    lab.let_time_pass(&b);
-    assert_eq!(b.seen.log(), []);
+/// Returns the dialer's error and the listener's address, and checks that the listener gets no events.
+fn refusal(harness: &Harness<'_>, dialer: Option<&[u8]>, listener: Option<&[u8]>) -> (ConnectError, String) {
+    let (a, b) = (node_with(harness, dialer), node_with(harness, listener));
+    let reason = connect_error(harness, &a, &b.fabric.address());
+    harness.wait_idle(&b);
+    assert_eq!(b.recorder.log(), []);
     (reason, b.fabric.address())
 }
 
-pub(super) fn nodes_with_the_same_secret_are_up(lab: &Lab<'_>) {
-    let (a, b) = (node_with(lab, OURS), node_with(lab, OURS));
-    lab.join(&a, &b);
-    lab.round_trip(&a, &b);
+pub(super) fn matching_secrets_connect(harness: &Harness<'_>) {
+    let (a, b) = (node_with(harness, SECRET_A), node_with(harness, SECRET_A));
+    harness.connect(&a, &b);
+    harness.round_trip(&a, &b);
 }
 
-pub(super) fn another_secret_is_refused(lab: &Lab<'_>) {
-    let (reason, address) = refusal(lab, OURS, THEIRS);
+pub(super) fn a_wrong_secret_is_rejected(harness: &Harness<'_>) {
+    let (reason, address) = refusal(harness, SECRET_A, SECRET_B);
     assert_eq!(reason, ConnectError::WrongSecret { address });
 }
 
-pub(super) fn a_node_without_the_secret_is_told_to_get_it(lab: &Lab<'_>) {
-    let (reason, address) = refusal(lab, None, THEIRS);
+pub(super) fn a_missing_secret_is_rejected(harness: &Harness<'_>) {
+    let (reason, address) = refusal(harness, None, SECRET_B);
     assert_eq!(reason, ConnectError::SecretRequired { address });
 }
 
-pub(super) fn a_node_with_a_secret_does_not_talk_to_one_without(lab: &Lab<'_>) {
-    let (reason, address) = refusal(lab, OURS, None);
+pub(super) fn an_unexpected_secret_is_rejected(harness: &Harness<'_>) {
+    let (reason, address) = refusal(harness, SECRET_A, None);
     assert_eq!(reason, ConnectError::SecretUnexpected { address });
 }
 
-pub(super) fn another_version_is_refused_and_both_are_named(lab: &Lab<'_>) {
-    let mut newer = lab.config();
+pub(super) fn a_version_mismatch_reports_both_versions(harness: &Harness<'_>) {
+    let mut newer = harness.config();
     newer.version = PROTOCOL_VERSION + 1;
-    let (a, b) = (lab.node(), lab.node_with(newer));
-    let reason = failure(lab, &a, &b.fabric.address());
+    let (a, b) = (harness.node(), harness.node_with(newer));
+    let reason = connect_error(harness, &a, &b.fabric.address());
     let (ours, theirs, address) = (PROTOCOL_VERSION, PROTOCOL_VERSION + 1, b.fabric.address());
     assert_eq!(reason, ConnectError::Version { address, ours, theirs });
-    let reason = failure(lab, &b, &a.fabric.address());
+    let reason = connect_error(harness, &b, &a.fabric.address());
     let address = a.fabric.address();
     assert_eq!(reason, ConnectError::Version { address, ours: theirs, theirs: ours });
 }
 
-pub(super) fn a_refused_node_harms_nobody(lab: &Lab<'_>) {
-    let (a, b) = (node_with(lab, OURS), node_with(lab, OURS));
-    lab.join(&a, &b);
-    let stranger = node_with(lab, THEIRS);
-    failure(lab, &stranger, &a.fabric.address());
-    lab.round_trip(&a, &b);
-    assert_eq!((a.ups(stranger.id), a.downs(b.id), b.downs(a.id)), (0, 0, 0));
+pub(super) fn a_rejected_node_does_not_affect_other_connections(harness: &Harness<'_>) {
+    let (a, b) = (node_with(harness, SECRET_A), node_with(harness, SECRET_A));
+    harness.connect(&a, &b);
+    let outsider = node_with(harness, SECRET_B);
+    connect_error(harness, &outsider, &a.fabric.address());
+    harness.round_trip(&a, &b);
+    assert_eq!((a.ups(outsider.id), a.downs(b.id), b.downs(a.id)), (0, 0, 0));
 }

@@ -1,53 +1,53 @@
-//! A wire that loses packets: `tc netem` on the guest's own network interfaces, which its environment names.
+//! Packet loss injection with `tc netem` on the guest VM's interfaces, which `SCIFS_GUEST_WIRES` lists.
 
 use std::process::Command;
 
-/// The interfaces that were made bad; their drop makes them good again.
+/// Interfaces with a lossy netem qdisc, which is removed on drop.
 #[derive(Debug)]
-pub struct BadWire {
+pub struct LossyLink {
     interfaces: Vec<String>,
-    /// The addresses at its ends.
+    /// Listen addresses on those interfaces.
     pub addresses: Vec<String>,
 }
 
-impl BadWire {
-    /// Only in the guest, whose interfaces are nobody else's.
+impl LossyLink {
+    /// Enables packet loss. Works only in the guest, so that it cannot disrupt the host's network.
     pub fn new(loss_percent: u8) -> Result<Self, String> {
-        let interfaces = words("SCIFS_GUEST_WIRES")?;
-        let addresses = words("SCIFS_GUEST_IPS")?.into_iter().map(|ip| format!("{ip}:0")).collect();
-        let wire = Self { interfaces, addresses };
+        let interfaces = env_list("SCIFS_GUEST_WIRES")?;
+        let addresses = env_list("SCIFS_GUEST_IPS")?.into_iter().map(|ip| format!("{ip}:0")).collect();
+        let netem = Self { interfaces, addresses };
         let loss = format!("{loss_percent}%");
-        for interface in &wire.interfaces {
+        for interface in &netem.interfaces {
             tc(&["qdisc", "replace", "dev", interface, "root", "netem", "loss", &loss])?;
         }
-        Ok(wire)
+        Ok(netem)
     }
 
-    /// How many packets were lost, to show that there was something to survive.
+    /// Returns the number of dropped packets, to verify that loss actually occurred.
     pub fn dropped(&self) -> Result<u64, String> {
         let mut dropped = 0;
         for interface in &self.interfaces {
-            let shown = tc(&["-s", "qdisc", "show", "dev", interface])?;
+            let output = tc(&["-s", "qdisc", "show", "dev", interface])?;
             // "Sent 640 bytes 9 pkt (dropped 1, overlimits 0 requeues 0)"
-            let count = shown.split_once("(dropped ").and_then(|(_, rest)| rest.split_once(','));
+            let count = output.split_once("(dropped ").and_then(|(_, rest)| rest.split_once(','));
             dropped += count
                 .and_then(|(count, _)| count.parse::<u64>().ok())
-                .ok_or_else(|| format!("tc does not say how many packets {interface} dropped: {shown}"))?;
+                .ok_or_else(|| format!("no drop count for {interface} in the output of tc: {output}"))?;
         }
         Ok(dropped)
     }
 }
 
-impl Drop for BadWire {
+impl Drop for LossyLink {
     fn drop(&mut self) {
         for interface in &self.interfaces {
-            // The guest ends soon; there is nobody to tell.
+            // Best effort: the guest is about to shut down.
             let _ = tc(&["qdisc", "del", "dev", interface, "root"]);
         }
     }
 }
 
-fn words(variable: &str) -> Result<Vec<String>, String> {
+fn env_list(variable: &str) -> Result<Vec<String>, String> {
     let value = std::env::var(variable).map_err(|_| {
         format!("{variable} is not set; run this in the guest: cargo xtask guest --wire veth -- PROGRAM")
     })?;

@@ -1,4 +1,4 @@
-//! Nodes in processes of their own: the binary `peer`, started with what it needs to know, ended with the case.
+//! Runs test peers as child processes of the `peer` binary.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use scios::verbs::FabricConfig;
 
-use crate::conformance::world::Process;
+use crate::conformance::backend::Process;
 
 pub(super) struct Child {
     child: Mutex<std::process::Child>,
@@ -17,8 +17,8 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Starts `peer FABRIC ID LISTEN LIVENESS_MS [SECRET]`, which prints its address when it serves. It ends with its
-    /// input, so it can't outlive this process, whatever happens to it.
+    /// Starts `peer FABRIC ID LISTEN LIVENESS_MS [SECRET]` and reads its address. The child exits at EOF on
+    /// stdin, so it does not outlive this process.
     pub(super) fn start(fabric: &str, config: &FabricConfig) -> Self {
         let mut command = Command::new(binary());
         command.args([fabric, &config.id.get().to_string(), &config.listen]);
@@ -42,12 +42,12 @@ impl Child {
     }
 }
 
-/// Beside the running test: `cargo test` puts tests into `deps`, one level below the binaries.
+/// Finds `peer` in this executable's directory or its parent, since cargo puts test executables in `deps`.
 fn binary() -> PathBuf {
-    let this = std::env::current_exe().expect("the path of this program");
-    let near = this.ancestors().skip(1).take(2).map(|folder| folder.join("peer"));
+    let this = std::env::current_exe().expect("path of the current executable");
+    let near = this.ancestors().skip(1).take(2).map(|dir| dir.join("peer"));
     let found = near.into_iter().find(|path| path.exists());
-    found.expect("the binary `peer` beside this one; build it with: cargo build -p scifs-tests --bins")
+    found.expect("`peer` binary not found; build it with: cargo build -p scifs-tests --bins")
 }
 
 impl Process for Child {
@@ -73,7 +73,7 @@ impl Process for Child {
 impl Drop for Child {
     fn drop(&mut self) {
         let mut child = self.child.lock();
-        // Both fail only for one that has ended and been waited for.
+        // These fail only if the child has already been reaped.
         let _ = child.kill();
         let _ = child.wait();
     }

@@ -1,4 +1,5 @@
-//! The simulator: waiting is stepping, and harm is done by its faults.
+//! Test backend for the simulator. Waiting advances virtual time, and process signals map to simulated
+//! faults.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -10,29 +11,29 @@ use scios::NodeId;
 use scios::verbs::sim::{SimConfig, SimFabric, SimNet};
 use scios::verbs::{Fabric, FabricConfig, FabricError};
 
+use crate::conformance::backend::{Backend, Endpoint, Process};
 use crate::conformance::peer::Peer;
 use crate::conformance::recorder::Recorder;
 use crate::conformance::signal::Signal;
-use crate::conformance::world::{Place, Process, World};
 
-/// In virtual time, so it costs nothing to be patient.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Timeout of each wait, in virtual time.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
-pub struct SimWorld {
+pub struct SimBackend {
     net: Rc<SimNet>,
-    /// For nodes that no case asked for; far from the ids of those.
+    /// Next ID for auxiliary nodes. Counts down from `u64::MAX` to avoid the IDs that cases use.
     extra: Cell<u64>,
 }
 
-impl SimWorld {
+impl SimBackend {
     pub fn new(seed: u64, config: SimConfig) -> Self {
         Self { net: Rc::new(SimNet::new(seed, config)), extra: Cell::new(u64::MAX) }
     }
 
     fn extra_node(&self) -> Arc<SimFabric> {
         let id = self.extra.replace(self.extra.get() - 1);
-        let fabric = self.net.add_node(FabricConfig::new(NodeId::new(id).expect("far from zero")));
+        let fabric = self.net.add_node(FabricConfig::new(NodeId::new(id).expect("nonzero ID")));
         serve(&fabric);
         fabric
     }
@@ -43,20 +44,20 @@ fn serve(fabric: &Arc<SimFabric>) {
     fabric.start(Arc::new(peer)).expect("start");
 }
 
-impl World for SimWorld {
+impl Backend for SimBackend {
     fn fabric(&self, config: FabricConfig) -> Result<Arc<dyn Fabric>, FabricError> {
         Ok(self.net.add_node(config))
     }
 
     fn wait(&self, _signal: &Signal, done: &mut dyn FnMut() -> bool) -> bool {
-        self.net.run_until(self.net.now() + PATIENCE, |_| done())
+        self.net.run_until(self.net.now() + TIMEOUT, |_| done())
     }
 
-    fn hold(&self, id: NodeId, _recorder: &Recorder) {
+    fn stall(&self, id: NodeId, _recorder: &Recorder) {
         self.net.pause(id);
     }
 
-    fn release(&self, id: NodeId, _recorder: &Recorder) {
+    fn resume(&self, id: NodeId, _recorder: &Recorder) {
         self.net.resume(id);
     }
 
@@ -66,29 +67,29 @@ impl World for SimWorld {
         Box::new(SimProcess { net: Rc::clone(&self.net), fabric })
     }
 
-    fn stranger(&self) -> Place {
-        Place { address: self.net.add_stranger(), kept: Box::new(()) }
+    fn foreign_server(&self) -> Endpoint {
+        Endpoint { address: self.net.add_stranger(), guard: Box::new(()) }
     }
 
-    fn mute(&self) -> Place {
+    fn silent_server(&self) -> Endpoint {
         let fabric = self.extra_node();
         self.net.pause(fabric.id());
-        place(&fabric)
+        endpoint(&fabric)
     }
 
-    fn nobody(&self) -> Place {
+    fn closed_port(&self) -> Endpoint {
         let fabric = self.extra_node();
         fabric.stop();
-        place(&fabric)
+        endpoint(&fabric)
     }
 
-    fn takes_raw_bytes(&self) -> bool {
+    fn uses_real_sockets(&self) -> bool {
         false
     }
 }
 
-fn place(fabric: &Arc<SimFabric>) -> Place {
-    Place { address: fabric.address(), kept: Box::new(()) as Box<dyn Any> }
+fn endpoint(fabric: &Arc<SimFabric>) -> Endpoint {
+    Endpoint { address: fabric.address(), guard: Box::new(()) as Box<dyn Any> }
 }
 
 struct SimProcess {

@@ -1,0 +1,121 @@
+//! Backpressure: the queues to a slow peer are bounded, and senders get `Full` followed by `Writable`.
+
+use std::sync::Arc;
+
+use scios::limits::{MESSAGE_BYTES_MAX, OPS_IN_FLIGHT_MAX, PLACED_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
+use scios::verbs::{Operation, Rights, SendError};
+
+use crate::conformance::harness::{Harness, Node, pattern, region};
+
+/// Allowance for buffering below the fabric's send queue: socket buffers on both sides and posted receives.
+const TRANSPORT_BUFFER_BYTES_MAX: usize = 64 << 20;
+
+/// Creates a connected pair whose liveness timeout is long enough to survive a stalled handler.
+fn long_timeout_pair(harness: &Harness<'_>) -> (Arc<Node>, Arc<Node>) {
+    let make_node = || {
+        let mut config = harness.config();
+        config.liveness_timeout_ms = 600_000;
+        harness.node_with(config)
+    };
+    let (a, b) = (make_node(), make_node());
+    harness.connect(&a, &b);
+    (a, b)
+}
+
+/// Sends numbered messages until the queue is full and returns how many were accepted.
+fn fill(from: &Node, to: &Node, bytes: usize) -> u64 {
+    for n in 0.. {
+        match from.fabric.send(to.id, &pattern(n, bytes), &[]) {
+            Ok(()) => {
+                assert!(
+                    n as usize * bytes.max(1) <= SEND_QUEUE_BYTES_MAX + TRANSPORT_BUFFER_BYTES_MAX,
+                    "send queue is unbounded"
+                )
+            }
+            Err(SendError::Full) => return n,
+            Err(error) => panic!("cannot send: {error}"),
+        }
+    }
+    unreachable!("the queue is bounded")
+}
+
+pub(super) fn a_slow_peer_causes_full_and_then_writable(harness: &Harness<'_>) {
+    let (a, b) = long_timeout_pair(harness);
+    harness.stall(&b);
+    let accepted = fill(&a, &b, MESSAGE_BYTES_MAX);
+    assert_eq!(a.writables(b.id), 0);
+    harness.resume(&b);
+    harness.wait("Writable", || a.writables(b.id) == 1);
+    // All queued messages must arrive, followed by this one.
+    harness.send(&a, b.id, b"behind", &[]);
+    harness.wait("all messages", || b.message_count(a.id) as u64 == accepted + 1);
+    let messages = b.messages(a.id);
+    assert_eq!(messages.last().map(Vec::as_slice), Some(&b"behind"[..]));
+    for (n, message) in (0..accepted).zip(messages) {
+        assert!(message == pattern(n, MESSAGE_BYTES_MAX), "message {n} does not match");
+    }
+    assert_eq!(a.writables(b.id), 1, "one Full, one Writable");
+}
+
+pub(super) fn a_slow_peer_does_not_slow_down_others(harness: &Harness<'_>) {
+    let (a, b) = long_timeout_pair(harness);
+    let c = harness.node();
+    harness.connect(&a, &c);
+    harness.stall(&b);
+    fill(&a, &b, MESSAGE_BYTES_MAX);
+    for _ in 0..20 {
+        harness.round_trip(&a, &c);
+    }
+    harness.resume(&b);
+    harness.wait("Writable", || a.writables(b.id) == 1);
+}
+
+pub(super) fn empty_messages_are_bounded_too(harness: &Harness<'_>) {
+    let (a, b) = long_timeout_pair(harness);
+    harness.stall(&b);
+    let accepted = fill(&a, &b, 0);
+    harness.resume(&b);
+    harness.wait("Writable", || a.writables(b.id) == 1);
+    harness.wait("all messages", || b.message_count(a.id) as u64 == accepted);
+}
+
+pub(super) fn disconnect_works_with_a_full_queue(harness: &Harness<'_>) {
+    let (a, b) = long_timeout_pair(harness);
+    harness.stall(&b);
+    fill(&a, &b, MESSAGE_BYTES_MAX);
+    a.fabric.disconnect(b.id);
+    harness.wait_down(&a, b.id);
+    harness.resume(&b);
+    harness.wait_down(&b, a.id);
+    harness.connect(&a, &b);
+    harness.round_trip(&a, &b);
+}
+
+pub(super) fn operations_beyond_the_in_flight_limit_eventually_complete(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
+    let (memory, key) = b.grant_region(a.id, 8, Rights::ALL);
+    let count = OPS_IN_FLIGHT_MAX as u64 * 3;
+    for op in 0..count {
+        harness.post(&a, b.id, op, &Operation::FetchAdd { at: key.slice(0, 8), add: op });
+    }
+    harness.wait("all operations", || a.done_count(b.id) as u64 == count);
+    assert_eq!(memory.whole().to_vec(), (count * (count - 1) / 2).to_le_bytes());
+}
+
+pub(super) fn reads_beyond_the_in_flight_limit_eventually_complete(harness: &Harness<'_>) {
+    let (a, b) = harness.pair();
+    let (memory, key) = b.grant_region(a.id, PLACED_BYTES_MAX as u64, Rights::READ);
+    let bytes = pattern(5, PLACED_BYTES_MAX);
+    memory.whole().write_from(&bytes).expect("in range");
+    let into: Vec<_> = (0..12).map(|_| region(PLACED_BYTES_MAX as u64).whole()).collect();
+    for (op, into) in (0..).zip(&into) {
+        harness.post(
+            &a,
+            b.id,
+            op,
+            &Operation::Read { from: key.slice(0, PLACED_BYTES_MAX), into: into.clone() },
+        );
+    }
+    harness.wait("all operations", || a.done_count(b.id) == into.len());
+    assert!(into.iter().all(|into| into.to_vec() == bytes));
+}
