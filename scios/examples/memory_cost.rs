@@ -1,5 +1,5 @@
-//! What the accounting costs beside the memory itself. For people to read: on a shared machine, a test of times proves
-//! nothing.
+//! Prints the per-page cost of memory accounting. This is not a test, because timings on shared machines are
+//! unreliable.
 
 use std::error::Error;
 use std::time::Instant;
@@ -12,28 +12,15 @@ const ROUNDS: u64 = 200_000;
 fn main() -> Result<(), Box<dyn Error>> {
     let memory = Memory::new(4 << 30)?;
     let segment = memory.segment("example")?;
-    report("populate a page, not touched", |n| segment.populate(n * 7).map(drop))?;
-    report("populate a page that is resident", |n| segment.populate(n * 7).map(drop))?;
-    report("release a page, not touched", |n| segment.release(n * 7..n * 7 + 1).map(drop))?;
-    report("look up a page that is mapped", |n| segment.page(n * 7).map(drop))?;
+    report("populate an untouched page", |n| segment.populate(n * 7).map(drop))?;
+    report("populate a resident page", |n| segment.populate(n * 7).map(drop))?;
+    report("release an untouched page", |n| segment.release(n * 7..n * 7 + 1).map(drop))?;
+    report("look up a mapped page", |n| segment.page(n * 7).map(drop))?;
     let page = [1; PAGE_BYTES];
     report("populate, copy in and release a page", |n| {
         segment.populate(n)?;
         segment.page(n)?.write_from(&page)?;
         segment.release(n..n + 1).map(drop)
-    })?;
-    let staging = memory.staging(&[(PAGE_BYTES, 16)])?;
-    report("take and drop a staging buffer", |_| staging.take(PAGE_BYTES).map(drop))?;
-    report("take and drop a frame, not touched", |_| memory.frames(1).map(drop))?;
-    let mut held = Vec::new();
-    report("take a frame and keep it", |_| memory.frames(1).map(|frame| held.push(frame)))?;
-    // Nearly full: one free frame far behind the search.
-    while let Ok(frame) = memory.frames(1) {
-        held.push(frame);
-    }
-    report("take and drop the last free frame", |_| {
-        held.pop();
-        memory.frames(1).map(|frame| held.push(frame))
     })?;
     println!("{:?}", memory.status());
     Ok(())

@@ -227,14 +227,8 @@ pub const DESCRIPTORS_MAX: u64 = 1 << 20;
 pub const RESERVE_FRAMES_MAX: u64 = 1024;
 pub const RESERVE_SHARE: u64 = 64;
 
-/// Minimum frame budget: enough for the staging buffers and a few pages.
+/// Minimum value of the `memory=` option.
 pub const BUDGET_BYTES_MIN: u64 = 16 << 20;
-
-/// Maximum contiguous frames per allocation. Matches the largest one-sided operation.
-pub const FRAME_RUN_MAX: usize = PLACED_BYTES_MAX / PAGE_BYTES;
-
-/// Free ranges examined for a contiguous allocation before it fails due to fragmentation.
-pub const FRAME_GAPS_TRIED_MAX: usize = 4096;
 
 /// An idle segment with more pages than this keeps its memfd, because copying them out would take too long.
 // RENAME: IDLE_SEGMENT_PAGES_MAX
@@ -250,11 +244,6 @@ pub const RELEASE_RUN_PAGES_MAX: u64 = 512;
 /// Eviction attempts before a reservation fails. Retries are needed because other threads can allocate the
 /// freed frames first.
 pub const EVICTIONS_MAX: usize = 16;
-
-/// Size classes of registered staging buffers, as (size, count). The total stays well below the default
-/// RLIMIT_MEMLOCK of 8 MiB.
-pub const STAGING_CLASSES: [(usize, usize); 3] =
-    [(PAGE_BYTES, 256), (16 * PAGE_BYTES, 16), (PLACED_BYTES_MAX, 2)];
 
 /// Maximum configurable busy-poll time. A larger value would effectively dedicate a CPU to polling.
 pub const SPIN_US_MAX: u64 = 1_000_000;

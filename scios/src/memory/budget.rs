@@ -1,72 +1,59 @@
-//! The one accounting of frames: who has how many, and what happens when there are none left.
-//!
-//! The counts lie behind one lock, which is taken for a few instructions and inside of which nothing else is locked: so a snapshot adds
-//! up at every moment, which counters that are changed one by one could not promise. Beside a page install (1 µs and
-//! more) the uncontended lock (about 10 ns) doesn't show. Only what is free is also asked for without it.
+//! Accounts for frames against the node's memory budget, and triggers eviction when it is exhausted.
 
 use std::cell::RefCell;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use serde::Serialize;
 
 use super::MemoryError;
 use crate::limits::{EVICTIONS_MAX, PAGE_BYTES, RESERVE_FRAMES_MAX, RESERVE_SHARE};
 use crate::metrics::{Counter, Registry};
 
-/// What a frame is used for.
+/// Whether a reservation may use the emergency reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Class {
-    Segments = 0,
-    Pool = 1,
-    Staging = 2,
+pub(super) enum Priority {
+    /// Must leave the reserve intact.
+    Normal,
+    /// May use the reserve, because other nodes depend on this one accepting the page.
+    Mandatory,
 }
 
-const CLASSES: usize = 3;
-
-/// How much of what is free a reservation may take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
-    /// All but the reserve.
-    Usual,
-    /// Everything: others rely on it.
-    Obliged,
-}
-
-/// Makes room. Called by the thread that needs frames, with nothing of this module locked, so it may release pages
-/// and drop frames; it may be called by several threads at once. A reservation that is made from inside of the call is
-/// not evicted for: it fails at once when there is nothing free.
+/// Frees frames on demand. Runs on the allocating thread with no lock of this module held, so it may release
+/// pages. Calls can be concurrent. A reservation made from inside the evictor does not recurse: it fails if
+/// no frame is free.
 pub trait Evictor: Send + Sync + 'static {
-    /// Gives back at least `frames` frames if that is possible. `false` when nothing more can be given back now.
+    /// Tries to free at least `frames` frames. Returns false if no more can be freed right now.
     fn evict(&self, frames: u64) -> bool;
 }
 
-/// Where the budget has gone. `free + segments + pool + staging = budget`, always.
+/// A snapshot of the budget. Free and used bytes always sum to `budget_bytes`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct MemoryStatus {
     pub budget_bytes: u64,
     pub free_bytes: u64,
-    /// What of it only pages may take that other members rely on this node to take, when all of it is there.
+    /// The size of the emergency reserve, kept for pages that this node must accept from other nodes.
     pub reserve_bytes: u64,
-    /// Pages of segments that are on this node.
+    /// Resident segment pages.
     pub segments_bytes: u64,
-    /// Single frames and runs: twins, replicas.
+    /// Always zero; part of the JSON schema.
     pub pool_bytes: u64,
+    /// Always zero; part of the JSON schema.
     pub staging_bytes: u64,
-    /// How often the evictor was asked.
+    /// Calls to the evictor.
     pub evictions_total: u64,
-    /// How many reservations failed.
+    /// Failed reservations.
     pub refusals_total: u64,
 }
 
 impl MemoryStatus {
     pub fn used_bytes(&self) -> u64 {
-        self.segments_bytes + self.pool_bytes + self.staging_bytes
+        self.segments_bytes
     }
 
-    /// What anybody can have without anything being evicted.
+    /// Returns the bytes that can be allocated without eviction or use of the reserve.
     pub fn available_bytes(&self) -> u64 {
         self.free_bytes.saturating_sub(self.reserve_bytes)
     }
@@ -75,17 +62,14 @@ impl MemoryStatus {
 pub(super) struct Budget {
     frames: u64,
     reserve: u64,
-    /// Changed with `used` locked, and asked for without by each page fault.
     free: AtomicU64,
-    /// Frames by class.
-    used: Mutex<[u64; CLASSES]>,
     evictor: RwLock<Option<Arc<dyn Evictor>>>,
     evictions: Counter,
     refusals: Counter,
 }
 
 thread_local! {
-    /// The budgets, by address, that this thread is evicting for right now.
+    /// The addresses of the budgets whose evictor is running on this thread.
     static EVICTING: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -95,7 +79,6 @@ impl Budget {
             frames,
             reserve: RESERVE_FRAMES_MAX.min(frames / RESERVE_SHARE),
             free: AtomicU64::new(frames),
-            used: Mutex::new([0; CLASSES]),
             evictor: RwLock::new(None),
             evictions: Counter::default(),
             refusals: Counter::default(),
@@ -106,38 +89,27 @@ impl Budget {
         *self.evictor.write() = Some(evictor);
     }
 
-    /// Takes frames if they are free. Never calls anybody, so it may be used while locks are held.
-    pub(super) fn try_reserve(&self, class: Class, frames: u64, need: Need) -> bool {
-        let floor = match need {
-            Need::Usual => self.reserve,
-            Need::Obliged => 0,
+    /// Reserves frames if enough are free. Never evicts, so it is safe to call with locks held.
+    pub(super) fn try_reserve(&self, frames: u64, priority: Priority) -> bool {
+        let min_free = match priority {
+            Priority::Normal => self.reserve,
+            Priority::Mandatory => 0,
         };
-        let mut used = self.used.lock();
-        let Some(left) = self.free().checked_sub(frames).filter(|left| *left >= floor) else { return false };
-        self.free.store(left, Ordering::Release);
-        used[class as usize] += frames;
-        true
+        let subtract = |free: u64| free.checked_sub(frames).filter(|left| *left >= min_free);
+        self.free.fetch_update(Ordering::AcqRel, Ordering::Acquire, subtract).is_ok()
     }
 
-    /// How many frames have to come free before `frames` can be had by anybody: also what was taken of the reserve.
+    /// Returns how many frames must be freed to allocate `frames` and also refill the reserve.
     fn missing(&self, frames: u64) -> u64 {
         (frames + self.reserve).saturating_sub(self.free())
     }
 
-    /// Takes frames, evicting when they are not free. The caller holds no lock.
-    pub(super) fn reserve(self: &Arc<Self>, class: Class, frames: u64) -> Result<Charge, MemoryError> {
-        while_full(self, frames, || self.try_reserve(class, frames, Need::Usual))?;
-        Ok(Charge { budget: Arc::clone(self), class, frames })
+    pub(super) fn credit(&self, frames: u64) {
+        let free = self.free.fetch_add(frames, Ordering::AcqRel);
+        debug_assert!(free + frames <= self.frames, "more frames credited than charged");
     }
 
-    pub(super) fn credit(&self, class: Class, frames: u64) {
-        let mut used = self.used.lock();
-        debug_assert!(used[class as usize] >= frames, "more frames credited than charged");
-        self.free.store(self.free() + frames, Ordering::Release);
-        used[class as usize] -= frames;
-    }
-
-    /// Frames that nobody has.
+    /// Returns the number of free frames, including the reserve.
     pub(super) fn free(&self) -> u64 {
         self.free.load(Ordering::Acquire)
     }
@@ -151,47 +123,46 @@ impl Budget {
     }
 
     pub(super) fn status(&self) -> MemoryStatus {
-        let used = self.used.lock();
-        let bytes = |class: Class| used[class as usize] * PAGE_BYTES as u64;
+        let free_bytes = self.free() * PAGE_BYTES as u64;
         MemoryStatus {
             budget_bytes: self.bytes(),
-            free_bytes: self.free() * PAGE_BYTES as u64,
+            free_bytes,
             reserve_bytes: self.reserve * PAGE_BYTES as u64,
-            segments_bytes: bytes(Class::Segments),
-            pool_bytes: bytes(Class::Pool),
-            staging_bytes: bytes(Class::Staging),
+            segments_bytes: self.bytes() - free_bytes,
+            pool_bytes: 0,
+            staging_bytes: 0,
             evictions_total: self.evictions.get(),
             refusals_total: self.refusals.get(),
         }
     }
 
-    pub(super) fn show(self: &Arc<Self>, registry: &Registry) {
+    pub(super) fn register_metrics(self: &Arc<Self>, registry: &Registry) {
         type Part = fn(&MemoryStatus) -> u64;
         let gauge = |name, help, labels: &[(&'static str, &str)], part: Part| {
             let budget = Arc::clone(self);
             registry.observed_gauge(name, help, labels, move || part(&budget.status()) as i64);
         };
         gauge("scifs_memory_budget_bytes", "Memory that this node donates.", &[], |s| s.budget_bytes);
-        gauge("scifs_memory_free_bytes", "The part of the budget that is free.", &[], |s| s.free_bytes);
-        let classes: [(&str, Part); CLASSES] = [
+        gauge("scifs_memory_free_bytes", "Unused memory in the budget.", &[], |s| s.free_bytes);
+        let classes: [(&str, Part); 3] = [
             ("segments", |s| s.segments_bytes),
             ("pool", |s| s.pool_bytes),
             ("staging", |s| s.staging_bytes),
         ];
         for (class, part) in classes {
-            let help = "The part of the budget that is used, by what it is used for.";
+            let help = "Used memory in the budget, by class.";
             gauge("scifs_memory_used_bytes", help, &[("class", class)], part);
         }
         let counters = [
-            ("scifs_memory_evictions_total", "How often the evictor was asked for frames.", &self.evictions),
-            ("scifs_memory_refusals_total", "How many reservations failed.", &self.refusals),
+            ("scifs_memory_evictions_total", "Calls to the evictor to free frames.", &self.evictions),
+            ("scifs_memory_refusals_total", "Frame reservations that failed.", &self.refusals),
         ];
         for (name, help, counter) in counters {
             registry.show_counter(name, help, &[], counter);
         }
     }
 
-    /// Counts a reservation that failed, and says why.
+    /// Counts a failed reservation and returns its error.
     pub(super) fn refuse(&self, frames: u64) -> MemoryError {
         self.refusals.increment();
         let status = self.status();
@@ -202,17 +173,18 @@ impl Budget {
         }
     }
 
-    /// Asks the evictor once. `false`: there is none, or it has nothing, or this thread is already evicting.
+    /// Calls the evictor once. Returns false if none is set, it freed nothing, or it is already running on
+    /// this thread.
     fn evict(&self, frames: u64) -> bool {
         let Some(evictor) = self.evictor.read().clone() else { return false };
-        let Some(_guard) = Evicting::enter(std::ptr::from_ref(self).addr()) else { return false };
+        let Some(_guard) = EvictionGuard::enter(std::ptr::from_ref(self).addr()) else { return false };
         self.evictions.increment();
         evictor.evict(frames)
     }
 }
 
-/// Runs `attempt` until it succeeds, asking the evictor for `frames` in between, a bounded number of times.
-pub(super) fn while_full(
+/// Retries `attempt` a bounded number of times, evicting enough for `frames` after each failure.
+pub(super) fn retry_with_eviction(
     budget: &Budget,
     frames: u64,
     mut attempt: impl FnMut() -> bool,
@@ -226,7 +198,7 @@ pub(super) fn while_full(
                 break;
             }
         }
-        // Others may have given back what the evictor could not.
+        // Another thread may have freed frames in the meantime.
         if attempt() {
             return Ok(());
         }
@@ -234,10 +206,10 @@ pub(super) fn while_full(
     Err(budget.refuse(frames))
 }
 
-/// While it lives, this thread evicts for one budget and not again for the same.
-struct Evicting;
+/// Prevents recursive eviction for one budget on this thread.
+struct EvictionGuard;
 
-impl Evicting {
+impl EvictionGuard {
     fn enter(budget: usize) -> Option<Self> {
         EVICTING.with_borrow_mut(|inside| {
             if inside.contains(&budget) {
@@ -249,30 +221,9 @@ impl Evicting {
     }
 }
 
-impl Drop for Evicting {
+impl Drop for EvictionGuard {
     fn drop(&mut self) {
         EVICTING.with_borrow_mut(|inside| inside.pop());
-    }
-}
-
-/// Frames that are charged until this is dropped.
-#[derive(Debug)]
-pub(super) struct Charge {
-    budget: Arc<Budget>,
-    class: Class,
-    frames: u64,
-}
-
-impl Charge {
-    /// Leaves the frames charged for ever, because their memory could not be given back.
-    pub(super) fn keep(&mut self) {
-        self.frames = 0;
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.budget.credit(self.class, self.frames);
     }
 }
 

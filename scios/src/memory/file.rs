@@ -1,4 +1,4 @@
-//! A memory file: what regions are mappings of, and what other processes map too.
+//! A sealed, sparse memfd that backs regions and can be shared with other processes.
 
 use std::cell::Cell;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -11,17 +11,17 @@ use super::MemoryError;
 use crate::limits::PAGE_BYTES;
 
 thread_local! {
-    /// The ends of a pipe, which holds on to pages that are taken out.
-    static HOLD: Cell<Option<(OwnedFd, OwnedFd)>> = const { Cell::new(None) };
+    /// A cached pipe that pins pages while [`MemoryFile::take`] punches them.
+    static PIPE: Cell<Option<(OwnedFd, OwnedFd)>> = const { Cell::new(None) };
 }
 
-/// A sparse file that lives in memory only. It ends with the last mapping and descriptor of it.
+/// A memfd. Its memory is freed when the last descriptor and mapping are gone.
 #[derive(Debug)]
 pub(super) struct MemoryFile(OwnedFd);
 
 impl MemoryFile {
-    /// `name` is what /proc shows. Its size stays as it is: other processes get the file too, and whoever touches a mapping behind
-    /// its end is killed.
+    /// Creates a memfd that appears as `name` in /proc. Its size is sealed, because a client that shrank it
+    /// would cause SIGBUS in every process that maps it.
     pub(super) fn new(name: &str, bytes: u64) -> Result<Self, MemoryError> {
         let create = |source| MemoryError::Create { bytes, source };
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
@@ -32,11 +32,11 @@ impl MemoryFile {
         Ok(Self(file))
     }
 
-    pub(super) fn of(file: OwnedFd) -> Self {
+    pub(super) fn from_fd(file: OwnedFd) -> Self {
         Self(file)
     }
 
-    /// Writes without touching a mapping of this process.
+    /// Writes with pwrite, which avoids faulting the pages into this process.
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), MemoryError> {
         let failed = |source| MemoryError::Write { offset, source };
         match rustix::io::pwrite(&self.0, bytes, offset).map_err(failed)? {
@@ -45,7 +45,7 @@ impl MemoryFile {
         }
     }
 
-    /// The bytes of pages that nobody stores into any more.
+    /// Reads pages. The caller must ensure that no process can still store to them.
     pub(super) fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), MemoryError> {
         let failed = |source| MemoryError::Read { offset, source };
         match rustix::io::pread(&self.0, &mut *bytes, offset).map_err(failed)? {
@@ -54,34 +54,38 @@ impl MemoryFile {
         }
     }
 
-    /// Takes pages out of the file, and so from every process that maps them: as many as a pipe holds, at least one, and no more than
-    /// `bytes` has room for. Gives the bytes that they had then, and how many: they are held on to while they go, and read when nobody can
-    /// change them any more. That is all of them where nobody makes a page anew by touching it meanwhile.
+    /// Removes pages from the file, which unmaps them from every process, and copies their final contents
+    /// into `bytes`. Returns the bytes removed: at least one page, and at most the capacity of `bytes` or of
+    /// a pipe.
+    ///
+    /// The pages are spliced into a pipe, punched, and only then read, so the copy includes every store. This
+    /// requires that a concurrent fault cannot allocate a new page, which userfaultfd guarantees.
     pub(super) fn take(&self, offset: u64, bytes: &mut [u8]) -> Result<usize, MemoryError> {
         let failed = |source| MemoryError::Read { offset, source };
-        // Put back only when it is empty again.
-        let pipe = HOLD.take().map_or_else(|| pipe_with(PipeFlags::CLOEXEC), Ok);
+        // After an error the pipe may hold data, so it is cached again only on success.
+        let pipe = PIPE.take().map_or_else(|| pipe_with(PipeFlags::CLOEXEC), Ok);
         let (out, into) = pipe.map_err(failed)?;
-        let held = splice(&self.0, Some(&mut { offset }), &into, None, bytes.len(), SpliceFlags::empty());
-        let held = held.map_err(failed)?;
-        let held_bytes = bytes.get_mut(..held).filter(|_| held > 0 && held.is_multiple_of(PAGE_BYTES));
-        let mut rest = held_bytes.ok_or_else(|| failed(Errno::IO))?;
-        self.punch(offset, held as u64)?;
+        let spliced = splice(&self.0, Some(&mut { offset }), &into, None, bytes.len(), SpliceFlags::empty());
+        let spliced = spliced.map_err(failed)?;
+        let spliced_bytes =
+            bytes.get_mut(..spliced).filter(|_| spliced > 0 && spliced.is_multiple_of(PAGE_BYTES));
+        let mut rest = spliced_bytes.ok_or_else(|| failed(Errno::IO))?;
+        self.punch(offset, spliced as u64)?;
         while !rest.is_empty() {
             let read = rustix::io::read(&out, &mut *rest).map_err(failed)?;
             rest = rest.get_mut(read..).filter(|_| read > 0).ok_or_else(|| failed(Errno::IO))?;
         }
-        HOLD.set(Some((out, into)));
-        Ok(held)
+        PIPE.set(Some((out, into)));
+        Ok(spliced)
     }
 
-    /// Gives a range's memory back to the kernel; every mapping reads zeros there afterwards.
+    /// Frees a range's memory. All mappings read zeros there afterwards.
     pub(super) fn punch(&self, offset: u64, bytes: u64) -> Result<(), MemoryError> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         rustix::fs::fallocate(&self.0, flags, offset, bytes).map_err(|source| MemoryError::Punch {
             offset,
             bytes,
-            source,
+            source: source.into(),
         })
     }
 }

@@ -1,4 +1,6 @@
-//! Socket calls whose bytes lie in regions: the kernel copies, so no reference to shared bytes is needed.
+//! Scatter-gather I/O directly on regions.
+//!
+//! These call libc because the nix and rustix wrappers take `&[u8]`, which must never point to shared memory.
 
 use std::io;
 use std::ops::Deref;
@@ -9,8 +11,8 @@ use crate::limits::GATHER_SLICES_MAX;
 
 const EMPTY: libc::iovec = libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 };
 
-/// One `sendmsg` of `heads`, then `slices`, then `tail`, which is left out if there are more than `GATHER_SLICES_MAX` slices, as are
-/// those beyond. Never raises SIGPIPE, never blocks. Returns how many bytes the kernel took.
+/// Sends `heads`, `slices` and `tail` with one non-blocking `sendmsg`, without raising SIGPIPE. Stops after
+/// `GATHER_SLICES_MAX` slices if there are more. Returns the number of bytes sent.
 pub fn send_gather(
     socket: BorrowedFd<'_>,
     heads: [&[u8]; 2],
@@ -34,14 +36,14 @@ pub fn send_gather(
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
     message.msg_iov = vectors.as_mut_ptr();
     message.msg_iovlen = used as _;
-    // SAFETY: every vector lies in `heads`, in `tail` or in a live, mapped slice; the kernel only reads them.
+    // SAFETY: every iovec points into `heads`, `tail` or a live slice, and the kernel only reads them.
     let sent =
         unsafe { libc::sendmsg(socket.as_raw_fd(), &message, libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT) };
     usize::try_from(sent).map_err(|_| io::Error::last_os_error())
 }
 
-/// One `recvmsg` straight into a region, and what is beyond it into `rest`; waits for the first byte if `wait`. Returns
-/// the bytes of both together; `Ok(0)` is the end of the stream.
+/// Receives into `into` and then `rest` with one `recvmsg`, blocking for the first byte if `wait` is set.
+/// Returns the total number of bytes, or 0 at the end of the stream.
 pub fn recv_into(
     socket: BorrowedFd<'_>,
     into: &RegionSlice,
@@ -57,31 +59,34 @@ pub fn recv_into(
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
     message.msg_iov = vectors.as_mut_ptr();
     message.msg_iovlen = vectors.len() as _;
-    // SAFETY: the slice is mapped, writable and alive during the call, and its bytes may be changed by anyone at any
-    // time; `rest` is ours alone.
-    let got = unsafe { libc::recvmsg(socket.as_raw_fd(), &mut message, flags) };
-    usize::try_from(got).map_err(|_| io::Error::last_os_error())
+    // SAFETY: the slice is mapped writable for the whole call and permits concurrent modification. `rest` is
+    // exclusively borrowed.
+    let received = unsafe { libc::recvmsg(socket.as_raw_fd(), &mut message, flags) };
+    usize::try_from(received).map_err(|_| io::Error::last_os_error())
 }
 
-/// Short parts one after the other: the kernel takes one piece faster than several. `None` if there isn't room.
-pub fn in_one_piece<'a>(parts: &[impl Deref<Target = [u8]>], room: &'a mut [u8]) -> Option<&'a [u8]> {
+/// Concatenates `parts` into `buffer`, or returns `None` if they do not fit. For short messages, one buffer is
+/// faster than several iovecs.
+// RENAME: coalesce
+pub fn in_one_piece<'a>(parts: &[impl Deref<Target = [u8]>], buffer: &'a mut [u8]) -> Option<&'a [u8]> {
     let mut end = 0;
     for part in parts {
         let begin = end;
         end += part.len();
-        room.get_mut(begin..end)?.copy_from_slice(part);
+        buffer.get_mut(begin..end)?.copy_from_slice(part);
     }
-    room.get(..end)
+    buffer.get(..end)
 }
 
-/// One `writev` of `heads` followed by slices, for devices that take a message whole. Returns how many bytes were taken.
+/// Writes `heads` and `slices` with one `writev`, for devices that need a whole message per call. Returns the
+/// number of bytes written.
 pub fn write_gather(file: BorrowedFd<'_>, heads: [&[u8]; 2], slices: &[RegionSlice]) -> io::Result<usize> {
     let part =
         |bytes: &[u8]| libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
     let slice = |slice: &RegionSlice| libc::iovec { iov_base: slice.base().cast(), iov_len: slice.bytes() };
     let vectors: Vec<_> = heads.into_iter().map(part).chain(slices.iter().map(slice)).collect();
-    // SAFETY: the vectors lie in `heads` and in live, mapped slices; the kernel only reads them, and answers EFAULT should
-    // there be no memory behind one.
+    // SAFETY: every iovec points into `heads` or a live slice. The kernel only reads them, and returns EFAULT
+    // if a page cannot be faulted in.
     let written = unsafe { libc::writev(file.as_raw_fd(), vectors.as_ptr(), vectors.len() as _) };
     usize::try_from(written).map_err(|_| io::Error::last_os_error())
 }

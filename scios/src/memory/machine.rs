@@ -1,4 +1,4 @@
-//! How much memory this process can have at all: the machine's, or what its control groups leave of it.
+//! Determines the memory available to this process: physical memory, capped by its cgroups.
 
 use std::path::{Path, PathBuf};
 
@@ -8,8 +8,7 @@ use crate::limits::BUDGET_BYTES_MIN;
 const MEMINFO: &str = "/proc/meminfo";
 const CGROUP: &str = "/proc/self/cgroup";
 
-/// Where control groups of version 2 and of version 1 are found, and what their limit is called. A hybrid set-up has
-/// the former in a folder of its own.
+/// The mount point, whether it is cgroup v1, and the limit file, for the v2, hybrid and v1 layouts.
 const HIERARCHIES: [(&str, bool, &str); 3] = [
     ("/sys/fs/cgroup", false, "memory.max"),
     ("/sys/fs/cgroup/unified", false, "memory.max"),
@@ -19,7 +18,7 @@ const HIERARCHIES: [(&str, bool, &str); 3] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MachineMemory {
     pub total_bytes: u64,
-    /// The lowest limit of the control groups that this process is in, when that is less than the machine has.
+    /// The lowest cgroup limit that applies to this process, if it is below `total_bytes`.
     pub cgroup_bytes: Option<u64>,
 }
 
@@ -38,25 +37,25 @@ impl MachineMemory {
         Ok(Self { total_bytes, cgroup_bytes: lowest.filter(|&limit| limit < total_bytes) })
     }
 
-    /// The most that a node may donate.
+    /// Returns the largest valid memory budget.
     pub fn limit_bytes(&self) -> u64 {
         self.cgroup_bytes.unwrap_or(self.total_bytes)
     }
 
-    /// Whether `memory=` of that many bytes is possible here.
-    pub fn check(&self, asked: u64) -> Result<(), MemoryError> {
-        if asked < BUDGET_BYTES_MIN {
-            return Err(MemoryError::TooSmall { asked, min: BUDGET_BYTES_MIN });
+    /// Validates the value of the `memory=` option.
+    pub fn check(&self, requested: u64) -> Result<(), MemoryError> {
+        if requested < BUDGET_BYTES_MIN {
+            return Err(MemoryError::TooSmall { requested, min: BUDGET_BYTES_MIN });
         }
         let limit = self.limit_bytes();
-        if asked <= limit {
+        if requested <= limit {
             return Ok(());
         }
         let source_name = match self.cgroup_bytes {
             Some(_) => "the control group of this process allows",
             None => "this machine has",
         };
-        Err(MemoryError::LargerThanMachine { asked, limit, source_name })
+        Err(MemoryError::LargerThanMachine { requested, limit, source_name })
     }
 }
 
@@ -66,20 +65,17 @@ fn parse_mem_total(meminfo: &str) -> Option<u64> {
     kib.checked_mul(1024)
 }
 
-/// Every file that may hold a limit for the groups in `membership` (/proc/self/cgroup) and for those above them: a
-/// limit holds for everything below it. In a container the path may be that of another view; then only the root's exists.
+/// Lists candidate limit files for the cgroups in `membership` (the contents of /proc/self/cgroup) and their
+/// ancestors, whose limits also apply. In a container, only the root's file may exist.
 fn limit_files(membership: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in membership.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else { continue };
-        for (root, wants_memory, file) in HIERARCHIES {
-            let of_this_kind = if wants_memory {
-                controllers.split(',').any(|c| c == "memory")
-            } else {
-                controllers.is_empty()
-            };
-            if of_this_kind {
+        for (root, is_v1, file) in HIERARCHIES {
+            let matches =
+                if is_v1 { controllers.split(',').any(|c| c == "memory") } else { controllers.is_empty() };
+            if matches {
                 let relative = Path::new(group.trim_start_matches('/'));
                 files.extend(relative.ancestors().map(|group| Path::new(root).join(group).join(file)));
             }
@@ -100,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn mem_total_is_read_in_kibibytes_and_garbage_is_none() {
+    fn mem_total_is_parsed_as_kibibytes_and_garbage_is_rejected() {
         assert_eq!(parse_mem_total("MemTotal:       24684084 kB\nMemFree: 1 kB\n"), Some(24_684_084 * 1024));
         for garbage in ["", "MemTotal:", "MemTotal: x kB", "MemTotal: 99999999999999999999 kB", "MemTotal: 5"]
         {
@@ -109,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_looked_for_in_every_group_above_in_both_versions() {
+    fn limit_files_cover_all_ancestors_in_cgroup_v1_and_v2() {
         let files = limit_files("4:cpu,memory:/a/b\n0::/c\n3:cpuset:/d\ngarbage\n");
         let files: Vec<_> = files.iter().map(|path| path.to_str().unwrap()).collect();
         assert_eq!(
@@ -127,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn more_than_the_machine_or_the_group_has_is_refused_with_the_figures() {
+    fn an_excessive_budget_is_rejected_with_both_sizes() {
         let machine = MachineMemory { total_bytes: 8 << 30, cgroup_bytes: None };
         assert!(machine.check(8 << 30).is_ok());
-        let sentence = machine.check((8 << 30) + 1).unwrap_err().to_string();
-        assert!(sentence.contains("8589934593") && sentence.contains("8589934592 bytes"), "{sentence}");
+        let message = machine.check((8 << 30) + 1).unwrap_err().to_string();
+        assert!(message.contains("8589934593") && message.contains("8589934592 bytes"), "{message}");
         let grouped = MachineMemory { cgroup_bytes: Some(1 << 30), ..machine };
-        let sentence = grouped.check(2 << 30).unwrap_err().to_string();
-        assert!(sentence.contains("control group") && sentence.contains("1073741824"), "{sentence}");
+        let message = grouped.check(2 << 30).unwrap_err().to_string();
+        assert!(message.contains("control group") && message.contains("1073741824"), "{message}");
         assert!(matches!(machine.check(0), Err(MemoryError::TooSmall { .. })));
     }
 }

@@ -1,29 +1,21 @@
-//! A node's memory as others may share it. The only part of SciOS beside the verbs bindings that may use `unsafe`:
-//! everybody else moves bytes through [`RegionSlice`]'s bounds-checked calls.
+//! Shared memory and its accounting. Apart from the verbs bindings, this is the only part of SciOS that uses
+//! `unsafe`; other modules access bytes through the bounds-checked [`RegionSlice`].
 //!
-//! What a node donates is counted in frames of one page, by one [`Memory`]: whatever holds a page of cluster data
-//! has taken a frame from it, so used and free always add up to `memory=SIZE`.
+//! [`Memory`] divides the `memory=SIZE` budget into page-sized frames, and each resident page of a
+//! [`SegmentMemory`] is charged one frame. A frame lives in one of two places:
 //!
-//! ```text
-//!  Memory ── Budget: free | segments | pool | staging
-//!    ├─ frames   FrameRun       twins, replicas: adjacent frames of one sparse memory file, by bitmap
-//!    ├─ segment  SegmentMemory  the pages of a segment that are here: a sparse memory file, mapped in windows
-//!    │    └─ Stock              … and frames outside of files, which keep their memory for the next page
-//!    └─ staging  StagingBuffer  buffers that the network card may hold on to: charged as a whole, never punched
-//! ```
+//! - the segment's sparse memfd, which client processes can map and the daemon maps in windows;
+//! - the frame pool, private memory that is reused across segments and is cheaper to fill.
 #![allow(unsafe_code)]
 
 mod budget;
 mod file;
-mod frame_map;
-mod frames;
 mod gather;
 mod machine;
+mod pool;
 mod region;
 mod resident;
 mod segment;
-mod staging;
-mod stock;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -33,86 +25,74 @@ mod windows;
 use std::sync::Arc;
 
 pub use budget::{Evictor, MemoryStatus};
-pub use frames::FrameRun;
 pub use gather::{in_one_piece, recv_into, send_gather, write_gather};
 pub use machine::MachineMemory;
+pub use pool::Hold;
 pub use region::{MemoryError, Region, RegionId, RegionSlice};
 pub use segment::SegmentMemory;
-pub use staging::{Staging, StagingBuffer};
-pub use stock::Hold;
 
 use crate::limits::{PAGE_BYTES, WINDOW_BYTES, WINDOWS_MAX};
 use crate::metrics::Registry;
 use budget::Budget;
-use frames::Pool;
-use stock::Stock;
+use pool::FramePool;
 use windows::Clock;
 
-/// All memory that a node donates. Cheap to share; every call may come from any thread.
+/// The memory that a node contributes to the cluster. Thread-safe.
 #[derive(Debug)]
 pub struct Memory {
     budget: Arc<Budget>,
-    pool: Arc<Pool>,
-    stock: Option<Arc<Stock>>,
+    pool: Option<Arc<FramePool>>,
     windows: Arc<Clock>,
 }
 
 impl Memory {
-    /// A budget of `budget_bytes`, cut to whole pages. Nothing of it is touched yet. Whether the machine has that
-    /// much is for [`MachineMemory::check`] to say.
+    /// Creates a budget of `budget_bytes`, rounded down to whole pages, without allocating any frames. Use
+    /// [`MachineMemory::check`] to validate the size.
     pub fn new(budget_bytes: u64) -> Result<Arc<Self>, MemoryError> {
         let frames = budget_bytes / PAGE_BYTES as u64;
         if frames == 0 {
-            return Err(MemoryError::TooSmall { asked: budget_bytes, min: PAGE_BYTES as u64 });
+            return Err(MemoryError::TooSmall { requested: budget_bytes, min: PAGE_BYTES as u64 });
         }
         let budget = Arc::new(Budget::new(frames));
-        let pool = Pool::new(Arc::clone(&budget), frames)?;
-        Ok(Arc::new(Self { budget, pool, stock: Stock::new(frames), windows: Clock::new(WINDOWS_MAX) }))
+        Ok(Arc::new(Self { budget, pool: FramePool::new(frames), windows: Clock::new(WINDOWS_MAX) }))
     }
 
-    /// Whom to ask for frames when the budget is used up. The latest call counts.
+    /// Sets or replaces the evictor that is called when the budget is exhausted.
     pub fn set_evictor(&self, evictor: Arc<dyn Evictor>) {
         self.budget.set_evictor(evictor);
     }
 
-    /// Takes `count` adjacent frames, which read as zero. Dropping the run gives them back.
-    pub fn frames(&self, count: usize) -> Result<FrameRun, MemoryError> {
-        self.pool.take(count)
-    }
-
-    /// Memory for a segment, as large as segments can be. It costs a descriptor, and nothing else until pages of it are
-    /// populated.
+    /// Creates the backing store for a segment. It costs only a descriptor until pages are populated.
     pub fn segment(&self, name: &str) -> Result<SegmentMemory, MemoryError> {
-        SegmentMemory::new(Arc::clone(&self.budget), self.stock.clone(), &self.windows, name, WINDOW_BYTES)
+        SegmentMemory::new(Arc::clone(&self.budget), self.pool.clone(), &self.windows, name, WINDOW_BYTES)
     }
 
-    /// Until this is dropped, frames keep their bytes when their pages leave: for who looks at some whose pages may.
+    /// Defers the reuse of freed pool frames until the guard is dropped, so that a reader racing with a
+    /// release never sees another page's data.
+    // RENAME: defer_reuse
     pub fn hold(&self) -> Option<Hold> {
-        self.stock.as_ref().map(Stock::hold)
+        self.pool.as_ref().map(FramePool::guard)
     }
 
-    /// Whether free frames have memory that others could use.
+    /// Returns whether the frame pool caches memory that should be returned to the kernel.
+    // RENAME: needs_trim
     pub fn is_too_warm(&self) -> bool {
-        self.stock.as_ref().is_some_and(|stock| stock.is_too_warm(self.budget.free()))
+        self.pool.as_ref().is_some_and(|pool| pool.needs_trim(self.budget.free()))
     }
 
-    /// Gives that memory back to the kernel. Takes a while.
+    /// Returns the frame pool's excess memory to the kernel. May be slow.
+    // RENAME: trim
     pub fn cool(&self) {
-        if let Some(stock) = &self.stock {
-            stock.cool(self.budget.free());
+        if let Some(pool) = &self.pool {
+            pool.trim(self.budget.free());
         }
-    }
-
-    /// Buffers of the given classes (bytes each, how many), charged at once.
-    pub fn staging(&self, classes: &[(usize, usize)]) -> Result<Staging, MemoryError> {
-        Staging::new(&self.budget, classes)
     }
 
     pub fn status(&self) -> MemoryStatus {
         self.budget.status()
     }
 
-    /// What anybody can have without anything being evicted.
+    /// Returns the bytes that can be allocated without eviction or use of the reserve.
     pub fn available_bytes(&self) -> u64 {
         self.budget.available_bytes()
     }
@@ -121,8 +101,8 @@ impl Memory {
         self.budget.bytes()
     }
 
-    /// Shows the accounting among a node's metrics.
+    // RENAME: register_metrics
     pub fn show(&self, registry: &Registry) {
-        self.budget.show(registry);
+        self.budget.register_metrics(registry);
     }
 }

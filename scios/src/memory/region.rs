@@ -1,135 +1,108 @@
-//! Regions: mappings that other threads, processes and, through a network card, other nodes change at any time.
-//! So no `&[u8]` of a region exists; bytes go in and out by copies and by atomics.
+//! Mappings that other threads, processes and RDMA peers can modify at any time.
+//!
+//! No `&[u8]` into a region is ever created; all access goes through copies and atomics.
 
-use std::ffi::c_void;
-use std::fmt;
-use std::os::fd::OwnedFd;
-use std::ptr::NonNull;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fmt, io};
 
+use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 use rustix::io::Errno;
-use rustix::mm::{Advice, MapFlags, ProtFlags};
 use thiserror::Error;
 
 use super::file::MemoryFile;
 
 #[derive(Debug, Error)]
 pub enum MemoryError {
-    #[error(
-        "cannot create a memory file of {bytes} bytes: {source}; if there are too many open files, raise the limit (ulimit -n)"
-    )]
+    #[error("cannot create a memfd of {bytes} bytes: {source}; check the open file limit (ulimit -n)")]
     Create { bytes: u64, source: rustix::io::Errno },
     #[error(
         "cannot map {bytes} bytes: {source}; lower the size or raise the address space limit (ulimit -v, sysctl vm.max_map_count)"
     )]
-    Map { bytes: u64, source: rustix::io::Errno },
-    #[error("cannot give back {bytes} bytes at {offset}: {source}")]
-    Punch { offset: u64, bytes: u64, source: rustix::io::Errno },
-    #[error("cannot read a memory file at {offset}: {source}")]
+    Map { bytes: u64, source: io::Error },
+    #[error("cannot free {bytes} bytes at offset {offset}: {source}")]
+    Punch { offset: u64, bytes: u64, source: io::Error },
+    #[error("cannot read memfd at offset {offset}: {source}")]
     Read { offset: u64, source: rustix::io::Errno },
-    #[error("cannot write to a memory file at {offset}: {source}; the machine is out of memory")]
+    #[error("cannot write memfd at offset {offset}: {source}; the machine is out of memory")]
     Write { offset: u64, source: rustix::io::Errno },
     #[error("range {offset}+{bytes} is outside a region of {region_bytes} bytes")]
     Range { offset: u64, bytes: u64, region_bytes: u64 },
-    #[error("an atomic needs 8 bytes at an address that 8 divides; {offset}+{bytes} are not")]
+    #[error("range {offset}+{bytes} is not an aligned 8-byte word")]
     Atomic { offset: u64, bytes: u64 },
     #[error(
-        "{needed} more bytes are needed, but of memory={budget} only {free} are free and no more can be evicted; \
+        "cannot allocate {needed} bytes: only {free} of memory={budget} are free and nothing can be evicted; \
          start the node with a larger memory=SIZE, add a node, or delete files"
     )]
     Full { needed: u64, free: u64, budget: u64 },
-    #[error("no {frames} adjacent frames are free; take them one by one")]
-    Fragmented { frames: usize },
-    #[error("{frames} adjacent frames were asked for; 1 to {max} can be had at once")]
-    Run { frames: usize, max: usize },
     #[error("page {page} is outside a segment of {pages} pages")]
     Page { page: u64, pages: u64 },
-    #[error("all staging buffers of {bytes} bytes and more are in use; go on when a transfer has ended")]
-    StagingBusy { bytes: usize },
-    #[error("no staging buffer has {bytes} bytes; the longest have {max}")]
-    StagingLength { bytes: usize, max: usize },
-    #[error("{asked} bytes are more than the {limit} bytes ({:.1} GiB) that {source_name}; ask for less, as in 50%", *limit as f64 / (1u64 << 30) as f64)]
-    LargerThanMachine { asked: u64, limit: u64, source_name: &'static str },
-    #[error("{asked} bytes are too little; a node needs at least {min} bytes")]
-    TooSmall { asked: u64, min: u64 },
-    #[error("cannot read how much memory the machine has from {path}: {what}")]
+    #[error("{requested} bytes is more than the {limit} bytes ({:.1} GiB) that {source_name}; use a smaller size, such as 50%", *limit as f64 / (1u64 << 30) as f64)]
+    LargerThanMachine { requested: u64, limit: u64, source_name: &'static str },
+    #[error("{requested} bytes is too small; a node needs at least {min} bytes")]
+    TooSmall { requested: u64, min: u64 },
+    #[error("cannot read the machine's memory size from {path}: {what}")]
     Machine { path: &'static str, what: String },
 }
 
-/// Unique within the process; what registration caches are keyed by.
+/// Identifies a region within this process. Used as the key of RDMA registration caches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RegionId(u64);
 
-const PROTECTION: ProtFlags = ProtFlags::READ.union(ProtFlags::WRITE);
-
 static NEXT_REGION: AtomicU64 = AtomicU64::new(1);
 
-/// A shared mapping of a memory file or a part of one, sparse until touched. It stays mapped as long as a slice of it lives.
+/// A sparse read-write mapping. It stays mapped as long as any slice of it exists.
 pub struct Region {
     id: RegionId,
-    base: NonNull<u8>,
-    bytes: usize,
-    /// None for memory that only this process has.
+    mapping: MmapRaw,
+    /// `None` for private anonymous memory.
     file: Option<Arc<MemoryFile>>,
-    /// Where in the file it begins.
     file_offset: u64,
 }
 
-// SAFETY: the mapping is only reached through raw pointers, by copies and atomics; no reference to its bytes is ever
-// made, so sharing the handle between threads shares no Rust-visible memory.
-unsafe impl Send for Region {}
-// SAFETY: as above.
-unsafe impl Sync for Region {}
-
 impl Region {
-    /// A new sparse memory file of `bytes` (at least 1), mapped here. `name` is what /proc shows.
+    /// Creates and maps a memfd of `bytes` (at least 1), which appears as `name` in /proc.
     pub fn new(name: &str, bytes: u64) -> Result<Arc<Self>, MemoryError> {
         Self::window(&Arc::new(MemoryFile::new(name, bytes)?), 0, bytes)
     }
 
-    /// Maps the first `bytes` of a memory file.
+    /// Maps the first `bytes` of a file.
     pub fn map(file: OwnedFd, bytes: u64) -> Result<Arc<Self>, MemoryError> {
-        Self::window(&Arc::new(MemoryFile::of(file)), 0, bytes)
+        Self::window(&Arc::new(MemoryFile::from_fd(file)), 0, bytes)
     }
 
-    /// Maps a part of a memory file; `file_offset` is that of a page.
+    /// Maps part of a memfd. `file_offset` must be page-aligned.
     pub(super) fn window(
         file: &Arc<MemoryFile>,
         file_offset: u64,
         bytes: u64,
     ) -> Result<Arc<Self>, MemoryError> {
-        let flags = MapFlags::SHARED | MapFlags::NORESERVE;
-        // SAFETY: the kernel chooses the address, so nothing that exists is replaced.
-        let map = |size| unsafe {
-            rustix::mm::mmap(std::ptr::null_mut(), size, PROTECTION, flags, file, file_offset)
-        };
+        let map = |options: &mut MmapOptions| options.offset(file_offset).map_raw(&file.as_fd());
         Self::mapped(bytes, map, Some(Arc::clone(file)), file_offset)
     }
 
-    /// Sparse memory that no other process can have.
+    /// Maps private anonymous memory.
     pub(super) fn private(bytes: u64) -> Result<Arc<Self>, MemoryError> {
-        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-        // SAFETY: as above.
-        let map = |size| unsafe { rustix::mm::mmap_anonymous(std::ptr::null_mut(), size, PROTECTION, flags) };
-        let region = Self::mapped(bytes, map, None, 0)?;
-        // Where parts of a huge page are given back, the kernel would make it whole again.
-        // SAFETY: the range is mapped, and this changes none of its bytes. A kernel without huge pages refuses.
-        let _ = unsafe { rustix::mm::madvise(region.base().cast(), region.bytes, Advice::LinuxNoHugepage) };
+        let region = Self::mapped(bytes, |options| options.map_anon().map(MmapRaw::from), None, 0)?;
+        // Stop khugepaged from refilling punched ranges. Fails harmlessly on kernels without huge pages.
+        let _ = region.mapping.advise(Advice::NoHugePage);
         Ok(region)
     }
 
     fn mapped(
         bytes: u64,
-        map: impl FnOnce(usize) -> rustix::io::Result<*mut c_void>,
+        map: impl FnOnce(&mut MmapOptions) -> io::Result<MmapRaw>,
         file: Option<Arc<MemoryFile>>,
         file_offset: u64,
     ) -> Result<Arc<Self>, MemoryError> {
         let failed = |source| MemoryError::Map { bytes, source };
-        let size = usize::try_from(bytes).map_err(|_| failed(Errno::NOMEM))?;
-        let base = NonNull::new(map(size).map_err(failed)?.cast::<u8>()).ok_or(failed(Errno::NOMEM))?;
+        // Unlike mmap(2), memmap2 would accept a length of zero.
+        let size = usize::try_from(bytes).ok().filter(|size| *size > 0);
+        let size = size.ok_or_else(|| failed(Errno::INVAL.into()))?;
+        let mapping = map(MmapOptions::new().len(size).no_reserve_swap()).map_err(failed)?;
         let id = RegionId(NEXT_REGION.fetch_add(1, Ordering::Relaxed));
-        Ok(Arc::new(Self { id, base, bytes: size, file, file_offset }))
+        Ok(Arc::new(Self { id, mapping, file, file_offset }))
     }
 
     pub fn id(&self) -> RegionId {
@@ -137,39 +110,40 @@ impl Region {
     }
 
     pub fn bytes(&self) -> u64 {
-        self.bytes as u64
+        self.mapping.len() as u64
     }
 
-    /// The address of the first byte. Making the pointer is safe; following it is the caller's proof to make.
+    /// Returns a raw pointer to the first byte.
     pub fn base(&self) -> *mut u8 {
-        self.base.as_ptr()
+        self.mapping.as_mut_ptr()
     }
 
     pub fn slice(self: &Arc<Self>, offset: u64, bytes: usize) -> Result<RegionSlice, MemoryError> {
         Arc::clone(self).into_slice(offset, bytes)
     }
 
-    /// As `slice`, for who needs the region no more.
+    /// Creates a slice without cloning the `Arc`.
     pub(super) fn into_slice(self: Arc<Self>, offset: u64, bytes: usize) -> Result<RegionSlice, MemoryError> {
         self.check(offset, bytes as u64)?;
         Ok(RegionSlice { region: self, offset, bytes })
     }
 
     pub fn whole(self: &Arc<Self>) -> RegionSlice {
-        RegionSlice { region: Arc::clone(self), offset: 0, bytes: self.bytes }
+        RegionSlice { region: Arc::clone(self), offset: 0, bytes: self.mapping.len() }
     }
 
-    /// Gives the range's memory back to the kernel; it reads as zero afterwards. A range that a card has registered
-    /// must be deregistered first, or the card keeps the old pages.
+    /// Frees the memory of a page-aligned range, which then reads as zeros. Deregister the range from RDMA
+    /// first, or the NIC keeps using the old pages.
     pub fn punch(&self, offset: u64, bytes: u64) -> Result<(), MemoryError> {
         self.check(offset, bytes)?;
         if let Some(file) = &self.file {
             return file.punch(self.file_offset + offset, bytes);
         }
-        let base = self.base().wrapping_add(offset as usize);
-        // SAFETY: the range is mapped, and nobody refers to its bytes.
-        unsafe { rustix::mm::madvise(base.cast(), bytes as usize, Advice::LinuxDontNeed) }
-            .map_err(|source| MemoryError::Punch { offset, bytes, source })
+        // SAFETY: the range is in bounds and no references to its bytes exist.
+        unsafe {
+            self.mapping.unchecked_advise_range(UncheckedAdvice::DontNeed, offset as usize, bytes as usize)
+        }
+        .map_err(|source| MemoryError::Punch { offset, bytes, source })
     }
 
     fn check(&self, offset: u64, bytes: u64) -> Result<(), MemoryError> {
@@ -180,22 +154,13 @@ impl Region {
     }
 }
 
-impl Drop for Region {
-    fn drop(&mut self) {
-        // SAFETY: the mapping is ours, was made with this length, and no slice of it is left.
-        if let Err(error) = unsafe { rustix::mm::munmap(self.base.as_ptr().cast(), self.bytes) } {
-            tracing::error!(%error, bytes = self.bytes, "munmap of a region failed");
-        }
-    }
-}
-
 impl fmt::Debug for Region {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Region").field("id", &self.id).field("bytes", &self.bytes).finish_non_exhaustive()
+        f.debug_struct("Region").field("id", &self.id).field("bytes", &self.bytes()).finish_non_exhaustive()
     }
 }
 
-/// A range of a region, checked once when it is made.
+/// A range of a region, bounds-checked at construction.
 #[derive(Clone, Debug)]
 pub struct RegionSlice {
     region: Arc<Region>,
@@ -216,12 +181,12 @@ impl RegionSlice {
         self.bytes
     }
 
-    /// The address of the first byte; see [`Region::base`].
+    /// Returns a raw pointer to the first byte.
     pub fn base(&self) -> *mut u8 {
         self.region.base().wrapping_add(self.offset as usize)
     }
 
-    /// Both together, if `next` begins where this ends.
+    /// Merges two slices if `next` directly follows this one.
     pub(super) fn joined(&self, next: &Self) -> Option<Self> {
         let follows =
             Arc::ptr_eq(&self.region, &next.region) && self.offset + self.bytes as u64 == next.offset;
@@ -232,7 +197,7 @@ impl RegionSlice {
         })
     }
 
-    /// A part of this slice.
+    /// Returns a subslice.
     pub fn part(&self, offset: usize, bytes: usize) -> Result<Self, MemoryError> {
         match offset.checked_add(bytes) {
             Some(end) if end <= self.bytes => {
@@ -246,11 +211,11 @@ impl RegionSlice {
         }
     }
 
-    /// Copies the slice's first `into.len()` bytes out (all of `into` must fit).
+    /// Fills `into` from the start of the slice. Fails if the slice is shorter.
     pub fn read_to(&self, into: &mut [u8]) -> Result<(), MemoryError> {
         self.fits(into.len())?;
-        // SAFETY: the source range is mapped (checked when the slice was made, kept alive by the Arc) and `into` is
-        // ours alone. A concurrent writer can tear the bytes, as with any shared memory; bytes have no invalid values.
+        // SAFETY: the source is in bounds and kept mapped by the `Arc`, and `into` is exclusively borrowed. A
+        // concurrent writer can tear the copy, but every bit pattern is a valid `u8`.
         unsafe { std::ptr::copy_nonoverlapping(self.base(), into.as_mut_ptr(), into.len()) };
         Ok(())
     }
@@ -260,7 +225,7 @@ impl RegionSlice {
         self.write_at(0, from)
     }
 
-    /// Copies `from` to where `at` is in the slice.
+    /// Copies `from` into the slice at offset `at`.
     pub fn write_at(&self, at: usize, from: &[u8]) -> Result<(), MemoryError> {
         self.fits(at.saturating_add(from.len()))?;
         // SAFETY: as in `read_to`, with the destination mapped writable.
@@ -283,13 +248,13 @@ impl RegionSlice {
         bytes
     }
 
-    /// The slice as one atomic word: exactly 8 bytes, aligned.
+    /// Borrows the slice as an atomic. It must be aligned and exactly 8 bytes long.
     pub fn atomic(&self) -> Result<&AtomicU64, MemoryError> {
         if self.bytes != 8 || !self.offset.is_multiple_of(8) {
             return Err(MemoryError::Atomic { offset: self.offset, bytes: self.bytes as u64 });
         }
-        // SAFETY: mapped, aligned (the base is page-aligned), alive as long as the borrow of self; others change it
-        // by atomics or by byte copies of shared memory.
+        // SAFETY: the word is aligned, since the region starts on a page boundary, and stays mapped while
+        // `self` is borrowed. It is only ever accessed through atomics and raw copies.
         Ok(unsafe { AtomicU64::from_ptr(self.base().cast()) })
     }
 
@@ -306,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slice_outside_its_region_is_refused() {
+    fn out_of_bounds_slices_are_rejected() {
         let region = Region::new("test", 8192).unwrap();
         assert!(region.slice(8192, 0).is_ok());
         assert!(matches!(region.slice(8192, 1), Err(MemoryError::Range { .. })));
@@ -317,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_written_are_read_back_and_gone_after_a_punch() {
+    fn punch_zeroes_written_bytes() {
         let region = Region::new("test", 8192).unwrap();
         let slice = region.slice(4096, 4096).unwrap();
         slice.write_from(b"kept").unwrap();
@@ -330,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unaligned_or_short_atomic_is_refused() {
+    fn unaligned_or_short_atomics_are_rejected() {
         let region = Region::new("test", 4096).unwrap();
         assert!(region.slice(4, 8).unwrap().atomic().is_err());
         assert!(region.slice(8, 4).unwrap().atomic().is_err());

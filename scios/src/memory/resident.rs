@@ -1,14 +1,14 @@
-//! Which pages of a segment are here. Pure: knows numbers only.
+//! The set of a segment's resident pages.
 //!
-//! A bitmap in chunks that exist only where a page is resident, so that an untouched terabyte costs nothing and a walk
-//! over the resident pages costs what is resident.
+//! The bitmap is allocated in chunks on demand, so memory use and iteration time depend on what is resident
+//! and not on the segment's size.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bitvec::prelude::{BitArray, Lsb0};
 
-/// 32,768 pages, 128 MiB: one page of bitmap.
+/// One 4 KiB chunk covers 128 MiB of the segment.
 const CHUNK_PAGES: u64 = 32_768;
 type Bits = BitArray<[u64; (CHUNK_PAGES / 64) as usize], Lsb0>;
 
@@ -29,13 +29,13 @@ impl ResidentSet {
     }
 
     pub(super) fn contains(&self, page: u64) -> bool {
-        let (chunk, bit) = place(page);
+        let (chunk, bit) = bit_position(page);
         self.chunks.get(&chunk).is_some_and(|chunk| chunk.bits[bit])
     }
 
-    /// `false` when it was there already.
+    /// Adds a page. Returns false if it was already present.
     pub(super) fn insert(&mut self, page: u64) -> bool {
-        let (chunk, bit) = place(page);
+        let (chunk, bit) = bit_position(page);
         let chunk =
             self.chunks.entry(chunk).or_insert_with(|| Box::new(Chunk { bits: Bits::ZERO, count: 0 }));
         if chunk.bits.replace(bit, true) {
@@ -46,11 +46,11 @@ impl ResidentSet {
         true
     }
 
-    /// Takes out pages that are all there.
+    /// Removes a run of resident pages.
     pub(super) fn remove(&mut self, run: Range<u64>) {
         let mut at = run.start;
         while at < run.end {
-            let (number, bit) = place(at);
+            let (number, bit) = bit_position(at);
             let end = run.end.min((number + 1) * CHUNK_PAGES);
             if let Some(chunk) = self.chunks.get_mut(&number) {
                 let bits = &mut chunk.bits[bit..bit + (end - at) as usize];
@@ -66,7 +66,7 @@ impl ResidentSet {
         }
     }
 
-    /// The first resident pages in `within` that follow each other, cut at its end.
+    /// Returns the first run of consecutive resident pages, clipped to `within`.
     pub(super) fn next_run(&self, within: Range<u64>) -> Option<Range<u64>> {
         if within.is_empty() {
             return None;
@@ -94,7 +94,7 @@ impl ResidentSet {
     }
 }
 
-fn place(page: u64) -> (u64, usize) {
+fn bit_position(page: u64) -> (u64, usize) {
     (page / CHUNK_PAGES, (page % CHUNK_PAGES) as usize)
 }
 
@@ -106,7 +106,7 @@ mod tests {
     use crate::memory::testing::Random;
 
     #[test]
-    fn a_run_goes_on_across_chunks_and_is_cut_at_the_end_of_the_question() {
+    fn runs_span_chunks_and_are_clipped_to_the_query() {
         let mut set = ResidentSet::default();
         (CHUNK_PAGES - 2..2 * CHUNK_PAGES + 2).for_each(|page| assert!(set.insert(page)));
         assert_eq!(set.next_run(0..u64::MAX), Some(CHUNK_PAGES - 2..2 * CHUNK_PAGES + 2));
@@ -133,7 +133,7 @@ mod tests {
             let mut set = ResidentSet::default();
             let mut model = BTreeSet::new();
             for _ in 0..300 {
-                // Around the border of two chunks, in dense runs.
+                // Dense runs around a chunk boundary.
                 let page = CHUNK_PAGES - 40 + random.below(80);
                 match random.below(4) {
                     0 => {

@@ -1,4 +1,4 @@
-//! The pages of one segment that are on this node.
+//! Local storage for the resident pages of one segment.
 
 use std::fmt;
 use std::ops::Range;
@@ -8,40 +8,37 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use super::budget::{Budget, Class, Need, while_full};
+use super::budget::{Budget, Priority, retry_with_eviction};
 use super::file::MemoryFile;
+use super::pool::{FramePool, PooledPages};
 use super::resident::ResidentSet;
-use super::stock::{Stock, Stocked};
 use super::windows::{Clock, Windows};
 use super::{MemoryError, RegionSlice};
 use crate::limits::{PAGE_BYTES, RELEASE_RUN_PAGES_MAX, RESTING_PAGES_MAX, SEGMENT_BYTES_MAX};
 
 const SEGMENT_PAGES: u64 = SEGMENT_BYTES_MAX / PAGE_BYTES as u64;
 
-/// A sparse memory file that is as large from the start as a segment can ever be: page `n` of the segment is page `n` of the
-/// file, wherever it is mapped.
+/// A sparse memfd of the maximum segment size, in which offsets equal segment offsets.
 ///
-/// The file can rest while nobody uses it: then the bytes are elsewhere, and there is no descriptor until the next use.
+/// Until a client maps the memfd, frames come from the frame pool instead. This is transparent to callers,
+/// except that pages must be [exposed](Self::expose) before a client accesses them. An idle segment can also
+/// close its memfd to save a descriptor; the next access recreates it.
 ///
-/// As long as no other process maps the file, pages get their frames elsewhere, in memory that others have left. Whoever reaches them
-/// through this doesn't notice; for those who map the file they are [exposed](Self::expose) first.
-///
-/// Memory is charged by [`populate`](Self::populate), not by touching it: a page is populated before it is written
-/// and not written after its release, which is for the owner of the page's state to keep. Until it is written it may have bytes of
-/// any other. Dropping this gives
-/// everything back, also when other processes have the file mapped: they see zeros then.
+/// Memory is charged by [`populate`](Self::populate), not on first touch. The caller must populate a page
+/// before writing it and must not write it after release. A newly populated page may contain stale data from
+/// any other page. Dropping the segment frees all pages, and clients that still map it then see zeros.
 pub struct SegmentMemory {
     budget: Arc<Budget>,
     clock: Arc<Clock>,
     name: Box<str>,
     window_bytes: u64,
     mapped: OnceLock<Mapped>,
-    /// The resident pages' bytes while there is no file.
-    resting: Mutex<Vec<(u64, Vec<u8>)>>,
+    /// The memfd's pages while it is closed.
+    saved_pages: Mutex<Vec<(u64, Vec<u8>)>>,
     resident: Mutex<ResidentSet>,
-    /// Changed while `resident` is locked, or by who alone touches the page.
-    stocked: Stocked,
-    /// Other processes map the file, so nothing is put elsewhere any more.
+    /// Modified under the `resident` lock, or with exclusive access to the page.
+    pooled: PooledPages,
+    /// Clients map the memfd, so new frames no longer come from the pool.
     exposed: AtomicBool,
 }
 
@@ -53,7 +50,7 @@ struct Mapped {
 impl SegmentMemory {
     pub(super) fn new(
         budget: Arc<Budget>,
-        stock: Option<Arc<Stock>>,
+        pool: Option<Arc<FramePool>>,
         clock: &Arc<Clock>,
         name: &str,
         window_bytes: u64,
@@ -64,9 +61,9 @@ impl SegmentMemory {
             name: name.into(),
             window_bytes,
             mapped: OnceLock::new(),
-            resting: Mutex::default(),
+            saved_pages: Mutex::default(),
             resident: Mutex::default(),
-            stocked: Stocked::new(stock),
+            pooled: PooledPages::new(pool),
             exposed: AtomicBool::new(false),
         };
         segment.mapped()?;
@@ -77,59 +74,61 @@ impl SegmentMemory {
         if let Some(mapped) = self.mapped.get() {
             return Ok(mapped);
         }
-        let mut resting = self.resting.lock();
+        let mut saved_pages = self.saved_pages.lock();
         if let Some(mapped) = self.mapped.get() {
             return Ok(mapped);
         }
         let file = Arc::new(MemoryFile::new(&self.name, SEGMENT_BYTES_MAX)?);
-        for (page, bytes) in &*resting {
+        for (page, bytes) in &*saved_pages {
             file.write(page * PAGE_BYTES as u64, bytes)?;
         }
-        *resting = Vec::new();
+        *saved_pages = Vec::new();
         let windows = Windows::new(Arc::clone(&file), self.window_bytes, &self.clock);
         Ok(self.mapped.get_or_init(|| Mapped { file, windows }))
     }
 
-    /// The memory file, for clients to map. None while it rests.
+    /// Returns the memfd for clients to map, or `None` while it is closed.
     pub fn file(&self) -> Option<BorrowedFd<'_>> {
         Some((*self.mapped.get()?.file).as_fd())
     }
 
-    /// Has the memory file at hand again, which any use does as well.
+    /// Returns the memfd, recreating it if it was closed.
+    // RENAME: open_memfd
     pub fn wake(&self) -> Result<BorrowedFd<'_>, MemoryError> {
         Ok((*self.mapped()?.file).as_fd())
     }
 
-    /// Gives the descriptor back and keeps the bytes elsewhere. False, and nothing done, if the file rests already, if somebody has a slice of
-    /// it, or if there are more than a few pages. No client may have the file mapped.
+    /// Copies the memfd's pages to the heap and closes it. No client may have it mapped. Returns false,
+    /// without changing anything, if it is already closed, a slice of it exists, or it holds too many pages.
+    // RENAME: close_memfd
     pub fn rest(&mut self) -> Result<bool, MemoryError> {
         let Some(Mapped { file, windows }) = self.mapped.get() else { return Ok(false) };
         let resident = self.resident.get_mut();
-        let in_file = resident.count() - self.stocked.count();
-        if in_file > RESTING_PAGES_MAX || windows.are_used() {
+        let in_file = resident.count() - self.pooled.count();
+        if in_file > RESTING_PAGES_MAX || windows.has_slices() {
             return Ok(false);
         }
         let (mut pages, mut at) = (Vec::new(), 0);
         while let Some(run) = resident.next_run(at..SEGMENT_PAGES).filter(|_| in_file > 0) {
             at = run.end;
-            for page in run.filter(|page| self.stocked.page(*page).is_none()) {
+            for page in run.filter(|page| self.pooled.page(*page).is_none()) {
                 let mut bytes = vec![0; PAGE_BYTES];
                 file.read(page * PAGE_BYTES as u64, &mut bytes)?;
                 pages.push((page, bytes));
             }
         }
-        *self.resting.get_mut() = pages;
+        *self.saved_pages.get_mut() = pages;
         self.mapped.take();
         Ok(true)
     }
 
-    /// The bytes of one page, populated or not. Its region is the window that it is in: that is what a fabric registers,
-    /// and it may be another one, with another id, the next time.
+    /// Returns the bytes of a page, whether or not it is populated. The slice's region, which is the unit of
+    /// RDMA registration, may differ between calls.
     pub fn page(&self, page: u64) -> Result<RegionSlice, MemoryError> {
-        self.stocked.page(page).map_or_else(|| self.run_in_file(page, 1), Ok)
+        self.pooled.page(page).map_or_else(|| self.run_in_file(page, 1), Ok)
     }
 
-    /// The bytes of some adjacent pages of one extent, in as few pieces as they lie in.
+    /// Calls `piece` for each contiguous slice of a run of pages within one extent.
     pub fn run(
         &self,
         first: u64,
@@ -137,7 +136,7 @@ impl SegmentMemory {
         mut piece: impl FnMut(RegionSlice),
     ) -> Result<(), MemoryError> {
         let mut last: Option<RegionSlice> = None;
-        for (pages, frame) in self.places(first..first.saturating_add(pages as u64)) {
+        for (pages, frame) in self.locate(first..first.saturating_add(pages as u64)) {
             let next = match frame {
                 Some(frame) => frame,
                 None => self.run_in_file(pages.start, (pages.end - pages.start) as usize)?,
@@ -152,16 +151,16 @@ impl SegmentMemory {
         Ok(())
     }
 
-    /// Adjacent pages by where their frames are: together if that is the file, else one by one.
-    fn places(&self, pages: Range<u64>) -> impl Iterator<Item = (Range<u64>, Option<RegionSlice>)> {
+    /// Splits a range into runs stored in the memfd (`None`) and single pages with their pool frame.
+    fn locate(&self, pages: Range<u64>) -> impl Iterator<Item = (Range<u64>, Option<RegionSlice>)> {
         let mut at = pages.start;
         std::iter::from_fn(move || {
-            let frame = self.stocked.page(at);
+            let frame = self.pooled.page(at);
             let end = match &frame {
                 _ if at >= pages.end => return None,
                 Some(_) => at + 1,
-                None if self.stocked.is_empty() => pages.end,
-                None => (at..pages.end).find(|page| self.stocked.page(*page).is_some()).unwrap_or(pages.end),
+                None if self.pooled.is_empty() => pages.end,
+                None => (at..pages.end).find(|page| self.pooled.page(*page).is_some()).unwrap_or(pages.end),
             };
             Some((std::mem::replace(&mut at, end)..end, frame))
         })
@@ -173,77 +172,80 @@ impl SegmentMemory {
         window.into_slice(offset, pages.saturating_mul(PAGE_BYTES))
     }
 
-    /// Charges one frame for a page, evicting others if need be; `false` when it was charged already.
-    /// The caller holds no lock that the evictor takes.
+    /// Charges a frame for the page, evicting if necessary. Returns false if it was already resident. The
+    /// caller must not hold any lock that the evictor takes.
     pub fn populate(&self, page: u64) -> Result<bool, MemoryError> {
         check(page)?;
         let mut new = false;
-        while_full(&self.budget, 1, || {
-            let charged = self.charge(page, Need::Usual);
+        retry_with_eviction(&self.budget, 1, || {
+            let charged = self.charge(page, Priority::Normal);
             new = charged == Some(true);
             charged.is_some()
         })?;
         Ok(new)
     }
 
-    /// As `populate`, but asks nobody for room, so it may be called while locks are held.
+    /// Populates a page without evicting, so it is safe to call with locks held.
     pub fn try_populate(&self, page: u64) -> Result<bool, MemoryError> {
         check(page)?;
-        self.charge(page, Need::Usual).ok_or_else(|| self.budget.refuse(1))
+        self.charge(page, Priority::Normal).ok_or_else(|| self.budget.refuse(1))
     }
 
-    /// As `try_populate`, for adjacent pages: all of them, or false and none.
+    /// Populates either all of the pages or none, without evicting. Returns whether it succeeded.
     pub fn try_populate_run(&self, pages: Range<u64>) -> bool {
-        pages.end <= SEGMENT_PAGES && self.charge_run(pages, Need::Usual)
+        pages.end <= SEGMENT_PAGES && self.charge_run(pages, Priority::Normal)
     }
 
-    /// Has the frames of pages in the file, for processes that map it. Nobody else touches these pages meanwhile.
+    /// Moves pages from the pool into the memfd so that clients can map them. Requires exclusive access to
+    /// them.
     pub fn expose(&self, pages: Range<u64>) -> Result<(), MemoryError> {
         self.exposed.store(true, Ordering::Release);
-        self.put_into_file(pages)
+        self.move_to_memfd(pages)
     }
 
-    /// As `expose`, for pages without bytes; and of no page at all, for those to come.
+    /// Exposes pages without preserving their contents. An empty range only directs future frames to the
+    /// memfd.
     pub fn expose_empty(&self, pages: Range<u64>) {
         self.exposed.store(true, Ordering::Release);
-        self.stocked.remove(pages);
+        self.pooled.remove(pages);
     }
 
-    fn put_into_file(&self, pages: Range<u64>) -> Result<(), MemoryError> {
-        if self.stocked.is_empty() {
+    fn move_to_memfd(&self, pages: Range<u64>) -> Result<(), MemoryError> {
+        if self.pooled.is_empty() {
             return Ok(());
         }
         let mut bytes = [0; PAGE_BYTES];
         for page in pages {
-            if let Some(frame) = self.stocked.page(page) {
+            if let Some(frame) = self.pooled.page(page) {
                 frame.read_to(&mut bytes)?;
                 self.mapped()?.file.write(page * PAGE_BYTES as u64, &bytes)?;
-                self.stocked.remove(page..page + 1);
+                self.pooled.remove(page..page + 1);
             }
         }
         Ok(())
     }
 
-    /// As `try_populate`, for a page that others rely on this node to take: may use the reserve. The next to populate a page
-    /// in the usual way makes room for both.
+    /// Populates a page that this node must accept, using the emergency reserve instead of evicting. The next
+    /// `populate` refills the reserve.
+    // RENAME: populate_from_reserve
     pub fn populate_obliged(&self, page: u64) -> Result<bool, MemoryError> {
         check(page)?;
-        self.charge(page, Need::Obliged).ok_or_else(|| self.budget.refuse(1))
+        self.charge(page, Priority::Mandatory).ok_or_else(|| self.budget.refuse(1))
     }
 
-    /// Puts the bytes of adjacent pages into their frames, charging those that are not populated as `populate_obliged` does. One
-    /// system call for all: a frame that is new is neither zeroed nor mapped here for it.
+    /// Writes consecutive pages, populating them from the reserve if necessary. Each memfd run takes one
+    /// pwrite, which avoids zeroing and mapping new frames.
     pub fn fill(&self, first: u64, bytes: &[u8]) -> Result<(), MemoryError> {
         let pages = (bytes.len() / PAGE_BYTES) as u64;
         check(first.saturating_add(pages.saturating_sub(1)))?;
-        if !self.charge_run(first..first + pages, Need::Obliged) {
+        if !self.charge_run(first..first + pages, Priority::Mandatory) {
             return Err(self.budget.refuse(pages));
         }
-        if self.stocked.is_empty() {
+        if self.pooled.is_empty() {
             return self.mapped()?.file.write(first * PAGE_BYTES as u64, bytes);
         }
         let mut rest = bytes;
-        for (pages, frame) in self.places(first..first + pages) {
+        for (pages, frame) in self.locate(first..first + pages) {
             let (now, later) = rest.split_at((pages.end - pages.start) as usize * PAGE_BYTES);
             rest = later;
             match frame {
@@ -254,36 +256,35 @@ impl SegmentMemory {
         Ok(())
     }
 
-    /// True: charged now; false: it was before; nothing: there is no frame for it.
-    fn charge(&self, page: u64, need: Need) -> Option<bool> {
-        // Charge and bit change together, so that threads that populate one page charge it once.
+    /// Returns whether the page was newly charged, or `None` if no frame is available.
+    fn charge(&self, page: u64, priority: Priority) -> Option<bool> {
+        // Charge under the lock, so that concurrent callers charge a page only once.
         let mut resident = self.resident.lock();
         if resident.contains(page) {
             return Some(false);
         }
-        let charged = self.budget.try_reserve(Class::Segments, 1, need);
+        let charged = self.budget.try_reserve(1, priority);
         charged.then(|| {
-            self.make_frames(&[page]);
+            self.assign_pool_frames(&[page]);
             resident.insert(page)
         })
     }
 
-    fn charge_run(&self, pages: Range<u64>, need: Need) -> bool {
+    fn charge_run(&self, pages: Range<u64>, priority: Priority) -> bool {
         let mut resident = self.resident.lock();
         let missing: Vec<u64> = pages.filter(|page| !resident.contains(*page)).collect();
-        let charged =
-            missing.is_empty() || self.budget.try_reserve(Class::Segments, missing.len() as u64, need);
+        let charged = missing.is_empty() || self.budget.try_reserve(missing.len() as u64, priority);
         if charged {
-            self.make_frames(&missing);
+            self.assign_pool_frames(&missing);
             missing.into_iter().for_each(|page| _ = resident.insert(page));
         }
         charged
     }
 
-    /// For pages that are resident from now on. Those that get none here have one in the file as soon as they are touched.
-    fn make_frames(&self, pages: &[u64]) {
+    /// Assigns pool frames to newly resident pages. Pages without one get a memfd frame on first touch.
+    fn assign_pool_frames(&self, pages: &[u64]) {
         if !self.exposed.load(Ordering::Acquire) {
-            self.stocked.add(pages);
+            self.pooled.add(pages);
         }
     }
 
@@ -300,76 +301,79 @@ impl SegmentMemory {
         self.resident.lock().count()
     }
 
-    /// Takes the frames of resident pages out of the file, and so from every process that maps them, this one too. They stay charged.
-    /// Processes may go on storing into them until then, if they can't have them made anew by themselves. Gives their bytes, and how many
-    /// pages that was done with: at least one, and as many as `bytes` has room for if the kernel takes so many at once.
+    /// Removes resident pages from the memfd, which unmaps them from every process, and copies their final
+    /// contents into `bytes`. The pages stay charged. Concurrent stores through userfaultfd mappings are not
+    /// lost. Returns the number of pages removed, which is at least one but may not fill `bytes`.
+    // RENAME: extract
     pub fn take_out(&self, first: u64, bytes: &mut [u8]) -> Result<usize, MemoryError> {
         let end = first.saturating_add((bytes.len() / PAGE_BYTES) as u64);
         check(end.saturating_sub(1))?;
-        self.put_into_file(first..end)?;
+        self.move_to_memfd(first..end)?;
         Ok(self.mapped()?.file.take(first * PAGE_BYTES as u64, bytes)? / PAGE_BYTES)
     }
 
-    /// Takes a resident page from every process that maps it, this one too; as `take_out`, but its bytes are there again.
+    /// Unmaps a resident page from every process, including this one, and preserves its contents.
     pub fn unmap(&self, page: u64) -> Result<(), MemoryError> {
         let mut bytes = [0; PAGE_BYTES];
         self.take_out(page, &mut bytes)?;
         self.fill(page, &bytes)
     }
 
-    /// A page whose frame was taken out, and that got no new one, costs nothing any more.
+    /// Releases the charge for a page that was extracted and not refilled.
+    // RENAME: uncharge
     pub fn forget(&self, page: u64) {
         let mut resident = self.resident.lock();
         if resident.contains(page) {
-            self.stocked.remove(page..page + 1);
+            self.pooled.remove(page..page + 1);
             resident.remove(page..page + 1);
-            self.budget.credit(Class::Segments, 1);
+            self.budget.credit(1);
         }
     }
 
-    /// Gives back those of `pages` that are resident: their bytes are gone. Returns how many.
+    /// Discards the resident pages in the range and returns their number.
     pub fn release(&self, pages: Range<u64>) -> Result<u64, MemoryError> {
-        let Some(Mapped { file, .. }) = self.mapped.get() else { return self.release_resting(pages) };
+        let Some(Mapped { file, .. }) = self.mapped.get() else { return self.release_while_closed(pages) };
         let mut released = 0;
         let mut at = pages.start;
         while at < pages.end {
-            // Punched under the lock: a page that is populated again while its old bytes go must not lose new ones. The
-            // kernel lets one punch a file go on at a time anyway.
+            // Punch under the lock, or a concurrently repopulated page could lose its new contents. The
+            // kernel serializes hole punching per file anyway.
             let mut resident = self.resident.lock();
             let Some(run) = resident.next_run(at..pages.end) else { break };
             let run = run.start..run.end.min(run.start + RELEASE_RUN_PAGES_MAX);
             let count = run.end - run.start;
-            if self.stocked.remove(run.clone()) < count {
+            if self.pooled.remove(run.clone()) < count {
                 file.punch(run.start * PAGE_BYTES as u64, count * PAGE_BYTES as u64)?;
             }
             at = run.end;
             resident.remove(run);
-            self.budget.credit(Class::Segments, count);
+            self.budget.credit(count);
             released += count;
         }
         Ok(released)
     }
 
-    fn release_resting(&self, pages: Range<u64>) -> Result<u64, MemoryError> {
-        let mut resting = self.resting.lock();
+    fn release_while_closed(&self, pages: Range<u64>) -> Result<u64, MemoryError> {
+        let mut saved_pages = self.saved_pages.lock();
         if self.mapped.get().is_some() {
-            drop(resting);
+            drop(saved_pages);
             return self.release(pages);
         }
-        resting.retain(|(page, _)| !pages.contains(page));
+        saved_pages.retain(|(page, _)| !pages.contains(page));
         let mut resident = self.resident.lock();
         let before = resident.count();
         while let Some(run) = resident.next_run(pages.clone()) {
             let run = run.start..run.end.min(run.start + RELEASE_RUN_PAGES_MAX);
-            self.stocked.remove(run.clone());
+            self.pooled.remove(run.clone());
             resident.remove(run);
         }
         let released = before - resident.count();
-        self.budget.credit(Class::Segments, released);
+        self.budget.credit(released);
         Ok(released)
     }
 
-    /// Resident pages from `from` on, in runs. Pages that come and go during the walk may be seen or not.
+    /// Iterates over runs of resident pages, starting at `from`. Concurrent changes may or may not be
+    /// observed.
     pub fn resident_runs(&self, from: u64) -> impl Iterator<Item = Range<u64>> {
         let mut at = from;
         std::iter::from_fn(move || {
@@ -389,9 +393,9 @@ fn check(page: u64) -> Result<(), MemoryError> {
 
 impl Drop for SegmentMemory {
     fn drop(&mut self) {
-        // Slices, or clients that have the file mapped, would otherwise keep memory that is credited here.
+        // Otherwise slices and client mappings would keep the memory alive after it is credited.
         if let Err(error) = self.release(0..SEGMENT_PAGES) {
-            tracing::error!(%error, pages = self.resident_pages(), "a segment's pages could not be given back; they stay charged");
+            tracing::error!(%error, pages = self.resident_pages(), "failed to free a segment's pages; they stay charged");
         }
     }
 }
@@ -400,7 +404,7 @@ impl fmt::Debug for SegmentMemory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SegmentMemory")
             .field("name", &self.name)
-            .field("rests", &self.mapped.get().is_none())
+            .field("memfd_closed", &self.mapped.get().is_none())
             .field("resident_pages", &self.resident_pages())
             .finish_non_exhaustive()
     }

@@ -1,6 +1,6 @@
 //! Seeded randomness for model tests.
 
-/// SplitMix64: short, and the same on every machine.
+/// SplitMix64, which yields the same sequence on every platform.
 pub(crate) struct Random(u64);
 
 impl Random {
@@ -16,7 +16,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Below `bound`, which is at least 1.
+    /// Returns a value in `0..bound`. `bound` must not be zero.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }

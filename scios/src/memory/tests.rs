@@ -1,4 +1,4 @@
-//! The parts together: what is charged, what is refused, and what the kernel says.
+//! Tests of segments, the frame pool and the budget together, checked against the kernel's block counts.
 
 use std::ops::Range;
 use std::os::fd::AsFd;
@@ -9,23 +9,31 @@ use parking_lot::Mutex;
 
 use super::testing::Random;
 use super::*;
-use crate::limits::{FRAME_RUN_MAX, RESTING_PAGES_MAX};
+use crate::limits::RESTING_PAGES_MAX;
 use crate::metrics::Value;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
-/// Pages that the kernel holds for a memory file.
+/// Returns the number of pages allocated in a memfd.
 fn kernel_pages(file: impl AsFd) -> u64 {
     rustix::fs::fstat(file).unwrap().st_blocks as u64 * 512 / PAGE
 }
 
-/// A segment whose file other processes map.
+/// Creates a segment that stores all frames in its memfd.
 fn exposed(memory: &Arc<Memory>) -> SegmentMemory {
     let segment = memory.segment("test").unwrap();
     segment.expose_empty(0..0);
     segment
 }
 
+/// Creates a segment that occupies `pages` frames of the budget.
+fn occupy(memory: &Memory, pages: u64) -> SegmentMemory {
+    let segment = memory.segment("filler").unwrap();
+    (0..pages).for_each(|page| assert!(segment.populate(page).unwrap()));
+    segment
+}
+
+/// Collects the contiguous slices of a run of pages.
 fn run_of(segment: &SegmentMemory, first: u64, pages: usize) -> Result<Vec<RegionSlice>, MemoryError> {
     let mut pieces = Vec::new();
     segment.run(first, pages, |piece| pieces.push(piece)).map(|()| pieces)
@@ -57,7 +65,7 @@ fn a_segment_of_sixteen_tebibytes_costs_nothing_until_pages_are_populated() {
 }
 
 #[test]
-fn a_segment_that_is_in_use_or_large_does_not_rest() {
+fn a_busy_or_large_segment_keeps_its_memfd_open() {
     let memory = Memory::new(16 << 20).unwrap();
     let mut segment = exposed(&memory);
     segment.fill(7, &[7; PAGE_BYTES]).unwrap();
@@ -70,14 +78,14 @@ fn a_segment_that_is_in_use_or_large_does_not_rest() {
     (0..RESTING_PAGES_MAX).for_each(|page| assert!(segment.populate(page).is_ok()));
     assert!(segment.rest().unwrap());
     assert_eq!(segment.release(7..9).unwrap(), 2);
-    assert!(segment.file().is_none(), "it takes a descriptor to give memory back");
+    assert!(segment.file().is_none(), "releasing pages must not reopen the memfd");
     assert_eq!(segment.page(7).unwrap().to_vec(), [0; PAGE_BYTES]);
     (7..=RESTING_PAGES_MAX).for_each(|page| assert!(segment.populate(page).is_ok()));
     assert!(!segment.rest().unwrap());
 }
 
 #[test]
-fn adjacent_pages_are_one_slice_and_a_page_has_its_bytes_in_whichever_window_it_is_mapped() {
+fn runs_are_contiguous_and_offsets_match_in_every_window() {
     let memory = Memory::new(16 << 20).unwrap();
     let segment = exposed(&memory);
     let window_pages = WINDOW_BYTES / PAGE;
@@ -97,7 +105,7 @@ fn adjacent_pages_are_one_slice_and_a_page_has_its_bytes_in_whichever_window_it_
 }
 
 #[test]
-fn more_segments_than_may_be_mapped_at_once_keep_their_bytes_and_those_in_use_stay_mapped() {
+fn window_eviction_preserves_data_and_spares_hot_windows() {
     const MAX: usize = 4;
     let budget = Arc::new(Budget::new(1 << 12));
     let clock = Clock::new(MAX);
@@ -110,7 +118,7 @@ fn more_segments_than_may_be_mapped_at_once_keep_their_bytes_and_those_in_use_st
             let slice = segments[n as usize % 10].page(n / 10).unwrap();
             slice.write_from(&n.to_le_bytes()).unwrap();
             assert!(segments.iter().map(SegmentMemory::windows_mapped).sum::<usize>() <= MAX);
-            assert_eq!(segments[0].page(0).unwrap().region().id(), busy.region().id(), "in use all the time");
+            assert_eq!(segments[0].page(0).unwrap().region().id(), busy.region().id(), "hot window evicted");
             slice
         })
         .collect();
@@ -126,7 +134,7 @@ fn more_segments_than_may_be_mapped_at_once_keep_their_bytes_and_those_in_use_st
 }
 
 #[test]
-fn what_others_rely_on_this_node_to_take_finds_room_when_nothing_else_does_and_the_next_makes_it_again() {
+fn the_reserve_serves_mandatory_pages_and_is_refilled_by_eviction() {
     let memory = Memory::new(128 * PAGE).unwrap();
     let segment = Arc::new(memory.segment("test").unwrap());
     assert_eq!(memory.status().reserve_bytes, 2 * PAGE);
@@ -140,12 +148,12 @@ fn what_others_rely_on_this_node_to_take_finds_room_when_nothing_else_does_and_t
     let evictor = Arc::new(ReleaseOne::of(&memory, &segment));
     memory.set_evictor(evictor.clone());
     assert!(segment.populate(300).unwrap());
-    assert_eq!(evictor.asked_for.load(Ordering::SeqCst), 3, "the reserve too");
+    assert_eq!(evictor.requested.load(Ordering::SeqCst), 3, "eviction must also refill the reserve");
     assert_eq!(memory.status().free_bytes, 2 * PAGE);
 }
 
 #[test]
-fn dropping_a_segment_gives_its_pages_back_even_while_somebody_has_it_mapped() {
+fn dropping_a_segment_frees_its_pages_while_a_client_holds_the_memfd() {
     let memory = Memory::new(16 << 20).unwrap();
     let segment = exposed(&memory);
     for page in 5..5 + 3 * crate::limits::RELEASE_RUN_PAGES_MAX {
@@ -158,54 +166,33 @@ fn dropping_a_segment_gives_its_pages_back_even_while_somebody_has_it_mapped() {
 }
 
 #[test]
-fn frames_read_as_zero_also_when_they_were_used_before() {
-    let memory = Memory::new(4 * PAGE).unwrap();
-    let used = memory.frames(4).unwrap();
-    used.slice().unwrap().write_from(&[9; 4 * PAGE_BYTES]).unwrap();
-    assert_eq!((used.frames(), memory.status().pool_bytes), (4, 4 * PAGE));
-    drop(used);
-    assert_eq!(memory.frames(4).unwrap().slice().unwrap().to_vec(), [0; 4 * PAGE_BYTES]);
-    assert!(matches!(memory.frames(0), Err(MemoryError::Run { .. })));
-    assert!(matches!(memory.frames(FRAME_RUN_MAX + 1), Err(MemoryError::Run { .. })));
-}
-
-#[test]
-fn a_full_budget_is_refused_with_the_figures_and_nothing_is_lost() {
+fn an_exhausted_budget_reports_its_size_and_keeps_resident_data() {
     let memory = Memory::new(4 * PAGE).unwrap();
     let segment = memory.segment("test").unwrap();
-    let run = memory.frames(3).unwrap();
+    let filler = occupy(&memory, 3);
     segment.populate(0).unwrap();
     segment.page(0).unwrap().write_from(b"kept").unwrap();
-    for refused in
-        [segment.populate(1).map(|_| ()), memory.frames(1).map(|_| ()), memory.frames(5).map(|_| ())]
-    {
-        let sentence = refused.unwrap_err().to_string();
-        assert!(sentence.contains("memory=16384") && sentence.contains("larger memory=SIZE"), "{sentence}");
+    for refused in [
+        segment.populate(1).map(drop),
+        segment.try_populate(1).map(drop),
+        segment.fill(1, &[0; 5 * PAGE_BYTES]),
+    ] {
+        let message = refused.unwrap_err().to_string();
+        assert!(message.contains("memory=16384") && message.contains("larger memory=SIZE"), "{message}");
     }
-    assert!(!segment.populate(0).unwrap(), "what is resident needs no frame");
+    assert!(!segment.populate(0).unwrap(), "a resident page needs no new frame");
     assert_eq!(&segment.page(0).unwrap().to_vec()[..4], b"kept");
     assert_eq!((memory.status().refusals_total, memory.status().free_bytes), (3, 0));
-    drop(run);
+    drop(filler);
     assert!(segment.populate(1).unwrap());
 }
 
-#[test]
-fn adjacent_frames_that_are_not_there_are_refused_and_not_charged() {
-    let memory = Memory::new(4 * PAGE).unwrap();
-    let mut frames: Vec<_> = (0..4).map(|_| memory.frames(1).unwrap()).collect();
-    frames.remove(2);
-    frames.remove(0);
-    assert!(matches!(memory.frames(2), Err(MemoryError::Fragmented { frames: 2 })));
-    assert_eq!(memory.status().pool_bytes, 2 * PAGE);
-    assert!(memory.frames(1).is_ok());
-}
-
-/// Releases the first resident page of a segment, and tries things that an evictor shouldn't.
+/// An evictor that releases a segment's first resident pages, and also attempts a nested reservation.
 struct ReleaseOne {
     segment: Weak<SegmentMemory>,
     memory: Weak<Memory>,
     nested_refused: AtomicBool,
-    asked_for: AtomicU64,
+    requested: AtomicU64,
 }
 
 impl ReleaseOne {
@@ -214,18 +201,18 @@ impl ReleaseOne {
             segment: Arc::downgrade(segment),
             memory: Arc::downgrade(memory),
             nested_refused: AtomicBool::new(false),
-            asked_for: AtomicU64::new(0),
+            requested: AtomicU64::new(0),
         }
     }
 }
 
 impl Evictor for ReleaseOne {
     fn evict(&self, frames: u64) -> bool {
-        self.asked_for.store(frames, Ordering::SeqCst);
+        self.requested.store(frames, Ordering::SeqCst);
         let (Some(segment), Some(memory)) = (self.segment.upgrade(), self.memory.upgrade()) else {
             return false;
         };
-        let nested = memory.frames(1);
+        let nested = memory.segment("nested").unwrap().populate(0);
         self.nested_refused.store(matches!(nested, Err(MemoryError::Full { .. })), Ordering::SeqCst);
         let Some(run) = segment.resident_runs(0).next() else { return false };
         segment.release(run.start..run.start + frames).is_ok()
@@ -233,85 +220,47 @@ impl Evictor for ReleaseOne {
 }
 
 #[test]
-fn the_evictor_makes_room_and_is_not_asked_again_from_inside() {
+fn the_evictor_frees_frames_and_is_not_called_recursively() {
     let memory = Memory::new(4 * PAGE).unwrap();
     let segment = Arc::new(memory.segment("test").unwrap());
     let evictor = Arc::new(ReleaseOne::of(&memory, &segment));
     memory.set_evictor(evictor.clone());
     (0..4).for_each(|page| assert!(segment.populate(page).unwrap()));
-    assert!(segment.populate(9).unwrap(), "the same segment is evicted from while it is populated");
+    assert!(segment.populate(9).unwrap(), "a segment can evict its own pages");
     assert!(!segment.is_resident(0) && segment.is_resident(9));
     assert!(
         evictor.nested_refused.load(Ordering::SeqCst),
-        "a reservation inside of the evictor waits for itself"
+        "a nested reservation must fail instead of recursing"
     );
-    let run = memory.frames(2).unwrap();
-    assert_eq!(evictor.asked_for.load(Ordering::SeqCst), 2);
-    assert_eq!((memory.status().evictions_total, segment.resident_pages()), (2, 2));
+    let filler = occupy(&memory, 2);
+    assert_eq!(evictor.requested.load(Ordering::SeqCst), 1);
+    assert_eq!((memory.status().evictions_total, segment.resident_pages()), (3, 2));
     segment.release(0..10).unwrap();
-    drop(run);
+    drop(filler);
     let refused_before = memory.status().refusals_total;
-    let all = memory.frames(4).unwrap();
+    let all = occupy(&memory, 4);
     assert!(segment.populate(0).is_err(), "nothing is left to evict");
-    assert_eq!(memory.status().refusals_total, refused_before + 2, "the evictor's own and this one");
+    assert_eq!(memory.status().refusals_total, refused_before + 2, "the nested and the outer reservation");
     drop(all);
 }
 
 #[test]
-fn staging_buffers_are_charged_once_bounded_and_come_back() {
-    let memory = Memory::new(64 * PAGE).unwrap();
-    let staging = memory.staging(&[(4 * PAGE_BYTES, 1), (100, 2), (0, 9)]).unwrap();
-    assert_eq!(memory.status().staging_bytes, 6 * PAGE);
-    assert_eq!(staging.free(), [(PAGE_BYTES, 2), (4 * PAGE_BYTES, 1)]);
-    let buffers: Vec<_> = (0..3).map(|_| staging.take(64).unwrap()).collect();
-    let lengths: Vec<_> = buffers.iter().map(StagingBuffer::bytes).collect();
-    assert_eq!(
-        lengths,
-        [PAGE_BYTES, PAGE_BYTES, 4 * PAGE_BYTES],
-        "a longer one when the short ones are in use"
-    );
-    for (n, buffer) in buffers.iter().enumerate() {
-        buffer.slice(PAGE_BYTES).unwrap().write_from(&[n as u8 + 1; PAGE_BYTES]).unwrap();
-        assert!(buffer.slice(4 * PAGE_BYTES + 1).is_err());
-    }
-    for (n, buffer) in buffers.iter().enumerate() {
-        assert_eq!(buffer.slice(1).unwrap().to_vec(), [n as u8 + 1], "buffers don't overlap");
-    }
-    assert!(matches!(staging.take(1), Err(MemoryError::StagingBusy { .. })));
-    assert!(matches!(staging.take(4 * PAGE_BYTES + 1), Err(MemoryError::StagingLength { .. })));
-    drop(staging);
-    assert_eq!(memory.status().staging_bytes, 6 * PAGE, "buffers that are in use keep the charge");
-    drop(buffers);
-    assert_eq!(memory.status().used_bytes(), 0);
-    assert!(matches!(memory.staging(&[(PAGE_BYTES, 65)]), Err(MemoryError::Full { .. })));
-}
-
-#[test]
-fn the_default_staging_buffers_fit_into_the_smallest_budget_and_into_what_users_may_lock() {
-    let memory = Memory::new(crate::limits::BUDGET_BYTES_MIN).unwrap();
-    let _staging = memory.staging(&crate::limits::STAGING_CLASSES).unwrap();
-    let status = memory.status();
-    assert!(status.staging_bytes < 6 << 20 && status.free_bytes > 8 << 20, "{status:?}");
-}
-
-#[test]
-fn the_accounting_is_shown_among_the_metrics() {
+fn the_budget_is_exported_as_metrics() {
     let registry = Registry::new();
     let memory = Memory::new(8 * PAGE).unwrap();
     memory.show(&registry);
-    let _run = memory.frames(3).unwrap();
-    assert!(memory.frames(6).is_err());
+    let segment = occupy(&memory, 3);
+    assert!(segment.fill(3, &[0; 6 * PAGE_BYTES]).is_err());
     let snapshot = registry.snapshot();
     let free = snapshot.value("scifs_memory_free_bytes", &[]);
-    let pool = snapshot.value("scifs_memory_used_bytes", &[("class", "pool")]);
+    let used = snapshot.value("scifs_memory_used_bytes", &[("class", "segments")]);
     let refusals = snapshot.value("scifs_memory_refusals_total", &[]);
     assert_eq!(free, Some(&Value::Gauge(5 * PAGE as i64)));
-    assert_eq!(pool, Some(&Value::Gauge(3 * PAGE as i64)));
+    assert_eq!(used, Some(&Value::Gauge(3 * PAGE as i64)));
     assert_eq!(refusals, Some(&Value::Counter(1)));
 }
 
-/// Seeded operations on everything at once, compared after each step with plain sets and counts, and at the end of a
-/// seed with what the kernel holds.
+/// Compares random operations with a model after each step, and with the kernel's page count after each seed.
 #[test]
 fn the_accounting_agrees_with_a_naive_model_after_each_step() {
     use std::collections::BTreeMap;
@@ -321,17 +270,12 @@ fn the_accounting_agrees_with_a_naive_model_after_each_step() {
         let mut random = Random::new(seed);
         let memory = Memory::new(BUDGET * PAGE).unwrap();
         let mut segments: Vec<(SegmentMemory, BTreeMap<u64, u8>)> = Vec::new();
-        let mut runs = Vec::new();
-        let mut stagings = Vec::new();
         for step in 0..200 {
             let at = format!("seed {seed}, step {step}");
-            let used =
-                |segments: &[(SegmentMemory, BTreeMap<u64, u8>)], runs: &[FrameRun], stagings: &[Staging]| {
-                    let pages: usize = segments.iter().map(|(_, pages)| pages.len()).sum();
-                    let frames: usize = runs.iter().map(FrameRun::frames).sum();
-                    [pages as u64, frames as u64, 2 * stagings.len() as u64]
-                };
-            let free = BUDGET - used(&segments, &runs, &stagings).iter().sum::<u64>();
+            let used = |segments: &[(SegmentMemory, BTreeMap<u64, u8>)]| {
+                segments.iter().map(|(_, pages)| pages.len() as u64).sum::<u64>()
+            };
+            let free = BUDGET - used(&segments);
             let page = random.below(PAGES);
             let end = (page + 1 + random.below(8)).min(PAGES);
             let choice = random.below(100);
@@ -339,7 +283,7 @@ fn the_accounting_agrees_with_a_naive_model_after_each_step() {
             match (choice, segments.get_mut(number)) {
                 (0..5, _) => segments.push((memory.segment("model").unwrap(), BTreeMap::new())),
                 (5..7, Some(_)) => drop(segments.swap_remove(number)),
-                (7..50, Some((segment, pages))) => match segment.populate(page) {
+                (7..78, Some((segment, pages))) => match segment.populate(page) {
                     Ok(new) => {
                         let before = pages.insert(page, step as u8);
                         assert_eq!(new, before.is_none(), "{at}");
@@ -350,27 +294,11 @@ fn the_accounting_agrees_with_a_naive_model_after_each_step() {
                     }
                     Err(_) => assert!(free == 0 && !pages.contains_key(&page), "{at}"),
                 },
-                (50..70, Some((segment, pages))) => {
+                (78..98, Some((segment, pages))) => {
                     let expected = pages.range(page..end).count() as u64;
                     assert_eq!(segment.release(page..end).unwrap(), expected, "{at}");
                     pages.retain(|p, _| !(page..end).contains(p));
                 }
-                (70..82, _) => {
-                    let count = end - page;
-                    match memory.frames(count as usize) {
-                        Ok(run) => runs.push(run),
-                        Err(MemoryError::Full { .. }) => assert!(free < count, "{at}"),
-                        Err(error) => assert!(count > 1, "{at}: {error}"),
-                    }
-                }
-                (82..92, _) if !runs.is_empty() => {
-                    drop(runs.swap_remove(random.below(runs.len() as u64) as usize));
-                }
-                (92..96, _) => match memory.staging(&[(PAGE_BYTES, 2)]) {
-                    Ok(staging) => stagings.push(staging),
-                    Err(_) => assert!(free < 2, "{at}"),
-                },
-                (96..98, _) => drop(stagings.pop()),
                 (98, Some((segment, _))) => segment.expose(page..end).unwrap(),
                 (99.., Some((segment, _))) => {
                     let has_file = segment.file().is_some();
@@ -380,24 +308,21 @@ fn the_accounting_agrees_with_a_naive_model_after_each_step() {
                 _ => {}
             }
             let status = memory.status();
-            let [pages, frames, staged] = used(&segments, &runs, &stagings);
             assert_adds_up(&status);
-            let got =
-                [status.segments_bytes, status.pool_bytes, status.staging_bytes].map(|bytes| bytes / PAGE);
-            assert_eq!(got, [pages, frames, staged], "{at}");
+            assert_eq!(status.segments_bytes, used(&segments) * PAGE, "{at}");
         }
         for (segment, pages) in &segments {
             assert!(segment.resident_runs(0).flatten().eq(pages.keys().copied()), "seed {seed}");
             segment.expose(0..PAGES).unwrap();
             assert_eq!(kernel_pages(segment.wake().unwrap()), pages.len() as u64, "seed {seed}");
         }
-        drop((segments, runs, stagings));
+        drop(segments);
         assert_eq!(memory.status().used_bytes(), 0, "seed {seed}");
     }
 }
 
 #[test]
-fn a_page_whose_frame_was_taken_out_costs_something_until_it_is_forgotten() {
+fn an_extracted_page_stays_charged_until_it_is_uncharged() {
     let memory = Memory::new(4 * PAGE).unwrap();
     let segment = exposed(&memory);
     segment.fill(7, &[9; PAGE_BYTES]).unwrap();
@@ -411,7 +336,7 @@ fn a_page_whose_frame_was_taken_out_costs_something_until_it_is_forgotten() {
 }
 
 #[test]
-fn a_page_gets_the_memory_of_one_that_has_left_until_other_processes_map_the_file() {
+fn pool_frames_are_reused_until_the_segment_is_exposed() {
     let memory = Memory::new(64 * PAGE).unwrap();
     let (first, second) = (memory.segment("first").unwrap(), memory.segment("second").unwrap());
     first.fill(0, &[1; 4 * PAGE_BYTES]).unwrap();
@@ -425,7 +350,7 @@ fn a_page_gets_the_memory_of_one_that_has_left_until_other_processes_map_the_fil
     assert_eq!(kernel_pages(second.wake().unwrap()), 2);
     assert_eq!(run_of(&second, 7, 4).unwrap().len(), 3);
     second.fill(20, &[3; PAGE_BYTES]).unwrap();
-    assert_eq!(kernel_pages(second.wake().unwrap()), 3, "what comes from now on is in the file");
+    assert_eq!(kernel_pages(second.wake().unwrap()), 3, "new frames must be in the memfd");
     let bytes: Vec<_> = run_of(&second, 7, 4).unwrap().iter().flat_map(RegionSlice::to_vec).collect();
     assert_eq!(bytes, [2; 4 * PAGE_BYTES]);
     second.fill(7, &[4; 4 * PAGE_BYTES]).unwrap();
@@ -433,7 +358,7 @@ fn a_page_gets_the_memory_of_one_that_has_left_until_other_processes_map_the_fil
 }
 
 #[test]
-fn whoever_looks_at_the_frames_of_pages_that_leave_sees_no_others() {
+fn a_guard_defers_frame_reuse() {
     let memory = Memory::new(64 * PAGE).unwrap();
     let segment = memory.segment("test").unwrap();
     segment.fill(0, &[1; PAGE_BYTES]).unwrap();
@@ -448,7 +373,7 @@ fn whoever_looks_at_the_frames_of_pages_that_leave_sees_no_others() {
 }
 
 #[test]
-fn memory_of_free_frames_goes_back_where_the_budget_is_used_otherwise() {
+fn the_pool_is_trimmed_when_memfds_use_the_budget() {
     let memory = Memory::new(64 * PAGE).unwrap();
     let (segment, others) = (memory.segment("test").unwrap(), exposed(&memory));
     segment.fill(0, &[1; 40 * PAGE_BYTES]).unwrap();
@@ -463,7 +388,7 @@ fn memory_of_free_frames_goes_back_where_the_budget_is_used_otherwise() {
     assert_eq!(bytes.iter().filter(|byte| **byte == 1).count(), 30 * PAGE_BYTES);
 }
 
-/// Releases pages of the shared segments of the test below, in turn.
+/// An evictor that releases pages from several segments in order.
 struct ReleaseInTurn {
     segments: Mutex<Vec<Arc<SegmentMemory>>>,
 }
@@ -482,9 +407,9 @@ impl Evictor for ReleaseInTurn {
     }
 }
 
-/// Threads populate and release the same pages, take and drop frames, while one looks at the accounting all the time.
+/// Four threads populate and release the same pages while another checks the accounting.
 #[test]
-fn the_accounting_adds_up_at_every_moment_while_threads_work_on_the_same_pages() {
+fn accounting_stays_consistent_under_contention() {
     const BUDGET: u64 = 48;
     const STEPS: usize = 4_000;
     let memory = Memory::new(BUDGET * PAGE).unwrap();
@@ -494,35 +419,15 @@ fn the_accounting_adds_up_at_every_moment_while_threads_work_on_the_same_pages()
     let working = AtomicBool::new(true);
     let work = |seed: u64| {
         let mut random = Random::new(seed);
-        let mut runs: Vec<FrameRun> = Vec::new();
         for _ in 0..STEPS {
             let segment = &segments[random.below(2) as usize];
-            // Few pages, so that threads meet on them.
+            // A small range forces contention.
             let page = random.below(40);
-            match random.below(8) {
+            match random.below(5) {
                 0..4 => {
                     populated.fetch_add(u64::from(segment.populate(page).unwrap_or(false)), Ordering::Relaxed)
                 }
-                4 => segment.release(page..page + 4).unwrap(),
-                5 if runs.len() < 3 => match memory.frames(1) {
-                    Ok(run) => {
-                        // Nobody else has this frame: it is zero, and stays what is written.
-                        let word = run.slice().unwrap().part(0, 8).unwrap();
-                        let before = word.atomic().unwrap().swap(seed, Ordering::SeqCst);
-                        assert_eq!(before, 0, "somebody else's frame");
-                        runs.push(run);
-                        0
-                    }
-                    Err(MemoryError::Full { .. }) => 0,
-                    Err(error) => panic!("one frame was charged but not found: {error}"),
-                },
-                _ => {
-                    if let Some(run) = runs.pop() {
-                        let word = run.slice().unwrap().part(0, 8).unwrap();
-                        assert_eq!(word.atomic().unwrap().load(Ordering::SeqCst), seed, "taken twice");
-                    }
-                    0
-                }
+                _ => segment.release(page..page + 4).unwrap(),
             };
         }
     };
@@ -541,6 +446,6 @@ fn the_accounting_adds_up_at_every_moment_while_threads_work_on_the_same_pages()
     });
     let resident: u64 = segments.iter().map(|segment| segment.resident_pages()).sum();
     let status = memory.status();
-    assert_eq!((status.segments_bytes, status.pool_bytes), (resident * PAGE, 0));
+    assert_eq!(status.segments_bytes, resident * PAGE);
     assert!(populated.load(Ordering::Relaxed) > 1_000 && status.evictions_total > 10, "{status:?}");
 }

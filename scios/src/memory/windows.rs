@@ -1,8 +1,7 @@
-//! The parts of a large memory file that are mapped here.
+//! Maps large memfds on demand, in fixed-size windows.
 //!
-//! A segment is larger than what could be mapped of a few of them, and a node may have a hundred thousand: so a window
-//! of the file is mapped when a page of it is used for the first time, and the windows of all segments together are
-//! bounded. Those that were not used lately are unmapped for new ones, by going round as a clock does.
+//! A few fully mapped segments would exhaust the address space, and a node may have 100,000. A window is
+//! therefore mapped on first access, and CLOCK replacement bounds the total across all segments.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +18,7 @@ pub(super) struct Windows {
     file: Arc<MemoryFile>,
     window_bytes: u64,
     clock: Arc<Clock>,
-    /// Ascending by number. Most files have one.
+    /// Sorted by window number. Most files have a single window.
     mapped: RwLock<Vec<Window>>,
 }
 
@@ -27,11 +26,11 @@ pub(super) struct Windows {
 struct Window {
     number: u64,
     region: Arc<Region>,
-    /// Again since it was mapped or since the clock came by.
-    used: AtomicBool,
+    /// The CLOCK reference bit.
+    referenced: AtomicBool,
 }
 
-/// All windows of one memory, in the order in which they are looked at for one to unmap.
+/// The replacement queue for the windows of all segments.
 #[derive(Debug)]
 pub(super) struct Clock {
     max: usize,
@@ -43,7 +42,7 @@ impl Windows {
         Arc::new(Self { file, window_bytes, clock: Arc::clone(clock), mapped: RwLock::default() })
     }
 
-    /// The window that has the file's byte at `offset`, and where in it that is.
+    /// Returns the window containing `offset`, mapping it if necessary, and the offset within it.
     pub(super) fn at(self: &Arc<Self>, offset: u64) -> Result<(Arc<Region>, u64), MemoryError> {
         let (number, within) = (offset / self.window_bytes, offset % self.window_bytes);
         if let Some(region) = self.find(number) {
@@ -52,12 +51,15 @@ impl Windows {
         let region = {
             let mut mapped = self.mapped.write();
             let at = match mapped.binary_search_by_key(&number, |w| w.number) {
-                // Another thread was first.
+                // Another thread mapped it first.
                 Ok(at) => return Ok((Arc::clone(&mapped[at].region), within)),
                 Err(at) => at,
             };
             let region = Region::window(&self.file, number * self.window_bytes, self.window_bytes)?;
-            mapped.insert(at, Window { number, region: Arc::clone(&region), used: AtomicBool::new(false) });
+            mapped.insert(
+                at,
+                Window { number, region: Arc::clone(&region), referenced: AtomicBool::new(false) },
+            );
             region
         };
         self.clock.opened(self, number);
@@ -68,23 +70,24 @@ impl Windows {
         let mapped = self.mapped.read();
         let at = mapped.binary_search_by_key(&number, |w| w.number).ok()?;
         let window = mapped.get(at)?;
-        // A store only when it changes something: the line stays with all readers.
-        if !window.used.load(Ordering::Relaxed) {
-            window.used.store(true, Ordering::Relaxed);
+        // Skip redundant stores so that the cache line stays shared.
+        if !window.referenced.load(Ordering::Relaxed) {
+            window.referenced.store(true, Ordering::Relaxed);
         }
         Some(Arc::clone(&window.region))
     }
 
-    /// Takes a window out unless it was used since the last time. Slices of it keep it mapped as long as they live.
+    /// Removes the window if its reference bit is clear, and otherwise clears the bit. Existing slices keep a
+    /// removed window mapped.
     fn close_if_idle(&self, number: u64) -> Option<Arc<Region>> {
         let mut mapped = self.mapped.write();
         let at = mapped.binary_search_by_key(&number, |w| w.number).ok()?;
-        let idle = mapped.get(at).is_some_and(|window| !window.used.swap(false, Ordering::Relaxed));
+        let idle = mapped.get(at).is_some_and(|window| !window.referenced.swap(false, Ordering::Relaxed));
         idle.then(|| mapped.remove(at).region)
     }
 
-    /// Whether somebody has a slice of the file.
-    pub(super) fn are_used(&self) -> bool {
+    /// Returns whether any window is referenced by a slice.
+    pub(super) fn has_slices(&self) -> bool {
         self.mapped.read().iter().any(|window| Arc::strong_count(&window.region) > 1)
     }
 
@@ -99,24 +102,24 @@ impl Clock {
         Arc::new(Self { max, hand: Mutex::default() })
     }
 
-    /// Counts a window that was mapped, and unmaps others if there are too many. Nothing of `windows` is locked.
+    /// Adds a new window and evicts others if over the limit. The caller must not hold the lock of `windows`.
     fn opened(&self, windows: &Arc<Windows>, number: u64) {
         let mut closed = Vec::new();
         let mut hand = self.hand.lock();
         hand.push_back((Arc::downgrade(windows), number));
-        // Twice round ends it: the first time takes the marks away.
-        let mut looks = 2 * hand.len();
-        while hand.len() > self.max && looks > 0 {
-            looks -= 1;
+        // Two passes suffice, because the first clears all reference bits.
+        let mut steps_left = 2 * hand.len();
+        while hand.len() > self.max && steps_left > 0 {
+            steps_left -= 1;
             let Some((windows, number)) = hand.pop_front() else { break };
-            // Those of segments that are gone are forgotten on the way.
+            // Discard entries of dropped segments.
             let Some(owner) = windows.upgrade() else { continue };
             match owner.close_if_idle(number) {
                 Some(region) => closed.push((region, owner)),
                 None => hand.push_back((windows, number)),
             }
         }
-        // Unmapping takes a while, and so may the end of a segment.
+        // Unmapping is slow, as is closing a memfd, so do both outside the lock.
         drop(hand);
         drop(closed);
     }

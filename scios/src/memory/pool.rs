@@ -1,0 +1,241 @@
+//! The frame pool, which reuses freed frames without returning their memory to the kernel.
+//!
+//! Filling newly allocated memory costs three times as much as the copy alone, and twenty times as much in a
+//! virtual machine whose host allocates memory on first touch.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+
+use super::{Region, RegionSlice};
+use crate::limits::{PAGE_BYTES, STOCK_KEPT_FOR};
+
+/// A sparse private region as large as the whole budget. Callers charge the budget before taking a frame.
+pub(super) struct FramePool {
+    region: Arc<Region>,
+    frames: Mutex<FreeList>,
+}
+
+struct FreeList {
+    /// Free frames that are backed by memory. LIFO, since the last one freed may still be in the CPU cache.
+    warm: Vec<u32>,
+    /// Free frames whose memory was returned to the kernel.
+    unbacked: Vec<u32>,
+    /// Frames from this index on have never been used.
+    untouched: u32,
+    count: u32,
+    /// Frames freed while a guard was active, each with the newest guard ID at that time. Oldest first.
+    deferred: VecDeque<(u64, u32)>,
+    /// IDs of the active guards, in ascending order.
+    guards: Vec<u64>,
+    last_guard: u64,
+    /// The minimum length of `warm` in the current period, which is how many frames went unused.
+    low_watermark: usize,
+    period_start: Instant,
+}
+
+impl FreeList {
+    fn new(count: u32, period_start: Instant) -> Self {
+        Self {
+            warm: Vec::new(),
+            unbacked: Vec::new(),
+            untouched: 0,
+            count,
+            deferred: VecDeque::new(),
+            guards: Vec::new(),
+            last_guard: 0,
+            low_watermark: 0,
+            period_start,
+        }
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        now.duration_since(self.period_start) >= STOCK_KEPT_FOR
+    }
+
+    /// Removes the warm frames that exceed the `free` budget or went unused for a whole period.
+    fn trim(&mut self, free: u64, now: Instant) -> Vec<u32> {
+        let surplus = self.warm.len().saturating_sub(usize::try_from(free).unwrap_or(usize::MAX));
+        let is_due = self.is_due(now);
+        let low_watermark = if is_due { self.low_watermark } else { 0 };
+        let trimmed: Vec<u32> = self.warm.drain(..surplus.max(low_watermark)).collect();
+        self.low_watermark = self.low_watermark.saturating_sub(trimmed.len());
+        if is_due {
+            (self.low_watermark, self.period_start) = (self.warm.len(), now);
+        }
+        trimmed
+    }
+
+    /// Assigns frames to pages in order until none are left. The frames contain stale data.
+    fn allocate(&mut self, pages: &[u64], mut assign: impl FnMut(u64, u32)) {
+        let warm = self.warm.len().saturating_sub(pages.len());
+        self.low_watermark = self.low_watermark.min(warm);
+        let (first, rest) = pages.split_at(self.warm.len() - warm);
+        first.iter().zip(self.warm.drain(warm..)).for_each(|(page, frame)| assign(*page, frame));
+        for page in rest {
+            let frame = self.unbacked.pop().unwrap_or(self.untouched);
+            if frame >= self.count {
+                break;
+            }
+            self.untouched = self.untouched.max(frame + 1);
+            assign(*page, frame);
+        }
+    }
+
+    fn free(&mut self, frame: u32) {
+        if self.guards.is_empty() {
+            self.warm.push(frame);
+        } else {
+            self.deferred.push_back((self.last_guard, frame));
+        }
+    }
+
+    fn guard(&mut self) -> u64 {
+        self.last_guard += 1;
+        self.guards.push(self.last_guard);
+        self.last_guard
+    }
+
+    fn drop_guard(&mut self, id: u64) {
+        self.guards.retain(|guard| *guard != id);
+        let oldest = self.guards.first().copied().unwrap_or(u64::MAX);
+        let free = self.deferred.iter().take_while(|(guard, _)| *guard < oldest).count();
+        self.warm.extend(self.deferred.drain(..free).map(|(_, frame)| frame));
+    }
+}
+
+impl FramePool {
+    /// Returns `None` if the address space cannot be reserved. All frames then live in memfds.
+    pub(super) fn new(frames: u64) -> Option<Arc<Self>> {
+        let count = u32::try_from(frames).unwrap_or(u32::MAX);
+        let region = Region::private(u64::from(count) * PAGE_BYTES as u64);
+        let region = region.inspect_err(|error| tracing::info!(%error, "frame pool disabled")).ok()?;
+        Some(Arc::new(Self { region, frames: Mutex::new(FreeList::new(count, Instant::now())) }))
+    }
+
+    /// Defers the reuse of freed frames until the guard is dropped.
+    pub(super) fn guard(self: &Arc<Self>) -> Hold {
+        Hold { pool: Arc::clone(self), id: self.frames.lock().guard() }
+    }
+
+    /// Returns whether `trim` has work to do, given `free` frames left in the budget.
+    pub(super) fn needs_trim(&self, free: u64) -> bool {
+        let frames = self.frames.lock();
+        frames.warm.len() as u64 > free || !frames.warm.is_empty() && frames.is_due(Instant::now())
+    }
+
+    /// Returns excess memory to the kernel. May be slow.
+    pub(super) fn trim(&self, free: u64) {
+        let mut trimmed = self.frames.lock().trim(free, Instant::now());
+        trimmed.sort_unstable();
+        for run in trimmed.chunk_by(|a, b| a + 1 == *b) {
+            let offset = run.first().map_or(0, |first| u64::from(*first) * PAGE_BYTES as u64);
+            if let Err(error) = self.region.punch(offset, (run.len() * PAGE_BYTES) as u64) {
+                tracing::warn!(%error, "failed to trim the frame pool");
+            }
+        }
+        self.frames.lock().unbacked.extend(trimmed);
+    }
+
+    fn frame(&self, frame: u32) -> Option<RegionSlice> {
+        // Cannot fail: every frame index is within the region.
+        self.region.slice(u64::from(frame) * PAGE_BYTES as u64, PAGE_BYTES).ok()
+    }
+}
+
+/// While this guard exists, freed pool frames keep their contents and are not reused.
+// RENAME: ReuseGuard
+pub struct Hold {
+    pool: Arc<FramePool>,
+    id: u64,
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.pool.frames.lock().drop_guard(self.id);
+    }
+}
+
+impl fmt::Debug for FramePool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FramePool").field("warm", &self.frames.lock().warm.len()).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ReuseGuard")
+    }
+}
+
+/// The pages of one segment that are stored in the pool and not in its memfd.
+pub(super) struct PooledPages {
+    pool: Option<Arc<FramePool>>,
+    /// The length of `frames`. Usually 0, which lets lookups skip the lock.
+    count: AtomicUsize,
+    frames: Mutex<FxHashMap<u64, u32>>,
+}
+
+impl PooledPages {
+    pub(super) fn new(pool: Option<Arc<FramePool>>) -> Self {
+        Self { pool, count: AtomicUsize::new(0), frames: Mutex::default() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count() == 0
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.count.load(Ordering::Acquire) as u64
+    }
+
+    /// Assigns frames to new pages until the pool runs out. The frames contain stale data.
+    pub(super) fn add(&self, pages: &[u64]) {
+        let Some(pool) = &self.pool else { return };
+        let mut frames = self.frames.lock();
+        pool.frames.lock().allocate(pages, |page, frame| _ = frames.insert(page, frame));
+        self.count.store(frames.len(), Ordering::Release);
+    }
+
+    pub(super) fn page(&self, page: u64) -> Option<RegionSlice> {
+        if self.is_empty() {
+            return None;
+        }
+        let frame = self.frames.lock().get(&page).copied();
+        self.pool.as_ref()?.frame(frame?)
+    }
+
+    /// Returns the frames of these pages to the pool, and reports how many there were.
+    pub(super) fn remove(&self, pages: Range<u64>) -> u64 {
+        let Some(pool) = self.pool.as_ref().filter(|_| !self.is_empty()) else { return 0 };
+        let mut frames = self.frames.lock();
+        let (before, mut free) = (frames.len(), pool.frames.lock());
+        pages.filter_map(|page| frames.remove(&page)).for_each(|frame| free.free(frame));
+        self.count.store(frames.len(), Ordering::Release);
+        (before - frames.len()) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn frequent_trims_do_not_postpone_freeing_unused_frames() {
+        let begin = Instant::now();
+        let mut frames = FreeList::new(8, begin);
+        frames.allocate(&[0, 1, 2, 3], |_, _| {});
+        (0..4).for_each(|frame| frames.free(frame));
+        let mut trimmed = |seconds| frames.trim(100, begin + Duration::from_secs(seconds));
+        assert!((0..20).all(|seconds| trimmed(seconds).is_empty()));
+        assert_eq!(trimmed(20), [0, 1, 2, 3]);
+    }
+}
