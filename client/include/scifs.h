@@ -1,24 +1,24 @@
-/* scifs.h: memory of a SciFS cluster, as a program uses it.
+/* scifs.h: the C API for SciFS distributed shared memory.
  *
  *     struct heap *heap = scifs_map("/dsm/heap", PROT_READ | PROT_WRITE);
  *     if (!heap) { fprintf(stderr, "%s\n", scifs_strerror(errno)); exit(1); }
  *     scifs_lock(&heap->list, sizeof heap->list, SCIFS_WRITE);
- *     ...                                        loads and stores, as in shared memory of one machine
+ *     ...                                        ordinary loads and stores
  *     scifs_unlock(&heap->list, sizeof heap->list, SCIFS_WRITE);
  *
- * Link with -lscifs (pkg-config --cflags --libs scifs). Needs a mount (scifs(8)); the file has to have a size.
+ * Link with -lscifs (pkg-config --cflags --libs scifs). Files must be on a SciFS mount; see scifs(8).
  *
- * Memory. A file of a mount has one address in the whole cluster, so pointers into it may be stored in it. What is stored by one program is
- * loaded by all others, on every node, as between threads of one x86-64 machine: C11 and C++11 atomics, mutex-free algorithms and
- * plain pointers work. Whether userfaultfd serves the mapping or the kernel (see scifs_how) makes a difference in time only.
+ * Memory model. Each file has the same virtual address on every node, so it may contain pointers into itself.
+ * Processes on all nodes observe stores as threads on one x86-64 machine would: C11 and C++11 atomics and
+ * lock-free algorithms work. The fast path (userfaultfd) and the FUSE path differ only in speed; see scifs_how.
  *
- * Errors. Functions that return int return -1, those that return a pointer NULL, and errno says why; scifs_strerror has the sentence. A
- * load or store ends in SIGBUS where the file has been cut, where a page is lost because the only node that had it has died, or where
- * memory ran out; so it is with any mapped file. A call that waits returns EINTR after a signal handler has run, scifs_lock
- * only if that was set up without SA_RESTART; scifs_wait and scifs_barrier also after the process was stopped and goes on.
+ * Errors. On failure, functions return -1 or NULL and set errno; scifs_strerror gives a detailed message. A
+ * load or store raises SIGBUS if the page is beyond the end of the file, if its only copy was on a node that
+ * failed, or if memory is exhausted. Blocking calls fail with EINTR after a signal handler has run (scifs_lock
+ * only without SA_RESTART). scifs_wait and scifs_barrier also do so after the process is stopped and continued.
  *
- * Threads and fork. All functions may be called by several threads at once. A child of fork has its parent's mappings and goes on sharing;
- * it doesn't have its parent's locks. After vfork only exec or _exit make sense. Descriptors that the library opens are closed by exec. */
+ * Threads and fork. All functions are thread-safe. A forked child inherits mappings but not locks. After vfork,
+ * call only exec or _exit. The library's descriptors are close-on-exec. */
 #ifndef SCIFS_H
 #define SCIFS_H
 
@@ -33,81 +33,93 @@ extern "C" {
 /* Modes of scifs_lock and scifs_prefetch. */
 #define SCIFS_READ 0
 #define SCIFS_WRITE 1
-/* Added to the mode of scifs_lock: fail with EAGAIN instead of waiting. */
+/* OR into the mode of scifs_lock to fail with EAGAIN instead of blocking. */
 #define SCIFS_NOWAIT 2
 
-/* For the timeout of scifs_wait. */
+/* Disables the timeout of scifs_wait. */
 #define SCIFS_FOREVER ((int64_t)-1)
 
 /* ---- Mapping ---- */
 
-/* Maps the whole file, shared, at the address that it has in the whole cluster, and returns that address. prot is PROT_READ or
- * PROT_READ | PROT_WRITE. Never replaces what is mapped there: EEXIST then (also if this process has mapped the same file already). EINVAL for a
- * file without bytes: give it a size first (scifs create, ftruncate). A file that grows later has to be unmapped and mapped again. */
+/* Maps the whole file, shared, at its cluster-wide address and returns that address. prot is PROT_READ or
+ * PROT_READ | PROT_WRITE. The mapping does not grow with the file: unmap it and map it again.
+ *
+ * EEXIST: the address range is in use, possibly by the same file. Existing mappings are never replaced.
+ * EINVAL: the file is empty. Set its size first with `scifs create` or ftruncate. */
 void *scifs_map(const char *path, int prot);
 
-/* The same for a part of the file, and at another place: at `address`, or where there is room if it is NULL; from `offset` (a multiple of 4096)
- * on, `length` bytes, or up to the end of the file if length is 0. For data without pointers. */
+/* Maps `length` bytes (0: to the end of the file) starting at `offset`, a multiple of 4096. If `address` is
+ * NULL, the kernel chooses one. Intended for data that contains no pointers. */
 void *scifs_map_at(const char *path, int prot, void *address, uint64_t offset, size_t length);
 
-/* Takes away a mapping that begins at `address`, and the locks on it that were got by scifs_lock. */
+/* Removes the mapping that starts at `address` and releases its scifs_lock locks. */
 int scifs_unmap(void *address);
 
-/* How many bytes were mapped at `address`, which is where a mapping begins; 0 with errno if none does. */
+/* Returns the length of the mapping that starts at `address`. Returns 0 and sets errno if there is none. */
 size_t scifs_size(const void *address);
 
-/* Who serves the mapping that begins at `address`: "userfaultfd", or "the kernel, since ..." with the reason. The text stays until this thread calls
- * scifs_how or scifs_strerror again. */
+/* Describes how the mapping that starts at `address` is served: "userfaultfd" for the fast path, or
+ * "the kernel, since <reason>" for the FUSE path. The string is valid until this thread next calls scifs_how
+ * or scifs_strerror. */
 const char *scifs_how(const void *address);
 
 /* ---- Locks: cluster-wide, between threads, processes and nodes ---- */
 
-/* Waits until no other lock excludes this one: SCIFS_READ excludes writers, SCIFS_WRITE everybody. The range may be any in one mapping, down to a byte.
- * They are record locks of the file (fcntl F_OFD_SETLKW), each with an owner of its own: two threads exclude each other, and so does a
- * thread that locks an overlapping range twice: it waits for itself. They also exclude programs that lock the same bytes by fcntl. A lock of a
- * node that dies is let go of. For each lock the file is opened anew, by way of /proc, with the rights that the process has then.
- * EACCES: SCIFS_WRITE on a mapping without PROT_WRITE. EAGAIN: SCIFS_NOWAIT was given, and it is locked. */
+/* Acquires a shared (SCIFS_READ) or exclusive (SCIFS_WRITE) lock on a byte range within one mapping.
+ *
+ * Each lock is an F_OFD_SETLKW record lock on a separate open file description. It therefore conflicts with
+ * fcntl locks, with other threads, and with the calling thread: requesting a lock that conflicts with one's own
+ * deadlocks. The file is reopened through /proc with the current credentials. A failed node's locks are released.
+ *
+ * EACCES: SCIFS_WRITE was requested on a mapping without PROT_WRITE.
+ * EAGAIN: SCIFS_NOWAIT was set and the range is locked. */
 int scifs_lock(const void *address, size_t length, int mode);
 
-/* Lets go of a lock; the arguments are those that it was got with. Any thread of the process may do it. EPERM: there is no such lock. */
+/* Releases a lock, from any thread. The arguments must match those of scifs_lock; otherwise fails with EPERM. */
 int scifs_unlock(const void *address, size_t length, int mode);
 
-/* ---- Order ---- */
+/* ---- Memory ordering ---- */
 
-/* Strict files, the default, keep order by themselves: these two are full fences for the processor and the compiler, and nothing more. Under lazy
- * consistency, which files may have in a later version, acquire makes what others have released before visible, and release publishes what
- * this thread has stored. Programs that call them (locks, barriers, wait and notify do it, too) will be right under both. */
+/* Under strict coherence, the default, both are just full CPU and compiler fences. A future version may add
+ * lazy consistency, where release publishes this thread's stores and acquire makes released stores visible.
+ * Code that uses them is correct under both models. Locks, barriers, wait and notify imply them. */
 void scifs_acquire(void);
 void scifs_release(void);
 
-/* ---- Waiting for each other ---- */
+/* ---- Barriers and futexes ---- */
 
-/* Waits until `parties` threads, anywhere in the cluster, have called it with this name (1 to 63 bytes). Returns 1 in one of them and 0 in the others. The name
- * may be used again at once. EINVAL if the parties don't agree on their number. The cluster is that of the first file that this process
- * has mapped, else of the mount that the environment variable SCIFS_MOUNT names, else of the only mount of this machine. */
+/* Blocks until `parties` threads in the cluster have called it with the same name (1 to 63 bytes). Returns 1
+ * in one thread and 0 in the others. The name can be reused immediately. Fails with EINVAL if the callers
+ * disagree on `parties`.
+ *
+ * Uses the default mount: that of the process's oldest mapping, else $SCIFS_MOUNT, else the machine's only
+ * SciFS mount. */
 int scifs_barrier(const char *name, uint32_t parties);
 
-/* Sleeps until somebody on any node calls scifs_notify for the same word of the file, if the word (width: 4 or 8 bytes, aligned) has the value
- * `expected`: like a futex, with no moment in between in which a notification could be lost. 0: woken (look at the word again: somebody else
- * may have been faster); EAGAIN: it has another value; ETIMEDOUT: nobody has notified within timeout_ns; SCIFS_FOREVER waits for ever. */
+/* Like FUTEX_WAIT, across nodes: atomically checks that the aligned word (`width` is 4 or 8) equals `expected`
+ * and sleeps until scifs_notify is called on it. Returns 0 when woken; always recheck the word.
+ *
+ * EAGAIN: the word does not equal `expected`.
+ * ETIMEDOUT: timeout_ns elapsed. Pass SCIFS_FOREVER to wait indefinitely. */
 int scifs_wait(const void *address, uint64_t expected, size_t width, int64_t timeout_ns);
 
-/* Wakes so many of those who wait for that word, at most. Returns how many. */
+/* Wakes up to `count` threads waiting on the word and returns the number woken. */
 int scifs_notify(const void *address, uint32_t count);
 
-/* ---- The rest ---- */
+/* ---- Prefetching and diagnostics ---- */
 
-/* Has the pages of the range brought to this node, SCIFS_WRITE: to be stored to. Advice: it doesn't wait, and they may be taken away again. */
+/* Starts fetching the range to this node, with write access for SCIFS_WRITE. This is a hint: the call does not
+ * wait, and the pages may be revoked at any time. */
 int scifs_prefetch(const void *address, size_t length, int mode);
 
-/* The node of the mount that scifs_barrier would choose. Counters are those of the whole node since it started. */
+/* Statistics of the default mount's node (see scifs_barrier). Counters cover the whole node since it started. */
 struct scifs_stats {
-    uint32_t node;           /* its number in the cluster */
-    uint32_t nodes;          /* how many there are */
-    uint32_t attached;       /* programs that share memory with it */
+    uint32_t node;           /* this node's ID */
+    uint32_t nodes;          /* nodes in the cluster */
+    uint32_t attached;       /* processes using the fast path on this node */
     uint32_t reserved;
-    uint64_t faults;         /* page faults of programs */
-    uint64_t faults_remote;  /* those that another node had to be asked for */
+    uint64_t faults;         /* page faults */
+    uint64_t faults_remote;  /* page faults that involved another node */
     uint64_t pages_received;
     uint64_t pages_sent;
     uint64_t pages_revoked;
@@ -116,12 +128,12 @@ struct scifs_stats {
 };
 int scifs_stats(struct scifs_stats *stats);
 
-/* The number of that node, which no other member has or had, and how many members there are now. Numbers have gaps. */
+/* Return that node's ID and the current number of nodes. IDs are never reused, so they may have gaps. */
 int scifs_node_id(void);
 int scifs_node_count(void);
 
-/* A sentence that says what went wrong and what to do. For the errno of this thread's last failed call it names the file or address; for others
- * it says what the number means. The text stays until this thread calls scifs_strerror or scifs_how again. */
+/* Describes an error and how to fix it. If `error` is the errno of this thread's last failed call, the message
+ * includes the file or address. It is valid until this thread next calls scifs_strerror or scifs_how. */
 const char *scifs_strerror(int error);
 
 #ifdef __cplusplus

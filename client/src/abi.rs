@@ -1,54 +1,52 @@
-//! What a program and the node's daemon say to each other about a mounted file: ioctls on an open file or folder of the mount, and
-//! packets on a local socket for what needs file descriptors. The same layouts on both sides, in the machine's byte order.
+//! The ABI between client processes and the local daemon: ioctls on files and directories of the mount, and
+//! Unix socket packets for requests that pass descriptors. All structures use native byte order and naturally
+//! aligned fields, so they are also valid C structs.
 //!
-//! An ioctl proves by itself that the caller may open the file, so it is what gives out the ticket that the socket asks for.
-//! A program that shares memory: `ATTACH` on the open file gives a ticket and the socket's name; `Hello` with a new userfaultfd
-//! begins a conversation (one a process); `Segment` with the ticket gives the file's memory, which the program maps wherever
-//! it wants; `Map` then makes the daemon register the range and serve its faults. From then on the daemon follows what the process
-//! does (unmap, remap, fork, exec, exit) by itself.
+//! A process sets up a fast-path mapping as follows:
+//!
+//! 1. [`ATTACH`] on the open file proves access, and returns a ticket and the socket's name.
+//! 2. [`Hello`] passes a new userfaultfd to the daemon, once per process.
+//! 3. [`Segment`] exchanges the ticket for the file's memfd, which the process maps at any address.
+//! 4. [`Map`] asks the daemon to register that range and serve its faults.
+//!
+//! The daemon then tracks munmap, mremap, fork, exec and exit without the client's help.
 
+use nix::{request_code_read, request_code_write};
 use thiserror::Error;
 
-/// Both sides refuse another one.
+/// The ABI version, which must match on both sides.
 pub const VERSION: u32 = 1;
-/// The `type` of all our ioctls.
+/// The `type` field of all SciFS ioctl numbers.
 const IOC_TYPE: u32 = 0xF5;
 
-const IOC_WRITE: u32 = 1;
-const IOC_READ: u32 = 2;
+/// Returns an [`Attach`]. Regular files only.
+pub const ATTACH: u32 = request_code_read!(IOC_TYPE, 1, Attach::BYTES) as u32;
+/// Returns an [`Info`].
+pub const INFO: u32 = request_code_read!(IOC_TYPE, 2, Info::BYTES) as u32;
+/// Takes a [`Wait`]. Returns 0 when woken, or fails with EAGAIN (value mismatch), ETIMEDOUT or EINTR. Regular
+/// files only.
+pub const WAIT: u32 = request_code_write!(IOC_TYPE, 3, Wait::BYTES) as u32;
+/// Takes a [`Notify`] and returns the number of waiters woken. Regular files only.
+pub const NOTIFY: u32 = request_code_write!(IOC_TYPE, 4, Notify::BYTES) as u32;
+/// Takes a [`Barrier`]. Returns 1 for one party and 0 for the rest, or EINVAL if the party counts differ.
+pub const BARRIER: u32 = request_code_write!(IOC_TYPE, 5, Barrier::BYTES) as u32;
+/// Takes a [`Prefetch`] and returns without waiting for the pages. Regular files only.
+pub const PREFETCH: u32 = request_code_write!(IOC_TYPE, 6, Prefetch::BYTES) as u32;
 
-const fn ioc(direction: u32, number: u32, bytes: usize) -> u32 {
-    (direction << 30) | ((bytes as u32) << 16) | (IOC_TYPE << 8) | number
-}
-
-/// Gives an [`Attach`]. Files only.
-pub const ATTACH: u32 = ioc(IOC_READ, 1, Attach::BYTES);
-/// Gives an [`Info`].
-pub const INFO: u32 = ioc(IOC_READ, 2, Info::BYTES);
-/// Takes a [`Wait`]: 0 when woken, EAGAIN when the value is another one, ETIMEDOUT, EINTR. Files only.
-pub const WAIT: u32 = ioc(IOC_WRITE, 3, Wait::BYTES);
-/// Takes a [`Notify`]; returns how many were woken. Files only.
-pub const NOTIFY: u32 = ioc(IOC_WRITE, 4, Notify::BYTES);
-/// Takes a [`Barrier`]; returns 1 for one of the parties and 0 for the others; EINVAL when they don't agree on their number.
-pub const BARRIER: u32 = ioc(IOC_WRITE, 5, Barrier::BYTES);
-/// Takes a [`Prefetch`]; returns when the pages are asked for, not when they are here. Files only.
-pub const PREFETCH: u32 = ioc(IOC_WRITE, 6, Prefetch::BYTES);
-
-/// Every ioctl there is.
 pub const ALL: [u32; 6] = [ATTACH, INFO, WAIT, NOTIFY, BARRIER, PREFETCH];
 
-/// No limit, for `timeout_ns`.
+/// The `timeout_ns` value that disables the timeout.
 pub const FOREVER: u64 = u64::MAX;
 pub const NAME_BYTES: usize = 64;
 pub type Ticket = [u8; 16];
-/// A text, filled up with zeros.
+/// A NUL-padded string.
 pub type Name = [u8; NAME_BYTES];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the other side speaks another version of libscifs' protocol, or not this protocol at all")]
+#[error("malformed libscifs message, or ABI version mismatch")]
 pub struct Malformed;
 
-/// A field that is written as its bytes.
+/// A fixed-size field in native byte order.
 trait Field: Sized {
     const BYTES: usize;
     fn put(&self, to: &mut Vec<u8>);
@@ -95,7 +93,7 @@ macro_rules! layout {
                 bytes
             }
 
-            /// Exactly so many bytes.
+            /// Decodes a buffer of exactly `BYTES` bytes.
             pub fn from_bytes(mut bytes: &[u8]) -> Result<Self, Malformed> {
                 let all = Self { $($field: Field::take(&mut bytes).ok_or(Malformed)?,)* };
                 if bytes.is_empty() { Ok(all) } else { Err(Malformed) }
@@ -105,38 +103,38 @@ macro_rules! layout {
 }
 
 layout! {
-    /// Answer to [`ATTACH`]. Fields are naturally aligned in all of these, so they are C structs, too.
+    /// The result of [`ATTACH`].
     Attach {
         version: u32,
         /// See [`WRITABLE`].
         flags: u32,
         inode: u64,
-        /// Where the segment is mapped on every node.
+        /// The file's cluster-wide virtual address.
         address: u64,
         size: u64,
-        /// To be used once, within the life of the open file.
+        /// Single-use, and valid only while the file stays open.
         ticket: Ticket,
-        /// Of an abstract Unix socket of packets, without its leading zero byte.
+        /// The abstract name of the daemon's SOCK_SEQPACKET socket, without the leading NUL.
         socket: Name,
     }
 }
 
-/// The file was opened, or may be opened by this user, for writing: its memory can be mapped.
+/// The caller has write access to the file, which the fast path requires.
 pub const WRITABLE: u32 = 1;
 
 layout! {
-    /// Answer to [`INFO`]. Counters are of the whole node since it started.
+    /// The result of [`INFO`]. Counters cover the whole node since it started.
     Info {
         version: u32,
-        /// The node's number in the cluster.
+        /// This node's ID.
         node: u32,
-        /// How many nodes there are.
+        /// Nodes in the cluster.
         nodes: u32,
-        /// Programs that share memory with this node.
+        /// Processes using the fast path on this node.
         attached: u32,
-        /// Page faults of programs, on the mount and in shared memory.
+        /// Page faults on both the FUSE path and the fast path.
         faults: u64,
-        /// Those of them that another node had to be asked for.
+        /// Page faults that involved another node.
         faults_remote: u64,
         pages_received: u64,
         pages_sent: u64,
@@ -148,11 +146,11 @@ layout! {
 
 layout! {
     Wait {
-        /// Of the word in the file, aligned to its width.
+        /// File offset of the futex word, aligned to its width.
         offset: u64,
-        /// Who finds another value doesn't wait.
+        /// The caller sleeps only if the word has this value.
         expected: u64,
-        /// Of the word: 4 or 8 bytes.
+        /// 4 or 8 bytes.
         width: u32,
         reserved: u32,
         timeout_ns: u64,
@@ -162,7 +160,7 @@ layout! {
 layout! {
     Notify {
         offset: u64,
-        /// As many waiting threads, at most.
+        /// Maximum number of waiters to wake.
         count: u32,
         reserved: u32,
     }
@@ -181,13 +179,13 @@ layout! {
     Prefetch {
         offset: u64,
         bytes: u64,
-        /// 0: to read, 1: to write.
+        /// 0 for read access, 1 for write access.
         mode: u32,
         reserved: u32,
     }
 }
 
-/// What a packet from the program is; its first field.
+/// Request types, stored in the first field of each client packet.
 pub mod kind {
     pub const HELLO: u32 = 1;
     pub const SEGMENT: u32 = 2;
@@ -195,8 +193,8 @@ pub mod kind {
 }
 
 layout! {
-    /// The first packet, with one descriptor: a userfaultfd that was made non-blocking and has not been used (the daemon does
-    /// UFFDIO_API on it, with its own rights). Answered by [`Welcome`].
+    /// The first request on a connection. Carries a new non-blocking userfaultfd, on which the daemon calls
+    /// UFFDIO_API with its own capabilities. The reply is [`Welcome`].
     Hello {
         kind: u32,
         version: u32,
@@ -205,18 +203,18 @@ layout! {
 
 layout! {
     Welcome {
-        /// 0, or why not.
+        /// 0 on success.
         errno: i32,
         /// See [`FOLLOWS_FORKS`].
         flags: u32,
     }
 }
 
-/// Children of the process keep sharing by themselves. Without it, ranges have to be marked MADV_DONTFORK.
+/// The daemon receives fork events. Without this flag, the client must mark its mappings MADV_DONTFORK.
 pub const FOLLOWS_FORKS: u32 = 1;
 
 layout! {
-    /// Answered by [`Done`] and one descriptor: the file's memory, to be mapped shared, page `n` of the file at page `n`.
+    /// Redeems a ticket. The reply is [`Done`] with the file's memfd, whose offsets equal file offsets.
     Segment {
         kind: u32,
         reserved: u32,
@@ -225,14 +223,14 @@ layout! {
 }
 
 layout! {
-    /// The program has mapped a segment's memory here and has not touched it. Answered by [`Done`].
+    /// Reports a new, untouched MAP_SHARED mapping of a memfd. The reply is [`Done`].
     Map {
         kind: u32,
         reserved: u32,
         inode: u64,
         address: u64,
         bytes: u64,
-        /// In the file.
+        /// File offset of `address`.
         offset: u64,
     }
 }
@@ -244,10 +242,10 @@ layout! {
     }
 }
 
-/// The longest packet.
+/// Upper bound on the size of any packet.
 pub const PACKET_BYTES_MAX: usize = 128;
 
-/// A text as a [`Name`]; nothing if it is too long or holds a zero byte.
+/// Encodes a [`Name`]. Returns `None` if `text` is too long or contains a NUL.
 pub fn name(text: &str) -> Option<Name> {
     let mut name = [0; NAME_BYTES];
     let place = name.get_mut(..text.len()).filter(|_| text.len() < NAME_BYTES && !text.contains('\0'))?;
@@ -265,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else() {
+    fn structures_round_trip_and_wrong_lengths_are_rejected() {
         let wait = Wait { offset: 8, expected: 7, width: 4, reserved: 0, timeout_ns: FOREVER };
         let bytes = wait.to_bytes();
         assert_eq!(bytes.len(), Wait::BYTES);
@@ -275,14 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn the_numbers_are_those_of_the_c_macros() {
+    fn ioctl_numbers_match_the_c_macros() {
         assert_eq!(ATTACH, 0x8070_F501);
         assert_eq!(WAIT, 0x4020_F503);
         assert_eq!(NOTIFY, 0x4010_F504);
     }
 
     #[test]
-    fn names_that_do_not_fit_are_refused() {
+    fn invalid_names_are_rejected() {
         assert_eq!(name("phase").as_ref().and_then(text_of), Some("phase"));
         assert_eq!(name(&"x".repeat(NAME_BYTES)), None);
         assert_eq!(name("a\0b"), None);

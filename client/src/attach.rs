@@ -1,4 +1,4 @@
-//! One mapping of an open file, served by userfaultfd; or the reason why it has to be the kernel's.
+//! Creates fast-path mappings, or reports why a mapping must fall back to the FUSE path.
 
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -11,57 +11,55 @@ use crate::registry::sessions;
 use crate::session::Session;
 use crate::sys::{self, Range, Request};
 
-/// Why a mapping takes the kernel's way, which is slower and just as coherent.
+/// The reason a mapping uses the FUSE path, which is slower but equally coherent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Why {
-    #[error("its node doesn't offer the fast path ({0}); it may be of an older version")]
+    #[error("the daemon does not support the fast path ({0}); it may be an older version")]
     NotOffered(Errno),
-    #[error("this user may not write the file, and the fast path needs that")]
+    #[error("the fast path requires write permission on the file")]
     ReadOnly,
     #[error(
-        "this user may have no userfaultfd; as root, give access to it: chmod 666 /dev/userfaultfd, or \
+        "this user cannot create a userfaultfd; as root, run chmod 666 /dev/userfaultfd or \
          sysctl vm.unprivileged_userfaultfd=1"
     )]
     NoUserfault,
-    #[error("its node runs without the right to follow forks (CAP_SYS_PTRACE), and this program may fork")]
+    #[error("the daemon lacks CAP_SYS_PTRACE, which it needs to track forks")]
     Forks,
-    #[error("it was asked for with {0}")]
+    #[error("the mapping was requested with {0}")]
     Asked(&'static str),
-    #[error("this process runs in the memory of its parent (vfork)")]
+    #[error("this process shares its parent's address space (vfork)")]
     Borrowed,
-    #[error("a signal handler asks for it in the middle of another mapping")]
+    #[error("a signal handler called mmap during another mmap")]
     Interrupted,
-    #[error(
-        "the node speaks another version of libscifs' protocol; use the libraries and the node of one version"
-    )]
+    #[error("the daemon uses a different ABI version; install matching versions of scifs and libscifs")]
     Version,
-    #[error("the node has closed the conversation")]
+    #[error("the daemon closed the connection")]
     Lost,
     #[error("cannot {doing}: {errno}")]
     Failed { doing: &'static str, errno: Errno },
 }
 
-/// Who would follow a fork of this process.
+/// Whether the mapping depends on the daemon tracking forks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forks {
-    /// Children must go on sharing.
+    /// Children must inherit the mapping.
     Needed,
-    /// Where the node can't follow them, children don't have the mapping, and see to it themselves.
+    /// If the daemon cannot track forks, children recreate the mapping themselves.
     NotNeeded,
 }
 
-/// A mapping that userfaultfd serves.
+/// A fast-path mapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Served {
+pub struct FastMapping {
     pub address: usize,
-    /// Children of fork have it, too.
+    /// Forked children inherit the mapping.
     pub is_inherited: bool,
 }
 
-/// What the node says about an open file.
-pub fn ask(file: BorrowedFd<'_>) -> Result<Attach, Why> {
-    let answer = sys::read(file, abi::ATTACH).map_err(Why::NotOffered)?;
-    let attach = Attach::from_bytes(&answer).map_err(|_| Why::Version)?;
+/// Obtains a ticket with the ATTACH ioctl.
+fn request_ticket(file: BorrowedFd<'_>) -> Result<Attach, Why> {
+    let reply = sys::ioctl::attach(file).map_err(Why::NotOffered)?;
+    let attach = Attach::from_bytes(&reply).map_err(|_| Why::Version)?;
     if attach.version != abi::VERSION {
         return Err(Why::Version);
     }
@@ -71,123 +69,134 @@ pub fn ask(file: BorrowedFd<'_>) -> Result<Attach, Why> {
     Ok(attach)
 }
 
-/// Whether a mapping like this one can be served by userfaultfd, whatever the file; nothing says yes.
-fn obstacle(request: &Request, file: BorrowedFd<'_>) -> Option<Why> {
-    let asked = [
+/// Returns the reason, if any, why the mmap arguments or open flags rule out the fast path.
+fn unsupported_reason(request: &Request, file: BorrowedFd<'_>) -> Option<Why> {
+    let unsupported_flags = [
         (request.flags & libc::MAP_LOCKED, "MAP_LOCKED"),
         (request.flags & libc::MAP_HUGETLB, "MAP_HUGETLB"),
         (request.flags & libc::MAP_GROWSDOWN, "MAP_GROWSDOWN"),
         (request.flags & libc::MAP_SYNC, "MAP_SYNC"),
         (request.protection & libc::PROT_EXEC, "PROT_EXEC"),
     ];
-    if let Some((_, what)) = asked.iter().find(|(bits, _)| *bits != 0) {
+    if let Some((_, what)) = unsupported_flags.iter().find(|(bits, _)| *bits != 0) {
         return Some(Why::Asked(what));
     }
-    let Ok(flags) = rustix::fs::fcntl_getfl(file) else { return Some(Why::Asked("no open file")) };
+    let Ok(flags) = rustix::fs::fcntl_getfl(file) else { return Some(Why::Asked("an invalid descriptor")) };
     if flags.contains(OFlags::DIRECT) {
         return Some(Why::Asked("O_DIRECT"));
     }
-    // The kernel says what is wrong with these.
+    // Fall back for invalid requests, so that the kernel reports the usual error.
     let access = flags & OFlags::RWMODE;
-    let refused =
+    let denied =
         access == OFlags::WRONLY || (request.protection & libc::PROT_WRITE != 0 && access != OFlags::RDWR);
-    let odd = request.length == 0 || !request.offset.is_multiple_of(page_bytes() as u64);
-    if refused || odd {
-        return Some(Why::Asked("what the kernel refuses"));
+    let invalid = request.length == 0 || !request.offset.is_multiple_of(page_bytes() as u64);
+    if denied || invalid {
+        return Some(Why::Asked("invalid arguments"));
     }
-    // A node goes by the modes of the file, and doesn't see how it is mounted here.
+    // The daemon checks the file mode but cannot see that this mount is read-only.
     (access == OFlags::RDONLY && is_read_only(file)).then_some(Why::ReadOnly)
 }
 
 fn is_read_only(file: BorrowedFd<'_>) -> bool {
-    rustix::fs::fstatvfs(file).is_ok_and(|about| about.f_flag.contains(StatVfsMountFlags::RDONLY))
+    rustix::fs::fstatvfs(file).is_ok_and(|stat| stat.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 pub(crate) fn page_bytes() -> usize {
     rustix::param::page_size()
 }
 
-/// Maps as mmap(2) does, with MAP_SHARED, and gives where. With an error nothing new is mapped, but what MAP_FIXED was to replace is gone.
+/// Creates a fast-path mapping with the semantics of mmap(2) and MAP_SHARED. On failure nothing new is
+/// mapped, but a mapping that MAP_FIXED would have replaced may be gone.
 ///
 /// # Safety
-/// That of mmap: with `MAP_FIXED`, nobody may rely on what is mapped there.
+/// With `MAP_FIXED`, the target range must not be in use.
 #[allow(unsafe_code)]
-pub unsafe fn map(file: BorrowedFd<'_>, request: &Request, forks: Forks) -> Result<Served, Why> {
-    if let Some(why) = obstacle(request, file) {
+pub unsafe fn map(file: BorrowedFd<'_>, request: &Request, forks: Forks) -> Result<FastMapping, Why> {
+    if let Some(why) = unsupported_reason(request, file) {
         return Err(why);
     }
-    crate::registry::begin();
-    if sys::is_borrowed() {
+    crate::registry::init();
+    if sys::is_vfork_child() {
         return Err(Why::Borrowed);
     }
-    let Some(_alone) = crate::registry::enter() else { return Err(Why::Interrupted) };
-    // SAFETY: as the caller promises.
-    match unsafe { once(file, request, forks) } {
-        // A conversation of an earlier life of the node; a new ticket goes to a new one.
-        // SAFETY: as the caller promises.
-        Err(Why::Lost) => unsafe { once(file, request, forks) },
+    let Some(_guard) = crate::registry::enter() else { return Err(Why::Interrupted) };
+    // SAFETY: guaranteed by the caller.
+    match unsafe { try_map(file, request, forks) } {
+        // The cached connection was stale. Retry with a new ticket and connection.
+        // SAFETY: guaranteed by the caller.
+        Err(Why::Lost) => unsafe { try_map(file, request, forks) },
         other => other,
     }
 }
 
 /// # Safety
-/// That of [`map`].
+/// Same as [`map`].
 #[allow(unsafe_code)]
-unsafe fn once(file: BorrowedFd<'_>, request: &Request, forks: Forks) -> Result<Served, Why> {
-    let attach = ask(file)?;
+unsafe fn try_map(file: BorrowedFd<'_>, request: &Request, forks: Forks) -> Result<FastMapping, Why> {
+    let attach = request_ticket(file)?;
     let mut sessions = sessions();
-    let at = match sessions.iter().position(|session| session.is_of(&attach.socket)) {
-        Some(at) => at,
+    let index = match sessions.iter().position(|session| session.is_connected_to(&attach.socket)) {
+        Some(index) => index,
         None => {
             sessions.push(Session::open(&attach.socket)?);
             sessions.len() - 1
         }
     };
-    let Some(session) = sessions.get(at) else { return Err(Why::Lost) };
-    // SAFETY: as the caller promises.
-    let result = unsafe { with(session, &attach, request, forks) };
-    if matches!(result, Err(Why::Lost | Why::Version | Why::Failed { doing: "talk to the node", .. })) {
-        sessions.remove(at);
+    let Some(session) = sessions.get(index) else { return Err(Why::Lost) };
+    // SAFETY: guaranteed by the caller.
+    let result = unsafe { map_in_session(session, &attach, request, forks) };
+    if matches!(
+        result,
+        Err(Why::Lost | Why::Version | Why::Failed { doing: "communicate with the daemon", .. })
+    ) {
+        sessions.remove(index);
     }
     result
 }
 
 /// # Safety
-/// That of [`map`].
+/// Same as [`map`].
 #[allow(unsafe_code)]
-unsafe fn with(session: &Session, attach: &Attach, request: &Request, forks: Forks) -> Result<Served, Why> {
+unsafe fn map_in_session(
+    session: &Session,
+    attach: &Attach,
+    request: &Request,
+    forks: Forks,
+) -> Result<FastMapping, Why> {
     if !session.follows_forks && forks == Forks::Needed {
         return Err(Why::Forks);
     }
     let failed = |doing| move |errno| Why::Failed { doing, errno };
     let length =
-        request.length.checked_next_multiple_of(page_bytes()).ok_or(Why::Asked("an endless length"))?;
+        request.length.checked_next_multiple_of(page_bytes()).ok_or(Why::Asked("an overflowing length"))?;
     let request = Request { length, ..*request };
-    // First the addresses: the node keeps a file for a mapping that it was told of, also if that is never made.
+    // Reserve addresses first: once a ticket is redeemed, the daemon keeps the file open even if mmap fails.
     let replaces = request.flags & (libc::MAP_FIXED | libc::MAP_FIXED_NOREPLACE) == libc::MAP_FIXED;
     let reserved = if replaces { None } else { Some(Range::reserve(&request)) };
-    let reserved = reserved.transpose().map_err(failed("find room for the mapping"))?;
+    let reserved = reserved.transpose().map_err(failed("reserve address space"))?;
     let memory = session.segment(attach.ticket)?;
-    // Nobody can touch it before it is served: a page that the kernel made up by itself would be taken for the file's.
+    // Keep the range PROT_NONE until it is registered. An earlier access would allocate a zero page that the
+    // daemon would mistake for file data.
     let flags = request.flags & !(libc::MAP_POPULATE | libc::MAP_NONBLOCK | libc::MAP_FIXED_NOREPLACE);
-    let closed = Request {
+    let inaccessible = Request {
         address: reserved.as_ref().map_or(request.address, Range::address),
         protection: libc::PROT_NONE,
         flags: flags | libc::MAP_FIXED,
         ..request
     };
-    // SAFETY: what is there was reserved just now, or is given up by the caller.
-    let address = unsafe { sys::map(&closed, memory.as_fd()) }.map_err(failed("map the file's memory"))?;
-    // SAFETY: it was mapped just now, and nobody knows it yet.
-    let range = reserved.unwrap_or_else(|| unsafe { Range::own(address, length) });
+    // SAFETY: the range is either our reservation or one that the caller asked to replace.
+    let address = unsafe { sys::map(&inaccessible, memory.as_fd()) }.map_err(failed("map the memfd"))?;
+    // SAFETY: the range was just mapped and its address has not been published.
+    let range = reserved.unwrap_or_else(|| unsafe { Range::from_raw(address, length) });
     session.map(attach.inode, address, length as u64, request.offset)?;
     if !session.follows_forks {
-        sys::not_inherited(address, length).map_err(failed("keep the mapping from children"))?;
+        sys::dont_fork(address, length).map_err(failed("set MADV_DONTFORK"))?;
     }
     // SAFETY: as above.
-    unsafe { sys::protect(address, length, request.protection) }.map_err(failed("open the mapping"))?;
-    range.keep();
-    Ok(Served { address, is_inherited: session.follows_forks })
+    unsafe { sys::protect(address, length, request.protection) }
+        .map_err(failed("set the mapping's protection"))?;
+    range.leak();
+    Ok(FastMapping { address, is_inherited: session.follows_forks })
 }
 
 #[cfg(test)]
@@ -195,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_fast_path_cannot_do_is_the_kernels() {
+    fn unsupported_requests_fall_back_to_the_fuse_path() {
         let file = rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
         let plain = Request {
             address: 0,
@@ -204,23 +213,26 @@ mod tests {
             flags: libc::MAP_SHARED,
             offset: 0,
         };
-        assert_eq!(obstacle(&plain, file.as_fd()), None);
-        for odd in [
+        assert_eq!(unsupported_reason(&plain, file.as_fd()), None);
+        for invalid in [
             Request { length: 0, ..plain },
             Request { offset: 7, ..plain },
             Request { protection: libc::PROT_EXEC, ..plain },
             Request { flags: libc::MAP_SHARED | libc::MAP_LOCKED, ..plain },
         ] {
-            assert!(matches!(obstacle(&odd, file.as_fd()), Some(Why::Asked(_))), "{odd:?}");
+            assert!(matches!(unsupported_reason(&invalid, file.as_fd()), Some(Why::Asked(_))), "{invalid:?}");
         }
         let reading = std::fs::File::open("/proc/self/status").unwrap();
-        assert!(obstacle(&plain, reading.as_fd()).is_some());
-        assert_eq!(obstacle(&Request { protection: libc::PROT_READ, ..plain }, reading.as_fd()), None);
+        assert!(unsupported_reason(&plain, reading.as_fd()).is_some());
+        assert_eq!(
+            unsupported_reason(&Request { protection: libc::PROT_READ, ..plain }, reading.as_fd()),
+            None
+        );
     }
 
     #[test]
-    fn a_file_that_is_on_no_mount_is_not_offered_the_fast_path() {
+    fn files_outside_scifs_get_no_ticket() {
         let file = rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-        assert!(matches!(ask(file.as_fd()), Err(Why::NotOffered(_))));
+        assert!(matches!(request_ticket(file.as_fd()), Err(Why::NotOffered(_))));
     }
 }

@@ -1,5 +1,7 @@
-//! Descriptors of this library among those of a program. Programs close what they don't know, as daemons do, and the number is given to
-//! another file then, which must not be used, locked or closed for ours.
+//! File descriptors that tolerate being closed by the application.
+//!
+//! Daemons often close all unknown descriptors, and the numbers are then reused. The device and inode are
+//! checked before each use, so that the library never locks or closes an unrelated file.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
 
@@ -8,7 +10,7 @@ use rustix::io::Errno;
 
 #[derive(Debug)]
 pub(crate) struct Descriptor {
-    /// There until this is dropped.
+    /// `None` only during drop.
     file: Option<OwnedFd>,
     identity: Identity,
 }
@@ -21,13 +23,13 @@ impl Descriptor {
         Ok(Self { file: Some(file), identity })
     }
 
-    /// EBADF if the program has closed it.
+    /// Borrows the descriptor, or fails with EBADF if the application has closed it.
     pub(crate) fn get(&self) -> Result<BorrowedFd<'_>, Errno> {
-        let ours = self.file.as_ref().filter(|file| identity(file) == Ok(self.identity));
-        ours.map(AsFd::as_fd).ok_or(Errno::BADF)
+        let valid = self.file.as_ref().filter(|file| identity(file) == Ok(self.identity));
+        valid.map(AsFd::as_fd).ok_or(Errno::BADF)
     }
 
-    /// Its number, for who looks at nothing but that.
+    /// Returns the raw descriptor without validating it.
     pub(crate) fn number(&self) -> Option<RawFd> {
         self.file.as_ref().map(AsRawFd::as_raw_fd)
     }
@@ -38,17 +40,17 @@ impl Drop for Descriptor {
         if self.get().is_err()
             && let Some(file) = self.file.take()
         {
-            // Somebody else's file by now.
+            // The number may now belong to another file, so do not close it.
             let _ = file.into_raw_fd();
         }
     }
 }
 
-/// Without a question to the file system: what the kernel knows does not change.
+/// Returns the device and inode from cached attributes, which avoids a FUSE request.
 fn identity(file: &OwnedFd) -> Result<Identity, Errno> {
     let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
-    let about = rustix::fs::statx(file, c"", flags, StatxFlags::INO)?;
-    Ok((about.stx_dev_major, about.stx_dev_minor, about.stx_ino))
+    let stat = rustix::fs::statx(file, c"", flags, StatxFlags::INO)?;
+    Ok((stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino))
 }
 
 #[cfg(test)]
@@ -56,16 +58,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_descriptor_that_became_another_file_is_neither_used_nor_closed() {
+    fn a_reused_descriptor_number_is_neither_used_nor_closed() {
         let memory = || rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-        let (ours, theirs) = (Descriptor::new(memory()).unwrap(), memory());
-        assert!(ours.get().is_ok());
-        let number = ours.number().unwrap();
+        let (valid, unrelated) = (Descriptor::new(memory()).unwrap(), memory());
+        assert!(valid.get().is_ok());
+        let number = valid.number().unwrap();
         let identity = (0, 0, 0);
-        let taken = Descriptor { file: Some(theirs), identity };
-        let other = taken.number().unwrap();
-        assert_eq!(taken.get().map(drop), Err(Errno::BADF));
-        drop((ours, taken));
+        let reused = Descriptor { file: Some(unrelated), identity };
+        let other = reused.number().unwrap();
+        assert_eq!(reused.get().map(drop), Err(Errno::BADF));
+        drop((valid, reused));
         let is_open = |number| std::fs::read_link(format!("/proc/self/fd/{number}")).is_ok();
         assert!(!is_open(number) && is_open(other));
     }

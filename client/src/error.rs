@@ -1,4 +1,4 @@
-//! What can go wrong for a program, as a number of errno and as a sentence that says what to do.
+//! Client errors. Each maps to an errno and has a message that suggests a fix.
 
 use std::path::PathBuf;
 
@@ -9,89 +9,73 @@ use thiserror::Error;
 pub enum Error {
     #[error("cannot open {path}: {errno}; {}", advice(*errno))]
     Open { path: PathBuf, errno: Errno },
-    #[error(
-        "{path} is not on a SciFS mount; give the path of a file below one (findmnt -t fuse.scifs lists them)"
-    )]
+    #[error("{path} is not on a SciFS mount; list the mounts with findmnt -t fuse.scifs")]
     NotOurs { path: PathBuf },
-    #[error("{path} is a folder; give the path of a file")]
+    #[error("{path} is a directory; pass the path of a file")]
     Folder { path: PathBuf },
-    #[error("{path} has no bytes to map yet; give it a size first, by scifs create or ftruncate")]
+    #[error("{path} is empty; give it a size first with scifs create or ftruncate")]
     Empty { path: PathBuf },
-    #[error("the protection has to be PROT_READ or PROT_READ | PROT_WRITE")]
+    #[error("the protection must be PROT_READ or PROT_READ | PROT_WRITE")]
     Protection,
-    #[error("{what} has to be a multiple of the page size, 4096")]
+    #[error("{what} must be a multiple of the page size (4096)")]
     Unaligned { what: &'static str },
-    #[error(
-        "the file ends at {size} bytes, before offset {offset}; map what is there, or make the file longer first"
-    )]
+    #[error("offset {offset} is past the end of the file ({size} bytes); lower it or make the file longer")]
     BehindEnd { offset: u64, size: u64 },
     #[error(
-        "something is mapped at {address:#x} already, where {path} belongs: the same file, perhaps; unmap it first, \
-         or map at another address by scifs_map_at (pointers in the file don't fit there)"
+        "address {address:#x} for {path} is already mapped, possibly by the same file; unmap it first, or \
+         map at another address with scifs_map_at (pointers stored in the file will be invalid)"
     )]
     Taken { path: PathBuf, address: usize },
     #[error("cannot map {path}: {errno}; {}", advice(*errno))]
     Map { path: PathBuf, errno: Errno },
-    #[error("the address of {path} cannot be read: {errno}; it is the extended attribute user.scifs.address")]
+    #[error("cannot read the extended attribute user.scifs.address of {path}: {errno}")]
     Address { path: PathBuf, errno: Errno },
-    #[error("{address:#x} is not where a mapping begins that scifs_map or scifs_map_at has made")]
+    #[error("{address:#x} is not where a mapping begins; pass the result of scifs_map or scifs_map_at")]
     NotBegin { address: usize },
-    #[error(
-        "what begins at {address:#x} does not lie in one mapping that scifs_map or scifs_map_at has made"
-    )]
+    #[error("the range at {address:#x} does not lie in one mapping created by scifs_map or scifs_map_at")]
     NotMapped { address: usize },
-    #[error("a range has at least one byte")]
+    #[error("the range must be at least one byte long")]
     NoLength,
-    #[error(
-        "the mode has to be SCIFS_READ or SCIFS_WRITE, for locks with SCIFS_NOWAIT if they shall not wait"
-    )]
+    #[error("the mode must be SCIFS_READ or SCIFS_WRITE; locks also accept SCIFS_NOWAIT")]
     Mode,
-    #[error("a lock for writing needs a mapping for writing; map with PROT_READ | PROT_WRITE")]
+    #[error("a write lock requires a writable mapping; map with PROT_READ | PROT_WRITE")]
     LockReadOnly,
-    #[error("somebody else has a lock on a part of this range; try again later, or leave SCIFS_NOWAIT out")]
+    #[error("the range is locked; retry later, or leave SCIFS_NOWAIT out to block")]
     Locked,
-    #[error(
-        "there is no such lock to let go of; scifs_unlock takes the address, the length and the mode of scifs_lock"
-    )]
+    #[error("no such lock; pass scifs_unlock the same address, length and mode as scifs_lock")]
     NotLocked,
     #[error("cannot lock: {errno}; {}", advice(*errno))]
     Lock { errno: Errno },
-    #[error("the word has to be aligned, and 4 or 8 bytes wide")]
+    #[error("the word must be aligned and 4 or 8 bytes wide")]
     Word,
-    #[error("the value is another one already; look at it again before waiting")]
+    #[error("the futex word does not have the expected value; reload it before waiting")]
     OtherValue,
-    #[error("nobody has notified within the time that was given")]
+    #[error("the wait timed out")]
     TimedOut,
-    #[error("a signal came in between; call again")]
+    #[error("interrupted by a signal; retry the call")]
     Interrupted,
-    #[error("the name of a barrier has 1 to 63 bytes")]
+    #[error("a barrier name must be 1 to 63 bytes long")]
     BarrierName,
-    #[error("a barrier has at least one party, and all parties have to give the same number")]
+    #[error("a barrier needs at least one party, and all callers must pass the same count")]
     Parties,
-    #[error(
-        "the node of this mount does not offer {what}; it is of an older version than this library: update it"
-    )]
+    #[error("the daemon does not support {what}; upgrade it to match this library")]
     NotOffered { what: &'static str },
     #[error("there is no SciFS mount on this machine; mount one first: mount -t fuse scifs /dsm")]
     NoMount,
-    #[error(
-        "there are several SciFS mounts on this machine; map a file of one first, or set SCIFS_MOUNT to its path"
-    )]
+    #[error("this machine has several SciFS mounts; select one by setting SCIFS_MOUNT or mapping a file")]
     WhichMount,
     #[error("{what} failed: {errno}; {}", advice(*errno))]
     Node { what: &'static str, errno: Errno },
-    #[error(
-        "the node answers what this library does not understand; use the library and the node of one version"
-    )]
+    #[error("unexpected reply from the daemon; install matching versions of scifs and libscifs")]
     Version,
-    #[error("{what}; scifs.h says what each argument is")]
+    #[error("{what}; see scifs.h")]
     Argument { what: &'static str },
-    #[error("this is a bug in libscifs; please report what the program did")]
+    #[error("internal error in libscifs; please report it with steps to reproduce")]
     Bug,
 }
 
 impl Error {
-    /// What C programs find in `errno`.
+    /// Returns the `errno` value that the C API reports.
     pub fn errno(&self) -> Errno {
         match self {
             Self::Open { errno, .. }
@@ -126,38 +110,34 @@ impl Error {
     }
 }
 
-/// What to do about an errno of a call on a mount.
+/// Suggests a fix for an errno returned by an operation on a SciFS mount.
 pub fn advice(errno: Errno) -> &'static str {
     match errno {
-        Errno::NOENT => "create the file first, for example with scifs create, and look at the path",
+        Errno::NOENT => "check the path, or create the file with scifs create",
         Errno::ACCESS | Errno::PERM => {
-            "look at the mode and the owner of the file, and mount with allow_other for other users"
+            "check the file's mode and owner; other users need the allow_other mount option"
         }
         Errno::BADF => {
-            "the program has closed a descriptor of this library; leave open what it hasn't opened itself, or map again"
+            "the application closed a descriptor owned by libscifs; keep it open, or map the file again"
         }
-        Errno::NOTCONN => "the node of this mount is gone: unmount, and mount again",
-        Errno::IO => "the cluster could not do it in time, or a page is lost; scifs status says how it is",
-        Errno::NOMEM => {
-            "there are too many mappings or too little address space; unmap what isn't used (vm.max_map_count)"
-        }
-        Errno::MFILE | Errno::NFILE => "there are too many open files; close some, or raise ulimit -n",
-        Errno::DEADLK => "let go of a lock first: the others wait for this process",
-        Errno::NOLCK => "there are too many locks; let go of some",
-        Errno::INVAL => "an argument is out of its range; scifs.h says what each may be",
-        Errno::AGAIN => "it can't be done right now; look again, then try again",
-        Errno::NODEV => {
-            "give the path of a file on a SciFS mount, or mount one first: mount -t fuse scifs /dsm"
-        }
-        Errno::ISDIR => "give the path of a file, not of a folder",
-        Errno::EXIST => "something is mapped there already; unmap it first",
-        Errno::FAULT => "give an address that lies in a mapping of scifs_map or scifs_map_at",
-        Errno::TIMEDOUT => "the time that was given is over",
-        Errno::INTR => "a signal came in between; call again",
-        Errno::OPNOTSUPP => "the node is of an older version than this library: update it",
-        Errno::PROTO => "use the library and the node of one version",
-        Errno::NXIO => "the file is shorter than that; map what is there",
-        _ => "scifs status says how the node is, and its log what happened",
+        Errno::NOTCONN => "the daemon has exited; unmount and mount again",
+        Errno::IO => "the cluster timed out or a page was lost; check scifs status",
+        Errno::NOMEM => "out of mappings or address space; unmap unused ranges or raise vm.max_map_count",
+        Errno::MFILE | Errno::NFILE => "close unused files or raise ulimit -n",
+        Errno::DEADLK => "release a lock that another process is waiting for",
+        Errno::NOLCK => "too many locks are held; release some",
+        Errno::INVAL => "an argument is out of range; see scifs.h",
+        Errno::AGAIN => "recheck the condition and retry",
+        Errno::NODEV => "use a file on a SciFS mount, or create a mount: mount -t fuse scifs /dsm",
+        Errno::ISDIR => "pass the path of a file, not a directory",
+        Errno::EXIST => "the address is already mapped; unmap it first",
+        Errno::FAULT => "pass an address inside a mapping created by scifs_map or scifs_map_at",
+        Errno::TIMEDOUT => "the timeout expired",
+        Errno::INTR => "interrupted by a signal; retry the call",
+        Errno::OPNOTSUPP => "the daemon is older than this library; upgrade it",
+        Errno::PROTO => "install matching versions of scifs and libscifs",
+        Errno::NXIO => "the offset is past the end of the file",
+        _ => "check scifs status and the daemon's log",
     }
 }
 
@@ -166,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sentences_say_what_to_do() {
+    fn messages_suggest_a_fix() {
         let open = Error::Open { path: "/dsm/x".into(), errno: Errno::NOENT };
         assert!(
             open.to_string().starts_with("cannot open /dsm/x: ") && open.to_string().contains("scifs create")

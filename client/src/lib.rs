@@ -1,14 +1,16 @@
-//! libscifs: what programs use of a node's memory beyond the mounted files.
+//! The SciFS client library: fast-path mappings, and cluster-wide locks, futexes and barriers.
 //!
-//! A file of a mount that is mapped through here is served by userfaultfd: its pages are those of the node's daemon itself, so nothing
-//! is copied between the kernel's page cache and it, and many may read a page that one may write. Where that can't be had (no
-//! userfaultfd for this user, an older node), the same call maps the file through the kernel: slower, and just as coherent.
+//! A fast-path mapping shares frames with the local daemon, which serves its faults through userfaultfd. This
+//! avoids copies through the page cache and lets several nodes read a page of a writable file at once. If the
+//! fast path is unavailable, mappings fall back to the slower but equally coherent FUSE path.
 //!
-//! - Rust programs use [`Segment`]; C programs what is in `include/scifs.h` (package `scifs-c`, over [`raw`]); programs that know nothing of
-//!   SciFS run under `scifs exec`, which loads package `scifs-preload` (over [`attach`]).
-//! - [`abi`] is what goes between here and the daemon.
+//! - Rust applications use [`Segment`].
+//! - C applications use `include/scifs.h`, which the `scifs-c` package implements on top of [`raw`].
+//! - Unmodified applications run under `scifs exec`, whose `scifs-preload` library uses [`attach`].
+//! - [`abi`] defines the interface to the daemon.
 //!
-//! `unsafe` is in `sys`, where the system calls are, in `memory`, which reads and writes what is mapped, and at the two calls of `mmap`.
+//! `unsafe` is confined to `sys` (system calls), `memory` (access to mapped bytes) and the callers of mmap
+//! and munmap.
 
 pub mod abi;
 pub mod attach;
@@ -30,9 +32,9 @@ pub mod sys;
 pub use attach::Why;
 pub use error::{Error, advice};
 pub use locks::Mode;
-pub use mapping::is_ours;
+pub use mapping::is_scifs_file;
 pub use node::info;
-pub use registry::begin;
+pub use registry::init;
 pub use rustix::io::Errno;
 pub use segment::{Access, Guard, Segment};
 pub use sync::{Woken, barrier};

@@ -1,5 +1,7 @@
-//! Locks on ranges of mapped memory: those that fcntl(2) gives on the file, cluster-wide, each on an open file description of its own. So
-//! two threads of one process exclude each other as two nodes do, and any thread may let go of a lock.
+//! Cluster-wide locks on ranges of mapped memory, implemented as OFD record locks on the file.
+//!
+//! Each lock has its own open file description, so threads of one process exclude each other and any thread
+//! can release any lock.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{Ordering, fence};
@@ -9,17 +11,17 @@ use rustix::io::Errno;
 
 use crate::descriptor::Descriptor;
 use crate::error::Error;
-use crate::registry::{Held, Mapping, registry};
+use crate::registry::{HeldLock, Mapping, registry};
 use crate::sys::{self, Kind};
 
-/// More open descriptors than that are not kept for the next lock of a process.
+/// Maximum number of idle descriptors cached for later locks.
 const SPARE_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Others may read at the same time.
+    /// Shared access.
     Read,
-    /// Nobody else.
+    /// Exclusive access.
     Write,
 }
 
@@ -32,15 +34,15 @@ impl From<Mode> for Kind {
     }
 }
 
-/// Waits for the lock, if it may.
+/// Acquires a lock, blocking if `wait` is set.
 pub(crate) fn lock(address: usize, length: usize, mode: Mode, wait: bool) -> Result<(), Error> {
     if length == 0 {
         return Err(Error::NoLength);
     }
     let (mapping, spare) = {
         let mut registry = registry();
-        let mapping = registry.around(address, length)?;
-        let spare = registry.spare.iter().position(|(of, _)| *of == mapping.address);
+        let mapping = registry.containing(address, length)?;
+        let spare = registry.spare.iter().position(|(owner, _)| *owner == mapping.address);
         (mapping, spare.map(|at| registry.spare.swap_remove(at).1))
     };
     if mode == Mode::Write && !mapping.writable() {
@@ -58,24 +60,24 @@ pub(crate) fn lock(address: usize, length: usize, mode: Mode, wait: bool) -> Res
         Errno::INTR => Error::Interrupted,
         errno => Error::Lock { errno },
     })?;
-    registry.held.push(Held { address, length, mode, offset, mapping: mapping.address, file });
+    registry.held.push(HeldLock { address, length, mode, offset, mapping: mapping.address, file });
     drop(registry);
     fence(Ordering::SeqCst);
     Ok(())
 }
 
-/// Lets go of a lock that was got with the same range and mode.
+/// Releases the lock with exactly this range and mode.
 pub(crate) fn unlock(address: usize, length: usize, mode: Mode) -> Result<(), Error> {
     fence(Ordering::SeqCst);
     let held = {
         let mut registry = registry();
-        let same = |held: &Held| (held.address, held.length, held.mode) == (address, length, mode);
+        let same = |held: &HeldLock| (held.address, held.length, held.mode) == (address, length, mode);
         let at = registry.held.iter().position(same).ok_or(Error::NotLocked)?;
         let held = registry.held.swap_remove(at);
         registry.busy.extend(held.file.number());
         held
     };
-    // Not by closing alone: a child may have a copy of the descriptor.
+    // Unlock explicitly: closing is not enough if a child holds a duplicate of the descriptor.
     let unlocked =
         held.file.get().and_then(|file| sys::set_lock(file, Kind::Unlock, held.offset, held.length, false));
     let mut registry = registry();
@@ -87,7 +89,7 @@ pub(crate) fn unlock(address: usize, length: usize, mode: Mode) -> Result<(), Er
     Ok(())
 }
 
-/// The same file with an open file description of its own, whatever its name is by now.
+/// Creates a new open file description for the mapped file, even if it was renamed or unlinked.
 fn reopen(mapping: &Mapping) -> Result<Descriptor, Error> {
     let access = if mapping.writable() { OFlags::RDWR } else { OFlags::RDONLY };
     let open = |file: BorrowedFd<'_>| {

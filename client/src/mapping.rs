@@ -1,4 +1,4 @@
-//! Files of a mount in this process's memory.
+//! Maps and unmaps SciFS files by path.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -7,27 +7,27 @@ use std::sync::Arc;
 use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::attach::{self, Forks, Served, page_bytes};
+use crate::attach::{self, FastMapping, Forks, page_bytes};
 use crate::descriptor::Descriptor;
 use crate::error::Error;
-use crate::registry::{How, Mapping, registry};
+use crate::registry::{Backend, Mapping, registry};
 use crate::sys::{self, Request};
 
-const ADDRESS: &str = "user.scifs.address";
-/// "0x" and sixteen digits fit.
+const ADDRESS_XATTR: &str = "user.scifs.address";
+/// Large enough for "0x" and sixteen hex digits.
 const ADDRESS_BYTES: usize = 32;
 
-/// A part of a file, and where it shall be.
+/// The file range to map and its placement.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Part {
-    /// Nothing: wherever there is room.
+    /// `None` lets the kernel choose.
     pub(crate) address: Option<usize>,
     pub(crate) offset: u64,
-    /// Nothing: up to the end of the file.
+    /// `None` maps to the end of the file.
     pub(crate) length: Option<usize>,
 }
 
-/// The whole file, at the address that it has in the whole cluster.
+/// Maps the whole file at its cluster-wide address.
 pub(crate) fn map(path: &Path, protection: i32) -> Result<Arc<Mapping>, Error> {
     let file = open(path, protection)?;
     let address = address_of(path, &file)?;
@@ -37,7 +37,7 @@ pub(crate) fn map(path: &Path, protection: i32) -> Result<Arc<Mapping>, Error> {
 
 pub(crate) fn map_at(path: &Path, protection: i32, part: Part) -> Result<Arc<Mapping>, Error> {
     let file = open(path, protection)?;
-    // The address only exists on mounts of ours.
+    // Reject other file systems, which lack the address attribute.
     address_of(path, &file)?;
     map_part(path, file, protection, part)
 }
@@ -48,7 +48,7 @@ fn open(path: &Path, protection: i32) -> Result<OwnedFd, Error> {
         both if both == libc::PROT_READ | libc::PROT_WRITE => OFlags::RDWR,
         _ => return Err(Error::Protection),
     };
-    // A FIFO would wait for whoever opens its other end.
+    // Without O_NONBLOCK, opening a FIFO would block.
     rustix::fs::open(path, access | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty()).map_err(|errno| {
         match errno {
             Errno::ISDIR => Error::Folder { path: path.into() },
@@ -57,20 +57,20 @@ fn open(path: &Path, protection: i32) -> Result<OwnedFd, Error> {
     })
 }
 
-/// Whether an open file is one of a SciFS mount, whatever its node offers.
-pub fn is_ours(file: BorrowedFd<'_>) -> bool {
-    rustix::fs::fgetxattr(file, ADDRESS, &mut [0; ADDRESS_BYTES]).is_ok()
+/// Returns whether the file is on a SciFS mount, with or without fast-path support.
+pub fn is_scifs_file(file: BorrowedFd<'_>) -> bool {
+    rustix::fs::fgetxattr(file, ADDRESS_XATTR, &mut [0; ADDRESS_BYTES]).is_ok()
 }
 
 fn address_of(path: &Path, file: &OwnedFd) -> Result<usize, Error> {
     let mut text = [0; ADDRESS_BYTES];
-    let about = rustix::fs::fstat(file).map_err(|errno| Error::Open { path: path.into(), errno })?;
-    match FileType::from_raw_mode(about.st_mode) {
+    let stat = rustix::fs::fstat(file).map_err(|errno| Error::Open { path: path.into(), errno })?;
+    match FileType::from_raw_mode(stat.st_mode) {
         FileType::RegularFile => {}
         FileType::Directory => return Err(Error::Folder { path: path.into() }),
         _ => return Err(Error::NotOurs { path: path.into() }),
     }
-    let length = rustix::fs::fgetxattr(file, ADDRESS, &mut text).map_err(|errno| match errno {
+    let length = rustix::fs::fgetxattr(file, ADDRESS_XATTR, &mut text).map_err(|errno| match errno {
         Errno::NODATA | Errno::OPNOTSUPP => Error::NotOurs { path: path.into() },
         errno => Error::Address { path: path.into(), errno },
     })?;
@@ -83,7 +83,8 @@ fn address_of(path: &Path, file: &OwnedFd) -> Result<usize, Error> {
 fn map_part(path: &Path, file: OwnedFd, protection: i32, part: Part) -> Result<Arc<Mapping>, Error> {
     let (path, page) = (PathBuf::from(path), page_bytes());
     let failed = |errno| Error::Open { path: path.clone(), errno };
-    // Not by way of a copy: closing any descriptor of a file lets go of the process's own locks on it.
+    // Do not duplicate the descriptor: closing the duplicate would drop the process's POSIX locks on the
+    // file.
     let size = rustix::fs::fstat(&file).map_err(failed)?.st_size as u64;
     if !part.offset.is_multiple_of(page as u64) {
         return Err(Error::Unaligned { what: "the offset" });
@@ -98,27 +99,27 @@ fn map_part(path: &Path, file: OwnedFd, protection: i32, part: Part) -> Result<A
         None => usize::try_from(size - part.offset)
             .map_err(|_| Error::Map { path: path.clone(), errno: Errno::NOMEM })?,
     };
-    let exactly = part.address.map_or(0, |_| libc::MAP_FIXED_NOREPLACE);
+    let placement = part.address.map_or(0, |_| libc::MAP_FIXED_NOREPLACE);
     let request = Request {
         address: part.address.unwrap_or(0),
         length,
         protection,
-        flags: libc::MAP_SHARED | exactly,
+        flags: libc::MAP_SHARED | placement,
         offset: part.offset,
     };
-    let (address, how) = either_way(&path, file.as_fd(), &request)?;
+    let (address, backend) = map_with_fallback(&path, file.as_fd(), &request)?;
     let file = Arc::new(Descriptor::new(file).map_err(failed)?);
     let mut registry = registry();
-    registry.mapped_ever += 1;
-    let number = registry.mapped_ever;
-    let mapping = Mapping { path, address, length, offset: part.offset, protection, file, how, number };
+    registry.mappings_created += 1;
+    let number = registry.mappings_created;
+    let mapping = Mapping { path, address, length, offset: part.offset, protection, file, backend, number };
     let mapping = Arc::new(mapping);
     registry.mappings.insert(address, Arc::clone(&mapping));
     Ok(mapping)
 }
 
-/// In a child that didn't get it from its parent. What can't be mapped isn't there, and touching it ends the child by a signal.
-pub(crate) fn again(mapping: &Mapping) {
+/// Recreates a MADV_DONTFORK mapping in a forked child. On failure the range stays unmapped.
+pub(crate) fn remap_in_child(mapping: &Mapping) {
     let request = Request {
         address: mapping.address,
         length: mapping.length,
@@ -127,48 +128,54 @@ pub(crate) fn again(mapping: &Mapping) {
         offset: mapping.offset,
     };
     let Ok(file) = mapping.file.get() else { return };
-    if let Ok((_, how)) = either_way(&mapping.path, file, &request) {
+    if let Ok((_, backend)) = map_with_fallback(&mapping.path, file, &request) {
         let (path, file) = (mapping.path.clone(), Arc::clone(&mapping.file));
-        let mapping = Mapping { path, file, how, ..*mapping };
+        let mapping = Mapping { path, file, backend, ..*mapping };
         registry().mappings.insert(mapping.address, Arc::new(mapping));
     }
 }
 
-/// By userfaultfd, else by the kernel.
+/// Maps through the fast path, falling back to the FUSE path.
 #[allow(unsafe_code)]
-fn either_way(path: &Path, file: BorrowedFd<'_>, request: &Request) -> Result<(usize, How), Error> {
-    // SAFETY: MAP_FIXED_NOREPLACE, or no address at all, takes no memory away from anybody.
+fn map_with_fallback(
+    path: &Path,
+    file: BorrowedFd<'_>,
+    request: &Request,
+) -> Result<(usize, Backend), Error> {
+    // SAFETY: callers never set MAP_FIXED, so no existing mapping is replaced.
     let why = match unsafe { attach::map(file, request, Forks::NotNeeded) } {
-        Ok(Served { address, is_inherited }) => return Ok((address, How::Userfault { is_inherited })),
+        Ok(FastMapping { address, is_inherited }) => {
+            return Ok((address, Backend::Userfault { is_inherited }));
+        }
         Err(why) => why,
     };
-    // SAFETY: the same.
+    // SAFETY: as above.
     match unsafe { sys::map(request, file) } {
-        Ok(address) => Ok((address, How::Kernel(why))),
+        Ok(address) => Ok((address, Backend::Kernel(why))),
         Err(Errno::EXIST) => Err(Error::Taken { path: path.into(), address: request.address }),
         Err(errno) => Err(Error::Map { path: path.into(), errno }),
     }
 }
 
-/// Takes away a mapping that begins exactly there.
+/// Removes the mapping that starts at `address`.
 ///
 /// # Safety
-/// Nobody uses its memory any more.
+/// The mapping must no longer be in use.
 #[allow(unsafe_code)]
 pub(crate) unsafe fn unmap(address: usize) -> Result<(), Error> {
     let mapping = {
         let mut registry = registry();
         let mapping = registry.mappings.remove(&address).ok_or(Error::NotBegin { address })?;
         registry.held.retain(|held| held.mapping != address);
-        registry.spare.retain(|(of, _)| *of != address);
+        registry.spare.retain(|(owner, _)| *owner != address);
         mapping
     };
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { sys::unmap(mapping.address, mapping.length) }
         .map_err(|errno| Error::Map { path: mapping.path.clone(), errno })
 }
 
-/// The mapping that begins there.
+/// Returns the mapping that starts at `address`.
 pub(crate) fn at(address: usize) -> Result<Arc<Mapping>, Error> {
     registry().mappings.get(&address).cloned().ok_or(Error::NotBegin { address })
 }

@@ -1,5 +1,5 @@
-//! Bytes of a mapping. Others may change them at any moment, so there are never references to them: they are copied word by word, or
-//! used as atomics.
+//! Access to mapped bytes. Other processes can modify them at any time, so all access is atomic and no
+//! `&[u8]` is ever created.
 
 #![allow(unsafe_code)]
 
@@ -18,14 +18,14 @@ fn checked(mapping: &Mapping, offset: usize, length: usize) -> Result<usize, Err
 
 macro_rules! atomic {
     ($name:ident, $type:ty) => {
-        /// A word of the mapping, for as long as the mapping lives.
+        /// Borrows the atomic at `offset`.
         pub(crate) fn $name(mapping: &Mapping, offset: usize) -> Result<&$type, Error> {
             let address = checked(mapping, offset, size_of::<$type>())?;
             if !address.is_multiple_of(align_of::<$type>()) {
                 return Err(Error::Word);
             }
-            // SAFETY: inside of the mapping, aligned, and all access by safe code is atomic. Mapped for reading at least; a store to what
-            // is mapped for reading only ends the process by a signal.
+            // SAFETY: the address is in bounds, aligned and readable, and safe code only accesses it
+            // atomically. A store to a read-only mapping raises SIGSEGV.
             Ok(unsafe { &*(address as *const $type) })
         }
     };
@@ -34,7 +34,7 @@ atomic!(byte, AtomicU8);
 atomic!(word, AtomicU32);
 atomic!(long_word, AtomicU64);
 
-/// Whole words where both sides allow it, so that an aligned word is never seen in parts.
+/// Copies bytes out of the mapping. Aligned 8-byte words are never torn.
 pub(crate) fn read(mapping: &Mapping, offset: usize, bytes: &mut [u8]) -> Result<(), Error> {
     checked(mapping, offset, bytes.len())?;
     let mut at = offset;

@@ -1,5 +1,5 @@
-//! Which mount is meant by calls that name none: that of the first file that this process has mapped and still has; else `SCIFS_MOUNT`; else the
-//! only one that there is.
+//! Selects the default mount for calls that take no path: that of the process's oldest live mapping, else
+//! `SCIFS_MOUNT`, else the machine's only SciFS mount.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,61 +15,63 @@ use crate::error::Error;
 use crate::registry::{Mapping, registry};
 
 const VARIABLE: &str = "SCIFS_MOUNT";
-const KIND: &str = "fuse.scifs";
-const TABLE: &str = "/proc/self/mountinfo";
+const FS_TYPE: &str = "fuse.scifs";
+const MOUNTINFO: &str = "/proc/self/mountinfo";
 
-/// A file or folder of the mount.
+/// An open file or directory on the mount, to issue ioctls on.
 #[derive(Debug)]
-pub(crate) enum Place {
+pub(crate) enum MountHandle {
     Mapped(Arc<Mapping>),
-    Folder(OwnedFd),
+    Directory(OwnedFd),
 }
 
-impl Place {
+impl MountHandle {
     pub(crate) fn get(&self) -> Result<BorrowedFd<'_>, Errno> {
         match self {
             Self::Mapped(mapping) => mapping.file.get(),
-            Self::Folder(folder) => Ok(folder.as_fd()),
+            Self::Directory(directory) => Ok(directory.as_fd()),
         }
     }
 }
 
-pub(crate) fn of_process() -> Result<Place, Error> {
+pub(crate) fn default_mount() -> Result<MountHandle, Error> {
     let mapped = registry().mappings.values().min_by_key(|mapping| mapping.number).cloned();
     if let Some(mapping) = mapped {
-        return Ok(Place::Mapped(mapping));
+        return Ok(MountHandle::Mapped(mapping));
     }
     let path = match std::env::var_os(VARIABLE) {
         Some(path) => PathBuf::from(path),
-        None => only(&points(&std::fs::read(TABLE).unwrap_or_default()))?.to_path_buf(),
+        None => single_mount(&mount_points(&std::fs::read(MOUNTINFO).unwrap_or_default()))?.to_path_buf(),
     };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let folder =
+    let directory =
         rustix::fs::open(&path, flags, Mode::empty()).map_err(|errno| Error::Open { path, errno })?;
-    Ok(Place::Folder(folder))
+    Ok(MountHandle::Directory(directory))
 }
 
-fn only(points: &BTreeMap<String, PathBuf>) -> Result<&Path, Error> {
-    match points.values().collect::<Vec<_>>().as_slice() {
+fn single_mount(mount_points: &BTreeMap<String, PathBuf>) -> Result<&Path, Error> {
+    match mount_points.values().collect::<Vec<_>>().as_slice() {
         [] => Err(Error::NoMount),
         [point] => Ok(point),
         _ => Err(Error::WhichMount),
     }
 }
 
-/// Where what is mounted, by device: one that is bound to several places is one. `36 35 0:53 / /dsm rw shared:7 - fuse.scifs n1:7000 rw`
-fn points(table: &[u8]) -> BTreeMap<String, PathBuf> {
+/// Parses SciFS mount points from mountinfo, keyed by device so that bind mounts count once.
+///
+/// Example line: `36 35 0:53 / /dsm rw shared:7 - fuse.scifs n1:7000 rw`
+fn mount_points(table: &[u8]) -> BTreeMap<String, PathBuf> {
     let lines = table.split(|byte| *byte == b'\n').map(String::from_utf8_lossy);
-    let ours = lines.filter_map(|line| {
+    let mounts = lines.filter_map(|line| {
         let (head, tail) = line.split_once(" - ")?;
         let mut fields = head.split(' ').skip(2);
         let (device, _, point) = (fields.next()?, fields.next()?, fields.next()?);
-        (tail.split(' ').next() == Some(KIND)).then(|| (device.to_owned(), unescape(point)))
+        (tail.split(' ').next() == Some(FS_TYPE)).then(|| (device.to_owned(), unescape(point)))
     });
-    ours.collect()
+    mounts.collect()
 }
 
-/// The kernel writes a blank as `\040`, and so on.
+/// Decodes mountinfo's octal escapes, such as `\040` for a space.
 fn unescape(field: &str) -> PathBuf {
     let mut bytes = Vec::with_capacity(field.len());
     let mut rest = field.as_bytes();
@@ -89,14 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts_are_found_in_the_kernels_table() {
+    fn scifs_mounts_are_parsed_from_mountinfo() {
         let table = b"1 0 8:1 / / rw - ext4 /dev/sda rw\n129 29 0:53 / /a\\040b rw,nosuid shared:7 - fuse.scifs n1 rw\n\
                       130 29 0:53 / /bound rw - fuse.scifs n1 rw\n131 29 0:60 / /sshfs rw - fuse.sshfs n1 rw\n";
-        let found = points(table);
-        assert_eq!(only(&found), Ok(Path::new("/bound")));
-        assert_eq!(only(&points(b"")), Err(Error::NoMount));
+        let found = mount_points(table);
+        assert_eq!(single_mount(&found), Ok(Path::new("/bound")));
+        assert_eq!(single_mount(&mount_points(b"")), Err(Error::NoMount));
         let two = [&table[..], b"132 29 0:61 / /c rw - fuse.scifs n2 rw\n"].concat();
-        assert_eq!(only(&points(&two)), Err(Error::WhichMount));
+        assert_eq!(single_mount(&mount_points(&two)), Err(Error::WhichMount));
         assert_eq!(unescape("/a\\040b\\134c\\9"), Path::new("/a b\\c\\9"));
     }
 }

@@ -1,4 +1,4 @@
-//! What the node of a mount says about itself.
+//! Queries the local node's identity and statistics.
 
 use rustix::io::Errno;
 
@@ -6,13 +6,13 @@ use crate::abi::{self, Info};
 use crate::error::Error;
 use crate::{mount, sys};
 
-/// Of the mount that [`mount::of_process`] chooses.
+/// Returns the statistics of the default mount's node.
 pub fn info() -> Result<Info, Error> {
-    let place = mount::of_process()?;
-    let answer = place.get().and_then(|place| sys::read(place, abi::INFO)).map_err(|errno| match errno {
-        Errno::NOTTY | Errno::NOSYS => Error::NotOffered { what: "numbers about itself" },
-        errno => Error::Node { what: "asking the node for its numbers", errno },
+    let mount = mount::default_mount()?;
+    let reply = mount.get().and_then(sys::ioctl::info).map_err(|errno| match errno {
+        Errno::NOTTY | Errno::NOSYS => Error::NotOffered { what: "statistics" },
+        errno => Error::Node { what: "reading node statistics", errno },
     })?;
-    let info = Info::from_bytes(&answer).map_err(|_| Error::Version)?;
+    let info = Info::from_bytes(&reply).map_err(|_| Error::Version)?;
     if info.version == abi::VERSION { Ok(info) } else { Err(Error::Version) }
 }

@@ -1,4 +1,4 @@
-//! Packets on a local socket, each with a file descriptor or without.
+//! Sends and receives Unix socket packets with an optional file descriptor (SCM_RIGHTS).
 
 use std::io::{IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -10,7 +10,7 @@ use rustix::net::{
     SendFlags, recvmsg, sendmsg,
 };
 
-/// Unless it `wait`s, EAGAIN when the other side has too much to read.
+/// Sends one packet. Without `wait`, fails with EAGAIN if the socket buffer is full.
 pub fn send(
     socket: BorrowedFd<'_>,
     packet: &[u8],
@@ -30,7 +30,7 @@ pub fn send(
     .map(drop)
 }
 
-/// The length of a packet and the descriptors that it brings: one, if the sender keeps to what was agreed.
+/// Receives one packet and returns its length and descriptors. A well-behaved peer sends at most one.
 pub fn receive(socket: BorrowedFd<'_>, bytes: &mut [u8], wait: bool) -> Result<(usize, Vec<OwnedFd>), Errno> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut flags = RecvFlags::CMSG_CLOEXEC;

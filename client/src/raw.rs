@@ -1,4 +1,5 @@
-//! The calls of `scifs.h`, on plain addresses. What a program finds in its memory is its own affair; the calls check what they are given.
+//! The operations of `scifs.h` on raw addresses. Arguments are validated; accessing the memory safely is the
+//! caller's responsibility.
 
 #![allow(unsafe_code)]
 
@@ -12,12 +13,13 @@ use crate::locks::{self, Mode};
 use crate::mapping::{self, Part};
 use crate::sync;
 
-/// Maps the whole file at its address in the cluster; gives the address.
+/// Maps the whole file at its cluster-wide address and returns that address.
 pub fn map(path: &Path, protection: i32) -> Result<usize, Error> {
     mapping::map(path, protection).map(|mapping| mapping.address)
 }
 
-/// Maps a part of a file; without an address wherever there is room, without a length up to the end of the file.
+/// Maps part of a file. By default the kernel chooses the address and the mapping extends to the end of the
+/// file.
 pub fn map_at(
     path: &Path,
     protection: i32,
@@ -28,21 +30,21 @@ pub fn map_at(
     mapping::map_at(path, protection, Part { address, offset, length }).map(|mapping| mapping.address)
 }
 
-/// Takes away the mapping that begins there.
+/// Removes the mapping that starts at `address`.
 ///
 /// # Safety
-/// Nobody uses its memory any more.
+/// The mapping must no longer be in use.
 pub unsafe fn unmap(address: usize) -> Result<(), Error> {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { mapping::unmap(address) }
 }
 
-/// The length of the mapping that begins there.
+/// Returns the length of the mapping that starts at `address`.
 pub fn size(address: usize) -> Result<usize, Error> {
     mapping::at(address).map(|mapping| mapping.length)
 }
 
-/// Why the mapping that begins there takes the kernel's way; nothing if it doesn't.
+/// Returns why the mapping at `address` uses the FUSE path, or `None` if it uses the fast path.
 pub fn by_kernel(address: usize) -> Result<Option<Why>, Error> {
     mapping::at(address).map(|mapping| mapping.by_kernel())
 }
@@ -55,12 +57,12 @@ pub fn unlock(address: usize, length: usize, mode: Mode) -> Result<(), Error> {
     locks::unlock(address, length, mode)
 }
 
-/// What others have released before is seen from here on. Strict files need nothing but the fence.
+/// Makes previously released stores visible. Under strict coherence a fence is sufficient.
 pub fn acquire() {
     fence(Ordering::SeqCst);
 }
 
-/// What was done before is seen by who acquires after. Strict files need nothing but the fence.
+/// Publishes earlier stores to later acquirers. Under strict coherence a fence is sufficient.
 pub fn release() {
     fence(Ordering::SeqCst);
 }

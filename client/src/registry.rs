@@ -1,5 +1,4 @@
-//! What this process has: its mappings, its locks and its conversations with daemons. Kept through fork: the child has the mappings,
-//! and neither the locks nor the conversations of its parent.
+//! Process-wide state: mappings, locks and daemon sessions. A forked child keeps only the mappings.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,26 +14,26 @@ use crate::mapping;
 use crate::session::Session;
 use crate::sys::{self, AtFork};
 
-/// One that `scifs_map` has made.
+/// A mapping created by `scifs_map` or `scifs_map_at`.
 #[derive(Debug)]
 pub(crate) struct Mapping {
     pub(crate) path: PathBuf,
     pub(crate) address: usize,
     pub(crate) length: usize,
-    /// Where it begins in the file.
+    /// File offset of `address`.
     pub(crate) offset: u64,
     pub(crate) file: Arc<Descriptor>,
     pub(crate) protection: i32,
-    pub(crate) how: How,
-    /// The first that a process makes says which mount is meant where none is named.
+    pub(crate) backend: Backend,
+    /// Creation order. The oldest mapping determines the default mount.
     pub(crate) number: u64,
 }
 
-/// Who serves a mapping.
+/// How a mapping's faults are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum How {
+pub(crate) enum Backend {
     Userfault {
-        /// Children of fork have it, too.
+        /// Forked children inherit the mapping.
         is_inherited: bool,
     },
     Kernel(Why),
@@ -45,22 +44,22 @@ impl Mapping {
         self.protection & libc::PROT_WRITE != 0
     }
 
-    /// Why the kernel has to serve it.
+    /// Returns the reason for falling back to the FUSE path, if any.
     pub(crate) fn by_kernel(&self) -> Option<Why> {
-        match self.how {
-            How::Userfault { .. } => None,
-            How::Kernel(why) => Some(why),
+        match self.backend {
+            Backend::Userfault { .. } => None,
+            Backend::Kernel(why) => Some(why),
         }
     }
 }
 
-/// A lock that this process has. Its file description is its own, so that closing it lets go of this lock alone.
+/// A lock held by this process. It owns its open file description, so closing that affects no other lock.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct HeldLock {
     pub(crate) address: usize,
     pub(crate) length: usize,
     pub(crate) mode: Mode,
-    /// Of the lock in the file.
+    /// File offset of `address`.
     pub(crate) offset: u64,
     pub(crate) mapping: usize,
     pub(crate) file: Descriptor,
@@ -68,19 +67,20 @@ pub(crate) struct Held {
 
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
-    /// By where they begin.
+    /// Keyed by start address.
     pub(crate) mappings: BTreeMap<usize, Arc<Mapping>>,
-    pub(crate) held: Vec<Held>,
-    /// Descriptors of locks that were let go of, with the mapping they are of; opening one costs as much as a lock.
+    pub(crate) held: Vec<HeldLock>,
+    /// Idle lock descriptors with their mapping's address. Cached because an open costs as much as a lock.
     pub(crate) spare: Vec<(usize, Descriptor)>,
-    /// Those that threads are getting or letting go of locks with, maybe for long: a child would keep the locks through its copies.
+    /// Descriptors in an ongoing lock or unlock call. A forked child must close its duplicates, which would
+    /// otherwise keep those locks alive.
     pub(crate) busy: Vec<RawFd>,
-    pub(crate) mapped_ever: u64,
+    pub(crate) mappings_created: u64,
 }
 
 impl Registry {
-    /// The mapping that all of the range lies in.
-    pub(crate) fn around(&self, address: usize, length: usize) -> Result<Arc<Mapping>, Error> {
+    /// Returns the mapping that contains the whole range.
+    pub(crate) fn containing(&self, address: usize, length: usize) -> Result<Arc<Mapping>, Error> {
         let not_mapped = Error::NotMapped { address };
         let Some((_, mapping)) = self.mappings.range(..=address).next_back() else { return Err(not_mapped) };
         let end = mapping.address + mapping.length;
@@ -96,74 +96,91 @@ static REGISTRY: Mutex<Registry> = Mutex::new(Registry {
     held: Vec::new(),
     spare: Vec::new(),
     busy: Vec::new(),
-    mapped_ever: 0,
+    mappings_created: 0,
 });
 static SESSIONS: Mutex<Vec<Session>> = Mutex::new(Vec::new());
 
-/// Never held while something waits for another program.
+/// Locks the registry. Must not be held while waiting for another process.
 pub(crate) fn registry() -> MutexGuard<'static, Registry> {
-    begin();
+    init();
     REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// One a daemon. Held while the daemon answers, which has a deadline; never taken while [`registry`] is.
+/// Locks the sessions, one per daemon. Held across requests, which time out. Lock this before [`registry`].
 pub(crate) fn sessions() -> MutexGuard<'static, Vec<Session>> {
-    begin();
+    init();
     SESSIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Once a process, before the first fork that matters.
-pub fn begin() {
-    sys::set_handlers(AtFork { prepare: before_fork, parent: || drop(taken()), child: in_child });
-    sys::begin();
+/// Installs the fork handlers. Idempotent.
+pub fn init() {
+    sys::set_handlers(AtFork { prepare: before_fork, parent: || drop(take_fork_guards()), child: in_child });
+    sys::init();
 }
 
 type Guards = (MutexGuard<'static, Vec<Session>>, MutexGuard<'static, Registry>);
 
 thread_local! {
-    static ACROSS_FORK: RefCell<Option<Guards>> = const { RefCell::new(None) };
-    static INSIDE: Cell<bool> = const { Cell::new(false) };
+    static FORK_GUARDS: RefCell<Option<Guards>> = const { RefCell::new(None) };
+    static IN_MMAP: Cell<bool> = const { Cell::new(false) };
 }
 
-/// This thread is in the middle of a mapping, for which it may hold the locks above, until this is dropped.
-pub(crate) struct Inside;
+/// Marks this thread as creating a mapping, during which it may hold the locks above.
+pub(crate) struct ReentryGuard;
 
-/// Nothing if it is there already: a signal handler has interrupted it, and would wait for itself.
-pub(crate) fn enter() -> Option<Inside> {
-    (!INSIDE.replace(true)).then_some(Inside)
+/// Returns `None` on re-entry from a signal handler, which would otherwise deadlock.
+pub(crate) fn enter() -> Option<ReentryGuard> {
+    // Construct the guard only on success, because dropping one clears the flag.
+    if IN_MMAP.replace(true) { None } else { Some(ReentryGuard) }
 }
 
-impl Drop for Inside {
+impl Drop for ReentryGuard {
     fn drop(&mut self) {
-        INSIDE.set(false);
+        IN_MMAP.set(false);
     }
 }
 
 fn before_fork() {
-    if INSIDE.get() {
+    if IN_MMAP.get() {
         return;
     }
     let guards = (sessions(), registry());
-    // A thread that is ending has no such place any more; then the locks are open during its fork.
-    let _ = ACROSS_FORK.try_with(|place| place.replace(Some(guards)));
+    // Thread-local storage is unavailable during thread exit, so such a fork runs without the locks.
+    let _ = FORK_GUARDS.try_with(|slot| slot.replace(Some(guards)));
 }
 
-fn taken() -> Option<Guards> {
-    ACROSS_FORK.try_with(RefCell::take).ok().flatten()
+fn take_fork_guards() -> Option<Guards> {
+    FORK_GUARDS.try_with(RefCell::take).ok().flatten()
 }
 
 fn in_child() {
-    let Some((mut sessions, mut registry)) = taken() else { return };
+    let Some((mut sessions, mut registry)) = take_fork_guards() else { return };
     sessions.clear();
-    // The locks stay the parent's: closing a copy of a descriptor lets go of nothing.
+    // Closing the child's duplicates does not release the parent's locks.
     registry.held.clear();
     registry.spare.clear();
-    registry.busy.drain(..).for_each(sys::close_copy);
-    let lost =
-        registry.mappings.values().filter(|mapping| mapping.how == How::Userfault { is_inherited: false });
+    registry.busy.drain(..).for_each(sys::close_inherited);
+    let lost = registry
+        .mappings
+        .values()
+        .filter(|mapping| mapping.backend == Backend::Userfault { is_inherited: false });
     let lost: Vec<_> = lost.cloned().collect();
     drop((sessions, registry));
     for mapping in lost {
-        mapping::again(&mapping);
+        mapping::remap_in_child(&mapping);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_reentry_leaves_the_guard_in_effect() {
+        let outer = enter().unwrap();
+        assert!(enter().is_none());
+        assert!(enter().is_none());
+        drop(outer);
+        assert!(enter().is_some());
     }
 }

@@ -1,4 +1,4 @@
-//! A file of a mount in memory, for Rust programs without `unsafe`.
+//! The safe Rust API for mapped SciFS files.
 
 #![allow(unsafe_code)]
 
@@ -30,22 +30,22 @@ impl Access {
     }
 }
 
-/// A mapped file. Other threads, processes and nodes change its bytes at any moment, so they are copied in and out or used as atomics.
+/// A mapped file. Other threads, processes and nodes can modify it at any time, so its contents are only
+/// accessible through copies and atomics.
 ///
-/// An access to what the cluster has lost (a page whose only node died) or to what was cut off the file ends the process by SIGBUS, as with
-/// any mapped file.
+/// Accessing a truncated page, or one whose only copy was on a failed node, raises SIGBUS.
 #[derive(Debug)]
 pub struct Segment {
     mapping: Arc<Mapping>,
 }
 
 impl Segment {
-    /// The whole file at the address that it has in the whole cluster.
+    /// Maps the whole file at its cluster-wide address.
     pub fn map(path: impl AsRef<Path>, access: Access) -> Result<Self, Error> {
         mapping::map(path.as_ref(), access.protection()).map(|mapping| Self { mapping })
     }
 
-    /// The whole file wherever there is room, for data without pointers.
+    /// Maps the whole file at an address chosen by the kernel. Suitable for data without pointers.
     pub fn map_anywhere(path: impl AsRef<Path>, access: Access) -> Result<Self, Error> {
         let part = Part { address: None, offset: 0, length: None };
         mapping::map_at(path.as_ref(), access.protection(), part).map(|mapping| Self { mapping })
@@ -55,32 +55,34 @@ impl Segment {
         self.mapping.address
     }
 
-    /// What was mapped: the size that the file had then.
+    /// Returns the length of the mapping, which is the size the file had when it was mapped.
     pub fn length(&self) -> usize {
         self.mapping.length
     }
 
-    /// For pointers into it; using them is up to you. Valid as long as the segment is.
+    /// Returns a pointer to the first byte, valid until the segment is dropped.
     pub fn as_ptr(&self) -> *mut u8 {
         std::ptr::with_exposed_provenance_mut(self.mapping.address)
     }
 
-    /// Why it takes the kernel's way, which is slower and just as coherent; nothing if it doesn't.
+    /// Returns why the mapping uses the slower FUSE path, or `None` if it uses the fast path.
     pub fn by_kernel(&self) -> Option<Why> {
         self.mapping.by_kernel()
     }
 
+    /// Borrows the aligned 32-bit atomic at `offset`. The mapping must be writable.
     pub fn word(&self, offset: usize) -> Result<&AtomicU32, Error> {
         self.writable()?;
         memory::word(&self.mapping, offset)
     }
 
+    /// Borrows the aligned 64-bit atomic at `offset`. The mapping must be writable.
     pub fn long_word(&self, offset: usize) -> Result<&AtomicU64, Error> {
         self.writable()?;
         memory::long_word(&self.mapping, offset)
     }
 
-    /// A reference to an atomic lets safe code store.
+    /// Checks for write access, since a reference to an atomic allows stores.
     fn writable(&self) -> Result<(), Error> {
         if self.mapping.writable() { Ok(()) } else { Err(Error::Protection) }
     }
@@ -93,33 +95,33 @@ impl Segment {
         memory::write(&self.mapping, offset, bytes)
     }
 
-    /// Waits for the lock; it is let go of when the guard is dropped.
+    /// Blocks until the range is locked. Dropping the guard releases the lock.
     pub fn lock(&self, offset: usize, length: usize, mode: Mode) -> Result<Guard<'_>, Error> {
-        self.locked(offset, length, mode, true)
+        self.acquire(offset, length, mode, true)
     }
 
-    /// [`Error::Locked`] if somebody else has it.
+    /// Locks the range, or fails with [`Error::Locked`] instead of blocking.
     pub fn try_lock(&self, offset: usize, length: usize, mode: Mode) -> Result<Guard<'_>, Error> {
-        self.locked(offset, length, mode, false)
+        self.acquire(offset, length, mode, false)
     }
 
-    fn locked(&self, offset: usize, length: usize, mode: Mode, wait: bool) -> Result<Guard<'_>, Error> {
+    fn acquire(&self, offset: usize, length: usize, mode: Mode, wait: bool) -> Result<Guard<'_>, Error> {
         let address = self.at(offset);
         locks::lock(address, length, mode, wait)?;
         Ok(Guard { _segment: self, address, length, mode })
     }
 
-    /// Sleeps until somebody notifies the word of four bytes, if it has that value.
+    /// Sleeps until notified, provided that the 32-bit futex word at `offset` equals `expected`.
     pub fn wait(&self, offset: usize, expected: u32, timeout: Option<Duration>) -> Result<Woken, Error> {
-        self.waited(offset, expected.into(), size_of::<u32>(), timeout)
+        self.futex_wait(offset, expected.into(), size_of::<u32>(), timeout)
     }
 
-    /// The same for a word of eight bytes.
+    /// Waits like [`Self::wait`] on a 64-bit futex word.
     pub fn wait_long(&self, offset: usize, expected: u64, timeout: Option<Duration>) -> Result<Woken, Error> {
-        self.waited(offset, expected, size_of::<u64>(), timeout)
+        self.futex_wait(offset, expected, size_of::<u64>(), timeout)
     }
 
-    fn waited(
+    fn futex_wait(
         &self,
         offset: usize,
         expected: u64,
@@ -135,12 +137,12 @@ impl Segment {
         }
     }
 
-    /// Wakes so many of those who wait for the word, at most; gives how many.
+    /// Wakes up to `count` waiters on the futex word and returns the number woken.
     pub fn notify(&self, offset: usize, count: u32) -> Result<u32, Error> {
         sync::notify(self.at(offset), count)
     }
 
-    /// Has pages brought to this node, without waiting for them.
+    /// Starts fetching pages to this node, without waiting for them.
     pub fn prefetch(&self, offset: usize, length: usize, mode: Mode) -> Result<(), Error> {
         sync::prefetch(self.at(offset), length, mode)
     }
@@ -152,8 +154,8 @@ impl Segment {
 
 impl Drop for Segment {
     fn drop(&mut self) {
-        // SAFETY: references to its memory have ended with it.
-        // It fails only when somebody has taken it away by its address already.
+        // Fails only if `raw::unmap` already removed the mapping.
+        // SAFETY: all references into the mapping borrow from `self`.
         let _ = unsafe { mapping::unmap(self.mapping.address) };
     }
 }
@@ -169,7 +171,7 @@ pub struct Guard<'s> {
 
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
-        // A node that is gone has let go of it.
+        // If the daemon has exited, the lock is already released.
         let _ = locks::unlock(self.address, self.length, self.mode);
     }
 }

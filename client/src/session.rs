@@ -1,4 +1,4 @@
-//! The conversation of this process with one node's daemon: a socket of packets, one question and one answer at a time.
+//! A connection to a daemon's attach socket, with one request outstanding at a time.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
@@ -13,9 +13,10 @@ use crate::descriptor::Descriptor;
 use crate::packets;
 use crate::sys;
 
-/// A daemon that doesn't answer for so long is not waited for.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Descriptors from here on, where there is room: programs count on small numbers.
+/// Send and receive timeout.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The socket is moved to this descriptor number or above if possible, since applications may rely on low
+/// ones.
 const DESCRIPTOR_MIN: i32 = 900;
 
 #[derive(Debug)]
@@ -26,57 +27,57 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Connects to the socket with that name and hands over a new userfaultfd.
+    /// Connects to the named socket and passes it a new userfaultfd.
     pub(crate) fn open(name: &Name) -> Result<Self, Why> {
         let userfault = sys::userfault().map_err(|errno| match errno {
             Errno::PERM => Why::NoUserfault,
             errno => Why::Failed { doing: "open a userfaultfd", errno },
         })?;
         let connected = connect(name).and_then(Descriptor::new);
-        let socket = connected.map_err(|errno| Why::Failed { doing: "connect to the node", errno })?;
+        let socket = connected.map_err(|errno| Why::Failed { doing: "connect to the daemon", errno })?;
         let mut session = Self { name: *name, socket, follows_forks: false };
         let hello = Hello { kind: kind::HELLO, version: abi::VERSION };
-        let (answer, _) = session.ask(&hello.to_bytes(), Some(userfault.as_fd()))?;
-        let welcome = Welcome::from_bytes(&answer).map_err(|_| Why::Version)?;
-        accepted("offer a userfaultfd", welcome.errno)?;
+        let (reply, _) = session.call(&hello.to_bytes(), Some(userfault.as_fd()))?;
+        let welcome = Welcome::from_bytes(&reply).map_err(|_| Why::Version)?;
+        check_status("pass the userfaultfd", welcome.errno)?;
         session.follows_forks = welcome.flags & abi::FOLLOWS_FORKS != 0;
         Ok(session)
     }
 
-    pub(crate) fn is_of(&self, name: &Name) -> bool {
+    pub(crate) fn is_connected_to(&self, name: &Name) -> bool {
         self.name == *name && self.socket.get().is_ok()
     }
 
-    /// The memory of the file that the ticket is for.
+    /// Exchanges a ticket for the file's memfd.
     pub(crate) fn segment(&self, ticket: Ticket) -> Result<OwnedFd, Why> {
-        let question = Segment { kind: kind::SEGMENT, reserved: 0, ticket };
-        let (answer, memory) = self.ask(&question.to_bytes(), None)?;
-        let done = Done::from_bytes(&answer).map_err(|_| Why::Version)?;
-        accepted("get the file's memory", done.errno)?;
+        let request = Segment { kind: kind::SEGMENT, reserved: 0, ticket };
+        let (reply, memory) = self.call(&request.to_bytes(), None)?;
+        let done = Done::from_bytes(&reply).map_err(|_| Why::Version)?;
+        check_status("obtain the memfd", done.errno)?;
         memory.ok_or(Why::Version)
     }
 
-    /// From the answer on, the daemon serves the faults of this range.
+    /// Asks the daemon to serve faults in this range.
     pub(crate) fn map(&self, inode: u64, address: usize, bytes: u64, offset: u64) -> Result<(), Why> {
-        let question = Map { kind: kind::MAP, reserved: 0, inode, address: address as u64, bytes, offset };
-        let (answer, _) = self.ask(&question.to_bytes(), None)?;
-        let done = Done::from_bytes(&answer).map_err(|_| Why::Version)?;
-        accepted("have the mapping served", done.errno)
+        let request = Map { kind: kind::MAP, reserved: 0, inode, address: address as u64, bytes, offset };
+        let (reply, _) = self.call(&request.to_bytes(), None)?;
+        let done = Done::from_bytes(&reply).map_err(|_| Why::Version)?;
+        check_status("register the mapping", done.errno)
     }
 
-    fn ask(&self, question: &[u8], file: Option<BorrowedFd<'_>>) -> Result<(Vec<u8>, Option<OwnedFd>), Why> {
-        let answer = self.socket.get().and_then(|socket| {
-            packets::send(socket, question, file, true)?;
+    fn call(&self, request: &[u8], file: Option<BorrowedFd<'_>>) -> Result<(Vec<u8>, Option<OwnedFd>), Why> {
+        let reply = self.socket.get().and_then(|socket| {
+            packets::send(socket, request, file, true)?;
             receive(socket)
         });
-        answer.map_err(|errno| match errno {
+        reply.map_err(|errno| match errno {
             Errno::BADF | Errno::PIPE | Errno::CONNRESET | Errno::NOTCONN => Why::Lost,
-            errno => Why::Failed { doing: "talk to the node", errno },
+            errno => Why::Failed { doing: "communicate with the daemon", errno },
         })
     }
 }
 
-fn accepted(doing: &'static str, errno: i32) -> Result<(), Why> {
+fn check_status(doing: &'static str, errno: i32) -> Result<(), Why> {
     match errno {
         0 => Ok(()),
         errno => Err(Why::Failed { doing, errno: Errno::from_raw_os_error(errno) }),
@@ -89,8 +90,8 @@ fn connect(name: &Name) -> Result<OwnedFd, Errno> {
     let socket =
         rustix::net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     let socket = rustix::io::fcntl_dupfd_cloexec(&socket, DESCRIPTOR_MIN).unwrap_or(socket);
-    set_socket_timeout(&socket, Timeout::Recv, Some(PATIENCE))?;
-    set_socket_timeout(&socket, Timeout::Send, Some(PATIENCE))?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(TIMEOUT))?;
+    set_socket_timeout(&socket, Timeout::Send, Some(TIMEOUT))?;
     rustix::net::connect(&socket, &address)?;
     Ok(socket)
 }
@@ -115,23 +116,23 @@ mod tests {
 
     #[test]
     fn a_packet_arrives_with_its_descriptor() {
-        let (here, there) = pair();
+        let (client, daemon) = pair();
         let file = rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-        packets::send(here.as_fd(), b"with", Some(file.as_fd()), true).unwrap();
-        packets::send(here.as_fd(), b"without", None, true).unwrap();
-        let (packet, got) = receive(there.as_fd()).unwrap();
+        packets::send(client.as_fd(), b"with", Some(file.as_fd()), true).unwrap();
+        packets::send(client.as_fd(), b"without", None, true).unwrap();
+        let (packet, got) = receive(daemon.as_fd()).unwrap();
         assert_eq!(packet, b"with");
         let inode = |file: &OwnedFd| rustix::fs::fstat(file).unwrap().st_ino;
         assert_eq!(inode(&got.unwrap()), inode(&file));
-        assert!(matches!(receive(there.as_fd()), Ok((packet, None)) if packet == b"without"));
+        assert!(matches!(receive(daemon.as_fd()), Ok((packet, None)) if packet == b"without"));
     }
 
     #[test]
-    fn a_daemon_that_is_gone_is_noticed() {
-        let (here, there) = pair();
-        drop(there);
-        assert_eq!(receive(here.as_fd()).map(drop), Err(Errno::PIPE));
-        assert_eq!(packets::send(here.as_fd(), b"x", None, true), Err(Errno::PIPE));
+    fn a_closed_or_missing_daemon_socket_is_an_error() {
+        let (client, daemon) = pair();
+        drop(daemon);
+        assert_eq!(receive(client.as_fd()).map(drop), Err(Errno::PIPE));
+        assert_eq!(packets::send(client.as_fd(), b"x", None, true), Err(Errno::PIPE));
         assert!(matches!(
             Session::open(&abi::name("scifs-nobody-listens").unwrap()),
             Err(Why::Failed { .. } | Why::NoUserfault)

@@ -1,4 +1,4 @@
-//! Waiting for others, wherever in the cluster they are. The node of the mount does it; here is only the asking.
+//! Futex, barrier and prefetch calls. Each is an ioctl that the daemon implements.
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -13,11 +13,11 @@ use crate::mount;
 use crate::registry::{Mapping, registry};
 use crate::sys;
 
-/// How a wait ended. Look at the word again in any case.
+/// The outcome of a futex wait. Always recheck the futex word afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Woken {
     Notified,
-    /// It did not have the expected value, so there was no wait.
+    /// The word did not have the expected value, so the call did not sleep.
     OtherValue,
     TimedOut,
     Interrupted,
@@ -27,15 +27,15 @@ fn nanoseconds(timeout: Option<Duration>) -> u64 {
     timeout.map_or(FOREVER, |timeout| u64::try_from(timeout.as_nanos()).unwrap_or(FOREVER).min(FOREVER - 1))
 }
 
-/// The mapping around a range, and where the range begins in the file.
-fn place(address: usize, length: usize) -> Result<(Arc<Mapping>, u64), Error> {
-    let mapping = registry().around(address, length)?;
+/// Returns the mapping that contains the range, and the range's file offset.
+fn resolve(address: usize, length: usize) -> Result<(Arc<Mapping>, u64), Error> {
+    let mapping = registry().containing(address, length)?;
     let offset = mapping.offset + (address - mapping.address) as u64;
     Ok((mapping, offset))
 }
 
-/// An ioctl that an older node doesn't know.
-fn offered(what: &'static str) -> impl Fn(Errno) -> Error {
+/// Converts an ioctl's errno. ENOTTY and ENOSYS indicate an older daemon.
+fn ioctl_error(what: &'static str) -> impl Fn(Errno) -> Error {
     move |errno| match errno {
         Errno::NOTTY | Errno::NOSYS => Error::NotOffered { what },
         Errno::INTR => Error::Interrupted,
@@ -44,7 +44,7 @@ fn offered(what: &'static str) -> impl Fn(Errno) -> Error {
     }
 }
 
-/// Until somebody notifies that address, if the word there has the expected value.
+/// Sleeps until notified, provided that the futex word equals `expected`.
 pub(crate) fn wait(
     address: usize,
     expected: u64,
@@ -54,60 +54,60 @@ pub(crate) fn wait(
     if !matches!(width, 4 | 8) || !address.is_multiple_of(width) {
         return Err(Error::Word);
     }
-    let (mapping, offset) = place(address, width)?;
+    let (mapping, offset) = resolve(address, width)?;
     let width = width as u32;
     let request = Wait { offset, expected, width, reserved: 0, timeout_ns: nanoseconds(timeout) };
-    let answer = mapping.file.get().and_then(|file| sys::write(file, abi::WAIT, &request.to_bytes()));
+    let reply = mapping.file.get().and_then(|file| sys::ioctl::wait(file, &request));
     fence(Ordering::SeqCst);
-    answer.map(drop).map_err(|errno| match errno {
+    reply.map(drop).map_err(|errno| match errno {
         Errno::AGAIN => Error::OtherValue,
-        errno => offered("waiting for a word")(errno),
+        errno => ioctl_error("futex wait")(errno),
     })
 }
 
-/// Wakes so many of those who wait for that address, at most; gives how many.
+/// Wakes up to `count` waiters on the futex word and returns the number woken.
 pub(crate) fn notify(address: usize, count: u32) -> Result<u32, Error> {
     if !address.is_multiple_of(4) {
         return Err(Error::Word);
     }
-    let (mapping, offset) = place(address, 4)?;
+    let (mapping, offset) = resolve(address, 4)?;
     fence(Ordering::SeqCst);
-    let request = Notify { offset, count, reserved: 0 }.to_bytes();
-    let woken = mapping.file.get().and_then(|file| sys::write(file, abi::NOTIFY, &request));
-    woken.map_err(offered("waking who waits for a word"))
+    let request = Notify { offset, count, reserved: 0 };
+    let woken = mapping.file.get().and_then(|file| sys::ioctl::notify(file, &request));
+    woken.map_err(ioctl_error("futex notify"))
 }
 
-/// Until so many have come to the barrier of that name, anywhere in the cluster. True for one of them.
+/// Blocks until `parties` threads in the cluster reach the named barrier. Returns true in exactly one.
 pub fn barrier(name: &str, parties: u32, timeout: Option<Duration>) -> Result<bool, Error> {
     if parties == 0 {
         return Err(Error::Parties);
     }
     let name = abi::name(name).filter(|_| (1..NAME_BYTES).contains(&name.len())).ok_or(Error::BarrierName)?;
     let request = Barrier { name, parties, reserved: 0, timeout_ns: nanoseconds(timeout) };
-    let place = mount::of_process()?;
+    let mount = mount::default_mount()?;
     fence(Ordering::SeqCst);
-    let answer = place.get().and_then(|place| sys::write(place, abi::BARRIER, &request.to_bytes()));
+    let reply = mount.get().and_then(|file| sys::ioctl::barrier(file, &request));
     fence(Ordering::SeqCst);
-    answer.map(|last| last == 1).map_err(|errno| match errno {
+    reply.map(|last| last == 1).map_err(|errno| match errno {
         Errno::INVAL => Error::Parties,
-        errno => offered("a barrier")(errno),
+        errno => ioctl_error("barrier wait")(errno),
     })
 }
 
-/// Has the pages brought here, and doesn't wait for them. A node that can't do that just brings them when they are touched.
+/// Starts fetching pages without waiting for them. Does nothing if the daemon lacks support.
 pub(crate) fn prefetch(address: usize, length: usize, mode: Mode) -> Result<(), Error> {
     if length == 0 {
         return Err(Error::NoLength);
     }
-    let (mapping, offset) = place(address, length)?;
+    let (mapping, offset) = resolve(address, length)?;
     let mode = match mode {
         Mode::Read => 0,
         Mode::Write => 1,
     };
     let request = Prefetch { offset, bytes: length as u64, mode, reserved: 0 };
-    match mapping.file.get().and_then(|file| sys::write(file, abi::PREFETCH, &request.to_bytes())) {
+    match mapping.file.get().and_then(|file| sys::ioctl::prefetch(file, &request)) {
         Ok(_) | Err(Errno::NOTTY | Errno::NOSYS) => Ok(()),
-        Err(errno) => Err(offered("fetching pages ahead")(errno)),
+        Err(errno) => Err(ioctl_error("prefetch")(errno)),
     }
 }
 
@@ -116,14 +116,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_that_are_too_long_are_for_ever_and_no_others() {
+    fn only_a_missing_timeout_encodes_as_forever() {
         assert_eq!(nanoseconds(None), FOREVER);
         assert_eq!(nanoseconds(Some(Duration::from_nanos(5))), 5);
         assert_eq!(nanoseconds(Some(Duration::MAX)), FOREVER - 1);
     }
 
     #[test]
-    fn what_cannot_be_is_refused_before_any_node_is_asked() {
+    fn invalid_arguments_are_rejected_locally() {
         assert_eq!(wait(8, 0, 3, None), Err(Error::Word));
         assert_eq!(wait(6, 0, 4, None), Err(Error::Word));
         assert_eq!(wait(8, 0, 4, None), Err(Error::NotMapped { address: 8 }));

@@ -1,7 +1,7 @@
-//! One function each; `scifs.h` says what they do.
+//! The exported C functions, documented in `scifs.h`.
 
 #![allow(unsafe_code)]
-// Their contracts are in scifs.h, where who calls them reads.
+// The safety contracts are in scifs.h.
 #![allow(clippy::missing_safety_doc)]
 
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use scifs_client::{Error, Mode, raw};
 
-use crate::failure::{give, guarded, sentence};
+use crate::errors::{ffi_call, message, return_string};
 
 const WRITE: c_int = 1;
 const NOWAIT: c_int = 2;
@@ -35,12 +35,12 @@ pub struct Stats {
 }
 
 /// # Safety
-/// A string that ends with a zero byte, or null.
+/// `path` must be null or point to a NUL-terminated string.
 unsafe fn path<'a>(path: *const c_char) -> Result<&'a Path, Error> {
     if path.is_null() {
         return Err(Error::Argument { what: "the path is a null pointer" });
     }
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     let bytes = unsafe { CStr::from_ptr(path) }.to_bytes();
     Ok(Path::new(OsStr::from_bytes(bytes)))
 }
@@ -53,15 +53,17 @@ fn mode(mode: c_int, flags: c_int) -> Result<Mode, Error> {
     }
 }
 
-/// Less than nothing is for ever.
+/// Converts a C timeout, where a negative value means no timeout.
 fn timeout(timeout_ns: i64) -> Option<Duration> {
     u64::try_from(timeout_ns).ok().map(Duration::from_nanos)
 }
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn scifs_map(name: *const c_char, protection: c_int) -> *mut c_void {
-    // SAFETY: scifs.h asks for a string.
-    guarded(null_mut(), || raw::map(unsafe { path(name) }?, protection).map(|address| address as *mut c_void))
+    // SAFETY: the C API requires a NUL-terminated string.
+    ffi_call(null_mut(), || {
+        raw::map(unsafe { path(name) }?, protection).map(|address| address as *mut c_void)
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -74,8 +76,8 @@ pub unsafe extern "C" fn scifs_map_at(
 ) -> *mut c_void {
     let address = (!address.is_null()).then_some(address as usize);
     let length = (length != 0).then_some(length);
-    guarded(null_mut(), || {
-        // SAFETY: scifs.h asks for a string.
+    ffi_call(null_mut(), || {
+        // SAFETY: the C API requires a NUL-terminated string.
         let path = unsafe { path(name) }?;
         raw::map_at(path, protection, address, offset, length).map(|address| address as *mut c_void)
     })
@@ -83,33 +85,33 @@ pub unsafe extern "C" fn scifs_map_at(
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn scifs_unmap(address: *mut c_void) -> c_int {
-    // SAFETY: scifs.h says that the memory is gone then.
-    guarded(-1, || unsafe { raw::unmap(address as usize) }.map(|()| 0))
+    // SAFETY: the C API forbids using the mapping after this call.
+    ffi_call(-1, || unsafe { raw::unmap(address as usize) }.map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_size(address: *const c_void) -> usize {
-    guarded(0, || raw::size(address as usize))
+    ffi_call(0, || raw::size(address as usize))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_how(address: *const c_void) -> *const c_char {
-    guarded(std::ptr::null(), || {
+    ffi_call(std::ptr::null(), || {
         Ok(match raw::by_kernel(address as usize)? {
-            None => give("userfaultfd"),
-            Some(why) => give(&format!("the kernel, since {why}")),
+            None => return_string("userfaultfd"),
+            Some(why) => return_string(&format!("the kernel, since {why}")),
         })
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_lock(address: *const c_void, length: usize, how: c_int) -> c_int {
-    guarded(-1, || raw::lock(address as usize, length, mode(how, NOWAIT)?, how & NOWAIT == 0).map(|()| 0))
+    ffi_call(-1, || raw::lock(address as usize, length, mode(how, NOWAIT)?, how & NOWAIT == 0).map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_unlock(address: *const c_void, length: usize, how: c_int) -> c_int {
-    guarded(-1, || raw::unlock(address as usize, length, mode(how, NOWAIT)?).map(|()| 0))
+    ffi_call(-1, || raw::unlock(address as usize, length, mode(how, NOWAIT)?).map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
@@ -124,8 +126,8 @@ pub extern "C" fn scifs_release() {
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn scifs_barrier(name: *const c_char, parties: u32) -> c_int {
-    guarded(-1, || {
-        // SAFETY: scifs.h asks for a string.
+    ffi_call(-1, || {
+        // SAFETY: the C API requires a NUL-terminated string.
         let name = unsafe { path(name) }?.to_str().ok_or(Error::BarrierName)?;
         scifs_client::barrier(name, parties, None).map(c_int::from)
     })
@@ -133,29 +135,29 @@ pub unsafe extern "C" fn scifs_barrier(name: *const c_char, parties: u32) -> c_i
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_wait(address: *const c_void, expected: u64, width: usize, timeout_ns: i64) -> c_int {
-    guarded(-1, || raw::wait(address as usize, expected, width, timeout(timeout_ns)).map(|()| 0))
+    ffi_call(-1, || raw::wait(address as usize, expected, width, timeout(timeout_ns)).map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_notify(address: *const c_void, count: u32) -> c_int {
-    guarded(-1, || {
+    ffi_call(-1, || {
         raw::notify(address as usize, count).map(|woken| c_int::try_from(woken).unwrap_or(c_int::MAX))
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_prefetch(address: *const c_void, length: usize, how: c_int) -> c_int {
-    guarded(-1, || raw::prefetch(address as usize, length, mode(how, 0)?).map(|()| 0))
+    ffi_call(-1, || raw::prefetch(address as usize, length, mode(how, 0)?).map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn scifs_stats(stats: *mut Stats) -> c_int {
-    guarded(-1, || {
+    ffi_call(-1, || {
         if stats.is_null() {
-            return Err(Error::Argument { what: "the place for the numbers is a null pointer" });
+            return Err(Error::Argument { what: "stats is a null pointer" });
         }
         let info = scifs_client::info()?;
-        let all = Stats {
+        let snapshot = Stats {
             node: info.node,
             nodes: info.nodes,
             attached: info.attached,
@@ -168,23 +170,23 @@ pub unsafe extern "C" fn scifs_stats(stats: *mut Stats) -> c_int {
             memory_used: info.memory_used,
             memory_budget: info.memory_budget,
         };
-        // SAFETY: scifs.h asks for a place of that size.
-        unsafe { stats.write(all) };
+        // SAFETY: the C API requires a pointer to a writable `struct scifs_stats`.
+        unsafe { stats.write(snapshot) };
         Ok(0)
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_node_id() -> c_int {
-    guarded(-1, || Ok(c_int::try_from(scifs_client::info()?.node).unwrap_or(c_int::MAX)))
+    ffi_call(-1, || Ok(c_int::try_from(scifs_client::info()?.node).unwrap_or(c_int::MAX)))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_node_count() -> c_int {
-    guarded(-1, || Ok(c_int::try_from(scifs_client::info()?.nodes).unwrap_or(c_int::MAX)))
+    ffi_call(-1, || Ok(c_int::try_from(scifs_client::info()?.nodes).unwrap_or(c_int::MAX)))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_strerror(error: c_int) -> *const c_char {
-    sentence(error)
+    message(error)
 }

@@ -1,5 +1,5 @@
-//! The functions of `scifs.h`. Each checks what C could pass wrongly, calls `scifs_client`, and leaves the error in `errno` and its sentence
-//! for `scifs_strerror`. No panic leaves this library.
+//! The C API declared in `scifs.h`. Each function validates its arguments, calls `scifs_client` and reports
+//! failure through `errno` and `scifs_strerror`. Panics never unwind into C.
 
 pub mod calls;
-mod failure;
+mod errors;

@@ -1,37 +1,38 @@
-//! What `scifs exec` loads into a program: its mmap of a file below a mount becomes the fast path, and everything else the system call
-//! that it always was. Only mmap, mmap64 and madvise are ours; the daemon follows what else a program does with its memory.
+//! The `LD_PRELOAD` library of `scifs exec`. It redirects shared mappings of SciFS files to the fast path and
+//! forwards all other calls to the kernel. Only mmap, mmap64 and madvise are interposed; the daemon learns of
+//! other mapping changes through userfaultfd events.
 //!
-//! Called in the middle of everything (malloc, the loader, signal handlers), so nothing here allocates, locks or prints before it is certain that the mapping
-//! is a shared one of a file on FUSE that offers the fast path. `errno` is the program's.
+//! mmap can be called from malloc, the dynamic loader or a signal handler. This code must therefore not
+//! allocate, lock or print until it knows that the request is a shared mapping of a FUSE file. It also
+//! preserves `errno`.
 
 #![allow(unsafe_code)]
 
-pub mod advice;
-mod say;
+pub mod madvise;
+mod verbose;
 
 use std::ffi::{c_int, c_void};
 use std::os::fd::BorrowedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use nix::errno::Errno;
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, fstatfs};
 use scifs_client::attach::{self, Forks};
 use scifs_client::sys::Request;
 
-/// statfs's name for FUSE.
-const FUSE_SUPER_MAGIC: u32 = 0x6573_5546;
-
-/// Runs when the library is loaded: a child of vfork must not be the first one here.
+/// Initializes the library at load time, so that a vfork child cannot be the first to do so.
 #[used]
 #[unsafe(link_section = ".init_array")]
-static BEGIN: extern "C" fn() = begin;
+static INIT: extern "C" fn() = init;
 
-extern "C" fn begin() {
-    let _ = catch_unwind(scifs_client::begin);
+extern "C" fn init() {
+    let _ = catch_unwind(scifs_client::init);
 }
 
-/// mmap(2).
+/// Interposes mmap(2).
 ///
 /// # Safety
-/// That of mmap.
+/// Same as mmap(2).
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn mmap(
     address: *mut c_void,
@@ -43,19 +44,19 @@ pub unsafe extern "C" fn mmap(
 ) -> *mut c_void {
     if is_candidate(flags, file, offset) {
         let request = Request { address: address as usize, length, protection, flags, offset: offset as u64 };
-        // SAFETY: as the caller promises.
-        if let Some(at) = unsafe { fast(file, &request) } {
+        // SAFETY: guaranteed by the caller.
+        if let Some(at) = unsafe { try_fast_path(file, &request) } {
             return at as *mut c_void;
         }
     }
-    // SAFETY: the very call that the program has made.
+    // SAFETY: forwards the caller's arguments unchanged. The libc wrapper would resolve to this function.
     unsafe { libc::syscall(libc::SYS_mmap, address, length, protection, flags, file, offset) as *mut c_void }
 }
 
-/// The same; off_t has 64 bits anyway.
+/// Interposes mmap64, which is identical to mmap on 64-bit targets.
 ///
 /// # Safety
-/// That of mmap.
+/// Same as mmap(2).
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn mmap64(
     address: *mut c_void,
@@ -65,57 +66,52 @@ pub unsafe extern "C" fn mmap64(
     file: c_int,
     offset: libc::off_t,
 ) -> *mut c_void {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { mmap(address, length, protection, flags, file, offset) }
 }
 
-/// Without a system call for nearly everything that programs map.
+/// Checks for a shared mapping of a FUSE file. Most requests are ruled out without a system call.
 fn is_candidate(flags: c_int, file: c_int, offset: libc::off_t) -> bool {
     let shared = matches!(flags & libc::MAP_TYPE, libc::MAP_SHARED | libc::MAP_SHARED_VALIDATE);
     shared && flags & libc::MAP_ANONYMOUS == 0 && file >= 0 && offset >= 0 && is_on_fuse(file)
 }
 
 fn is_on_fuse(file: c_int) -> bool {
-    let errno = Errno::keep();
-    let mut about = std::mem::MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: a place for the structure that the kernel fills.
-    let result = unsafe { libc::fstatfs(file, about.as_mut_ptr()) };
-    drop(errno);
-    // SAFETY: filled, since the call has succeeded.
-    result == 0 && unsafe { about.assume_init() }.f_type as u32 == FUSE_SUPER_MAGIC
+    let _errno = SavedErrno::new();
+    // SAFETY: `file` is not negative and is only passed to fstatfs, which fails if it is not open.
+    let file = unsafe { BorrowedFd::borrow_raw(file) };
+    fstatfs(file).is_ok_and(|stat| stat.filesystem_type() == FUSE_SUPER_MAGIC)
 }
 
-/// Where it is mapped, if userfaultfd serves it.
+/// Tries to create a fast-path mapping and returns its address.
 ///
 /// # Safety
-/// That of mmap.
-unsafe fn fast(file: c_int, request: &Request) -> Option<usize> {
-    let _errno = Errno::keep();
+/// Same as mmap(2).
+unsafe fn try_fast_path(file: c_int, request: &Request) -> Option<usize> {
+    let _errno = SavedErrno::new();
     let attempt = || {
-        // SAFETY: fstatfs has just taken it for an open file, and the program keeps it open during its call.
+        // SAFETY: fstatfs succeeded on the descriptor, and the caller keeps it open during mmap.
         let descriptor = unsafe { BorrowedFd::borrow_raw(file) };
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         let result = unsafe { attach::map(descriptor, request, Forks::Needed) };
-        let result = result.map(|served| served.address);
-        say::mapped(descriptor, request, &result);
+        let result = result.map(|mapping| mapping.address);
+        verbose::log_mapping(descriptor, request, &result);
         result.ok()
     };
     catch_unwind(AssertUnwindSafe(attempt)).unwrap_or(None)
 }
 
-/// The program's errno, put back when this is dropped.
-struct Errno(c_int);
+/// Restores `errno` on drop.
+struct SavedErrno(c_int);
 
-impl Errno {
-    fn keep() -> Self {
-        // SAFETY: the place of errno of this thread is always there.
-        Self(unsafe { *libc::__errno_location() })
+impl SavedErrno {
+    fn new() -> Self {
+        Self(Errno::last_raw())
     }
 }
 
-impl Drop for Errno {
+impl Drop for SavedErrno {
     fn drop(&mut self) {
-        // SAFETY: the same.
-        unsafe { *libc::__errno_location() = self.0 };
+        Errno::set_raw(self.0);
     }
 }

@@ -1,8 +1,8 @@
-//! What happens around fork(2): locks are held across it so that the child doesn't inherit one that nobody will open, and the child
-//! lets go of what belongs to its parent.
+//! pthread_atfork(3) support. The library's mutexes are held across fork so that the child never inherits one
+//! locked by another thread, and the child then discards the parent's state.
 //!
-//! A child of vfork(2) runs in its parent's memory and none of this happens for it. It is told by its number ([`is_borrowed`]), and
-//! leaves everything here alone.
+//! vfork(2) runs no handlers. Its child is detected by PID ([`is_vfork_child`]) and must not touch library
+//! state.
 
 #![allow(unsafe_code)]
 
@@ -16,34 +16,34 @@ pub(crate) struct AtFork {
     pub(crate) child: fn(),
 }
 
-static OWNER: AtomicU32 = AtomicU32::new(0);
-static BEGUN: Once = Once::new();
+static OWNER_PID: AtomicU32 = AtomicU32::new(0);
+static INIT: Once = Once::new();
 static HANDLERS: OnceLock<AtFork> = OnceLock::new();
 
 pub(crate) fn set_handlers(handlers: AtFork) {
-    // The first ones stay; they are always the same.
+    // Every caller passes the same handlers.
     let _ = HANDLERS.set(handlers);
 }
 
-/// Once a process, before anything else here: notes whose memory this is.
-pub fn begin() {
-    BEGUN.call_once(|| {
-        OWNER.store(std::process::id(), Ordering::Relaxed);
-        // SAFETY: the handlers are functions of this library, which is never unloaded once a mapping of it is there.
-        // It fails only when there is no memory; then forked children are taken for those of vfork, and use the kernel's way.
+/// Records the current PID and registers the handlers. Must precede the other functions; idempotent.
+pub fn init() {
+    INIT.call_once(|| {
+        OWNER_PID.store(std::process::id(), Ordering::Relaxed);
+        // On ENOMEM, forked children are treated like vfork children and use the FUSE path.
+        // SAFETY: the handlers belong to this library, which is never unloaded once it has created a mapping.
         let _ = unsafe { libc::pthread_atfork(Some(prepare), Some(parent), Some(child)) };
     });
 }
 
-/// Whether this process runs in the memory of another one, as a child of vfork does.
-pub fn is_borrowed() -> bool {
-    OWNER.load(Ordering::Relaxed) != std::process::id()
+/// Returns whether this process runs in another process's address space, as a vfork child does.
+pub fn is_vfork_child() -> bool {
+    OWNER_PID.load(Ordering::Relaxed) != std::process::id()
 }
 
-/// In a child of fork: closes its copy of a descriptor whose owner is a thread of the parent.
-pub(crate) fn close_copy(number: RawFd) {
-    // SAFETY: the thread that owned it does not exist in this process, so nobody else will use or close it.
-    drop(unsafe { OwnedFd::from_raw_fd(number) });
+/// Closes, in a forked child, a descriptor that was owned by another thread of the parent.
+pub(crate) fn close_inherited(fd: RawFd) {
+    // SAFETY: the owning thread does not exist in the child, so nothing else uses or closes the descriptor.
+    drop(unsafe { OwnedFd::from_raw_fd(fd) });
 }
 
 extern "C" fn prepare() {
@@ -59,7 +59,7 @@ extern "C" fn parent() {
 }
 
 extern "C" fn child() {
-    OWNER.store(std::process::id(), Ordering::Relaxed);
+    OWNER_PID.store(std::process::id(), Ordering::Relaxed);
     if let Some(handlers) = HANDLERS.get() {
         (handlers.child)();
     }

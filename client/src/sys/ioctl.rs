@@ -1,4 +1,4 @@
-//! The ioctls of `abi`: their number says how many bytes go which way.
+//! Safe wrappers for the ioctls defined in [`abi`].
 
 #![allow(unsafe_code)]
 
@@ -6,29 +6,35 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 use rustix::io::Errno;
 
-/// The length that is written into an ioctl's number.
-const fn bytes_of(command: u32) -> usize {
-    ((command >> 16) & 0x3fff) as usize
+use super::from_nix;
+use crate::abi;
+
+macro_rules! read_ioctl {
+    ($name:ident, $code:expr, $reply:ty) => {
+        pub(crate) fn $name(file: BorrowedFd<'_>) -> Result<[u8; <$reply>::BYTES], Errno> {
+            nix::ioctl_read_bad!(raw, $code, u8);
+            let mut bytes = [0; <$reply>::BYTES];
+            // SAFETY: the buffer has the size encoded in the ioctl number.
+            unsafe { raw(file.as_raw_fd(), bytes.as_mut_ptr()) }.map_err(from_nix)?;
+            Ok(bytes)
+        }
+    };
 }
 
-/// An ioctl that gives a structure.
-pub(crate) fn read(file: BorrowedFd<'_>, command: u32) -> Result<Vec<u8>, Errno> {
-    let mut bytes = vec![0u8; bytes_of(command)];
-    // SAFETY: the buffer has as many bytes as the command's number tells the kernel to write.
-    let result = unsafe { libc::ioctl(file.as_raw_fd(), command.into(), bytes.as_mut_ptr()) };
-    answered(result).map(|_| bytes)
+macro_rules! write_ioctl {
+    ($name:ident, $code:expr, $request:ty) => {
+        pub(crate) fn $name(file: BorrowedFd<'_>, request: &$request) -> Result<u32, Errno> {
+            nix::ioctl_write_ptr_bad!(raw, $code, u8);
+            let bytes = request.to_bytes();
+            // SAFETY: the buffer has the size encoded in the ioctl number.
+            unsafe { raw(file.as_raw_fd(), bytes.as_ptr()) }.map(i32::unsigned_abs).map_err(from_nix)
+        }
+    };
 }
 
-/// An ioctl that takes a structure; gives its result.
-pub(crate) fn write(file: BorrowedFd<'_>, command: u32, bytes: &[u8]) -> Result<u32, Errno> {
-    if bytes.len() != bytes_of(command) {
-        return Err(Errno::INVAL);
-    }
-    // SAFETY: the buffer has as many bytes as the command's number tells the kernel to read.
-    let result = unsafe { libc::ioctl(file.as_raw_fd(), command.into(), bytes.as_ptr()) };
-    answered(result)
-}
-
-fn answered(result: libc::c_int) -> Result<u32, Errno> {
-    u32::try_from(result).map_err(|_| super::memory::last_errno())
-}
+read_ioctl!(attach, abi::ATTACH, abi::Attach);
+read_ioctl!(info, abi::INFO, abi::Info);
+write_ioctl!(wait, abi::WAIT, abi::Wait);
+write_ioctl!(notify, abi::NOTIFY, abi::Notify);
+write_ioctl!(barrier, abi::BARRIER, abi::Barrier);
+write_ioctl!(prefetch, abi::PREFETCH, abi::Prefetch);

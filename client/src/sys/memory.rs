@@ -1,12 +1,15 @@
-//! mmap and its like on raw addresses, past whoever interposes them.
+//! Memory-mapping system calls on raw addresses.
+//!
+//! These bypass the libc wrappers (and thus nix and memmap2), which the preload library interposes.
 
 #![allow(unsafe_code)]
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use rustix::io::Errno;
+use rustix::mm::{self, Advice, MprotectFlags};
 
-/// What mmap(2) takes, besides the file.
+/// The arguments of mmap(2), except the descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
     pub address: usize,
@@ -16,36 +19,32 @@ pub struct Request {
     pub offset: u64,
 }
 
-pub(super) fn last_errno() -> Errno {
-    Errno::from_io_error(&std::io::Error::last_os_error()).unwrap_or(Errno::IO)
-}
-
-/// mmap(2).
+/// Calls mmap(2).
 ///
 /// # Safety
-/// With `MAP_FIXED`, nobody may rely on what is mapped there.
+/// With `MAP_FIXED`, the target range must not be in use.
 pub unsafe fn map(request: &Request, file: BorrowedFd<'_>) -> Result<usize, Errno> {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { map_any(request, file.as_raw_fd()) }
 }
 
 /// # Safety
-/// That of [`map`].
+/// Same as [`map`].
 unsafe fn map_any(request: &Request, file: i32) -> Result<usize, Errno> {
     let Request { address, length, protection, flags, offset } = *request;
     let offset = libc::c_long::try_from(offset).map_err(|_| Errno::OVERFLOW)?;
-    // SAFETY: a mapping at a new place touches nobody's memory, and MAP_FIXED is the caller's promise.
+    // SAFETY: only MAP_FIXED can affect existing memory, and the caller guarantees that range is unused.
     let at = unsafe { libc::syscall(libc::SYS_mmap, address, length, protection, flags, file, offset) };
-    if at == -1 { Err(last_errno()) } else { Ok(at as usize) }
+    nix::errno::Errno::result(at).map(|at| at as usize).map_err(super::from_nix)
 }
 
-/// Asks for an address of 32 bits, where there is such a wish.
+/// MAP_32BIT, on architectures that have it.
 #[cfg(target_arch = "x86_64")]
 const MAP_LOW: i32 = libc::MAP_32BIT;
 #[cfg(not(target_arch = "x86_64"))]
 const MAP_LOW: i32 = 0;
 
-/// Addresses that nobody else gets, and that nobody knows yet. Dropped, they are free again.
+/// An owned address range that has not been published to the application. Unmapped on drop.
 #[derive(Debug)]
 pub(crate) struct Range {
     address: usize,
@@ -53,18 +52,18 @@ pub(crate) struct Range {
 }
 
 impl Range {
-    /// Where a mapping like this one can be, with nothing there.
+    /// Reserves an inaccessible range that satisfies the request's placement constraints.
     pub(crate) fn reserve(request: &Request) -> Result<Self, Errno> {
-        let place = request.flags & (libc::MAP_FIXED_NOREPLACE | MAP_LOW);
-        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | place;
+        let placement = request.flags & (libc::MAP_FIXED_NOREPLACE | MAP_LOW);
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | placement;
         let empty = Request { protection: libc::PROT_NONE, flags, offset: 0, ..*request };
-        // SAFETY: without MAP_FIXED it takes no memory away from anybody.
+        // SAFETY: without MAP_FIXED, no existing mapping is replaced.
         unsafe { map_any(&empty, -1) }.map(|address| Self { address, length: request.length })
     }
 
     /// # Safety
-    /// The range was mapped by the caller, and nobody else knows it.
-    pub(crate) unsafe fn own(address: usize, length: usize) -> Self {
+    /// The caller must have mapped the range and not yet published its address.
+    pub(crate) unsafe fn from_raw(address: usize, length: usize) -> Self {
         Self { address, length }
     }
 
@@ -72,42 +71,39 @@ impl Range {
         self.address
     }
 
-    /// It stays mapped.
-    pub(crate) fn keep(self) {
+    /// Gives up ownership and leaves the range mapped.
+    pub(crate) fn leak(self) {
         std::mem::forget(self);
     }
 }
 
 impl Drop for Range {
     fn drop(&mut self) {
-        // SAFETY: nobody knows it. It can only fail where there is nothing to take away.
+        // SAFETY: the range was never published, so nothing refers to it.
         let _ = unsafe { unmap(self.address, self.length) };
     }
 }
 
-/// munmap(2).
+/// Calls munmap(2).
 ///
 /// # Safety
-/// Nobody may rely on what is mapped there.
+/// The range must not be in use.
 pub(crate) unsafe fn unmap(address: usize, length: usize) -> Result<(), Errno> {
-    // SAFETY: as the caller promises.
-    let result = unsafe { libc::syscall(libc::SYS_munmap, address, length) };
-    if result == -1 { Err(last_errno()) } else { Ok(()) }
+    // SAFETY: guaranteed by the caller.
+    unsafe { mm::munmap(address as *mut _, length) }
 }
 
-/// mprotect(2).
+/// Calls mprotect(2).
 ///
 /// # Safety
-/// The range is the caller's own, and there are no references into it.
+/// The caller must own the range, and there must be no references into it.
 pub(crate) unsafe fn protect(address: usize, length: usize, protection: i32) -> Result<(), Errno> {
-    // SAFETY: as the caller promises.
-    let result = unsafe { libc::syscall(libc::SYS_mprotect, address, length, protection) };
-    if result == -1 { Err(last_errno()) } else { Ok(()) }
+    // SAFETY: guaranteed by the caller.
+    unsafe { mm::mprotect(address as *mut _, length, MprotectFlags::from_bits_retain(protection as u32)) }
 }
 
-/// Keeps a mapping out of children. Takes nothing from anybody, since who forks can't rely on more than exec does.
-pub(crate) fn not_inherited(address: usize, length: usize) -> Result<(), Errno> {
-    // SAFETY: it changes nothing in this process.
-    let result = unsafe { libc::syscall(libc::SYS_madvise, address, length, libc::MADV_DONTFORK) };
-    if result == -1 { Err(last_errno()) } else { Ok(()) }
+/// Marks a range MADV_DONTFORK. Safe because a forked child may only rely on what it needs for exec.
+pub(crate) fn dont_fork(address: usize, length: usize) -> Result<(), Errno> {
+    // SAFETY: the advice has no effect on this process's memory.
+    unsafe { mm::madvise(address as *mut _, length, Advice::LinuxDontFork) }
 }

@@ -1,15 +1,21 @@
-//! The system calls that nobody wraps safely.
+//! System call wrappers.
 
 mod fork;
-mod ioctl;
+pub(crate) mod ioctl;
 mod memory;
 mod record_lock;
 mod userfault;
 
-pub(crate) use fork::{AtFork, close_copy, set_handlers};
-pub use fork::{begin, is_borrowed};
-pub(crate) use ioctl::{read, write};
-pub(crate) use memory::{Range, not_inherited, protect, unmap};
+pub(crate) use fork::{AtFork, close_inherited, set_handlers};
+pub use fork::{init, is_vfork_child};
+pub(crate) use memory::{Range, dont_fork, protect, unmap};
 pub use memory::{Request, map};
 pub(crate) use record_lock::{Kind, set_lock};
 pub(crate) use userfault::userfault;
+
+fn from_nix(errno: nix::errno::Errno) -> rustix::io::Errno {
+    match errno {
+        nix::errno::Errno::UnknownErrno => rustix::io::Errno::IO,
+        errno => rustix::io::Errno::from_raw_os_error(errno as i32),
+    }
+}

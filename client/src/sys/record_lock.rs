@@ -1,9 +1,8 @@
-//! Record locks that belong to an open file description (`F_OFD_SETLK`), so that threads exclude each other as well as processes and nodes.
+//! Open file description locks (`F_OFD_SETLK`), which unlike POSIX record locks also exclude other threads.
 
-#![allow(unsafe_code)]
+use std::os::fd::BorrowedFd;
 
-use std::os::fd::{AsRawFd, BorrowedFd};
-
+use nix::fcntl::{FcntlArg, fcntl};
 use rustix::io::Errno;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +12,7 @@ pub(crate) enum Kind {
     Unlock,
 }
 
-/// Waits, if it should, until the lock is there.
+/// Locks or unlocks a byte range, blocking if `wait` is set.
 pub(crate) fn set_lock(
     file: BorrowedFd<'_>,
     kind: Kind,
@@ -36,8 +35,6 @@ pub(crate) fn set_lock(
         l_len: length,
         l_pid: 0,
     };
-    let command = if wait { libc::F_OFD_SETLKW } else { libc::F_OFD_SETLK };
-    // SAFETY: the kernel reads one `flock`, which lives until the call returns.
-    let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw const lock) };
-    if result == -1 { Err(super::memory::last_errno()) } else { Ok(()) }
+    let command = if wait { FcntlArg::F_OFD_SETLKW(&lock) } else { FcntlArg::F_OFD_SETLK(&lock) };
+    fcntl(file, command).map(drop).map_err(super::from_nix)
 }

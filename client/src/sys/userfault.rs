@@ -1,4 +1,4 @@
-//! A new userfaultfd, by whichever way this user may have one.
+//! Creates a userfaultfd through the system call or, if that is not permitted, through `/dev/userfaultfd`.
 
 #![allow(unsafe_code)]
 
@@ -9,26 +9,24 @@ use rustix::io::Errno;
 use rustix::mm::UserfaultfdFlags;
 
 const DEVICE: &str = "/dev/userfaultfd";
-/// `_IO(0xAA, 0x00)`.
-const NEW: libc::c_ulong = 0xAA00;
 
-/// One that is non-blocking, and serves faults of system calls, too. EPERM if this user may have none.
+/// Creates a non-blocking userfaultfd that also handles kernel-mode faults. Fails with EPERM if not
+/// permitted.
 pub(crate) fn userfault() -> Result<OwnedFd, Errno> {
-    // SAFETY: faults are only sent to it for ranges that are registered, and we register none that isn't ours.
+    // SAFETY: only registered ranges are affected, and only this library's mappings are ever registered.
     match unsafe { rustix::mm::userfaultfd(UserfaultfdFlags::CLOEXEC | UserfaultfdFlags::NONBLOCK) } {
-        Err(Errno::PERM) => by_device(),
+        Err(Errno::PERM) => open_through_device(),
         other => other,
     }
 }
 
-fn by_device() -> Result<OwnedFd, Errno> {
+fn open_through_device() -> Result<OwnedFd, Errno> {
     let device = rustix::fs::open(DEVICE, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
     let device = device.map_err(|_| Errno::PERM)?;
-    // SAFETY: this ioctl takes flags, no pointer.
-    let new = unsafe { libc::ioctl(device.as_raw_fd(), NEW, libc::O_CLOEXEC | libc::O_NONBLOCK) };
-    if new < 0 {
-        return Err(super::memory::last_errno());
-    }
-    // SAFETY: the kernel has just given it to us, and nobody else knows it.
+    nix::ioctl_write_int_bad!(userfaultfd_ioc_new, nix::request_code_none!(0xAA, 0x00));
+    // SAFETY: the argument is an integer, not a pointer.
+    let new = unsafe { userfaultfd_ioc_new(device.as_raw_fd(), libc::O_CLOEXEC | libc::O_NONBLOCK) };
+    let new = new.map_err(super::from_nix)?;
+    // SAFETY: the ioctl returned a new descriptor that nothing else owns.
     Ok(unsafe { OwnedFd::from_raw_fd(new) })
 }

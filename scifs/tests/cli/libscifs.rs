@@ -294,7 +294,7 @@ fn users_without_userfaultfd_fall_back_to_fuse_with_a_hint() {
         user.call(&format!("unmap {addr}"));
         assert!(user.call(&format!("map {local} {PROT_READ_WRITE}")).starts_with("error 13 "));
         assert_eq!(user.number(&format!("map {local} {PROT_READ}")), addr);
-        assert!(user.call(&format!("how {addr}")).contains("may not write"));
+        assert!(user.call(&format!("how {addr}")).contains("requires write permission"));
         other.call(&format!("store {addr} 5"));
         assert_eq!(user.number(&format!("load {addr}")), 5);
     }
@@ -338,8 +338,5 @@ fn forked_children_share_mappings_without_fork_events() {
     let remote = driver.number(&format!("mmap {file} 2 3 1 65536 0 0"));
     assert_eq!(driver.call(&format!("fork {remote} 1")), "0 12");
     let message = std::fs::read_to_string(&log).unwrap();
-    assert!(
-        message.contains("by the kernel, since its node runs without the right to follow forks"),
-        "{message}"
-    );
+    assert!(message.contains("by the kernel, since the daemon lacks CAP_SYS_PTRACE"), "{message}");
 }
