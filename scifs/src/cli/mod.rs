@@ -24,7 +24,7 @@ use std::io::Write;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::exit::Exit;
-use crate::vm::keeper;
+use crate::vm::crash_guard;
 use error::{CliError, CommandError};
 
 #[derive(Debug, Parser)]
@@ -100,7 +100,7 @@ pub fn run() -> Exit {
         Some(Command::Completions(args)) => completions::run(&args),
         Some(Command::Manual(_)) => manual::run(),
         Some(Command::Guard(args)) => mount::guard(&args),
-        Some(Command::Keeper) => keeper::run().map_err(CliError::Keeper),
+        Some(Command::Keeper) => crash_guard::run().map_err(CliError::Keeper),
     };
     match result {
         Ok(()) => Exit::Success,

@@ -1,30 +1,22 @@
-//! Programs that share this node's memory: they map a file's memory file themselves, and their page faults come here through
-//! userfaultfds. To the coherence engine all of them together are one mapper (`MapperId::VM`), beside the kernel's page cache and
-//! the daemon itself.
+//! The fast path: processes map a file's memfd directly, and the daemon serves their page faults through
+//! userfaultfd. The coherence engine sees all of them as one mapper, `MapperId::VM`. See `docs/vm.md`.
 //!
-//! Read in this order: [`Vm`] (`service.rs`: the parts, and what becomes of a fault), `process.rs` (one process, and the rule that
-//! keeps it and its mappings together), `events.rs` (the thread that reads what happens), `socket.rs` (how programs come),
-//! `keeper.rs` (what guards programs against the daemon's death), `ranges.rs` and `presence.rs` (pure). `docs/vm.md` has what the kernel does and what was measured.
+//! Each module depends only on those listed after it:
+//!
+//! - `service`: [`Vm`], which resolves faults through the pager, and its event thread.
+//! - `attach`: the socket on which processes hand over a userfaultfd and obtain memfds.
+//! - [`crash_guard`]: a separate process that delivers SIGBUS after the daemon exits.
+//! - `process`: the mappings of each attached process.
+//! - `uffd`: userfaultfd(2) bindings.
+//! - `host`: the interface to the file system layer above.
 
-mod busiest;
-mod closer;
-mod events;
-pub mod keeper;
-mod limits;
-mod metrics;
-mod owner;
-mod presence;
-mod proc_maps;
-mod process;
-mod ranges;
-mod service;
-mod sigbus;
-mod socket;
-mod streak;
-mod table;
-mod tickets;
-mod uffd;
+mod attach;
+pub mod crash_guard;
 mod host;
+mod limits;
+mod process;
+mod service;
+mod uffd;
 
-pub use service::{Vm, VmError};
 pub use host::{Attaching, OpenGuard, SizeDone, Upward, Wanted};
+pub use service::{Vm, VmError};

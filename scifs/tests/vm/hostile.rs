@@ -1,4 +1,4 @@
-//! Programs that don't keep to the rules harm nobody but themselves.
+//! Misbehaving clients must not affect other processes.
 
 use crate::program::{Answer, Program, value};
 use crate::support::Cluster;
@@ -7,7 +7,7 @@ const CLOSED: &str = "closed";
 const EINVAL: &str = "1600000000000000";
 const ESTALE: &str = "7400000000000000";
 
-fn sharer(cluster: &Cluster) -> Program {
+fn attached_process(cluster: &Cluster) -> Program {
     let mut program = cluster.program(0);
     program.open("file");
     program.get("cut file 65536");
@@ -16,16 +16,16 @@ fn sharer(cluster: &Cluster) -> Program {
 }
 
 #[test]
-fn packets_that_make_no_sense_are_refused_and_what_was_shared_goes_on() {
+fn malformed_packets_are_rejected_and_existing_mappings_keep_working() {
     let cluster = Cluster::new(1);
-    let mut good = sharer(&cluster);
+    let mut good = attached_process(&cluster);
     for (number, (packet, answer)) in [
         ("9 1 2", CLOSED),
-        // A greeting without a descriptor, a ticket that is too short, one that nobody gave out.
+        // HELLO without a descriptor, a truncated ticket, and an unknown ticket.
         ("1", CLOSED),
         ("2 1", CLOSED),
         ("2 0 0", ESTALE),
-        // Ranges of nothing, of half a page, and beyond all addresses.
+        // Empty, unaligned and overflowing ranges.
         ("3 1 0x500000000000 0 0", EINVAL),
         ("3 1 0x500000000000 2048 0", EINVAL),
         ("3 1 0xfffffffffffff000 8192 0", EINVAL),
@@ -33,7 +33,7 @@ fn packets_that_make_no_sense_are_refused_and_what_was_shared_goes_on() {
     .into_iter()
     .enumerate()
     {
-        let mut bad = sharer(&cluster);
+        let mut bad = attached_process(&cluster);
         assert_eq!(bad.ask(&format!("raw {packet}")), value(answer), "{packet}");
         bad.get(&format!("store file 0 {number}"));
         assert_eq!(good.ask("load file 0"), value(number));
@@ -41,21 +41,21 @@ fn packets_that_make_no_sense_are_refused_and_what_was_shared_goes_on() {
 }
 
 #[test]
-fn nobody_can_cut_the_memory_off_under_others() {
+fn clients_cannot_truncate_the_memfd() {
     let cluster = Cluster::new(1);
-    let (mut good, mut bad) = (sharer(&cluster), sharer(&cluster));
+    let (mut good, mut bad) = (attached_process(&cluster), attached_process(&cluster));
     good.get("store file 0 3");
     assert_eq!(bad.ask("shrink file"), Answer::Errno(1));
     assert_eq!(good.ask("load file 0"), value(3));
 }
 
 #[test]
-fn a_file_that_may_only_be_read_is_not_given_out() {
+fn attach_reports_write_permission_on_a_read_only_descriptor() {
     let cluster = Cluster::new(1);
-    let mut good = sharer(&cluster);
+    let mut good = attached_process(&cluster);
     good.get("store file 0 3");
     let mut reader = cluster.program(0);
     reader.open_as("file", "r");
-    // This program may do everything; what matters is that it is told.
+    // The descriptor is read-only, but the user has write permission, so WRITABLE is set.
     assert_eq!(reader.ask("attach file"), value(1));
 }

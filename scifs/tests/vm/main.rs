@@ -1,12 +1,12 @@
-//! Programs that share a node's memory, on real mounts of one and several nodes.
+//! Fast-path tests on real single-node and multi-node mounts.
 
-mod ends;
 mod hostile;
+mod lifecycle;
 #[allow(dead_code)]
 #[path = "../mount/program.rs"]
 mod program;
+mod revocation;
 mod sharing;
 #[allow(dead_code)]
 #[path = "../mount/support.rs"]
 mod support;
-mod unruly;

@@ -1,4 +1,4 @@
-"""Further orders: the file's memory is shared with the node instead of being mapped through the mount."""
+"""Fast-path commands for the test process. This file is appended to ../mount/program.py."""
 
 import ctypes
 import socket
@@ -18,17 +18,17 @@ HELLO, SEGMENT, MAP = 1, 2, 3
 MAP_FIXED_NOREPLACE = 0x100000
 MREMAP_MAYMOVE, MREMAP_FIXED = 1, 2
 DONTNEED = 4
-conversation = None
+attach_socket = None
 
 
 def checked(result):
     if result in (-1, ctypes.c_void_p(-1).value):
-        raise OSError(ctypes.get_errno(), "a call failed")
+        raise OSError(ctypes.get_errno(), "libc call failed")
     return result
 
 
 class Memory:
-    """Bytes at an address, as a mapping shows them."""
+    """Slice access to a raw address range, like an mmap object."""
 
     def __init__(self, address, pages):
         self.address, self.pages = address, pages
@@ -38,29 +38,29 @@ class Memory:
 
     def __setitem__(self, part, data):
         if len(data) == 8:
-            # One store.
+            # Use a single store so that the word cannot be torn.
             ctypes.c_uint64.from_address(self.address + part.start).value = int.from_bytes(data, "little")
         else:
             ctypes.memmove(self.address + part.start, data, len(data))
 
 
-def answered(form):
-    answer, files, _, _ = socket.recv_fds(conversation, 128, 1)
+def receive_reply(form):
+    answer, files, _, _ = socket.recv_fds(attach_socket, 128, 1)
     values = struct.unpack(form, answer)
     if values[0]:
         raise OSError(values[0], "refused")
     return values[1], files
 
 
-def converse(name):
-    """Begins the conversation with the daemon; gives its flags."""
-    global conversation
-    conversation = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    conversation.connect(b"\0" + name)
+def connect_daemon(name):
+    """Connect to the attach socket, send HELLO and return the reply's flags."""
+    global attach_socket
+    attach_socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    attach_socket.connect(b"\0" + name)
     faults = checked(libc.syscall(SYS_USERFAULTFD, os.O_CLOEXEC | os.O_NONBLOCK))
-    socket.send_fds(conversation, [struct.pack("=II", HELLO, 1)], [faults])
+    socket.send_fds(attach_socket, [struct.pack("=II", HELLO, 1)], [faults])
     os.close(faults)
-    return answered("=iI")[0]
+    return receive_reply("=iI")[0]
 
 
 def attach(name):
@@ -71,63 +71,64 @@ def attach(name):
 
 
 def share(name, pages, first=0, at=None):
-    """Maps a file's memory at the file's address, or elsewhere."""
+    """Map a file through the fast path, by default at its cluster-wide address."""
     flags, inode, address, _, ticket, server = attach(name)
     if not flags & 1:
         raise OSError(13, "not writable")
-    if conversation is None:
-        converse(server)
-    conversation.send(struct.pack("=II16s", SEGMENT, 0, ticket))
-    _, received = answered("=iI")
+    if attach_socket is None:
+        connect_daemon(server)
+    attach_socket.send(struct.pack("=II16s", SEGMENT, 0, ticket))
+    _, received = receive_reply("=iI")
     offset, length = int(first) * PAGE, int(pages) * PAGE
-    place = int(at, 0) if at else address + offset
-    place = checked(libc.mmap(place, length, 3, mmap.MAP_SHARED | MAP_FIXED_NOREPLACE, received[0], offset))
+    target = int(at, 0) if at else address + offset
+    target = checked(libc.mmap(target, length, 3, mmap.MAP_SHARED | MAP_FIXED_NOREPLACE, received[0], offset))
     os.close(received[0])
-    conversation.send(struct.pack("=IIQQQQ", MAP, 0, inode, place, length, offset))
-    answered("=iI")
-    maps[name] = Memory(place, int(pages))
-    return hex(place)
+    attach_socket.send(struct.pack("=IIQQQQ", MAP, 0, inode, target, length, offset))
+    receive_reply("=iI")
+    maps[name] = Memory(target, int(pages))
+    return hex(target)
 
 
 def shrink(name):
-    """Tries to cut the memory itself off."""
+    """Try to truncate the memfd."""
     ticket = attach(name)[4]
-    conversation.send(struct.pack("=II16s", SEGMENT, 0, ticket))
-    os.ftruncate(answered("=iI")[1][0], 0)
+    attach_socket.send(struct.pack("=II16s", SEGMENT, 0, ticket))
+    os.ftruncate(receive_reply("=iI")[1][0], 0)
 
 
-def come_and_go(name, elsewhere, rounds):
-    """Unmaps the only mapping while another is made, again and again. What is stored through that one must be seen through a file that
-    is open elsewhere."""
-    places = ["0x300100000000", "0x300200000000"]
-    share(name, 1, 0, places[0])
+def race_remap(name, remote, rounds):
+    """Repeatedly unmap the only mapping while creating another, and check that stores through the new mapping
+    are visible on another node."""
+    targets = ["0x300100000000", "0x300200000000"]
+    share(name, 1, 0, targets[0])
     for number in range(int(rounds)):
-        leaving = threading.Thread(target=libc.munmap, args=part(name, 0, 1))
-        leaving.start()
-        share(name, 1, 0, places[(number + 1) % 2])
-        leaving.join()
+        unmapper = threading.Thread(target=libc.munmap, args=part(name, 0, 1))
+        unmapper.start()
+        share(name, 1, 0, targets[(number + 1) % 2])
+        unmapper.join()
         for value in (2 * number + 1, 2 * number + 2):
             store(name, 0, value)
-            seen = pread(elsewhere, 0)
+            seen = pread(remote, 0)
             if seen != value:
-                return "round %d: %d was stored, %d is seen" % (number, value, seen)
+                return "round %d: stored %d, read %d" % (number, value, seen)
     return rounds
 
 
-def mix(name, who, rounds):
-    """Stores into a file that is mapped in both ways, while other mappings come and go. Each way has to see at last what came by the other."""
-    who, rounds, pages, ended = int(who), int(rounds), maps[name].pages, threading.Event()
-    ways = [maps[name].address, checked(libc.mmap(None, pages * PAGE, 3, mmap.MAP_SHARED, files[name], 0))]
+def mix(name, index, rounds):
+    """Store through both paths while another thread maps and unmaps memory, then check that each path sees
+    the other's final stores."""
+    index, rounds, pages, finished = int(index), int(rounds), maps[name].pages, threading.Event()
+    bases = [maps[name].address, checked(libc.mmap(None, pages * PAGE, 3, mmap.MAP_SHARED, files[name], 0))]
 
-    def place(way, page, word):
-        return ways[way] + page * PAGE + 8 * (1 + 4 * who + word)
+    def target(path, page, word):
+        return bases[path] + page * PAGE + 8 * (1 + 4 * index + word)
 
-    def write(way, word):
+    def write(path, word):
         for number in range(rounds):
-            libc.memcpy(place(way, number % pages, word), struct.pack("=Q", number + 1), 8)
+            libc.memcpy(target(path, number % pages, word), struct.pack("=Q", number + 1), 8)
 
     def change():
-        while not ended.is_set():
+        while not finished.is_set():
             libc.munmap(checked(libc.mmap(None, 4 * PAGE, 3, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, -1, 0)), 4 * PAGE)
 
     writers = [threading.Thread(target=write, args=arguments) for arguments in ((0, 0), (1, 1), (1, 2))]
@@ -136,13 +137,13 @@ def mix(name, who, rounds):
         thread.start()
     for thread in writers:
         thread.join()
-    ended.set()
+    finished.set()
     changer.join()
     for number in range(rounds - pages, rounds):
         for word in range(3):
-            seen = ctypes.c_uint64.from_address(place(word == 0, number % pages, word)).value
+            seen = ctypes.c_uint64.from_address(target(word == 0, number % pages, word)).value
             if seen != number + 1:
-                return "page %d, word %d: %d is seen instead of %d" % (number % pages, word, seen, number + 1)
+                return "page %d, word %d: read %d, expected %d" % (number % pages, word, seen, number + 1)
     return rounds
 
 
@@ -155,14 +156,14 @@ def unmap(name, first, pages):
 
 
 def move(name, first, pages, to):
-    """Under a new name."""
+    """Move part of a mapping with mremap and register it under the name `to`."""
     old, length = part(name, first, pages)
-    place = checked(libc.mremap(old, length, length, MREMAP_MAYMOVE | MREMAP_FIXED, 0x500000000000))
-    maps[to] = Memory(place, int(pages))
+    target = checked(libc.mremap(old, length, length, MREMAP_MAYMOVE | MREMAP_FIXED, 0x500000000000))
+    maps[to] = Memory(target, int(pages))
 
 
 def enlarge(name, pages):
-    """In place."""
+    """Grow a mapping in place with mremap."""
     old, length = part(name, 0, maps[name].pages)
     checked(libc.mremap(old, length, int(pages) * PAGE, 0, None))
 
@@ -171,7 +172,7 @@ def protect(name, first, pages, how):
     checked(libc.mprotect(*part(name, first, pages), {"none": 0, "read": 1, "write": 3}[how]))
 
 
-def forget_mapped(name, first, pages):
+def dontneed(name, first, pages):
     checked(libc.madvise(*part(name, first, pages), DONTNEED))
 
 
@@ -180,20 +181,20 @@ def sync_mapped(name):
 
 
 def read_into(name, page):
-    """read(2) into shared memory; gives its bytes."""
-    place, _ = part(name, page, 1)
+    """Call read(2) with a buffer in shared memory and return the byte count."""
+    target, _ = part(name, page, 1)
     with open("/dev/zero", "rb", buffering=0) as zeros:
-        buffer = (ctypes.c_char * 8).from_address(place)
+        buffer = (ctypes.c_char * 8).from_address(target)
         return zeros.readinto(buffer)
 
 
-def child(order, *arguments):
-    """Has a child do something; gives its answer."""
+def child(command, *arguments):
+    """Run a command in a forked child and return its result."""
     reads, writes = os.pipe()
     pid = os.fork()
     if pid == 0:
         try:
-            answer = ORDERS[order](*arguments)
+            answer = ORDERS[command](*arguments)
         except OSError as error:
             answer = "errno %d" % error.errno
         os.write(writes, str(0 if answer is None else answer).encode())
@@ -206,7 +207,7 @@ def child(order, *arguments):
 
 
 def touch_scattered(name, first, step, count):
-    """Stores into every so many pages."""
+    """Store to `count` pages with a stride of `step` pages."""
     memory = maps[name]
     for number in range(int(count)):
         ctypes.c_uint64.from_address(memory.address + (int(first) + number * int(step)) * PAGE).value = number + 1
@@ -225,14 +226,14 @@ def mappings():
 
 
 def raw(kind, *words):
-    """A packet of words, as they are; gives the answer's bytes."""
-    conversation.send(struct.pack("=II%dQ" % len(words), int(kind), 0, *(int(word, 0) for word in words)))
-    answer = conversation.recv(128)
+    """Send an arbitrary packet of 64-bit words and return the reply in hex."""
+    attach_socket.send(struct.pack("=II%dQ" % len(words), int(kind), 0, *(int(word, 0) for word in words)))
+    answer = attach_socket.recv(128)
     return answer.hex() if answer else "closed"
 
 
 ORDERS.update({
-    "share": share, "unmap": unmap, "move": move, "enlarge": enlarge, "protect": protect, "dontneed": forget_mapped,
+    "share": share, "unmap": unmap, "move": move, "enlarge": enlarge, "protect": protect, "dontneed": dontneed,
     "msync": sync_mapped, "read_into": read_into, "child": child, "touch": touch_scattered, "sum": sum_scattered,
-    "come_and_go": come_and_go, "mix": mix, "mappings": mappings, "raw": raw, "shrink": shrink, "attach": lambda name: attach(name)[0],
+    "race_remap": race_remap, "mix": mix, "mappings": mappings, "raw": raw, "shrink": shrink, "attach": lambda name: attach(name)[0],
 })

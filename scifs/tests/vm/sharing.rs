@@ -1,11 +1,11 @@
-//! What programs that share memory see of each other, and of programs that go other ways.
+//! Coherence among fast-path mappings, and between them and the FUSE path.
 
 use std::collections::HashMap;
 
 use crate::program::{Program, value};
 use crate::support::Cluster;
 
-/// A program with a file of so many pages, not mapped yet.
+/// Starts a process that has opened, but not mapped, a file of `pages` pages.
 fn with_file(cluster: &Cluster, node: usize, pages: usize) -> Program {
     let mut program = cluster.program(node);
     program.open("file");
@@ -15,22 +15,22 @@ fn with_file(cluster: &Cluster, node: usize, pages: usize) -> Program {
     program
 }
 
-fn sharer(cluster: &Cluster, node: usize, pages: usize) -> Program {
+fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Program {
     let mut program = with_file(cluster, node, pages);
     program.get(&format!("share file {pages}"));
     program
 }
 
 fn counts(program: &mut Program) -> HashMap<String, u64> {
-    let said = program.get("info file");
+    let info = program.get("info file");
     let pair = |pair: &str| pair.split_once('=').map(|(name, count)| (name.into(), count.parse().unwrap()));
-    said.split(' ').filter_map(pair).collect()
+    info.split(' ').filter_map(pair).collect()
 }
 
 #[test]
-fn stores_of_programs_on_two_nodes_see_each_other() {
+fn stores_are_visible_across_nodes() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (sharer(&cluster, 0, 16), sharer(&cluster, 1, 16));
+    let (mut a, mut b) = (attached_process(&cluster, 0, 16), attached_process(&cluster, 1, 16));
     for round in 0..50 {
         a.get(&format!("store file 3 {round}"));
         assert_eq!(b.ask("load file 3"), value(round));
@@ -41,9 +41,9 @@ fn stores_of_programs_on_two_nodes_see_each_other() {
 }
 
 #[test]
-fn readers_on_three_nodes_share_a_page_of_a_file_that_is_open_for_writing() {
+fn three_nodes_read_a_writable_page_without_further_faults() {
     let cluster = Cluster::new(3);
-    let mut all: Vec<_> = (0..3).map(|node| sharer(&cluster, node, 4)).collect();
+    let mut all: Vec<_> = (0..3).map(|node| attached_process(&cluster, node, 4)).collect();
     all[0].get("store file 1 42");
     for program in &mut all {
         assert_eq!(program.ask("load file 1"), value(42));
@@ -59,24 +59,24 @@ fn readers_on_three_nodes_share_a_page_of_a_file_that_is_open_for_writing() {
 }
 
 #[test]
-fn every_way_to_a_page_sees_what_every_other_has_stored() {
+fn fast_path_fuse_path_and_file_io_are_coherent() {
     let cluster = Cluster::new(2);
-    let mut ways: Vec<(Program, &str, &str)> = Vec::new();
+    let mut accessors: Vec<(Program, &str, &str)> = Vec::new();
     for node in 0..2 {
-        ways.push((sharer(&cluster, node, 8), "load", "store"));
+        accessors.push((attached_process(&cluster, node, 8), "load", "store"));
         let mut mapped = with_file(&cluster, node, 8);
         mapped.get("map file 8");
-        ways.push((mapped, "load", "store"));
-        ways.push((with_file(&cluster, node, 8), "pread", "pwrite"));
+        accessors.push((mapped, "load", "store"));
+        accessors.push((with_file(&cluster, node, 8), "pread", "pwrite"));
     }
     let mut number = 0;
     for round in 0..6 {
-        for writer in 0..ways.len() {
+        for writer in 0..accessors.len() {
             number += 1;
-            let (program, _, store) = &mut ways[writer];
+            let (program, _, store) = &mut accessors[writer];
             program.get(&format!("{store} file 5 {number}"));
-            for reader in 0..ways.len() {
-                let (program, load, _) = &mut ways[(reader + round) % 6];
+            for reader in 0..accessors.len() {
+                let (program, load, _) = &mut accessors[(reader + round) % 6];
                 assert_eq!(program.ask(&format!("{load} file 5")), value(number), "{writer} wrote");
             }
         }
@@ -84,9 +84,9 @@ fn every_way_to_a_page_sees_what_every_other_has_stored() {
 }
 
 #[test]
-fn two_programs_of_a_node_and_one_of_another_share_a_page() {
+fn local_and_remote_processes_share_a_page() {
     let cluster = Cluster::new(2);
-    let mut all: Vec<_> = [0, 0, 1].into_iter().map(|node| sharer(&cluster, node, 2)).collect();
+    let mut all: Vec<_> = [0, 0, 1].into_iter().map(|node| attached_process(&cluster, node, 2)).collect();
     for number in 0..60 {
         all[number % 3].get(&format!("store file 0 {number}"));
         for program in &mut all {
@@ -96,28 +96,28 @@ fn two_programs_of_a_node_and_one_of_another_share_a_page() {
 }
 
 #[test]
-fn a_program_is_given_pages_along_with_one_that_another_of_its_node_has_too() {
+fn fault_around_maps_pages_that_another_local_process_has() {
     let cluster = Cluster::new(2);
-    let mut all: Vec<_> = [0, 0, 1].into_iter().map(|node| sharer(&cluster, node, 64)).collect();
-    let [first, second, elsewhere] = all.as_mut_slice() else { unreachable!() };
-    // Out of order, so that neither is given any for being about to touch them.
+    let mut all: Vec<_> = [0, 0, 1].into_iter().map(|node| attached_process(&cluster, node, 64)).collect();
+    let [first, second, remote] = all.as_mut_slice() else { unreachable!() };
+    // A scattered order keeps sequential fault-around out of the result.
     let pages = || (0..64).map(|n| n * 37 % 64);
     pages().for_each(|page| drop(first.get(&format!("store file {page} {page}"))));
     let before = counts(second)["faults"];
     pages().for_each(|page| assert_eq!(second.ask(&format!("load file {page}")), value(page)));
     assert!(counts(second)["faults"] - before <= 8);
-    // They are taken from it as from whoever has touched them.
+    // Pages mapped by fault-around must be revoked like any others.
     for page in pages() {
-        elsewhere.get(&format!("store file {page} {}", page + 100));
+        remote.get(&format!("store file {page} {}", page + 100));
         assert_eq!(second.ask(&format!("load file {page}")), value(page + 100));
     }
 }
 
-/// The kernel cuts the mapping in two there, and maps nothing for a call that reaches over the cut.
+/// mprotect splits the VMA, and UFFDIO_CONTINUE fails for a range that spans the split.
 #[test]
-fn who_has_protected_a_part_of_a_mapping_still_gets_the_pages_before_it() {
+fn fault_around_works_next_to_a_vma_split() {
     let cluster = Cluster::new(1);
-    let (mut first, mut second) = (sharer(&cluster, 0, 32), sharer(&cluster, 0, 32));
+    let (mut first, mut second) = (attached_process(&cluster, 0, 32), attached_process(&cluster, 0, 32));
     (0..32).for_each(|page| drop(first.get(&format!("store file {page} {page}"))));
     second.get("protect file 16 16 read");
     for page in [15, 8, 31, 16] {
@@ -128,9 +128,9 @@ fn who_has_protected_a_part_of_a_mapping_still_gets_the_pages_before_it() {
 }
 
 #[test]
-fn a_child_goes_on_sharing_with_everybody() {
+fn forked_children_stay_coherent() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (sharer(&cluster, 0, 8), sharer(&cluster, 1, 8));
+    let (mut a, mut b) = (attached_process(&cluster, 0, 8), attached_process(&cluster, 1, 8));
     a.get("store file 0 1");
     b.get("store file 1 2");
     assert_eq!(a.ask("child load file 0"), value(1));
@@ -149,10 +149,10 @@ fn a_child_goes_on_sharing_with_everybody() {
 }
 
 #[test]
-fn two_mappings_in_one_program_show_the_same_page() {
+fn two_mappings_in_one_process_are_coherent() {
     let cluster = Cluster::new(2);
     let mut a = with_file(&cluster, 0, 16);
-    let mut b = sharer(&cluster, 1, 16);
+    let mut b = attached_process(&cluster, 1, 16);
     a.get("share file 16 0 0x300100000000");
     a.open_as("file", "rw");
     a.get("share file 16");
@@ -160,7 +160,7 @@ fn two_mappings_in_one_program_show_the_same_page() {
     assert_eq!(b.ask("load file 3"), value(1));
     b.get("store file 3 2");
     assert_eq!(a.ask("load file 3"), value(2));
-    // The first mapping is only known to the daemon by now; taking the page must reach both.
+    // The first mapping still exists, although the script no longer tracks it. Revocation must cover both.
     a.get("move file 3 1 moved");
     assert_eq!(a.ask("load moved 0"), value(2));
     b.get("store file 3 3");
@@ -168,9 +168,9 @@ fn two_mappings_in_one_program_show_the_same_page() {
 }
 
 #[test]
-fn what_a_program_does_to_its_mappings_is_followed() {
+fn munmap_mremap_madvise_and_mprotect_preserve_coherence() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (sharer(&cluster, 0, 32), sharer(&cluster, 1, 32));
+    let (mut a, mut b) = (attached_process(&cluster, 0, 32), attached_process(&cluster, 1, 32));
     for page in 0..32 {
         a.get(&format!("store file {page} {page}"));
     }
@@ -199,10 +199,10 @@ fn what_a_program_does_to_its_mappings_is_followed() {
 }
 
 #[test]
-fn a_mapping_that_is_enlarged_in_place_is_shared_as_a_whole() {
+fn a_mapping_grown_in_place_is_coherent() {
     let cluster = Cluster::new(2);
     let mut a = with_file(&cluster, 0, 32);
-    let mut b = sharer(&cluster, 1, 32);
+    let mut b = attached_process(&cluster, 1, 32);
     a.get("share file 8");
     a.get("store file 7 7");
     a.get("enlarge file 32");
@@ -215,23 +215,23 @@ fn a_mapping_that_is_enlarged_in_place_is_shared_as_a_whole() {
 }
 
 #[test]
-fn system_calls_on_shared_memory_work_and_fail_with_efault_behind_the_end() {
+fn system_calls_fault_pages_in_and_fail_with_efault_beyond_eof() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (sharer(&cluster, 0, 4), sharer(&cluster, 1, 8));
+    let (mut a, mut b) = (attached_process(&cluster, 0, 4), attached_process(&cluster, 1, 8));
     b.get("store file 2 9");
     assert_eq!(a.ask("read_into file 2"), value(8));
     assert_eq!(b.ask("load file 2"), value(0));
     assert_eq!(b.ask("child read_into file 6"), value("errno 14"));
 }
 
-/// More than a process may have mappings (65,530 by default).
+/// Touches more pages than the default `vm.max_map_count` of 65,530.
 #[test]
-fn scattered_pages_need_no_mapping_each() {
+fn scattered_pages_do_not_split_the_vma() {
     const PAGES: usize = 100_000;
     let cluster = Cluster::with(1, "memory=600M");
-    let mut a = sharer(&cluster, 0, 3 * PAGES);
+    let mut a = attached_process(&cluster, 0, 3 * PAGES);
     let before: usize = a.get("mappings").parse().unwrap();
-    // In parts: each is waited for as long as a busy machine takes.
+    // Use batches so that no command times out on a loaded machine.
     for part in 0..10 {
         let (first, pages) = (part * 3 * PAGES / 10, PAGES / 10);
         assert_eq!(a.ask(&format!("touch file {first} 3 {pages}")), value(pages));
@@ -245,15 +245,15 @@ fn scattered_pages_need_no_mapping_each() {
 }
 
 #[test]
-fn pages_in_order_are_all_right_however_many_are_mapped_at_once() {
+fn sequential_fault_around_is_coherent() {
     const PAGES: usize = 3_000;
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (sharer(&cluster, 0, PAGES), sharer(&cluster, 1, PAGES));
+    let (mut a, mut b) = (attached_process(&cluster, 0, PAGES), attached_process(&cluster, 1, PAGES));
     assert_eq!(a.ask(&format!("touch file 0 1 {PAGES}")), value(PAGES));
     assert_eq!(b.ask(&format!("sum file 0 1 {PAGES}")), value(PAGES * (PAGES + 1) / 2));
     let (before, _) = (counts(&mut b)["faults"], b.get(&format!("sum file 0 1 {PAGES}")));
     assert_eq!(counts(&mut b)["faults"], before);
-    // Those that were mapped unasked are taken back like the others.
+    // Pages mapped by fault-around must be revoked like any others.
     for page in [0, 1, 30, 31, 700, 2_999] {
         a.get(&format!("store file {page} 0"));
         assert_eq!(b.ask(&format!("load file {page}")), value(0));
@@ -262,11 +262,11 @@ fn pages_in_order_are_all_right_however_many_are_mapped_at_once() {
     assert_eq!(a.ask(&format!("sum file 0 1 {PAGES}")), value(PAGES * (PAGES + 1) / 2));
 }
 
-/// A process that unmaps a file while another of its threads maps it went on without anybody taking pages from it: its stores were lost.
+/// If the unmap event unlinked the process from the file, revocation would skip it and lose its stores.
 #[test]
-fn who_unmaps_and_maps_a_file_at_the_same_time_goes_on_sharing() {
+fn concurrent_munmap_and_mmap_keep_the_process_attached() {
     let cluster = Cluster::new(2);
     let mut program = with_file(&cluster, 0, 1);
-    program.get(&format!("open elsewhere {} r", cluster.path(1, "file").display()));
-    assert_eq!(program.ask("come_and_go file elsewhere 1500"), value(1500));
+    program.get(&format!("open remote {} r", cluster.path(1, "file").display()));
+    assert_eq!(program.ask("race_remap file remote 1500"), value(1500));
 }

@@ -1,8 +1,8 @@
-//! The messages of a userfaultfd, as they are read. Pure.
+//! Parses the events read from a userfaultfd.
 
 use super::PageFault;
 
-/// Of struct uffd_msg.
+/// The size of `struct uffd_msg`.
 pub(super) const MESSAGE_BYTES: usize = 32;
 
 const PAGEFAULT: u8 = 0x12;
@@ -12,7 +12,7 @@ const UNMAP: u8 = 0x16;
 
 const FLAG_WRITE: u64 = 1;
 const FLAG_WP: u64 = 2;
-const IN_PAGE: u64 = 4095;
+const PAGE_OFFSET_MASK: u64 = 4095;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RawEvent {
@@ -22,7 +22,7 @@ pub(super) enum RawEvent {
     Unmap { start: u64, end: u64 },
 }
 
-/// Nothing for kinds that weren't asked for.
+/// Parses one message. Returns `None` if it is truncated or of a type that was not requested.
 pub(super) fn parse(message: &[u8]) -> Option<RawEvent> {
     let word = |at: usize| {
         let bytes = message.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
@@ -32,7 +32,7 @@ pub(super) fn parse(message: &[u8]) -> Option<RawEvent> {
         PAGEFAULT => RawEvent::Fault(PageFault {
             write: word(8)? & (FLAG_WRITE | FLAG_WP) != 0,
             protected: word(8)? & FLAG_WP != 0,
-            address: word(16)? & !IN_PAGE,
+            address: word(16)? & !PAGE_OFFSET_MASK,
             thread: word(24)? as u32,
         }),
         FORK => RawEvent::Fork { file: word(8)? as u32 },
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_unknown_is_nothing() {
+    fn truncated_and_unknown_messages_are_ignored() {
         assert_eq!(parse(&message(REMAP, [1, 2, 3])), Some(RawEvent::Remap { from: 1, to: 2, bytes: 3 }));
         assert_eq!(parse(&message(REMAP, [1, 2, 3])[..30]), None);
         assert_eq!(parse(&message(0x55, [1, 2, 3])), None);

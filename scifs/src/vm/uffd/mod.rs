@@ -1,10 +1,12 @@
-//! userfaultfd(2): the calls that serve the page faults of another process, and the messages about them.
+//! userfaultfd(2) bindings for serving the page faults of another process.
 //!
-//! No crate was taken: `userfaultfd` 0.9 knows neither poisoning nor continuing a page write-protected, and has no way to set up
-//! a descriptor that another process made.
+//! The `userfaultfd` crate (0.9) lacks UFFDIO_POISON and write-protected UFFDIO_CONTINUE, and cannot
+//! initialize a descriptor created by another process.
 #![allow(unsafe_code)]
 
 mod message;
+pub(super) mod proc_maps;
+pub(super) mod sigbus;
 
 use std::io::IoSliceMut;
 use std::os::fd::{AsFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -16,38 +18,38 @@ use rustix::ioctl::{Opcode, Setter, Updater, ioctl, opcode};
 
 use message::{MESSAGE_BYTES, RawEvent, parse};
 
-/// A range of addresses in the other process.
+/// An address range in the target process (`struct uffdio_range`).
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(crate) struct Span {
     pub(super) start: u64,
     pub(super) bytes: u64,
 }
 
 #[repr(C)]
-struct Api {
+struct UffdioApi {
     api: u64,
     features: u64,
     ioctls: u64,
 }
 
 #[repr(C)]
-struct Register {
+struct UffdioRegister {
     span: Span,
     mode: u64,
     ioctls: u64,
 }
 
-/// The layout that several of the calls have.
+/// The common layout of `struct uffdio_continue` and `struct uffdio_poison`.
 #[repr(C)]
-struct Mapped {
+struct UffdioContinue {
     span: Span,
     mode: u64,
     done: i64,
 }
 
 #[repr(C)]
-struct Copied {
+struct UffdioCopy {
     to: u64,
     from: u64,
     bytes: u64,
@@ -56,19 +58,19 @@ struct Copied {
 }
 
 #[repr(C)]
-struct Protect {
+struct UffdioWriteprotect {
     span: Span,
     mode: u64,
 }
 
 const GROUP: u8 = 0xAA;
-const API: Opcode = opcode::read_write::<Api>(GROUP, 0x3F);
-const REGISTER: Opcode = opcode::read_write::<Register>(GROUP, 0x00);
+const API: Opcode = opcode::read_write::<UffdioApi>(GROUP, 0x3F);
+const REGISTER: Opcode = opcode::read_write::<UffdioRegister>(GROUP, 0x00);
 const WAKE: Opcode = opcode::read::<Span>(GROUP, 0x02);
-const COPY: Opcode = opcode::read_write::<Copied>(GROUP, 0x03);
-const WRITEPROTECT: Opcode = opcode::read_write::<Protect>(GROUP, 0x06);
-const CONTINUE: Opcode = opcode::read_write::<Mapped>(GROUP, 0x07);
-const POISON: Opcode = opcode::read_write::<Mapped>(GROUP, 0x08);
+const COPY: Opcode = opcode::read_write::<UffdioCopy>(GROUP, 0x03);
+const WRITEPROTECT: Opcode = opcode::read_write::<UffdioWriteprotect>(GROUP, 0x06);
+const CONTINUE: Opcode = opcode::read_write::<UffdioContinue>(GROUP, 0x07);
+const POISON: Opcode = opcode::read_write::<UffdioContinue>(GROUP, 0x08);
 
 const API_VERSION: u64 = 0xAA;
 const FEATURE_WP: u64 = 1 << 0;
@@ -80,11 +82,11 @@ const FEATURE_THREAD_ID: u64 = 1 << 8;
 const FEATURE_MINOR_SHMEM: u64 = 1 << 10;
 const FEATURE_WP_SHMEM: u64 = 1 << 12;
 
-/// Told by the kernels that can map a page write-protected (6.4 and later), which has no sign of its own.
+/// Used to detect UFFDIO_CONTINUE_MODE_WP, which also arrived in Linux 6.4 but has no feature bit.
 const FEATURE_WP_UNPOPULATED: u64 = 1 << 13;
 
-/// What this machine's kernel can do.
-static KERNEL: OnceLock<u64> = OnceLock::new();
+/// The features reported by the first UFFDIO_API call.
+static KERNEL_FEATURES: OnceLock<u64> = OnceLock::new();
 
 const FEATURES: u64 = FEATURE_WP
     | FEATURE_REMAP
@@ -94,43 +96,43 @@ const FEATURES: u64 = FEATURE_WP
     | FEATURE_MINOR_SHMEM
     | FEATURE_WP_SHMEM;
 
-/// Missing pages, write-protected ones, and those that are there but not mapped.
+/// The registration modes MISSING, WP and MINOR.
 const REGISTER_ALL: u64 = 1 | 2 | 4;
 const PROTECT_WP: u64 = 1;
 const CONTINUE_WP: u64 = 2;
 const COPY_WP: u64 = 2;
 
-/// What any process may map: nothing lies below, and nothing beyond 47 bits.
+// The user address space: from the default `vm.mmap_min_addr` up to 47 bits.
 const ADDRESSES_START: u64 = 1 << 16;
 const ADDRESSES_END: u64 = (1 << 47) - 4096;
 
-/// Read at once.
+/// Messages per read(2).
 const MESSAGES: usize = 16;
 
-/// Whether a page can be mapped so that the first store to it is told. Where it can't, every page is mapped for writing.
-pub(super) fn maps_protected() -> bool {
-    KERNEL.get().is_none_or(|features| features & FEATURE_WP_UNPOPULATED != 0)
+/// Returns whether pages can be mapped write-protected. If not, every fault must be treated as a write.
+pub(super) fn can_map_write_protected() -> bool {
+    KERNEL_FEATURES.get().is_none_or(|features| features & FEATURE_WP_UNPOPULATED != 0)
 }
 
-/// A userfaultfd of some process.
+/// A userfaultfd for another process's address space.
 #[derive(Debug)]
-pub(super) struct Userfault(OwnedFd);
+pub(crate) struct Userfault(OwnedFd);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PageFault {
+pub(crate) struct PageFault {
     pub(super) address: u64,
     /// The access was a store.
     pub(super) write: bool,
-    /// The page is mapped, but protected.
+    /// The page is mapped but write-protected.
     pub(super) protected: bool,
-    /// In the process's own numbering.
+    /// The TID in the process's own PID namespace.
     pub(super) thread: u32,
 }
 
 #[derive(Debug)]
-pub(super) enum Event {
+pub(crate) enum Event {
     Fault(PageFault),
-    /// The child's descriptor: it maps what its parent did.
+    /// Carries the userfaultfd of the child, which inherits the parent's mappings.
     Fork(Userfault),
     Remap {
         from: u64,
@@ -144,9 +146,9 @@ pub(super) enum Event {
 }
 
 impl Userfault {
-    /// Sets up a descriptor that a process has made and not used. True: it tells of children; for that this process needs rights
-    /// over others.
-    pub(super) fn begin(file: OwnedFd) -> Result<(Self, bool), Errno> {
+    /// Performs the UFFDIO_API handshake on a new descriptor. Also returns whether fork events are enabled,
+    /// which requires CAP_SYS_PTRACE.
+    pub(super) fn initialize(file: OwnedFd) -> Result<(Self, bool), Errno> {
         rustix::fs::fcntl_setfl(&file, OFlags::NONBLOCK)?;
         let this = Self(file);
         match this.api(FEATURES | FEATURE_FORK) {
@@ -156,112 +158,122 @@ impl Userfault {
         }
     }
 
-    /// One that is set up already.
-    pub(super) fn of(file: OwnedFd) -> Self {
+    /// Wraps a descriptor whose handshake is complete.
+    pub(super) fn from_initialized(file: OwnedFd) -> Self {
         Self(file)
     }
 
     fn api(&self, features: u64) -> Result<(), Errno> {
-        let mut api = Api { api: API_VERSION, features, ioctls: 0 };
-        // SAFETY: `Api` is the kernel's struct uffdio_api, which it reads and writes.
+        let mut api = UffdioApi { api: API_VERSION, features, ioctls: 0 };
+        // SAFETY: `UffdioApi` matches `struct uffdio_api`.
         unsafe { ioctl(&self.0, Updater::<API, _>::new(&mut api)) }?;
-        KERNEL.get_or_init(|| api.features);
+        KERNEL_FEATURES.get_or_init(|| api.features);
         Ok(())
     }
 
-    /// From now on faults in these addresses are told here.
+    /// Registers a range for missing, minor and write-protect faults.
     pub(super) fn register(&self, span: Span) -> Result<(), Errno> {
-        let mut register = Register { span, mode: REGISTER_ALL, ioctls: 0 };
-        // SAFETY: `Register` is the kernel's struct uffdio_register, which it reads and writes. The addresses are the other
-        // process's; nothing of this one changes.
+        let mut register = UffdioRegister { span, mode: REGISTER_ALL, ioctls: 0 };
+        // SAFETY: `UffdioRegister` matches `struct uffdio_register`. Only the target process is affected.
         unsafe { ioctl(&self.0, Updater::<REGISTER, _>::new(&mut register)) }
     }
 
-    /// Maps frames that are there, also over poison, and wakes who waits; at least the first of them, up to the first that can't
-    /// be. EEXIST: the first is mapped already. EFAULT: it isn't
-    /// there. EAGAIN: an event has to be read first. ENOENT: nothing is registered there. ESRCH: the process is gone.
+    /// Maps existing frames, replacing any poison, and wakes the waiters. Stops at the first page that fails,
+    /// and succeeds if at least one was mapped.
+    ///
+    /// # Errors
+    ///
+    /// - EEXIST: the first page is already mapped.
+    /// - EFAULT: the first page has no frame.
+    /// - EAGAIN: a pending event must be read first.
+    /// - ENOENT: the range is not registered.
+    /// - ESRCH: the process has exited.
     pub(super) fn map(&self, span: Span, writable: bool) -> Result<(), Errno> {
         let mode = if writable { 0 } else { CONTINUE_WP };
-        let mut mapped = Mapped { span, mode, done: 0 };
-        // SAFETY: `Mapped` is the kernel's struct uffdio_continue, which it reads and writes. Only the other process's page
-        // tables change.
+        let mut mapped = UffdioContinue { span, mode, done: 0 };
+        // SAFETY: `UffdioContinue` matches `struct uffdio_continue`. Only the target's page tables change.
         let result = unsafe { ioctl(&self.0, Updater::<CONTINUE, _>::new(&mut mapped)) };
         if mapped.done > 0 { Ok(()) } else { result }
     }
 
-    /// Makes frames for pages that have none, with these bytes, maps them and wakes who waits. EEXIST: there is a frame. The others
-    /// as for `map`.
+    /// Allocates frames containing `bytes`, maps them and wakes the waiters. Fails with EEXIST if a frame
+    /// exists, and otherwise like `map`.
     pub(super) fn copy(&self, to: u64, bytes: &[u8], writable: bool) -> Result<(), Errno> {
         let (from, length) = (bytes.as_ptr() as u64, bytes.len() as u64);
         let mode = if writable { 0 } else { COPY_WP };
-        let mut copied = Copied { to, from, bytes: length, mode, done: 0 };
-        // SAFETY: `Copied` is the kernel's struct uffdio_copy, which it reads and writes. It reads `bytes`, and only the other process's
+        let mut copied = UffdioCopy { to, from, bytes: length, mode, done: 0 };
+        // SAFETY: `UffdioCopy` matches `struct uffdio_copy`. The kernel only reads `bytes`, and only the target's
         // page tables change.
         unsafe { ioctl(&self.0, Updater::<COPY, _>::new(&mut copied)) }
     }
 
-    /// Lets the pages be written that are mapped, and wakes who waits; or has stores to them told. EAGAIN and the others as
-    /// for `map`. Waits for who is changing the process's mappings, and so for a page fault of it that waits for a file.
+    /// Write-protects mapped pages, or makes them writable and wakes the waiters. Fails like `map`.
+    ///
+    /// Takes the process's mmap lock, so it can block behind a page fault that is waiting for a file system.
     pub(super) fn protect(&self, span: Span, writable: bool) -> Result<(), Errno> {
         let mode = if writable { 0 } else { PROTECT_WP };
-        let mut protect = Protect { span, mode };
-        // SAFETY: `Protect` is the kernel's struct uffdio_writeprotect. Only the other process's page tables change.
+        let mut protect = UffdioWriteprotect { span, mode };
+        // SAFETY: `UffdioWriteprotect` matches `struct uffdio_writeprotect`. Only the target's page tables change.
         unsafe { ioctl(&self.0, Updater::<WRITEPROTECT, _>::new(&mut protect)) }
     }
 
-    /// Whether something has happened that has to be read before anybody changes the page tables. Doesn't wait for the process.
-    pub(super) fn has_news(&self) -> bool {
-        // Refused, since it is nothing; but not before the kernel has looked.
+    /// Returns whether an unread event blocks page-table changes. Does not take the mmap lock.
+    pub(super) fn has_pending_events(&self) -> bool {
+        // The kernel checks for pending events before it rejects the empty range.
         self.map(Span { start: 0, bytes: 0 }, true) == Err(Errno::AGAIN)
     }
 
-    /// Whoever touches these pages, which aren't mapped, gets SIGBUS, or EFAULT from a system call. EINVAL before Linux 6.6.
+    /// Makes accesses to these unmapped pages fail with SIGBUS or EFAULT. Fails with EINVAL before Linux 6.6.
     pub(super) fn poison(&self, span: Span) -> Result<(), Errno> {
-        let mut mapped = Mapped { span, mode: 0, done: 0 };
-        // SAFETY: `Mapped` is the kernel's struct uffdio_poison, which it reads and writes. Only the other process's page tables
-        // change.
+        let mut mapped = UffdioContinue { span, mode: 0, done: 0 };
+        // SAFETY: `UffdioContinue` matches `struct uffdio_poison`. Only the target's page tables change.
         unsafe { ioctl(&self.0, Updater::<POISON, _>::new(&mut mapped)) }
     }
 
-    /// Has whoever waits for these pages try again.
+    /// Wakes the threads waiting on this range, which then retry their access.
     pub(super) fn wake(&self, span: Span) -> Result<(), Errno> {
-        // SAFETY: `Span` is the kernel's struct uffdio_range, which it reads, whatever the call's number says.
+        // SAFETY: `Span` matches `struct uffdio_range`. The kernel only reads it, although the ioctl is
+        // `_IOR`.
         unsafe { ioctl(&self.0, Setter::<WAKE, _>::new(span)) }
     }
 
-    /// Has everybody who waits try again.
+    /// Wakes all waiting threads.
     pub(super) fn wake_all(&self) {
-        // Whoever is gone needs no waking.
+        // An exited process needs no wakeup.
         let _ = self.wake(Span { start: ADDRESSES_START, bytes: ADDRESSES_END - ADDRESSES_START });
     }
 
-    /// Whether the process has such addresses at all: false when it has ended or become another program. EAGAIN if an event has
-    /// to be read before anybody can tell.
+    /// Returns false once the address space is gone, after exit or exec. A pending event counts as alive.
     pub(super) fn is_alive(&self) -> bool {
-        let nothing = Span { start: ADDRESSES_START, bytes: 4096 };
-        self.protect(nothing, true) != Err(Errno::SRCH)
+        let probe = Span { start: ADDRESSES_START, bytes: 4096 };
+        self.protect(probe, true) != Err(Errno::SRCH)
     }
 
-    /// What has happened, in order; nothing when there is no more. Never waits, although whoever made the descriptor can
-    /// make it one that does.
+    /// Appends pending events in order, and returns whether more may follow. Never blocks, even if the client
+    /// has cleared O_NONBLOCK on its copy of the descriptor.
     pub(super) fn read(&self, events: &mut Vec<Event>) -> Result<bool, Errno> {
         let mut bytes = [0; MESSAGES * MESSAGE_BYTES];
-        let read = match self.read_now(&mut bytes) {
+        let read = match self.read_nonblocking(&mut bytes) {
             Ok(read) => read,
             Err(Errno::AGAIN) => return Ok(false),
             Err(errno) => return Err(errno),
         };
         for message in bytes.get(..read).unwrap_or_default().chunks_exact(MESSAGE_BYTES) {
-            events.extend(parse(message).map(own));
+            events.extend(parse(message).map(into_event));
         }
         Ok(read == bytes.len())
     }
 
-    fn read_now(&self, bytes: &mut [u8]) -> Result<usize, Errno> {
-        // At where the file is, as read(2) does.
-        const HERE: u64 = u64::MAX;
-        match rustix::io::preadv2(&self.0, &mut [IoSliceMut::new(bytes)], HERE, ReadWriteFlags::NOWAIT) {
-            // Before Linux 6.10.
+    fn read_nonblocking(&self, bytes: &mut [u8]) -> Result<usize, Errno> {
+        // An offset of -1 selects the current file position.
+        const CURRENT_POSITION: u64 = u64::MAX;
+        match rustix::io::preadv2(
+            &self.0,
+            &mut [IoSliceMut::new(bytes)],
+            CURRENT_POSITION,
+            ReadWriteFlags::NOWAIT,
+        ) {
+            // userfaultfd supports RWF_NOWAIT only since Linux 6.10.
             Err(Errno::OPNOTSUPP) => {
                 rustix::fs::fcntl_setfl(&self.0, OFlags::NONBLOCK)?;
                 rustix::io::read(&self.0, bytes)
@@ -271,12 +283,12 @@ impl Userfault {
     }
 }
 
-fn own(event: RawEvent) -> Event {
+fn into_event(event: RawEvent) -> Event {
     match event {
         RawEvent::Fault(fault) => Event::Fault(fault),
         RawEvent::Remap { from, to, bytes } => Event::Remap { from, to, bytes },
         RawEvent::Unmap { start, end } => Event::Unmap { start, end },
-        // SAFETY: the kernel has just made this descriptor, for whoever reads the message.
+        // SAFETY: reading the fork event installed this descriptor, and nothing else owns it.
         RawEvent::Fork { file } => Event::Fork(Userfault(unsafe { OwnedFd::from_raw_fd(file as RawFd) })),
     }
 }

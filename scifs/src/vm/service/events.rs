@@ -1,4 +1,4 @@
-//! The thread that reads what happens to attached processes, and what is to be done later.
+//! The event thread: waits on the userfaultfds of all attached processes and runs deferred jobs.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, OwnedFd};
@@ -11,25 +11,25 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
 use scios::{Alarm, Nanos};
 
-use super::limits::SWEEP_EVERY;
-use super::process::Process;
-use super::service::Vm;
-use super::uffd::PageFault;
+use super::Vm;
+use crate::vm::limits::SWEEP_INTERVAL;
+use crate::vm::process::Process;
+use crate::vm::uffd::PageFault;
 
-/// Not the number of a process.
+// Reserved epoll tokens. All other tokens are process IDs.
 const KICK: u64 = 0;
 const ALARM: u64 = u64::MAX;
 
-/// Looked at in one go.
+/// Maximum number of events per `epoll_wait`.
 const READY_MAX: usize = 64;
 
-/// Something to be done by the thread, maybe later.
+/// Work deferred to the event thread.
 pub(super) enum Job {
-    /// Faults that somebody else has read.
+    /// Serve faults that another thread read.
     Serve(Arc<Process>, Vec<PageFault>),
-    /// Read what has happened, then have the process try again.
+    /// Drain pending events, then wake the thread waiting at this address so that it faults again.
     Retry(Arc<Process>, u64),
-    /// A conversation has ended, and maybe its process.
+    /// Check for exited processes.
     Sweep,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// With an alarm for the thread that will wait for them.
+    /// Creates the epoll set, and the timer to pass to [`run`].
     pub(super) fn new() -> Result<(Self, Alarm), Errno> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let kick = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
@@ -51,44 +51,44 @@ impl Events {
     }
 
     pub(super) fn watch(&self, process: &Process) -> Result<(), Errno> {
-        epoll::add(&self.epoll, process, EventData::new_u64(process.number), EventFlags::IN)
+        epoll::add(&self.epoll, process, EventData::new_u64(process.id), EventFlags::IN)
     }
 
     pub(super) fn unwatch(&self, process: &Process) {
-        // Closing it would not do: others may have the descriptor too.
+        // Closing the descriptor would not remove it from the set while duplicates exist.
         if let Err(error) = epoll::delete(&self.epoll, process.as_fd()) {
-            tracing::debug!(%error, "a process was not watched");
+            tracing::debug!(%error, "failed to remove userfaultfd from epoll");
         }
     }
 
-    /// Somebody else reads what happens to it, and the thread isn't woken.
+    /// Suppresses wakeups for a process while another thread reads its events.
     pub(super) fn pause(&self, process: &Process) {
         self.set_flags(process, EventFlags::empty());
     }
 
-    /// Also for what has happened since `pause` and was not read.
-    pub(super) fn go_on(&self, process: &Process) {
+    /// Re-enables wakeups, including for events left unread since `pause`.
+    pub(super) fn resume(&self, process: &Process) {
         self.set_flags(process, EventFlags::IN);
     }
 
     fn set_flags(&self, process: &Process, flags: EventFlags) {
-        if let Err(error) = epoll::modify(&self.epoll, process, EventData::new_u64(process.number), flags) {
-            tracing::debug!(%error, "a process is not watched any more");
+        if let Err(error) = epoll::modify(&self.epoll, process, EventData::new_u64(process.id), flags) {
+            tracing::debug!(%error, "failed to change epoll flags of userfaultfd");
         }
     }
 
-    /// From any thread.
+    /// Schedules a job. May be called from any thread.
     pub(super) fn push(&self, job: Job, after: Duration) {
         self.jobs.lock().push_back((Nanos::monotonic() + after, job));
         self.kick();
     }
 
     pub(super) fn kick(&self) {
-        // It can't be full before somebody has read it.
+        // Fails only if the counter is full, in which case a wakeup is already pending.
         let _ = rustix::io::write(&self.kick, &1_u64.to_ne_bytes());
     }
 
-    fn due(&self) -> Vec<Job> {
+    fn take_due(&self) -> Vec<Job> {
         let now = Nanos::monotonic();
         let mut jobs = self.jobs.lock();
         let (due, later) =
@@ -97,22 +97,22 @@ impl Events {
         due.into_iter().map(|(_, job)| job).collect()
     }
 
-    /// When there is something to do at the latest.
-    fn next(&self, sweep_at: Nanos) -> Nanos {
+    /// Returns the deadline of the next job or sweep.
+    fn next_deadline(&self, sweep_at: Nanos) -> Nanos {
         self.jobs.lock().iter().map(|(at, _)| *at).min().map_or(sweep_at, |next| next.min(sweep_at))
     }
 }
 
-/// Until the service ends. `alarm` is that of `events`.
+/// Runs the event loop until the [`Vm`] is dropped.
 pub(super) fn run(vm: &Weak<Vm>, events: &Events, alarm: Alarm) {
     if let Err(error) = serve(vm, events, alarm) {
-        tracing::error!(%error, "page faults of programs can't be waited for any more");
+        tracing::error!(%error, "event loop failed; fast-path faults are no longer served");
     }
 }
 
 fn serve(vm: &Weak<Vm>, events: &Events, mut alarm: Alarm) -> Result<(), Errno> {
     let mut ready = Vec::with_capacity(READY_MAX);
-    let mut sweep_at = Nanos::monotonic() + SWEEP_EVERY;
+    let mut sweep_at = Nanos::monotonic() + SWEEP_INTERVAL;
     alarm.set(sweep_at)?;
     loop {
         ready.clear();
@@ -125,24 +125,24 @@ fn serve(vm: &Weak<Vm>, events: &Events, mut alarm: Alarm) -> Result<(), Errno> 
         for event in &ready {
             match event.data.u64() {
                 KICK => {
-                    // Nothing is in it any more if it was read for a kick before this one.
+                    // An earlier read may already have reset the counter.
                     let _ = rustix::io::read(&events.kick, &mut [0; 8]);
                     jobs = true;
                 }
                 ALARM => jobs = true,
-                number => vm.look_at(number),
+                id => vm.on_readable(id),
             }
         }
         if !jobs {
             continue;
         }
-        for job in events.due() {
-            vm.work(job);
+        for job in events.take_due() {
+            vm.run_job(job);
         }
         if Nanos::monotonic() >= sweep_at {
             vm.sweep();
-            sweep_at = Nanos::monotonic() + SWEEP_EVERY;
+            sweep_at = Nanos::monotonic() + SWEEP_INTERVAL;
         }
-        alarm.set(events.next(sweep_at))?;
+        alarm.set(events.next_deadline(sweep_at))?;
     }
 }

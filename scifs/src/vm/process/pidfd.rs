@@ -1,5 +1,4 @@
-//! The process behind a userfaultfd, for the day when it has to be ended. Held by a descriptor, so it is never taken for another one that
-//! has got its number.
+//! A pidfd for an attached process, so that it can be killed without the risk of PID reuse.
 
 use std::os::fd::OwnedFd;
 
@@ -7,11 +6,11 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 #[derive(Debug)]
-pub(super) struct Owner(OwnedFd);
+pub(super) struct Pidfd(OwnedFd);
 
-impl Owner {
-    /// The process that this thread belongs to. The caller knows that the thread was there before this, and is after it.
-    pub(super) fn of(thread: u32) -> Option<Self> {
+impl Pidfd {
+    /// Opens the process containing `thread`. The caller must ensure that the thread outlives this call.
+    pub(super) fn for_thread(thread: u32) -> Option<Self> {
         let status = std::fs::read_to_string(format!("/proc/{thread}/status")).ok()?;
         let leader = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()?;
         pidfd_open(Pid::from_raw(leader)?, PidfdFlags::empty()).ok().map(Self)

@@ -1,4 +1,4 @@
-//! Where a process has files mapped. Pure: addresses and page numbers only.
+//! An interval map from a process's virtual addresses to file pages.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use scios::limits::PAGE_BYTES;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
-/// Addresses that belong together: pages of one file, in order.
+/// An address range that maps consecutive pages of one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Range {
     end: u64,
@@ -20,28 +20,28 @@ impl Range {
     }
 }
 
-/// What of a file is where.
+/// The file page mapped at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
-    pub(super) inode: u64,
-    pub(super) page: u32,
-    /// Pages of the same range from this one on.
-    pub(super) pages: u32,
+pub(crate) struct FilePage {
+    pub(crate) inode: u64,
+    pub(crate) page: u32,
+    /// Pages remaining in the range, including this one.
+    pub(crate) pages: u32,
 }
 
-/// By where they begin. They never overlap.
+/// Non-overlapping ranges, keyed by start address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges(BTreeMap<u64, Range>);
 
 impl Ranges {
-    /// What was there is gone. Addresses and lengths are whole pages.
+    /// Inserts a page-aligned range, replacing whatever it overlaps.
     pub(super) fn insert(&mut self, start: u64, bytes: u64, inode: u64, first_page: u32) {
         let Some(end) = start.checked_add(bytes).filter(|end| *end > start) else { return };
         self.remove(start, end);
         self.0.insert(start, Range { end, inode, first_page });
     }
 
-    /// Returns the inodes that nothing is left of.
+    /// Removes an address range. Returns the inodes that are no longer mapped at all.
     pub(super) fn remove(&mut self, start: u64, end: u64) -> Vec<u64> {
         let mut gone: Vec<u64> = self.take(start, end).into_iter().map(|(_, range)| range.inode).collect();
         gone.sort_unstable();
@@ -50,7 +50,7 @@ impl Ranges {
         gone
     }
 
-    /// The pages go to other addresses.
+    /// Moves a range as mremap does. Returns the inodes whose last mapping it replaced.
     pub(super) fn relocate(&mut self, from: u64, to: u64, bytes: u64) -> Vec<u64> {
         let Some((end, to_end)) = from.checked_add(bytes).zip(to.checked_add(bytes)) else {
             return Vec::new();
@@ -66,13 +66,14 @@ impl Ranges {
 
     fn take(&mut self, start: u64, end: u64) -> Vec<(u64, Range)> {
         if start >= end {
-            // `mremap` with an old size of 0 moves nothing: it maps the same pages once more, in a length that isn't told.
+            // `mremap` with an old size of 0 duplicates the mapping, and the event omits the new length.
             return Vec::new();
         }
-        let touched: Vec<_> = self.0.range(..end).rev().take_while(|(_, range)| range.end > start).collect();
-        let touched: Vec<_> = touched.into_iter().map(|(at, range)| (*at, *range)).collect();
+        let overlapping: Vec<_> =
+            self.0.range(..end).rev().take_while(|(_, range)| range.end > start).collect();
+        let overlapping: Vec<_> = overlapping.into_iter().map(|(at, range)| (*at, *range)).collect();
         let mut taken = Vec::new();
-        for (at, range) in touched {
+        for (at, range) in overlapping {
             self.0.remove(&at);
             if at < start {
                 self.0.insert(at, Range { end: start, ..range });
@@ -86,20 +87,20 @@ impl Ranges {
         taken
     }
 
-    pub(super) fn find(&self, address: u64) -> Option<Place> {
+    pub(super) fn find(&self, address: u64) -> Option<FilePage> {
         let (start, range) = self.0.range(..=address).next_back()?;
         let pages = range.end.checked_sub(address).filter(|bytes| *bytes > 0)? / PAGE;
         let pages = u32::try_from(pages).unwrap_or(u32::MAX);
-        Some(Place { inode: range.inode, page: range.page(*start, address), pages })
+        Some(FilePage { inode: range.inode, page: range.page(*start, address), pages })
     }
 
-    /// Takes the page right behind a range for one that the range has grown by. False if there is no such range.
+    /// Extends the range that ends at `address` by one page. Returns false if there is none.
     pub(super) fn extend(&mut self, address: u64) -> bool {
         let before = self.0.range_mut(..=address).next_back().filter(|(_, range)| range.end == address);
         before.map(|(_, range)| range.end += PAGE).is_some()
     }
 
-    /// The addresses around this one of which nothing is known.
+    /// Returns the gap between known ranges that contains `address`.
     pub(super) fn gap(&self, address: u64) -> std::ops::Range<u64> {
         let before = self.0.range(..=address).next_back().map_or(0, |(_, range)| range.end);
         before..self.0.range(address..).next().map_or(u64::MAX, |(start, _)| *start)
@@ -117,16 +118,16 @@ impl Ranges {
         self.0.values().map(|range| range.inode)
     }
 
-    /// Where these pages of a file are mapped: first addresses and lengths in bytes.
-    pub(super) fn places(&self, inode: u64, first: u32, pages: u32) -> impl Iterator<Item = (u64, u64)> {
+    /// Returns the start address and byte length of every mapping of these pages.
+    pub(super) fn addresses(&self, inode: u64, first: u32, pages: u32) -> impl Iterator<Item = (u64, u64)> {
         let wanted = u64::from(first)..u64::from(first) + u64::from(pages);
         let all = self.0.iter().filter(move |(_, range)| range.inode == inode);
         all.filter_map(move |(start, range)| {
-            let own = u64::from(range.first_page);
-            let from = wanted.start.max(own);
-            let until = wanted.end.min(own + (range.end - start) / PAGE);
+            let base = u64::from(range.first_page);
+            let from = wanted.start.max(base);
+            let until = wanted.end.min(base + (range.end - start) / PAGE);
             let pages = until.checked_sub(from).filter(|pages| *pages > 0)?;
-            Some((start + (from - own) * PAGE, pages * PAGE))
+            Some((start + (from - base) * PAGE, pages * PAGE))
         })
     }
 }
@@ -136,10 +137,10 @@ mod tests {
     use super::*;
 
     fn at(ranges: &Ranges, page: u64) -> Option<(u64, u32)> {
-        ranges.find(page * PAGE).map(|place| (place.inode, place.page))
+        ranges.find(page * PAGE).map(|location| (location.inode, location.page))
     }
 
-    fn of(parts: &[(u64, u64, u64, u32)]) -> Ranges {
+    fn ranges_of(parts: &[(u64, u64, u64, u32)]) -> Ranges {
         let mut ranges = Ranges::default();
         for (start, pages, inode, page) in parts {
             ranges.insert(start * PAGE, pages * PAGE, *inode, *page);
@@ -148,8 +149,8 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_in_the_middle_leaves_both_ends_with_their_pages() {
-        let mut ranges = of(&[(10, 10, 7, 100)]);
+    fn removing_the_middle_splits_a_range() {
+        let mut ranges = ranges_of(&[(10, 10, 7, 100)]);
         assert!(ranges.remove(13 * PAGE, 15 * PAGE).is_empty());
         let found: Vec<_> = (9..21).map(|page| at(&ranges, page).map(|(_, page)| page)).collect();
         let expected = [
@@ -172,8 +173,8 @@ mod tests {
     }
 
     #[test]
-    fn a_new_range_takes_the_place_of_what_was_there() {
-        let ranges = of(&[(10, 10, 7, 0), (12, 2, 8, 5), (0, 11, 9, 0)]);
+    fn insert_replaces_overlapping_ranges() {
+        let ranges = ranges_of(&[(10, 10, 7, 0), (12, 2, 8, 5), (0, 11, 9, 0)]);
         assert_eq!(at(&ranges, 10), Some((9, 10)));
         assert_eq!(at(&ranges, 11), Some((7, 1)));
         assert_eq!(at(&ranges, 13), Some((8, 6)));
@@ -181,8 +182,8 @@ mod tests {
     }
 
     #[test]
-    fn what_moves_keeps_its_pages_and_what_was_there_is_gone() {
-        let mut ranges = of(&[(10, 4, 7, 0), (14, 2, 8, 0), (50, 3, 9, 0)]);
+    fn relocate_preserves_offsets_and_replaces_the_destination() {
+        let mut ranges = ranges_of(&[(10, 4, 7, 0), (14, 2, 8, 0), (50, 3, 9, 0)]);
         assert_eq!(ranges.relocate(12 * PAGE, 50 * PAGE, 3 * PAGE), [9]);
         assert_eq!(at(&ranges, 12), None);
         assert_eq!(at(&ranges, 51), Some((7, 3)));
@@ -190,29 +191,29 @@ mod tests {
         assert_eq!(at(&ranges, 15), Some((8, 1)));
     }
 
-    /// An empty range stood for the second mapping, and who looked for a page of it found nothing and looked again, for ever.
+    /// An empty range at the destination would make faults there retry forever.
     #[test]
-    fn pages_that_are_mapped_once_more_stay_where_they_are() {
-        let mut ranges = of(&[(10, 4, 7, 0)]);
+    fn zero_length_relocate_changes_nothing() {
+        let mut ranges = ranges_of(&[(10, 4, 7, 0)]);
         assert!(ranges.relocate(12 * PAGE, 50 * PAGE, 0).is_empty());
-        assert_eq!(ranges, of(&[(10, 4, 7, 0)]));
+        assert_eq!(ranges, ranges_of(&[(10, 4, 7, 0)]));
     }
 
     #[test]
-    fn a_page_is_found_wherever_it_is_mapped() {
-        let ranges = of(&[(10, 4, 7, 2), (30, 8, 7, 0), (50, 8, 8, 0)]);
-        let places: Vec<_> = ranges.places(7, 3, 4).collect();
-        assert_eq!(places, [(11 * PAGE, 3 * PAGE), (33 * PAGE, 4 * PAGE)]);
-        assert_eq!(ranges.places(7, 8, 4).count(), 0);
+    fn all_mappings_of_a_page_are_found() {
+        let ranges = ranges_of(&[(10, 4, 7, 2), (30, 8, 7, 0), (50, 8, 8, 0)]);
+        let addresses: Vec<_> = ranges.addresses(7, 3, 4).collect();
+        assert_eq!(addresses, [(11 * PAGE, 3 * PAGE), (33 * PAGE, 4 * PAGE)]);
+        assert_eq!(ranges.addresses(7, 8, 4).count(), 0);
         assert_eq!(ranges.gap(40 * PAGE), 38 * PAGE..50 * PAGE);
     }
 
     #[test]
-    fn impossible_addresses_change_nothing() {
-        let mut ranges = of(&[(10, 4, 7, 2)]);
+    fn empty_and_overflowing_ranges_are_ignored() {
+        let mut ranges = ranges_of(&[(10, 4, 7, 2)]);
         ranges.insert(u64::MAX - PAGE + 1, 2 * PAGE, 9, 0);
         ranges.insert(0, 0, 9, 0);
         assert!(ranges.relocate(u64::MAX - PAGE, 0, 2 * PAGE).is_empty());
-        assert_eq!(ranges, of(&[(10, 4, 7, 2)]));
+        assert_eq!(ranges, ranges_of(&[(10, 4, 7, 2)]));
     }
 }

@@ -1,4 +1,4 @@
-//! Ends of all kinds: of files, of their names, of programs, of nodes.
+//! Fast-path behavior on truncation, unlink, eviction, process exit and node failure.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use crate::program::{Answer, PATIENCE, Program, SIGBUS, value};
 use crate::support::Cluster;
 
-fn sharer(cluster: &Cluster, node: usize, pages: usize) -> Program {
+fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Program {
     let mut program = cluster.program(node);
     program.open("file");
     program.get(&format!("cut file {}", pages * 4096));
@@ -16,16 +16,16 @@ fn sharer(cluster: &Cluster, node: usize, pages: usize) -> Program {
 }
 
 #[test]
-fn what_is_cut_off_is_a_bus_error_until_the_file_has_grown_again() {
+fn truncated_pages_raise_sigbus_until_the_file_grows() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (sharer(&cluster, 0, 16), sharer(&cluster, 1, 16));
+    let (mut a, mut b) = (attached_process(&cluster, 0, 16), attached_process(&cluster, 1, 16));
     a.get("store file 10 10");
     assert_eq!(b.ask("load file 10"), value(10));
     b.get("cut file 8192");
     assert_eq!(a.ask("child load file 10"), value("died 7"));
     assert_eq!(b.ask("child load file 2"), value("died 7"));
     assert_eq!(b.ask("load file 1"), value(0));
-    // The parent itself touches it, and learns of it as an error of a system call.
+    // Poison the page in the parent through a system call, which fails with EFAULT instead of killing it.
     assert_eq!(a.ask("read_into file 10"), Answer::Errno(14));
     b.get("cut file 65536");
     assert_eq!(a.ask("load file 10"), value(0));
@@ -34,9 +34,9 @@ fn what_is_cut_off_is_a_bus_error_until_the_file_has_grown_again() {
 }
 
 #[test]
-fn a_file_without_a_name_lives_as_long_as_it_is_shared() {
+fn an_unlinked_file_survives_while_mapped() {
     let cluster = Cluster::new(2);
-    let mut a = sharer(&cluster, 0, 4);
+    let mut a = attached_process(&cluster, 0, 4);
     a.get("store file 0 5");
     a.get("close file");
     let path = cluster.path(1, "file");
@@ -48,11 +48,11 @@ fn a_file_without_a_name_lives_as_long_as_it_is_shared() {
 }
 
 #[test]
-fn a_program_that_is_killed_leaves_nothing_stuck() {
+fn killed_processes_are_detached_and_block_no_pages() {
     let cluster = Cluster::new(2);
-    let mut b = sharer(&cluster, 1, 64);
+    let mut b = attached_process(&cluster, 1, 64);
     for round in 0..20_u64 {
-        let mut a = sharer(&cluster, 0, 64);
+        let mut a = attached_process(&cluster, 0, 64);
         a.begin("store_all file 0 64 1");
         b.get(&format!("store file {} 3", round % 64));
         std::thread::sleep(Duration::from_micros(200 * round));
@@ -60,17 +60,17 @@ fn a_program_that_is_killed_leaves_nothing_stuck() {
     }
     assert_eq!(b.ask("touch file 0 1 64"), value(64));
     let deadline = Instant::now() + PATIENCE;
-    let mut c = sharer(&cluster, 0, 64);
+    let mut c = attached_process(&cluster, 0, 64);
     while !c.get("info file").contains("attached=1 ") {
-        assert!(Instant::now() < deadline, "dead programs are still counted: {}", c.get("info file"));
+        assert!(Instant::now() < deadline, "killed processes are still attached: {}", c.get("info file"));
         std::thread::yield_now();
     }
 }
 
 #[test]
-fn a_stopped_program_gives_its_pages_up_all_the_same() {
+fn pages_are_revoked_from_a_stopped_process() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (sharer(&cluster, 0, 4), sharer(&cluster, 1, 4));
+    let (mut a, mut b) = (attached_process(&cluster, 0, 4), attached_process(&cluster, 1, 4));
     a.get("store file 0 5");
     a.signal(Signal::STOP);
     assert_eq!(b.ask("load file 0"), value(5));
@@ -80,9 +80,9 @@ fn a_stopped_program_gives_its_pages_up_all_the_same() {
 }
 
 #[test]
-fn the_death_of_another_node_ends_in_data_or_a_bus_error() {
+fn a_peer_failure_yields_correct_data_or_sigbus() {
     let mut cluster = Cluster::with(3, "memory=128M,failure_timeout_ms=4000");
-    let (mut a, mut b) = (sharer(&cluster, 0, 16), sharer(&cluster, 1, 16));
+    let (mut a, mut b) = (attached_process(&cluster, 0, 16), attached_process(&cluster, 1, 16));
     for page in 0..16 {
         b.get(&format!("store file {page} {}", page + 100));
     }
@@ -91,17 +91,17 @@ fn the_death_of_another_node_ends_in_data_or_a_bus_error() {
     assert_eq!(a.ask("load file 0"), value(100));
     for page in 1..16 {
         let answer = a.ask(&format!("child load file {page}"));
-        let fine = [value(page + 100), value("died 7")];
-        assert!(fine.contains(&answer), "page {page}: {answer:?}");
+        let allowed = [value(page + 100), value("died 7")];
+        assert!(allowed.contains(&answer), "page {page}: {answer:?}");
     }
     a.get("store file 0 7");
     assert_eq!(a.ask("load file 0"), value(7));
 }
 
 #[test]
-fn programs_get_a_bus_error_when_their_own_daemon_is_killed() {
+fn a_daemon_crash_raises_sigbus() {
     let mut cluster = Cluster::new(1);
-    let mut a = sharer(&cluster, 0, 16);
+    let mut a = attached_process(&cluster, 0, 16);
     a.get("store file 0 5");
     cluster.kill(0);
     assert_eq!(a.ask("child load file 3"), value("died 7"));
@@ -110,10 +110,10 @@ fn programs_get_a_bus_error_when_their_own_daemon_is_killed() {
 }
 
 #[test]
-fn programs_get_a_bus_error_when_their_node_leaves() {
+fn unmounting_the_local_node_raises_sigbus() {
     let mut cluster = Cluster::new(2);
-    let mut a = sharer(&cluster, 0, 16);
-    let mut b = sharer(&cluster, 1, 16);
+    let mut a = attached_process(&cluster, 0, 16);
+    let mut b = attached_process(&cluster, 1, 16);
     a.get("store file 0 5");
     a.get("close file");
     assert!(cluster.unmount(0));
@@ -123,12 +123,12 @@ fn programs_get_a_bus_error_when_their_node_leaves() {
 }
 
 #[test]
-fn pages_leave_a_node_that_is_short_of_memory_and_come_back() {
+fn evicted_pages_keep_their_contents() {
     const PAGES: usize = 6_000;
     let cluster = Cluster::with(2, "memory=16M");
-    let mut b = sharer(&cluster, 1, 1);
+    let mut b = attached_process(&cluster, 1, 1);
     b.get(&format!("cut file {}", PAGES * 4096));
-    let mut a = sharer(&cluster, 0, PAGES);
+    let mut a = attached_process(&cluster, 0, PAGES);
     assert_eq!(a.ask(&format!("touch file 0 1 {PAGES}")), value(PAGES));
     assert_eq!(a.ask(&format!("sum file 0 1 {PAGES}")), value(PAGES * (PAGES + 1) / 2));
 }

@@ -1,6 +1,6 @@
-//! Which pages of files a process may have in its page tables. Pure. More than it has is harmless, less is not.
+//! Tracks which pages may be in a process's page tables, using one bitmap per extent.
 //!
-//! A bitmap for each run of 512 pages, so that a sparse million of pages costs what is there.
+//! A false positive costs a system call; a false negative would lose stores.
 
 use rustc_hash::FxHashMap;
 
@@ -13,7 +13,7 @@ pub(super) struct Presence(FxHashMap<(u64, u32), Bits>);
 
 impl Presence {
     pub(super) fn add(&mut self, inode: u64, page: u32) {
-        let (extent, word, bit) = place(page);
+        let (extent, word, bit) = bit_position(page);
         let bits = self.0.entry((inode, extent)).or_default();
         if let Some(word) = bits.get_mut(word) {
             *word |= bit;
@@ -21,13 +21,13 @@ impl Presence {
     }
 
     pub(super) fn has(&self, inode: u64, page: u32) -> bool {
-        let (extent, word, bit) = place(page);
+        let (extent, word, bit) = bit_position(page);
         let bits = self.0.get(&(inode, extent)).and_then(|bits| bits.get(word));
         bits.is_some_and(|word| word & bit != 0)
     }
 
     pub(super) fn remove(&mut self, inode: u64, page: u32) {
-        let (extent, word, bit) = place(page);
+        let (extent, word, bit) = bit_position(page);
         let Some(bits) = self.0.get_mut(&(inode, extent)) else { return };
         if let Some(word) = bits.get_mut(word) {
             *word &= !bit;
@@ -42,7 +42,7 @@ impl Presence {
     }
 }
 
-fn place(page: u32) -> (u32, usize, u64) {
+fn bit_position(page: u32) -> (u32, usize, u64) {
     let within = page % EXTENT_PAGES;
     (page / EXTENT_PAGES, within as usize / 64, 1 << (within % 64))
 }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_there_until_they_are_taken_away() {
+    fn pages_are_present_until_removed() {
         let mut presence = Presence::default();
         for page in [0, 63, 64, 511, 512, u32::MAX] {
             presence.add(1, page);
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_costs_nothing() {
+    fn empty_bitmaps_are_freed() {
         let mut presence = Presence::default();
         (0..10_000).for_each(|page| presence.add(1, page));
         (0..10_000).for_each(|page| presence.remove(1, page));

@@ -1,0 +1,242 @@
+//! The attach socket: one connection per process, carrying the packets defined in `scifs_client::abi`.
+//!
+//! Clients are untrusted. The server never blocks on one, and bounds the resources that each can use.
+
+mod closer;
+mod tickets;
+
+use std::collections::HashMap;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use rustix::event::Timespec;
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::io::Errno;
+use rustix::net::sockopt::socket_peercred;
+use rustix::net::{
+    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, accept_with, bind, listen as listen_on,
+    socket_with,
+};
+use rustix::rand::{GetRandomFlags, getrandom};
+use scifs_client::abi::{self, Done, Hello, Map, Segment, Welcome, kind};
+use scifs_client::packets;
+use scios::limits::{PAGE_BYTES, SEGMENT_BYTES_MAX};
+
+use self::closer::{Closer, is_userfaultfd};
+pub(super) use self::tickets::Tickets;
+use super::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_USER_MAX, MAP_TIMEOUT, PACKET_BATCH_MAX};
+use super::process::{Process, SharedFile};
+use super::uffd::{Span, Userfault};
+
+const LISTENER: u64 = 0;
+const BACKLOG: i32 = 128;
+const READY_MAX: usize = 64;
+const ROOT: u32 = 0;
+const PAGE: u64 = PAGE_BYTES as u64;
+
+/// The operations that client requests invoke on the fast-path service.
+pub(super) trait AttachHandler {
+    /// Starts serving the faults of a new process.
+    fn add_process(&self, uffd: Userfault, thread: u32) -> Result<Arc<Process>, Errno>;
+    /// Consumes a ticket and permits the process one more mapping of its file.
+    fn redeem(&self, process: &Arc<Process>, ticket: &abi::Ticket) -> Result<SharedFile, Errno>;
+    /// Applies the process's pending events and passes any faults to the event thread.
+    fn drain_events(&self, process: &Arc<Process>);
+    /// Schedules a check for exited processes.
+    fn schedule_sweep(&self);
+}
+
+/// Binds a listening socket to a unique abstract name.
+pub(super) fn listen() -> Result<(OwnedFd, abi::Name), Errno> {
+    let mut random = [0; 8];
+    getrandom(&mut random, GetRandomFlags::empty())?;
+    let name = format!("scifs-{}-{:016x}", std::process::id(), u64::from_ne_bytes(random));
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let listener = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
+    bind(&listener, &SocketAddrUnix::new_abstract_name(name.as_bytes())?)?;
+    listen_on(&listener, BACKLOG)?;
+    Ok((listener, abi::name(&name).ok_or(Errno::NAMETOOLONG)?))
+}
+
+struct Connection {
+    socket: OwnedFd,
+    uid: u32,
+    pid: u32,
+    process: Option<Arc<Process>>,
+}
+
+struct Server {
+    closer: Closer,
+    epoll: OwnedFd,
+    connections: HashMap<u64, Connection>,
+    last_id: u64,
+}
+
+/// Serves connections until the handler is dropped.
+pub(super) fn serve(handler: &Weak<impl AttachHandler>, listener: OwnedFd) {
+    if let Err(error) = try_serve(handler, &listener) {
+        tracing::error!(%error, "attach socket failed; new processes cannot use the fast path");
+    }
+}
+
+fn try_serve(weak: &Weak<impl AttachHandler>, listener: &OwnedFd) -> Result<(), Errno> {
+    let closer = Closer::start().map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::AGAIN))?;
+    let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+    epoll::add(&epoll, listener, EventData::new_u64(LISTENER), EventFlags::IN)?;
+    let mut server = Server { closer, epoll, connections: HashMap::new(), last_id: LISTENER };
+    let mut ready = Vec::with_capacity(READY_MAX);
+    loop {
+        ready.clear();
+        // Dropping the handler raises no event, so check periodically.
+        let timeout = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
+        match epoll::wait(&server.epoll, rustix::buffer::spare_capacity(&mut ready), Some(&timeout)) {
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error),
+        }
+        let Some(handler) = weak.upgrade() else { return Ok(()) };
+        for event in &ready {
+            match event.data.u64() {
+                LISTENER => server.accept(listener),
+                id => server.on_readable(&*handler, id),
+            }
+        }
+    }
+}
+
+impl Server {
+    fn accept(&mut self, listener: &OwnedFd) {
+        while let Ok(socket) = accept_with(listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK) {
+            let Ok(peer) = socket_peercred(&socket) else { continue };
+            let (uid, pid) = (peer.uid.as_raw(), peer.pid.as_raw_nonzero().get().unsigned_abs());
+            let user_count = self.connections.values().filter(|known| known.uid == uid).count();
+            let too_many =
+                uid != ROOT && user_count >= CONNECTIONS_PER_USER_MAX || self.closer.is_over_limit(uid);
+            if self.connections.len() >= CONNECTIONS_MAX || too_many {
+                tracing::warn!(uid, "attach connection refused: limit reached");
+                continue;
+            }
+            self.last_id += 1;
+            if epoll::add(&self.epoll, &socket, EventData::new_u64(self.last_id), EventFlags::IN).is_ok() {
+                self.connections.insert(self.last_id, Connection { socket, uid, pid, process: None });
+            }
+        }
+    }
+
+    fn on_readable(&mut self, handler: &impl AttachHandler, id: u64) {
+        for _ in 0..PACKET_BATCH_MAX {
+            let Some(connection) = self.connections.get_mut(&id) else { return };
+            match connection.handle_packet(handler, &self.closer) {
+                Ok(()) => {}
+                Err(Errno::AGAIN) => return,
+                Err(error) => {
+                    tracing::debug!(%error, pid = connection.pid, "attach connection closed");
+                    // The process stays attached for as long as its address space exists.
+                    self.connections.remove(&id);
+                    return handler.schedule_sweep();
+                }
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Handles one packet. Any error other than EAGAIN closes the connection.
+    fn handle_packet(&mut self, handler: &impl AttachHandler, closer: &Closer) -> Result<(), Errno> {
+        let mut bytes = [0; abi::PACKET_BYTES_MAX + 1];
+        let (length, mut files) = packets::receive(self.socket.as_fd(), &mut bytes, false)?;
+        let file = files.pop_if(|file| is_userfaultfd(file));
+        if !files.is_empty() {
+            files.into_iter().for_each(|file| closer.close(self.uid, file));
+            return Err(Errno::PROTO);
+        }
+        let packet = bytes.get(..length).filter(|packet| !packet.is_empty()).ok_or(Errno::PIPE)?;
+        let packet_kind = packet.first_chunk().map(|kind| u32::from_ne_bytes(*kind));
+        match (packet_kind, file) {
+            (Some(kind::HELLO), Some(file)) => self.hello(handler, packet, file),
+            (Some(kind::SEGMENT), None) => self.segment(handler, packet),
+            (Some(kind::MAP), None) => self.map(handler, packet),
+            _ => Err(Errno::PROTO),
+        }
+    }
+
+    fn hello(&mut self, handler: &impl AttachHandler, packet: &[u8], file: OwnedFd) -> Result<(), Errno> {
+        let hello = Hello::from_bytes(packet).map_err(|_| Errno::PROTO)?;
+        let result = match () {
+            () if hello.version != abi::VERSION => Err(Errno::PROTONOSUPPORT),
+            () if self.process.is_some() => Err(Errno::ALREADY),
+            () => Userfault::initialize(file)
+                .and_then(|(uffd, forks)| Ok((handler.add_process(uffd, self.pid)?, forks))),
+        };
+        let (errno, flags) = match result {
+            Ok((process, forks)) => {
+                self.process = Some(process);
+                (0, if forks { abi::FOLLOWS_FORKS } else { 0 })
+            }
+            Err(error) => {
+                tracing::debug!(%error, pid = self.pid, "failed to attach a process");
+                (error.raw_os_error(), 0)
+            }
+        };
+        self.reply(&Welcome { errno, flags }.to_bytes(), None)
+    }
+
+    fn segment(&mut self, handler: &impl AttachHandler, packet: &[u8]) -> Result<(), Errno> {
+        let segment = Segment::from_bytes(packet).map_err(|_| Errno::PROTO)?;
+        let Some(process) = &self.process else { return self.reply_status(Err(Errno::PERM)) };
+        match handler.redeem(process, &segment.ticket) {
+            Ok(shared) => self.reply(&Done { errno: 0, reserved: 0 }.to_bytes(), Some(&shared)),
+            Err(error) => self.reply_status(Err(error)),
+        }
+    }
+
+    fn map(&mut self, handler: &impl AttachHandler, packet: &[u8]) -> Result<(), Errno> {
+        let map = Map::from_bytes(packet).map_err(|_| Errno::PROTO)?;
+        let Some(process) = &self.process else { return self.reply_status(Err(Errno::PERM)) };
+        let mapped = validate_range(&map).and_then(|(span, page)| {
+            retry_after_events(handler, process, || process.map(span, map.inode, page))
+        });
+        self.reply_status(mapped)
+    }
+
+    fn reply_status(&self, result: Result<(), Errno>) -> Result<(), Errno> {
+        let errno = result.err().map_or(0, Errno::raw_os_error);
+        self.reply(&Done { errno, reserved: 0 }.to_bytes(), None)
+    }
+
+    /// Sends a reply without blocking. A client that does not read its replies is disconnected.
+    fn reply(&self, bytes: &[u8], shared: Option<&SharedFile>) -> Result<(), Errno> {
+        let file = shared.and_then(|shared| shared.file.memory().file());
+        match packets::send(self.socket.as_fd(), bytes, file, false) {
+            Ok(()) => Ok(()),
+            Err(Errno::AGAIN) => Err(Errno::NOBUFS),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn validate_range(map: &Map) -> Result<(Span, u32), Errno> {
+    let aligned = [map.address, map.bytes, map.offset].into_iter().all(|value| value.is_multiple_of(PAGE));
+    let end = map.offset.checked_add(map.bytes).filter(|end| *end <= SEGMENT_BYTES_MAX);
+    if !aligned || map.bytes == 0 || end.is_none() || map.address.checked_add(map.bytes).is_none() {
+        return Err(Errno::INVAL);
+    }
+    let page = u32::try_from(map.offset / PAGE).map_err(|_| Errno::INVAL)?;
+    Ok((Span { start: map.address, bytes: map.bytes }, page))
+}
+
+/// Retries an operation that fails with EAGAIN while the process has unread events.
+fn retry_after_events(
+    handler: &impl AttachHandler,
+    process: &Arc<Process>,
+    operation: impl Fn() -> Result<(), Errno>,
+) -> Result<(), Errno> {
+    let started = Instant::now();
+    loop {
+        handler.drain_events(process);
+        match operation() {
+            Err(Errno::AGAIN) if started.elapsed() < MAP_TIMEOUT => std::thread::yield_now(),
+            result => return result,
+        }
+    }
+}

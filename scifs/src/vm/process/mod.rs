@@ -1,0 +1,509 @@
+//! An attached process: its userfaultfd and the daemon's view of its mappings.
+//!
+//! One lock covers both reading and applying events, and every change to the process's page tables. The
+//! kernel rejects such changes with EAGAIN while an event is unread. Together these ensure that the daemon
+//! never acts on a stale mapping.
+
+mod fault_around;
+mod pidfd;
+mod presence;
+mod ranges;
+mod table;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use rustix::io::Errno;
+use scios::limits::PAGE_BYTES;
+
+use super::limits::{POISONED_MAX, RANGES_MAX, STALL_RESET_TIME};
+use super::uffd::proc_maps::{self, Mapping};
+use super::uffd::{Event, PageFault, Span, Userfault, sigbus};
+use crate::failpoint::{self, Step};
+use crate::pager::{Arrived, File};
+use crate::vm::host::OpenGuard;
+use fault_around::FaultAround;
+use pidfd::Pidfd;
+use presence::Presence;
+pub(super) use ranges::FilePage;
+use ranges::Ranges;
+pub(super) use table::ProcessTable;
+
+const PAGE: u64 = PAGE_BYTES as u64;
+
+/// A file that a process may map. Holding this keeps an unlinked file alive.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedFile {
+    pub(super) file: Arc<File>,
+    pub(super) _open: OpenGuard,
+    /// A lock on the file was lost when the node lost its membership.
+    pub(super) has_lost_lock: bool,
+}
+
+#[derive(Clone, Debug)]
+struct FileEntry {
+    shared: SharedFile,
+    /// SEGMENT requests not yet followed by a MAP request.
+    pending_maps: u32,
+}
+
+impl FileEntry {
+    fn backs(&self, mapping: &Mapping) -> bool {
+        self.shared.file.memory().file().is_some_and(|file| proc_maps::is_backed_by(mapping, file))
+    }
+}
+
+#[derive(Default)]
+struct State {
+    ranges: Ranges,
+    presence: Presence,
+    files: FxHashMap<u64, FileEntry>,
+    fault_around: FaultAround,
+    /// Poisoned pages by address. The value is true if the page was beyond the end of the file.
+    poisoned: BTreeMap<u64, bool>,
+}
+
+pub(crate) struct Process {
+    /// Assigned by the process table; not a PID.
+    pub(super) id: u64,
+    uffd: Userfault,
+    /// The TID of one of its threads, or 0 if unknown. Only meaningful in the daemon's PID namespace.
+    thread: AtomicU32,
+    pidfd: OnceLock<Pidfd>,
+    state: Mutex<State>,
+    gone: AtomicBool,
+    /// When its faults began to fail, in milliseconds since `created`; 0 if the last one succeeded.
+    stalled_since_ms: AtomicU64,
+    /// When a fault last failed.
+    last_stall_ms: AtomicU64,
+    created: Instant,
+}
+
+/// The result of an attempt to map or poison a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MapOutcome {
+    Done,
+    /// The memfd has a hole at this page.
+    NoFrame,
+    /// A pending event must be read first.
+    Again,
+    /// The page is write-protected, and removing the protection could block.
+    WriteProtected,
+    /// The address was unmapped or now maps a different page.
+    Moved,
+    Exited,
+}
+
+/// The events from one call to [`Process::read`] that the caller must act on.
+#[derive(Default)]
+pub(crate) struct EventBatch {
+    pub(super) faults: Vec<PageFault>,
+    pub(super) children: Vec<Arc<Process>>,
+    /// Inodes that the process no longer maps.
+    pub(super) unmapped: Vec<u64>,
+}
+
+impl Process {
+    pub(super) fn new(id: u64, uffd: Userfault, thread: u32) -> Arc<Self> {
+        let process = Self::with_state(id, uffd, thread, State::default());
+        // If the process is still alive, its PID cannot have been reused before the lookup.
+        if let Some(pidfd) = Pidfd::for_thread(thread).filter(|_| process.is_alive()) {
+            process.pidfd.get_or_init(|| pidfd);
+        }
+        process
+    }
+
+    fn with_state(id: u64, uffd: Userfault, thread: u32, state: State) -> Arc<Self> {
+        Arc::new(Self {
+            id,
+            uffd,
+            thread: AtomicU32::new(thread),
+            pidfd: OnceLock::new(),
+            state: Mutex::new(state),
+            gone: AtomicBool::new(false),
+            stalled_since_ms: AtomicU64::new(0),
+            last_stall_ms: AtomicU64::new(0),
+            created: Instant::now(),
+        })
+    }
+
+    /// Returns whether its address space still exists.
+    pub(super) fn is_alive(&self) -> bool {
+        self.uffd.is_alive()
+    }
+
+    /// Marks the process as exited and clears its state. Returns the inodes it had attached.
+    pub(super) fn detach(&self) -> Vec<u64> {
+        self.gone.store(true, Ordering::Release);
+        let state = std::mem::take(&mut *self.state.lock());
+        state.files.keys().copied().collect()
+    }
+
+    /// Reads and applies pending events. `next_id` allocates IDs for forked children. `on_batch` runs under
+    /// the process lock, so children are registered before the parent's page tables can change again.
+    pub(super) fn read(
+        &self,
+        next_id: impl Fn() -> u64,
+        on_batch: impl FnOnce(EventBatch),
+    ) -> Result<(), Errno> {
+        let mut state = self.state.lock();
+        let mut batch = EventBatch::default();
+        let mut events = Vec::new();
+        let mut result = Ok(true);
+        while result == Ok(true) {
+            result = self.uffd.read(&mut events);
+            for event in events.drain(..) {
+                self.apply(&mut state, event, &next_id, &mut batch);
+            }
+        }
+        on_batch(batch);
+        result.map(drop)
+    }
+
+    fn apply(&self, state: &mut State, event: Event, next_id: &impl Fn() -> u64, batch: &mut EventBatch) {
+        match event {
+            Event::Fault(fault) => {
+                if self.pidfd.get().is_none() {
+                    self.identify(state, &fault);
+                }
+                batch.faults.push(fault);
+            }
+            Event::Fork(uffd) => {
+                let child = State {
+                    ranges: state.ranges.clone(),
+                    presence: state.presence.clone(),
+                    files: state.mapped_files(),
+                    fault_around: FaultAround::default(),
+                    poisoned: state.poisoned.clone(),
+                };
+                batch.children.push(Self::with_state(next_id(), uffd, 0, child));
+            }
+            Event::Remap { from, to, bytes } => {
+                let gone = state.ranges.relocate(from, to, bytes);
+                let moved = state.take_poisoned(from, from.saturating_add(bytes));
+                state.poisoned.extend(moved.into_iter().map(|(at, beyond_eof)| (at - from + to, beyond_eof)));
+                state.release_files(&gone, batch);
+            }
+            Event::Unmap { start, end } => {
+                let gone = state.ranges.remove(start, end);
+                state.take_poisoned(start, end);
+                state.release_files(&gone, batch);
+            }
+        }
+    }
+
+    /// Opens a child's pidfd using the TID of a fault, whose thread is blocked meanwhile. The TID may belong
+    /// to another PID namespace, so it is trusted only if that process maps the file at the fault address.
+    fn identify(&self, state: &State, fault: &PageFault) {
+        let Some(location) = state.ranges.find(fault.address) else { return };
+        let Some(entry) = state.files.get(&location.inode) else { return };
+        let Some(pidfd) = Pidfd::for_thread(fault.thread) else { return };
+        let mapping = proc_maps::find(fault.thread, fault.address);
+        if mapping.is_some_and(|found| entry.backs(&found)) {
+            self.pidfd.get_or_init(|| pidfd);
+        }
+    }
+
+    /// Sends SIGKILL. Returns false if the PID is unknown or the signal failed.
+    pub(super) fn kill(&self) -> bool {
+        self.pidfd.get().is_some_and(|pidfd| pidfd.kill().is_ok())
+    }
+
+    /// Permits one more mapping of a file. Pending mappings are counted because the process may unmap the
+    /// last existing one first. `link` runs under the process lock, so it cannot race with the unlinking that
+    /// follows an unmap event.
+    pub(super) fn expect_mapping(
+        &self,
+        shared: SharedFile,
+        link: impl FnOnce(&File) -> Result<(), Errno>,
+    ) -> Result<(), Errno> {
+        let mut state = self.state.lock();
+        // Files added after `detach` would never be released.
+        if self.gone.load(Ordering::Acquire) {
+            return Err(Errno::SRCH);
+        }
+        link(&shared.file)?;
+        let entry = state.files.entry(shared.file.inode()).or_insert(FileEntry { shared, pending_maps: 0 });
+        entry.pending_maps = entry.pending_maps.saturating_add(1);
+        Ok(())
+    }
+
+    /// Registers a range that the process has mapped but not touched. Fails with EAGAIN if an event is
+    /// pending.
+    pub(super) fn map(&self, span: Span, inode: u64, first_page: u32) -> Result<(), Errno> {
+        self.uffd.register(span)?;
+        let mut state = self.state.lock();
+        if state.ranges.count() >= RANGES_MAX {
+            return Err(Errno::NOMEM);
+        }
+        let entry = state.files.get_mut(&inode).ok_or(Errno::BADF)?;
+        // An unread unmap event for an earlier mapping at this address would remove the new range.
+        if self.uffd.has_pending_events() {
+            return Err(Errno::AGAIN);
+        }
+        entry.pending_maps = entry.pending_maps.saturating_sub(1);
+        state.ranges.insert(span.start, span.bytes, inode, first_page);
+        Ok(())
+    }
+
+    pub(super) fn find(&self, address: u64) -> Option<(FilePage, SharedFile)> {
+        let state = self.state.lock();
+        let location = state.ranges.find(address)?;
+        let entry = state.files.get(&location.inode)?;
+        Some((location, entry.shared.clone()))
+    }
+
+    /// Resolves a fault address like `find`, and also returns the number of pages to map around it.
+    pub(super) fn record_fault(&self, address: u64) -> Option<(FilePage, SharedFile, u32)> {
+        let mut state = self.state.lock();
+        let location = state.ranges.find(address)?;
+        let pages = state.fault_around.touch(location.inode, location.page).min(location.pages);
+        let entry = state.files.get(&location.inode)?;
+        Some((location, entry.shared.clone(), pages))
+    }
+
+    /// Looks up an unreported mapping, which mremap creates by growing or duplicating a range. Fails with
+    /// EAGAIN if an event is pending.
+    pub(super) fn discover_mapping(&self, fault: &PageFault) -> Result<bool, Errno> {
+        let mut state = self.state.lock();
+        // The first thread may have exited, and either TID may belong to another PID namespace.
+        let threads = [self.thread.load(Ordering::Relaxed), fault.thread];
+        let found = threads.into_iter().filter(|thread| *thread > 0);
+        let found = found.filter_map(|thread| proc_maps::find(thread, fault.address)).next();
+        if self.uffd.has_pending_events() {
+            return Err(Errno::AGAIN);
+        }
+        let Some(found) = found else { return Ok(state.ranges.extend(fault.address)) };
+        let Some(inode) =
+            state.files.values().find(|entry| entry.backs(&found)).map(|entry| entry.shared.file.inode())
+        else {
+            return Ok(false);
+        };
+        // Fill only the gap: the known ranges around it are already correct.
+        let Ok(first) = u32::try_from(found.offset / PAGE) else { return Ok(false) };
+        let unknown = state.ranges.gap(fault.address);
+        let (start, end) = (found.start.max(unknown.start), found.end.min(unknown.end));
+        let skipped = ((start - found.start) / PAGE) as u32;
+        state.ranges.insert(start, end.saturating_sub(start), inode, first.saturating_add(skipped));
+        Ok(state.ranges.find(fault.address).is_some())
+    }
+
+    /// Maps frames at the fault address and wakes the thread. With `nonblocking`, avoids UFFDIO_WRITEPROTECT,
+    /// which waits for the process's mmap lock.
+    pub(super) fn install(
+        &self,
+        location: FilePage,
+        fault: &PageFault,
+        (writable, pages, nonblocking): (bool, u32, bool),
+        arrived: Option<Arrived<'_>>,
+    ) -> MapOutcome {
+        let mut state = self.state.lock();
+        if state
+            .ranges
+            .find(fault.address)
+            .is_none_or(|at| (at.inode, at.page) != (location.inode, location.page))
+        {
+            return if self.gone.load(Ordering::Acquire) { MapOutcome::Exited } else { MapOutcome::Moved };
+        }
+        // The range may have shrunk since the fault.
+        let pages = state.ranges.find(fault.address).map_or(1, |at| pages.clamp(1, at.pages));
+        let first = Span { start: fault.address, bytes: PAGE };
+        let span = Span { bytes: u64::from(pages) * PAGE, ..first };
+        (0..pages).for_each(|n| state.presence.add(location.inode, location.page + n));
+        // UFFDIO_COPY allocates, fills and maps the frame in one call.
+        let copied = arrived.is_some_and(|arrived| {
+            let copied = self.uffd.copy(fault.address, arrived.bytes(), writable).is_ok();
+            if copied {
+                arrived.has_frame();
+            }
+            copied
+        });
+        let unprotect = |span| if nonblocking { Err(Errno::BUSY) } else { self.uffd.protect(span, true) };
+        let map = |span| {
+            if fault.protected && writable {
+                return unprotect(span);
+            }
+            match self.uffd.map(span, writable) {
+                Err(Errno::EXIST) if writable => unprotect(first),
+                Err(Errno::EXIST) => self.uffd.wake(first),
+                result => result,
+            }
+        };
+        let all = if copied { Ok(()) } else { map(span) };
+        // mprotect and madvise split a VMA without an event, and these ioctls cannot span VMAs.
+        let outcome = if all == Err(Errno::NOENT) && pages > 1 { map(first) } else { all };
+        match outcome {
+            Ok(()) => {
+                self.stalled_since_ms.store(0, Ordering::Relaxed);
+                state.poisoned.remove(&fault.address);
+                state.fault_around.mapped(location.inode, location.page, pages);
+                MapOutcome::Done
+            }
+            Err(Errno::FAULT) => MapOutcome::NoFrame,
+            Err(Errno::AGAIN) => MapOutcome::Again,
+            Err(Errno::BUSY) => MapOutcome::WriteProtected,
+            Err(Errno::SRCH) => MapOutcome::Exited,
+            Err(_) => MapOutcome::Moved,
+        }
+    }
+
+    /// Makes accesses to the page fail with SIGBUS, or with EFAULT in system calls.
+    pub(super) fn poison(&self, fault: &PageFault, beyond_eof: bool) -> MapOutcome {
+        let mut state = self.state.lock();
+        match sigbus::fail_fault(&self.uffd, fault) {
+            Ok(()) => {
+                if state.poisoned.len() < POISONED_MAX {
+                    state.poisoned.insert(fault.address, beyond_eof);
+                }
+                MapOutcome::Done
+            }
+            Err(Errno::AGAIN) => MapOutcome::Again,
+            Err(Errno::SRCH) => MapOutcome::Exited,
+            Err(_) => MapOutcome::Moved,
+        }
+    }
+
+    /// Returns up to `max` poisoned pages as synthetic read faults. With `file`, an inode and its new length
+    /// in pages, returns only pages that were beyond the end of that file and no longer are.
+    pub(super) fn poisoned(&self, file: Option<(u64, u32)>, max: usize) -> Vec<PageFault> {
+        let state = self.state.lock();
+        let matches = |(address, beyond_eof): &(&u64, &bool)| match (file, state.ranges.find(**address)) {
+            (Some((inode, end)), Some(location)) => {
+                **beyond_eof && location.inode == inode && location.page < end
+            }
+            (None, Some(_)) => true,
+            (_, None) => false,
+        };
+        let all = state.poisoned.iter().filter(matches).take(max);
+        all.map(|(address, _)| PageFault { address: *address, write: false, protected: false, thread: 0 })
+            .collect()
+    }
+
+    /// Fails faults on the file until the process has unmapped all of it.
+    pub(super) fn lose_lock(&self, inode: u64) {
+        if let Some(entry) = self.state.lock().files.get_mut(&inode) {
+            entry.shared.has_lost_lock = true;
+        }
+    }
+
+    pub(super) fn wake(&self, address: u64) {
+        // An exited process needs no wakeup.
+        let _ = self.uffd.wake(Span { start: address, bytes: PAGE });
+    }
+
+    pub(super) fn has(&self, inode: u64, page: u32) -> bool {
+        self.state.lock().presence.has(inode, page)
+    }
+
+    pub(super) fn forget(&self, inode: u64, page: u32) {
+        self.state.lock().presence.remove(inode, page);
+    }
+
+    /// Write-protects the pages. After any error they may still be writable; EAGAIN means an event is
+    /// pending.
+    pub(super) fn protect(&self, inode: u64, first: u32, pages: u32) -> Result<(), Errno> {
+        let state = self.state.lock();
+        let present: Vec<u32> =
+            (first..first.saturating_add(pages)).filter(|page| state.presence.has(inode, *page)).collect();
+        if !present.is_empty() && failpoint::fails(Step::Protect) {
+            return if self.is_alive() { Err(Errno::AGAIN) } else { Ok(()) };
+        }
+        for run in present.chunk_by(|a, b| a + 1 == *b) {
+            let Some(first) = run.first().copied() else { continue };
+            for (start, bytes) in state.ranges.addresses(inode, first, run.len() as u32) {
+                self.protect_span(Span { start, bytes })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn protect_span(&self, span: Span) -> Result<(), Errno> {
+        match self.uffd.protect(span, false) {
+            // Older kernels also return ENOENT for a range that spans several VMAs.
+            Err(Errno::NOENT) if span.bytes > PAGE => {
+                let page = |n| Span { start: span.start + n * PAGE, bytes: PAGE };
+                (0..span.bytes / PAGE).try_for_each(|n| self.protect_span(page(n)))
+            }
+            // The process or mapping is gone, so no stores are possible.
+            Err(Errno::SRCH | Errno::NOENT) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Records a failed fault and returns how long faults have been failing.
+    pub(super) fn record_stall(&self) -> Duration {
+        let now = (self.created.elapsed().as_millis() as u64).max(1);
+        let last = self.last_stall_ms.swap(now, Ordering::Relaxed);
+        // The earlier fault did not recur, so its page was mapped some other way.
+        if now.saturating_sub(last) > STALL_RESET_TIME.as_millis() as u64 {
+            self.stalled_since_ms.store(0, Ordering::Relaxed);
+        }
+        let since = match self.stalled_since_ms.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed)
+        {
+            Ok(_) => now,
+            Err(since) => since,
+        };
+        Duration::from_millis(now.saturating_sub(since))
+    }
+
+    /// Returns the files that the process may map.
+    pub(super) fn files(&self) -> Vec<Arc<File>> {
+        self.state.lock().files.values().map(|entry| Arc::clone(&entry.shared.file)).collect()
+    }
+
+    pub(super) fn inodes(&self) -> Vec<u64> {
+        let state = self.state.lock();
+        let mut inodes: Vec<u64> = state.ranges.inodes().collect();
+        inodes.sort_unstable();
+        inodes.dedup();
+        inodes
+    }
+}
+
+impl State {
+    fn take_poisoned(&mut self, start: u64, end: u64) -> Vec<(u64, bool)> {
+        let taken: Vec<_> =
+            self.poisoned.range(start..end).map(|(at, beyond_eof)| (*at, *beyond_eof)).collect();
+        taken.iter().for_each(|(at, _)| {
+            self.poisoned.remove(at);
+        });
+        taken
+    }
+
+    /// Returns the files that a forked child inherits.
+    fn mapped_files(&self) -> FxHashMap<u64, FileEntry> {
+        let mapped = self.files.iter().filter(|(inode, _)| self.ranges.has(**inode));
+        let keep =
+            |(inode, entry): (&u64, &FileEntry)| (*inode, FileEntry { pending_maps: 0, ..entry.clone() });
+        mapped.map(keep).collect()
+    }
+
+    /// Releases files that are no longer mapped, unless a new mapping is pending.
+    fn release_files(&mut self, inodes: &[u64], batch: &mut EventBatch) {
+        for inode in inodes {
+            self.presence.forget(*inode);
+            if self.files.get(inode).is_some_and(|entry| entry.pending_maps == 0) {
+                self.files.remove(inode);
+                batch.unmapped.push(*inode);
+            }
+        }
+    }
+}
+
+impl AsFd for Process {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.uffd.as_fd()
+    }
+}
+
+impl fmt::Debug for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Process").field("id", &self.id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,595 @@
+//! Resolves fast-path faults, and write-protects pages on behalf of the pager.
+//!
+//! 1. The event thread reads a fault, translates its address to a file page and requests it from the pager.
+//! 2. The coherence engine obtains the page, from another node if necessary.
+//! 3. The completion runs on any thread, under the shard lock. It maps the page with UFFDIO_COPY,
+//!    UFFDIO_CONTINUE or UFFDIO_WRITEPROTECT, which wakes the faulting thread.
+//!
+//! Lock order: shard, process, process table. No thread may block while holding one of them.
+
+mod direct_poll;
+mod events;
+mod metrics;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+use scifs_client::abi;
+use scios::Nanos;
+use scios::limits::PAGE_BYTES;
+use scios::metrics::Registry;
+use scios::verbs::Aside;
+use thiserror::Error;
+
+use self::direct_poll::DirectPoll;
+use self::events::{Events, Job};
+use self::metrics::Metrics;
+use super::attach::{self, AttachHandler, Tickets};
+use super::crash_guard::{CrashGuard, Update};
+use super::host::{Attaching, Upward, Wanted};
+use super::limits::{
+    FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROCESSES_MAX, PROTECT_TIMEOUT, RESTORE_PAGES_MAX,
+    RESTORE_TIMEOUT, RETRY_DELAY, SHARED_PAGES_MAX,
+};
+use super::process::{EventBatch, FilePage, MapOutcome, Process, ProcessTable, SharedFile};
+use super::uffd::{self, PageFault, Userfault};
+use crate::coherence::Mode;
+use crate::namespace::Inode;
+use crate::pager::{self, Granted, Programs, Touched};
+
+const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
+
+/// Log target for per-fault timings.
+const TRACE: &str = "scifs::fault";
+
+#[derive(Debug, Error)]
+pub enum VmError {
+    #[error("failed to create the fast path's event loop: {0}; check the open file limit (ulimit -n)")]
+    Watch(Errno),
+    #[error("failed to create the fast path's attach socket: {0}")]
+    Socket(Errno),
+    #[error("failed to start a fast-path thread: {0}")]
+    Thread(std::io::Error),
+}
+
+/// The fast-path service of a node. Its threads exit shortly after it is dropped.
+pub struct Vm {
+    host: Box<dyn Upward>,
+    events: Arc<Events>,
+    direct_poll: DirectPoll,
+    table: ProcessTable,
+    guard: CrashGuard,
+    tickets: Tickets<SharedFile>,
+    socket: abi::Name,
+    metrics: Metrics,
+    /// Time of the last page-cache fill, accurate to a second; 0 if there was none.
+    last_cache_fill: AtomicU64,
+    this: Weak<Self>,
+}
+
+impl Vm {
+    pub fn start(host: Box<dyn Upward>) -> Result<Arc<Self>, VmError> {
+        let (events, alarm) = Events::new().map_err(VmError::Watch)?;
+        let events = Arc::new(events);
+        let (listener, name) = attach::listen().map_err(VmError::Socket)?;
+        let vm = Arc::new_cyclic(|this| Self {
+            host,
+            events: Arc::clone(&events),
+            direct_poll: DirectPoll::default(),
+            table: ProcessTable::default(),
+            guard: CrashGuard::default(),
+            tickets: Tickets::default(),
+            socket: name,
+            metrics: Metrics::default(),
+            last_cache_fill: AtomicU64::new(0),
+            this: Weak::clone(this),
+        });
+        let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
+            std::thread::Builder::new().name(name.into()).spawn(run).map(drop).map_err(VmError::Thread)
+        };
+        let this = Arc::downgrade(&vm);
+        spawn("programs", Box::new(move || events::run(&this, &events, alarm)))?;
+        let this = Arc::downgrade(&vm);
+        spawn("attach", Box::new(move || attach::serve(&this, listener)))?;
+        Ok(vm)
+    }
+
+    // RENAME: register_metrics
+    pub fn show(&self, registry: &Registry) {
+        self.metrics.register(registry);
+    }
+
+    fn unlink(&self, process: &Process, inode: u64) {
+        self.table.unlink(process.id, inode, || {
+            if let Err(error) = self.guard.update(Update::RemoveFile, inode, None) {
+                tracing::warn!(%error, inode, "failed to remove a file from the crash guard");
+            }
+        });
+    }
+
+    fn on_readable(&self, id: u64) {
+        let Some(process) = self.table.get(id) else { return };
+        let faults = self.read(&process);
+        faults.into_iter().for_each(|fault| self.serve(&process, fault));
+    }
+
+    /// Applies a process's pending events and returns its faults.
+    fn read(&self, process: &Arc<Process>) -> Vec<PageFault> {
+        let (faults, read) = self.try_read(process);
+        if let Err(error) = read {
+            // Out of descriptors for a fork event. The parent stays blocked until a retry succeeds.
+            tracing::warn!(%error, "failed to read userfaultfd events");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        faults
+    }
+
+    fn try_read(&self, process: &Arc<Process>) -> (Vec<PageFault>, Result<(), Errno>) {
+        let mut faults = Vec::new();
+        let read = process.read(
+            || self.table.next_id(),
+            |batch| {
+                let EventBatch { faults: new, children, unmapped } = batch;
+                faults = new;
+                // Add children first: one may hold the last mapping of a file that the parent unmapped.
+                children.iter().for_each(|child| self.add_child(child));
+                unmapped.iter().for_each(|inode| self.unlink(process, *inode));
+            },
+        );
+        (faults, read)
+    }
+
+    fn add_child(&self, child: &Arc<Process>) {
+        self.table.add(child, &child.inodes());
+        if let Err(error) = self.guard.update(Update::AddProcess, child.id, Some(child.as_fd())) {
+            tracing::error!(%error, "failed to add a forked process to the crash guard");
+        }
+        if let Err(error) = self.events.watch(child) {
+            tracing::error!(%error, "failed to watch a forked process; its faults will hang");
+        }
+    }
+
+    fn run_job(&self, job: Job) {
+        match job {
+            Job::Serve(process, faults) => faults.into_iter().for_each(|fault| self.serve(&process, fault)),
+            Job::Retry(process, address) => {
+                self.metrics.retries.increment();
+                let faults = self.read(&process);
+                faults.into_iter().for_each(|fault| self.serve(&process, fault));
+                process.wake(address);
+            }
+            Job::Sweep => self.sweep(),
+        }
+    }
+
+    fn retry(&self, process: &Arc<Process>, address: u64, after: Duration) {
+        self.events.push(Job::Retry(Arc::clone(process), address), after);
+    }
+
+    /// Expires tickets, restarts a dead crash guard, removes exited processes and retries poisoned pages.
+    fn sweep(&self) {
+        self.tickets.expire();
+        let updated = if self.guard.has_died() { self.restart_guard() } else { self.guard.flush() };
+        if let Err(error) = updated {
+            tracing::warn!(%error, "failed to update the crash guard");
+        }
+        for process in self.table.all() {
+            if !process.is_alive() {
+                self.drop_process(&process);
+                continue;
+            }
+            for fault in process.poisoned(None, RESTORE_PAGES_MAX) {
+                // Pages beyond the end of the file are retried when it grows.
+                let inside = |(location, shared): &(FilePage, SharedFile)| {
+                    is_within_file(location.page, shared.file.size()) && !shared.has_lost_lock
+                };
+                if let Some((location, shared)) = process.find(fault.address).filter(inside) {
+                    self.request_page(&process, fault, (location, 1), shared);
+                }
+            }
+        }
+    }
+
+    /// Replaces a crash guard that was killed, and resends all descriptors.
+    fn restart_guard(&self) -> Result<(), Errno> {
+        self.guard.start()?;
+        for process in self.table.all() {
+            self.guard.update(Update::AddProcess, process.id, Some(process.as_fd()))?;
+            for file in process.files() {
+                self.guard.update(Update::AddFile, file.inode(), file.memory().file())?;
+                // A concurrent removal may have reached the guard before this addition.
+                if self.table.by_inode(file.inode()).1.is_empty() {
+                    self.guard.update(Update::RemoveFile, file.inode(), None)?;
+                }
+            }
+            if self.table.get(process.id).is_none() {
+                self.guard.update(Update::RemoveProcess, process.id, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn drop_process(&self, process: &Process) {
+        if let Some(process) = self.table.remove(process.id) {
+            self.events.unwatch(&process);
+            self.direct_poll.forget(&process);
+            process.detach().into_iter().for_each(|inode| self.unlink(&process, inode));
+            if let Err(error) = self.guard.update(Update::RemoveProcess, process.id, None) {
+                tracing::warn!(%error, "failed to remove a process from the crash guard");
+            }
+        }
+    }
+
+    fn serve(&self, process: &Arc<Process>, fault: PageFault) {
+        self.metrics.faults.increment();
+        let Some((location, shared, pages)) = process.record_fault(fault.address) else {
+            return self.discover_mapping(process, fault);
+        };
+        if shared.has_lost_lock {
+            return self.poison(process, &fault, false);
+        }
+        if is_within_file(location.page, shared.file.size()) {
+            return self.request_page(process, fault, (location, pages), shared);
+        }
+        let (vm, file, waiting) = (self.this.clone(), Arc::clone(&shared.file), Arc::clone(process));
+        let process = Arc::clone(process);
+        let done = move |size: Result<u64, Errno>| {
+            let Some(vm) = vm.upgrade() else { return };
+            match size {
+                Ok(size) if is_within_file(location.page, size) => {
+                    vm.request_page(&process, fault, (location, 1), shared)
+                }
+                Ok(_) => vm.poison(&process, &fault, true),
+                Err(_) => vm.defer(&process, &fault),
+            }
+        };
+        if !self.host.ask_size(&file, Box::new(done)) {
+            self.defer(&waiting, &fault);
+        }
+    }
+
+    fn discover_mapping(&self, process: &Arc<Process>, fault: PageFault) {
+        match process.discover_mapping(&fault) {
+            Ok(true) => self.serve(process, fault),
+            Ok(false) => self.defer(process, &fault),
+            Err(Errno::AGAIN) => self.retry(process, fault.address, Duration::ZERO),
+            Err(_) => self.defer(process, &fault),
+        }
+    }
+
+    fn request_page(
+        &self,
+        process: &Arc<Process>,
+        fault: PageFault,
+        (location, pages_max): (FilePage, u32),
+        shared: SharedFile,
+    ) {
+        let Some(pages) = self.host.pages() else { return self.defer(process, &fault) };
+        let (vm, process, mode) = (self.this.clone(), Arc::clone(process), mode_of(&fault));
+        let file = Arc::clone(&shared.file);
+        let shared_max =
+            if self.table.is_shared(location.inode) { SHARED_PAGES_MAX.min(location.pages) } else { 1 };
+        let touched = Touched { page: location.page, pages_max, shared_max };
+        let requested = tracing::enabled!(target: TRACE, tracing::Level::TRACE).then(Instant::now);
+        pages.map_for_program(&file, touched, mode, move |result| {
+            if let Some(vm) = vm.upgrade() {
+                let granted = requested.map(|_| Instant::now());
+                vm.complete_fault(&process, fault, location, &shared, result);
+                if let (Some(requested), Some(granted)) = (requested, granted) {
+                    let (wait, map) = (granted - requested, granted.elapsed());
+                    tracing::trace!(target: TRACE, ?location, ?mode, ?wait, ?map, "fast-path fault");
+                }
+            }
+        });
+    }
+
+    /// Completes a fault with the pager's result. Runs under the shard lock.
+    fn complete_fault(
+        &self,
+        process: &Arc<Process>,
+        fault: PageFault,
+        location: FilePage,
+        shared: &SharedFile,
+        result: Result<Granted<'_>, pager::PageFault>,
+    ) {
+        use pager::PageFault as FaultError;
+        match result {
+            Ok(Granted { mode, pages, arrived, local }) => {
+                let options = (mode == Mode::Write, pages, self.has_fuse_mappings());
+                let mut outcome = process.install(location, &fault, options, arrived);
+                if outcome == MapOutcome::NoFrame && allocate_frame(shared, location.page) {
+                    outcome = process.install(location, &fault, options, None);
+                }
+                if outcome == MapOutcome::WriteProtected && unmap(shared, location.page) {
+                    let fault = PageFault { protected: false, ..fault };
+                    outcome = process.install(location, &fault, (true, 1, true), None);
+                }
+                if mode == Mode::Write {
+                    self.host.written(location.inode);
+                }
+                if !local && outcome == MapOutcome::Done {
+                    self.direct_poll.propose(process);
+                }
+                self.handle_outcome(process, &fault, outcome);
+            }
+            Err(FaultError::Busy | FaultError::Ended) => self.defer(process, &fault),
+            Err(reason) => {
+                tracing::debug!(%reason, ?location, "fault failed; delivering SIGBUS");
+                self.poison(process, &fault, false);
+            }
+        }
+    }
+
+    /// Returns the process that this receive thread polls. Polling stops while FUSE-path mappings may exist,
+    /// because the thread could block behind a fault that only it can complete.
+    fn polled_process(&self) -> Option<Arc<Process>> {
+        let process = self.direct_poll.watch(&self.events)?;
+        if self.has_fuse_mappings() {
+            self.direct_poll.leave(&self.events);
+            return None;
+        }
+        Some(process)
+    }
+
+    fn handle_outcome(&self, process: &Arc<Process>, fault: &PageFault, outcome: MapOutcome) {
+        match outcome {
+            MapOutcome::Done => {}
+            MapOutcome::Again => self.retry(process, fault.address, Duration::ZERO),
+            MapOutcome::Moved => process.wake(fault.address),
+            MapOutcome::NoFrame | MapOutcome::WriteProtected => self.defer(process, fault),
+            MapOutcome::Exited => self.schedule_sweep(),
+        }
+    }
+
+    /// Retries the fault after a delay, or delivers SIGBUS once it has timed out.
+    fn defer(&self, process: &Arc<Process>, fault: &PageFault) {
+        if process.record_stall() > FAULT_TIMEOUT {
+            return self.poison(process, fault, false);
+        }
+        self.retry(process, fault.address, RETRY_DELAY);
+    }
+
+    fn poison(&self, process: &Arc<Process>, fault: &PageFault, beyond_eof: bool) {
+        self.metrics.poisoned.increment();
+        self.handle_outcome(process, fault, process.poison(fault, beyond_eof));
+    }
+
+    /// Restores pages poisoned for being beyond the old end of the file, and waits briefly until they are
+    /// mapped.
+    fn restore_poisoned(&self, inode: u64, size: u64) {
+        let end = u32::try_from(size.div_ceil(PAGE_BYTES as u64)).unwrap_or(u32::MAX);
+        let (_, processes) = self.table.by_inode(inode);
+        for process in processes.iter() {
+            for fault in process.poisoned(Some((inode, end)), usize::MAX) {
+                self.serve(process, fault);
+            }
+        }
+        let started = Instant::now();
+        let waiting = |process: &Arc<Process>| !process.poisoned(Some((inode, end)), 1).is_empty();
+        while processes.iter().any(waiting) && started.elapsed() < RESTORE_TIMEOUT {
+            std::thread::sleep(Duration::from_micros(200));
+        }
+    }
+
+    /// Write-protects pages in one process. Returns false if mapping changes or a fork delay this for so long
+    /// that unmapping the pages is cheaper.
+    fn protect_one(&self, process: &Arc<Process>, inode: u64, (first, pages): (u32, u32)) -> bool {
+        let started = Instant::now();
+        while process.protect(inode, first, pages).is_err() {
+            self.drain_events(process);
+            if started.elapsed() > PROTECT_TIMEOUT {
+                return false;
+            }
+            std::thread::yield_now();
+        }
+        true
+    }
+
+    /// Returns whether local processes may also have FUSE-path mappings. A fault on one can hold the
+    /// process's mmap lock while it waits for the daemon, so threads that serve it must not wait for that
+    /// lock.
+    fn has_fuse_mappings(&self) -> bool {
+        let last = self.last_cache_fill.load(Ordering::Relaxed);
+        last > 0 && Nanos::monotonic().since(Nanos(last)) < FUSE_MAPPING_LIFETIME
+    }
+
+    /// Kills a process from which a page cannot be revoked, since it would diverge from the next owner. Waits
+    /// until the process can no longer store.
+    fn kill_process(&self, process: &Arc<Process>, reason: &dyn fmt::Display) {
+        tracing::error!(?process, %reason, "failed to revoke a page; killing the process");
+        self.metrics.killed.increment();
+        let (started, signaled) = (Instant::now(), process.kill());
+        while process.is_alive() {
+            if !signaled || started.elapsed() > KILL_TIMEOUT {
+                return tracing::error!(?process, "failed to kill the process; its stores may be lost");
+            }
+            // Its exit may be blocked on an unread event.
+            self.drain_events(process);
+            std::thread::sleep(Duration::from_micros(200));
+        }
+        self.schedule_sweep();
+    }
+}
+
+impl AttachHandler for Vm {
+    fn add_process(&self, uffd: Userfault, thread: u32) -> Result<Arc<Process>, Errno> {
+        if self.table.count() >= PROCESSES_MAX {
+            return Err(Errno::MFILE);
+        }
+        let process = Process::new(self.table.next_id(), uffd, thread);
+        self.guard.start()?;
+        self.guard.update(Update::AddProcess, process.id, Some(process.as_fd()))?;
+        self.events.watch(&process)?;
+        self.table.add(&process, &[]);
+        Ok(process)
+    }
+
+    fn redeem(&self, process: &Arc<Process>, ticket: &abi::Ticket) -> Result<SharedFile, Errno> {
+        let shared = self.tickets.take(ticket).ok_or(Errno::STALE)?;
+        process.expect_mapping(shared.clone(), |file| {
+            let update = || self.guard.update(Update::AddFile, file.inode(), file.memory().file());
+            self.table.link(process, file.inode(), update)
+        })?;
+        Ok(shared)
+    }
+
+    fn drain_events(&self, process: &Arc<Process>) {
+        let faults = self.read(process);
+        if !faults.is_empty() {
+            self.events.push(Job::Serve(Arc::clone(process), faults), Duration::ZERO);
+        }
+    }
+
+    fn schedule_sweep(&self) {
+        self.events.push(Job::Sweep, Duration::ZERO);
+    }
+}
+
+impl Aside for Vm {
+    fn look(&self) -> bool {
+        let Some(process) = self.polled_process() else { return false };
+        let (faults, read) = self.try_read(&process);
+        let any = !faults.is_empty();
+        self.direct_poll.record_poll(&self.events, any);
+        if read.is_err() {
+            // Leave the retry to the event thread, which is allowed to sleep.
+            self.direct_poll.leave(&self.events);
+        }
+        faults.into_iter().for_each(|fault| self.serve(&process, fault));
+        any
+    }
+
+    fn watch(&self) -> Option<Arc<dyn AsFd + Send + Sync>> {
+        Some(self.polled_process()?)
+    }
+
+    fn leave(&self) {
+        self.direct_poll.leave(&self.events);
+    }
+}
+
+impl Programs for Vm {
+    fn protect(&self, inode: u64, first: u32, pages: u32) -> bool {
+        if self.has_fuse_mappings() {
+            return false;
+        }
+        self.metrics.protected.add(u64::from(pages));
+        let mut done: Vec<u64> = Vec::new();
+        loop {
+            let (version, processes) = self.table.by_inode(inode);
+            for process in processes.iter() {
+                if !done.contains(&process.id) {
+                    if !self.protect_one(process, inode, (first, pages)) {
+                        return false;
+                    }
+                    done.push(process.id);
+                }
+            }
+            // Repeat if a process forked before it was protected: its child inherited writable pages.
+            if self.table.version() == version {
+                return true;
+            }
+        }
+    }
+
+    fn have(&self, inode: u64, page: u32) -> bool {
+        self.table.any(inode, |process| process.has(inode, page))
+    }
+
+    fn end(&self, inode: u64, page: u32) {
+        for process in self.table.by_inode(inode).1.iter() {
+            if process.has(inode, page) && process.is_alive() {
+                self.kill_process(process, &"failed to remove the frame from the memfd");
+            }
+        }
+    }
+
+    fn forget(&self, inode: u64, page: u32) {
+        self.table.by_inode(inode).1.iter().for_each(|process| process.forget(inode, page));
+    }
+}
+
+impl Attaching for Vm {
+    fn attach(&self, request: Wanted) -> Result<abi::Attach, Errno> {
+        if has_huge_pages() {
+            tracing::warn!("the fast path is unavailable while {HUGE_PAGES} is always, within_size or force");
+            return Err(Errno::OPNOTSUPP);
+        }
+        let inode = request.file.inode();
+        // Allocate future frames directly in the memfd, so that they need not be moved there.
+        request.file.memory().expose_empty(0..0);
+        let flags = if request.writable { abi::WRITABLE } else { 0 };
+        let shared = SharedFile { file: request.file, _open: request.open, has_lost_lock: false };
+        // userfaultfd cannot register a mapping of a read-only descriptor, so readers get no ticket.
+        let ticket = if request.writable {
+            self.tickets.issue(request.handle, request.uid, shared)?
+        } else {
+            abi::Ticket::default()
+        };
+        let (address, size) = (request.address, request.size);
+        Ok(abi::Attach { version: abi::VERSION, flags, inode, address, size, ticket, socket: self.socket })
+    }
+
+    fn released(&self, handle: u64) {
+        self.tickets.revoke(handle);
+    }
+
+    fn resized(&self, inode: u64, size: u64) {
+        self.restore_poisoned(inode, size);
+    }
+
+    fn lose_locks(&self, inodes: &BTreeSet<Inode>) {
+        for inode in inodes {
+            self.table.by_inode(*inode).1.iter().for_each(|process| process.lose_lock(*inode));
+        }
+    }
+
+    fn kernel_fills(&self, at: Nanos) {
+        let last = self.last_cache_fill.load(Ordering::Relaxed);
+        if last == 0 || at.since(Nanos(last)) > Duration::from_secs(1) {
+            self.last_cache_fill.store(at.0, Ordering::Relaxed);
+        }
+    }
+
+    fn programs(&self) -> usize {
+        self.table.count()
+    }
+}
+
+impl fmt::Debug for Vm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Vm").field("processes", &self.table.count()).finish_non_exhaustive()
+    }
+}
+
+fn mode_of(fault: &PageFault) -> Mode {
+    if fault.write || !uffd::can_map_write_protected() { Mode::Write } else { Mode::Read }
+}
+
+fn is_within_file(page: u32, size: u64) -> bool {
+    u64::from(page) * (PAGE_BYTES as u64) < size
+}
+
+/// Returns whether memfds may use huge pages. Punching part of a huge page zeroes it in place, which breaks
+/// revocation.
+fn has_huge_pages() -> bool {
+    let setting = std::fs::read_to_string(HUGE_PAGES).unwrap_or_default();
+    ["[always]", "[within_size]", "[force]"].iter().any(|options| setting.contains(options))
+}
+
+/// Unmaps a page from all processes, preserving its contents.
+fn unmap(shared: &SharedFile, page: u32) -> bool {
+    let unmapped = shared.file.memory().unmap(u64::from(page));
+    unmapped.inspect_err(|error| tracing::error!(%error, page, "failed to unmap a page")).is_ok()
+}
+
+/// Allocates a zero-filled frame if the memfd has a hole at this page.
+fn allocate_frame(shared: &SharedFile, page: u32) -> bool {
+    let frame = shared.file.memory().page(u64::from(page));
+    frame.and_then(|frame| frame.read_to(&mut [0])).is_ok()
+}

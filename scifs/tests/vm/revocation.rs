@@ -1,0 +1,69 @@
+//! Revocation when the kernel refuses or blocks it. A process must never keep access to a revoked page.
+
+use crate::program::{Answer, PATIENCE, Program, value};
+use crate::support::Cluster;
+
+/// Terminated by SIGKILL.
+const KILLED: Answer = Answer::Died(9);
+
+fn attached_process(cluster: &Cluster, node: usize) -> Program {
+    let mut program = cluster.program(node);
+    program.open("file");
+    program.get("cut file 65536");
+    program.get("share file 16");
+    program
+}
+
+fn cluster_with_failpoints(failpoints: &str) -> Cluster {
+    Cluster::in_environment(2, "memory=128M", &[("SCIFS_WITHHELD", failpoints)])
+}
+
+/// Makes revocation fail, and checks that only the process that has the page mapped is killed.
+fn assert_holder_is_killed(failpoints: &str, remote_access: &str, expected: u32) {
+    let cluster = cluster_with_failpoints(failpoints);
+    let (mut holder, mut bystander, mut remote) =
+        (attached_process(&cluster, 0), attached_process(&cluster, 0), attached_process(&cluster, 1));
+    bystander.get("store file 7 70");
+    holder.get("store file 3 30");
+    remote.get(remote_access);
+    assert_eq!(holder.ask("load file 3"), KILLED);
+    assert_eq!(remote.ask("load file 3"), value(expected));
+    assert_eq!(bystander.ask("load file 7"), value(70));
+    assert_eq!(bystander.ask("load file 3"), value(expected), "other processes must be unaffected");
+}
+
+#[test]
+fn a_failed_downgrade_kills_the_writer() {
+    assert_holder_is_killed("protect,punch", "load file 3", 30);
+}
+
+#[test]
+fn a_failed_invalidation_kills_the_holder() {
+    assert_holder_is_killed("punch", "store file 3 31", 31);
+}
+
+/// Write protection is unavailable during fork, which can take seconds for a large process.
+#[test]
+fn failed_write_protection_falls_back_to_unmapping() {
+    let cluster = cluster_with_failpoints("protect");
+    let (mut a, mut b) = (attached_process(&cluster, 0), attached_process(&cluster, 1));
+    for number in 1..50 {
+        a.get(&format!("store file 3 {number}"));
+        assert_eq!(b.ask("load file 3"), value(number));
+        assert_eq!(a.ask("load file 3"), value(number));
+    }
+}
+
+/// A FUSE-path fault holds the mmap lock while it waits for the daemon. If the threads that deliver the page
+/// waited for that lock, the node would stall until it was expelled.
+#[test]
+fn mixing_both_paths_with_mapping_changes_does_not_deadlock() {
+    let cluster = Cluster::new(2);
+    let mut both = [attached_process(&cluster, 0), attached_process(&cluster, 1)];
+    for (index, program) in both.iter_mut().enumerate() {
+        program.begin(&format!("mix file {index} 4000"));
+    }
+    for program in &mut both {
+        assert_eq!(program.answer(PATIENCE), value(4000));
+    }
+}
