@@ -1,7 +1,7 @@
-// java Ring.java /dsm/ring ME PLAYERS NOTES NAME       (a JDK of version 17 or later)
+// Usage (JDK 17 or later): java Ring.java /dsm/ring ME PLAYERS NOTES NAME
 //
-// The same as ring.c with nothing but the standard library. Java can't say where a file is mapped, so a pointer becomes an
-// offset by subtracting the address that the cluster gave the file.
+// The Java version of ring.c, using only the standard library. Java cannot choose a mapping's address, so
+// pointers are converted to offsets by subtracting the file's cluster-wide address.
 import java.lang.invoke.MethodHandles;
 import java.lang.invoke.VarHandle;
 import java.nio.ByteBuffer;
@@ -15,7 +15,7 @@ import java.nio.file.attribute.UserDefinedFileAttributeView;
 
 public class Ring {
     static final int TURN = 0, COUNT = 8, FIRST = 16, LAST = 24, FREE = 32, RING_BYTES = 40;
-    static final int NEXT = 0, NUMBER = 8, WHO = 16, WHO_BYTES = 16, TEXT = 32, TEXT_BYTES = 64, NOTE_BYTES = 96;
+    static final int NEXT = 0, NUMBER = 8, AUTHOR = 16, AUTHOR_BYTES = 16, TEXT = 32, TEXT_BYTES = 64, NOTE_BYTES = 96;
     static final VarHandle WORDS = MethodHandles.byteBufferViewVarHandle(long[].class, ByteOrder.nativeOrder());
 
     final ByteBuffer memory;
@@ -39,7 +39,7 @@ public class Ring {
         WORDS.setVolatile(memory, at, value);
     }
 
-    /** Where in the mapping a pointer of the others points. */
+    /** Converts a shared pointer to an offset in the mapping. */
     int offset(long pointer) {
         return Math.toIntExact(pointer - base);
     }
@@ -64,13 +64,13 @@ public class Ring {
         int note = offset(pointer);
         set(note + NEXT, 0);
         set(note + NUMBER, get(COUNT) + 1);
-        put(note + WHO, WHO_BYTES, name);
+        put(note + AUTHOR, AUTHOR_BYTES, name);
         put(note + TEXT, TEXT_BYTES, name + " has walked past " + seen + " notes");
         var line = String.format("%-12s note %2d at %#x", name, get(note + NUMBER), pointer);
         long last = get(LAST);
         if (last != 0) {
             set(offset(last) + NEXT, pointer);
-            line += String.format(", linked from %#x by %s", last, text(offset(last) + WHO, WHO_BYTES));
+            line += String.format(", linked from %#x by %s", last, text(offset(last) + AUTHOR, AUTHOR_BYTES));
         } else {
             set(FIRST, pointer);
         }

@@ -1,7 +1,7 @@
 /* cc -O2 -o pingpong pingpong.c; on two nodes: ./pingpong /dsm/ball 0 2000 and ./pingpong /dsm/ball 1 2000
  *
- * Two processes take turns to write one page. Each turn moves the dirty page from one node to the other. Player 0 prints the
- * median time of one such move in microseconds. */
+ * Two processes take turns writing to one page, so each turn migrates the dirty page between the nodes.
+ * Player 0 prints the median migration time in microseconds. */
 #include <fcntl.h>
 #include <sched.h>
 #include <stdatomic.h>
@@ -35,13 +35,13 @@ int main(int argc, char **argv) {
     double *times = calloc(rounds, sizeof *times);
     if (ball == MAP_FAILED || !times) return perror("memory"), 1;
     for (uint64_t round = 0; round < rounds; round++) {
-        double begun = now_us();
-        /* Yielding, since the nodes may run on the same processors. */
+        double start = now_us();
+        /* Yield, because the daemons may share CPUs with this process. */
         while (atomic_load(ball) != 2 * round + me) sched_yield();
         atomic_store(ball, 2 * round + me + 1);
-        times[round] = now_us() - begun;
+        times[round] = now_us() - start;
     }
-    /* The last one is still on its way; a round of player 0 is there and back. */
+    /* Each round of player 0 is a round trip, which is two migrations. */
     qsort(times, rounds, sizeof *times, ascending);
     if (me == 0) printf("%.1f\n", times[rounds / 2] / 2);
     return 0;

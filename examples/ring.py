@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """python3 ring.py /dsm/ring ME PLAYERS NOTES NAME
 
-The same as ring.c, with nothing but Python's standard library: maps a SciFS file at its own address and follows the
-pointers that the other languages have stored there."""
+The Python version of ring.c, using only the standard library. Maps a SciFS file at its cluster-wide address
+and follows the pointers stored by the other players."""
 import ctypes
 import os
 import sys
@@ -13,7 +13,7 @@ PROT_READ_WRITE, MAP_SHARED, MAP_FIXED_NOREPLACE = 3, 1, 0x100000
 
 class Note(ctypes.Structure):
     _fields_ = [("next", ctypes.c_uint64), ("number", ctypes.c_uint64),
-                ("who", ctypes.c_char * 16), ("text", ctypes.c_char * 64)]
+                ("author", ctypes.c_char * 16), ("text", ctypes.c_char * 64)]
 
 
 class Ring(ctypes.Structure):
@@ -21,8 +21,8 @@ class Ring(ctypes.Structure):
                 ("last", ctypes.c_uint64), ("free", ctypes.c_uint64)]
 
 
-def map_file(path):
-    """The whole file, where the cluster wants it."""
+def map_file(path: str) -> tuple[Ring, int]:
+    """Map the whole file at its cluster-wide address."""
     address = int(os.getxattr(path, "user.scifs.address").decode().strip("\0\n "), 0)
     mmap = ctypes.CDLL(None, use_errno=True).mmap
     mmap.restype = ctypes.c_void_p
@@ -35,8 +35,8 @@ def map_file(path):
     return Ring.from_address(address), address
 
 
-def append(ring, base, name):
-    """Walks the list by its pointers, links a note behind the last one, and says so."""
+def append(ring: Ring, base: int, name: str) -> None:
+    """Traverse the list, append a note and print its address."""
     seen, at = 0, ring.first
     while at:
         seen, at = seen + 1, Note.from_address(at).next
@@ -44,13 +44,13 @@ def append(ring, base, name):
     note = Note.from_address(at)
     note.next = 0
     note.number = ring.count + 1
-    note.who = name.encode()
+    note.author = name.encode()
     note.text = f"{name} has walked past {seen} notes".encode()
     line = f"{name:<12} note {note.number:2} at {at:#x}"
     if ring.last:
         last = Note.from_address(ring.last)
         last.next = at
-        line += f", linked from {ring.last:#x} by {last.who.decode()}"
+        line += f", linked from {ring.last:#x} by {last.author.decode()}"
     else:
         ring.first = at
     print(line, flush=True)
@@ -59,7 +59,7 @@ def append(ring, base, name):
     ring.count += 1
 
 
-def main():
+def main() -> None:
     if len(sys.argv) != 6:
         sys.exit(__doc__)
     path, me, players, notes, name = sys.argv[1], *map(int, sys.argv[2:5]), sys.argv[5]

@@ -1,6 +1,6 @@
 //! rustc --edition 2024 -O -o ring-rust ring.rs; ./ring-rust /dsm/ring ME PLAYERS NOTES NAME
 //!
-//! The same as ring.c, with nothing but the standard library and four functions of libc.
+//! The Rust version of ring.c, using only the standard library and two libc functions.
 
 use std::ffi::{CString, c_char, c_int, c_void};
 use std::fs::OpenOptions;
@@ -22,7 +22,7 @@ const MAP_SHARED_FIXED_NOREPLACE: c_int = 0x10_0001;
 struct Note {
     next: *mut Note,
     number: u64,
-    who: [u8; 16],
+    author: [u8; 16],
     text: [u8; 64],
 }
 
@@ -35,35 +35,35 @@ struct Ring {
     free: *mut Note,
 }
 
-/// The whole file, where the cluster wants it.
+/// Maps the whole file at its cluster-wide address.
 fn map(path: &str) -> Result<*mut Ring, Error> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let bytes = file.metadata()?.len() as usize;
     let (name, mut text) = (c"user.scifs.address", [0u8; 32]);
     let path = CString::new(path)?;
-    // SAFETY: both strings end in a zero byte, and the buffer is as long as it is said to be.
+    // SAFETY: both strings are NUL-terminated, and the length matches the buffer.
     let length = unsafe { getxattr(path.as_ptr(), name.as_ptr(), text.as_mut_ptr().cast(), text.len()) };
     let length = usize::try_from(length).map_err(|_| Error::last_os_error())?;
     let text = String::from_utf8_lossy(&text[..length]).into_owned();
     let address = u64::from_str_radix(text.trim_end_matches('\0').trim_start_matches("0x"), 16)
         .map_err(Error::other)?;
     let wanted = address as *mut c_void;
-    // SAFETY: NOREPLACE takes no memory away from anybody.
+    // SAFETY: MAP_FIXED_NOREPLACE never replaces an existing mapping.
     let at = unsafe { mmap(wanted, bytes, PROT_READ_WRITE, MAP_SHARED_FIXED_NOREPLACE, file.as_raw_fd(), 0) };
     if at == wanted { Ok(at.cast()) } else { Err(Error::last_os_error()) }
 }
 
 fn put(text: &str, into: &mut [u8]) {
     into.fill(0);
-    (&mut into[..]).write_all(text.as_bytes()).expect("the names of this example are short");
+    (&mut into[..]).write_all(text.as_bytes()).expect("name too long");
 }
 
-/// Walks the list by its pointers, links a note behind the last one, and says so.
+/// Traverses the list, appends a note and prints its address.
 ///
 /// # Safety
-/// It is this player's turn, so nobody else touches the ring; every pointer in it was made by a player.
+/// It must be this player's turn, which grants exclusive access, and all pointers in the ring must be valid.
 unsafe fn append(ring: *mut Ring, name: &str) {
-    // SAFETY: as the function asks for.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         let (mut seen, mut at) = (0, (*ring).first);
         while !at.is_null() {
@@ -72,7 +72,7 @@ unsafe fn append(ring: *mut Ring, name: &str) {
         let note: *mut Note = if (*ring).free.is_null() { ring.add(1).cast() } else { (*ring).free };
         (*note).next = null_mut();
         (*note).number = (*ring).count + 1;
-        put(name, &mut (*note).who);
+        put(name, &mut (*note).author);
         put(&format!("{name} has walked past {seen} notes"), &mut (*note).text);
         let last = (*ring).last;
         print!("{name:<12} note {:2} at {note:p}", (*note).number);
@@ -80,8 +80,8 @@ unsafe fn append(ring: *mut Ring, name: &str) {
             (*ring).first = note;
         } else {
             (*last).next = note;
-            let who = (*last).who;
-            print!(", linked from {last:p} by {}", String::from_utf8_lossy(&who).trim_end_matches('\0'));
+            let author = (*last).author;
+            print!(", linked from {last:p} by {}", String::from_utf8_lossy(&author).trim_end_matches('\0'));
         }
         println!();
         (*ring).last = note;
@@ -99,7 +99,7 @@ fn main() {
     let number = |text: &String| text.parse::<u64>().expect("a number");
     let (me, players, notes) = (number(me), number(players), number(notes));
     let ring = map(path).unwrap_or_else(|error| panic!("mapping {path} at its address: {error}"));
-    // SAFETY: it is mapped for as long as the program runs, and shared as atomics are.
+    // SAFETY: the ring is never unmapped, and `turn` is only accessed atomically.
     let turn = unsafe { &(*ring).turn };
     loop {
         while turn.load(SeqCst) != me {

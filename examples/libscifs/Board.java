@@ -1,7 +1,7 @@
-// java --enable-native-access=ALL-UNNAMED Board.java /dsm/board ME PLAYERS NAME       (a JDK of version 22 or later)
+// Usage (JDK 22 or later): java --enable-native-access=ALL-UNNAMED Board.java /dsm/board ME PLAYERS NAME
 //
-// The same as board.c: libscifs by Java's foreign functions. The board is one segment of native memory at the address that all others use, so
-// pointers are what they are in C. The library is looked for by its name, or is where LIBSCIFS says.
+// The Java version of board.c, calling libscifs through the foreign function API. The board is mapped at its
+// cluster-wide address, so pointers have the same values as in C. Set LIBSCIFS to override the library path.
 import static java.lang.foreign.ValueLayout.ADDRESS;
 import static java.lang.foreign.ValueLayout.JAVA_DOUBLE;
 import static java.lang.foreign.ValueLayout.JAVA_INT;
@@ -16,7 +16,7 @@ import java.lang.invoke.MethodHandle;
 import java.lang.invoke.VarHandle;
 
 public class Board {
-    static final int SAMPLES = 1024, HERE = 0, FIRST = 8, FREE = 16, SAMPLE = 24, BOARD_BYTES = SAMPLE + SAMPLES * 8;
+    static final int SAMPLES = 1024, ARRIVED = 0, FIRST = 8, FREE = 16, SAMPLE = 24, BOARD_BYTES = SAMPLE + SAMPLES * 8;
     static final int NEXT = 0, TEXT = 8, TEXT_BYTES = 56, ENTRY_BYTES = TEXT + TEXT_BYTES;
     static final int WRITE = 1, PROT_READ_WRITE = 3, EINTR = 4, EAGAIN = 11;
     static final long FOREVER = -1;
@@ -46,10 +46,10 @@ public class Board {
         return STATE.get(JAVA_INT, 0);
     }
 
-    static Exception failure(String doing) throws Throwable {
+    static Exception failure(String operation) throws Throwable {
         var strerror = function("scifs_strerror", FunctionDescriptor.of(ADDRESS, JAVA_INT));
         var text = (MemorySegment) strerror.invoke(Arena.global().allocate(Linker.Option.captureStateLayout()), errno());
-        return new Exception(doing + ": " + text.reinterpret(Long.MAX_VALUE).getString(0));
+        return new Exception(operation + ": " + text.reinterpret(Long.MAX_VALUE).getString(0));
     }
 
     static int call(String name, FunctionDescriptor type, Object... arguments) throws Throwable {
@@ -77,8 +77,8 @@ public class Board {
         return pointer - memory.address();
     }
 
-    /** Under the lock: what it reads was written by others, on other nodes. */
-    void put(String name) throws Throwable {
+    /** Adds an entry under the cluster-wide lock and wakes the waiting players. */
+    void add_entry(String name) throws Throwable {
         var lock = FunctionDescriptor.of(JAVA_INT, ADDRESS, JAVA_LONG, JAVA_INT);
         checked("scifs_lock", lock, memory, (long) SAMPLE, WRITE);
         long entry = get(FREE) != 0 ? get(FREE) : memory.address() + BOARD_BYTES;
@@ -86,16 +86,16 @@ public class Board {
         set(offset(entry) + NEXT, get(FIRST));
         memory.setString(offset(entry) + TEXT, name.substring(0, Math.min(name.length(), TEXT_BYTES / 3)));
         set(FIRST, entry);
-        set(HERE, get(HERE) + 1);
+        set(ARRIVED, get(ARRIVED) + 1);
         checked("scifs_unlock", lock, memory, (long) SAMPLE, WRITE);
         checked("scifs_notify", FunctionDescriptor.of(JAVA_INT, ADDRESS, JAVA_INT), memory, -1);
     }
 
     void waitFor(long players) throws Throwable {
         var wait = FunctionDescriptor.of(JAVA_INT, ADDRESS, JAVA_LONG, JAVA_LONG, JAVA_LONG);
-        for (long here; (here = get(HERE)) < players; ) {
-            // Not when somebody has come in the meantime; a signal is no reason to stop, either.
-            if (call("scifs_wait", wait, memory, here, 8L, FOREVER) < 0 && errno() != EAGAIN && errno() != EINTR) throw failure("scifs_wait");
+        for (long arrived; (arrived = get(ARRIVED)) < players; ) {
+            // EAGAIN (the count changed) and EINTR only require another check.
+            if (call("scifs_wait", wait, memory, arrived, 8L, FOREVER) < 0 && errno() != EAGAIN && errno() != EINTR) throw failure("scifs_wait");
         }
     }
 
@@ -104,7 +104,7 @@ public class Board {
         int me = Integer.parseInt(arguments[1]), players = Integer.parseInt(arguments[2]);
         var samples = board.memory.asSlice(SAMPLE, SAMPLES * 8L);
         for (int at = me * SAMPLES / players; at < (me + 1) * SAMPLES / players; at++) samples.setAtIndex(JAVA_DOUBLE, at, at);
-        board.put(arguments[3]);
+        board.add_entry(arguments[3]);
         board.waitFor(players);
         long entries = 0;
         for (long at = board.get(FIRST); at != 0; at = board.get(board.offset(at) + NEXT)) entries++;

@@ -1,6 +1,6 @@
-/* cc -o board-c board.c $(pkg-config --cflags --libs scifs); ./board-c /dsm/board ME PLAYERS NAME       (also C++: the same file with c++ -x c++)
+/* cc -o board-c board.c $(pkg-config --cflags --libs scifs); ./board-c /dsm/board ME PLAYERS NAME
  *
- * Takes part in the board (see board.h), with libscifs. */
+ * Demonstrates libscifs mappings, locks and futexes (see board.h). Also compiles as C++. */
 #include "board.h"
 
 #include <errno.h>
@@ -9,30 +9,30 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-static void check(int result, const char *doing) {
+static void check(int result, const char *operation) {
     if (result >= 0) return;
-    fprintf(stderr, "%s: %s\n", doing, scifs_strerror(errno));
+    fprintf(stderr, "%s: %s\n", operation, scifs_strerror(errno));
     exit(1);
 }
 
-/* Under the lock: what it reads was written by others, on other nodes. */
-static void put(struct board *board, const char *name) {
+/* Adds an entry under the cluster-wide lock and wakes the waiting players. */
+static void add_entry(struct board *board, const char *name) {
     check(scifs_lock(board, 24, SCIFS_WRITE), "lock");
     struct entry *entry = board->free ? board->free : (struct entry *)(board + 1);
     board->free = entry + 1;
     entry->next = board->first;
     snprintf(entry->text, sizeof entry->text, "%s", name);
     board->first = entry;
-    board->here++;
+    board->arrived++;
     check(scifs_unlock(board, 24, SCIFS_WRITE), "unlock");
-    check(scifs_notify(&board->here, UINT32_MAX), "notify");
+    check(scifs_notify(&board->arrived, UINT32_MAX), "notify");
 }
 
 static void wait_for(struct board *board, uint64_t players) {
-    uint64_t here;
-    while ((here = *(volatile uint64_t *)&board->here) < players) {
-        /* Not when somebody has come in the meantime (EAGAIN); a signal is no reason to stop, either. */
-        int result = scifs_wait(&board->here, here, sizeof here, SCIFS_FOREVER);
+    uint64_t arrived;
+    while ((arrived = *(volatile uint64_t *)&board->arrived) < players) {
+        /* EAGAIN (the count changed) and EINTR only require another check. */
+        int result = scifs_wait(&board->arrived, arrived, sizeof arrived, SCIFS_FOREVER);
         if (result < 0 && errno != EAGAIN && errno != EINTR) check(result, "wait");
     }
     scifs_acquire();
@@ -47,7 +47,7 @@ int main(int argc, char **argv) {
     struct board *board = (struct board *)scifs_map(argv[1], PROT_READ | PROT_WRITE);
     if (!board) check(-1, "map");
     for (uint64_t at = me * SAMPLES / players; at < (me + 1) * SAMPLES / players; at++) board->samples[at] = (double)at;
-    put(board, argv[4]);
+    add_entry(board, argv[4]);
     wait_for(board, players);
     uint64_t entries = 0;
     for (struct entry *entry = board->first; entry; entry = entry->next) entries++;

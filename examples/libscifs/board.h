@@ -1,6 +1,6 @@
-/* The structure that the examples of libscifs share: a list linked by real pointers, and numbers. It lies at the beginning of a file of at least 64 KiB,
- * filled with zeros. Each player fills its share of the samples, puts an entry into the list under a lock, wakes those who wait
- * for it, and waits until everybody has done so. Then all see the same, on whatever node and in whatever language. */
+/* The data shared by the libscifs examples, at the start of a zero-filled file of at least 64 KiB.
+ * Each player fills its part of the samples, adds a list entry under a lock, and waits for all other players
+ * to do the same. All players then print the same result, regardless of node and language. */
 #include <stdint.h>
 
 #define SAMPLES 1024
@@ -11,8 +11,8 @@ struct entry {
 };
 
 struct board {
-    uint64_t here;            /* how many players have put their entry; what the others wait for */
-    struct entry *first;      /* the newest */
-    struct entry *free;       /* where the next entry goes; 0: right behind this structure */
+    uint64_t arrived;         /* futex word: players that have added their entry */
+    struct entry *first;      /* most recent entry */
+    struct entry *free;       /* next allocation; NULL means directly after this struct */
     double samples[SAMPLES];
 };

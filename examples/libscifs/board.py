@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """python3 board.py /dsm/board ME PLAYERS NAME
 
-The same as board.c: libscifs by ctypes. With numpy the samples are an array in the shared memory itself; without it, a
-memoryview does. The library is looked for by its name, or is where LIBSCIFS says."""
+The Python version of board.c, calling libscifs through ctypes. The samples are accessed in place, as a NumPy
+array if available and as a memoryview otherwise. Set LIBSCIFS to override the library path."""
 import ctypes
 import errno
 import os
@@ -23,10 +23,10 @@ class Entry(ctypes.Structure):
 
 
 class Board(ctypes.Structure):
-    _fields_ = [("here", c_uint64), ("first", c_uint64), ("free", c_uint64), ("samples", ctypes.c_double * SAMPLES)]
+    _fields_ = [("arrived", c_uint64), ("first", c_uint64), ("free", c_uint64), ("samples", ctypes.c_double * SAMPLES)]
 
 
-def library():
+def library() -> ctypes.CDLL:
     scifs = ctypes.CDLL(os.environ.get("LIBSCIFS", "libscifs.so"), use_errno=True)
     scifs.scifs_strerror.restype, scifs.scifs_strerror.argtypes = c_char_p, [c_int]
 
@@ -51,13 +51,13 @@ def library():
     return scifs
 
 
-def samples_of(board):
-    """An array that lies in the shared memory: no copy."""
+def samples_of(board: Board) -> "numpy.ndarray | memoryview":
+    """Return a zero-copy view of the shared samples."""
     return numpy.frombuffer(board.samples, dtype="f8") if numpy else memoryview(board.samples).cast("B").cast("d")
 
 
-def put(scifs, address, board, name):
-    """Under the lock: what it reads was written by others, on other nodes."""
+def add_entry(scifs: ctypes.CDLL, address: int, board: Board, name: str) -> None:
+    """Add an entry under the cluster-wide lock and wake the waiting players."""
     scifs.scifs_lock(address, 24, WRITE)
     at = board.free or address + ctypes.sizeof(Board)
     board.free = at + ctypes.sizeof(Entry)
@@ -65,22 +65,22 @@ def put(scifs, address, board, name):
     entry.next = board.first
     entry.text = name.encode()
     board.first = at
-    board.here += 1
+    board.arrived += 1
     scifs.scifs_unlock(address, 24, WRITE)
     scifs.scifs_notify(address, 0xFFFFFFFF)
 
 
-def wait_for(scifs, address, board, players):
-    while (here := board.here) < players:
+def wait_for(scifs: ctypes.CDLL, address: int, board: Board, players: int) -> None:
+    while (arrived := board.arrived) < players:
         try:
-            scifs.scifs_wait(address, here, 8, FOREVER)
+            scifs.scifs_wait(address, arrived, 8, FOREVER)
         except OSError as error:
-            # Somebody has come in the meantime, or a signal.
+            # EAGAIN (the count changed) and EINTR only require another check.
             if error.errno not in (errno.EAGAIN, errno.EINTR):
                 raise
 
 
-def main():
+def main() -> None:
     if len(sys.argv) != 5:
         sys.exit(__doc__)
     path, me, players, name = sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), sys.argv[4]
@@ -90,7 +90,7 @@ def main():
     samples = samples_of(board)
     for at in range(me * SAMPLES // players, (me + 1) * SAMPLES // players):
         samples[at] = at
-    put(scifs, address, board, name)
+    add_entry(scifs, address, board, name)
     wait_for(scifs, address, board, players)
     entries, at = 0, board.first
     while at:

@@ -1,7 +1,7 @@
 //! cargo run -p scifs-client --example board -- /dsm/board ME PLAYERS NAME
 //!
-//! The same as board.c, with the safe face of libscifs. The file is shared memory that others change at any moment, so there are no references into it:
-//! words are atomics, other bytes are copied, and a pointer is a number from which the segment's address is subtracted.
+//! The Rust version of board.c, using the safe client API. Other processes can modify the file at any time,
+//! so it is accessed through atomics and copies, and stored pointers are converted to offsets.
 
 use std::mem::size_of;
 use std::sync::atomic::Ordering::SeqCst;
@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering::SeqCst;
 use scifs_client::{Access, Error, Mode, Segment};
 
 const SAMPLES: usize = 1024;
-/// struct board: where its fields are, and where it ends.
-const HERE: usize = 0;
+// Field offsets and size of `struct board`.
+const ARRIVED: usize = 0;
 const FIRST: usize = 8;
 const FREE: usize = 16;
 const SAMPLE: usize = 24;
 const BOARD_BYTES: usize = SAMPLE + SAMPLES * size_of::<f64>();
-/// struct entry.
+// Field offsets and size of `struct entry`.
 const NEXT: usize = 0;
 const TEXT: usize = 8;
 const TEXT_BYTES: usize = 56;
@@ -33,14 +33,14 @@ impl Board {
         Ok(())
     }
 
-    /// Where in the segment a pointer of the others points.
+    /// Converts a shared pointer to an offset in the segment.
     fn offset(&self, pointer: u64) -> usize {
         (pointer as usize).wrapping_sub(self.0.address())
     }
 
-    /// Under the lock: what it reads was written by others, on other nodes.
-    fn put(&self, name: &str) -> Result<(), Error> {
-        let lock = self.0.lock(HERE, SAMPLE, Mode::Write)?;
+    /// Adds an entry under the cluster-wide lock and wakes the waiting players.
+    fn add_entry(&self, name: &str) -> Result<(), Error> {
+        let lock = self.0.lock(ARRIVED, SAMPLE, Mode::Write)?;
         let end = (self.0.address() + BOARD_BYTES) as u64;
         let entry = Some(self.get(FREE)?).filter(|free| *free != 0).unwrap_or(end);
         let at = self.offset(entry);
@@ -51,19 +51,19 @@ impl Board {
         self.set(at + NEXT, self.get(FIRST)?)?;
         self.0.write(at + TEXT, &text)?;
         self.set(FIRST, entry)?;
-        self.set(HERE, self.get(HERE)? + 1)?;
+        self.set(ARRIVED, self.get(ARRIVED)? + 1)?;
         drop(lock);
-        self.0.notify(HERE, u32::MAX).map(drop)
+        self.0.notify(ARRIVED, u32::MAX).map(drop)
     }
 
     fn wait_for(&self, players: u64) -> Result<(), Error> {
         loop {
-            let here = self.get(HERE)?;
-            if here >= players {
+            let arrived = self.get(ARRIVED)?;
+            if arrived >= players {
                 return Ok(());
             }
-            // Whatever it ends with, the value is looked at again.
-            let _ = self.0.wait_long(HERE, here, None)?;
+            // The loop rechecks the value whatever the outcome.
+            let _ = self.0.wait_long(ARRIVED, arrived, None)?;
         }
     }
 
@@ -91,7 +91,7 @@ fn play(path: &str, me: usize, players: usize, name: &str) -> Result<(), Error> 
     for at in me * SAMPLES / players..(me + 1) * SAMPLES / players {
         board.set(SAMPLE + at * 8, (at as f64).to_bits())?;
     }
-    board.put(name)?;
+    board.add_entry(name)?;
     board.wait_for(players as u64)?;
     let node = scifs_client::info()?;
     println!(
@@ -112,7 +112,7 @@ fn main() {
         eprintln!("usage: board FILE ME PLAYERS NAME");
         std::process::exit(1);
     };
-    let number = |text: &str| text.parse().unwrap_or_else(|_| panic!("{text} is no number"));
+    let number = |text: &str| text.parse().unwrap_or_else(|_| panic!("{text} is not a number"));
     if let Err(error) = play(path, number(me), number(players), name) {
         eprintln!("board: {error}");
         std::process::exit(1);
