@@ -10,15 +10,17 @@
  *
  * Memory model. Each file has the same virtual address on every node, so it may contain pointers into itself.
  * Processes on all nodes observe stores as threads on one x86-64 machine would: C11 and C++11 atomics and
- * lock-free algorithms work. The fast path (userfaultfd) and the FUSE path differ only in speed; see scifs_how.
+ * lock-free algorithms work. The fast path (userfaultfd) and the FUSE path differ only in speed; see
+ * scifs_how.
  *
  * Errors. On failure, functions return -1 or NULL and set errno; scifs_strerror gives a detailed message. A
  * load or store raises SIGBUS if the page is beyond the end of the file, if its only copy was on a node that
- * failed, or if memory is exhausted. Blocking calls fail with EINTR after a signal handler has run (scifs_lock
- * only without SA_RESTART). scifs_wait and scifs_barrier also do so after the process is stopped and continued.
+ * failed, or if memory is exhausted. Blocking calls fail with EINTR after a signal handler has run
+ * (scifs_lock only without SA_RESTART). scifs_wait and scifs_barrier also do so after the process is stopped
+ * and continued.
  *
- * Threads and fork. All functions are thread-safe. A forked child inherits mappings but not locks. After vfork,
- * call only exec or _exit. The library's descriptors are close-on-exec. */
+ * Threads and fork. All functions are thread-safe. A forked child inherits mappings but not locks. After
+ * vfork, call only exec or _exit. The library's descriptors are close-on-exec. */
 #ifndef SCIFS_H
 #define SCIFS_H
 
@@ -68,14 +70,16 @@ const char *scifs_how(const void *address);
 /* Acquires a shared (SCIFS_READ) or exclusive (SCIFS_WRITE) lock on a byte range within one mapping.
  *
  * Each lock is an F_OFD_SETLKW record lock on a separate open file description. It therefore conflicts with
- * fcntl locks, with other threads, and with the calling thread: requesting a lock that conflicts with one's own
- * deadlocks. The file is reopened through /proc with the current credentials. A failed node's locks are released.
+ * fcntl locks, with other threads, and with the calling thread: requesting a lock that conflicts with one's
+ * own deadlocks. The file is reopened through /proc with the current credentials. A failed node's locks are
+ * released.
  *
  * EACCES: SCIFS_WRITE was requested on a mapping without PROT_WRITE.
  * EAGAIN: SCIFS_NOWAIT was set and the range is locked. */
 int scifs_lock(const void *address, size_t length, int mode);
 
-/* Releases a lock, from any thread. The arguments must match those of scifs_lock; otherwise fails with EPERM. */
+/* Releases a lock, from any thread. The arguments must match those of scifs_lock; otherwise fails with
+ * EPERM. */
 int scifs_unlock(const void *address, size_t length, int mode);
 
 /* ---- Memory ordering ---- */
@@ -96,8 +100,8 @@ void scifs_release(void);
  * SciFS mount. */
 int scifs_barrier(const char *name, uint32_t parties);
 
-/* Like FUTEX_WAIT, across nodes: atomically checks that the aligned word (`width` is 4 or 8) equals `expected`
- * and sleeps until scifs_notify is called on it. Returns 0 when woken; always recheck the word.
+/* Like FUTEX_WAIT, across nodes: atomically checks that the aligned word (`width` is 4 or 8) equals
+ * `expected` and sleeps until scifs_notify is called on it. Returns 0 when woken; always recheck the word.
  *
  * EAGAIN: the word does not equal `expected`.
  * ETIMEDOUT: timeout_ns elapsed. Pass SCIFS_FOREVER to wait indefinitely. */
@@ -108,11 +112,12 @@ int scifs_notify(const void *address, uint32_t count);
 
 /* ---- Prefetching and diagnostics ---- */
 
-/* Starts fetching the range to this node, with write access for SCIFS_WRITE. This is a hint: the call does not
- * wait, and the pages may be revoked at any time. */
+/* Starts fetching the range to this node, with write access for SCIFS_WRITE. This is a hint: the call does
+ * not wait, and the pages may be revoked at any time. */
 int scifs_prefetch(const void *address, size_t length, int mode);
 
-/* Statistics of the default mount's node (see scifs_barrier). Counters cover the whole node since it started. */
+/* Statistics of the default mount's node (see scifs_barrier). Counters cover the whole node since it
+ * started. */
 struct scifs_stats {
     uint32_t node;           /* this node's ID */
     uint32_t nodes;          /* nodes in the cluster */
@@ -132,8 +137,9 @@ int scifs_stats(struct scifs_stats *stats);
 int scifs_node_id(void);
 int scifs_node_count(void);
 
-/* Describes an error and how to fix it. If `error` is the errno of this thread's last failed call, the message
- * includes the file or address. It is valid until this thread next calls scifs_strerror or scifs_how. */
+/* Describes an error and how to fix it. If `error` is the errno of this thread's last failed call, the
+ * message includes the file or address. It is valid until this thread next calls scifs_strerror or
+ * scifs_how. */
 const char *scifs_strerror(int error);
 
 #ifdef __cplusplus

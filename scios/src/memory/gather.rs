@@ -65,8 +65,8 @@ pub fn recv_into(
     usize::try_from(received).map_err(|_| io::Error::last_os_error())
 }
 
-/// Concatenates `parts` into `buffer`, or returns `None` if they do not fit. For short messages, one buffer is
-/// faster than several iovecs.
+/// Concatenates `parts` into `buffer`, or returns `None` if they do not fit. For short messages, one buffer
+/// is faster than several iovecs.
 // RENAME: coalesce
 pub fn in_one_piece<'a>(parts: &[impl Deref<Target = [u8]>], buffer: &'a mut [u8]) -> Option<&'a [u8]> {
     let mut end = 0;

@@ -20,8 +20,8 @@ pub(super) struct Closer {
 
 impl Closer {
     pub(super) fn start() -> std::io::Result<Self> {
-        // A rejected job would close its descriptor on the caller's thread. Rule that out by leaving the queue
-        // unbounded and starting the thread now.
+        // A rejected job would close its descriptor on the caller's thread. Rule that out by leaving the
+        // queue unbounded and starting the thread now.
         let pool = WorkerPool::new("closer", 1, usize::MAX);
         pool.execute(|| {}).map_err(std::io::Error::other)?;
         Ok(Self { pool, pending: Arc::default() })

@@ -202,8 +202,8 @@ impl Userfault {
         let (from, length) = (bytes.as_ptr() as u64, bytes.len() as u64);
         let mode = if writable { 0 } else { COPY_WP };
         let mut copied = UffdioCopy { to, from, bytes: length, mode, done: 0 };
-        // SAFETY: `UffdioCopy` matches `struct uffdio_copy`. The kernel only reads `bytes`, and only the target's
-        // page tables change.
+        // SAFETY: `UffdioCopy` matches `struct uffdio_copy`. The kernel only reads `bytes`, and only the
+        // target's page tables change.
         unsafe { ioctl(&self.0, Updater::<COPY, _>::new(&mut copied)) }
     }
 
@@ -213,7 +213,8 @@ impl Userfault {
     pub(super) fn protect(&self, span: Span, writable: bool) -> Result<(), Errno> {
         let mode = if writable { 0 } else { PROTECT_WP };
         let mut protect = UffdioWriteprotect { span, mode };
-        // SAFETY: `UffdioWriteprotect` matches `struct uffdio_writeprotect`. Only the target's page tables change.
+        // SAFETY: `UffdioWriteprotect` matches `struct uffdio_writeprotect`. Only the target's page tables
+        // change.
         unsafe { ioctl(&self.0, Updater::<WRITEPROTECT, _>::new(&mut protect)) }
     }
 
