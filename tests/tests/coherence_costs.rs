@@ -1,4 +1,4 @@
-//! What things cost in messages and memory, and that a peer's nonsense costs nothing but its connection.
+//! Tests of the coherence protocol's message counts, deferred acks and handling of invalid messages.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use scios::Nanos;
 
 const PROCESS: MapperId = MapperId(1);
 
-/// Engines that hear each other at once; surfaces let go at once, of runs of pages together.
+/// A cluster with immediate message delivery and immediate, batched revocation.
 struct Net {
     engines: Vec<Engine>,
     messages: Vec<(MemberNo, MemberNo, Message)>,
     installed: Vec<(usize, PageId)>,
-    /// Word of what is complete waits for other messages to the same member, unless that member is urged.
-    holds_back: bool,
-    held_back: Vec<(MemberNo, MemberNo, Message)>,
-    urged: HashSet<(MemberNo, PageId)>,
+    /// Defers completion acks until the next message to the same member or a `FlushAcks`.
+    defer_acks: bool,
+    deferred: Vec<(MemberNo, MemberNo, Message)>,
+    flush_requested: HashSet<(MemberNo, PageId)>,
 }
 
 fn page(index: u32) -> PageId {
@@ -42,9 +42,9 @@ impl Net {
             engines: (0..nodes).map(engine).collect(),
             messages: Vec::new(),
             installed: Vec::new(),
-            holds_back: false,
-            held_back: Vec::new(),
-            urged: HashSet::new(),
+            defer_acks: false,
+            deferred: Vec::new(),
+            flush_requested: HashSet::new(),
         }
     }
 
@@ -53,7 +53,7 @@ impl Net {
         self.feed(node, Input::Fault(fault));
     }
 
-    /// Until nothing is under way.
+    /// Feeds an input to a node and runs the cluster until it is quiescent.
     fn feed(&mut self, node: usize, input: Input) {
         let mut todo = VecDeque::from([(node, input)]);
         while let Some((node, input)) = todo.pop_front() {
@@ -71,19 +71,19 @@ impl Net {
                 match effect {
                     Effect::Send { to, message } => {
                         let from = MemberNo(node as u32);
-                        let has_time = self.holds_back
+                        let defer = self.defer_acks
                             && matches!(message.body, Body::Got | Body::Done)
-                            && !self.urged.remove(&(from, message.page));
-                        self.held_back.push((from, to, message));
-                        if !has_time {
-                            todo.extend(self.let_go(from, Some(to)));
+                            && !self.flush_requested.remove(&(from, message.page));
+                        self.deferred.push((from, to, message));
+                        if !defer {
+                            todo.extend(self.flush(from, Some(to)));
                         }
                     }
                     Effect::Urge { member, page } => {
                         if self.engines[member.0 as usize].page(page).is_some_and(|page| page.busy) {
-                            self.urged.insert((member, page));
+                            self.flush_requested.insert((member, page));
                         }
-                        todo.extend(self.let_go(member, None));
+                        todo.extend(self.flush(member, None));
                     }
                     Effect::Revoke { page, mapper } => release(page, mapper, None),
                     Effect::Downgrade { page, mapper } => release(page, mapper, Some(Mode::Read)),
@@ -99,12 +99,13 @@ impl Net {
         }
     }
 
-    fn let_go(&mut self, from: MemberNo, to: Option<MemberNo>) -> Vec<(usize, Input)> {
-        let goes =
+    fn flush(&mut self, from: MemberNo, to: Option<MemberNo>) -> Vec<(usize, Input)> {
+        let selected =
             |sent: &mut (MemberNo, MemberNo, Message)| sent.0 == from && to.is_none_or(|to| sent.1 == to);
-        let gone: Vec<_> = self.held_back.extract_if(.., goes).collect();
-        self.messages.extend(gone.iter().cloned());
-        gone.into_iter()
+        let flushed: Vec<_> = self.deferred.extract_if(.., selected).collect();
+        self.messages.extend(flushed.iter().cloned());
+        flushed
+            .into_iter()
             .map(|(from, to, message)| (to.0 as usize, Input::Message { from, message }))
             .collect()
     }
@@ -115,7 +116,7 @@ impl Net {
 }
 
 #[test]
-fn private_data_cost_no_messages_once_the_extent_is_known() {
+fn private_pages_need_no_messages_after_home_lookup() {
     let mut net = Net::new(3);
     net.fault(1, page(0), Mode::Write, 1);
     net.count();
@@ -135,7 +136,7 @@ fn a_fault_waits_for_three_messages_at_most() {
     }
     net.fault(1, page(0), Mode::Write, 1);
     net.count();
-    // Home 0, owner 1, asker 2: get, order, grant; then the confirmations.
+    // Home 0, owner 1, requester 2. The acks follow the three messages on the critical path.
     net.fault(2, page(0), Mode::Write, 1);
     let bodies: Vec<_> = std::mem::take(&mut net.messages).into_iter().map(|(.., m)| m.body).collect();
     assert!(
@@ -153,9 +154,9 @@ fn a_fault_waits_for_three_messages_at_most() {
     );
 }
 
-/// The others stayed full of copies of the same pages, and had no room for what only the leaving node had.
+/// Redundant copies must remain evictable, or the peers may have no memory for the pages being handed over.
 #[test]
-fn a_home_that_leaves_lets_others_give_up_all_copies_but_the_last() {
+fn leaving_home_allows_eviction_of_all_but_the_last_remote_copy() {
     let mut net = Net::new(4);
     net.fault(0, page(0), Mode::Write, 1);
     (1..4).for_each(|node| net.fault(node, page(0), Mode::Read, 1));
@@ -169,9 +170,9 @@ fn a_home_that_leaves_lets_others_give_up_all_copies_but_the_last() {
 }
 
 #[test]
-fn whoever_waits_for_word_that_is_held_back_gets_it() {
+fn deferred_acks_never_stall_a_fault() {
     let mut net = Net::new(4);
-    net.holds_back = true;
+    net.defer_acks = true;
     let mut number = 88_172_645_463_325_252_u64;
     for _ in 0..20_000 {
         number ^= number << 13;
@@ -181,7 +182,7 @@ fn whoever_waits_for_word_that_is_held_back_gets_it() {
         let mode = if number >> 16 & 1 == 0 { Mode::Read } else { Mode::Write };
         net.installed.clear();
         net.fault(node, page, mode, 1);
-        assert!(net.installed.contains(&(node, page)), "node {node} waits for {page:?}: {:?}", net.held_back);
+        assert!(net.installed.contains(&(node, page)), "node {node} stalled on {page:?}: {:?}", net.deferred);
     }
 }
 
@@ -200,7 +201,7 @@ fn a_run_of_pages_is_one_message_each_way() {
 }
 
 #[test]
-fn two_hundred_readers_are_remembered_and_invalidated() {
+fn two_hundred_sharers_are_tracked_and_invalidated() {
     let mut net = Net::new(200);
     net.fault(0, page(0), Mode::Write, 1);
     for node in 1..200 {
@@ -215,7 +216,7 @@ fn two_hundred_readers_are_remembered_and_invalidated() {
 }
 
 #[test]
-fn nonsense_from_a_peer_changes_nothing_and_panics_nobody() {
+fn random_messages_are_rejected_without_panic() {
     let mut net = Net::new(3);
     for node in 0..3 {
         net.fault(node, page(0), Mode::Write, 2);
@@ -228,7 +229,7 @@ fn nonsense_from_a_peer_changes_nothing_and_panics_nobody() {
         number ^= number << 17;
         number % below
     };
-    let mut distrusted = 0;
+    let mut rejected = 0;
     for _ in 0..200_000 {
         let mode = if random(2) == 0 { Mode::Read } else { Mode::Write };
         let task = [Task::Lend, Task::Cede, Task::Invalidate, Task::Expel][random(4) as usize];
@@ -257,7 +258,7 @@ fn nonsense_from_a_peer_changes_nothing_and_panics_nobody() {
         let message = Message { epoch: Epoch(random(3)), page, run: random(20) as u16, body };
         let from = MemberNo(random(4) as u32);
         let effects = net.engines[0].handle(Nanos::ZERO, Input::Message { from, message });
-        distrusted += usize::from(effects.as_slice().iter().any(|e| matches!(e, Effect::Distrust { .. })));
+        rejected += usize::from(effects.as_slice().iter().any(|e| matches!(e, Effect::Distrust { .. })));
     }
-    assert!(distrusted > 50_000, "{distrusted}");
+    assert!(rejected > 50_000, "{rejected}");
 }

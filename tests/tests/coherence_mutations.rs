@@ -1,28 +1,30 @@
-//! Faults built into the protocol are found by the model checker, every one; the sound protocol passes where they fail.
+//! Verifies that the model checker detects every injected bug and accepts the unmodified protocol.
 
 use scifs_tests::model::explore::explore;
-use scifs_tests::mutations::{Mutant, sound};
+use scifs_tests::mutations::{Mutant, unmodified_scopes};
 
 #[test]
-fn every_fault_is_found() {
+fn every_mutation_is_detected() {
     let mutants = Mutant::all();
     let mut missed = Vec::new();
     for mutant in &mutants {
-        match mutant.hunt() {
-            Some(found) => println!("{}: {} ({} states)", mutant.name, found.violation, found.states),
+        match mutant.check() {
+            Some(counterexample) => {
+                println!("{}: {} ({} states)", mutant.name, counterexample.violation, counterexample.states)
+            }
             None => missed.push(&mutant.name),
         }
     }
-    assert!(missed.is_empty(), "not found: {missed:?}");
+    assert!(missed.is_empty(), "undetected mutations: {missed:?}");
     assert!(mutants.len() >= 20);
 }
 
 #[test]
-fn the_sound_protocol_passes_where_faults_are_found() {
-    for (name, scope) in sound() {
+fn unmodified_protocol_passes() {
+    for (name, scope) in unmodified_scopes() {
         match explore(&scope, 20_000_000) {
             Ok(explored) => println!("{name}: {explored:?}"),
-            Err(found) => panic!("{name}: {found}"),
+            Err(counterexample) => panic!("{name}: {counterexample}"),
         }
     }
 }

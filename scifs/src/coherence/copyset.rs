@@ -1,7 +1,8 @@
-//! Who holds a copy of a page. A handful of members inline, any number beyond that as a bit set by member number:
-//! a page that all of 1,000 nodes read costs 256 bytes, one that few read costs nothing extra.
+//! The copyset: the members that hold a shared copy of a page.
 //!
-//! The form follows from the content alone, so equal sets are equal values and hash alike.
+//! Small sets are stored inline and larger ones as a sparse bitmap, so a page with few readers needs no
+//! allocation and a page with 1,000 readers needs 256 bytes. The representation is canonical, which makes the
+//! derived `Eq` and `Hash` correct.
 
 use std::fmt;
 
@@ -11,15 +12,15 @@ const INLINE: usize = 5;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum CopySet {
-    /// Ascending, at most `INLINE`; the rest of the array is zero.
-    Few { len: u8, members: [u32; INLINE] },
-    /// More than `INLINE`: 64 numbers a word, ascending, without empty words.
-    Many(Box<Vec<(u32, u64)>>),
+    /// Up to `INLINE` members, sorted. Unused slots are zero.
+    Inline { len: u8, members: [u32; INLINE] },
+    /// More than `INLINE` members, as sorted (word index, bitmap word) pairs. Zero words are omitted.
+    Bitmap(Box<Vec<(u32, u64)>>),
 }
 
 impl Default for CopySet {
     fn default() -> Self {
-        Self::Few { len: 0, members: [0; INLINE] }
+        Self::Inline { len: 0, members: [0; INLINE] }
     }
 }
 
@@ -27,13 +28,13 @@ impl CopySet {
     pub fn one(member: MemberNo) -> Self {
         let mut members = [0; INLINE];
         members[0] = member.0;
-        Self::Few { len: 1, members }
+        Self::Inline { len: 1, members }
     }
 
     pub fn len(&self) -> usize {
         match self {
-            Self::Few { len, .. } => usize::from(*len),
-            Self::Many(words) => words.iter().map(|(_, word)| word.count_ones() as usize).sum(),
+            Self::Inline { len, .. } => usize::from(*len),
+            Self::Bitmap(words) => words.iter().map(|(_, word)| word.count_ones() as usize).sum(),
         }
     }
 
@@ -43,9 +44,9 @@ impl CopySet {
 
     pub fn contains(&self, member: MemberNo) -> bool {
         match self {
-            Self::Few { len, members } => members.iter().take(usize::from(*len)).any(|m| *m == member.0),
-            Self::Many(words) => {
-                let word = words.binary_search_by_key(&(member.0 / 64), |(at, _)| *at);
+            Self::Inline { len, members } => members.iter().take(usize::from(*len)).any(|m| *m == member.0),
+            Self::Bitmap(words) => {
+                let word = words.binary_search_by_key(&(member.0 / 64), |(index, _)| *index);
                 let word = word.ok().and_then(|found| words.get(found));
                 word.is_some_and(|(_, word)| word >> (member.0 % 64) & 1 == 1)
             }
@@ -56,53 +57,53 @@ impl CopySet {
         self.iter().next()
     }
 
-    /// In ascending order.
+    /// Iterates over the members in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = MemberNo> + '_ {
-        let (few, many): (&[u32], &[(u32, u64)]) = match self {
-            Self::Few { len, members } => (members.get(..usize::from(*len)).unwrap_or_default(), &[]),
-            Self::Many(words) => (&[], words),
+        let (inline, bitmap): (&[u32], &[(u32, u64)]) = match self {
+            Self::Inline { len, members } => (members.get(..usize::from(*len)).unwrap_or_default(), &[]),
+            Self::Bitmap(words) => (&[], words),
         };
-        let bits = many.iter().flat_map(|(at, word)| {
-            (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| MemberNo(at * 64 + bit))
+        let bits = bitmap.iter().flat_map(|(index, word)| {
+            (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| MemberNo(index * 64 + bit))
         });
-        few.iter().map(|m| MemberNo(*m)).chain(bits)
+        inline.iter().map(|m| MemberNo(*m)).chain(bits)
     }
 
     pub fn insert(&mut self, member: MemberNo) {
         match self {
-            Self::Few { .. } if self.contains(member) => {}
-            Self::Few { .. } => *self = self.iter().chain(std::iter::once(member)).collect(),
-            Self::Many(words) => add(words, member),
+            Self::Inline { .. } if self.contains(member) => {}
+            Self::Inline { .. } => *self = self.iter().chain(std::iter::once(member)).collect(),
+            Self::Bitmap(words) => add(words, member),
         }
     }
 
     pub fn remove(&mut self, member: MemberNo) {
         match self {
-            Self::Few { len, members } => {
-                let held = usize::from(*len);
-                if let Some(at) = members.iter().take(held).position(|m| *m == member.0) {
-                    members[at..held].rotate_left(1);
-                    members[held - 1] = 0;
+            Self::Inline { len, members } => {
+                let count = usize::from(*len);
+                if let Some(index) = members.iter().take(count).position(|m| *m == member.0) {
+                    members[index..count].rotate_left(1);
+                    members[count - 1] = 0;
                     *len -= 1;
                 }
             }
-            Self::Many(_) if self.contains(member) => {
+            Self::Bitmap(_) if self.contains(member) => {
                 *self = self.iter().filter(|m| *m != member).collect();
             }
-            Self::Many(_) => {}
+            Self::Bitmap(_) => {}
         }
     }
 }
 
 fn add(words: &mut Vec<(u32, u64)>, member: MemberNo) {
     let bit = 1 << (member.0 % 64);
-    match words.binary_search_by_key(&(member.0 / 64), |(at, _)| *at) {
+    match words.binary_search_by_key(&(member.0 / 64), |(index, _)| *index) {
         Ok(found) => {
             if let Some((_, word)) = words.get_mut(found) {
                 *word |= bit;
             }
         }
-        Err(place) => words.insert(place, (member.0 / 64, bit)),
+        Err(position) => words.insert(position, (member.0 / 64, bit)),
     }
 }
 
@@ -114,11 +115,11 @@ impl FromIterator<MemberNo> for CopySet {
         if all.len() <= INLINE {
             let mut members = [0; INLINE];
             members.iter_mut().zip(&all).for_each(|(slot, m)| *slot = *m);
-            return Self::Few { len: all.len() as u8, members };
+            return Self::Inline { len: all.len() as u8, members };
         }
         let mut words = Vec::new();
         all.into_iter().for_each(|m| add(&mut words, MemberNo(m)));
-        Self::Many(Box::new(words))
+        Self::Bitmap(Box::new(words))
     }
 }
 
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_sets_have_one_form() {
+    fn representation_is_canonical() {
         let a: CopySet = [4_000_000_000, 1, 2, 3, 4, 5, 6].map(MemberNo).into_iter().collect();
         let mut b = a.clone();
         b.insert(MemberNo(2000));

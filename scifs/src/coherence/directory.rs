@@ -1,49 +1,51 @@
-//! One page as its home knows it. An idle page is one small record; pages that nobody touched have none.
+//! Directory entries: the per-page state kept by the home. Untouched pages have no entry.
 
 use std::collections::VecDeque;
 
 use super::ids::MemberNo;
-use super::protocol::{Ask, Holders};
+use super::protocol::{GetRequest, Holders};
 
-/// The version of a page that had no writer: its copies are zeros, and so is the page without any.
+/// The version of a page that has never had a writer. It reads as zeros even if every copy is dropped.
 pub(super) const NEVER_WRITTEN: u64 = 0;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Entry {
     pub(super) holders: Holders,
-    /// Counts writers.
+    /// Increases with every write grant.
     pub(super) version: u64,
-    /// Whose copy stays, of several: others have theirs to read it, and keep no room for what nobody else has.
-    pub(super) lender: Option<MemberNo>,
+    /// The sharer whose copy must be retained. The other sharers only cache the page for reading and have no
+    /// memory reserved for holding its last copy.
+    pub(super) primary: Option<MemberNo>,
     pub(super) busy: Option<Box<Busy>>,
 }
 
+/// State that is allocated only while a transaction is open or requests are queued.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Busy {
-    /// What is under way. Nothing else begins before it is done.
-    pub(super) transfer: Option<Transfer>,
-    /// First come, first served. At most one request to get and one to put a member.
+    /// The open transaction. It blocks the entry until it completes.
+    pub(super) transaction: Option<Transaction>,
+    /// Waiting requests in FIFO order: at most one `Get` and one `Put` per member.
     pub(super) queue: VecDeque<Request>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Request {
-    Get(Ask),
+    Get(GetRequest),
     Put(MemberNo),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Transfer {
-    /// Whose `Done` ends it.
-    pub(super) expect: MemberNo,
-    /// Who had the bytes that are on their way.
-    pub(super) giver: Option<MemberNo>,
-    /// The page is lost until this is done.
-    pub(super) revives: bool,
-    /// What is under way is no transfer but the news for `expect`, the giver of one that was cut short, that its copy is the page.
-    pub(super) keeps: bool,
-    /// Others wait for its end, and who has a word to say about it was told so.
-    pub(super) urged: bool,
+pub(super) struct Transaction {
+    /// The member whose `Unblock` completes the transaction.
+    pub(super) unblock_from: MemberNo,
+    /// The member that supplies the page data.
+    pub(super) supplier: Option<MemberNo>,
+    /// A lost page is being overwritten. It remains lost unless the transaction completes.
+    pub(super) overwrites_lost: bool,
+    /// This is a `Resolve` telling `unblock_from` that its copy from an interrupted transfer is current.
+    pub(super) restores_copy: bool,
+    /// `FlushAcks` has already been emitted for this transaction.
+    pub(super) flush_requested: bool,
 }
 
 impl Entry {
@@ -51,29 +53,29 @@ impl Entry {
         self.busy.get_or_insert_default()
     }
 
-    /// A copy that can go: another one stays, or the page reads as zeros because nobody ever wrote it.
-    pub(super) fn is_surplus(&self, of: MemberNo) -> bool {
+    /// Returns whether a member's copy can be dropped: another is retained, or the page was never written.
+    pub(super) fn is_redundant(&self, member: MemberNo) -> bool {
         let Holders::Shared(set) = &self.holders else { return false };
-        let backed = set.len() > 1 && self.lender != Some(of);
-        set.contains(of) && (backed || self.version == NEVER_WRITTEN)
+        let backed = set.len() > 1 && self.primary != Some(member);
+        set.contains(member) && (backed || self.version == NEVER_WRITTEN)
     }
 
-    /// The copy of another member stays from now on, if it has one.
-    pub(super) fn succeed(&mut self, lender: MemberNo, by: MemberNo) {
-        let has_copy = matches!(&self.holders, Holders::Shared(set) if set.contains(by));
-        if self.lender == Some(lender) && has_copy {
-            self.lender = Some(by);
+    /// Makes `successor` the primary sharer in place of `primary`, provided that it has a copy.
+    pub(super) fn replace_primary(&mut self, primary: MemberNo, successor: MemberNo) {
+        let has_copy = matches!(&self.holders, Holders::Shared(set) if set.contains(successor));
+        if self.primary == Some(primary) && has_copy {
+            self.primary = Some(successor);
         }
     }
 
-    pub(super) fn transfer(&self) -> Option<Transfer> {
-        self.busy.as_deref().and_then(|b| b.transfer)
+    pub(super) fn transaction(&self) -> Option<Transaction> {
+        self.busy.as_deref().and_then(|b| b.transaction)
     }
 
-    /// Queues a request, once.
+    /// Queues a request unless the member already has one of the same kind queued.
     pub(super) fn enqueue(&mut self, request: Request) {
         let same = |other: &Request| match (other, &request) {
-            (Request::Get(a), Request::Get(b)) => a.by == b.by,
+            (Request::Get(a), Request::Get(b)) => a.requester == b.requester,
             (Request::Put(a), Request::Put(b)) => a == b,
             _ => false,
         };
@@ -83,10 +85,10 @@ impl Entry {
         }
     }
 
-    /// The next request, if nothing is under way; gives back what only a busy page needs.
+    /// Dequeues the next request unless the entry is blocked. Frees `busy` once the entry is idle.
     pub(super) fn next(&mut self) -> Option<Request> {
         let busy = self.busy.as_deref_mut()?;
-        if busy.transfer.is_some() {
+        if busy.transaction.is_some() {
             return None;
         }
         let next = busy.queue.pop_front();

@@ -1,5 +1,7 @@
-//! The list of effects of one input. Joins messages about neighbouring pages into runs as they are queued, so no other
-//! part of the engine knows of runs: a request for sixteen pages is sixteen requests that happen to travel together.
+//! The list of effects produced by one input.
+//!
+//! Messages for consecutive pages are coalesced into runs as they are queued, so the rest of the engine can
+//! work on one page at a time.
 
 use smallvec::SmallVec;
 
@@ -9,12 +11,12 @@ use super::limits::RUN_PAGES_MAX;
 use super::message::{Body, Message};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Effects(SmallVec<[Effect; FEW]>);
+pub struct Effects(SmallVec<[Effect; INLINE_EFFECTS]>);
 
-/// As many as most inputs lead to.
-const FEW: usize = 4;
+/// Enough for most inputs to need no allocation.
+const INLINE_EFFECTS: usize = 4;
 
-/// How far back a run may be joined: an input makes a few effects for each page of a run.
+/// How many queued effects to search for a run to extend. Each page of a run produces a few effects.
 const LOOK_BACK: usize = 4 * RUN_PAGES_MAX as usize;
 
 impl Effects {
@@ -22,12 +24,11 @@ impl Effects {
         &self.0
     }
 
-    /// Takes the effect out if there is one only, as mostly.
+    /// Removes and returns the effect if there is exactly one, which is the common case.
     pub fn take_only(&mut self) -> Option<Effect> {
         if self.0.len() == 1 { self.0.pop() } else { None }
     }
 
-    /// Gives the effects, and leaves an empty list.
     pub fn drain(&mut self) -> impl Iterator<Item = Effect> {
         self.0.drain(..)
     }
@@ -36,24 +37,27 @@ impl Effects {
         self.0.push(effect);
     }
 
-    /// Queues a message, at the end of the last one to the same member if that fits.
+    /// Queues a message, coalescing it with the previous message to the same member if possible.
     pub(super) fn send(&mut self, to: MemberNo, message: Message) {
-        if !self.join(to, &message) {
+        if !self.coalesce(to, &message) {
             self.0.push(Effect::Send { to, message });
         }
     }
 
-    /// Only the last message to a member can take more, since the order between two members is a promise. Joining makes
-    /// the page's part leave earlier, so if it brings the page's bytes, it must not pass an effect that changes its frame.
-    fn join(&mut self, to: MemberNo, message: &Message) -> bool {
-        let brings = message.body.carries_pages();
+    /// Tries to append `message` to the last message queued for `to`. Extending an earlier one would break
+    /// per-peer ordering.
+    ///
+    /// Coalescing moves the send earlier in the list, so a message that carries page data must not move past
+    /// an effect that modifies the page's frame.
+    fn coalesce(&mut self, to: MemberNo, message: &Message) -> bool {
+        let has_data = message.body.carries_pages();
         for effect in self.0.iter_mut().rev().take(LOOK_BACK) {
             match effect {
-                // Who is let write may do so at once.
+                // A mapper may modify the frame as soon as it has write access.
                 Effect::Fill { page }
                 | Effect::Zero { page }
                 | Effect::Install { page, mode: Mode::Write, .. }
-                    if brings && *page == message.page =>
+                    if has_data && *page == message.page =>
                 {
                     return false;
                 }
@@ -66,19 +70,19 @@ impl Effects {
 }
 
 fn extend(run: &mut Message, next: &Message) -> bool {
-    let joins = run.run < next.body.run_max()
+    let contiguous = run.run < next.body.run_max()
         && next.run == 1
         && run.epoch == next.epoch
         && run.page.ahead(u32::from(run.run)) == Some(next.page)
         && !matches!(next.body, Body::Report(_) | Body::Farewell(_))
         && run.body == next.body;
-    run.run += u16::from(joins);
-    joins
+    run.run += u16::from(contiguous);
+    contiguous
 }
 
 impl IntoIterator for Effects {
     type Item = Effect;
-    type IntoIter = smallvec::IntoIter<[Effect; FEW]>;
+    type IntoIter = smallvec::IntoIter<[Effect; INLINE_EFFECTS]>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.into_iter()
@@ -96,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbouring_pages_to_one_member_travel_together() {
+    fn consecutive_pages_to_one_member_are_coalesced() {
         let mut effects = Effects::default();
         for index in 0..u32::from(RUN_PAGES_MAX) + 1 {
             effects.send(MemberNo(1), message(index, Body::Ack));
@@ -123,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_never_leaves_before_its_frame_is_filled_or_written() {
+    fn page_is_not_sent_before_its_frame_is_filled_or_written() {
         let copy =
             Grant { mode: Mode::Read, data: Data::Carried, acks: 0, version: 1, confirm: Confirm::Nobody };
         let copy = |index| message(index, Body::Grant(copy));
@@ -141,12 +145,11 @@ mod tests {
         assert_eq!(effects.as_slice().len(), 5);
         effects.push(install(3, Mode::Read));
         effects.send(MemberNo(1), copy(3));
-        assert_eq!(effects.as_slice().len(), 6, "reading changes nothing");
+        assert_eq!(effects.as_slice().len(), 6, "a read mapping must not prevent coalescing");
     }
 
-    /// Each page that had come was confirmed by a message of its own.
     #[test]
-    fn word_of_pages_that_have_come_together_goes_together() {
+    fn acks_are_coalesced_across_fills() {
         let mut effects = Effects::default();
         for index in 0..4 {
             effects.push(Effect::Fill { page: message(index, Body::Got).page });

@@ -1,16 +1,18 @@
-//! The coherence engine of one shard of one node: a state machine, nothing else.
+//! The coherence engine: a pure state machine, instantiated once per shard on each node.
 //!
-//! # Contract
+//! # Contract with the driver
 //!
-//! - [`Engine::handle`] is called under the shard's lock; the effects that it returns are performed, in order, before the
-//!   next input of the shard. Nothing in here waits, reads a clock, draws a random number or touches a page's bytes.
-//! - All members cut the page space into the same shards (by `ExtentId::hash`), and shard `n` of one talks to shard `n` of another.
-//! - Messages between two members of an epoch arrive once and in order, but for `Message::may_overtake`. When a connection breaks between two members that
-//!   both live, the membership raises the epoch.
-//! - Views come in order and none is left out.
-//! - Every `Revoke` and `Downgrade` is answered with `Released`, in bounded time.
+//! - [`Engine::handle`] is called under the shard lock. Its effects are performed in order before the shard's
+//!   next input. The engine never blocks, reads a clock, uses randomness or touches page data.
+//! - All members shard pages identically (by `ExtentId::hash`). Shard `n` talks only to shard `n` of its
+//!   peers.
+//! - Within an epoch, messages between two members are delivered exactly once and in order, except as allowed
+//!   by `Message::may_overtake`. If a connection between live members breaks, the membership service starts a
+//!   new epoch.
+//! - Views are delivered in order and without gaps.
+//! - Every `Revoke` and `Downgrade` is answered with `Released` in bounded time.
 //!
-//! Bytes from a peer that make no sense lead to [`Effect::Distrust`], never to a panic or a change.
+//! An invalid message from a peer produces `Effect::ProtocolViolation`. It causes no panic or state change.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -23,11 +25,11 @@ use smallvec::SmallVec;
 
 use super::directory::Entry;
 use super::effects::Effects;
-use super::held::Held;
 use super::ids::{Epoch, ExtentId, MemberNo, PageId};
 use super::input::{Effect, Input, View, Violation};
-use super::leaving::Leaving;
-use super::limits::EARLY_MESSAGES_MAX;
+use super::leave::LeavePhase;
+use super::limits::FUTURE_MESSAGES_MAX;
+use super::local_page::LocalPage;
 use super::message::{Body, Message};
 #[cfg(feature = "mutations")]
 use super::mutation::Mutation;
@@ -39,7 +41,7 @@ use super::registry::{Extent, Registration};
 
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How long a page stays with a winner before it has to be given on.
+    /// The minimum time a node keeps a newly granted page. Guarantees progress under contention.
     pub hold_min: Duration,
     pub placement: Arc<dyn Placement>,
     pub protocol: Arc<dyn Protocol>,
@@ -47,43 +49,43 @@ pub struct Config {
     pub mutation: Option<Mutation>,
 }
 
-/// Two engines are equal when they will behave the same.
+/// The coherence state of one shard. Equal engines behave identically, which the model checker relies on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Engine {
     pub(super) me: MemberNo,
     pub(super) config: Constant<Config>,
     pub(super) view: Arc<View>,
     pub(super) registrars: Constant<Registrars>,
-    /// Pages that this node holds or wants.
-    pub(super) held: PageMap<Held>,
-    /// Pages that have their home here and were ever touched.
+    /// Pages that this node holds or has requested.
+    pub(super) held: PageMap<LocalPage>,
+    /// Directory entries for the touched pages homed on this node.
     pub(super) directory: PageMap<Entry>,
-    /// Extents that this node has to do with.
+    /// Extents whose home this node knows or is looking up.
     pub(super) extents: BTreeMap<ExtentId, Extent>,
-    /// Extents whose registrar this node is.
+    /// Extents for which this node is the registrar.
     pub(super) registered: BTreeMap<ExtentId, Registration>,
-    /// From a change of epoch until every member has reported.
+    /// Set from an epoch change until every member has reported.
     pub(super) recovery: Option<Box<Recovery>>,
-    /// Messages of an epoch that this node hasn't been told of.
-    pub(super) early: Vec<(MemberNo, Message)>,
-    /// This member is about to leave.
-    pub(super) leaving: Option<Leaving>,
+    /// Messages from a future epoch, buffered until its view arrives.
+    pub(super) future_messages: Vec<(MemberNo, Message)>,
+    /// Set once this member starts a graceful leave.
+    pub(super) leaving: Option<LeavePhase>,
 }
 
-/// Shared and the same for the life of an engine or a function of its view, so no part of its identity.
+/// A shared value that `Eq` and `Hash` ignore, because it is either constant or derived from the view.
 #[derive(Clone, Debug)]
 pub(super) struct Constant<T>(Arc<T>);
 
-/// What one call of `handle` gathers.
-pub(super) struct Turn<'a> {
+/// Collects the output while one input is handled.
+pub(super) struct Context<'a> {
     pub(super) now: Nanos,
     pub(super) effects: &'a mut Effects,
-    /// Messages of this node to itself: the local path costs no message.
-    pub(super) to_self: SmallVec<[(PageId, Body); 2]>,
+    /// Messages addressed to this node. They are dispatched before the step ends and bypass the network.
+    pub(super) loopback: SmallVec<[(PageId, Body); 2]>,
 }
 
 impl Engine {
-    /// A member that holds nothing, as of `view`, in which it is. The effects announce it to the others.
+    /// Creates an empty engine for member `me` of `view`. The effects send its empty report to the peers.
     pub fn new(me: MemberNo, config: Arc<Config>, view: View) -> (Self, Effects) {
         let registrars = Constant(Arc::new(Registrars::new(&view)));
         let mut engine = Self {
@@ -96,19 +98,19 @@ impl Engine {
             extents: BTreeMap::new(),
             registered: BTreeMap::new(),
             recovery: None,
-            early: Vec::new(),
+            future_messages: Vec::new(),
             leaving: None,
         };
         let mut effects = Effects::default();
-        let mut turn = Turn { now: Nanos::ZERO, effects: &mut effects, to_self: SmallVec::new() };
-        engine.report_all(&mut turn);
-        turn.to_self.clear();
+        let mut cx = Context { now: Nanos::ZERO, effects: &mut effects, loopback: SmallVec::new() };
+        engine.report_all(&mut cx);
+        cx.loopback.clear();
         (engine, effects)
     }
 
-    /// For tests: member 0 of these, with nothing that it holds on to.
+    /// Creates the engine of member 0 in a cluster of `members`, with no hold time.
     #[cfg(test)]
-    pub(super) fn first_of(members: &[u32]) -> Self {
+    pub(super) fn for_test(members: &[u32]) -> Self {
         let config = Config {
             hold_min: Duration::ZERO,
             placement: Arc::new(super::FirstTouch),
@@ -121,112 +123,113 @@ impl Engine {
         Self::new(MemberNo(0), Arc::new(config), view).0
     }
 
-    /// One step. See the contract above.
+    /// Handles one input and returns the effects to perform.
     pub fn handle(&mut self, now: Nanos, input: Input) -> Effects {
         let mut effects = Effects::default();
         self.step(now, input, &mut effects);
         effects
     }
 
-    /// As `handle`, for who has a list of effects, which is empty.
+    /// Handles one input like [`Self::handle`], reusing an empty effect list.
     pub fn step(&mut self, now: Nanos, input: Input, effects: &mut Effects) {
-        let mut turn = Turn { now, effects, to_self: SmallVec::new() };
+        let mut cx = Context { now, effects, loopback: SmallVec::new() };
         match input {
-            Input::Fault(fault) => self.fault(&mut turn, fault),
-            Input::Cancel { page, token } => self.cancel(&mut turn, page, token),
+            Input::Fault(fault) => self.fault(&mut cx, fault),
+            Input::Cancel { page, token } => self.cancel(&mut cx, page, token),
             Input::Released { page, run, mapper, left } => {
                 for page in (0..u32::from(run)).map_while(|n| page.ahead(n)) {
-                    self.released(&mut turn, page, mapper, left);
+                    self.released(&mut cx, page, mapper, left);
                 }
             }
-            Input::Evict { page } => self.evict(&mut turn, page),
-            Input::Timer { page } => self.timer(&mut turn, page),
-            Input::Message { from, message } => self.receive(&mut turn, from, message),
-            Input::View(view) => self.change_view(&mut turn, view),
+            Input::Evict { page } => self.evict(&mut cx, page),
+            Input::Timer { page } => self.timer(&mut cx, page),
+            Input::Message { from, message } => self.receive(&mut cx, from, message),
+            Input::View(view) => self.change_view(&mut cx, view),
             Input::Leave => self.begin_leaving(),
             Input::Offer { page, run, to } => {
                 for page in (0..u32::from(run)).map_while(|n| page.ahead(n)) {
-                    self.send(&mut turn, to, page, Body::Take);
+                    self.send(&mut cx, to, page, Body::Take);
                 }
             }
-            Input::Close => self.close(&mut turn),
+            Input::Close => self.close(&mut cx),
         }
-        self.drain(&mut turn);
+        self.drain(&mut cx);
     }
 
     pub fn epoch(&self) -> Epoch {
         self.view.epoch
     }
 
-    fn drain(&mut self, turn: &mut Turn) {
-        while !turn.to_self.is_empty() {
-            for (page, body) in std::mem::take(&mut turn.to_self) {
-                self.dispatch(turn, self.me, page, body);
+    fn drain(&mut self, cx: &mut Context) {
+        while !cx.loopback.is_empty() {
+            for (page, body) in std::mem::take(&mut cx.loopback) {
+                self.dispatch(cx, self.me, page, body);
             }
         }
     }
 
-    /// Fences by epoch: the past is dropped, the future is kept until this node gets there.
-    pub(super) fn receive(&mut self, turn: &mut Turn, from: MemberNo, message: Message) {
+    /// Validates and dispatches a message. Drops it if its epoch is stale and buffers it if its epoch is
+    /// newer.
+    pub(super) fn receive(&mut self, cx: &mut Context, from: MemberNo, message: Message) {
         let current = message.epoch == self.epoch() || mutant!(self, AcceptOldEpoch);
         if message.epoch > self.epoch() {
-            if self.early.len() >= EARLY_MESSAGES_MAX {
-                return turn.distrust(from, message.page, Violation::TooEarly);
+            if self.future_messages.len() >= FUTURE_MESSAGES_MAX {
+                return cx.violation(from, message.page, Violation::TooManyFutureMessages);
             }
-            self.early.push((from, message));
+            self.future_messages.push((from, message));
         } else if current {
             let in_extent = message.page.ahead(u32::from(message.run).saturating_sub(1)).is_some();
             if !in_extent || !(1..=message.body.run_max()).contains(&message.run) {
-                return turn.distrust(from, message.page, Violation::BadRun);
+                return cx.violation(from, message.page, Violation::BadRun);
             }
             if message.run == 1 {
-                return self.dispatch(turn, from, message.page, message.body);
+                return self.dispatch(cx, from, message.page, message.body);
             }
             for page in (0..u32::from(message.run)).filter_map(|n| message.page.ahead(n)) {
-                self.dispatch(turn, from, page, message.body.clone());
+                self.dispatch(cx, from, page, message.body.clone());
             }
         }
     }
 
-    fn dispatch(&mut self, turn: &mut Turn, from: MemberNo, page: PageId, body: Body) {
+    fn dispatch(&mut self, cx: &mut Context, from: MemberNo, page: PageId, body: Body) {
         match body {
-            Body::Where => self.on_where(turn, from, page.extent()),
-            Body::Here { home } => self.on_here(turn, from, page.extent(), home),
-            Body::Note { home } => self.on_note(turn, from, page.extent(), home),
-            Body::Noted => self.on_noted(turn, from, page.extent()),
-            Body::Get { mode, fresh } => self.on_get(turn, from, page, mode, fresh),
-            Body::Put => self.on_put(turn, from, page),
-            Body::Done => self.on_done(turn, from, page),
-            Body::Order(order) => self.on_order(turn, from, page, order),
-            Body::Grant(grant) => self.on_grant(turn, from, page, grant),
-            Body::Refuse => self.on_refuse(turn, from, page),
-            Body::Ack => self.on_ack(turn, from, page),
-            Body::Got => self.on_got(turn, from, page),
-            Body::Settle { keep } => self.on_settle(turn, from, page, keep),
-            Body::Report(report) => self.on_report(turn, from, *report),
-            Body::Take => self.on_take(turn, page),
-            Body::Farewell(report) => self.on_farewell(turn, from, *report),
-            Body::Heard => self.on_heard(turn, from),
+            Body::Where => self.on_home_lookup(cx, from, page.extent()),
+            Body::Here { home } => self.on_home_reply(cx, from, page.extent(), home),
+            Body::Note { home } => self.on_home_backup(cx, from, page.extent(), home),
+            Body::Noted => self.on_home_backup_ack(cx, from, page.extent()),
+            Body::Get { mode, fresh } => self.on_get(cx, from, page, mode, fresh),
+            Body::Put => self.on_put(cx, from, page),
+            Body::Done => self.on_unblock(cx, from, page),
+            Body::Order(request) => self.on_forward(cx, from, page, request),
+            Body::Grant(grant) => self.on_grant(cx, from, page, grant),
+            Body::Refuse => self.on_page_lost(cx, from, page),
+            Body::Ack => self.on_inv_ack(cx, from, page),
+            Body::Got => self.on_grant_ack(cx, from, page),
+            Body::Settle { keep } => self.on_resolve(cx, from, page, keep),
+            Body::Report(report) => self.on_report(cx, from, *report),
+            Body::Take => self.on_offer(cx, page),
+            Body::Farewell(report) => self.on_leave(cx, from, *report),
+            Body::Heard => self.on_leave_ack(cx, from),
         }
     }
 
-    pub(super) fn send(&self, turn: &mut Turn, to: MemberNo, page: PageId, body: Body) {
+    pub(super) fn send(&self, cx: &mut Context, to: MemberNo, page: PageId, body: Body) {
         if to == self.me {
-            turn.to_self.push((page, body));
+            cx.loopback.push((page, body));
         } else {
-            turn.effects.send(to, Message { epoch: self.epoch(), page, run: 1, body });
+            cx.effects.send(to, Message { epoch: self.epoch(), page, run: 1, body });
         }
     }
 
-    /// To the page's home, which whoever holds or is given a page knows.
-    pub(super) fn send_home(&self, turn: &mut Turn, page: PageId, body: Body) {
+    /// Sends a message to the page's home. A node that holds or has requested a page always knows its home.
+    pub(super) fn send_home(&self, cx: &mut Context, page: PageId, body: Body) {
         if let Some(home) = self.home_of(page) {
-            self.send(turn, home, page, body);
+            self.send(cx, home, page, body);
         }
     }
 }
 
-/// Whether the engine was built with this fault, to see that the checker finds it. Never in production.
+/// Tests whether a `Mutation` is enabled. Always false without the `mutations` feature.
 macro_rules! mutant {
     ($engine:expr, $name:ident) => {{
         #[cfg(feature = "mutations")]
@@ -238,8 +241,8 @@ macro_rules! mutant {
 }
 pub(super) use mutant;
 
-impl Turn<'_> {
-    pub(super) fn distrust(&mut self, peer: MemberNo, page: PageId, why: impl Into<Violation>) {
+impl Context<'_> {
+    pub(super) fn violation(&mut self, peer: MemberNo, page: PageId, why: impl Into<Violation>) {
         self.effects.push(Effect::Distrust { peer, page, why: why.into() });
     }
 }

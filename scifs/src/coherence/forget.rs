@@ -1,9 +1,9 @@
-//! Segments that are gone: their file was deleted or cut off. Nobody will ask for them again, so what is known of them goes at
-//! once and without a message: every member forgets for itself when it learns of it.
+//! Discards the state of segments whose file was deleted or truncated.
 //!
-//! Members learn of it at different times. Until the last one has, messages about a forgotten segment may come; the driver knows
-//! which segments are gone and drops them. Nothing waits for an answer that is dropped so: who forgot waits for nothing,
-//! and who has not forgotten yet will. Segments share no state, so no other one notices.
+//! Such segments are never requested again, so each member discards them independently, without messages.
+//! Until all members have done so, late messages may still arrive, and the driver drops them. This cannot
+//! leave a request hanging: its sender will eventually discard the segment too. Other segments are
+//! unaffected, because segments share no state.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +11,7 @@ use super::engine::Engine;
 use super::ids::{ExtentId, PageId, SegmentId, Token};
 
 impl Engine {
-    /// Drops everything about these segments, and gives the requests that will not be answered now.
+    /// Discards all state of `segments` and returns the pending faults, which the engine will not complete.
     pub fn forget(&mut self, segments: RangeInclusive<SegmentId>) -> Vec<(PageId, Token)> {
         let (first, last) = (*segments.start(), *segments.end());
         let page = |segment, index| PageId { segment, index };
@@ -27,7 +27,7 @@ impl Engine {
         self.registered.extract_if(extents.clone(), |_, _| true).for_each(drop);
         if let Some(recovery) = &mut self.recovery {
             recovery.pages.extract_if(pages, |_, _| true).for_each(drop);
-            recovery.wheres.retain(|(_, extent)| !extents.contains(extent));
+            recovery.deferred_lookups.retain(|(_, extent)| !extents.contains(extent));
         }
         unanswered
     }
@@ -47,8 +47,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_of_a_forgotten_segment_is_gone_and_the_neighbours_stay() {
-        let mut engine = Engine::first_of(&[0]);
+    fn forget_discards_only_the_given_segments() {
+        let mut engine = Engine::for_test(&[0]);
         for segment in 1..=4 {
             engine.handle(Nanos(1), fault(segment, segment));
         }
@@ -61,8 +61,8 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_waited_for_a_forgotten_page_are_given_back() {
-        let mut engine = Engine::first_of(&[0, 1]);
+    fn forget_returns_pending_faults() {
+        let mut engine = Engine::for_test(&[0, 1]);
         let segment = (1..).find(|s| {
             let sent = engine.handle(Nanos(1), fault(*s, *s));
             matches!(sent.as_slice(), [Effect::Send { to: MemberNo(1), .. }])
@@ -74,8 +74,8 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_segment_can_be_touched_as_if_it_were_new() {
-        let mut engine = Engine::first_of(&[0]);
+    fn forgotten_segment_reads_as_zeros() {
+        let mut engine = Engine::for_test(&[0]);
         engine.handle(Nanos(1), fault(1, 1));
         engine.forget(SegmentId(0)..=SegmentId(u64::MAX));
         let effects = engine.handle(Nanos(2), fault(1, 2));

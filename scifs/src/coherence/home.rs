@@ -1,196 +1,218 @@
-//! The home's part: requests for a page in order, one at a time.
+//! The home side of the protocol (the directory controller): serializes the requests for each page.
 
 use std::collections::BTreeMap;
 
-use super::directory::{Entry, Request, Transfer};
-use super::engine::{Config, Engine, Turn, mutant};
-use super::held::Waiter;
+use super::directory::{Entry, Request, Transaction};
+use super::engine::{Config, Context, Engine, mutant};
 use super::ids::{ExtentId, MapperId, MemberNo, Mode, PageId};
 use super::input::{Effect, Violation};
+use super::local_page::Waiter;
 use super::message::{Body, Confirm, Data, Grant, Order, Task};
 use super::page_map::PageMap;
-use super::protocol::{Ask, Holders, Plan, Source};
+use super::protocol::{GetRequest, Holders, Plan, Source};
 use super::registry::Extent;
 
-/// The epoch is a version's upper part: so versions grow even when a page is rewritten whose versions nobody remembers.
+/// The upper bits of a version hold the epoch, so versions keep increasing even if a failure has erased a
+/// page's previous version.
 const VERSION_EPOCH_SHIFT: u32 = 32;
 
 impl Engine {
-    pub(super) fn on_get(&mut self, turn: &mut Turn, from: MemberNo, page: PageId, mode: Mode, fresh: bool) {
+    pub(super) fn on_get(&mut self, cx: &mut Context, from: MemberNo, page: PageId, mode: Mode, fresh: bool) {
         if mutant!(self, DropQueued) && self.directory.get(&page).is_some_and(|e| e.busy.is_some()) {
             return;
         }
-        self.enqueue(turn, from, page, Request::Get(Ask { by: from, mode, fresh }));
+        self.enqueue(cx, from, page, Request::Get(GetRequest { requester: from, mode, fresh }));
     }
 
-    pub(super) fn on_put(&mut self, turn: &mut Turn, from: MemberNo, page: PageId) {
-        self.enqueue(turn, from, page, Request::Put(from));
+    pub(super) fn on_put(&mut self, cx: &mut Context, from: MemberNo, page: PageId) {
+        self.enqueue(cx, from, page, Request::Put(from));
     }
 
-    fn enqueue(&mut self, turn: &mut Turn, from: MemberNo, page: PageId, request: Request) {
+    fn enqueue(&mut self, cx: &mut Context, from: MemberNo, page: PageId, request: Request) {
         if !self.is_home(page.extent()) {
-            return turn.distrust(from, page, Violation::NotHome);
+            return cx.violation(from, page, Violation::NotHome);
         }
-        let begins = self.begins();
+        let accepts_requests = self.accepts_requests();
         let entry = self.entry(page);
-        if begins && entry.busy.is_none() {
-            // Nobody is before it: what a queue is made of is spared.
-            return self.begin(turn, page, request);
+        if accepts_requests && entry.busy.is_none() {
+            // The entry is idle: avoid allocating a queue.
+            return self.begin(cx, page, request);
         }
         entry.enqueue(request);
-        self.start(turn, page);
+        self.start(cx, page);
     }
 
-    /// What is under way is complete.
-    pub(super) fn on_done(&mut self, turn: &mut Turn, from: MemberNo, page: PageId) {
+    /// Completes the open transaction and starts the next one.
+    pub(super) fn on_unblock(&mut self, cx: &mut Context, from: MemberNo, page: PageId) {
         let busy = self.directory.get_mut(&page).and_then(|e| e.busy.as_deref_mut());
         match busy {
-            Some(busy) if busy.transfer.is_some_and(|t| t.expect == from) => {
-                busy.transfer = None;
-                self.start(turn, page);
+            Some(busy) if busy.transaction.is_some_and(|t| t.unblock_from == from) => {
+                busy.transaction = None;
+                self.start(cx, page);
             }
-            _ => turn.distrust(from, page, Violation::Unasked),
+            _ => cx.violation(from, page, Violation::Unsolicited),
         }
     }
 
-    /// The record of a page that has its home here.
+    /// Returns the directory entry of a page homed on this node, creating it if necessary.
     pub(super) fn entry(&mut self, page: PageId) -> &mut Entry {
         entry(&mut self.directory, &self.extents, page)
     }
 
-    /// Begins what can begin. Nothing does before every member has reported after a change of epoch.
-    pub(super) fn start(&mut self, turn: &mut Turn, page: PageId) {
-        if !self.begins() {
+    /// Starts queued requests until one blocks the entry. Does nothing during recovery or after `Close`.
+    pub(super) fn start(&mut self, cx: &mut Context, page: PageId) {
+        if !self.accepts_requests() {
             return;
         }
         while let Some(request) = self.directory.get_mut(&page).and_then(Entry::next) {
-            self.begin(turn, page, request);
+            self.begin(cx, page, request);
         }
-        self.urge(turn, page);
+        self.flush_acks(cx, page);
     }
 
-    /// Word that something is complete takes its time, so that other messages take it along. Now somebody waits for it.
-    fn urge(&mut self, turn: &mut Turn, page: PageId) {
+    /// Emits `FlushAcks` if a request is queued behind a transaction whose acks may have been deferred.
+    fn flush_acks(&mut self, cx: &mut Context, page: PageId) {
         let Some(entry) = self.directory.get_mut(&page) else { return };
         let Entry { busy: Some(busy), holders, .. } = entry else { return };
-        let Some(transfer) = busy.transfer.as_mut().filter(|t| !t.urged && !busy.queue.is_empty()) else {
+        let Some(transaction) =
+            busy.transaction.as_mut().filter(|t| !t.flush_requested && !busy.queue.is_empty())
+        else {
             return;
         };
-        transfer.urged = true;
-        // Who gives a page away says that it is done when the new holder has said so.
-        let taker = holders.writer().filter(|taker| *taker != transfer.expect);
-        for member in taker.into_iter().chain([transfer.expect]) {
-            turn.effects.push(Effect::Urge { member, page });
+        transaction.flush_requested = true;
+        // The previous owner sends `Unblock` only after the new owner's `GrantAck`, so flush both.
+        let recipient = holders.writer().filter(|recipient| *recipient != transaction.unblock_from);
+        for member in recipient.into_iter().chain([transaction.unblock_from]) {
+            cx.effects.push(Effect::Urge { member, page });
         }
     }
 
-    fn begin(&mut self, turn: &mut Turn, page: PageId, request: Request) {
+    fn begin(&mut self, cx: &mut Context, page: PageId, request: Request) {
         if self.declines(page, request) {
             return;
         }
-        let transfer = match request {
-            Request::Get(ask) => self.grant(turn, page, ask),
-            Request::Put(by) => self.take_back(turn, page, by),
+        let transaction = match request {
+            Request::Get(request) => self.grant(cx, page, request),
+            Request::Put(requester) => self.evict_copy(cx, page, requester),
         };
-        if transfer.is_some() && !mutant!(self, DontWaitForDone) {
-            self.entry(page).busy().transfer = transfer;
+        if transaction.is_some() && !mutant!(self, DontWaitForUnblock) {
+            self.entry(page).busy().transaction = transaction;
         }
     }
 
-    fn grant(&mut self, turn: &mut Turn, page: PageId, ask: Ask) -> Option<Transfer> {
+    fn grant(&mut self, cx: &mut Context, page: PageId, request: GetRequest) -> Option<Transaction> {
         let me = self.me;
         let entry = entry(&mut self.directory, &self.extents, page);
-        let mut plan = self.config.protocol.plan(&entry.holders, me, ask);
-        spoil(&self.config, &mut plan, ask);
-        if plan.source == Source::Nowhere {
-            self.send(turn, ask.by, page, Body::Refuse);
+        let mut plan = self.config.protocol.plan(&entry.holders, me, request);
+        mutate_plan(&self.config, &mut plan, request);
+        if plan.source == Source::Lost {
+            self.send(cx, request.requester, page, Body::Refuse);
             return None;
         }
-        let raise = ask.mode == Mode::Write && !mutant!(self, ReuseVersion);
+        let bump_version = request.mode == Mode::Write && !mutant!(self, ReuseVersion);
         let first_of_epoch = self.view.epoch.0 << VERSION_EPOCH_SHIFT;
         let was_lost = entry.holders == Holders::Lost;
-        if raise {
+        if bump_version {
             entry.version = first_of_epoch.max(entry.version + 1);
         }
-        entry.lender = match (ask.mode, plan.source) {
+        entry.primary = match (request.mode, plan.source) {
             (Mode::Write, _) => None,
-            (Mode::Read, Source::From(giver)) => entry.lender.or(Some(giver)),
-            (Mode::Read, _) => entry.lender,
+            (Mode::Read, Source::From(supplier)) => entry.primary.or(Some(supplier)),
+            (Mode::Read, _) => entry.primary,
         };
         entry.holders = plan.after;
         let version = entry.version;
         let acks = plan.invalidate.len() as u16;
         for sharer in plan.invalidate.iter() {
-            let order = Order { task: Task::Invalidate, to: ask.by, acks: 0, version };
-            self.send(turn, sharer, page, Body::Order(order));
+            let request = Order { task: Task::Invalidate, to: request.requester, acks: 0, version };
+            self.send(cx, sharer, page, Body::Order(request));
         }
-        let (data, giver) = match plan.source {
-            Source::From(giver) => return self.forward(turn, page, ask, giver, acks, version),
-            Source::Kept => (Data::Kept, None),
-            Source::Zero | Source::Nowhere => (Data::Zero, None),
+        let (data, supplier) = match plan.source {
+            Source::From(supplier) => return self.forward(cx, page, request, supplier, acks, version),
+            Source::Requester => (Data::Kept, None),
+            Source::Zero | Source::Lost => (Data::Zero, None),
         };
-        // Without acknowledgements the order of messages between home and asker is all it takes. Zeros that stand for bytes
-        // which are gone must have arrived, though: if they don't, the page isn't zeros but lost.
+        // Without invalidations, FIFO delivery to the requester makes an `Unblock` unnecessary. The exception
+        // is a zero grant for a lost page: the page must remain lost if the grant never arrives.
         let wait = acks > 0 || was_lost;
         let confirm = if wait { Confirm::Home } else { Confirm::Nobody };
-        let grant = Grant { mode: ask.mode, data, acks, version, confirm };
-        self.send(turn, ask.by, page, Body::Grant(grant));
-        wait.then_some(Transfer { expect: ask.by, giver, revives: was_lost, keeps: false, urged: false })
+        let grant = Grant { mode: request.mode, data, acks, version, confirm };
+        self.send(cx, request.requester, page, Body::Grant(grant));
+        wait.then_some(Transaction {
+            unblock_from: request.requester,
+            supplier,
+            overwrites_lost: was_lost,
+            restores_copy: false,
+            flush_requested: false,
+        })
     }
 
     fn forward(
         &mut self,
-        turn: &mut Turn,
+        cx: &mut Context,
         page: PageId,
-        ask: Ask,
-        giver: MemberNo,
+        request: GetRequest,
+        supplier: MemberNo,
         acks: u16,
         version: u64,
-    ) -> Option<Transfer> {
-        let task = if ask.mode == Mode::Read { Task::Lend } else { Task::Cede };
-        let stays = task == Task::Lend && giver == self.me && self.keeps_what_it_lends(page);
-        if stays && self.lend_idle(turn, page, ask.by, version) {
+    ) -> Option<Transaction> {
+        let task = if request.mode == Mode::Read { Task::Lend } else { Task::Cede };
+        let is_primary = task == Task::Lend && supplier == self.me && self.is_primary_sharer(page);
+        if is_primary && self.share_if_idle(cx, page, request.requester, version) {
             return None;
         }
-        self.send(turn, giver, page, Body::Order(Order { task, to: ask.by, acks, version }));
-        let expect = if task == Task::Lend && !stays { ask.by } else { giver };
-        Some(Transfer { expect, giver: Some(giver), revives: false, keeps: false, urged: false })
+        self.send(cx, supplier, page, Body::Order(Order { task, to: request.requester, acks, version }));
+        let unblock_from = if task == Task::Lend && !is_primary { request.requester } else { supplier };
+        Some(Transaction {
+            unblock_from,
+            supplier: Some(supplier),
+            overwrites_lost: false,
+            restores_copy: false,
+            flush_requested: false,
+        })
     }
 
-    /// Whether the copy that stays is this home's own: then it needn't be told whether those that it lends have arrived.
-    pub(super) fn keeps_what_it_lends(&self, page: PageId) -> bool {
-        let trusts = mutant!(self, TrustToArrive);
-        self.directory.get(&page).is_some_and(|entry| trusts || entry.lender == Some(self.me))
+    /// Returns whether this home is the primary sharer, in which case its read grants need no `Unblock`.
+    pub(super) fn is_primary_sharer(&self, page: PageId) -> bool {
+        let assume_delivery = mutant!(self, AssumeGrantDelivered);
+        self.directory.get(&page).is_some_and(|entry| assume_delivery || entry.primary == Some(self.me))
     }
 
-    /// A member would like to give up its copy. A surplus one is dropped; the one that stays comes home, or the home's own stays instead.
-    fn take_back(&mut self, turn: &mut Turn, page: PageId, by: MemberNo) -> Option<Transfer> {
+    /// Handles an eviction request. A redundant copy is dropped. If the copy must be retained, the home's own
+    /// copy takes over that role, or else the home fetches the page.
+    fn evict_copy(&mut self, cx: &mut Context, page: PageId, requester: MemberNo) -> Option<Transaction> {
         let me = self.me;
-        let expel_last = mutant!(self, ExpelLastCopy);
-        let drop_lent = mutant!(self, DropLentCopy);
+        let evict_last = mutant!(self, EvictLastCopy);
+        let evict_primary = mutant!(self, EvictPrimaryCopy);
         let entry = self.entry(page);
-        entry.succeed(by, me);
-        let (version, surplus) = (entry.version, entry.is_surplus(by));
-        if !entry.holders.contains(by) {
+        entry.replace_primary(requester, me);
+        let (version, redundant) = (entry.version, entry.is_redundant(requester));
+        if !entry.holders.contains(requester) {
             return None;
         }
         if let Holders::Shared(set) = &mut entry.holders
-            && (surplus || expel_last || drop_lent && set.len() > 1)
+            && (redundant || evict_last || evict_primary && set.len() > 1)
         {
-            set.remove(by);
-            entry.lender = entry.lender.filter(|lender| *lender != by);
+            set.remove(requester);
+            entry.primary = entry.primary.filter(|primary| *primary != requester);
             if set.is_empty() {
                 entry.holders = Holders::Untouched;
             }
-            let order = Order { task: Task::Expel, to: me, acks: 0, version };
-            self.send(turn, by, page, Body::Order(order));
-            return Some(Transfer { expect: by, giver: None, revives: false, keeps: false, urged: false });
+            let request = Order { task: Task::Expel, to: me, acks: 0, version };
+            self.send(cx, requester, page, Body::Order(request));
+            return Some(Transaction {
+                unblock_from: requester,
+                supplier: None,
+                overwrites_lost: false,
+                restores_copy: false,
+                flush_requested: false,
+            });
         }
-        if by == me {
+        if requester == me {
             return None;
         }
         let waiter = Waiter { mapper: MapperId::DIRECT, mode: Mode::Write, fresh: false, token: None };
-        self.want(turn, page, waiter);
+        self.request_access(cx, page, waiter);
         None
     }
 }
@@ -207,11 +229,11 @@ fn entry<'a>(
 }
 
 #[cfg(not(feature = "mutations"))]
-fn spoil(_: &Config, _: &mut Plan, _: Ask) {}
+fn mutate_plan(_: &Config, _: &mut Plan, _: GetRequest) {}
 
 #[cfg(feature = "mutations")]
-fn spoil(config: &Config, plan: &mut Plan, ask: Ask) {
+fn mutate_plan(config: &Config, plan: &mut Plan, request: GetRequest) {
     if let Some(mutation) = config.mutation {
-        mutation.spoil(plan, ask);
+        mutation.mutate_plan(plan, request);
     }
 }

@@ -1,4 +1,4 @@
-//! The names that the engine uses. Small, plain and ordered: they are keys of its tables and travel in its messages.
+//! Identifiers used as table keys and in messages.
 
 use std::fmt;
 
@@ -6,43 +6,44 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::EXTENT_PAGES;
 
-/// A member of the cluster by its number, given by the membership. The driver maps it to a `NodeId`. A number may be
-/// given again, but only in a later epoch than the one in which its last owner left.
+/// A member number, assigned by the membership service and mapped to a `NodeId` by the driver. A number can
+/// be reused, but only after the epoch change that removed its previous holder.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberNo(pub u32);
 
-/// Counts departures: raised by the membership's log whenever a member leaves (or a connection between two members
-/// broke, so that messages are missing), never by a member that only joins.
+/// The membership epoch. It increases when a member leaves or when a broken connection may have lost
+/// messages. A join does not change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
+/// Identifies a segment: the pages of one generation of one file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub u64);
 
-/// One page of one segment. 2^32 pages of 4 KiB are 16 TiB a segment.
+/// A page within a segment. With 4 KiB pages, a segment spans up to 16 TiB.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PageId {
     pub segment: SegmentId,
     pub index: u32,
 }
 
-/// A run of `EXTENT_PAGES` pages that have their home and their shard in common, so that a run of pages is one
-/// message to one node and one lock.
+/// An aligned group of `EXTENT_PAGES` pages with the same home and shard. A run of pages within an extent
+/// needs only one message and one lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExtentId {
     pub segment: SegmentId,
     pub index: u32,
 }
 
-/// Who maps a page on this node.
+/// A local user of pages: the page cache, the fast-path processes or the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MapperId(pub u32);
 
-/// The surface's name for a request; the engine only gives it back.
+/// The driver's identifier for a request. Opaque to the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// What an access does.
+/// An access mode. `Write` includes `Read`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mode {
     Read,
@@ -54,7 +55,8 @@ impl PageId {
         ExtentId { segment: self.segment, index: self.index / EXTENT_PAGES }
     }
 
-    /// The page `n` further on, if it is in the same extent.
+    /// Returns the page `n` pages after this one, if it is in the same extent.
+    // RENAME: offset_in_extent
     pub fn ahead(self, n: u32) -> Option<Self> {
         let next = Self { segment: self.segment, index: self.index.checked_add(n)? };
         (next.extent() == self.extent()).then_some(next)
@@ -70,7 +72,7 @@ impl ExtentId {
         PageId { segment: self.segment, index: self.first().index.saturating_add(EXTENT_PAGES - 1) }
     }
 
-    /// Spreads extents over slots and shards. The same on every node and in every version: it is part of the protocol.
+    /// Hashes the extent to select its registrar and shard. Part of the protocol: all nodes must agree on it.
     pub fn hash(self) -> u64 {
         let mut h = self.segment.0 ^ (u64::from(self.index) << 32 | u64::from(self.index)).rotate_left(17);
         for shift in [30, 27, 31] {
@@ -82,14 +84,15 @@ impl ExtentId {
 }
 
 impl MapperId {
-    /// The kernel's page cache behind the mount. It has bytes of its own: a copy of the frame.
+    /// The page cache of the FUSE mount. It holds a private copy of the frame.
     pub const FILE: Self = Self(0);
-    /// The programs that map frames themselves, all of this node together.
+    /// All local processes that map frames directly (the userfaultfd fast path).
     pub const VM: Self = Self(1);
-    /// The daemon itself, for one access to the frame (`read`, `write`, prefetch). Keeps nothing.
+    /// A single access by the daemon itself (`read`, `write`, prefetch). It leaves no mapping behind.
     pub const DIRECT: Self = Self(u32::MAX);
 
-    /// Whether this mapper's bytes are its own, not the frame that all others on this node share.
+    /// Returns whether this mapper works on a private copy instead of the shared frame.
+    // RENAME: has_private_copy
     pub fn copies(self) -> bool {
         self == Self::FILE
     }

@@ -1,29 +1,29 @@
-//! What can be seen of an engine from outside: for `scifs stat`, and for the checks of the simulator and the model checker.
+//! Read-only queries on the engine, for the pager, `scifs stat`, the simulator and the model checker.
 
 use std::ops::RangeInclusive;
 
 use scios::Nanos;
 
 use super::engine::Engine;
-use super::held::{Held, Waiter};
 use super::ids::{MapperId, MemberNo, Mode, PageId, Token};
+use super::local_page::{LocalPage, Waiter};
 use super::page_state::PageState;
 use super::protocol::Holders;
 
-/// A page as this node holds it.
+/// The holder-side state of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageView<'a> {
     pub page: PageId,
     pub state: PageState,
     pub version: u64,
     pub mappers: &'a [(MapperId, Mode)],
-    /// Until then it stays with who has won it.
+    /// End of the hold time.
     pub hold_until: Nanos,
-    /// Requests, orders or answers of surfaces are outstanding.
+    /// A local request, forwarded request or revocation is outstanding.
     pub busy: bool,
 }
 
-/// A page whose home this node is.
+/// The directory entry of a page homed on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HomeView<'a> {
     pub page: PageId,
@@ -37,12 +37,13 @@ impl Engine {
         self.me
     }
 
-    /// Whom a page was given to that has not said yet that it has arrived.
+    /// Returns the member whose `GrantAck` for this page is outstanding.
+    // RENAME: transfer_recipient
     pub fn taker(&self, page: PageId) -> Option<MemberNo> {
-        self.held.get(&page)?.busy.as_ref()?.taker
+        self.held.get(&page)?.busy.as_ref()?.recipient
     }
 
-    /// The pages that this node holds or wants, in order.
+    /// Iterates in order over the pages that this node holds or has requested.
     pub fn pages(&self) -> impl Iterator<Item = PageView<'_>> {
         self.held.iter().map(|(page, held)| view(page, held))
     }
@@ -51,20 +52,21 @@ impl Engine {
         self.held.get(&page).map(|held| view(page, held))
     }
 
-    /// Whether a request, of this node or of another one, can't go on before there is word of this page.
+    /// Returns whether a local or remote request is queued on this page, so that its acks are urgent.
+    // RENAME: awaits_ack
     pub fn awaits_word(&self, page: PageId) -> bool {
         let held = self.held.get(&page).and_then(|held| held.busy.as_deref());
         let home = self.directory.get(&page).and_then(|entry| entry.busy.as_deref());
-        held.is_some_and(|busy| !busy.waiters.is_empty() || busy.duty.is_some())
+        held.is_some_and(|busy| !busy.waiters.is_empty() || busy.forward.is_some())
             || home.is_some_and(|busy| !busy.queue.is_empty())
     }
 
-    /// As `pages`, those in a range.
+    /// Iterates like [`Self::pages`], restricted to `range`.
     pub fn pages_in(&self, range: RangeInclusive<PageId>) -> impl Iterator<Item = PageView<'_>> {
         self.held.range(range).map(|(page, held)| view(page, held))
     }
 
-    /// Requests that wait for pages of a range.
+    /// Iterates over the pending faults in `range`.
     pub fn waiting_in(&self, range: RangeInclusive<PageId>) -> impl Iterator<Item = (PageId, Token)> {
         self.held.range(range).flat_map(|(page, held)| {
             let waiters = held.busy.iter().flat_map(|busy| &busy.waiters);
@@ -72,38 +74,43 @@ impl Engine {
         })
     }
 
-    /// Whether a `Fault` for this access would be answered at once and, for `MapperId::DIRECT`, would change nothing: so the
-    /// access may go on without it.
+    /// Returns whether a `Fault` for this access would be served immediately. If so, a `MapperId::DIRECT`
+    /// access can skip the fault, which would not change any state.
+    // RENAME: is_accessible
     pub fn is_open(&self, page: PageId, mapper: MapperId, mode: Mode) -> bool {
         let waiter = Waiter { mapper, mode, fresh: false, token: None };
-        self.held.get(&page).is_some_and(|held| held.is_open_to(waiter, &*self.config.protocol))
+        self.held.get(&page).is_some_and(|held| held.can_serve_now(waiter, &*self.config.protocol))
     }
 
-    /// Of how many pages in a row, from `first` on, `is_open` is true; at most `pages`, and none beyond the extent.
+    /// Counts the consecutive accessible pages from `first`, up to `pages` or the end of the extent.
+    // RENAME: accessible_run
     pub fn open_run(&self, first: PageId, pages: u32, mapper: MapperId, mode: Mode) -> u32 {
         let waiter = Waiter { mapper, mode, fresh: false, token: None };
-        self.run(first, pages, |held| held.is_open_to(waiter, &*self.config.protocol))
+        self.run(first, pages, |held| held.can_serve_now(waiter, &*self.config.protocol))
     }
 
-    /// As `open_run`: how many the mapper has, in such a mode.
+    /// Counts the consecutive pages from `first` that `mapper` maps in a matching mode, up to `pages` or the
+    /// end of the extent.
     pub fn mapped_run(
         &self,
         first: PageId,
         pages: u32,
         mapper: MapperId,
-        is_such: impl Fn(Mode) -> bool,
+        matches_mode: impl Fn(Mode) -> bool,
     ) -> u32 {
-        self.run(first, pages, |held| held.mappers.iter().any(|(by, mode)| *by == mapper && is_such(*mode)))
+        self.run(first, pages, |held| {
+            held.mappers.iter().any(|(by, mode)| *by == mapper && matches_mode(*mode))
+        })
     }
 
-    fn run(&self, first: PageId, pages: u32, is: impl Fn(&Held) -> bool) -> u32 {
+    fn run(&self, first: PageId, pages: u32, predicate: impl Fn(&LocalPage) -> bool) -> u32 {
         let Some(others) = pages.checked_sub(1) else { return 0 };
         let last = PageId { index: first.index.saturating_add(others), ..first }.min(first.extent().last());
         let run = self.held.range(first..=last).zip(first.index..=last.index);
-        run.take_while(|((page, held), index)| page.index == *index && is(held)).count() as u32
+        run.take_while(|((page, held), index)| page.index == *index && predicate(held)).count() as u32
     }
 
-    /// The touched pages whose home this node is, in order.
+    /// Iterates in order over this node's directory entries.
     pub fn homes(&self) -> impl Iterator<Item = HomeView<'_>> {
         self.directory.iter().map(|(page, entry)| HomeView {
             page,
@@ -113,7 +120,7 @@ impl Engine {
         })
     }
 
-    /// As `homes`, those in a range.
+    /// Iterates like [`Self::homes`], restricted to `range`.
     pub fn homes_in(&self, range: RangeInclusive<PageId>) -> impl Iterator<Item = HomeView<'_>> {
         self.directory.range(range).map(|(page, entry)| HomeView {
             page,
@@ -123,49 +130,50 @@ impl Engine {
         })
     }
 
-    /// Where this node believes the page's home to be, if it ever had to do with it.
+    /// Returns the page's home, if this node knows it.
     pub fn home(&self, page: PageId) -> Option<MemberNo> {
         self.home_of(page)
     }
 
-    /// Whether this node's copy is the one that stays, as far as it knows: it takes room until another member takes the page in.
+    /// Returns whether, as far as this node knows, its copy must be retained until another member takes it.
+    // RENAME: must_retain
     pub fn has_to_keep(&self, page: PageId) -> bool {
         if self.home_of(page) == Some(self.me) {
-            return self.directory.get(&page).is_none_or(|entry| !entry.is_surplus(self.me));
+            return self.directory.get(&page).is_none_or(|entry| !entry.is_redundant(self.me));
         }
-        self.held.get(&page).is_some_and(|held| held.state == PageState::Exclusive || held.lends)
+        self.held.get(&page).is_some_and(|held| held.state == PageState::Exclusive || held.is_primary)
     }
 
-    /// Whether a member may give up its copy of a page that has its home here at no cost to anybody.
+    /// Returns whether `member` holds a redundant copy of an idle page homed on this node.
     pub fn can_drop(&self, page: PageId, member: MemberNo) -> bool {
         let idle = self.directory.get(&page).filter(|entry| entry.busy.is_none());
-        idle.is_some_and(|entry| entry.is_surplus(member))
+        idle.is_some_and(|entry| entry.is_redundant(member))
     }
 
-    /// Of how many extents this node knows something for itself or for others.
+    /// Returns the number of extent records, including registrations.
     pub fn extents_known(&self) -> usize {
         self.extents.len() + self.registered.len()
     }
 
-    /// Whether reports of other members are still missing after a change of epoch.
+    /// Returns whether reports are still outstanding after an epoch change.
     pub fn recovering(&self) -> bool {
         self.recovery.is_some()
     }
 
-    /// Whether one more death would find everything known to a second member that has to be.
-    pub fn settled(&self) -> bool {
-        !self.recovering() && self.registered.values().all(|r| r.unnoted.is_none())
+    /// Returns whether recovery is complete and every registration is backed up on a second member.
+    pub fn is_fully_recovered(&self) -> bool {
+        !self.recovering() && self.registered.values().all(|r| r.awaiting_backup.is_none())
     }
 }
 
-fn view(page: PageId, held: &Held) -> PageView<'_> {
+fn view(page: PageId, held: &LocalPage) -> PageView<'_> {
     PageView {
         page,
         state: held.state,
         version: held.version,
         mappers: &held.mappers,
         hold_until: held.hold_until,
-        // Who fetches a page ahead notes nothing but its state.
+        // A prefetch shows only in the page state.
         busy: held.busy.is_some() || held.state.asking(),
     }
 }
@@ -177,8 +185,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_ends_with_the_first_page_that_is_not_like_the_others() {
-        let mut engine = Engine::first_of(&[0]);
+    fn run_ends_at_the_first_mismatching_page() {
+        let mut engine = Engine::for_test(&[0]);
         let page = |index| PageId { segment: SegmentId(1), index };
         let last = page(0).extent().last().index;
         for (index, mode) in [

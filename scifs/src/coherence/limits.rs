@@ -1,23 +1,20 @@
-//! Every bound of the coherence engine, by name.
+//! Limits of the coherence engine.
 
-/// Pages that have one home: 2 MiB, so that a home is asked for once for as much as one huge page.
+/// Pages per extent, the unit of home assignment. 2 MiB, the size of a huge page.
 pub const EXTENT_PAGES: u32 = 512;
 
-/// Pages that one message carries: what `MESSAGE_BYTES_MAX` of the fabric holds.
+/// Maximum pages of data in one message, bounded by the fabric's `MESSAGE_BYTES_MAX`.
 pub const CARRIED_PAGES_MAX: u16 = 16;
 
-/// Pages that one message names. Whoever gets it is busy with their shard until it has answered for all.
+/// Maximum pages covered by one message. Bounds the time for which the receiver holds the shard lock.
 pub const RUN_PAGES_MAX: u16 = 64;
 
-/// Slots of the registrars' table: enough that 1,000 members share the extents evenly within a few percent.
-pub const SLOTS: usize = 4096;
-
-/// Pages or extents in one message of a report, so that it stays below `MESSAGE_BYTES_MAX`.
+/// Maximum pages and extents in one report message, bounded by `MESSAGE_BYTES_MAX`.
 pub const REPORT_ITEMS_MAX: usize = 1024;
 
-/// Messages of a coming epoch that are kept until this node is told of it, over all peers. Honest peers send no more
-/// than their reports and their open requests.
-pub const EARLY_MESSAGES_MAX: usize = 1 << 18;
+/// Maximum buffered messages from future epochs, across all peers. A correct peer sends only its reports and
+/// outstanding requests.
+pub const FUTURE_MESSAGES_MAX: usize = 1 << 18;
 
-/// Local requests that may wait for one page. A surface has fewer threads than this.
+/// Maximum local requests waiting for one page. More than a mapper is expected to have threads.
 pub const WAITERS_MAX: usize = 1024;

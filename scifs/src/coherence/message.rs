@@ -1,95 +1,110 @@
-//! What members say to each other about pages. Plain data; the codec is SciOS's.
+//! Coherence protocol messages. The pager defines their wire encoding.
 //!
-//! A message concerns a run of pages: pages that are treated alike travel together (the engine joins them as it queues
-//! them), and are handled one after the other in ascending order. Bytes of pages follow the message exactly when its
-//! body says [`Data::Carried`]: `run` times `PAGE_BYTES`, in order.
+//! A message applies to a run of consecutive pages, which the receiver handles one by one in ascending order.
+//! It is followed by `run * PAGE_BYTES` bytes of page data if and only if its body specifies
+//! [`Data::Carried`].
 
 use super::ids::{Epoch, ExtentId, MemberNo, Mode, PageId};
 use super::limits::{CARRIED_PAGES_MAX, RUN_PAGES_MAX};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Message {
-    /// The sender's epoch. Messages of older ones are dropped.
+    /// The sender's epoch. The receiver drops messages from older epochs.
     pub epoch: Epoch,
     /// The first page; for messages about an extent, the extent's first page.
     pub page: PageId,
-    /// How many pages from there on, within one extent; at least 1.
+    /// The number of pages: at least 1, all within one extent.
     pub run: u16,
     pub body: Body,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
-    // Finding a home: extent by extent, once.
-    /// To the registrar: who is the extent's home? The first who asks touches it first.
+    // Home lookup, once per extent and node.
+    /// Requester to registrar: look up the extent's home. The first lookup assigns it.
+    // RENAME: HomeLookup
     Where,
-    /// The registrar's answer.
-    Here {
-        home: MemberNo,
-    },
-    /// Registrar to its deputy, when the registrar is the home itself: remember that the extent is in use.
-    Note {
-        home: MemberNo,
-    },
+    /// Registrar to requester: the extent's home.
+    // RENAME: HomeReply
+    Here { home: MemberNo },
+    /// Registrar to backup, if the registrar is also the home: record that the extent is in use.
+    // RENAME: HomeBackup
+    Note { home: MemberNo },
+    /// Backup to registrar: the extent has been recorded.
+    // RENAME: HomeBackupAck
     Noted,
 
-    // A page changes hands.
-    /// To the home: `fresh` when the asker will overwrite all of it, so that even a lost page will do.
+    // Page transactions.
+    /// Requester to home: request access. A lost page is granted only for a full-page overwrite.
     Get {
         mode: Mode,
+        // RENAME: overwrite
         fresh: bool,
     },
-    /// The home to who holds a copy.
+    /// Home to holder: a forwarded request.
+    // RENAME: Forward
     Order(Order),
-    /// The page or a copy of it, from who holds it or from the home.
+    /// Holder or home to requester: access is granted.
     Grant(Grant),
-    /// The home to the asker: every copy died with its holder.
+    /// Home to requester: all nodes that held the page have failed.
+    // RENAME: PageLost
     Refuse,
-    /// A sharer to the new writer: my copy is gone.
+    /// Sharer to requester: the copy has been invalidated.
+    // RENAME: InvAck
     Ack,
-    /// The new holder to the giver: it has arrived, forget it.
+    /// New owner to previous owner: the data has arrived and the old frame can be freed.
+    // RENAME: GrantAck
     Got,
-    /// To the home: what you began is complete.
+    /// To the home: the transaction is complete.
+    // RENAME: Unblock
     Done,
-    /// To the home: I'd like to give this up. A hint; the home may ignore it.
+    /// Holder to home: request an eviction. The home may ignore it.
     Put,
 
-    // After a change of epoch.
-    /// To a home or a registrar: what I hold and know.
+    // Recovery after an epoch change.
+    /// To a home or registrar: the sender's pages and known extents.
     Report(Box<Report>),
-    /// The home to the giver of a page whose transfer was cut short: is your copy the page (`keep`), or history?
-    Settle {
-        keep: bool,
-    },
+    /// Home to the previous owner in an interrupted transfer: its copy is current (`keep`) or stale.
+    // RENAME: Resolve
+    Settle { keep: bool },
 
-    // A member leaves in an orderly way.
-    /// Please have a copy of this page. A hint; whoever has no room ignores it.
+    // Graceful leave.
+    /// Invites the receiver to fetch the page. Ignored if the receiver has no free memory.
+    // RENAME: Offer
     Take,
-    /// To everybody: I begin nothing any more. These extents of mine you may become the home of.
+    /// To all members: the sender starts no more transactions. Lists the extents the receiver may inherit.
+    // RENAME: Leave
     Farewell(Box<Report>),
-    /// What you granted me before has arrived.
+    /// To the leaving member: all its earlier grants have arrived.
+    // RENAME: LeaveAck
     Heard,
 }
 
-/// What the home tells a holder to do, for `to`.
+/// A request that the home forwards to a holder on behalf of the requester, `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+// RENAME: ForwardedRequest
 pub struct Order {
+    // RENAME: kind
     pub task: Task,
     pub to: MemberNo,
-    /// How many acknowledgements `to` has to wait for.
+    /// The number of invalidation acks that the requester must collect.
     pub acks: u16,
     pub version: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+// RENAME: ForwardKind
 pub enum Task {
-    /// Give `to` a copy and keep one.
+    /// Send the requester a copy and remain a sharer.
+    // RENAME: FwdGetShared
     Lend,
-    /// Give `to` the page.
+    /// Transfer the page and its ownership to the requester.
+    // RENAME: FwdGetExclusive
     Cede,
-    /// Drop the copy and tell `to` (`Ack`).
+    /// Drop the copy and send `InvAck` to the requester.
     Invalidate,
-    /// Drop the copy and tell the home (`Done`).
+    /// Drop the copy and send `Unblock` to the home.
+    // RENAME: Evict
     Expel,
 }
 
@@ -97,39 +112,42 @@ pub enum Task {
 pub struct Grant {
     pub mode: Mode,
     pub data: Data,
-    /// Acknowledgements of sharers to wait for before the page may be written.
+    /// The number of invalidation acks to collect before writing.
     pub acks: u16,
-    /// Grows with every change of writer.
+    /// Increases with every write grant.
     pub version: u64,
     pub confirm: Confirm,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Data {
-    /// The asker's own copy is current.
+    /// No data: the requester's shared copy is current.
+    // RENAME: Upgrade
     Kept,
-    /// All zeros: never touched, or lost and about to be overwritten.
+    /// No data: the page is zero-filled, because it is untouched, or lost and about to be overwritten.
     Zero,
-    /// The bytes follow.
+    /// The page data follows the message.
     Carried,
 }
 
-/// Whom the asker tells when all is complete.
+/// The confirmation that the requester sends when a grant is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Confirm {
+    // RENAME: None
     Nobody,
-    /// `Got` to the sender of the grant, who tells the home.
+    /// Send `GrantAck` to the previous owner, which then unblocks the home.
+    // RENAME: PreviousOwner
     Giver,
-    /// `Done` to the home.
+    /// Send `Unblock` to the home.
     Home,
 }
 
-/// What one member holds and knows, for one other member as home or registrar.
+/// The part of a member's state that concerns one home or registrar.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Report {
     pub extents: Vec<ExtentReport>,
     pub pages: Vec<PageReport>,
-    /// Nothing follows from this member.
+    /// This is the sender's final chunk.
     pub last: bool,
 }
 
@@ -137,7 +155,7 @@ pub struct Report {
 pub struct ExtentReport {
     pub extent: ExtentId,
     pub home: MemberNo,
-    /// A home of this extent died: pages that nobody holds are lost, not untouched.
+    /// A home of this extent has failed, so pages without a holder are lost rather than untouched.
     pub lost: bool,
 }
 
@@ -152,29 +170,34 @@ pub struct PageReport {
 pub enum HeldAs {
     Shared,
     Exclusive,
-    /// Given away but not known to have arrived; `taker_lives` when the taker is still a member.
+    /// Sent to a new owner but not yet acked. The flag tells whether the recipient is still a member.
+    // RENAME: InTransfer
     Ceded {
+        // RENAME: recipient_alive
         taker_lives: bool,
     },
 }
 
 impl Message {
-    /// Word that something is over, which mostly nobody waits for.
+    /// Returns whether this is a completion ack. These are usually off the critical path and can be deferred.
+    // RENAME: is_deferrable_ack
     pub fn is_word(&self) -> bool {
         matches!(self.body, Body::Got | Body::Done)
     }
 
-    /// Whether a program waits for what it leads to.
+    /// Returns whether this message is on the critical path of a fault.
+    // RENAME: is_urgent
     pub fn hurries(&self) -> bool {
         matches!(self.body, Body::Get { .. } | Body::Order(_) | Body::Grant(_))
     }
 
-    /// Whether it may be heard before word of these pages that was sent earlier.
+    /// Returns whether this message may be delivered before an earlier deferrable ack for the given run.
     pub fn may_overtake(&self, (first, pages): (PageId, u16)) -> bool {
         self.hurries() && self.is_apart(first, pages)
     }
 
-    /// Whether it is about none of these pages.
+    /// Returns whether this message covers no page of the given run.
+    // RENAME: is_disjoint
     pub fn is_apart(&self, first: PageId, pages: u16) -> bool {
         let ends_before = |(a, run): (PageId, u16), b: PageId| a.index.saturating_add(run.into()) <= b.index;
         self.page.segment != first.segment
@@ -188,7 +211,7 @@ impl Body {
         matches!(self, Self::Grant(Grant { data: Data::Carried, .. }))
     }
 
-    /// The longest run of pages that a message with this body is about.
+    /// Returns the maximum run length for this kind of message.
     pub fn run_max(&self) -> u16 {
         if self.carries_pages() { CARRIED_PAGES_MAX } else { RUN_PAGES_MAX }
     }

@@ -1,24 +1,28 @@
-//! Coherence: who may read and write which page, now. Pure: nothing below this folder does I/O, reads a clock, starts a
-//! thread, draws a random number or touches a page's bytes. `PROTOCOL.md` tells the protocol and why it is correct.
+//! Directory-based page coherence. `PROTOCOL.md` describes the protocol and argues its correctness.
 //!
-//! Read in this order: [`Engine`] (the contract), [`Input`] and [`Effect`], `page_state.rs` (the table), `strict.rs` (the
-//! protocol), `holder.rs` and `grants.rs` (who wants and holds pages), `home.rs` (who orders requests), `registry.rs` (how homes
-//! are found), `recovery.rs` and `rebuild.rs` (after a death).
+//! This module is pure: it uses no I/O, clocks, threads or randomness, and never touches page data. Suggested
+//! reading order:
+//!
+//! 1. [`Engine`], [`Input`] and [`Effect`]: the interface.
+//! 2. `page_state.rs` and `strict.rs`: the transition tables of the holder and the directory.
+//! 3. `holder.rs` and `holder_messages.rs`: the cache controller.
+//! 4. `home.rs` and `registry.rs`: the directory controller and home lookup.
+//! 5. `recovery.rs`, `rebuild.rs` and `leave.rs`: membership changes.
 
 mod copyset;
 mod directory;
 mod effects;
 mod engine;
 mod forget;
-mod grants;
-mod held;
 mod holder;
+mod holder_messages;
 mod home;
 mod ids;
 mod input;
 mod inspect;
-mod leaving;
+mod leave;
 pub mod limits;
+mod local_page;
 mod message;
 #[cfg(feature = "mutations")]
 mod mutation;
@@ -37,14 +41,14 @@ pub use engine::{Config, Engine};
 pub use ids::{Epoch, ExtentId, MapperId, MemberNo, Mode, PageId, SegmentId, Token};
 pub use input::{Effect, Fault, Input, Member, PageError, View, Violation};
 pub use inspect::{HomeView, PageView};
-pub use leaving::Stays;
+pub use leave::Stays;
 pub use message::{
     Body, Confirm, Data, ExtentReport, Grant, HeldAs, Message, Order, PageReport, Report, Task,
 };
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
-pub use page_state::{ImpossibleEvent, PageEvent, PageState};
+pub use page_state::{IllegalTransition, PageEvent, PageState};
 pub(crate) use placement::Registrars;
 pub use placement::{FirstTouch, Placement, Spread};
-pub use protocol::{Ask, Holders, Loses, Plan, Protocol, Source};
+pub use protocol::{GetRequest, Holders, Plan, Protocol, Revocation, Source};
 pub use strict::Strict;

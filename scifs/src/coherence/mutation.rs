@@ -1,83 +1,83 @@
-//! Faults that can be built into the protocol, to see that the model checker finds every one of them. Exists only
-//! with the feature `mutations`, which only tests switch on.
+//! Deliberate protocol bugs for mutation testing of the model checker. Compiled only with the `mutations`
+//! feature, which only tests enable.
 
 use super::copyset::CopySet;
 use super::ids::Mode;
 use super::message::Task;
 use super::page_state::PageState;
-use super::protocol::{Ask, Holders, Plan, Source};
+use super::protocol::{GetRequest, Holders, Plan, Source};
 
-/// Each breaks one rule on which the argument in `PROTOCOL.md` rests.
+/// A bug that breaks one assumption of the correctness argument in `PROTOCOL.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
-    /// A sharer acknowledges and goes on reading.
+    /// A sharer acks an invalidation but keeps its copy.
     AckAndKeep,
-    /// The new writer begins before the acknowledgements are in.
+    /// The requester writes without waiting for invalidation acks.
     WriteBeforeAcks,
-    /// The new writer waits for one acknowledgement too few.
+    /// The requester waits for one ack too few.
     OneAckLess,
-    /// An acknowledgement that comes before the page isn't counted.
+    /// An ack that arrives before the grant is not counted.
     LoseEarlyAck,
-    /// The home doesn't write down a new reader.
+    /// The home omits a new reader from the copyset.
     ForgetReader,
-    /// The home forgets that who lends a page keeps a copy.
-    ForgetLender,
-    /// The home leaves one sharer out when it invalidates.
+    /// The home omits the supplier of a shared copy from the copyset.
+    ForgetSupplier,
+    /// The home fails to invalidate one sharer.
     SkipInvalidation,
-    /// The home drops a request for a page that is busy.
+    /// The home drops a request for a blocked entry.
     DropQueued,
-    /// The home begins the next thing before the last is done.
-    DontWaitForDone,
-    /// The new holder doesn't say that the page has arrived.
+    /// The home starts the next transaction without waiting for `Unblock`.
+    DontWaitForUnblock,
+    /// The requester does not confirm a grant.
     DontConfirm,
-    /// The giver doesn't tell the home that the page has arrived.
-    GiverStaysSilent,
-    /// The lender goes on writing.
-    LendAndWrite,
-    /// An order is carried out while a process still maps the page.
+    /// The previous owner does not send `Unblock` after the `GrantAck`.
+    SkipUnblock,
+    /// The owner keeps write access after sharing the page.
+    WriteAfterSharing,
+    /// A forwarded request is executed while a process still maps the page.
     DontWaitForMappers,
-    /// An upgrade that lost its copy in a race believes that it still has it.
+    /// A sharer with a pending upgrade ignores an invalidation.
     KeepCopyInUpgrade,
-    /// The home grants an upgrade without bytes to who has none.
+    /// The home grants write access without data to a requester that has no copy.
     UpgradeWithoutCopy,
     /// Two writers get the same version.
     ReuseVersion,
-    /// The only copy of a page is dropped when its holder is short of memory.
-    ExpelLastCopy,
-    /// A home drops its own copy though those that it lent may not have arrived.
-    DropLentCopy,
-    /// A home doesn't wait until a copy has arrived that it has lent, though its own may go.
-    TrustToArrive,
-    /// Messages of an old epoch are taken for new.
+    /// An eviction drops the last copy of a page.
+    EvictLastCopy,
+    /// The primary sharer's copy is evicted while the other copies may still be in flight.
+    EvictPrimaryCopy,
+    /// A home that is not the primary sharer grants a copy without waiting for `Unblock`.
+    AssumeGrantDelivered,
+    /// Messages from a stale epoch are accepted.
     AcceptOldEpoch,
-    /// What was given away and never arrived is forgotten in a change of epoch.
-    ForgetCededAtFence,
-    /// What was given to a member that died comes back, though that may have written.
-    ReviveHistory,
+    /// An epoch change discards the retained copy of an unacked transfer.
+    DropInTransferAtFence,
+    /// The retained copy is restored although the failed recipient may have modified the page.
+    RestoreStaleCopy,
     /// A survivor doesn't report its shared copies.
     HideShared,
-    /// A home begins before every survivor has reported.
+    /// A home serves requests before every survivor has reported.
     ServeBeforeReports,
-    /// What was asked in the old epoch isn't asked again in the new one.
-    DontAskAgain,
-    /// A page whose holders died reads as zeros.
+    /// Outstanding requests are not reissued in the new epoch.
+    DontReissueRequests,
+    /// A page whose holders have all failed reads as zeros.
     LostReadsAsZeros,
-    /// Nobody remembers that a dead home's extent was in use.
-    DeadHomeWasUntouched,
-    /// That a giver was told to keep its copy is forgotten in the next change of epoch.
-    ForgetVerdict,
-    /// The registrar gives each toucher an answer of its own.
+    /// The extents of a failed home are not marked lost.
+    DontMarkExtentLost,
+    /// A second epoch change discards an unacked `Resolve` that told a member to keep its copy.
+    ForgetResolution,
+    /// The registrar assigns a new home on every lookup.
     ForgetRegistration,
-    /// A home that has said farewell goes on giving pages away.
-    BeginAfterClosing,
-    /// A member leaves before the others have said that what it granted them has arrived.
-    DontWaitToBeHeard,
-    /// A home doesn't tell its heirs which extents have lost pages.
+    /// A leaving home keeps granting pages after `Close`.
+    GrantAfterClose,
+    /// A member leaves without waiting for `LeaveAck`.
+    DontWaitForLeaveAck,
+    /// A leaving home does not report which extents have lost pages.
     HideLostWhenLeaving,
-    /// A member leaves with pages that nobody else has.
-    LeaveWithTheLast,
-    /// What a home took over from who left counts as untouched, though somebody died who had not reported.
-    TrustTheTaken,
+    /// A member leaves with the only copy of a page.
+    LeaveWithLastCopy,
+    /// Extents inherited from a graceful leave are not marked lost when a member fails before reporting.
+    DontMarkInheritedLost,
 }
 
 impl Mutation {
@@ -87,50 +87,50 @@ impl Mutation {
         Self::OneAckLess,
         Self::LoseEarlyAck,
         Self::ForgetReader,
-        Self::ForgetLender,
+        Self::ForgetSupplier,
         Self::SkipInvalidation,
         Self::DropQueued,
-        Self::DontWaitForDone,
+        Self::DontWaitForUnblock,
         Self::DontConfirm,
-        Self::GiverStaysSilent,
-        Self::LendAndWrite,
+        Self::SkipUnblock,
+        Self::WriteAfterSharing,
         Self::DontWaitForMappers,
         Self::KeepCopyInUpgrade,
         Self::UpgradeWithoutCopy,
         Self::ReuseVersion,
-        Self::ExpelLastCopy,
-        Self::DropLentCopy,
-        Self::TrustToArrive,
+        Self::EvictLastCopy,
+        Self::EvictPrimaryCopy,
+        Self::AssumeGrantDelivered,
         Self::AcceptOldEpoch,
-        Self::ForgetCededAtFence,
-        Self::ReviveHistory,
+        Self::DropInTransferAtFence,
+        Self::RestoreStaleCopy,
         Self::HideShared,
         Self::ServeBeforeReports,
-        Self::DontAskAgain,
+        Self::DontReissueRequests,
         Self::LostReadsAsZeros,
-        Self::DeadHomeWasUntouched,
-        Self::ForgetVerdict,
+        Self::DontMarkExtentLost,
+        Self::ForgetResolution,
         Self::ForgetRegistration,
-        Self::BeginAfterClosing,
-        Self::DontWaitToBeHeard,
+        Self::GrantAfterClose,
+        Self::DontWaitForLeaveAck,
         Self::HideLostWhenLeaving,
-        Self::LeaveWithTheLast,
-        Self::TrustTheTaken,
+        Self::LeaveWithLastCopy,
+        Self::DontMarkInheritedLost,
     ];
 
-    /// The faults in what the home decides.
-    pub(super) fn spoil(self, plan: &mut Plan, ask: Ask) {
+    /// Applies the mutations that affect the home's plan.
+    pub(super) fn mutate_plan(self, plan: &mut Plan, request: GetRequest) {
         match self {
-            Self::ForgetReader if ask.mode == Mode::Read => {
+            Self::ForgetReader if request.mode == Mode::Read => {
                 if let Holders::Shared(set) = &mut plan.after
                     && set.len() > 1
                 {
-                    set.remove(ask.by);
+                    set.remove(request.requester);
                 }
             }
-            Self::ForgetLender => {
-                if let (Mode::Read, Source::From(_)) = (ask.mode, plan.source) {
-                    plan.after = Holders::Shared(CopySet::one(ask.by));
+            Self::ForgetSupplier => {
+                if let (Mode::Read, Source::From(_)) = (request.mode, plan.source) {
+                    plan.after = Holders::Shared(CopySet::one(request.requester));
                 }
             }
             Self::SkipInvalidation => {
@@ -138,9 +138,9 @@ impl Mutation {
                     plan.invalidate.remove(first);
                 }
             }
-            Self::UpgradeWithoutCopy if ask.mode == Mode::Write => {
-                if let Source::From(giver) = plan.source {
-                    plan.invalidate.insert(giver);
+            Self::UpgradeWithoutCopy if request.mode == Mode::Write => {
+                if let Source::From(supplier) = plan.source {
+                    plan.invalidate.insert(supplier);
                     plan.source = Source::Zero;
                 }
             }
@@ -148,12 +148,12 @@ impl Mutation {
         }
     }
 
-    /// The faults in how an order is carried out: whether the holder goes on as if nothing had happened.
+    /// Returns whether the holder skips the state transition for a forwarded request.
     pub(super) fn ignores(self, state: PageState, task: Task) -> bool {
         match self {
             Self::AckAndKeep => task == Task::Invalidate,
-            Self::LendAndWrite => task == Task::Lend,
-            Self::KeepCopyInUpgrade => task == Task::Invalidate && state == PageState::SharedAskWrite,
+            Self::WriteAfterSharing => task == Task::Lend,
+            Self::KeepCopyInUpgrade => task == Task::Invalidate && state == PageState::UpgradePending,
             _ => false,
         }
     }

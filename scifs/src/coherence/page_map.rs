@@ -1,5 +1,7 @@
-//! A map from pages to what is known of each. Pages come in runs, so neighbours lie beside each other: what is looked up in a tree is
-//! a chunk of them, not each. And what is looked up next mostly is the same page.
+//! An ordered map keyed by page and optimized for runs of consecutive pages.
+//!
+//! The B-tree indexes chunks of 64 pages rather than single pages. The last lookup is cached, because the
+//! engine usually accesses the same page several times in a row.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -7,66 +9,67 @@ use std::ops::{Bound, RangeBounds};
 
 use super::ids::PageId;
 
-/// As many as a word has bits.
+/// One page per bit of a chunk's bitmap.
 const CHUNK_PAGES: u32 = u64::BITS;
 
-/// So many empty chunks keep their memory: a page that comes and goes needs none each time.
-const ROOMY_MAX: usize = 8;
+/// The number of empty chunks that keep their allocation, so that a migrating page causes no reallocation.
+const SPARE_CHUNKS_MAX: usize = 8;
 
-/// In the order of the pages, as a `BTreeMap` would be, and with its names.
+/// Mirrors the API and iteration order of `BTreeMap<PageId, T>`.
 #[derive(Clone, Debug)]
 pub(super) struct PageMap<T> {
-    /// Where chunks are, by their first possible page; none of those is empty.
-    places: BTreeMap<PageId, usize>,
+    /// Maps the base page of each non-empty chunk to its index in `chunks`.
+    chunk_indices: BTreeMap<PageId, usize>,
     chunks: Vec<Chunk<T>>,
-    /// Chunks that are empty.
+    /// Indices of empty chunks.
     free: Vec<usize>,
-    /// What was found last, by who may change the map.
-    latest: Option<Found>,
+    /// The result of the last mutable lookup.
+    cached: Option<Location>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct Location {
     page: PageId,
-    /// Of `chunks`.
-    place: usize,
-    /// Of the chunk's values.
-    at: usize,
+    /// Index into `PageMap::chunks`.
+    chunk_index: usize,
+    /// Index into `Chunk::values`.
+    slot: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Chunk<T> {
-    /// A bit for each page that is there.
-    there: u64,
-    /// For each of those, where in `values` it is. They don't move: to put one between others would be to copy kilobytes.
-    at: [u8; CHUNK_PAGES as usize],
-    /// A bit for each of `values` that is some.
-    taken: u64,
+    /// Bitmap of the pages present.
+    present: u64,
+    /// Each present page's index in `values`. The values are unsorted, because a sorted insert would move
+    /// kilobytes.
+    slot: [u8; CHUNK_PAGES as usize],
+    /// Bitmap of the occupied slots in `values`.
+    occupied: u64,
     values: Vec<Option<T>>,
 }
 
 impl<T> Default for PageMap<T> {
     fn default() -> Self {
-        Self { places: BTreeMap::new(), chunks: Vec::new(), free: Vec::new(), latest: None }
+        Self { chunk_indices: BTreeMap::new(), chunks: Vec::new(), free: Vec::new(), cached: None }
     }
 }
 
 impl<T> PageMap<T> {
     pub(super) fn get(&self, page: &PageId) -> Option<&T> {
-        let Found { place, at, .. } = self.find(*page)?;
-        self.chunks.get(place)?.get(at)
+        let Location { chunk_index, slot, .. } = self.find(*page)?;
+        self.chunks.get(chunk_index)?.get(slot)
     }
 
     pub(super) fn get_mut(&mut self, page: &PageId) -> Option<&mut T> {
         let found = self.find(*page)?;
-        self.latest = Some(found);
-        self.chunks.get_mut(found.place)?.values.get_mut(found.at)?.as_mut()
+        self.cached = Some(found);
+        self.chunks.get_mut(found.chunk_index)?.values.get_mut(found.slot)?.as_mut()
     }
 
     pub(super) fn get_or_insert_with(&mut self, page: PageId, value: impl FnOnce() -> T) -> &mut T {
-        let found = self.find(page).unwrap_or_else(|| self.make_room(page));
-        self.latest = Some(found);
-        self.chunks[found.place].values[found.at].get_or_insert_with(value)
+        let found = self.find(page).unwrap_or_else(|| self.allocate_slot(page));
+        self.cached = Some(found);
+        self.chunks[found.chunk_index].values[found.slot].get_or_insert_with(value)
     }
 
     pub(super) fn get_or_default(&mut self, page: PageId) -> &mut T
@@ -77,18 +80,18 @@ impl<T> PageMap<T> {
     }
 
     pub(super) fn remove(&mut self, page: &PageId) -> Option<T> {
-        let Found { place, at, .. } = self.find(*page)?;
-        self.latest = None;
-        let chunk = self.chunks.get_mut(place)?;
-        chunk.there &= !bit_of(*page);
-        chunk.taken &= !(1 << at);
-        let value = chunk.values.get_mut(at)?.take();
-        if chunk.there == 0 {
-            if self.free.len() >= ROOMY_MAX {
+        let Location { chunk_index, slot, .. } = self.find(*page)?;
+        self.cached = None;
+        let chunk = self.chunks.get_mut(chunk_index)?;
+        chunk.present &= !bit_of(*page);
+        chunk.occupied &= !(1 << slot);
+        let value = chunk.values.get_mut(slot)?.take();
+        if chunk.present == 0 {
+            if self.free.len() >= SPARE_CHUNKS_MAX {
                 chunk.values = Vec::new();
             }
-            self.places.remove(&chunk_of(*page));
-            self.free.push(place);
+            self.chunk_indices.remove(&chunk_of(*page));
+            self.free.push(chunk_index);
         }
         value
     }
@@ -105,23 +108,23 @@ impl<T> PageMap<T> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// In no order.
+    /// Iterates over the values in unspecified order.
     pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.chunks.iter_mut().flat_map(|chunk| &mut chunk.values).flatten()
     }
 
-    pub(super) fn range(&self, within: impl RangeBounds<PageId>) -> impl Iterator<Item = (PageId, &T)> {
-        let chunks = self.places.range(chunks_of(&within));
-        let chunks = chunks.filter_map(|(first, place)| Some((first, self.chunks.get(*place)?)));
+    pub(super) fn range(&self, range: impl RangeBounds<PageId>) -> impl Iterator<Item = (PageId, &T)> {
+        let chunks = self.chunk_indices.range(chunks_of(&range));
+        let chunks = chunks.filter_map(|(first, chunk_index)| Some((first, self.chunks.get(*chunk_index)?)));
         let all = chunks.flat_map(|(first, chunk)| {
-            pages(*first, chunk.there).filter_map(|page| Some((page, chunk.get(chunk.find(page)?)?)))
+            pages(*first, chunk.present).filter_map(|page| Some((page, chunk.get(chunk.find(page)?)?)))
         });
-        all.filter(move |(page, _)| within.contains(page))
+        all.filter(move |(page, _)| range.contains(page))
     }
 
-    /// Takes out what lies in a range.
-    pub(super) fn take(&mut self, within: impl RangeBounds<PageId>) -> Vec<(PageId, T)> {
-        let pages: Vec<_> = self.range(within).map(|(page, _)| page).collect();
+    /// Removes and returns the entries in a range.
+    pub(super) fn take(&mut self, range: impl RangeBounds<PageId>) -> Vec<(PageId, T)> {
+        let pages: Vec<_> = self.range(range).map(|(page, _)| page).collect();
         pages.into_iter().filter_map(|page| Some((page, self.remove(&page)?))).collect()
     }
 
@@ -130,37 +133,37 @@ impl<T> PageMap<T> {
         dropped.iter().for_each(|page| drop(self.remove(page)));
     }
 
-    fn find(&self, page: PageId) -> Option<Found> {
-        if let Some(latest) = self.latest.filter(|latest| latest.page == page) {
-            return Some(latest);
+    fn find(&self, page: PageId) -> Option<Location> {
+        if let Some(cached) = self.cached.filter(|cached| cached.page == page) {
+            return Some(cached);
         }
-        let place = *self.places.get(&chunk_of(page))?;
-        let at = self.chunks.get(place)?.find(page)?;
-        Some(Found { page, place, at })
+        let chunk_index = *self.chunk_indices.get(&chunk_of(page))?;
+        let slot = self.chunks.get(chunk_index)?.find(page)?;
+        Some(Location { page, chunk_index, slot })
     }
 
-    /// For what isn't there. Its value has to be put in.
-    fn make_room(&mut self, page: PageId) -> Found {
+    /// Allocates a slot for an absent page. The caller must fill it.
+    fn allocate_slot(&mut self, page: PageId) -> Location {
         let (chunks, free) = (&mut self.chunks, &mut self.free);
-        let place = *self.places.entry(chunk_of(page)).or_insert_with(|| {
+        let chunk_index = *self.chunk_indices.entry(chunk_of(page)).or_insert_with(|| {
             free.pop().unwrap_or_else(|| {
                 chunks.push(Chunk::default());
                 chunks.len() - 1
             })
         });
-        let chunk = &mut chunks[place];
-        let at = chunk.taken.trailing_ones() as usize;
-        chunk.there |= bit_of(page);
-        chunk.taken |= 1 << at;
-        chunk.at[(page.index % CHUNK_PAGES) as usize] = at as u8;
-        if at == chunk.values.len() {
+        let chunk = &mut chunks[chunk_index];
+        let slot = chunk.occupied.trailing_ones() as usize;
+        chunk.present |= bit_of(page);
+        chunk.occupied |= 1 << slot;
+        chunk.slot[(page.index % CHUNK_PAGES) as usize] = slot as u8;
+        if slot == chunk.values.len() {
             chunk.values.push(None);
         }
-        Found { page, place, at }
+        Location { page, chunk_index, slot }
     }
 }
 
-/// Where the pages are kept makes no difference.
+/// Compares the entries and ignores the storage layout.
 impl<T: PartialEq> PartialEq for PageMap<T> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -171,26 +174,26 @@ impl<T: Eq> Eq for PageMap<T> {}
 
 impl<T: Hash> Hash for PageMap<T> {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.places.len().hash(hasher);
-        self.iter().for_each(|one| one.hash(hasher));
+        self.chunk_indices.len().hash(hasher);
+        self.iter().for_each(|entry| entry.hash(hasher));
     }
 }
 
 impl<T> Default for Chunk<T> {
     fn default() -> Self {
-        Self { there: 0, at: [0; CHUNK_PAGES as usize], taken: 0, values: Vec::new() }
+        Self { present: 0, slot: [0; CHUNK_PAGES as usize], occupied: 0, values: Vec::new() }
     }
 }
 
 impl<T> Chunk<T> {
-    /// Where the page's value is.
+    /// Returns the page's index in `values`.
     fn find(&self, page: PageId) -> Option<usize> {
-        let at = self.at.get((page.index % CHUNK_PAGES) as usize)?;
-        (self.there & bit_of(page) != 0).then_some(usize::from(*at))
+        let slot = self.slot.get((page.index % CHUNK_PAGES) as usize)?;
+        (self.present & bit_of(page) != 0).then_some(usize::from(*slot))
     }
 
-    fn get(&self, at: usize) -> Option<&T> {
-        self.values.get(at)?.as_ref()
+    fn get(&self, slot: usize) -> Option<&T> {
+        self.values.get(slot)?.as_ref()
     }
 }
 
@@ -202,16 +205,16 @@ fn chunk_of(page: PageId) -> PageId {
     PageId { index: page.index - page.index % CHUNK_PAGES, ..page }
 }
 
-fn chunks_of(within: &impl RangeBounds<PageId>) -> (Bound<PageId>, Bound<PageId>) {
+fn chunks_of(range: &impl RangeBounds<PageId>) -> (Bound<PageId>, Bound<PageId>) {
     let chunk = |bound: Bound<&PageId>| match bound {
         Bound::Included(page) | Bound::Excluded(page) => Bound::Included(chunk_of(*page)),
         Bound::Unbounded => Bound::Unbounded,
     };
-    (chunk(within.start_bound()), chunk(within.end_bound()))
+    (chunk(range.start_bound()), chunk(range.end_bound()))
 }
 
-fn pages(first: PageId, there: u64) -> impl Iterator<Item = PageId> {
-    let bits = (0..CHUNK_PAGES).filter(move |bit| there >> bit & 1 == 1);
+fn pages(first: PageId, present: u64) -> impl Iterator<Item = PageId> {
+    let bits = (0..CHUNK_PAGES).filter(move |bit| present >> bit & 1 == 1);
     bits.map(move |bit| PageId { index: first.index + bit, ..first })
 }
 
@@ -220,7 +223,7 @@ mod tests {
     use super::super::ids::SegmentId;
     use super::*;
 
-    /// Pages around the ends of chunks and of segments, in an order that is the same each time.
+    /// Generates deterministic pseudo-random operations on pages near chunk and segment boundaries.
     fn steps() -> impl Iterator<Item = (u64, PageId)> {
         let mut random = 1_u64;
         (0..20_000).map(move |_| {
@@ -231,16 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn the_map_agrees_with_a_tree_of_single_pages() {
+    fn behaves_like_a_btree_map() {
         let (mut map, mut tree) = (PageMap::default(), BTreeMap::new());
-        for (what, page) in steps() {
-            match what % 5 {
+        for (op, page) in steps() {
+            match op % 5 {
                 0 | 1 => assert_eq!(map.remove(&page), tree.remove(&page)),
-                2 if what % 64 == 7 => {
-                    let taken = tree.extract_if(page.., |_, _| true).collect::<Vec<_>>();
-                    assert_eq!(map.take(page..), taken);
+                2 if op % 64 == 7 => {
+                    let occupied = tree.extract_if(page.., |_, _| true).collect::<Vec<_>>();
+                    assert_eq!(map.take(page..), occupied);
                 }
-                _ => assert_eq!(map.get_or_insert_with(page, || what), tree.entry(page).or_insert(what)),
+                _ => assert_eq!(map.get_or_insert_with(page, || op), tree.entry(page).or_insert(op)),
             }
             assert_eq!(map.get(&page), tree.get(&page));
             assert_eq!(map.get_mut(&page), tree.get_mut(&page));
@@ -254,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_of_the_same_pages_are_equal_whatever_was_in_them_before() {
+    fn equality_ignores_insertion_history() {
         let page = |index| PageId { segment: SegmentId(1), index };
         let with = |numbers: &[u32]| {
             let mut map = PageMap::default();

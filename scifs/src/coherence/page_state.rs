@@ -1,27 +1,27 @@
-//! What a node holds of one page, as a table.
+//! The holder's per-page state machine: three stable states, as in MSI, and six transient ones.
 //!
 //! ```text
-//!  getting it      Invalid ──Ask(Read)───▶ AskRead ──GrantRead──▶ Shared
-//!                  Invalid ──Ask(Write)──▶ AskWrite ──DataWrite─▶ Arrived ──GrantWrite──▶ Exclusive
-//!                                             └────────GrantWrite (zeros)───────────────▶ Exclusive
-//!                  Shared ───Ask(Write)──▶ SharedAskWrite ───────GrantWrite─────────────▶ Exclusive
-//!                  AskRead, AskWrite ────Refuse───▶ Invalid
+//! acquire   Invalid ──Request(Read)──▶ ReadPending ──GrantRead──▶ Shared
+//!           Invalid ──Request(Write)─▶ WritePending ──DataWrite──▶ AcksPending
+//!           Shared ───Request(Write)─▶ UpgradePending
+//!           WritePending (zero fill), AcksPending, UpgradePending ──GrantWrite──▶ Exclusive
+//!           ReadPending, WritePending ──Lost──▶ Invalid
 //!
-//!  giving it up    Exclusive ──Lend──▶ Shared      Shared, SharedAskWrite ──Lend──▶ the same
-//!                  Exclusive, Shared ──Drop──▶ Invalid
-//!                  Exclusive, Shared ──Cede──▶ Ceded ──Release──▶ Invalid
+//! release   Exclusive ──Share──▶ Shared        Shared, UpgradePending ──Share──▶ unchanged
+//!           Exclusive, Shared ──Drop──▶ Invalid
+//!           Exclusive, Shared ──Transfer──▶ InTransfer ──Release──▶ Invalid
 //!
-//!  races: another  SharedAskWrite ──Drop──▶ AskWrite
-//!  writer is first SharedAskWrite ──Cede──▶ CededAskWrite ──Release──▶ AskWrite
+//! upgrade   UpgradePending ──Drop──▶ WritePending
+//! races     UpgradePending ──Transfer──▶ InTransferWritePending ──Release──▶ WritePending
 //!
-//!  a new epoch     AskRead, AskWrite ──Fence──▶ Invalid       Arrived, SharedAskWrite ──Fence──▶ Shared
-//!                  CededAskWrite ──Fence──▶ Ceded ──Keep──▶ Shared
-//!                                           Ceded ──Release──▶ Invalid
+//! epoch     ReadPending, WritePending ──Fence──▶ Invalid
+//! change    AcksPending, UpgradePending ──Fence──▶ Shared
+//!           InTransferWritePending ──Fence──▶ InTransfer ──Keep──▶ Shared
+//!                                             InTransfer ──Release──▶ Invalid
 //! ```
 //!
-//! *Ceded* is what makes a page's only copy safe on its way: the giver of the last copy keeps its frame, unmapped, until the
-//! new holder has said that it arrived. *Arrived* is the other end: the bytes are here and current, but a sharer has not yet
-//! acknowledged, so nobody may write. A *fence* is a change of epoch: what was asked for will be asked again.
+//! `InTransfer` protects a page while it is in flight: the previous owner retains its frame, unmapped, until
+//! the new owner acks the grant. `Fence` aborts outstanding requests, which are reissued in the new epoch.
 
 use thiserror::Error;
 
@@ -29,58 +29,58 @@ use super::ids::Mode;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum PageState {
-    /// Nothing here.
+    /// No copy.
     Invalid,
-    /// Nothing here; asked for a copy.
-    AskRead,
-    /// Nothing here; asked for the page.
-    AskWrite,
-    /// The current bytes are here, waiting for sharers to acknowledge.
-    Arrived,
-    /// A copy that others may have too.
+    /// No copy; read access has been requested.
+    ReadPending,
+    /// No copy; write access has been requested.
+    WritePending,
+    /// The data has arrived, but invalidation acks are outstanding.
+    AcksPending,
+    /// A read-only copy.
     Shared,
-    /// A copy, and asked to be the only one.
-    SharedAskWrite,
-    /// The only copy.
+    /// A read-only copy; write access has been requested.
+    UpgradePending,
+    /// The only copy, writable.
     Exclusive,
-    /// Given away; kept until it has arrived.
+    /// Sent to a new owner; the frame is retained until the `GrantAck`.
+    // RENAME: InTransfer
     Ceded,
-    /// Given away while an own request was in the home's queue.
+    /// Like `InTransfer`, with this node's own write request queued at the home.
+    // RENAME: InTransferWritePending
     CededAskWrite,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PageEvent {
     /// This node sends a request to the home.
-    Ask(Mode),
-    /// A copy came.
+    Request(Mode),
+    /// A read grant arrived.
     GrantRead,
-    /// The page came, acknowledgements are missing.
+    /// The data for a write arrived; invalidation acks may be outstanding.
     DataWrite,
-    /// Page and acknowledgements are complete.
+    /// The write grant and all invalidation acks have arrived.
     GrantWrite,
-    /// The home said that the page is lost.
-    Refuse,
-    /// Another node gets a copy from this one.
-    Lend,
-    /// Another node gets the page from this one.
-    Cede,
-    /// Another node becomes the writer without this one's bytes, or the home takes a surplus copy off it.
+    /// The home reported that the page is lost.
+    Lost,
+    /// This node sends a shared copy to a requester.
+    Share,
+    /// This node transfers ownership to a requester.
+    Transfer,
+    /// The copy is invalidated or evicted.
     Drop,
-    /// The new holder has the page.
+    /// The retained copy of a transferred page is no longer needed.
     Release,
-    /// The new holder never got it, says the home after a change of epoch.
+    /// Recovery found that the transfer never arrived, so the retained copy is current.
     Keep,
     /// The epoch changed.
     Fence,
 }
 
-/// A pair that the protocol never produces: a peer that sends it is broken.
+/// A transition that the protocol never produces. It indicates a faulty peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error(
-    "{event:?} can't happen to a page that is {state:?} here: the peer that sent it doesn't keep the protocol"
-)]
-pub struct ImpossibleEvent {
+#[error("illegal event {event:?} in page state {state:?}")]
+pub struct IllegalTransition {
     pub state: PageState,
     pub event: PageEvent,
 }
@@ -88,68 +88,73 @@ pub struct ImpossibleEvent {
 impl PageState {
     pub const ALL: [Self; 9] = [
         Self::Invalid,
-        Self::AskRead,
-        Self::AskWrite,
-        Self::Arrived,
+        Self::ReadPending,
+        Self::WritePending,
+        Self::AcksPending,
         Self::Shared,
-        Self::SharedAskWrite,
+        Self::UpgradePending,
         Self::Exclusive,
         Self::Ceded,
         Self::CededAskWrite,
     ];
 
-    /// The transition table. Whatever isn't listed is impossible.
-    pub fn on(self, event: PageEvent) -> Result<Self, ImpossibleEvent> {
+    /// Returns the state that follows `event`.
+    pub fn on(self, event: PageEvent) -> Result<Self, IllegalTransition> {
         use PageEvent as E;
         use PageState as S;
         Ok(match (self, event) {
-            (S::Invalid, E::Ask(Mode::Read)) => S::AskRead,
-            (S::Invalid, E::Ask(Mode::Write)) => S::AskWrite,
-            (S::Shared, E::Ask(Mode::Write)) => S::SharedAskWrite,
+            (S::Invalid, E::Request(Mode::Read)) => S::ReadPending,
+            (S::Invalid, E::Request(Mode::Write)) => S::WritePending,
+            (S::Shared, E::Request(Mode::Write)) => S::UpgradePending,
 
-            (S::AskRead, E::GrantRead) => S::Shared,
-            (S::AskWrite, E::DataWrite) => S::Arrived,
-            (S::AskWrite | S::Arrived | S::SharedAskWrite, E::GrantWrite) => S::Exclusive,
-            (S::AskRead | S::AskWrite, E::Refuse) => S::Invalid,
+            (S::ReadPending, E::GrantRead) => S::Shared,
+            (S::WritePending, E::DataWrite) => S::AcksPending,
+            (S::WritePending | S::AcksPending | S::UpgradePending, E::GrantWrite) => S::Exclusive,
+            (S::ReadPending | S::WritePending, E::Lost) => S::Invalid,
 
-            (S::Shared | S::Exclusive, E::Lend) => S::Shared,
-            (S::SharedAskWrite, E::Lend) => S::SharedAskWrite,
-            (S::Shared | S::Exclusive, E::Cede) => S::Ceded,
-            (S::SharedAskWrite, E::Cede) => S::CededAskWrite,
+            (S::Shared | S::Exclusive, E::Share) => S::Shared,
+            (S::UpgradePending, E::Share) => S::UpgradePending,
+            (S::Shared | S::Exclusive, E::Transfer) => S::Ceded,
+            (S::UpgradePending, E::Transfer) => S::CededAskWrite,
             (S::Shared | S::Exclusive, E::Drop) => S::Invalid,
-            (S::SharedAskWrite, E::Drop) => S::AskWrite,
+            (S::UpgradePending, E::Drop) => S::WritePending,
 
             (S::Ceded, E::Release) => S::Invalid,
-            (S::CededAskWrite, E::Release) => S::AskWrite,
+            (S::CededAskWrite, E::Release) => S::WritePending,
             (S::Ceded, E::Keep) => S::Shared,
 
-            (S::Invalid | S::AskRead | S::AskWrite, E::Fence) => S::Invalid,
-            (S::Shared | S::SharedAskWrite | S::Arrived, E::Fence) => S::Shared,
+            (S::Invalid | S::ReadPending | S::WritePending, E::Fence) => S::Invalid,
+            (S::Shared | S::UpgradePending | S::AcksPending, E::Fence) => S::Shared,
             (S::Exclusive, E::Fence) => S::Exclusive,
             (S::Ceded | S::CededAskWrite, E::Fence) => S::Ceded,
-            (state, event) => return Err(ImpossibleEvent { state, event }),
+            (state, event) => return Err(IllegalTransition { state, event }),
         })
     }
 
-    /// Whether this node's programs may do `mode` to the page now.
+    /// Returns whether local processes may access the page in `mode`.
     pub fn permits(self, mode: Mode) -> bool {
         match mode {
-            Mode::Read => matches!(self, Self::Shared | Self::SharedAskWrite | Self::Exclusive),
+            Mode::Read => matches!(self, Self::Shared | Self::UpgradePending | Self::Exclusive),
             Mode::Write => self == Self::Exclusive,
         }
     }
 
-    /// Whether a request of this node is on its way or in the home's queue.
+    /// Returns whether this node has an outstanding request for the page.
+    // RENAME: is_pending
     pub fn asking(self) -> bool {
         matches!(
             self,
-            Self::AskRead | Self::AskWrite | Self::Arrived | Self::SharedAskWrite | Self::CededAskWrite
+            Self::ReadPending
+                | Self::WritePending
+                | Self::AcksPending
+                | Self::UpgradePending
+                | Self::CededAskWrite
         )
     }
 
-    /// Whether there is a frame behind the page.
+    /// Returns whether the page is backed by a local frame.
     pub fn has_frame(self) -> bool {
-        !matches!(self, Self::Invalid | Self::AskRead | Self::AskWrite)
+        !matches!(self, Self::Invalid | Self::ReadPending | Self::WritePending)
     }
 }
 
@@ -160,75 +165,75 @@ mod tests {
     use PageState as S;
 
     const EVENTS: [PageEvent; 12] = [
-        E::Ask(Mode::Read),
-        E::Ask(Mode::Write),
+        E::Request(Mode::Read),
+        E::Request(Mode::Write),
         E::GrantRead,
         E::DataWrite,
         E::GrantWrite,
-        E::Refuse,
-        E::Lend,
-        E::Cede,
+        E::Lost,
+        E::Share,
+        E::Transfer,
         E::Drop,
         E::Release,
         E::Keep,
         E::Fence,
     ];
 
-    /// Every pair that is valid, and where it leads; all others must be refused.
+    /// All legal transitions.
     const VALID: [(S, E, S); 31] = [
-        (S::Invalid, E::Ask(Mode::Read), S::AskRead),
-        (S::Invalid, E::Ask(Mode::Write), S::AskWrite),
+        (S::Invalid, E::Request(Mode::Read), S::ReadPending),
+        (S::Invalid, E::Request(Mode::Write), S::WritePending),
         (S::Invalid, E::Fence, S::Invalid),
-        (S::AskRead, E::GrantRead, S::Shared),
-        (S::AskRead, E::Refuse, S::Invalid),
-        (S::AskRead, E::Fence, S::Invalid),
-        (S::AskWrite, E::DataWrite, S::Arrived),
-        (S::AskWrite, E::GrantWrite, S::Exclusive),
-        (S::AskWrite, E::Refuse, S::Invalid),
-        (S::AskWrite, E::Fence, S::Invalid),
-        (S::Arrived, E::GrantWrite, S::Exclusive),
-        (S::Arrived, E::Fence, S::Shared),
-        (S::Shared, E::Ask(Mode::Write), S::SharedAskWrite),
-        (S::Shared, E::Lend, S::Shared),
-        (S::Shared, E::Cede, S::Ceded),
+        (S::ReadPending, E::GrantRead, S::Shared),
+        (S::ReadPending, E::Lost, S::Invalid),
+        (S::ReadPending, E::Fence, S::Invalid),
+        (S::WritePending, E::DataWrite, S::AcksPending),
+        (S::WritePending, E::GrantWrite, S::Exclusive),
+        (S::WritePending, E::Lost, S::Invalid),
+        (S::WritePending, E::Fence, S::Invalid),
+        (S::AcksPending, E::GrantWrite, S::Exclusive),
+        (S::AcksPending, E::Fence, S::Shared),
+        (S::Shared, E::Request(Mode::Write), S::UpgradePending),
+        (S::Shared, E::Share, S::Shared),
+        (S::Shared, E::Transfer, S::Ceded),
         (S::Shared, E::Drop, S::Invalid),
         (S::Shared, E::Fence, S::Shared),
-        (S::SharedAskWrite, E::GrantWrite, S::Exclusive),
-        (S::SharedAskWrite, E::Lend, S::SharedAskWrite),
-        (S::SharedAskWrite, E::Cede, S::CededAskWrite),
-        (S::SharedAskWrite, E::Drop, S::AskWrite),
-        (S::SharedAskWrite, E::Fence, S::Shared),
-        (S::Exclusive, E::Lend, S::Shared),
-        (S::Exclusive, E::Cede, S::Ceded),
+        (S::UpgradePending, E::GrantWrite, S::Exclusive),
+        (S::UpgradePending, E::Share, S::UpgradePending),
+        (S::UpgradePending, E::Transfer, S::CededAskWrite),
+        (S::UpgradePending, E::Drop, S::WritePending),
+        (S::UpgradePending, E::Fence, S::Shared),
+        (S::Exclusive, E::Share, S::Shared),
+        (S::Exclusive, E::Transfer, S::Ceded),
         (S::Exclusive, E::Drop, S::Invalid),
         (S::Exclusive, E::Fence, S::Exclusive),
         (S::Ceded, E::Release, S::Invalid),
         (S::Ceded, E::Keep, S::Shared),
         (S::Ceded, E::Fence, S::Ceded),
-        (S::CededAskWrite, E::Release, S::AskWrite),
+        (S::CededAskWrite, E::Release, S::WritePending),
         (S::CededAskWrite, E::Fence, S::Ceded),
     ];
 
     #[test]
-    fn every_valid_pair_leads_where_the_diagram_says() {
+    fn legal_transitions_match_the_diagram() {
         for (from, event, to) in VALID {
             assert_eq!(from.on(event), Ok(to), "{from:?} on {event:?}");
         }
     }
 
     #[test]
-    fn every_other_pair_is_refused() {
+    fn all_other_transitions_are_rejected() {
         for state in S::ALL {
             for event in EVENTS {
                 if !VALID.iter().any(|(s, e, _)| *s == state && *e == event) {
-                    assert_eq!(state.on(event), Err(ImpossibleEvent { state, event }));
+                    assert_eq!(state.on(event), Err(IllegalTransition { state, event }));
                 }
             }
         }
     }
 
     #[test]
-    fn writing_is_permitted_only_to_the_only_copy() {
+    fn only_exclusive_permits_writes() {
         for state in S::ALL {
             assert_eq!(state.permits(Mode::Write), state == S::Exclusive);
             assert!(!state.permits(Mode::Write) || state.permits(Mode::Read));

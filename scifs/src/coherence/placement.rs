@@ -1,28 +1,30 @@
-//! Where homes are. Each extent has a *registrar*, which everybody computes from the members of the epoch, and a *home*,
-//! which the registrar assigns when the extent is first touched, by a policy. So looking for a home costs,
-//! once an extent and node, one question; nothing is broadcast and nothing grows with the number of members.
+//! Home placement.
+//!
+//! Each extent has a *registrar*, which every node computes by hashing over the epoch's members, and a
+//! *home*, which the registrar assigns on first touch according to a [`Placement`] policy. Finding a home
+//! costs one lookup per extent and node, regardless of cluster size.
 
 use std::fmt;
 
 use super::ids::{ExtentId, MemberNo};
 use super::input::View;
 
-/// Decides who becomes the home of an extent that is touched for the first time.
+/// Chooses the home of an extent on first touch.
 pub trait Placement: fmt::Debug + Send + Sync {
-    fn home(&self, extent: ExtentId, toucher: MemberNo, registrar: MemberNo) -> MemberNo;
+    fn home(&self, extent: ExtentId, requester: MemberNo, registrar: MemberNo) -> MemberNo;
 }
 
-/// Who touches an extent first is its home: private data cost no messages.
+/// Homes an extent on the first node to touch it, so node-private data needs no further messages.
 #[derive(Clone, Copy, Debug)]
 pub struct FirstTouch;
 
-/// Homes are spread evenly over the members, whoever touches: for data that one node fills and all use.
+/// Spreads homes evenly over the members. Suits data that one node initializes and all nodes use.
 #[derive(Clone, Copy, Debug)]
 pub struct Spread;
 
 impl Placement for FirstTouch {
-    fn home(&self, _: ExtentId, toucher: MemberNo, _: MemberNo) -> MemberNo {
-        toucher
+    fn home(&self, _: ExtentId, requester: MemberNo, _: MemberNo) -> MemberNo {
+        requester
     }
 }
 
@@ -32,8 +34,8 @@ impl Placement for Spread {
     }
 }
 
-/// Registrar and deputy of each extent: a function of its hash and of the members that all nodes of the epoch agree on,
-/// those that joined before it. No table: a jump hash takes a logarithmic number of steps.
+/// Maps extents to their registrar and backup with a jump hash, in logarithmic time. Only members that joined
+/// before the current epoch are candidates, because all nodes agree on that set.
 #[derive(Clone, Debug)]
 pub(crate) struct Registrars(Vec<MemberNo>);
 
@@ -46,21 +48,21 @@ impl Registrars {
         self.of_hash(extent.hash())
     }
 
-    /// The registrar of whatever has this hash.
+    /// Returns the registrar for an arbitrary key hash.
     pub(crate) fn of_hash(&self, hash: u64) -> MemberNo {
         self.0.get(jump(hash, self.0.len())).copied().unwrap_or(MemberNo(0))
     }
 
-    /// Somebody else than the registrar; nobody if there is nobody else.
-    pub(super) fn deputy(&self, extent: ExtentId) -> Option<MemberNo> {
+    /// Returns a member other than the registrar, or `None` if there is only one candidate.
+    pub(super) fn backup(&self, extent: ExtentId) -> Option<MemberNo> {
         let others = self.0.len().checked_sub(1).filter(|others| *others > 0)?;
         let registrar = jump(extent.hash(), self.0.len());
-        let deputy = jump(extent.hash().rotate_left(32), others);
-        self.0.get(if deputy < registrar { deputy } else { deputy + 1 }).copied()
+        let backup = jump(extent.hash().rotate_left(32), others);
+        self.0.get(if backup < registrar { backup } else { backup + 1 }).copied()
     }
 }
 
-/// Lamping and Veach's jump consistent hash: a bucket below `buckets` for each key, all of them equally often.
+/// Maps `key` uniformly onto `0..buckets` with Lamping and Veach's jump consistent hash.
 fn jump(mut key: u64, buckets: usize) -> usize {
     let (mut bucket, mut next) = (0u64, 0u64);
     while next < buckets as u64 {
@@ -89,29 +91,26 @@ mod tests {
     #[test]
     fn extents_are_spread_evenly() {
         let registrars = Registrars::new(&view(1, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]));
-        let (mut counts, mut deputies) = ([0; 10], [0; 10]);
+        let (mut counts, mut backups) = ([0; 10], [0; 10]);
         for extent in extents() {
             counts[registrars.registrar(extent).0 as usize] += 1;
-            deputies[registrars.deputy(extent).map_or(0, |d| d.0) as usize] += 1;
+            backups[registrars.backup(extent).map_or(0, |d| d.0) as usize] += 1;
         }
-        assert!(
-            counts.iter().chain(&deputies).all(|n| (9_000..11_000).contains(n)),
-            "{counts:?} {deputies:?}"
-        );
+        assert!(counts.iter().chain(&backups).all(|n| (9_000..11_000).contains(n)), "{counts:?} {backups:?}");
     }
 
     #[test]
-    fn a_deputy_is_somebody_else() {
+    fn backup_differs_from_registrar() {
         for members in [&[3, 7][..], &[1, 2, 9], &[0, 1, 2, 3, 4]] {
             let registrars = Registrars::new(&view(1, members));
-            assert!(extents().all(|e| registrars.deputy(e).is_some_and(|d| d != registrars.registrar(e))));
+            assert!(extents().all(|e| registrars.backup(e).is_some_and(|d| d != registrars.registrar(e))));
         }
         let alone = Registrars::new(&view(1, &[4]));
-        assert!(extents().all(|e| alone.registrar(e) == MemberNo(4) && alone.deputy(e).is_none()));
+        assert!(extents().all(|e| alone.registrar(e) == MemberNo(4) && alone.backup(e).is_none()));
     }
 
     #[test]
-    fn newcomers_count_from_the_next_epoch_on() {
+    fn new_members_are_not_registrars_until_the_next_epoch() {
         let mut with = view(1, &[0, 1]);
         with.members.push(Member { no: MemberNo(2), joined: Epoch(1) });
         assert_eq!(Registrars::new(&with).0, Registrars::new(&view(1, &[0, 1])).0);

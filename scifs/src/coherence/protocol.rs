@@ -1,5 +1,6 @@
-//! What differs between coherence protocols: which copies may exist beside each other. A protocol only decides; asking,
-//! queueing, forwarding, acknowledging, holding and recovering are the engine's and the same for all.
+//! The policy interface of a coherence protocol: which copies of a page may coexist.
+//!
+//! The engine provides the mechanisms (queueing, forwarding, acks, hold times, recovery) for all protocols.
 
 use std::fmt;
 
@@ -7,65 +8,66 @@ use super::copyset::CopySet;
 use super::ids::{MapperId, MemberNo, Mode};
 use super::message::Task;
 
-/// Who holds a page, as its home knows it.
+/// The directory state of a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Holders {
-    /// Nobody ever did: it reads as zeros.
+    /// The page has no holder and reads as zeros.
     #[default]
     Untouched,
     Shared(CopySet),
     Exclusive(MemberNo),
-    /// Every copy died with its holder.
+    /// All nodes that held the page have failed.
     Lost,
 }
 
-/// A request as the home sees it.
+/// A `Get` received by the home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Ask {
-    pub by: MemberNo,
+pub struct GetRequest {
+    pub requester: MemberNo,
     pub mode: Mode,
     pub fresh: bool,
 }
 
-/// What the home does for a request.
+/// How the home satisfies a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Plan {
     pub source: Source,
-    /// Who drops its copy and acknowledges to the asker.
+    /// The sharers that must drop their copies and ack to the requester.
     pub invalidate: CopySet,
+    /// The new directory state.
     pub after: Holders,
 }
 
-/// Where the asker's bytes come from.
+/// The source of the requester's page data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Source {
-    /// Nowhere: the page is lost.
-    Nowhere,
-    /// It has them.
-    Kept,
-    /// They are zeros.
+    /// The page is lost.
+    Lost,
+    /// The requester already has a current copy.
+    Requester,
+    /// The page is zero-filled.
     Zero,
-    /// A holder lends (reading) or cedes (writing) them.
+    /// This holder supplies the data.
     From(MemberNo),
 }
 
-/// What a mapper has to give up for something else to go on.
+/// The access that must be revoked from a mapper before a conflicting request can proceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Loses {
+pub enum Revocation {
     Nothing,
-    Writing,
+    Write,
     All,
 }
 
 pub trait Protocol: fmt::Debug + Send + Sync {
-    /// Home: how to satisfy a request, given who holds the page now.
-    fn plan(&self, holders: &Holders, home: MemberNo, ask: Ask) -> Plan;
+    /// Decides how the home satisfies a request, given the page's directory state.
+    fn plan(&self, holders: &Holders, home: MemberNo, request: GetRequest) -> Plan;
 
-    /// Holder: what a mapper that has `held` loses before an order of the home can be carried out.
-    fn order_takes(&self, held: Mode, task: Task) -> Loses;
+    /// Returns what to revoke from a mapper with `held` access before executing a forwarded request.
+    fn revoke_for_forward(&self, held: Mode, task: Task) -> Revocation;
 
-    /// Holder: what one mapper loses before another one of the same node gets `wanted`.
-    fn neighbour_takes(&self, holder: (MapperId, Mode), wanted: (MapperId, Mode)) -> Loses;
+    /// Returns what to revoke from `holder` before another local mapper gets the `wanted` access.
+    fn revoke_for_local(&self, holder: (MapperId, Mode), wanted: (MapperId, Mode)) -> Revocation;
 }
 
 impl Holders {

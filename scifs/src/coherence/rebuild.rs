@@ -1,106 +1,116 @@
-//! The home's directory after a change of epoch, page by page, from what the survivors reported.
+//! Rebuilds the directory from the survivors' reports after an epoch change.
 //!
-//! Why the verdicts are right: a home does one thing at a time to a page, and a transfer isn't done before its giver has
-//! forgotten the page. So all reports about a page come from one transfer and the quiet time before it.
+//! The home runs one transaction per page at a time, and a transfer completes only after the previous owner
+//! has freed its copy. The reports for a page therefore reflect at most one incomplete transaction, so:
 //!
-//! - A copy that anybody reports as shared is current: had there been a write since, it would have been acknowledged away.
-//! - A ceded copy is the page if its taker lives and doesn't report it: then the bytes never arrived, and now never will.
-//! - A ceded copy whose taker died may be history: the taker may have written before it died, and its other writes may
-//!   have been seen. So the page is lost.
-//! - A page that no writer ever had is zeros, whoever had fetched it.
-//! - If nobody reports a page though a holder lives, that holder's grant was still on its way, and it was of zeros: bytes
-//!   never leave a node before they have arrived at another.
+//! - A shared copy is current, because any later write would have invalidated it.
+//! - An in-transfer copy is current if the recipient is alive and does not report the page. The grant never
+//!   arrived, and epoch fencing ensures that it never will.
+//! - An in-transfer copy may be stale if the recipient has failed. The recipient may have modified the page,
+//!   and other nodes may have observed its later writes. The page is lost.
+//! - A page that never had a writer reads as zeros, whichever nodes held it.
+//! - If a recorded holder is alive but no member reports the page, a zero grant was in flight. Real data
+//!   would have been retained by its sender.
 
 use super::copyset::CopySet;
-use super::directory::{Busy, Entry, NEVER_WRITTEN, Transfer};
-use super::engine::{Engine, Turn, mutant};
+use super::directory::{Busy, Entry, NEVER_WRITTEN, Transaction};
+use super::engine::{Context, Engine, mutant};
 use super::ids::{Epoch, MemberNo, PageId};
 use super::message::{Body, HeldAs};
 use super::protocol::Holders;
 
 type Reports = Vec<(MemberNo, HeldAs, u64)>;
 
-/// How a page comes out of a change of epoch.
-struct Verdict {
+/// The result of recovery for one page.
+struct Resolution {
     holders: Holders,
-    /// The giver of a transfer that was cut short, and whether its copy is the page.
-    settle: Option<(MemberNo, bool)>,
+    /// The previous owner in an interrupted transfer, and whether its copy is current.
+    resolve: Option<(MemberNo, bool)>,
 }
 
 impl Engine {
-    pub(super) fn finish_recovery(&mut self, turn: &mut Turn) {
+    pub(super) fn finish_recovery(&mut self, cx: &mut Context) {
         let Some(recovery) = self.recovery.take() else { return };
-        self.extents.values_mut().for_each(|extent| extent.taken = false);
+        self.extents.values_mut().for_each(|extent| extent.inherited = false);
         let mut reports = recovery.pages;
         for page in self.directory.keys() {
             reports.entry(page).or_default();
         }
         for (page, mut reports) in reports {
-            self.remember_verdict(page, &mut reports);
-            self.rebuild(turn, page, &reports, recovery.base);
+            self.carry_over_resolution(page, &mut reports);
+            self.rebuild(cx, page, &reports, recovery.base);
         }
-        self.note_all(turn);
-        for (from, extent) in recovery.wheres {
-            self.on_where(turn, from, extent);
+        self.back_up_all(cx);
+        for (from, extent) in recovery.deferred_lookups {
+            self.on_home_lookup(cx, from, extent);
         }
         let waiting: Vec<_> =
             self.directory.iter().filter(|(_, e)| e.busy.is_some()).map(|(page, _)| page).collect();
         for page in waiting {
-            self.start(turn, page);
+            self.start(cx, page);
         }
     }
 
-    /// A giver that was told to keep its copy, but had not heard it when the epoch changed again, still has the page,
-    /// whatever has become of the taker since.
-    fn remember_verdict(&self, page: PageId, reports: &mut Reports) {
-        let Some(told) = self.directory.get(&page).and_then(Entry::transfer).filter(|t| t.keeps) else {
+    /// Carries over a `Resolve { keep: true }` that another epoch change interrupted. The previous owner's
+    /// copy is still current, even if the recipient has failed since.
+    fn carry_over_resolution(&self, page: PageId, reports: &mut Reports) {
+        let Some(pending) =
+            self.directory.get(&page).and_then(Entry::transaction).filter(|t| t.restores_copy)
+        else {
             return;
         };
-        for (member, held, _) in reports.iter_mut().filter(|_| !mutant!(self, ForgetVerdict)) {
-            if *member == told.expect && matches!(held, HeldAs::Ceded { .. }) {
+        for (member, held, _) in reports.iter_mut().filter(|_| !mutant!(self, ForgetResolution)) {
+            if *member == pending.unblock_from && matches!(held, HeldAs::Ceded { .. }) {
                 *held = HeldAs::Ceded { taker_lives: true };
             }
         }
     }
 
-    fn rebuild(&mut self, turn: &mut Turn, page: PageId, reports: &Reports, base: Epoch) {
+    fn rebuild(&mut self, cx: &mut Context, page: PageId, reports: &Reports, base: Epoch) {
         let before = self.entry(page).clone();
-        let verdict = judge(reports).unwrap_or_else(|| Verdict {
-            holders: match ceded(reports) {
-                Some(_) if !mutant!(self, ForgetVerdict) => Holders::Lost,
+        let resolution = from_reports(reports).unwrap_or_else(|| Resolution {
+            holders: match find_in_transfer(reports) {
+                Some(_) if !mutant!(self, ForgetResolution) => Holders::Lost,
                 _ => self.unreported(&before, base),
             },
-            settle: ceded(reports).map(|(giver, _)| (giver, false)),
+            resolve: find_in_transfer(reports).map(|(supplier, _)| (supplier, false)),
         });
         let newest = reports.iter().map(|(_, _, version)| *version).max().unwrap_or(0);
-        let transfer = verdict.settle.map(|(giver, keep)| {
-            self.send(turn, giver, page, Body::Settle { keep });
-            Transfer { expect: giver, giver: None, revives: false, keeps: keep, urged: false }
+        let transaction = resolution.resolve.map(|(supplier, keep)| {
+            self.send(cx, supplier, page, Body::Settle { keep });
+            Transaction {
+                unblock_from: supplier,
+                supplier: None,
+                overwrites_lost: false,
+                restores_copy: keep,
+                flush_requested: false,
+            }
         });
         let entry = self.entry(page);
-        entry.lender = entry.lender.filter(|lender| verdict.holders.contains(*lender));
-        entry.holders = verdict.holders;
+        entry.primary = entry.primary.filter(|primary| resolution.holders.contains(*primary));
+        entry.holders = resolution.holders;
         entry.version = before.version.max(newest);
         let queue = entry.busy.take().map(|b| b.queue).unwrap_or_default();
-        if transfer.is_some() || !queue.is_empty() {
-            entry.busy = Some(Box::new(Busy { transfer, queue }));
+        if transaction.is_some() || !queue.is_empty() {
+            entry.busy = Some(Box::new(Busy { transaction, queue }));
         }
     }
 
-    /// What has become of a page of which no survivor has the bytes.
+    /// Decides whether a page that no survivor reported is untouched or lost.
     fn unreported(&self, before: &Entry, base: Epoch) -> Holders {
-        let lives = |member: MemberNo| self.survives(member, base);
-        let in_transfer =
-            before.transfer().is_some_and(|t| t.revives || t.giver.is_some_and(|giver| !lives(giver)));
-        let on_its_way = match &before.holders {
+        let is_alive = |member: MemberNo| self.survives(member, base);
+        let in_transfer = before
+            .transaction()
+            .is_some_and(|t| t.overwrites_lost || t.supplier.is_some_and(|supplier| !is_alive(supplier)));
+        let grant_in_flight = match &before.holders {
             Holders::Untouched => return Holders::Untouched,
             Holders::Lost => false,
-            // Had it been written, it would have had another version.
+            // Any write grant would have increased the version.
             Holders::Shared(_) if before.version == NEVER_WRITTEN => return Holders::Untouched,
-            Holders::Shared(set) => set.iter().any(lives),
-            Holders::Exclusive(owner) => lives(*owner),
+            Holders::Shared(set) => set.iter().any(is_alive),
+            Holders::Exclusive(owner) => is_alive(*owner),
         };
-        if on_its_way && !in_transfer || mutant!(self, LostReadsAsZeros) {
+        if grant_in_flight && !in_transfer || mutant!(self, LostReadsAsZeros) {
             Holders::Untouched
         } else {
             Holders::Lost
@@ -108,23 +118,23 @@ impl Engine {
     }
 }
 
-/// `None` if no survivor has the page's bytes for certain.
-fn judge(reports: &Reports) -> Option<Verdict> {
-    let who =
-        |what: HeldAs| reports.iter().filter(move |(_, held, _)| *held == what).map(|(member, ..)| *member);
-    let history = ceded(reports).map(|(giver, _)| (giver, false));
-    if let Some(owner) = who(HeldAs::Exclusive).next() {
-        return Some(Verdict { holders: Holders::Exclusive(owner), settle: history });
+/// Derives the holders from the reports. Returns `None` if no survivor has a provably current copy.
+fn from_reports(reports: &Reports) -> Option<Resolution> {
+    let members_in =
+        |state: HeldAs| reports.iter().filter(move |(_, held, _)| *held == state).map(|(member, ..)| *member);
+    let stale = find_in_transfer(reports).map(|(supplier, _)| (supplier, false));
+    if let Some(owner) = members_in(HeldAs::Exclusive).next() {
+        return Some(Resolution { holders: Holders::Exclusive(owner), resolve: stale });
     }
-    let shared: CopySet = who(HeldAs::Shared).collect();
+    let shared: CopySet = members_in(HeldAs::Shared).collect();
     if !shared.is_empty() {
-        return Some(Verdict { holders: Holders::Shared(shared), settle: history });
+        return Some(Resolution { holders: Holders::Shared(shared), resolve: stale });
     }
-    let (giver, _) = ceded(reports).filter(|(_, taker_lives)| *taker_lives)?;
-    Some(Verdict { holders: Holders::Shared(CopySet::one(giver)), settle: Some((giver, true)) })
+    let (supplier, _) = find_in_transfer(reports).filter(|(_, taker_lives)| *taker_lives)?;
+    Some(Resolution { holders: Holders::Shared(CopySet::one(supplier)), resolve: Some((supplier, true)) })
 }
 
-fn ceded(reports: &Reports) -> Option<(MemberNo, bool)> {
+fn find_in_transfer(reports: &Reports) -> Option<(MemberNo, bool)> {
     reports.iter().find_map(|(member, held, _)| match held {
         HeldAs::Ceded { taker_lives } => Some((*member, *taker_lives)),
         _ => None,

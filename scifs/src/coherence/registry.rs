@@ -1,31 +1,31 @@
-//! Finding an extent's home: asked for once by each node that touches the extent, answered by its registrar.
+//! Home lookup. A node asks an extent's registrar for the home once and caches the reply.
 //!
-//! That an extent is in use is known to two members before the first page of it is granted: its home and its registrar or,
-//! where they are the same, the registrar's deputy. So after any one death it is still known that its pages may be lost, and
-//! they never read as if they had never been written.
+//! Before any page of an extent is granted, two members record that the extent is in use: the home and the
+//! registrar or, if they are the same node, the registrar and its backup. After any single failure, a
+//! survivor therefore knows that the pages may be lost, and they are never mistaken for untouched zero pages.
 
-use super::engine::{Engine, Turn, mutant};
+use super::engine::{Context, Engine, mutant};
 use super::ids::{ExtentId, MemberNo, PageId};
 use super::input::Violation;
 use super::message::Body;
 
-/// An extent as somebody knows it who has to do with it.
+/// A node's cached information about an extent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Extent {
-    /// `None` while the registrar is being asked.
+    /// `None` while the lookup is outstanding.
     pub(super) home: Option<MemberNo>,
-    /// A home of it died: what nobody holds is lost.
+    /// A home of this extent has failed, so pages without a holder are lost.
     pub(super) lost: bool,
-    /// This node is its home since a change of epoch whose reports aren't complete yet.
-    pub(super) taken: bool,
+    /// This node became the home in an epoch change whose recovery is not yet complete.
+    pub(super) inherited: bool,
 }
 
-/// An extent as its registrar knows it.
+/// The registrar's record of an extent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Registration {
     pub(super) home: MemberNo,
-    /// Who gets the answer once the deputy has noted the extent; `None` when it has.
-    pub(super) unnoted: Option<Vec<MemberNo>>,
+    /// Requesters to reply to when the backup acks. `None` if no ack is outstanding.
+    pub(super) awaiting_backup: Option<Vec<MemberNo>>,
 }
 
 impl Engine {
@@ -33,33 +33,34 @@ impl Engine {
         self.extents.get(&page.extent()).and_then(|e| e.home)
     }
 
-    /// Whether this node is the extent's home. Who asks knows it from the registrar, maybe before the home does.
+    /// Returns whether this node is the extent's home, assuming that role if no home is known yet. A
+    /// requester may learn the assignment from the registrar before the home does.
     pub(super) fn is_home(&mut self, extent: ExtentId) -> bool {
         *self.extents.entry(extent).or_default().home.get_or_insert(self.me) == self.me
     }
 
-    pub(super) fn look_for_home(&mut self, turn: &mut Turn, extent: ExtentId) {
+    pub(super) fn look_up_home(&mut self, cx: &mut Context, extent: ExtentId) {
         if let std::collections::btree_map::Entry::Vacant(entry) = self.extents.entry(extent) {
             entry.insert(Extent::default());
-            self.send(turn, self.registrars.registrar(extent), extent.first(), Body::Where);
+            self.send(cx, self.registrars.registrar(extent), extent.first(), Body::Where);
         }
     }
 
-    pub(super) fn on_where(&mut self, turn: &mut Turn, from: MemberNo, extent: ExtentId) {
+    pub(super) fn on_home_lookup(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
         if self.registrars.registrar(extent) != self.me {
-            return turn.distrust(from, extent.first(), Violation::NotHome);
+            return cx.violation(from, extent.first(), Violation::NotHome);
         }
         if let Some(recovery) = &mut self.recovery {
-            return recovery.wheres.push((from, extent));
+            return recovery.deferred_lookups.push((from, extent));
         }
         if !self.registered.contains_key(&extent) {
-            self.register(turn, from, extent);
+            self.register(cx, from, extent);
         }
         match self.registered.get_mut(&extent) {
-            Some(Registration { unnoted: Some(waiting), .. }) => waiting.push(from),
-            Some(Registration { home, unnoted: None }) => {
+            Some(Registration { awaiting_backup: Some(waiting), .. }) => waiting.push(from),
+            Some(Registration { home, awaiting_backup: None }) => {
                 let home = *home;
-                self.send(turn, from, extent.first(), Body::Here { home });
+                self.send(cx, from, extent.first(), Body::Here { home });
                 if mutant!(self, ForgetRegistration) {
                     self.registered.remove(&extent);
                 }
@@ -68,57 +69,70 @@ impl Engine {
         }
     }
 
-    fn register(&mut self, turn: &mut Turn, toucher: MemberNo, extent: ExtentId) {
-        let chosen = self.config.placement.home(extent, toucher, self.me);
+    fn register(&mut self, cx: &mut Context, requester: MemberNo, extent: ExtentId) {
+        let chosen = self.config.placement.home(extent, requester, self.me);
         let home = if self.view.members.iter().any(|m| m.no == chosen) { chosen } else { self.me };
-        self.registered.insert(extent, Registration { home, unnoted: None });
-        self.note(turn, extent);
+        self.registered.insert(extent, Registration { home, awaiting_backup: None });
+        self.back_up(cx, extent);
     }
 
-    /// Tells the deputy of an extent that would otherwise be known to this node alone.
-    pub(super) fn note(&mut self, turn: &mut Turn, extent: ExtentId) {
+    /// Copies a registration to the backup if this node is both the registrar and the home.
+    pub(super) fn back_up(&mut self, cx: &mut Context, extent: ExtentId) {
         let me = self.me;
-        // Whoever knows will report it, so any member will do where no other one counts for placement yet.
+        // Every member reports its known extents during recovery, so a new member can serve as the backup if
+        // there is no other candidate.
         let newcomer = || self.view.members.iter().map(|m| m.no).find(|no| *no != me);
-        let Some(deputy) = self.registrars.deputy(extent).or_else(newcomer) else { return };
+        let Some(backup) = self.registrars.backup(extent).or_else(newcomer) else { return };
         if let Some(registration) = self.registered.get_mut(&extent)
             && registration.home == me
         {
-            registration.unnoted.get_or_insert_default();
-            self.send(turn, deputy, extent.first(), Body::Note { home: me });
+            registration.awaiting_backup.get_or_insert_default();
+            self.send(cx, backup, extent.first(), Body::Note { home: me });
         }
     }
 
-    /// Tells a deputy of everything that this node alone knows to be in use.
-    pub(super) fn note_all(&mut self, turn: &mut Turn) {
-        let mine = self.registered.iter().filter(|(_, r)| r.home == self.me).map(|(extent, _)| *extent);
-        for extent in mine.collect::<Vec<_>>() {
-            self.note(turn, extent);
+    /// Backs up the registrations of all extents for which this node is also the home.
+    pub(super) fn back_up_all(&mut self, cx: &mut Context) {
+        let homed_here = self.registered.iter().filter(|(_, r)| r.home == self.me).map(|(extent, _)| *extent);
+        for extent in homed_here.collect::<Vec<_>>() {
+            self.back_up(cx, extent);
         }
     }
 
-    pub(super) fn on_note(&mut self, turn: &mut Turn, from: MemberNo, extent: ExtentId, home: MemberNo) {
-        self.on_here(turn, from, extent, home);
-        self.send(turn, from, extent.first(), Body::Noted);
+    pub(super) fn on_home_backup(
+        &mut self,
+        cx: &mut Context,
+        from: MemberNo,
+        extent: ExtentId,
+        home: MemberNo,
+    ) {
+        self.on_home_reply(cx, from, extent, home);
+        self.send(cx, from, extent.first(), Body::Noted);
     }
 
-    pub(super) fn on_noted(&mut self, turn: &mut Turn, from: MemberNo, extent: ExtentId) {
+    pub(super) fn on_home_backup_ack(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
         let Some(registration) = self.registered.get_mut(&extent) else {
-            return turn.distrust(from, extent.first(), Violation::Unasked);
+            return cx.violation(from, extent.first(), Violation::Unsolicited);
         };
         let home = registration.home;
-        for asker in registration.unnoted.take().unwrap_or_default() {
-            self.send(turn, asker, extent.first(), Body::Here { home });
+        for requester in registration.awaiting_backup.take().unwrap_or_default() {
+            self.send(cx, requester, extent.first(), Body::Here { home });
         }
     }
 
-    pub(super) fn on_here(&mut self, turn: &mut Turn, from: MemberNo, extent: ExtentId, home: MemberNo) {
+    pub(super) fn on_home_reply(
+        &mut self,
+        cx: &mut Context,
+        from: MemberNo,
+        extent: ExtentId,
+        home: MemberNo,
+    ) {
         if *self.extents.entry(extent).or_default().home.get_or_insert(home) != home {
-            return turn.distrust(from, extent.first(), Violation::NotHome);
+            return cx.violation(from, extent.first(), Violation::NotHome);
         }
         let wanted: Vec<_> = self.held.range(extent.first()..=extent.last()).map(|(page, _)| page).collect();
         for page in wanted {
-            self.advance(turn, page);
+            self.advance(cx, page);
         }
     }
 }

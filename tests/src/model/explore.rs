@@ -1,9 +1,8 @@
-//! Visits every state that a small cluster can get into, depth first.
+//! An explicit-state model checker: exhaustive depth-first search over the states of a small cluster.
 //!
-//! A checker of our own, in a hundred lines, since it gives what the published ones don't: the path that is being explored
-//! is known, so a state that leads back to itself is found, and its absence is the proof that every request ends (a
-//! finite graph without cycles, in which every quiet state has answered everything). Visited states cost 8 bytes; no
-//! state but those of the current path is kept.
+//! A custom checker is used because it tracks the current path and so detects cycles. That proves liveness:
+//! if the state graph is finite and acyclic, and no quiescent state has a pending request, every request
+//! terminates. Only states on the current path are kept in full; the others cost an 8-byte fingerprint.
 
 use std::time::Instant;
 
@@ -20,9 +19,9 @@ pub struct Explored {
     pub seconds: f64,
 }
 
-/// A violation and the way to it.
+/// A violation and the trace that leads to it.
 #[derive(Debug)]
-pub struct Found {
+pub struct Counterexample {
     pub violation: Violation,
     pub path: Vec<Step>,
     pub states: usize,
@@ -35,10 +34,10 @@ struct Frame {
 }
 
 /// Explores a scope completely, or until the first violation.
-pub fn explore(scope: &Scope, states_max: usize) -> Result<Explored, Box<Found>> {
+pub fn explore(scope: &Scope, states_max: usize) -> Result<Explored, Box<Counterexample>> {
     let started = Instant::now();
     let mut search = Search::default();
-    let world = World::new(scope).map_err(|violation| search.found(violation))?;
+    let world = World::new(scope).map_err(|violation| search.counterexample(violation))?;
     search.enter(scope, world)?;
     while let Some(frame) = search.path.last_mut() {
         let Some(step) = frame.steps.pop() else {
@@ -46,14 +45,14 @@ pub fn explore(scope: &Scope, states_max: usize) -> Result<Explored, Box<Found>>
             continue;
         };
         let mut world = frame.world.clone();
-        search.taken.push(step);
+        search.trace.push(step);
         search.steps += 1;
-        world.take(scope, step).map_err(|violation| search.found(violation))?;
+        world.apply(scope, step).map_err(|violation| search.counterexample(violation))?;
         if search.visited.len() >= states_max {
-            return Err(search.found(Violation::TooMany(states_max)));
+            return Err(search.counterexample(Violation::StateLimit(states_max)));
         }
         if !search.enter(scope, world)? {
-            search.taken.pop();
+            search.trace.pop();
         }
     }
     let seconds = started.elapsed().as_secs_f64();
@@ -65,22 +64,22 @@ struct Search {
     visited: Fingerprints,
     on_path: Fingerprints,
     path: Vec<Frame>,
-    taken: Vec<Step>,
+    trace: Vec<Step>,
     steps: usize,
     depth: usize,
 }
 
 impl Search {
-    /// Goes on from a state, unless it is known.
-    fn enter(&mut self, scope: &Scope, world: World) -> Result<bool, Box<Found>> {
+    /// Checks a state and pushes it onto the path. Returns false if it was already visited.
+    fn enter(&mut self, scope: &Scope, world: World) -> Result<bool, Box<Counterexample>> {
         let fingerprint = world.fingerprint();
         if self.on_path.contains(&fingerprint) {
-            return Err(self.found(Violation::Cycle));
+            return Err(self.counterexample(Violation::Cycle));
         }
         if !self.visited.insert(fingerprint) {
             return Ok(false);
         }
-        invariants::check(&world.look()).map_err(|violation| self.found(violation))?;
+        invariants::check(&world.cluster()).map_err(|violation| self.counterexample(violation))?;
         self.on_path.insert(fingerprint);
         let steps = world.steps(scope);
         self.path.push(Frame { world, fingerprint, steps });
@@ -91,18 +90,18 @@ impl Search {
     fn leave(&mut self) {
         if let Some(frame) = self.path.pop() {
             self.on_path.remove(&frame.fingerprint);
-            self.taken.pop();
+            self.trace.pop();
         }
     }
 
-    fn found(&self, violation: Violation) -> Box<Found> {
-        Box::new(Found { violation, path: self.taken.clone(), states: self.visited.len() })
+    fn counterexample(&self, violation: Violation) -> Box<Counterexample> {
+        Box::new(Counterexample { violation, path: self.trace.clone(), states: self.visited.len() })
     }
 }
 
-impl std::fmt::Display for Found {
+impl std::fmt::Display for Counterexample {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        writeln!(f, "{} (after {} states), by these steps:", self.violation, self.states)?;
+        writeln!(f, "{} (after {} states); trace:", self.violation, self.states)?;
         self.path.iter().try_for_each(|step| writeln!(f, "  {step:?}"))
     }
 }

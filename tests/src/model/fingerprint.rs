@@ -1,4 +1,4 @@
-//! A fast 64-bit hash for states: a multiply-and-fold of every word, the same in every run.
+//! A fast, deterministic 64-bit multiply-and-fold hash for model states.
 
 use std::hash::{Hash, Hasher};
 
@@ -51,7 +51,7 @@ impl Hasher for Fold {
     }
 }
 
-/// For sets of fingerprints, which need no second hashing.
+/// A pass-through hasher for keys that are already fingerprints.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Identity(u64);
 

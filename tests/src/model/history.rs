@@ -1,116 +1,119 @@
-//! What all threads saw, and whether there is one order of it all that explains it: sequential consistency.
+//! Checks an execution history for sequential consistency.
 //!
-//! Every write of a page has a number of its own, and the numbers of a page's writes are their order. So the order that
-//! has to exist is known in parts: each thread's own (program order), each write before those who read it, each page's
-//! writes in sequence, and who reads a write before the page's next write. It exists exactly if these have no cycle.
+//! The writes to each page are numbered in order, so all ordering constraints are known: program order,
+//! reads-from (a write precedes its readers), coherence order (the writes to one page) and from-read (a read
+//! precedes the page's next write). The history is sequentially consistent if and only if their union is
+//! acyclic.
 
 use std::collections::BTreeMap;
 
 use scifs::coherence::PageId;
 
-use super::station::{Seen, Value};
+use super::host::{Observed, Value};
 use super::violation::Violation;
 
-/// One operation that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Done {
+pub struct CompletedOp {
     pub thread: usize,
     pub page: PageId,
-    pub seen: Seen,
+    pub observed: Observed,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct History(Vec<Done>);
+pub struct History(Vec<CompletedOp>);
 
 impl History {
-    pub fn push(&mut self, thread: usize, page: PageId, seen: Seen) {
-        self.0.push(Done { thread, page, seen });
+    pub fn push(&mut self, thread: usize, page: PageId, observed: Observed) {
+        self.0.push(CompletedOp { thread, page, observed });
     }
 
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// What a thread got done.
+    /// Returns the number of operations that a thread has completed.
     pub fn count(&self, thread: usize) -> usize {
-        self.0.iter().filter(|done| done.thread == thread).count()
+        self.0.iter().filter(|op| op.thread == thread).count()
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Of one page, no thread sees an older write after a newer one.
+    /// Checks per-page coherence: no thread observes an older write after a newer one.
     pub fn check_each_page(&self) -> Result<(), Violation> {
         let mut newest: BTreeMap<(usize, PageId), Value> = BTreeMap::new();
-        for done in &self.0 {
-            if let Some(value) = done.value() {
-                let seen = newest.entry((done.thread, done.page)).or_insert(value);
-                if value < *seen {
-                    return Err(Violation::NotSequential(format!("{done:?} after it had seen write {seen}")));
+        for op in &self.0 {
+            if let Some(value) = op.value() {
+                let observed = newest.entry((op.thread, op.page)).or_insert(value);
+                if value < *observed {
+                    return Err(Violation::NotSequential(format!("{op:?} after observing write {observed}")));
                 }
-                *seen = value;
+                *observed = value;
             }
         }
         Ok(())
     }
 
-    /// Across pages: one order of everything.
+    /// Checks by topological sort that a total order of all operations exists.
     pub fn check_all_pages(&self) -> Result<(), Violation> {
-        let order = self.known_order();
-        let mut before: Vec<usize> = vec![0; self.0.len()];
-        order.iter().flatten().for_each(|later| before[*later] += 1);
-        let mut free: Vec<_> = (0..self.0.len()).filter(|at| before[*at] == 0).collect();
+        let order = self.constraints();
+        let mut in_degree: Vec<usize> = vec![0; self.0.len()];
+        order.iter().flatten().for_each(|later| in_degree[*later] += 1);
+        let mut ready: Vec<_> = (0..self.0.len()).filter(|index| in_degree[*index] == 0).collect();
         let mut ordered = 0;
-        while let Some(at) = free.pop() {
+        while let Some(index) = ready.pop() {
             ordered += 1;
-            for later in &order[at] {
-                before[*later] -= 1;
-                if before[*later] == 0 {
-                    free.push(*later);
+            for later in &order[index] {
+                in_degree[*later] -= 1;
+                if in_degree[*later] == 0 {
+                    ready.push(*later);
                 }
             }
         }
         if ordered == self.0.len() {
             return Ok(());
         }
-        let cycle: Vec<_> =
-            (0..self.0.len()).filter(|at| before[*at] > 0).map(|at| self.0[at]).take(20).collect();
-        Err(Violation::NotSequential(format!("among {cycle:?}")))
+        let cycle: Vec<_> = (0..self.0.len())
+            .filter(|index| in_degree[*index] > 0)
+            .map(|index| self.0[index])
+            .take(20)
+            .collect();
+        Err(Violation::NotSequential(format!("cycle among {cycle:?}")))
     }
 
-    /// For each operation, which ones come after it.
-    fn known_order(&self) -> Vec<Vec<usize>> {
+    /// Builds the constraint graph as a list of successors for each operation.
+    fn constraints(&self) -> Vec<Vec<usize>> {
         let mut order = vec![Vec::new(); self.0.len()];
         let mut last_of: BTreeMap<usize, usize> = BTreeMap::new();
         let mut writes: BTreeMap<(PageId, Value), usize> = BTreeMap::new();
-        for (at, done) in self.0.iter().enumerate() {
-            if let Some(previous) = last_of.insert(done.thread, at) {
-                order[previous].push(at);
+        for (index, op) in self.0.iter().enumerate() {
+            if let Some(previous) = last_of.insert(op.thread, index) {
+                order[previous].push(index);
             }
-            if let Seen::Wrote(value) = done.seen {
-                writes.insert((done.page, value), at);
+            if let Observed::Wrote(value) = op.observed {
+                writes.insert((op.page, value), index);
             }
         }
-        for (at, done) in self.0.iter().enumerate() {
-            let Some(value) = done.value() else { continue };
-            let write = writes.get(&(done.page, value)).copied();
-            if let (Seen::Read(_), Some(write)) = (done.seen, write) {
-                order[write].push(at);
+        for (index, op) in self.0.iter().enumerate() {
+            let Some(value) = op.value() else { continue };
+            let write = writes.get(&(op.page, value)).copied();
+            if let (Observed::Read(_), Some(write)) = (op.observed, write) {
+                order[write].push(index);
             }
-            if let Some((_, next)) = writes.range((done.page, value + 1)..(done.page, Value::MAX)).next() {
-                order[at].push(*next);
+            if let Some((_, next)) = writes.range((op.page, value + 1)..(op.page, Value::MAX)).next() {
+                order[index].push(*next);
             }
         }
         order
     }
 }
 
-impl Done {
+impl CompletedOp {
     fn value(&self) -> Option<Value> {
-        match self.seen {
-            Seen::Read(value) | Seen::Wrote(value) => Some(value),
-            Seen::Lost => None,
+        match self.observed {
+            Observed::Read(value) | Observed::Wrote(value) => Some(value),
+            Observed::Lost => None,
         }
     }
 }
@@ -119,16 +122,16 @@ impl Done {
 mod tests {
     use super::super::scopes::page;
     use super::*;
-    use Seen::{Read, Wrote};
+    use Observed::{Read, Wrote};
 
-    fn history(of: &[(usize, u64, Seen)]) -> History {
+    fn history(ops: &[(usize, u64, Observed)]) -> History {
         let mut history = History::default();
-        of.iter().for_each(|(thread, at, seen)| history.push(*thread, page(*at), *seen));
+        ops.iter().for_each(|(thread, index, observed)| history.push(*thread, page(*index), *observed));
         history
     }
 
     #[test]
-    fn store_buffering_is_seen() {
+    fn detects_store_buffering() {
         let both_missed = [(0, 0, Wrote(1)), (1, 1, Wrote(1)), (0, 1, Read(0)), (1, 0, Read(0))];
         assert!(history(&both_missed).check_all_pages().is_err());
         let one_missed = [(0, 0, Wrote(1)), (1, 1, Wrote(1)), (0, 1, Read(1)), (1, 0, Read(0))];
@@ -136,13 +139,13 @@ mod tests {
     }
 
     #[test]
-    fn message_passing_without_the_message_is_seen() {
+    fn detects_stale_read_in_message_passing() {
         let stale = [(0, 0, Wrote(1)), (0, 1, Wrote(1)), (1, 1, Read(1)), (1, 0, Read(0))];
         assert!(history(&stale).check_all_pages().is_err());
     }
 
     #[test]
-    fn readers_that_disagree_on_the_order_of_writes_are_seen() {
+    fn detects_readers_that_disagree_on_write_order() {
         let iriw = [
             (0, 0, Wrote(1)),
             (1, 1, Wrote(1)),
@@ -156,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn going_back_in_time_on_one_page_is_seen() {
+    fn detects_non_monotonic_reads_of_one_page() {
         assert!(history(&[(0, 0, Wrote(1)), (1, 0, Read(1)), (1, 0, Read(0))]).check_each_page().is_err());
     }
 }

@@ -1,14 +1,14 @@
-//! The production engine under a model checker and in a simulator. Nothing of the protocol is written a second time here:
-//! stations feed [`scifs::coherence::Engine`] and do what it says.
+//! A model checker and a randomized simulator for the coherence protocol. Both drive the production
+//! [`scifs::coherence::Engine`]; there is no separate model of the protocol.
 
 pub mod explore;
+mod failures;
 mod fingerprint;
 pub mod history;
+pub mod host;
 pub mod invariants;
-mod misfortune;
 pub(crate) mod random;
 pub mod scopes;
 pub mod sim;
-pub mod station;
 pub mod violation;
 pub mod world;

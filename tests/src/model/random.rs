@@ -1,4 +1,4 @@
-//! Seeded numbers (xorshift64*), the same everywhere and for ever.
+//! A seeded xorshift64* generator whose sequence is stable across platforms and versions.
 
 #[derive(Clone, Debug)]
 pub(crate) struct Random(u64);
@@ -15,7 +15,7 @@ impl Random {
         self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
-    /// From `low` to just below `high`.
+    /// Returns a number in `low..high`.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + (self.next() >> 16) % (high - low).max(1)
     }

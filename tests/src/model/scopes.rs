@@ -1,4 +1,4 @@
-//! The clusters that are explored.
+//! Builders for the bounded cluster configurations (scopes) that the model checker explores.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use scifs::coherence::{
     Strict,
 };
 
-use super::station::Op;
+use super::host::Op;
 use super::world::Scope;
 
-/// The home of segment `n` is member `n`, so that a scope says where homes are.
+/// Homes segment `n` on member `n`, which lets a scope control placement.
 #[derive(Clone, Copy, Debug)]
 pub struct BySegment;
 
@@ -36,61 +36,62 @@ fn config() -> Arc<Config> {
     })
 }
 
-/// `nodes` nodes with one thread each, reading and writing `pages` pages with different homes.
-pub fn peaceful(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
+/// Creates a scope in which one thread per node reads and writes `pages` pages with different homes.
+pub fn failure_free(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
     Scope {
         config: config(),
         threads: vec![vec![PROCESS]; nodes],
         ops: (0..pages).flat_map(|n| [Op::Read(page(n)), Op::Write(page(n))]).collect(),
         ops_per_thread,
-        prompt: true,
+        sync_revoke: true,
         evictions: 0,
         crashes: 0,
         restarts: 0,
-        shocks: 0,
+        epoch_bumps: 0,
         leaves: 0,
-        mortals: (0..nodes).collect(),
+        may_fail: (0..nodes).collect(),
         warm: true,
         mixed_epochs: false,
     }
 }
 
-/// The same, and one node dies and comes back, at any moment.
-pub fn deadly(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
-    Scope { crashes: 1, restarts: 1, ..peaceful(nodes, pages, ops_per_thread) }
+/// Creates a scope in which one node crashes and restarts at any point.
+pub fn crash_and_restart(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
+    Scope { crashes: 1, restarts: 1, ..failure_free(nodes, pages, ops_per_thread) }
 }
 
-/// One node dies, and nobody comes.
-pub fn dying(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
-    Scope { restarts: 0, ..deadly(nodes, pages, ops_per_thread) }
+/// Creates a scope in which one node crashes and does not restart.
+pub fn crash_only(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
+    Scope { restarts: 0, ..crash_and_restart(nodes, pages, ops_per_thread) }
 }
 
-/// Nobody knows where homes are: who touches first asks for it and becomes it.
+/// Starts without assigned homes, which exercises home lookup and first-touch placement.
 pub fn cold(scope: Scope) -> Scope {
     let config = Config { placement: Arc::new(FirstTouch), ..(*scope.config).clone() };
     Scope { warm: false, config: Arc::new(config), ..scope }
 }
 
-/// Page cache and a process on one node, processes on the others; surfaces take their time and go on storing meanwhile.
-pub fn surfaces(nodes: usize, ops_per_thread: u32) -> Scope {
+/// Creates a scope with asynchronous revocation, during which mappers keep storing. Every node has a process,
+/// and node 0 also uses the page cache.
+pub fn slow_mappers(nodes: usize, ops_per_thread: u32) -> Scope {
     let mut threads = vec![vec![PROCESS]; nodes];
     threads[0].insert(0, MapperId::FILE);
-    Scope { threads, prompt: false, ..peaceful(nodes, 1, ops_per_thread) }
+    Scope { threads, sync_revoke: false, ..failure_free(nodes, 1, ops_per_thread) }
 }
 
-/// Winners keep a page for a while.
-pub fn holding(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
-    let scope = peaceful(nodes, pages, ops_per_thread);
+/// Creates a scope with a non-zero hold time.
+pub fn with_hold_time(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
+    let scope = failure_free(nodes, pages, ops_per_thread);
     let config = Config { hold_min: Duration::from_micros(10), ..(*scope.config).clone() };
     Scope { config: Arc::new(config), ..scope }
 }
 
-/// Nodes give pages up.
+/// Allows up to `evictions` evictions.
 pub fn evicting(scope: Scope, evictions: u8) -> Scope {
     Scope { evictions, threads: vec![vec![MapperId::DIRECT]; scope.threads.len()], ..scope }
 }
 
-/// Pages are also overwritten whole, which brings lost ones back to life.
+/// Adds full-page overwrites, which make lost pages usable again.
 pub fn overwriting(scope: Scope) -> Scope {
     let mut ops = scope.ops.clone();
     ops.extend(scope.ops.iter().filter_map(|op| match op {
@@ -100,17 +101,17 @@ pub fn overwriting(scope: Scope) -> Scope {
     Scope { ops, ..scope }
 }
 
-/// A node dies, and the epoch also changes once for another reason: views may come while the last one is being dealt with.
-pub fn shaken(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
-    Scope { shocks: 1, restarts: 0, ..deadly(nodes, pages, ops_per_thread) }
+/// Creates a scope with a crash and a second epoch change, so that a view can arrive during recovery.
+pub fn two_epoch_changes(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
+    Scope { epoch_bumps: 1, restarts: 0, ..crash_and_restart(nodes, pages, ops_per_thread) }
 }
 
-/// A node leaves in an orderly way, at any moment.
+/// Allows one graceful leave at any point.
 pub fn leaving(scope: Scope) -> Scope {
     Scope { leaves: 1, ..scope }
 }
 
-/// Messages cross the change of epoch.
+/// Allows messages to be delivered across an epoch change.
 pub fn mixed_epochs(scope: Scope) -> Scope {
     Scope { mixed_epochs: true, ..scope }
 }

@@ -1,5 +1,7 @@
-//! A cluster in simulated time: random delays (order kept between any two nodes, but for word that others may overtake), slow
-//! surfaces, hold times, runs of pages, evictions, deaths, newcomers and broken connections, all from one seed.
+//! A deterministic discrete-event simulation of a cluster.
+//!
+//! One seed determines message delays, revocation delays, hold times, prefetch runs, evictions, crashes,
+//! joins and broken connections. Links are FIFO, except that deferrable acks may be overtaken.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -14,12 +16,12 @@ use scifs::coherence::{
 use scios::Nanos;
 
 use super::history::History;
-use super::invariants::{self, Look};
+use super::host::{Host, LastWrites, Op, Output, Packet};
+use super::invariants::{self, ClusterState};
 use super::random::Random;
-use super::station::{Clock, Op, Output, Packet, Station};
 use super::violation::Violation;
 
-/// What became of one seed.
+/// Statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Summary {
     pub nodes: usize,
@@ -48,7 +50,7 @@ impl Summary {
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum What {
+pub(super) enum Action {
     Deliver { from: (MemberNo, u32), packet: usize },
     Begin { thread: usize },
     Release { page: PageId, mapper: MapperId },
@@ -59,29 +61,29 @@ pub(super) enum What {
     Join,
     Break { other: usize },
     Leave,
-    Depart,
-    Gone { epoch: u64 },
+    PollLeave,
+    CommitLeave { epoch: u64 },
 }
 
-/// When, in which order among the same time, where (a node and its run), what.
-type Happening = Reverse<(u64, u64, usize, u32, What)>;
+/// Time, tie-breaking sequence number, node, incarnation and action.
+type ScheduledEvent = Reverse<(u64, u64, usize, u32, Action)>;
 
 #[derive(Debug)]
 pub(super) struct Node {
-    pub(super) station: Option<Station>,
-    /// Counts the lives of this number.
-    pub(super) run: u32,
-    /// When the last view that is on its way to it arrives, so that they come in order.
+    pub(super) host: Option<Host>,
+    /// Counts how often this member number has been vacated.
+    pub(super) incarnation: u32,
+    /// Delivery time of the last view scheduled for this node. Keeps views in order.
     pub(super) view_at: u64,
 }
 
-/// What is under way from one node to another.
+/// The ordering state of a one-way link.
 #[derive(Debug, Default)]
 struct Link {
-    /// When the last message arrives that isn't word.
+    /// Arrival time of the last message other than a deferrable ack.
     last: u64,
-    /// Word of pages, and when it arrives.
-    words: Vec<((PageId, u16), u64)>,
+    /// Page runs and arrival times of the deferrable acks in flight.
+    acks: Vec<((PageId, u16), u64)>,
 }
 
 #[derive(Debug)]
@@ -89,31 +91,30 @@ pub struct Sim {
     pub(super) random: Random,
     config: Arc<Config>,
     pub(super) now: u64,
-    happened: u64,
-    pub(super) agenda: BinaryHeap<Happening>,
+    sequence: u64,
+    pub(super) queue: BinaryHeap<ScheduledEvent>,
     pub(super) nodes: Vec<Node>,
     pub(super) packets: Vec<Option<Packet>>,
     links: BTreeMap<(MemberNo, MemberNo), Link>,
-    /// Between these, messages of older epochs are lost.
-    pub(super) cut: BTreeMap<(MemberNo, MemberNo), Epoch>,
+    /// Links that drop all messages older than the given epoch.
+    pub(super) broken: BTreeMap<(MemberNo, MemberNo), Epoch>,
     pub(super) views: Vec<View>,
-    clock: Clock,
+    last_writes: LastWrites,
     history: History,
-    /// Numbers of threads in the history.
-    names: BTreeMap<(usize, u32, usize), usize>,
+    /// Maps (node, incarnation, thread) to the thread's ID in the history.
+    thread_ids: BTreeMap<(usize, u32, usize), usize>,
     pub(super) pages: Vec<PageId>,
-    /// Sets of threads, of which a node has one.
+    /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
-    habits: Habits,
-    /// One misfortune at a time: the next one comes when the cluster has recovered from the last. Only then is it known of
-    /// every page whether it is lost (`PROTOCOL.md`, "What two deaths at once cost"); without, values aren't checked.
-    pub(super) spaced: bool,
+    workload: Workload,
+    /// Delays each failure until the cluster has recovered from the previous one. Values are checked only in
+    /// this mode, because overlapping failures can hide a loss (`PROTOCOL.md`, "Limits of recovery").
+    pub(super) serial_failures: bool,
     pub(super) summary: Summary,
 }
 
-/// What programs do.
 #[derive(Clone, Debug)]
-struct Habits {
+struct Workload {
     ops_per_thread: u32,
     think_ns: Range<u64>,
     only_write: bool,
@@ -122,55 +123,55 @@ struct Habits {
 
 const EVENTS_MAX: usize = 1_000_000;
 
-/// Runs one seed to its end and checks everything.
+/// Simulates one seed to completion, checking the invariants and the history.
 pub fn run(seed: u64) -> Result<Summary, Violation> {
     let mut random = Random::new(seed);
     let setup = Setup::random(&mut random, seed);
     let mut sim = Sim::new(random, setup);
-    sim.plan_misfortunes();
-    sim.go()?;
-    if sim.spaced {
+    sim.plan_failures();
+    sim.run_events()?;
+    if sim.serial_failures {
         sim.history.check_each_page()?;
         sim.history.check_all_pages()?;
     }
     Ok(sim.summary)
 }
 
-/// How many writes each of `nodes` nodes gets done in 50 simulated milliseconds, when all of them do nothing but write to
-/// one page, a store every 0.2 µs, over a network of 2 to 60 µs.
+/// Measures fairness: returns the writes that each node completes in 50 simulated milliseconds when all nodes
+/// store to one page every 0.2 µs, with a network latency of 2 to 60 µs.
 pub fn shares(seed: u64, nodes: u32, hold_min: Duration) -> Result<Vec<usize>, Violation> {
     let setup = Setup {
         nodes,
         config: config(hold_min, Arc::new(FirstTouch)),
         pages: vec![PageId { segment: SegmentId(1), index: 0 }],
         mappers: vec![vec![MapperId(1)]],
-        habits: Habits {
+        workload: Workload {
             ops_per_thread: u32::MAX,
             think_ns: 100..300,
             only_write: true,
             until_ns: 50_000_000,
         },
-        spaced: true,
+        serial_failures: true,
     };
     let mut sim = Sim::new(Random::new(seed), setup);
-    sim.go()?;
+    sim.run_events()?;
     let mut shares = vec![0; nodes as usize];
-    for ((node, ..), thread) in &sim.names {
+    for ((node, ..), thread) in &sim.thread_ids {
         shares[*node] += sim.history.count(*thread);
     }
     Ok(shares)
 }
 
-/// A cluster before it starts.
+/// The parameters of a simulation.
 #[derive(Debug)]
 struct Setup {
     nodes: u32,
     config: Arc<Config>,
     pages: Vec<PageId>,
-    /// Sets of threads, of which a node has one.
+    /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
-    habits: Habits,
-    spaced: bool,
+    workload: Workload,
+    serial_failures: bool,
 }
 
 fn config(hold_min: Duration, placement: Arc<dyn Placement>) -> Arc<Config> {
@@ -191,13 +192,13 @@ impl Setup {
             pages: (0..random.between(1, 4))
                 .flat_map(|segment| (0..4).map(move |index| PageId { segment: SegmentId(segment), index }))
                 .collect(),
-            habits: Habits {
+            workload: Workload {
                 ops_per_thread: 12,
                 think_ns: 100..60_000,
                 only_write: false,
                 until_ns: u64::MAX,
             },
-            spaced: !seed.is_multiple_of(4),
+            serial_failures: !seed.is_multiple_of(4),
         }
     }
 }
@@ -209,74 +210,82 @@ impl Sim {
             random,
             config: setup.config,
             now: 0,
-            happened: 0,
-            agenda: BinaryHeap::new(),
+            sequence: 0,
+            queue: BinaryHeap::new(),
             nodes: Vec::new(),
             packets: Vec::new(),
             links: BTreeMap::new(),
-            cut: BTreeMap::new(),
+            broken: BTreeMap::new(),
             views: vec![View { epoch: Epoch(1), members, handed_over: None }],
-            clock: Clock::new(),
+            last_writes: LastWrites::new(),
             history: History::default(),
-            names: BTreeMap::new(),
+            thread_ids: BTreeMap::new(),
             pages: setup.pages,
             mappers: setup.mappers,
-            habits: setup.habits,
-            spaced: setup.spaced,
+            workload: setup.workload,
+            serial_failures: setup.serial_failures,
             summary: Summary { nodes: setup.nodes as usize, ..Summary::default() },
         };
         for node in 0..setup.nodes as usize {
-            sim.nodes.push(Node { station: None, run: 0, view_at: 0 });
+            sim.nodes.push(Node { host: None, incarnation: 0, view_at: 0 });
             sim.start(node);
         }
         sim
     }
 
-    /// A node begins its life with the newest view.
+    /// Starts a node with the latest view.
     pub(super) fn start(&mut self, node: usize) {
         let view = self.views[self.views.len() - 1].clone();
         let (engine, hello) = Engine::new(MemberNo(node as u32), Arc::clone(&self.config), view);
         let mappers = self.random.pick(&self.mappers).clone();
-        let mut station = Station::new(engine, &mappers, false);
-        station.forgetful = !self.spaced;
+        let mut host = Host::new(engine, &mappers, false);
+        host.skip_value_checks = !self.serial_failures;
         let mut out = Output::default();
-        let said = station.perform(hello, None, &[], &mut self.clock, &mut out);
-        debug_assert!(said.is_ok());
-        let run = self.nodes[node].run;
-        self.nodes[node].station = Some(station);
+        let result = host.perform(hello, None, &[], &mut self.last_writes, &mut out);
+        debug_assert!(result.is_ok());
+        let incarnation = self.nodes[node].incarnation;
+        self.nodes[node].host = Some(host);
         for thread in 0..mappers.len() {
-            self.begin_later(node, run, thread);
+            self.begin_later(node, incarnation, thread);
         }
-        self.absorb(node, out);
+        self.apply_output(node, out);
     }
 
-    pub(super) fn at(&mut self, after: u64, node: usize, run: u32, what: What) {
-        self.happened += 1;
-        self.agenda.push(Reverse((self.now + after, self.happened, node, run, what)));
+    pub(super) fn schedule(&mut self, after: u64, node: usize, incarnation: u32, action: Action) {
+        self.sequence += 1;
+        self.queue.push(Reverse((self.now + after, self.sequence, node, incarnation, action)));
     }
 
-    fn go(&mut self) -> Result<(), Violation> {
-        while let Some(Reverse((time, _, node, run, what))) = self.agenda.pop() {
-            if time > self.habits.until_ns {
+    fn run_events(&mut self) -> Result<(), Violation> {
+        while let Some(Reverse((time, _, node, incarnation, action))) = self.queue.pop() {
+            if time > self.workload.until_ns {
                 return Ok(());
             }
             self.now = time;
             self.summary.events += 1;
             if self.summary.events > EVENTS_MAX {
-                return Err(Violation::Endless(EVENTS_MAX));
+                return Err(Violation::EventLimit(EVENTS_MAX));
             }
-            let misfortune = matches!(what, What::Crash | What::Break { .. } | What::Leave);
-            match what {
-                what if misfortune && self.spaced && !self.recovered() => self.at(50_000, node, run, what),
-                What::Depart if self.nodes[node].run != run => {}
-                What::Depart if self.spaced && !self.recovered() => self.at(50_000, node, run, what),
-                What::Depart => self.depart(node)?,
-                What::Gone { epoch } if self.nodes[node].run == run => self.gone(node, epoch),
-                What::Leave => self.leave(node)?,
-                What::Crash => self.crash(node),
-                What::Join => self.join(node),
-                What::Break { other } => self.break_connection(node, other),
-                what if self.nodes[node].run == run || what == What::Evict => self.step(node, what)?,
+            let is_failure = matches!(action, Action::Crash | Action::Break { .. } | Action::Leave);
+            match action {
+                action if is_failure && self.serial_failures && !self.recovered() => {
+                    self.schedule(50_000, node, incarnation, action)
+                }
+                Action::PollLeave if self.nodes[node].incarnation != incarnation => {}
+                Action::PollLeave if self.serial_failures && !self.recovered() => {
+                    self.schedule(50_000, node, incarnation, action)
+                }
+                Action::PollLeave => self.poll_leave(node)?,
+                Action::CommitLeave { epoch } if self.nodes[node].incarnation == incarnation => {
+                    self.commit_leave(node, epoch)
+                }
+                Action::Leave => self.leave(node)?,
+                Action::Crash => self.crash(node),
+                Action::Join => self.join(node),
+                Action::Break { other } => self.break_connection(node, other),
+                action if self.nodes[node].incarnation == incarnation || action == Action::Evict => {
+                    self.step(node, action)?
+                }
                 _ => {}
             }
             self.check(false)?;
@@ -286,122 +295,127 @@ impl Sim {
         Ok(())
     }
 
-    fn check(&self, quiet: bool) -> Result<(), Violation> {
-        let stations = (self.nodes.iter().enumerate())
-            .filter_map(|(no, node)| node.station.as_ref().map(|s| (MemberNo(no as u32), s)))
+    fn check(&self, quiescent: bool) -> Result<(), Violation> {
+        let hosts = (self.nodes.iter().enumerate())
+            .filter_map(|(no, node)| node.host.as_ref().map(|s| (MemberNo(no as u32), s)))
             .collect();
-        invariants::check(&Look { stations, quiet, disturbed: self.views.len() > 1, safe: &BTreeSet::new() })
+        invariants::check(&ClusterState {
+            hosts,
+            quiescent,
+            view_changed: self.views.len() > 1,
+            must_survive: &BTreeSet::new(),
+        })
     }
 
-    fn step(&mut self, node: usize, what: What) -> Result<(), Violation> {
+    fn step(&mut self, node: usize, action: Action) -> Result<(), Violation> {
         let (now, mut out) = (Nanos(self.now), Output::default());
-        let begin = match what {
-            What::Begin { .. } => Some((self.choose(), self.random.between(1, 5) as u16)),
+        let begin = match action {
+            Action::Begin { .. } => Some((self.choose(), self.random.between(1, 5) as u16)),
             _ => None,
         };
         let evict = *self.random.pick(&self.pages);
-        let Some(station) = &mut self.nodes[node].station else { return Ok(()) };
-        let clock = &mut self.clock;
-        match what {
-            What::Begin { .. } if station.is_leaving() => {}
-            What::Begin { thread } => {
+        let Some(host) = &mut self.nodes[node].host else { return Ok(()) };
+        let last_writes = &mut self.last_writes;
+        match action {
+            Action::Begin { .. } if host.is_leaving() => {}
+            Action::Begin { thread } => {
                 if let Some((op, run)) = begin {
-                    station.begin(now, thread, op, run, clock, &mut out)?;
+                    host.begin(now, thread, op, run, last_writes, &mut out)?;
                 }
             }
-            What::Release { page, mapper } => station.release(now, page, mapper, clock, &mut out)?,
-            What::Timer { page } => station.feed(now, Input::Timer { page }, &[], clock, &mut out)?,
-            What::Evict => station.feed(now, Input::Evict { page: evict }, &[], clock, &mut out)?,
-            What::View { view } => {
-                station.feed(now, Input::View(self.views[view].clone()), &[], clock, &mut out)?;
+            Action::Release { page, mapper } => host.release(now, page, mapper, last_writes, &mut out)?,
+            Action::Timer { page } => host.feed(now, Input::Timer { page }, &[], last_writes, &mut out)?,
+            Action::Evict => host.feed(now, Input::Evict { page: evict }, &[], last_writes, &mut out)?,
+            Action::View { view } => {
+                host.feed(now, Input::View(self.views[view].clone()), &[], last_writes, &mut out)?;
             }
-            What::Deliver { from, packet } => {
+            Action::Deliver { from, packet } => {
                 let Some(packet) = self.packets[packet].take() else { return Ok(()) };
                 let input = Input::Message { from: from.0, message: packet.message };
-                station.feed(now, input, &packet.data, clock, &mut out)?;
+                host.feed(now, input, &packet.data, last_writes, &mut out)?;
             }
-            What::Crash
-            | What::Join
-            | What::Break { .. }
-            | What::Leave
-            | What::Depart
-            | What::Gone { .. } => {}
+            Action::Crash
+            | Action::Join
+            | Action::Break { .. }
+            | Action::Leave
+            | Action::PollLeave
+            | Action::CommitLeave { .. } => {}
         }
-        self.absorb(node, out);
+        self.apply_output(node, out);
         Ok(())
     }
 
-    pub(super) fn leave_to(&mut self, node: usize, heir: MemberNo) -> Result<(), Violation> {
+    pub(super) fn leave_to(&mut self, node: usize, successor: MemberNo) -> Result<(), Violation> {
         let mut out = Output::default();
-        if let Some(station) = &mut self.nodes[node].station {
-            station.leave(Nanos(self.now), heir, &mut self.clock, &mut out)?;
+        if let Some(host) = &mut self.nodes[node].host {
+            host.leave(Nanos(self.now), successor, &mut self.last_writes, &mut out)?;
         }
-        self.absorb(node, out);
+        self.apply_output(node, out);
         Ok(())
     }
 
     fn choose(&mut self) -> Op {
         let page = *self.random.pick(&self.pages);
         match self.random.between(0, 100) {
-            _ if self.habits.only_write => Op::Write(page),
+            _ if self.workload.only_write => Op::Write(page),
             0..50 => Op::Read(page),
             50..95 => Op::Write(page),
             _ => Op::Overwrite(page),
         }
     }
 
-    fn begin_later(&mut self, node: usize, run: u32, thread: usize) {
-        let after = self.random.between(self.habits.think_ns.start, self.habits.think_ns.end);
-        self.at(after, node, run, What::Begin { thread });
+    fn begin_later(&mut self, node: usize, incarnation: u32, thread: usize) {
+        let after = self.random.between(self.workload.think_ns.start, self.workload.think_ns.end);
+        self.schedule(after, node, incarnation, Action::Begin { thread });
     }
 
-    /// Puts what a step caused on the agenda and into the history.
-    fn absorb(&mut self, node: usize, out: Output) {
-        let run = self.nodes[node].run;
+    /// Schedules the events caused by a step and records its completed operations.
+    fn apply_output(&mut self, node: usize, out: Output) {
+        let incarnation = self.nodes[node].incarnation;
         let from = MemberNo(node as u32);
         for (to, packet) in out.sent {
-            self.send(from, run, to, packet);
+            self.send(from, incarnation, to, packet);
         }
-        for (page, mapper) in out.surfaces {
+        for (page, mapper) in out.revocations {
             let after = self.random.between(500, 30_000);
-            self.at(after, node, run, What::Release { page, mapper });
+            self.schedule(after, node, incarnation, Action::Release { page, mapper });
         }
         for (page, at) in out.timers {
-            self.at(at.0.saturating_sub(self.now), node, run, What::Timer { page });
+            self.schedule(at.0.saturating_sub(self.now), node, incarnation, Action::Timer { page });
         }
         for event in out.events {
-            let new = self.names.len();
-            let name = *self.names.entry((node, run, event.thread)).or_insert(new);
-            self.history.push(name, event.page, event.seen);
-            self.summary.lost += usize::from(event.seen == super::station::Seen::Lost);
-            let done = self.nodes[node].station.as_ref().map(|s| s.threads[event.thread].done);
-            if done.is_some_and(|done| done < self.habits.ops_per_thread) {
-                self.begin_later(node, run, event.thread);
+            let new = self.thread_ids.len();
+            let thread_id = *self.thread_ids.entry((node, incarnation, event.thread)).or_insert(new);
+            self.history.push(thread_id, event.page, event.observed);
+            self.summary.lost += usize::from(event.observed == super::host::Observed::Lost);
+            let done = self.nodes[node].host.as_ref().map(|s| s.threads[event.thread].done);
+            if done.is_some_and(|done| done < self.workload.ops_per_thread) {
+                self.begin_later(node, incarnation, event.thread);
             }
         }
     }
 
-    fn send(&mut self, from: MemberNo, run: u32, to: MemberNo, packet: Packet) {
+    fn send(&mut self, from: MemberNo, incarnation: u32, to: MemberNo, packet: Packet) {
         self.summary.messages += 1;
         self.summary.pages_sent += packet.data.len();
-        let cut = self.cut.get(&(from, to)).is_some_and(|until| packet.message.epoch < *until);
-        if cut || self.nodes.get(to.0 as usize).is_none_or(|n| n.station.is_none()) {
+        let broken = self.broken.get(&(from, to)).is_some_and(|until| packet.message.epoch < *until);
+        if broken || self.nodes.get(to.0 as usize).is_none_or(|n| n.host.is_none()) {
             return;
         }
         let delay = if self.random.percent(5) { 400_000 } else { 60_000 };
         let link = self.links.entry((from, to)).or_default();
-        link.words.retain(|(_, arrives)| *arrives > self.now);
-        let before = link.words.iter().filter(|(word, _)| !packet.message.may_overtake(*word));
+        link.acks.retain(|(_, arrives)| *arrives > self.now);
+        let before = link.acks.iter().filter(|(ack, _)| !packet.message.may_overtake(*ack));
         let earliest = before.map(|(_, arrives)| *arrives).fold(link.last, u64::max);
         let arrives = (self.now + self.random.between(2_000, delay)).max(earliest + 1);
         if packet.message.is_word() {
-            link.words.push(((packet.message.page, packet.message.run), arrives));
+            link.acks.push(((packet.message.page, packet.message.run), arrives));
         } else {
             link.last = arrives;
         }
         self.packets.push(Some(packet));
-        let what = What::Deliver { from: (from, run), packet: self.packets.len() - 1 };
+        let action = Action::Deliver { from: (from, incarnation), packet: self.packets.len() - 1 };
         let to = to.0 as usize;
-        self.at(arrives - self.now, to, self.nodes[to].run, what);
+        self.schedule(arrives - self.now, to, self.nodes[to].incarnation, action);
     }
 }

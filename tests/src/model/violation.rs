@@ -1,38 +1,38 @@
-//! What must not be.
+//! The errors reported by the model checker and the simulator.
 
-use scifs::coherence::{MemberNo, PageId, Violation as Breach};
+use scifs::coherence::{MemberNo, PageId, Violation as EngineViolation};
 use thiserror::Error;
 
-use super::station::Value;
+use super::host::Value;
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Violation {
-    #[error("{page:?}: a node may write while {other:?} maps it")]
-    TwoMasters { page: PageId, other: MemberNo },
-    #[error("{page:?}: a read returned write {got}, the last one was {last}")]
+    #[error("{page:?}: writable while also mapped on {other:?}")]
+    SingleWriter { page: PageId, other: MemberNo },
+    #[error("{page:?}: stale read: got write {got}, expected {last}")]
     StaleRead { page: PageId, got: Value, last: Value },
-    #[error("{page:?}: version {version} of a new writer isn't beyond {last}")]
+    #[error("{page:?}: new writer's version {version} is not greater than {last}")]
     VersionReused { page: PageId, version: u64, last: u64 },
-    #[error("{0:?}: bytes are needed that aren't there")]
-    NoBytes(PageId),
-    #[error("{0:?}: the frame is freed while it is mapped")]
+    #[error("{0:?}: page data is missing")]
+    MissingData(PageId),
+    #[error("{0:?}: frame freed while mapped")]
     FreedWhileMapped(PageId),
-    #[error("{0:?}: lost, though only survivors had copies")]
-    LostWithoutNeed(PageId),
-    #[error("{0:?}: nothing is under way, and a request is unanswered")]
-    Unanswered(PageId),
-    #[error("{page:?}: quiet, but the home believes {home} and the holders are {holders}")]
-    Disagreement { page: PageId, home: String, holders: String },
-    #[error("the cluster came back to a state it had been in: something can go round for ever")]
+    #[error("{0:?}: lost although only survivors held it")]
+    SpuriousLoss(PageId),
+    #[error("{0:?}: deadlock: request still pending in a quiescent cluster")]
+    Deadlock(PageId),
+    #[error("{page:?}: directory mismatch: found {home}, but the holders are {holders}")]
+    DirectoryMismatch { page: PageId, home: String, holders: String },
+    #[error("livelock: the state graph has a cycle")]
     Cycle,
-    #[error("an honest {peer:?} is distrusted about {page:?}: {why}")]
-    Distrust { peer: MemberNo, page: PageId, why: Breach },
-    #[error("a node believes that it missed a view")]
+    #[error("{page:?}: protocol violation reported for correct peer {peer:?}: {why}")]
+    Protocol { peer: MemberNo, page: PageId, why: EngineViolation },
+    #[error("a node reported a skipped view")]
     Rejoin,
-    #[error("the histories of all threads together have no sequentially consistent order: {0}")]
+    #[error("history is not sequentially consistent: {0}")]
     NotSequential(String),
-    #[error("more than {0} states: raise the limit or make the cluster smaller")]
-    TooMany(usize),
-    #[error("nothing had ended after {0} simulated steps")]
-    Endless(usize),
+    #[error("more than {0} states: raise the limit or reduce the scope")]
+    StateLimit(usize),
+    #[error("simulation did not terminate within {0} events")]
+    EventLimit(usize),
 }

@@ -1,6 +1,7 @@
-//! A small cluster as one value: everything that can happen next, and what each of those leads to.
+//! The model checker's global state and transition relation.
 //!
-//! Stations are shared between states and their hashes kept, so a step costs what it changes.
+//! Hosts are shared copy-on-write between states and their hashes are cached, so a step copies and rehashes
+//! only the host that it changes.
 
 use std::collections::BTreeSet;
 use std::hash::Hash;
@@ -12,43 +13,42 @@ use scifs::coherence::{
 use scios::Nanos;
 
 use super::fingerprint::fingerprint;
-use super::invariants::Look;
-use super::station::{Clock, Op, Output, Packet, Station};
+use super::host::{Host, LastWrites, Op, Output, Packet};
+use super::invariants::ClusterState;
 use super::violation::Violation;
 
-/// What is explored: the size of the cluster and what its programs and its bad luck may do.
+/// The bounds of an exploration: cluster size, operations and failures.
 #[derive(Clone, Debug)]
 pub struct Scope {
     pub config: Arc<Config>,
     /// The mappers of each node's threads.
     pub threads: Vec<Vec<MapperId>>,
-    /// What each operation of a thread may be.
+    /// The operations that a thread chooses from.
     pub ops: Vec<Op>,
     pub ops_per_thread: u32,
-    /// Surfaces answer in the same step.
-    pub prompt: bool,
+    /// Revocations complete in the step that issues them.
+    pub sync_revoke: bool,
     pub evictions: u8,
     pub crashes: u8,
     pub restarts: u8,
-    /// Changes of epoch in which nobody leaves.
-    pub shocks: u8,
-    /// How many leave in an orderly way.
+    /// The number of epoch changes without a departure.
+    pub epoch_bumps: u8,
+    /// The number of graceful leaves.
     pub leaves: u8,
-    /// Who can die or leave.
-    pub mortals: Vec<usize>,
-    /// Nodes know the homes already.
+    /// The nodes that may crash or leave.
+    pub may_fail: Vec<usize>,
+    /// All homes are looked up before exploration starts.
     pub warm: bool,
-    /// Messages across epochs are delivered like others. Otherwise those that are too old vanish at once and those that are
-    /// too new wait in the network, which comes to the same: an engine drops the former and keeps the latter, in order,
-    /// until its view comes. Far fewer states.
+    /// Delivers messages regardless of their epoch. Otherwise the network drops stale messages and holds back
+    /// future ones, which is equivalent to the engine's own fencing and yields far fewer states.
     pub mixed_epochs: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct Node {
-    station: Option<Arc<Station>>,
+    host: Option<Arc<Host>>,
     hash: u64,
-    /// How many views it has been told of.
+    /// The number of views delivered to this node.
     views: u8,
 }
 
@@ -60,19 +60,18 @@ pub struct World {
     pub nodes: Vec<Node>,
     /// In flight, in the order of sending.
     net: Vec<(MemberNo, MemberNo, Sent)>,
-    clock: Clock,
+    last_writes: LastWrites,
     views: Arc<Vec<View>>,
     evictions: u8,
     crashes: u8,
     restarts: u8,
-    shocks: u8,
+    epoch_bumps: u8,
     leaves: u8,
-    /// Who said in which epoch that it has handed over everything.
-    promised: Option<(usize, Epoch)>,
-    /// Nobody has died.
-    unharmed: bool,
-    /// Pages that can't be lost, since only survivors had copies and nothing was under way, or since who had some handed them over.
-    safe: BTreeSet<PageId>,
+    /// The node that has announced a complete handover, and the epoch in which it did.
+    handover_announced: Option<(usize, Epoch)>,
+    crash_free: bool,
+    /// Pages that must not be lost: they were idle and held only by survivors, or were handed over.
+    must_survive: BTreeSet<PageId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +84,7 @@ pub enum Step {
     Deliver {
         from: MemberNo,
         to: MemberNo,
-        /// How much word that was sent before it comes later.
+        /// The number of earlier deferrable acks that this message overtakes.
         overtaken: usize,
     },
     Release {
@@ -110,20 +109,20 @@ pub enum Step {
     Restart {
         node: usize,
     },
-    /// A node begins to leave in an orderly way.
+    /// A node starts a graceful leave.
     Leave {
         node: usize,
     },
-    /// It says that it has handed over everything.
-    Promise {
+    /// The leaving node announces that its handover is complete.
+    AnnounceHandover {
         node: usize,
     },
-    /// And goes. What it said holds as long as the epoch is the same.
+    /// The leaving node is removed. Enabled only in the epoch of its announcement.
     Depart {
         node: usize,
     },
-    /// The epoch changes, though nobody leaves: a connection broke, says the membership.
-    Shock,
+    /// The epoch changes without a departure, as after a broken connection.
+    BumpEpoch,
 }
 
 impl World {
@@ -134,20 +133,20 @@ impl World {
         let mut world = Self {
             nodes: Vec::new(),
             net: Vec::new(),
-            clock: Clock::new(),
+            last_writes: LastWrites::new(),
             views: Arc::new(vec![view.clone()]),
             evictions: scope.evictions,
             crashes: scope.crashes,
             restarts: scope.restarts,
-            shocks: scope.shocks,
+            epoch_bumps: scope.epoch_bumps,
             leaves: scope.leaves,
-            promised: None,
-            unharmed: true,
-            safe: BTreeSet::new(),
+            handover_announced: None,
+            crash_free: true,
+            must_survive: BTreeSet::new(),
         };
         for (no, mappers) in scope.threads.iter().enumerate() {
             let (engine, _) = Engine::new(MemberNo(no as u32), Arc::clone(&scope.config), view.clone());
-            world.nodes.push(Node::new(Station::new(engine, mappers, scope.prompt), 1));
+            world.nodes.push(Node::new(Host::new(engine, mappers, scope.sync_revoke), 1));
         }
         if scope.warm {
             world.warm_up(scope)?;
@@ -155,14 +154,14 @@ impl World {
         Ok(world)
     }
 
-    /// Lets every node ask for the homes, and cancels what it asked them for.
+    /// Makes every node look up the home of every page.
     fn warm_up(&mut self, scope: &Scope) -> Result<(), Violation> {
         for op in &scope.ops {
             let page = op.parts().0;
             for node in 0..self.nodes.len() {
                 let mut out = Output::default();
-                self.with(node, |station, clock| station.look_up(page, clock, &mut out))?;
-                self.absorb(node, out);
+                self.with(node, |host, last_writes| host.look_up(page, last_writes, &mut out))?;
+                self.apply_output(node, out);
                 while let Some((from, to, _)) = self.net.first() {
                     let (from, to) = (*from, *to);
                     self.deliver(from, to, 0)?;
@@ -186,7 +185,7 @@ impl World {
             }
         }
         for (at, node) in self.nodes.iter().enumerate() {
-            let Some(station) = &node.station else {
+            let Some(host) = &node.host else {
                 if self.restarts > 0 {
                     steps.push(Step::Restart { node: at });
                 }
@@ -195,93 +194,99 @@ impl World {
             if usize::from(node.views) < self.views.len() {
                 steps.push(Step::View { node: at });
             }
-            steps.extend(station.leaving.keys().map(|(page, mapper)| Step::Release {
+            steps.extend(host.revoking.keys().map(|(page, mapper)| Step::Release {
                 node: at,
                 page: *page,
                 mapper: *mapper,
             }));
-            steps.extend(station.timers.iter().map(|page| Step::Timer { node: at, page: *page }));
-            for (thread, state) in station.threads.iter().enumerate() {
-                if !station.is_leaving() && state.doing.is_none() && state.done < scope.ops_per_thread {
+            steps.extend(host.timers.iter().map(|page| Step::Timer { node: at, page: *page }));
+            for (thread, state) in host.threads.iter().enumerate() {
+                if !host.is_leaving() && state.current_op.is_none() && state.done < scope.ops_per_thread {
                     steps.extend(scope.ops.iter().map(|op| Step::Begin { node: at, thread, op: *op }));
                 }
             }
             if self.evictions > 0 {
-                steps.extend(station.engine.pages().map(|p| Step::Evict { node: at, page: p.page }));
+                steps.extend(host.engine.pages().map(|p| Step::Evict { node: at, page: p.page }));
             }
             if self.leaves > 0
-                && !station.is_leaving()
-                && scope.mortals.contains(&at)
-                && self.heir(at).is_some()
+                && !host.is_leaving()
+                && scope.may_fail.contains(&at)
+                && self.successor(at).is_some()
             {
                 steps.push(Step::Leave { node: at });
             }
             let epoch = self.views.last().map_or(Epoch(0), |view| view.epoch);
-            if self.promised == Some((at, epoch)) {
+            if self.handover_announced == Some((at, epoch)) {
                 steps.push(Step::Depart { node: at });
-            } else if station.engine.has_handed_over() && station.engine.epoch() == epoch {
-                steps.push(Step::Promise { node: at });
+            } else if host.engine.has_handed_over() && host.engine.epoch() == epoch {
+                steps.push(Step::AnnounceHandover { node: at });
             }
-            if self.crashes > 0 && scope.mortals.contains(&at) {
+            if self.crashes > 0 && scope.may_fail.contains(&at) {
                 steps.push(Step::Crash { node: at });
             }
         }
-        if self.shocks > 0 {
-            steps.push(Step::Shock);
+        if self.epoch_bumps > 0 {
+            steps.push(Step::BumpEpoch);
         }
         steps
     }
 
-    pub fn take(&mut self, scope: &Scope, step: Step) -> Result<(), Violation> {
+    pub fn apply(&mut self, scope: &Scope, step: Step) -> Result<(), Violation> {
         let now = Nanos::ZERO;
         let mut out = Output::default();
         match step {
             Step::Begin { node, thread, op } => {
-                self.with(node, |s, clock| s.begin(now, thread, op, 1, clock, &mut out))?;
-                self.absorb(node, out);
+                self.with(node, |s, last_writes| s.begin(now, thread, op, 1, last_writes, &mut out))?;
+                self.apply_output(node, out);
             }
             Step::Deliver { from, to, overtaken } => self.deliver(from, to, overtaken)?,
             Step::Release { node, page, mapper } => {
-                self.with(node, |s, clock| s.release(now, page, mapper, clock, &mut out))?;
-                self.absorb(node, out);
+                self.with(node, |s, last_writes| s.release(now, page, mapper, last_writes, &mut out))?;
+                self.apply_output(node, out);
             }
             Step::Timer { node, page } => {
-                self.with(node, |s, clock| s.feed(Nanos::MAX, Input::Timer { page }, &[], clock, &mut out))?;
-                self.absorb(node, out);
+                self.with(node, |s, last_writes| {
+                    s.feed(Nanos::MAX, Input::Timer { page }, &[], last_writes, &mut out)
+                })?;
+                self.apply_output(node, out);
             }
             Step::View { node } => {
                 let views = Arc::clone(&self.views);
                 for view in views.iter().skip(usize::from(self.nodes[node].views)).cloned() {
                     self.nodes[node].views += 1;
-                    self.with(node, |s, clock| s.feed(now, Input::View(view), &[], clock, &mut out))?;
+                    self.with(node, |s, last_writes| {
+                        s.feed(now, Input::View(view), &[], last_writes, &mut out)
+                    })?;
                 }
-                self.absorb(node, out);
+                self.apply_output(node, out);
             }
             Step::Evict { node, page } => {
                 self.evictions -= 1;
-                self.with(node, |s, clock| s.feed(now, Input::Evict { page }, &[], clock, &mut out))?;
-                self.absorb(node, out);
+                self.with(node, |s, last_writes| {
+                    s.feed(now, Input::Evict { page }, &[], last_writes, &mut out)
+                })?;
+                self.apply_output(node, out);
             }
             Step::Leave { node } => {
                 self.leaves -= 1;
-                let heir = self.heir(node).unwrap_or(MemberNo(node as u32));
-                self.with(node, |s, clock| s.leave(now, heir, clock, &mut out))?;
-                self.absorb(node, out);
+                let successor = self.successor(node).unwrap_or(MemberNo(node as u32));
+                self.with(node, |s, last_writes| s.leave(now, successor, last_writes, &mut out))?;
+                self.apply_output(node, out);
             }
-            Step::Promise { node } => {
-                self.promised = self.views.last().map(|view| (node, view.epoch));
+            Step::AnnounceHandover { node } => {
+                self.handover_announced = self.views.last().map(|view| (node, view.epoch));
             }
             Step::Depart { node } => {
-                let safe = if self.unharmed {
+                let must_survive = if self.crash_free {
                     scope.ops.iter().map(|op| op.parts().0).collect()
                 } else {
                     BTreeSet::new()
                 };
-                self.remove(node, safe, Some(MemberNo(node as u32)));
+                self.remove(node, must_survive, Some(MemberNo(node as u32)));
             }
             Step::Crash { node } => self.crash(node),
             Step::Restart { node } => self.restart(scope, node)?,
-            Step::Shock => self.shock(),
+            Step::BumpEpoch => self.bump_epoch(),
         }
         if !scope.mixed_epochs && self.crashed() {
             let epochs: Vec<_> = (0..self.nodes.len() as u32).map(|no| self.epoch(MemberNo(no))).collect();
@@ -293,7 +298,7 @@ impl World {
     }
 
     fn epoch(&self, no: MemberNo) -> Option<Epoch> {
-        self.nodes[no.0 as usize].station.as_ref().map(|s| s.engine.epoch())
+        self.nodes[no.0 as usize].host.as_ref().map(|s| s.engine.epoch())
     }
 
     fn deliver(&mut self, from: MemberNo, to: MemberNo, overtaken: usize) -> Result<(), Violation> {
@@ -302,31 +307,31 @@ impl World {
         let (_, _, packet) = self.net.remove(at);
         let mut out = Output::default();
         let node = to.0 as usize;
-        self.with(node, |station, clock| {
+        self.with(node, |host, last_writes| {
             let input = Input::Message { from, message: packet.1.message.clone() };
-            station.feed(Nanos::ZERO, input, &packet.1.data, clock, &mut out)
+            host.feed(Nanos::ZERO, input, &packet.1.data, last_writes, &mut out)
         })?;
-        self.absorb(node, out);
+        self.apply_output(node, out);
         Ok(())
     }
 
-    /// It takes its memory along. What it had sent may still arrive; what was sent to it never does.
+    /// Crashes a node. Messages from it may still arrive; messages to it are dropped.
     fn crash(&mut self, node: usize) {
         self.crashes -= 1;
-        self.unharmed = false;
-        self.remove(node, self.safe_without(node), None);
+        self.crash_free = false;
+        self.remove(node, self.pages_surviving(node), None);
     }
 
-    /// Who gets what the node hands over.
-    fn heir(&self, node: usize) -> Option<MemberNo> {
+    /// Returns the next live node, which receives the pages that `node` hands over.
+    fn successor(&self, node: usize) -> Option<MemberNo> {
         let others = (1..self.nodes.len()).map(|n| (node + n) % self.nodes.len());
-        let heir = { others }.find(|other| self.nodes[*other].station.is_some());
-        heir.map(|heir| MemberNo(heir as u32))
+        let successor = { others }.find(|other| self.nodes[*other].host.is_some());
+        successor.map(|successor| MemberNo(successor as u32))
     }
 
-    fn remove(&mut self, node: usize, safe: BTreeSet<PageId>, handed_over: Option<MemberNo>) {
-        self.safe = safe;
-        self.nodes[node].station = None;
+    fn remove(&mut self, node: usize, must_survive: BTreeSet<PageId>, handed_over: Option<MemberNo>) {
+        self.must_survive = must_survive;
+        self.nodes[node].host = None;
         self.nodes[node].hash = 0;
         let gone = MemberNo(node as u32);
         self.net.retain(|(_, to, _)| *to != gone);
@@ -335,8 +340,8 @@ impl World {
         Arc::make_mut(&mut self.views).push(View { epoch: Epoch(last.epoch.0 + 1), members, handed_over });
     }
 
-    fn shock(&mut self) {
-        self.shocks -= 1;
+    fn bump_epoch(&mut self) {
+        self.epoch_bumps -= 1;
         let mut view = self.views[self.views.len() - 1].clone();
         view.epoch.0 += 1;
         view.handed_over = None;
@@ -350,94 +355,95 @@ impl World {
         view.members.sort_by_key(|m| m.no);
         Arc::make_mut(&mut self.views).push(view.clone());
         let (engine, hello) = Engine::new(MemberNo(node as u32), Arc::clone(&scope.config), view);
-        let mut station = Station::new(engine, &scope.threads[node], scope.prompt);
+        let mut host = Host::new(engine, &scope.threads[node], scope.sync_revoke);
         let mut out = Output::default();
-        self.hello(&mut station, hello, &mut out)?;
-        self.nodes[node] = Node::new(station, self.views.len() as u8);
-        self.absorb(node, out);
+        self.hello(&mut host, hello, &mut out)?;
+        self.nodes[node] = Node::new(host, self.views.len() as u8);
+        self.apply_output(node, out);
         Ok(())
     }
 
-    fn hello(&mut self, station: &mut Station, hello: Effects, out: &mut Output) -> Result<(), Violation> {
-        station.perform(hello, None, &[], &mut self.clock, out).map(drop)
+    fn hello(&mut self, host: &mut Host, hello: Effects, out: &mut Output) -> Result<(), Violation> {
+        host.perform(hello, None, &[], &mut self.last_writes, out).map(drop)
     }
 
-    fn safe_without(&self, dead: usize) -> BTreeSet<PageId> {
+    fn pages_surviving(&self, dead: usize) -> BTreeSet<PageId> {
         let dead = MemberNo(dead as u32);
-        let held = |s: &Station, page| s.engine.page(page).is_some_and(|p| p.state.has_frame() || p.busy);
-        let mut safe: BTreeSet<PageId> = (self.stations().flat_map(|(_, s)| s.engine.pages()))
+        let held = |s: &Host, page| s.engine.page(page).is_some_and(|p| p.state.has_frame() || p.busy);
+        let mut must_survive: BTreeSet<PageId> = (self.hosts().flat_map(|(_, s)| s.engine.pages()))
             .filter(|p| matches!(p.state, PageState::Shared | PageState::Exclusive))
             .map(|p| p.page)
             .collect();
-        safe.retain(|page| {
-            self.stations().all(|(no, s)| {
+        must_survive.retain(|page| {
+            self.hosts().all(|(no, s)| {
                 (no != dead || !held(s, *page))
                     && !s.engine.page(*page).is_some_and(|p| p.busy)
                     && !s.engine.homes().any(|h| h.page == *page && h.busy)
             }) && !self.net.iter().any(|(_, _, p)| p.1.message.page == *page)
         });
-        safe
+        must_survive
     }
 
     fn with(
         &mut self,
         node: usize,
-        step: impl FnOnce(&mut Station, &mut Clock) -> Result<(), Violation>,
+        step: impl FnOnce(&mut Host, &mut LastWrites) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         let node = &mut self.nodes[node];
-        if let Some(station) = &mut node.station {
-            let station = Arc::make_mut(station);
-            step(station, &mut self.clock)?;
-            node.hash = fingerprint(station);
+        if let Some(host) = &mut node.host {
+            let host = Arc::make_mut(host);
+            step(host, &mut self.last_writes)?;
+            node.hash = fingerprint(host);
         }
         Ok(())
     }
 
-    fn absorb(&mut self, node: usize, out: Output) {
+    fn apply_output(&mut self, node: usize, out: Output) {
         let from = MemberNo(node as u32);
         for (to, packet) in out.sent {
-            if self.nodes[to.0 as usize].station.is_some() {
+            if self.nodes[to.0 as usize].host.is_some() {
                 self.net.push((from, to, Arc::new((fingerprint(&packet), packet))));
             }
         }
     }
 
-    /// Equal for equal worlds. The order of messages counts only within a pair.
+    /// Hashes the state. Message order matters only between the same pair of nodes.
     pub fn fingerprint(&self) -> u64 {
         let mut net: Vec<_> = self.net.iter().map(|(from, to, packet)| (*from, *to, packet.0)).collect();
         net.sort_by_key(|(from, to, _)| (*from, *to));
         let nodes: Vec<_> = self.nodes.iter().map(|n| (n.hash, n.views)).collect();
-        let luck = (
+        let failures = (
             self.evictions,
             self.crashes,
             self.restarts,
-            self.shocks,
+            self.epoch_bumps,
             self.leaves,
-            self.unharmed,
-            self.promised,
+            self.crash_free,
+            self.handover_announced,
         );
-        let luck = (luck, &self.safe, self.views.len(), self.views.last().map(|view| view.handed_over));
-        fingerprint(&(nodes, net, &self.clock, luck))
+        let failures =
+            (failures, &self.must_survive, self.views.len(), self.views.last().map(|view| view.handed_over));
+        fingerprint(&(nodes, net, &self.last_writes, failures))
     }
 
-    fn stations(&self) -> impl Iterator<Item = (MemberNo, &Station)> {
-        self.nodes.iter().enumerate().filter_map(|(at, n)| Some((MemberNo(at as u32), n.station.as_deref()?)))
+    fn hosts(&self) -> impl Iterator<Item = (MemberNo, &Host)> {
+        self.nodes.iter().enumerate().filter_map(|(at, n)| Some((MemberNo(at as u32), n.host.as_deref()?)))
     }
 
-    pub fn look(&self) -> Look<'_> {
-        Look {
-            stations: self.stations().collect(),
-            quiet: self.is_quiet(),
-            disturbed: self.crashed(),
-            safe: &self.safe,
+    pub fn cluster(&self) -> ClusterState<'_> {
+        ClusterState {
+            hosts: self.hosts().collect(),
+            quiescent: self.is_quiescent(),
+            view_changed: self.crashed(),
+            must_survive: &self.must_survive,
         }
     }
 
-    fn is_quiet(&self) -> bool {
+    fn is_quiescent(&self) -> bool {
         self.net.is_empty()
-            && self.nodes.iter().all(|n| n.station.is_none() || usize::from(n.views) == self.views.len())
-            && self.stations().all(|(_, s)| s.leaving.is_empty() && s.timers.is_empty())
-            && !self.stations().any(|(_, s)| s.engine.has_handed_over())
+            && self.nodes.iter().all(|n| n.host.is_none() || usize::from(n.views) == self.views.len())
+            && self.hosts().all(|(_, s)| s.revoking.is_empty() && s.timers.is_empty())
+            && !self.hosts().any(|(_, s)| s.engine.has_handed_over())
     }
 
     fn crashed(&self) -> bool {
@@ -446,14 +452,14 @@ impl World {
 }
 
 impl Node {
-    fn new(station: Station, views: u8) -> Self {
-        let hash = fingerprint(&station);
-        Self { station: Some(Arc::new(station)), hash, views }
+    fn new(host: Host, views: u8) -> Self {
+        let hash = fingerprint(&host);
+        Self { host: Some(Arc::new(host)), hash, views }
     }
 }
 
-/// Keeps `Hash` honest: whatever a station is equal by is hashed.
+/// Asserts at compile time that a host can be fingerprinted and compared.
 const _: fn() = || {
     fn hashes<T: Hash + Eq>() {}
-    hashes::<Station>();
+    hashes::<Host>();
 };

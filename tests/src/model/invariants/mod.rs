@@ -1,52 +1,52 @@
-//! What holds in every state of every cluster, one invariant a file.
+//! The invariants checked in every state by the model checker and the simulator.
 
 mod agreement;
-mod answered;
-mod needless_loss;
+mod no_deadlock;
+mod no_spurious_loss;
 mod single_writer;
 
 use std::collections::BTreeSet;
 
 use scifs::coherence::{MapperId, MemberNo, Mode, PageId};
 
-use super::station::Station;
+use super::host::Host;
 use super::violation::Violation;
 
-/// A cluster at one moment.
+/// A snapshot of the cluster.
 #[derive(Debug)]
-pub struct Look<'a> {
-    /// Those that live.
-    pub stations: Vec<(MemberNo, &'a Station)>,
-    /// Nothing will happen unless somebody wants something.
-    pub quiet: bool,
-    /// Somebody died or a connection broke.
-    pub disturbed: bool,
-    /// Pages that can't be lost, since only survivors had copies and nothing was under way.
-    pub safe: &'a BTreeSet<PageId>,
+pub struct ClusterState<'a> {
+    /// The live nodes.
+    pub hosts: Vec<(MemberNo, &'a Host)>,
+    /// No event is pending until a thread starts another operation.
+    pub quiescent: bool,
+    /// The membership has changed or a connection has broken.
+    pub view_changed: bool,
+    /// Pages that must not be lost, because they were idle and held only by survivors.
+    pub must_survive: &'a BTreeSet<PageId>,
 }
 
-pub fn check(look: &Look<'_>) -> Result<(), Violation> {
-    single_writer::check(look)?;
-    if look.quiet {
-        answered::check(look)?;
-        agreement::check(look)?;
+pub fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
+    single_writer::check(cluster)?;
+    if cluster.quiescent {
+        no_deadlock::check(cluster)?;
+        agreement::check(cluster)?;
     }
-    needless_loss::check(look)
+    no_spurious_loss::check(cluster)
 }
 
-impl<'a> Look<'a> {
-    fn stations(&self) -> impl Iterator<Item = (MemberNo, &'a Station)> {
-        self.stations.iter().copied()
+impl<'a> ClusterState<'a> {
+    fn hosts(&self) -> impl Iterator<Item = (MemberNo, &'a Host)> {
+        self.hosts.iter().copied()
     }
 
     fn pages(&self) -> BTreeSet<PageId> {
-        let held = self.stations().flat_map(|(_, s)| s.engine.pages().map(|p| p.page));
-        held.chain(self.stations().flat_map(|(_, s)| s.engine.homes().map(|h| h.page))).collect()
+        let held = self.hosts().flat_map(|(_, s)| s.engine.pages().map(|p| p.page));
+        held.chain(self.hosts().flat_map(|(_, s)| s.engine.homes().map(|h| h.page))).collect()
     }
 
-    /// Who can load (`Read`) or store (`Write`) right now.
+    /// Iterates over all current mappings of a page.
     fn maps(&self, page: PageId) -> impl Iterator<Item = (MemberNo, MapperId, Mode)> {
-        self.stations().flat_map(move |(no, s)| {
+        self.hosts().flat_map(move |(no, s)| {
             s.maps
                 .iter()
                 .filter(move |((p, _), _)| *p == page)

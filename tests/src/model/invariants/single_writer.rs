@@ -1,19 +1,19 @@
-//! A page that somebody may write is mapped by nobody else: not on other nodes, and on the same node not by a mapper with
-//! bytes of its own.
+//! The single-writer invariant: a writable mapping excludes all other mappings of the page, except those that
+//! share the same frame on the same node.
 
 use scifs::coherence::{MemberNo, Mode};
 
-use super::Look;
+use super::ClusterState;
 use crate::model::violation::Violation;
 
-pub(super) fn check(look: &Look<'_>) -> Result<(), Violation> {
-    for (no, station) in look.stations() {
-        for ((page, mapper), _) in station.maps.iter().filter(|(_, mode)| **mode == Mode::Write) {
-            let clash = |other: MemberNo, with: scifs::coherence::MapperId| {
+pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
+    for (no, host) in cluster.hosts() {
+        for ((page, mapper), _) in host.maps.iter().filter(|(_, mode)| **mode == Mode::Write) {
+            let conflicts = |other: MemberNo, with: scifs::coherence::MapperId| {
                 other != no || with != *mapper && (with.copies() || mapper.copies())
             };
-            if let Some((other, ..)) = look.maps(*page).find(|(other, with, _)| clash(*other, *with)) {
-                return Err(Violation::TwoMasters { page: *page, other });
+            if let Some((other, ..)) = cluster.maps(*page).find(|(other, with, _)| conflicts(*other, *with)) {
+                return Err(Violation::SingleWriter { page: *page, other });
             }
         }
     }

@@ -1,5 +1,4 @@
-//! One simulated node: the production engine, and in place of memory, kernel and programs the smallest thing that behaves
-//! like them. A page's bytes are one number: how many writes to that page came before.
+//! A simulated host: the production engine with minimal models of memory, the page cache and processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,29 +10,29 @@ use scios::Nanos;
 
 use super::violation::Violation;
 
-/// A page's content.
+/// The contents of a page, modelled as the number of writes to it so far.
 pub type Value = u32;
 
-/// What a program does next.
+/// A memory operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Op {
     Read(PageId),
     Write(PageId),
-    /// All of the page, so its old bytes aren't needed.
+    /// A write of the whole page, which does not need the old contents.
     Overwrite(PageId),
 }
 
-/// A program's thread: one operation at a time.
+/// An application thread. It runs one operation at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Thread {
     pub mapper: MapperId,
     pub done: u32,
-    pub doing: Option<Op>,
+    pub current_op: Option<Op>,
 }
 
-/// What a thread got to see.
+/// The result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum Observed {
     Read(Value),
     Wrote(Value),
     Lost,
@@ -43,7 +42,7 @@ pub enum Seen {
 pub struct Event {
     pub thread: usize,
     pub page: PageId,
-    pub seen: Seen,
+    pub observed: Observed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -52,142 +51,151 @@ pub struct Packet {
     pub data: Vec<Value>,
 }
 
-/// What one step of a station caused outside of it.
+/// The externally visible output of one step.
 #[derive(Debug, Default)]
 pub struct Output {
     pub sent: Vec<(MemberNo, Packet)>,
     pub events: Vec<Event>,
     pub timers: Vec<(PageId, Nanos)>,
-    /// Work for the surfaces, when they take their time.
-    pub surfaces: Vec<(PageId, MapperId)>,
+    /// Asynchronous revocations that the caller must complete with `release`.
+    pub revocations: Vec<(PageId, MapperId)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Station {
+pub struct Host {
     pub engine: Engine,
     pub threads: Vec<Thread>,
     frames: BTreeMap<PageId, Value>,
-    /// The kernel's page cache: bytes of its own.
+    /// The page cache's private copies.
     cache: BTreeMap<PageId, Value>,
-    /// Who can load or store without anybody noticing.
+    /// Current mappings, which allow access without a fault.
     pub maps: BTreeMap<(PageId, MapperId), Mode>,
-    /// Mappings that are being taken away, and what stays of them.
-    pub leaving: BTreeMap<(PageId, MapperId), Option<Mode>>,
+    /// Mappings being revoked, and the access that each will retain.
+    pub revoking: BTreeMap<(PageId, MapperId), Option<Mode>>,
     pub timers: BTreeSet<PageId>,
-    /// Surfaces answer at once instead of in a step of their own.
-    prompt: bool,
-    /// Values aren't checked.
-    pub forgetful: bool,
-    /// It is about to leave, to this heir, and has done what can be done about these pages.
-    leaver: Option<(MemberNo, BTreeMap<PageId, Stays>)>,
+    /// Revocations complete immediately instead of in a separate step.
+    sync_revoke: bool,
+    /// Disables the checks for stale reads and reused versions.
+    pub skip_value_checks: bool,
+    /// During a graceful leave: the successor, and the pages already offered, evicted or found busy.
+    handover: Option<(MemberNo, BTreeMap<PageId, Stays>)>,
 }
 
-/// The last write to each page. Owned by the world, since it is what all nodes must agree on.
-pub type Clock = BTreeMap<PageId, Last>;
+/// The last write to each page, cluster-wide. Every access is checked against it.
+pub type LastWrites = BTreeMap<PageId, LastWrite>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Last {
+pub struct LastWrite {
     pub value: Value,
-    /// As whom and as which version of the page it was written.
     pub writer: Option<MemberNo>,
     pub version: u64,
 }
 
-impl Station {
-    pub fn new(engine: Engine, mappers: &[MapperId], prompt: bool) -> Self {
-        let thread = |mapper: &MapperId| Thread { mapper: *mapper, done: 0, doing: None };
+impl Host {
+    pub fn new(engine: Engine, mappers: &[MapperId], sync_revoke: bool) -> Self {
+        let thread = |mapper: &MapperId| Thread { mapper: *mapper, done: 0, current_op: None };
         Self {
             engine,
             threads: mappers.iter().map(thread).collect(),
             frames: BTreeMap::new(),
             cache: BTreeMap::new(),
             maps: BTreeMap::new(),
-            leaving: BTreeMap::new(),
+            revoking: BTreeMap::new(),
             timers: BTreeSet::new(),
-            prompt,
-            forgetful: false,
-            leaver: None,
+            sync_revoke,
+            skip_value_checks: false,
+            handover: None,
         }
     }
 
-    /// A thread begins an operation: a plain load or store if its mapping allows it, else a fault.
+    /// Starts an operation: a plain load or store if the thread's mapping allows it, otherwise a fault.
     pub fn begin(
         &mut self,
         now: Nanos,
         thread: usize,
         op: Op,
         run: u16,
-        clock: &mut Clock,
+        last_writes: &mut LastWrites,
         out: &mut Output,
     ) -> Result<(), Violation> {
         let (page, mode, fresh) = op.parts();
         let mapper = self.threads[thread].mapper;
-        self.threads[thread].doing = Some(op);
+        self.threads[thread].current_op = Some(op);
         if self.maps.get(&(page, mapper)).is_some_and(|held| *held >= mode) {
-            return self.access(thread, page, clock, out);
+            return self.access(thread, page, last_writes, out);
         }
         let token = Token(thread as u64);
-        self.feed(now, Input::Fault(Fault { page, mapper, mode, fresh, run, token }), &[], clock, out)
+        self.feed(now, Input::Fault(Fault { page, mapper, mode, fresh, run, token }), &[], last_writes, out)
     }
 
-    /// Finds out where a page's home is, and nothing more.
-    pub fn look_up(&mut self, page: PageId, clock: &mut Clock, out: &mut Output) -> Result<(), Violation> {
+    /// Looks up a page's home without fetching the page.
+    pub fn look_up(
+        &mut self,
+        page: PageId,
+        last_writes: &mut LastWrites,
+        out: &mut Output,
+    ) -> Result<(), Violation> {
         let token = Token(u64::MAX);
         let fault = Fault { page, mapper: MapperId::DIRECT, mode: Mode::Read, fresh: false, run: 1, token };
         if self.engine.home(page).is_none() {
-            self.feed(Nanos::ZERO, Input::Fault(fault), &[], clock, out)?;
-            self.feed(Nanos::ZERO, Input::Cancel { page, token }, &[], clock, out)?;
+            self.feed(Nanos::ZERO, Input::Fault(fault), &[], last_writes, out)?;
+            self.feed(Nanos::ZERO, Input::Cancel { page, token }, &[], last_writes, out)?;
         }
         Ok(())
     }
 
-    /// Puts one input in and does what comes out.
+    /// Feeds one input to the engine and performs the effects.
     pub fn feed(
         &mut self,
         now: Nanos,
         input: Input,
         data: &[Value],
-        clock: &mut Clock,
+        last_writes: &mut LastWrites,
         out: &mut Output,
     ) -> Result<(), Violation> {
-        self.put_in(now, input, data, clock, out)?;
-        self.tend_leave(now, clock, out)
+        self.handle(now, input, data, last_writes, out)?;
+        self.drive_leave(now, last_writes, out)
     }
 
-    /// Begins to leave: nothing is asked for any more, and what only it has goes to `heir`.
+    /// Starts a graceful leave that offers this node's sole copies to `successor`.
     pub fn leave(
         &mut self,
         now: Nanos,
-        heir: MemberNo,
-        clock: &mut Clock,
+        successor: MemberNo,
+        last_writes: &mut LastWrites,
         out: &mut Output,
     ) -> Result<(), Violation> {
-        self.leaver = Some((heir, BTreeMap::new()));
-        self.feed(now, Input::Leave, &[], clock, out)
+        self.handover = Some((successor, BTreeMap::new()));
+        self.feed(now, Input::Leave, &[], last_writes, out)
     }
 
     pub fn is_leaving(&self) -> bool {
-        self.leaver.is_some()
+        self.handover.is_some()
     }
 
-    /// What the driver of a node that leaves does after whatever happens.
-    fn tend_leave(&mut self, now: Nanos, clock: &mut Clock, out: &mut Output) -> Result<(), Violation> {
-        if self.leaver.is_none() {
+    /// Advances a graceful leave after each input, as the pager does.
+    fn drive_leave(
+        &mut self,
+        now: Nanos,
+        last_writes: &mut LastWrites,
+        out: &mut Output,
+    ) -> Result<(), Violation> {
+        if self.handover.is_none() {
             return Ok(());
         }
         let mapped: Vec<_> =
-            self.maps.keys().filter(|map| !self.leaving.contains_key(map)).copied().collect();
+            self.maps.keys().filter(|map| !self.revoking.contains_key(map)).copied().collect();
         for (page, mapper) in mapped {
-            self.leaving.insert((page, mapper), None);
-            self.let_go(now, page, mapper, clock, out)?;
+            self.revoking.insert((page, mapper), None);
+            self.finish_revoke(now, page, mapper, last_writes, out)?;
         }
-        let Some((heir, handled)) = &mut self.leaver else { return Ok(()) };
-        let (heir, all): (_, BTreeMap<_, _>) = (*heir, self.engine.to_hand_over(None).collect());
-        let new: Vec<_> = all.iter().filter(|(page, how)| handled.get(page) != Some(how)).collect();
+        let Some((successor, handled)) = &mut self.handover else { return Ok(()) };
+        let (successor, all): (_, BTreeMap<_, _>) = (*successor, self.engine.to_hand_over(None).collect());
+        let new: Vec<_> = all.iter().filter(|(page, state)| handled.get(page) != Some(state)).collect();
         let inputs: Vec<_> = new
             .into_iter()
-            .filter_map(|(page, how)| match how {
-                Stays::OnlyHere => Some(Input::Offer { page: *page, run: 1, to: heir }),
+            .filter_map(|(page, state)| match state {
+                Stays::OnlyHere => Some(Input::Offer { page: *page, run: 1, to: successor }),
                 Stays::Away => Some(Input::Evict { page: *page }),
                 Stays::Busy => None,
             })
@@ -195,20 +203,20 @@ impl Station {
         *handled = all;
         let done = handled.is_empty();
         for input in inputs {
-            self.put_in(now, input, &[], clock, out)?;
+            self.handle(now, input, &[], last_writes, out)?;
         }
         if done {
-            self.put_in(now, Input::Close, &[], clock, out)?;
+            self.handle(now, Input::Close, &[], last_writes, out)?;
         }
         Ok(())
     }
 
-    fn put_in(
+    fn handle(
         &mut self,
         now: Nanos,
         input: Input,
         data: &[Value],
-        clock: &mut Clock,
+        last_writes: &mut LastWrites,
         out: &mut Output,
     ) -> Result<(), Violation> {
         let base = match &input {
@@ -220,35 +228,35 @@ impl Station {
             _ => None,
         };
         let effects = self.engine.handle(now, input);
-        let left = self.perform(effects, base, data, clock, out)?;
+        let left = self.perform(effects, base, data, last_writes, out)?;
         for (page, mapper) in left {
-            self.let_go(now, page, mapper, clock, out)?;
+            self.finish_revoke(now, page, mapper, last_writes, out)?;
         }
         Ok(())
     }
 
-    /// The surface has done what it was told: what was changed is in the frame, the mapping is gone.
+    /// Completes a revocation: writes changes back to the frame and removes or downgrades the mapping.
     pub fn release(
         &mut self,
         now: Nanos,
         page: PageId,
         mapper: MapperId,
-        clock: &mut Clock,
+        last_writes: &mut LastWrites,
         out: &mut Output,
     ) -> Result<(), Violation> {
-        self.let_go(now, page, mapper, clock, out)?;
-        self.tend_leave(now, clock, out)
+        self.finish_revoke(now, page, mapper, last_writes, out)?;
+        self.drive_leave(now, last_writes, out)
     }
 
-    fn let_go(
+    fn finish_revoke(
         &mut self,
         now: Nanos,
         page: PageId,
         mapper: MapperId,
-        clock: &mut Clock,
+        last_writes: &mut LastWrites,
         out: &mut Output,
     ) -> Result<(), Violation> {
-        let Some(left) = self.leaving.remove(&(page, mapper)) else { return Ok(()) };
+        let Some(left) = self.revoking.remove(&(page, mapper)) else { return Ok(()) };
         let held = self.maps.remove(&(page, mapper));
         if mapper.copies()
             && let Some(value) = self.cache.remove(&page)
@@ -260,16 +268,16 @@ impl Station {
         if let Some(left) = left {
             self.maps.insert((page, mapper), left);
         }
-        self.put_in(now, Input::Released { page, run: 1, mapper, left }, &[], clock, out)
+        self.handle(now, Input::Released { page, run: 1, mapper, left }, &[], last_writes, out)
     }
 
-    /// Performs effects; gives back the mappings that prompt surfaces are to release.
+    /// Performs effects and returns the mappings to release immediately.
     pub fn perform(
         &mut self,
         effects: Effects,
         base: Option<PageId>,
         data: &[Value],
-        clock: &mut Clock,
+        last_writes: &mut LastWrites,
         out: &mut Output,
     ) -> Result<Vec<(PageId, MapperId)>, Violation> {
         let mut released = Vec::new();
@@ -281,7 +289,7 @@ impl Station {
                 }
                 Effect::Fill { page } => {
                     let at = base.map(|base| page.index.wrapping_sub(base.index) as usize);
-                    let value = at.and_then(|at| data.get(at)).ok_or(Violation::NoBytes(page))?;
+                    let value = at.and_then(|at| data.get(at)).ok_or(Violation::MissingData(page))?;
                     self.frames.insert(page, *value);
                 }
                 Effect::Zero { page } => {
@@ -291,30 +299,30 @@ impl Station {
                     if self.maps.keys().any(|(mapped, _)| *mapped == page) {
                         return Err(Violation::FreedWhileMapped(page));
                     }
-                    self.frames.remove(&page).ok_or(Violation::NoBytes(page))?;
+                    self.frames.remove(&page).ok_or(Violation::MissingData(page))?;
                 }
                 Effect::Install { page, mapper, mode, token } => {
                     self.install(page, mapper, mode)?;
                     if let Some(token) = token {
-                        self.access(token.0 as usize, page, clock, out)?;
+                        self.access(token.0 as usize, page, last_writes, out)?;
                     }
                 }
-                Effect::Revoke { page, mapper } => self.take(page, mapper, None, &mut released, out),
+                Effect::Revoke { page, mapper } => self.start_revoke(page, mapper, None, &mut released, out),
                 Effect::Downgrade { page, mapper } => {
-                    self.take(page, mapper, Some(Mode::Read), &mut released, out);
+                    self.start_revoke(page, mapper, Some(Mode::Read), &mut released, out);
                 }
                 Effect::Failed { page, token, .. } => {
                     let thread = token.0 as usize;
                     self.finish(thread);
-                    out.events.push(Event { thread, page, seen: Seen::Lost });
+                    out.events.push(Event { thread, page, observed: Observed::Lost });
                 }
                 Effect::SetTimer { page, at } => {
                     self.timers.insert(page);
                     out.timers.push((page, at));
                 }
-                // Nothing is held back here.
+                // The model delays acks in the network, so there is nothing to flush.
                 Effect::Urge { .. } => {}
-                Effect::Distrust { peer, page, why } => return Err(Violation::Distrust { peer, page, why }),
+                Effect::Distrust { peer, page, why } => return Err(Violation::Protocol { peer, page, why }),
                 Effect::Rejoin => return Err(Violation::Rejoin),
             }
         }
@@ -326,11 +334,11 @@ impl Station {
             return Ok(Vec::new());
         }
         let pages = (0..u32::from(message.run)).filter_map(|n| message.page.ahead(n));
-        pages.map(|page| self.frames.get(&page).copied().ok_or(Violation::NoBytes(page))).collect()
+        pages.map(|page| self.frames.get(&page).copied().ok_or(Violation::MissingData(page))).collect()
     }
 
     fn install(&mut self, page: PageId, mapper: MapperId, mode: Mode) -> Result<(), Violation> {
-        let value = *self.frames.get(&page).ok_or(Violation::NoBytes(page))?;
+        let value = *self.frames.get(&page).ok_or(Violation::MissingData(page))?;
         if mapper == MapperId::DIRECT {
             return Ok(());
         }
@@ -342,7 +350,7 @@ impl Station {
         Ok(())
     }
 
-    fn take(
+    fn start_revoke(
         &mut self,
         page: PageId,
         mapper: MapperId,
@@ -350,53 +358,53 @@ impl Station {
         released: &mut Vec<(PageId, MapperId)>,
         out: &mut Output,
     ) {
-        self.leaving.insert((page, mapper), left);
-        if self.prompt {
+        self.revoking.insert((page, mapper), left);
+        if self.sync_revoke {
             released.push((page, mapper));
         } else {
-            out.surfaces.push((page, mapper));
+            out.revocations.push((page, mapper));
         }
     }
 
-    /// The load or store itself.
+    /// Performs a thread's load or store and checks it against the last write.
     fn access(
         &mut self,
         thread: usize,
         page: PageId,
-        clock: &mut Clock,
+        last_writes: &mut LastWrites,
         out: &mut Output,
     ) -> Result<(), Violation> {
-        let Thread { mapper, doing: Some(op), .. } = self.threads[thread] else { return Ok(()) };
+        let Thread { mapper, current_op: Some(op), .. } = self.threads[thread] else { return Ok(()) };
         let bytes = if mapper.copies() { &mut self.cache } else { &mut self.frames };
-        let value = bytes.get_mut(&page).ok_or(Violation::NoBytes(page))?;
-        let last = clock.entry(page).or_default();
-        // A write changes a few bytes of the page, so it needs the others to be current as much as a read does.
-        if !self.forgetful && *value != last.value && !matches!(op, Op::Overwrite(_)) {
+        let value = bytes.get_mut(&page).ok_or(Violation::MissingData(page))?;
+        let last = last_writes.entry(page).or_default();
+        // A partial write preserves the rest of the page, so it needs current contents just like a read.
+        if !self.skip_value_checks && *value != last.value && !matches!(op, Op::Overwrite(_)) {
             return Err(Violation::StaleRead { page, got: *value, last: last.value });
         }
-        let seen = match op {
-            Op::Read(_) => Seen::Read(*value),
+        let observed = match op {
+            Op::Read(_) => Observed::Read(*value),
             Op::Write(_) | Op::Overwrite(_) => {
                 let me = self.engine.me();
-                // An access that is an effect may be the last thing before the page goes away.
+                // The engine may have given up the page in the same step that produced this access.
                 let held = self.engine.page(page).filter(|p| p.state.permits(Mode::Write));
                 let version = held.map_or(last.version, |p| p.version);
                 let reused = version <= last.version && last.writer != Some(me);
-                if held.is_some() && reused && !self.forgetful {
+                if held.is_some() && reused && !self.skip_value_checks {
                     return Err(Violation::VersionReused { page, version, last: last.version });
                 }
-                *last = Last { value: last.value + 1, version, writer: Some(me) };
+                *last = LastWrite { value: last.value + 1, version, writer: Some(me) };
                 *value = last.value;
-                Seen::Wrote(last.value)
+                Observed::Wrote(last.value)
             }
         };
         self.finish(thread);
-        out.events.push(Event { thread, page, seen });
+        out.events.push(Event { thread, page, observed });
         Ok(())
     }
 
     fn finish(&mut self, thread: usize) {
-        self.threads[thread].doing = None;
+        self.threads[thread].current_op = None;
         self.threads[thread].done += 1;
     }
 

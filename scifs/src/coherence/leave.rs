@@ -1,0 +1,247 @@
+//! Graceful leave: a member hands over its pages so that no data is lost.
+//!
+//! 1. After [`Input::Leave`], the home ignores a `Put` unless a third member also holds the page. The driver
+//!    issues no more faults. It disposes of each page listed by [`Engine::to_hand_over`] with `Evict` (to the
+//!    page's home) or `Offer` (to a member with free memory, which accepts with an ordinary `Get`).
+//! 2. After [`Input::Close`], the home starts no new transactions. Once the open ones have completed, it
+//!    sends every member a `Leave` with the extents that member may inherit. The `LeaveAck` proves that all
+//!    earlier grants have arrived.
+//! 3. [`Engine::has_handed_over`] then reports that no page held or homed here depends on this node, and the
+//!    driver informs the membership service. This holds only for the current epoch; an epoch change restarts
+//!    the procedure.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use super::directory::{Entry, Request};
+use super::engine::{Context, Engine, mutant};
+use super::ids::{Epoch, ExtentId, MapperId, MemberNo, Mode, PageId};
+use super::input::{View, Violation};
+use super::limits::REPORT_ITEMS_MAX;
+use super::local_page::{LocalPage, Waiter};
+use super::message::{Body, ExtentReport, Report};
+use super::page_state::PageState;
+use super::placement::Registrars;
+use super::protocol::Holders;
+use super::recovery::NO_PAGE;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum LeavePhase {
+    HandingOver,
+    /// Waiting for open transactions to complete. No new ones start.
+    Closing,
+    /// `Leave` has been sent. The `awaiting` members have not acked it yet.
+    Closed {
+        awaiting: BTreeSet<MemberNo>,
+    },
+}
+
+/// Why a page still prevents this member from leaving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+// RENAME: HandoverState
+pub enum Stays {
+    /// The page is homed here and no other member holds it. Offer it to one.
+    // RENAME: SoleCopy
+    OnlyHere,
+    /// The page is homed elsewhere. Evict it, or offer it to another member first if the home is full.
+    // RENAME: RemoteHome
+    Away,
+    /// An operation on the page is in progress. Wait for it to complete.
+    Busy,
+}
+
+impl Engine {
+    /// Starts the graceful leave, which cannot be cancelled.
+    pub(super) fn begin_leaving(&mut self) {
+        self.leaving.get_or_insert(LeavePhase::HandingOver);
+    }
+
+    /// Returns whether this home may start new transactions.
+    pub(super) fn accepts_requests(&self) -> bool {
+        let closed = matches!(self.leaving, Some(LeavePhase::Closing | LeavePhase::Closed { .. }));
+        self.recovery.is_none() && (!closed || mutant!(self, GrantAfterClose))
+    }
+
+    pub(super) fn close(&mut self, cx: &mut Context) {
+        if self.recovery.is_some() {
+            return;
+        }
+        if self.leaving == Some(LeavePhase::HandingOver) {
+            self.leaving = Some(LeavePhase::Closing);
+        }
+        if self.leaving != Some(LeavePhase::Closing) || !self.is_quiescent() {
+            return;
+        }
+        self.leaving = Some(LeavePhase::Closed { awaiting: BTreeSet::new() });
+        let others = self.view.members.iter().map(|m| m.no).filter(|no| *no != self.me);
+        self.announce_leave(cx, others.collect());
+    }
+
+    /// Sends `Leave` to new members, which may have received grants before this node learned of their join.
+    pub(super) fn notify_new_members(&mut self, cx: &mut Context, before: &View) {
+        if matches!(self.leaving, Some(LeavePhase::Closed { .. })) {
+            let new = self.view.members.iter().filter(|m| !before.members.contains(m));
+            self.announce_leave(cx, new.map(|m| m.no).collect());
+        }
+    }
+
+    fn announce_leave(&mut self, cx: &mut Context, to: BTreeSet<MemberNo>) {
+        self.send_leave(cx, &to);
+        if let Some(LeavePhase::Closed { awaiting }) = &mut self.leaving {
+            awaiting.extend(to);
+        }
+    }
+
+    /// Restarts the leave after an epoch change, which invalidates the handover.
+    pub(super) fn restart_leave(&mut self) {
+        if self.leaving.is_some() {
+            self.leaving = Some(LeavePhase::HandingOver);
+        }
+    }
+
+    fn is_quiescent(&self) -> bool {
+        self.directory.values().all(|entry| entry.transaction().is_none())
+            && self
+                .held
+                .iter()
+                .all(|(page, held)| self.home_of(page) == Some(self.me) && held.state != PageState::Ceded)
+    }
+
+    /// Sends `Leave` to `members`. Each extent homed here is reported to its registrar and backup in the next
+    /// epoch (assuming no other membership change), with a flag for whether it has lost pages.
+    fn send_leave(&self, cx: &mut Context, members: &BTreeSet<MemberNo>) {
+        let mut after = View { epoch: Epoch(self.epoch().0 + 1), ..(*self.view).clone() };
+        after.members.retain(|m| m.no != self.me);
+        let next_registrars = Registrars::new(&after);
+        for to in members.iter().copied() {
+            let homed_here =
+                self.extents.iter().filter(|(_, known)| known.home == Some(self.me)).filter(|(id, _)| {
+                    next_registrars.registrar(**id) == to || next_registrars.backup(**id) == Some(to)
+                });
+            let mut extents: Vec<_> = homed_here
+                .map(|(id, known)| ExtentReport {
+                    extent: *id,
+                    home: self.me,
+                    lost: known.lost || self.has_lost(*id),
+                })
+                .collect();
+            loop {
+                let rest = extents.split_off(extents.len().min(REPORT_ITEMS_MAX));
+                let last = rest.is_empty();
+                self.send(
+                    cx,
+                    to,
+                    NO_PAGE,
+                    Body::Farewell(Box::new(Report { extents, pages: Vec::new(), last })),
+                );
+                if last {
+                    break;
+                }
+                extents = rest;
+            }
+        }
+    }
+
+    fn has_lost(&self, extent: ExtentId) -> bool {
+        !mutant!(self, HideLostWhenLeaving)
+            && self.directory.range(extent.first()..=extent.last()).any(|(_, e)| e.holders == Holders::Lost)
+    }
+
+    pub(super) fn on_leave(&mut self, cx: &mut Context, from: MemberNo, report: Report) {
+        for ExtentReport { extent, home, lost } in report.extents {
+            let known = self.extents.entry(extent).or_default();
+            if home != from || *known.home.get_or_insert(home) != home {
+                return cx.violation(from, extent.first(), Violation::NotHome);
+            }
+            known.lost |= lost;
+        }
+        if report.last {
+            self.send(cx, from, NO_PAGE, Body::Heard);
+        }
+    }
+
+    pub(super) fn on_leave_ack(&mut self, cx: &mut Context, from: MemberNo) {
+        let awaited = match &mut self.leaving {
+            Some(LeavePhase::Closed { awaiting }) => awaiting.remove(&from),
+            _ => false,
+        };
+        if !awaited {
+            cx.violation(from, NO_PAGE, Violation::Unsolicited);
+        }
+    }
+
+    /// Fetches a page offered by a member that is leaving or short of memory.
+    pub(super) fn on_offer(&mut self, cx: &mut Context, page: PageId) {
+        if self.leaving.is_none() {
+            let (mapper, mode) = (MapperId::DIRECT, Mode::Write);
+            self.request_access(cx, page, Waiter { mapper, mode, fresh: false, token: None });
+        }
+    }
+
+    /// Iterates in order over the pages after `after` that still prevent this member from leaving.
+    pub fn to_hand_over(&self, after: Option<PageId>) -> impl Iterator<Item = (PageId, Stays)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let held = self.held.range((from, Bound::Unbounded));
+        held.filter_map(|(page, held)| Some((page, self.handover_state_of(page, held)?)))
+    }
+
+    /// Returns why `page` prevents this member from leaving, or `None` if it does not.
+    // RENAME: handover_state
+    pub fn stays(&self, page: PageId) -> Option<Stays> {
+        self.handover_state_of(page, self.held.get(&page)?)
+    }
+
+    fn handover_state_of(&self, page: PageId, held: &LocalPage) -> Option<Stays> {
+        if self.home_of(page) != Some(self.me) {
+            let busy = held.busy.is_some()
+                || held.state.asking()
+                || !held.mappers.is_empty()
+                || held.state == PageState::Ceded;
+            return Some(if busy { Stays::Busy } else { Stays::Away });
+        }
+        let entry = self.directory.get(&page)?;
+        match entry.transaction() {
+            _ if self.recovery.is_some() => Some(Stays::Busy),
+            Some(_) => Some(Stays::Busy),
+            None => (!self.survives_leave(entry)).then_some(Stays::OnlyHere),
+        }
+    }
+
+    /// Returns whether a page homed here has another holder or no data at all. Only members of the current
+    /// view count, because only they confirm delivery with a `LeaveAck`.
+    fn survives_leave(&self, entry: &Entry) -> bool {
+        match &entry.holders {
+            _ if mutant!(self, LeaveWithLastCopy) => true,
+            Holders::Untouched | Holders::Lost => true,
+            Holders::Exclusive(owner) => self.is_peer(*owner),
+            Holders::Shared(set) => set.iter().any(|no| self.is_peer(no)),
+        }
+    }
+
+    fn is_peer(&self, no: MemberNo) -> bool {
+        no != self.me && self.view.members.iter().any(|m| m.no == no)
+    }
+
+    /// Returns whether this node can leave without losing data. Once true, stays true until the epoch
+    /// changes.
+    pub fn has_handed_over(&self) -> bool {
+        let acked = match &self.leaving {
+            Some(LeavePhase::Closed { awaiting }) => {
+                awaiting.is_empty() || mutant!(self, DontWaitForLeaveAck)
+            }
+            _ => false,
+        };
+        acked && self.is_quiescent() && self.directory.values().all(|entry| self.survives_leave(entry))
+    }
+
+    /// Returns whether a leaving home ignores this request. Evicting a redundant copy is still allowed,
+    /// because it frees memory for the pages being handed over.
+    pub(super) fn declines(&self, page: PageId, request: Request) -> bool {
+        let Request::Put(requester) = request else { return false };
+        let is_last_remote_copy = || match self.directory.get(&page).map(|entry| &entry.holders) {
+            Some(Holders::Shared(set)) => !set.iter().any(|no| no != requester && self.is_peer(no)),
+            _ => true,
+        };
+        self.leaving.is_some() && is_last_remote_copy()
+    }
+}

@@ -1,0 +1,233 @@
+//! The per-page state kept by a holder: coherence state, local mappers and pending requests.
+//!
+//! [`LocalPage::next`] is a pure function that chooses the next step for a page, and `holder.rs` executes it.
+//! Transient state is boxed to keep idle pages small.
+
+use scios::Nanos;
+use smallvec::SmallVec;
+
+use super::ids::{MapperId, MemberNo, Mode, Token};
+use super::message::{Confirm, Order, Task};
+use super::page_state::{PageEvent, PageState};
+use super::protocol::{Protocol, Revocation};
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct LocalPage {
+    pub(super) state: PageState,
+    /// This node was the owner when the page became shared, so its copy is the one to retain. Only a local
+    /// estimate of the directory's `Entry::primary`.
+    pub(super) is_primary: bool,
+    pub(super) version: u64,
+    /// End of the hold time. Competing requests are delayed until then, so that the holder makes progress.
+    pub(super) hold_until: Nanos,
+    pub(super) mappers: SmallVec<[(MapperId, Mode); 2]>,
+    pub(super) busy: Option<Box<Busy>>,
+}
+
+/// Transient state of a page with outstanding requests, like a hardware cache's MSHR.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Busy {
+    /// Local requests in FIFO order.
+    pub(super) waiters: SmallVec<[Waiter; 1]>,
+    /// The pending forwarded request. There is at most one, because the home serializes transactions.
+    pub(super) forward: Option<PendingForward>,
+    /// Mappers with an outstanding `Revoke` or `Downgrade`.
+    pub(super) revoking: SmallVec<[MapperId; 4]>,
+    /// A grant has arrived but the first waiter has not used it yet. Forwarded requests wait until it has.
+    pub(super) grant_unused: bool,
+    /// A `SetTimer` is outstanding.
+    pub(super) timer: bool,
+    /// The number of invalidation acks to expect, known once the write grant has arrived.
+    pub(super) acks_expected: Option<u16>,
+    /// Invalidation acks received so far. They may arrive before the grant.
+    pub(super) acks: u16,
+    /// How to confirm the write grant, and which member sent it.
+    pub(super) confirm: Option<(Confirm, MemberNo)>,
+    /// The frame must be zero-filled when the write grant completes.
+    pub(super) zero: bool,
+    /// The member to which the page was transferred. The frame is retained until its `GrantAck` arrives.
+    pub(super) recipient: Option<MemberNo>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Waiter {
+    pub(super) mapper: MapperId,
+    pub(super) mode: Mode,
+    pub(super) fresh: bool,
+    /// `None` for a prefetch.
+    pub(super) token: Option<Token>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct PendingForward {
+    pub(super) request: Order,
+    /// The page's home.
+    pub(super) from: MemberNo,
+}
+
+/// Conflicting mappers and the access to revoke from each.
+pub(super) type Conflicts = SmallVec<[(MapperId, Revocation); 2]>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Nothing,
+    /// Revoke or downgrade the conflicting mappers.
+    Revoke(Conflicts),
+    Perform(PendingForward),
+    Install(Waiter),
+    Request {
+        mode: Mode,
+        fresh: bool,
+    },
+    SetTimer(Nanos),
+}
+
+impl Default for LocalPage {
+    fn default() -> Self {
+        Self {
+            state: PageState::Invalid,
+            is_primary: false,
+            version: 0,
+            hold_until: Nanos::ZERO,
+            mappers: SmallVec::new(),
+            busy: None,
+        }
+    }
+}
+
+impl LocalPage {
+    pub(super) fn busy(&mut self) -> &mut Busy {
+        self.busy.get_or_insert_default()
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.state == PageState::Invalid && self.busy.is_none() && self.mappers.is_empty()
+    }
+
+    /// Frees the transient state if it is unused and resets the fields that an invalid page does not use.
+    pub(super) fn normalize(&mut self) {
+        if self.busy.as_deref() == Some(&Busy::default()) {
+            self.busy = None;
+        }
+        if self.state == PageState::Invalid {
+            self.hold_until = Nanos::ZERO;
+            self.version = 0;
+        }
+    }
+
+    /// Chooses the next step for this page.
+    ///
+    /// After the hold time, forwarded requests take priority over local ones, so this node cannot starve its
+    /// peers. The request that obtained the grant is always served first, so peers cannot starve this node.
+    pub(super) fn next(&self, now: Nanos, protocol: &dyn Protocol) -> Step {
+        let Some(busy) = self.busy.as_deref() else { return Step::Nothing };
+        if !busy.revoking.is_empty() {
+            return Step::Nothing;
+        }
+        let first = busy.waiters.first().copied();
+        let grant_unused = busy.grant_unused && first.is_some_and(|w| self.state.permits(w.mode));
+        let held = now < self.hold_until;
+        match busy.forward {
+            Some(forward) if !grant_unused && !held => self.next_for_forward(forward, protocol),
+            forward => match first {
+                Some(waiter) => {
+                    self.next_for_waiter(waiter, busy, held && !grant_unused, forward.is_some(), protocol)
+                }
+                None if forward.is_some() && held => self.wait_for_hold(busy),
+                None => Step::Nothing,
+            },
+        }
+    }
+
+    /// Returns whether a copy can be sent immediately: the page is idle and no mapper needs a downgrade.
+    pub(super) fn can_share_now(&self, now: Nanos, protocol: &dyn Protocol) -> bool {
+        self.busy.is_none()
+            && now >= self.hold_until
+            && self.state.on(PageEvent::Share).is_ok()
+            && self.conflicts(|_, mode| protocol.revoke_for_forward(mode, Task::Lend)).is_empty()
+    }
+
+    fn next_for_forward(&self, forward: PendingForward, protocol: &dyn Protocol) -> Step {
+        let conflicts = self.conflicts(|_, mode| protocol.revoke_for_forward(mode, forward.request.task));
+        if conflicts.is_empty() { Step::Perform(forward) } else { Step::Revoke(conflicts) }
+    }
+
+    fn next_for_waiter(
+        &self,
+        waiter: Waiter,
+        busy: &Busy,
+        held: bool,
+        forward: bool,
+        protocol: &dyn Protocol,
+    ) -> Step {
+        if !self.state.permits(waiter.mode) {
+            return match self.state {
+                PageState::Invalid | PageState::Shared => busy.request(),
+                _ if forward && held => self.wait_for_hold(busy),
+                _ => Step::Nothing,
+            };
+        }
+        let conflicts = self.local_conflicts(waiter, protocol);
+        match conflicts.is_empty() {
+            true => Step::Install(waiter),
+            false if held => self.wait_for_hold(busy),
+            false => Step::Revoke(conflicts),
+        }
+    }
+
+    fn wait_for_hold(&self, busy: &Busy) -> Step {
+        if busy.timer { Step::Nothing } else { Step::SetTimer(self.hold_until) }
+    }
+
+    fn conflicts(&self, revocation_for: impl Fn(MapperId, Mode) -> Revocation) -> Conflicts {
+        let all = self.mappers.iter().map(|(mapper, mode)| (*mapper, revocation_for(*mapper, *mode)));
+        all.filter(|(_, revocation)| *revocation != Revocation::Nothing).collect()
+    }
+
+    /// Returns whether a request can be served immediately, without queueing.
+    pub(super) fn can_serve_now(&self, waiter: Waiter, protocol: &dyn Protocol) -> bool {
+        self.busy.is_none()
+            && self.state.permits(waiter.mode)
+            && self.local_conflicts(waiter, protocol).is_empty()
+    }
+
+    fn local_conflicts(&self, waiter: Waiter, protocol: &dyn Protocol) -> Conflicts {
+        self.conflicts(|mapper, mode| match mapper == waiter.mapper {
+            true => Revocation::Nothing,
+            false => protocol.revoke_for_local((mapper, mode), (waiter.mapper, waiter.mode)),
+        })
+    }
+
+    pub(super) fn map(&mut self, mapper: MapperId, mode: Mode) {
+        if mapper == MapperId::DIRECT {
+            return;
+        }
+        match self.mappers.iter_mut().find(|(m, _)| *m == mapper) {
+            Some((_, held)) => *held = (*held).max(mode),
+            None => self.mappers.push((mapper, mode)),
+        }
+        self.mappers.sort_unstable();
+    }
+
+    pub(super) fn unmap(&mut self, mapper: MapperId, left: Option<Mode>) {
+        match left {
+            None => self.mappers.retain(|(m, _)| *m != mapper),
+            Some(left) => {
+                for (m, held) in &mut self.mappers {
+                    if *m == mapper {
+                        *held = (*held).min(left);
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Busy {
+    /// Builds one request for the strongest mode any waiter needs, which saves a second round trip for an
+    /// upgrade. It counts as an overwrite only if no waiter needs the old contents.
+    fn request(&self) -> Step {
+        let mode = self.waiters.iter().map(|w| w.mode).max().unwrap_or(Mode::Read);
+        Step::Request { mode, fresh: mode == Mode::Write && self.waiters.iter().all(|w| w.fresh) }
+    }
+}

@@ -1,0 +1,17 @@
+//! In a quiescent cluster, every request has completed and no page is in a transient state.
+
+use super::ClusterState;
+use crate::model::violation::Violation;
+
+pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
+    for (_, host) in cluster.hosts() {
+        if let Some(op) = host.threads.iter().find_map(|t| t.current_op) {
+            return Err(Violation::Deadlock(op.parts().0));
+        }
+        let held = host.engine.pages().filter(|p| p.busy || p.state.asking()).map(|p| p.page);
+        if let Some(page) = held.chain(host.engine.homes().filter(|h| h.busy).map(|h| h.page)).next() {
+            return Err(Violation::Deadlock(page));
+        }
+    }
+    Ok(())
+}

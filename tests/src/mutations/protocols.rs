@@ -1,0 +1,41 @@
+//! Deliberately broken variants of the `strict` protocol.
+
+use scifs::coherence::{
+    GetRequest, Holders, MapperId, MemberNo, Mode, Plan, Protocol, Revocation, Strict, Task,
+};
+
+/// Lets the page cache and local processes write to a page concurrently.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IgnoreLocalConflicts;
+
+/// Shares a page without downgrading its writable mappings.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShareWithoutDowngrade;
+
+impl Protocol for IgnoreLocalConflicts {
+    fn plan(&self, holders: &Holders, home: MemberNo, request: GetRequest) -> Plan {
+        Strict.plan(holders, home, request)
+    }
+
+    fn revoke_for_forward(&self, held: Mode, task: Task) -> Revocation {
+        Strict.revoke_for_forward(held, task)
+    }
+
+    fn revoke_for_local(&self, _: (MapperId, Mode), _: (MapperId, Mode)) -> Revocation {
+        Revocation::Nothing
+    }
+}
+
+impl Protocol for ShareWithoutDowngrade {
+    fn plan(&self, holders: &Holders, home: MemberNo, request: GetRequest) -> Plan {
+        Strict.plan(holders, home, request)
+    }
+
+    fn revoke_for_forward(&self, held: Mode, task: Task) -> Revocation {
+        if task == Task::Lend { Revocation::Nothing } else { Strict.revoke_for_forward(held, task) }
+    }
+
+    fn revoke_for_local(&self, holder: (MapperId, Mode), wanted: (MapperId, Mode)) -> Revocation {
+        Strict.revoke_for_local(holder, wanted)
+    }
+}
