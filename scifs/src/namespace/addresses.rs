@@ -1,7 +1,7 @@
-//! Which file lies where in the cluster's address space. Ranges never overlap and never move.
+//! Allocates each file's range in the cluster-wide virtual address space. Ranges never overlap or move.
 //!
-//! A new range begins in the middle of the largest gap, so that it and the one before it have room to grow: a hundred
-//! files have hundreds of GiB each. What is taken of a range is what the file is long now; the rest up to the next range is only room.
+//! A new range starts in the middle of the largest gap, so that both it and its predecessor can grow: with a
+//! hundred files, each has hundreds of GiB of headroom. Only a file's current size is reserved.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,13 +12,13 @@ use super::limits::{ADDRESS_END, ADDRESS_FIRST, ADDRESS_UNIT};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Addresses {
-    /// By where they begin: where they end, and whose they are.
+    /// Maps the start of each allocated range to its end and its inode.
     ranges: BTreeMap<u64, (u64, Inode)>,
-    /// Length and beginning of what is free, so that the largest is last and the lowest among equals.
+    /// Free ranges as (length, start). The last one is the largest, with ties going to the lowest address.
     gaps: BTreeSet<(u64, Reverse<u64>)>,
 }
 
-/// What a file of this size takes: at least one unit, so that an empty file has an address of its own.
+/// Returns the address space needed for `size` bytes. An empty file gets one unit, so its address is unique.
 pub(super) fn span(size: u64) -> u64 {
     size.max(1).next_multiple_of(ADDRESS_UNIT)
 }
@@ -29,8 +29,8 @@ impl Addresses {
         Self { ranges: BTreeMap::new(), gaps: BTreeSet::from([all]) }
     }
 
-    /// Finds a place for a file of this size.
-    pub(super) fn place(&mut self, inode: Inode, size: u64) -> Result<u64, Refusal> {
+    /// Allocates a range for a file of `size` bytes and returns its start.
+    pub(super) fn allocate(&mut self, inode: Inode, size: u64) -> Result<u64, Refusal> {
         let span = span(size);
         let Some((length, Reverse(start))) = self.gaps.last().copied().filter(|gap| gap.0 >= span) else {
             return Err(Refusal::NoAddress);
@@ -42,18 +42,18 @@ impl Addresses {
         Ok(address)
     }
 
-    /// Takes this very range, if it is free.
+    /// Reserves a range at a fixed address.
     pub(super) fn claim(&mut self, inode: Inode, address: u64, size: u64) -> Result<(), Refusal> {
         let end = self.check(address, size, None)?;
-        let (free_from, free_to) = self.around(address);
-        self.fill(free_from, free_to);
-        self.open(free_from, address);
-        self.open(end, free_to);
+        let (free_from, free_to) = self.gap_around(address);
+        self.remove_gap(free_from, free_to);
+        self.add_gap(free_from, address);
+        self.add_gap(end, free_to);
         self.ranges.insert(address, (end, inode));
         Ok(())
     }
 
-    /// Whether a file of this size may lie there, its own range (which begins at `except`) aside. Answers where it ends.
+    /// Checks that a range is valid and free, ignoring the one that starts at `except`. Returns its end.
     pub(super) fn check(&self, address: u64, size: u64, except: Option<u64>) -> Result<u64, Refusal> {
         let end = address.checked_add(span(size)).ok_or(Refusal::BadAddress)?;
         if !address.is_multiple_of(ADDRESS_UNIT) || address < ADDRESS_FIRST || end > ADDRESS_END {
@@ -66,7 +66,7 @@ impl Addresses {
         }
     }
 
-    /// The file that begins at `address` has this size now.
+    /// Resizes the range that starts at `address` in place.
     pub(super) fn resize(&mut self, address: u64, size: u64) -> Result<(), Refusal> {
         let Some((old_end, inode)) = self.ranges.get(&address).copied() else { return Ok(()) };
         let end = address.saturating_add(span(size));
@@ -76,26 +76,26 @@ impl Addresses {
         let next = self.next_start(old_end);
         if end > next {
             return Err(match self.ranges.get(&next) {
-                Some((_, other)) => Refusal::NoRoom { address: next, inode: *other },
+                Some((_, other)) => Refusal::GrowthBlocked { address: next, inode: *other },
                 None => Refusal::EndOfAddresses,
             });
         }
-        self.fill(old_end, next);
-        self.open(end, next);
+        self.remove_gap(old_end, next);
+        self.add_gap(end, next);
         self.ranges.insert(address, (end, inode));
         Ok(())
     }
 
     pub(super) fn release(&mut self, address: u64) {
         let Some((end, _)) = self.ranges.remove(&address) else { return };
-        let (free_from, free_to) = self.around(address);
-        self.fill(free_from, address);
-        self.fill(end, free_to);
-        self.open(free_from, free_to);
+        let (free_from, free_to) = self.gap_around(address);
+        self.remove_gap(free_from, address);
+        self.remove_gap(end, free_to);
+        self.add_gap(free_from, free_to);
     }
 
-    /// The free range around an address that belongs to nobody.
-    fn around(&self, address: u64) -> (u64, u64) {
+    /// Returns the bounds of the gap that contains an unallocated address.
+    fn gap_around(&self, address: u64) -> (u64, u64) {
         let before = self.ranges.range(..address).next_back().map_or(ADDRESS_FIRST, |(_, (end, _))| *end);
         (before, self.next_start(address))
     }
@@ -104,13 +104,13 @@ impl Addresses {
         self.ranges.range(from..).next().map_or(ADDRESS_END, |(start, _)| *start)
     }
 
-    fn open(&mut self, from: u64, to: u64) {
+    fn add_gap(&mut self, from: u64, to: u64) {
         if from < to {
             self.gaps.insert((to - from, Reverse(from)));
         }
     }
 
-    fn fill(&mut self, from: u64, to: u64) {
+    fn remove_gap(&mut self, from: u64, to: u64) {
         if from < to {
             self.gaps.remove(&(to - from, Reverse(from)));
         }
@@ -123,7 +123,7 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// Ranges and gaps together are the whole space, without overlap.
+    /// Asserts that the ranges and gaps partition the address space.
     fn check(addresses: &Addresses) {
         let gaps = addresses.gaps.iter().map(|(length, start)| (start.0, start.0 + length));
         let ranges = addresses.ranges.iter().map(|(start, (end, _))| (*start, *end));
@@ -131,7 +131,7 @@ mod tests {
         all.sort_unstable();
         let mut at = ADDRESS_FIRST;
         for (start, end) in all {
-            assert_eq!(start, at, "no overlap and nothing lost");
+            assert_eq!(start, at, "ranges and gaps must be contiguous");
             assert!(end > start && end.is_multiple_of(ADDRESS_UNIT));
             at = end;
         }
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn a_hundred_files_have_hundreds_of_gib_each() {
         let mut addresses = Addresses::new();
-        let starts: Vec<u64> = (1..=100).map(|inode| addresses.place(inode, 0).unwrap()).collect();
+        let starts: Vec<u64> = (1..=100).map(|inode| addresses.allocate(inode, 0).unwrap()).collect();
         check(&addresses);
         for start in starts {
             addresses.resize(start, 200 * GIB).unwrap();
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn the_first_file_has_room_for_the_largest_size() {
         let mut addresses = Addresses::new();
-        let start = addresses.place(1, 0).unwrap();
+        let start = addresses.allocate(1, 0).unwrap();
         assert_eq!(start, 0x3000_0000_0000);
         addresses.resize(start, crate::namespace::limits::FILE_BYTES_MAX).unwrap();
         check(&addresses);
@@ -163,13 +163,13 @@ mod tests {
         let mut addresses = Addresses::new();
         let mut starts = BTreeSet::new();
         for inode in 1..=1_000_000 {
-            assert!(starts.insert(addresses.place(inode, 4096).unwrap()));
+            assert!(starts.insert(addresses.allocate(inode, 4096).unwrap()));
         }
         check(&addresses);
     }
 
     #[test]
-    fn a_range_that_belongs_to_another_file_is_refused_by_its_name() {
+    fn overlap_error_names_the_conflicting_inode() {
         let mut addresses = Addresses::new();
         let at = ADDRESS_FIRST + 64 * GIB;
         addresses.claim(7, at, GIB).unwrap();
@@ -179,12 +179,15 @@ mod tests {
         assert_eq!(addresses.claim(8, at - ADDRESS_UNIT, ADDRESS_UNIT + 1), Err(taken));
         addresses.claim(8, at + GIB, 0).unwrap();
         addresses.claim(9, at - ADDRESS_UNIT, ADDRESS_UNIT).unwrap();
-        assert_eq!(addresses.resize(at, GIB + 1), Err(Refusal::NoRoom { address: at + GIB, inode: 8 }));
+        assert_eq!(
+            addresses.resize(at, GIB + 1),
+            Err(Refusal::GrowthBlocked { address: at + GIB, inode: 8 })
+        );
         check(&addresses);
     }
 
     #[test]
-    fn an_address_outside_or_between_units_is_refused() {
+    fn unaligned_or_out_of_range_address_is_rejected() {
         let mut addresses = Addresses::new();
         for bad in [0, ADDRESS_FIRST - ADDRESS_UNIT, ADDRESS_FIRST + 4096, ADDRESS_END, u64::MAX / 2 + 1] {
             assert_eq!(addresses.claim(1, bad, 1), Err(Refusal::BadAddress), "{bad:#x}");
@@ -198,9 +201,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_released_is_whole_again() {
+    fn released_ranges_are_coalesced() {
         let mut addresses = Addresses::new();
-        let starts: Vec<u64> = (1..=64).map(|inode| addresses.place(inode, inode * GIB).unwrap()).collect();
+        let starts: Vec<u64> =
+            (1..=64).map(|inode| addresses.allocate(inode, inode * GIB).unwrap()).collect();
         for start in starts {
             addresses.release(start);
             check(&addresses);

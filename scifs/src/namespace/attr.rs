@@ -1,23 +1,28 @@
-//! What is known about an inode.
+//! Inode attributes and file layouts.
 
-use super::limits::FILE_BYTES_MAX;
 use scios::limits::PAGE_BYTES;
+use scios::rpc::codec::Bounded;
+use serde::{Deserialize, Deserializer, Serialize};
 
-/// The number of an inode: counted up, never given twice.
+use super::fields;
+use super::limits::{FILE_BYTES_MAX, PIECES_MAX};
+
+/// An inode number. Numbers are allocated sequentially and never reused.
 pub type Inode = u64;
 
-/// The directory that everything is in.
+/// The root directory.
 pub const ROOT: Inode = 1;
 
-/// A point in time as programs see it: since 1970, UTC.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// A timestamp relative to the Unix epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Time {
     pub seconds: i64,
     /// Below 1,000,000,000.
+    #[serde(deserialize_with = "fields::nanos")]
     pub nanos: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Kind {
     File,
     Directory,
@@ -28,30 +33,33 @@ pub enum Kind {
     BlockDevice,
 }
 
-/// What `stat` tells.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The attributes reported by `stat`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attr {
+    #[serde(deserialize_with = "fields::inode")]
     pub inode: Inode,
     pub kind: Kind,
-    /// Permissions and the three bits above them, 0o7777.
+    /// Permission, setuid, setgid and sticky bits (0o7777).
     pub mode: u32,
-    /// Names that it has; for a directory two and its subdirectories. Zero: it is an orphan.
+    /// The link count (`st_nlink`). Zero for an orphan.
     pub links: u32,
     pub uid: u32,
     pub gid: u32,
     pub size: u64,
-    /// For devices.
+    /// The device number of a device node (`st_rdev`).
     pub device: u32,
     pub atime: Time,
     pub mtime: Time,
     pub ctime: Time,
-    /// When `mtime` became what it is. Writes are told late, and one from before doesn't move it any more.
+    /// When `mtime` was last set. Writes are reported lazily, and one older than this must not change
+    /// `mtime`.
+    // RENAME: mtime_set_at
     pub dated: Time,
     pub birth: Time,
 }
 
 impl Attr {
-    /// It was written to at that time.
+    /// Updates `mtime` and `ctime` for a write, unless `mtime` was set after it.
     pub fn touch(&mut self, written: Time) {
         if written > self.dated {
             (self.mtime, self.dated) = (written, written);
@@ -60,8 +68,8 @@ impl Attr {
     }
 }
 
-/// How a file's pages are kept coherent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+/// The consistency model of a file's pages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Consistency {
     #[default]
     Strict,
@@ -85,17 +93,26 @@ impl Consistency {
     }
 }
 
-/// From here up to the next piece, a file's pages belong to this generation of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// A range of pages with the same generation. It extends to the start of the next piece.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Piece {
     pub first_page: u32,
     pub generation: u32,
 }
 
-/// Which generation each page of a file belongs to. The first piece begins at page 0; pieces ascend.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// Maps a file's pages to generations. Truncation and hole punching assign a new generation, whose pages
+/// initially read as zeros. The pieces are sorted, and the first starts at page 0.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Layout {
+    #[serde(serialize_with = "Bounded::<PIECES_MAX>::serialize", deserialize_with = "deserialize_pieces")]
     pub pieces: Vec<Piece>,
+}
+
+fn deserialize_pieces<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Piece>, D::Error> {
+    fields::require(Bounded::<PIECES_MAX>::deserialize(from)?, |pieces: &Vec<Piece>| {
+        pieces.first().is_some_and(|piece| piece.first_page == 0)
+            && pieces.is_sorted_by(|a, b| a.first_page < b.first_page)
+    })
 }
 
 impl Default for Layout {
@@ -105,26 +122,26 @@ impl Default for Layout {
 }
 
 impl Layout {
-    /// The generation of a page.
+    /// Returns the generation of a page.
     pub fn generation(&self, page: u32) -> u32 {
         let after = self.pieces.partition_point(|piece| piece.first_page <= page);
         after.checked_sub(1).and_then(|at| self.pieces.get(at)).map_or(0, |piece| piece.generation)
     }
 }
 
-/// How many pages a file of this size has.
+/// Returns the number of pages in a file of `size` bytes.
 pub const fn pages(size: u64) -> u64 {
     size.div_ceil(PAGE_BYTES as u64)
 }
 
-/// A regular file with everything that a node needs to serve it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The metadata that a node needs to serve a regular file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileInfo {
     pub attr: Attr,
     pub layout: Layout,
     pub consistency: Consistency,
-    /// None until somebody has asked for it (`NamesClient::address`).
+    /// The file's cluster-wide virtual address, assigned on first use.
     pub address: Option<u64>,
 }
 
-const _: () = assert!(pages(FILE_BYTES_MAX) <= 1 << 32, "a page's number has 32 bits");
+const _: () = assert!(pages(FILE_BYTES_MAX) <= 1 << 32, "page numbers must fit in 32 bits");

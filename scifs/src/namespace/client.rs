@@ -1,15 +1,16 @@
-//! A node's end of the name space: commands go through the cluster's log, queries to its leader, unless this node is up to date.
+//! A node's interface to the namespace. Commands go through the Raft log. Queries go to the leader, unless
+//! the local replica is known to be up to date.
 //!
-//! What waits here waits for other nodes, so it must not run on a thread that receives from the network, and not on one that
-//! the watch's consequences need. Every wait ends after `patience`.
+//! The blocking methods wait for other nodes, up to the client's timeout. They must not be called on a
+//! receive thread, or on a thread that is needed to complete deferred events.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::bounded;
 use parking_lot::RwLock;
 use scios::cluster::{Machine, Outcome, ProposeError};
 use scios::node::AnyCluster;
@@ -17,45 +18,53 @@ use scios::rpc::{CallError, Incoming, Listener, Responder, Rpc, Service};
 use scios::{Nanos, NodeId};
 
 use super::attr::Inode;
-use super::codec::{Ask, Asked, Settle, Tell, Told, decode_outcome};
+use super::barrier_tracker::BarrierTracker;
 use super::command::{Answer, Applied, Command};
 use super::error::{NameError, Refusal};
 use super::event::Watch;
 use super::query::{Found, Query};
 use super::replica::{Replica, Shared};
-use super::settling::Settling;
-use super::state::{Founding, Names};
+use super::state::{Founding, Namespace};
+use super::wire::{Barrier, QueryReply, QueryRequest, RecallSize, RecallSizeAck, decode_outcome};
 use super::xattrs::{XATTR_ADDRESS, address_text};
 
-/// Message kinds that belong to names.
-pub const NAMES_KINDS: RangeInclusive<u16> = 272..=287;
+/// The RPC message kinds reserved for the namespace.
+pub const MESSAGE_KINDS: RangeInclusive<u16> = 272..=287;
 
-/// How long to wait before something is tried again that can't be waited for.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The delay between retries when there is no event to wait for.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// One membership's access to the names. `new` and `machine` in `Upper::begin`, `set_cluster` in `Upper::cluster`,
-/// `end` in `Upper::ended`.
+/// The namespace client of one node incarnation.
+///
+/// The membership hooks call `new` and `machine` when the incarnation begins, `set_cluster` once the cluster
+/// handle exists, and `end` when the incarnation ends.
+// RENAME: NamespaceClient
 pub struct NamesClient {
     rpc: Arc<Rpc>,
     shared: Arc<Shared>,
     pub(super) cluster: RwLock<Option<Arc<AnyCluster>>>,
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl NamesClient {
-    /// Registers with the endpoint. `founding` counts only if this node founds the cluster. `patience` must be longer than it
-    /// takes to find a member dead.
-    pub fn new(rpc: &Arc<Rpc>, founding: &Founding, patience: Duration, watch: Arc<dyn Watch>) -> Arc<Self> {
-        let (names, settling) = (RwLock::new(Names::new(founding)), Settling::default());
-        let shared = Arc::new(Shared { names, settling, watch });
-        let client = Self { rpc: Arc::clone(rpc), shared, cluster: RwLock::default(), patience };
+    /// Creates the client and registers its RPC service. `root_attrs` is used only if this node creates the
+    /// cluster. `timeout` must exceed the failure detection time.
+    pub fn new(
+        rpc: &Arc<Rpc>,
+        root_attrs: &Founding,
+        timeout: Duration,
+        observer: Arc<dyn Watch>,
+    ) -> Arc<Self> {
+        let (namespace, barriers) = (RwLock::new(Namespace::new(root_attrs)), BarrierTracker::default());
+        let shared = Arc::new(Shared { namespace, barriers, observer });
+        let client = Self { rpc: Arc::clone(rpc), shared, cluster: RwLock::default(), timeout };
         let client = Arc::new(client);
-        rpc.serve(NAMES_KINDS, Arc::clone(&client) as Arc<dyn Service>);
+        rpc.serve(MESSAGE_KINDS, Arc::clone(&client) as Arc<dyn Service>);
         rpc.listen(Arc::clone(&client) as Arc<dyn Listener>);
         client
     }
 
-    /// The state that the cluster is to replicate.
+    /// Returns the state machine for the cluster to replicate.
     pub fn machine(&self) -> Box<dyn Machine> {
         Box::new(Replica(Arc::clone(&self.shared)))
     }
@@ -64,22 +73,23 @@ impl NamesClient {
         *self.cluster.write() = Some(Arc::clone(cluster));
     }
 
-    /// The membership is over: whoever waits gets an error soon.
+    /// Shuts the client down. Blocked calls fail shortly afterwards.
     pub fn end(&self) {
         let cluster = self.cluster.write().take();
         drop(cluster);
-        self.shared.settling.end();
+        self.shared.barriers.end();
     }
 
-    /// Has a command applied by every member. When it returns, this node's replica has applied it. Waits.
+    /// Commits a command, recalling size delegations as needed. Blocks until the local replica has applied
+    /// it.
     pub fn run(&self, command: &Command) -> Result<Applied, NameError> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             match self.run_once(command) {
-                Err(NameError::Refused(Refusal::Authored { author, inode }))
-                    if began.elapsed() < self.patience =>
+                Err(NameError::Refused(Refusal::SizeDelegated { holder, inode }))
+                    if started.elapsed() < self.timeout =>
                 {
-                    self.have_told(author, inode)?;
+                    self.recall_delegation(holder, inode)?;
                 }
                 applied => return applied,
             }
@@ -87,79 +97,95 @@ impl NamesClient {
     }
 
     fn run_once(&self, command: &Command) -> Result<Applied, NameError> {
-        const OPERATION: &str = "change names";
+        const OPERATION: &str = "update namespace";
         command.check()?;
-        let nonsense = |why: String| NameError::Nonsense { operation: OPERATION, why };
-        let bytes = command.encode().map_err(|why| nonsense(why.to_string()))?;
-        let began = Instant::now();
-        let decision = loop {
-            let left = self.patience.saturating_sub(began.elapsed());
+        let protocol_error = |error: String| NameError::Protocol { operation: OPERATION, error };
+        let bytes = command.encode().map_err(|error| protocol_error(error.to_string()))?;
+        let started = Instant::now();
+        let outcome = loop {
+            let left = self.timeout.saturating_sub(started.elapsed());
             match self.cluster(OPERATION)?.propose_and_wait(bytes.clone(), left) {
-                Err(ProposeError::TooMany { .. }) if began.elapsed() < self.patience => thread::sleep(PAUSE),
-                decision => break decision,
+                Err(ProposeError::TooMany { .. }) if started.elapsed() < self.timeout => {
+                    thread::sleep(RETRY_DELAY)
+                }
+                outcome => break outcome,
             }
         };
-        match decision {
+        match outcome {
             Ok(Outcome::Value(bytes)) => {
-                let (index, answer) = decode_outcome(&bytes).map_err(|why| nonsense(why.to_string()))?;
+                let (index, answer) =
+                    decode_outcome(&bytes).map_err(|error| protocol_error(error.to_string()))?;
                 let mut answer = answer?;
                 if let Answer::Attr(attr) = &mut answer {
-                    self.shared.correct(index, attr);
+                    self.shared.merge_attr(index, attr);
                 }
                 Ok(Applied { index, answer })
             }
-            Ok(other) => Err(nonsense(format!("{other:?}"))),
+            Ok(other) => Err(protocol_error(format!("{other:?}"))),
             Err(ProposeError::NotMember) => Err(NameError::NotMember { operation: OPERATION }),
-            Err(why) => Err(NameError::Undecided {
+            Err(error) => Err(NameError::NotCommitted {
                 operation: OPERATION,
-                waited_ms: began.elapsed().as_millis() as u64,
-                why: why.to_string(),
+                waited_ms: started.elapsed().as_millis() as u64,
+                error: error.to_string(),
             }),
         }
     }
 
-    /// What the names are now: after every command that had ended anywhere when this began. Waits.
+    /// Runs a linearizable query, which reflects every command completed before the call. Blocks.
+    // RENAME: query
     pub fn ask(&self, query: &Query) -> Result<Found, NameError> {
         Ok(self.ask_at(query)?.1)
     }
 
-    /// As `ask`, and the last command that the answer takes into account: this node's replica, and so its events, may be
-    /// behind that.
+    /// Runs a linearizable query and also returns the log index that it reflects. The local replica and its
+    /// events may lag behind that index.
+    // RENAME: query_with_index
     pub fn ask_at(&self, query: &Query) -> Result<(u64, Found), NameError> {
-        const OPERATION: &str = "look at names";
+        const OPERATION: &str = "query namespace";
         query.check()?;
-        let began = Instant::now();
-        let mut why = "there is no leader".to_owned();
-        while began.elapsed() < self.patience {
-            let own = self.rpc.fabric().id();
-            let asked = match self.serve_query(own, query) {
-                Asked::NotLeader => {
-                    let Some(leader) = self.cluster(OPERATION)?.leader().filter(|leader| *leader != own)
+        let started = Instant::now();
+        let mut last_error = "there is no leader".to_owned();
+        while started.elapsed() < self.timeout {
+            let local_id = self.rpc.fabric().id();
+            let reply = match self.serve_query(local_id, query) {
+                QueryReply::NotLeader => {
+                    let Some(leader) = self.cluster(OPERATION)?.leader().filter(|leader| *leader != local_id)
                     else {
-                        thread::sleep(PAUSE);
+                        thread::sleep(RETRY_DELAY);
                         continue;
                     };
-                    self.ask_leader(leader, query).inspect_err(|error| self.reconnect(leader, error))
+                    self.query_leader(leader, query).inspect_err(|error| self.reconnect(leader, error))
                 }
-                answered => Ok(answered),
+                reply => Ok(reply),
             };
-            match asked {
-                Ok(Asked::Found { index, found }) => return Ok((index, self.shared.corrected(index, found))),
-                Ok(Asked::Refused(Refusal::Authored { author, inode })) => {
-                    self.have_told(author, inode)?;
+            match reply {
+                Ok(QueryReply::Found { index, found }) => {
+                    return Ok((index, self.shared.merge_result(index, found)));
+                }
+                Ok(QueryReply::Failed(Refusal::SizeDelegated { holder, inode })) => {
+                    self.recall_delegation(holder, inode)?;
                     continue;
                 }
-                Ok(Asked::Refused(refusal)) => return self.pinned(query, Err(refusal.into())),
-                Ok(Asked::NotLeader) => "the leader has changed".clone_into(&mut why),
-                Err(error) => why = error.to_string(),
+                Ok(QueryReply::Failed(error)) => {
+                    return self.assign_missing_address(query, Err(error.into()));
+                }
+                Ok(QueryReply::NotLeader) => "the leader has changed".clone_into(&mut last_error),
+                Err(error) => last_error = error.to_string(),
             }
-            thread::sleep(PAUSE);
+            thread::sleep(RETRY_DELAY);
         }
-        Err(NameError::NoAnswer { operation: OPERATION, waited_ms: began.elapsed().as_millis() as u64, why })
+        Err(NameError::Timeout {
+            operation: OPERATION,
+            waited_ms: started.elapsed().as_millis() as u64,
+            error: last_error,
+        })
     }
 
-    /// As `ask`, without waiting: `done` runs at once where this node leads, else on the thread that receives the leader's answer. It
-    /// gets nothing if there is none to be had in this way.
+    /// Attempts a linearizable query without blocking.
+    ///
+    /// `done` runs immediately if the local replica is up to date, and otherwise on the receive thread. It
+    /// gets `None` if the caller must fall back to the blocking query.
+    // RENAME: query_async
     pub fn ask_then(
         &self,
         query: &Query,
@@ -168,65 +194,72 @@ impl NamesClient {
         let Some(cluster) = self.cluster.try_read().and_then(|cluster| cluster.clone()) else {
             return done(None);
         };
-        if let Err(refusal) = query.check() {
-            return done(Some(Err(refusal.into())));
+        if let Err(error) = query.check() {
+            return done(Some(Err(error.into())));
         }
-        // First ask, then read: see `ClusterNode::is_up_to_date`.
+        // The freshness check must precede the read; see `ClusterNode::is_up_to_date`.
         if cluster.is_up_to_date() {
-            let by = || number_of(&cluster, self.rpc.fabric().id());
-            let found = self.shared.names.try_read().map(|names| (names.applied(), names.ask(query, by)));
+            let requester = || number_of(&cluster, self.rpc.fabric().id());
+            let found = self
+                .shared
+                .namespace
+                .try_read()
+                .map(|namespace| (namespace.applied(), namespace.query_for(query, requester)));
             return done(match found {
-                Some((index, Ok(found))) => Some(Ok(self.shared.corrected(index, found))),
-                None | Some((_, Err(Refusal::Authored { .. }))) => None,
-                Some((_, Err(refusal))) => Some(Err(refusal.into())),
+                Some((index, Ok(found))) => Some(Ok(self.shared.merge_result(index, found))),
+                None | Some((_, Err(Refusal::SizeDelegated { .. }))) => None,
+                Some((_, Err(error))) => Some(Err(error.into())),
             });
         }
         let Some(leader) = cluster.leader().filter(|leader| *leader != self.rpc.fabric().id()) else {
             return done(None);
         };
         let shared = Arc::clone(&self.shared);
-        self.rpc.call(leader, &Ask(query.clone()), &[], self.leader_patience(), move |answer| {
+        self.rpc.call(leader, &QueryRequest(query.clone()), &[], self.rpc_timeout(), move |answer| {
             done(match answer.map(|answer| answer.message) {
-                Ok(Asked::Found { index, found }) => Some(Ok(shared.corrected(index, found))),
-                Ok(Asked::Refused(Refusal::Authored { .. }) | Asked::NotLeader) | Err(_) => None,
-                Ok(Asked::Refused(refusal)) => Some(Err(refusal.into())),
+                Ok(QueryReply::Found { index, found }) => Some(Ok(shared.merge_result(index, found))),
+                Ok(QueryReply::Failed(Refusal::SizeDelegated { .. }) | QueryReply::NotLeader) | Err(_) => {
+                    None
+                }
+                Ok(QueryReply::Failed(error)) => Some(Err(error.into())),
             });
         });
     }
 
-    /// Has a file's author tell how long it is. Whoever wanted to know asks again then. Waits.
-    fn have_told(&self, author: u32, inode: Inode) -> Result<(), NameError> {
-        let view = self.cluster("ask for a file's size")?.view();
-        // An author that has just left is none any more, as soon as this node knows.
-        let Some(author) = view.members().find(|member| member.number == author).map(|member| member.id)
+    /// Asks the holder to report a file's size and return the delegation. Blocks. The caller then retries.
+    fn recall_delegation(&self, holder: u32, inode: Inode) -> Result<(), NameError> {
+        let view = self.cluster("recall size delegation")?.view();
+        // If the holder has left, the delegation ends when the replica applies that membership change.
+        let Some(holder) = view.members().find(|member| member.number == holder).map(|member| member.id)
         else {
-            thread::sleep(PAUSE);
+            thread::sleep(RETRY_DELAY);
             return Ok(());
         };
-        if author == self.rpc.fabric().id() {
-            let (tell, told) = sync_channel(1);
-            self.shared.watch.tell_size(inode, Box::new(move || drop(tell)));
-            // Nothing is ever sent: it ends when there is nobody left to do so.
-            let _: Result<(), _> = told.recv_timeout(self.leader_patience());
-        } else if let Err(error) = self.rpc.call_wait(author, &Tell { inode }, &[], self.leader_patience()) {
-            tracing::debug!(%author, inode, "a file's author did not say how long it is: {error}");
-            self.reconnect(author, &error);
-            thread::sleep(PAUSE);
+        if holder == self.rpc.fabric().id() {
+            let (sender, receiver) = bounded(1);
+            self.shared.observer.tell_size(inode, Box::new(move || drop(sender)));
+            // Dropping the sender signals completion.
+            let _: Result<(), _> = receiver.recv_timeout(self.rpc_timeout());
+        } else if let Err(error) = self.rpc.call_wait(holder, &RecallSize { inode }, &[], self.rpc_timeout())
+        {
+            tracing::debug!(%holder, inode, "failed to recall size delegation: {error}");
+            self.reconnect(holder, &error);
+            thread::sleep(RETRY_DELAY);
         }
         Ok(())
     }
 
-    /// A leader that died is found out earlier than all patience ends.
-    fn leader_patience(&self) -> Duration {
-        self.patience / 4
+    /// Returns the timeout of a single RPC, short enough to leave time for retries after a leader failure.
+    fn rpc_timeout(&self) -> Duration {
+        self.timeout / 4
     }
 
-    fn ask_leader(&self, leader: NodeId, query: &Query) -> Result<Asked, CallError> {
-        self.rpc.call_wait(leader, &Ask(query.clone()), &[], self.leader_patience())
+    fn query_leader(&self, leader: NodeId, query: &Query) -> Result<QueryReply, CallError> {
+        self.rpc.call_wait(leader, &QueryRequest(query.clone()), &[], self.rpc_timeout())
     }
 
-    /// A file that was never asked for its address has none yet: then this gives it one.
-    fn pinned(
+    /// Assigns an address on demand if the query failed to read the address xattr of a file without one.
+    fn assign_missing_address(
         &self,
         query: &Query,
         found: Result<(u64, Found), NameError>,
@@ -235,60 +268,64 @@ impl NamesClient {
             (Query::GetXattr { inode, name }, Err(NameError::Refused(Refusal::NoXattr)))
                 if name == XATTR_ADDRESS =>
             {
-                match self.pin(*inode) {
+                match self.assign_address(*inode) {
                     Ok((index, address)) => Ok((index, Found::Value(address_text(address).into_bytes()))),
-                    // What has no address has no such attribute.
+                    // Only regular files have this attribute.
                     Err(NameError::Refused(Refusal::IsDirectory | Refusal::WrongKind)) => found,
-                    Err(why) => Err(why),
+                    Err(error) => Err(error),
                 }
             }
             _ => found,
         }
     }
 
-    /// Where the file lies, for ever from now on. Waits.
+    /// Returns the file's virtual address, assigning one if necessary. Blocks.
     pub fn address(&self, inode: Inode) -> Result<u64, NameError> {
-        Ok(self.pin(inode)?.1)
+        Ok(self.assign_address(inode)?.1)
     }
 
-    fn pin(&self, inode: Inode) -> Result<(u64, u64), NameError> {
-        let Applied { index, answer } = self.run(&Command::Pin { inode })?;
+    fn assign_address(&self, inode: Inode) -> Result<(u64, u64), NameError> {
+        let Applied { index, answer } = self.run(&Command::AssignAddress { inode })?;
         match answer {
             Answer::Address(address) => Ok((index, address)),
-            other => Err(NameError::Nonsense { operation: "give an address", why: format!("{other:?}") }),
+            other => Err(NameError::Protocol { operation: "assign address", error: format!("{other:?}") }),
         }
     }
 
-    /// What this node's replica knows, at once; maybe old.
+    /// Queries the local replica. The result may be stale.
+    // RENAME: query_local
     pub fn local(&self, query: &Query) -> Result<Found, NameError> {
         Ok(self.local_at(query)?.1)
     }
 
-    /// As `local`, and the last command that the answer takes into account.
+    /// Queries the local replica and also returns its applied index.
+    // RENAME: query_local_with_index
     pub fn local_at(&self, query: &Query) -> Result<(u64, Found), NameError> {
-        let names = self.shared.names.read();
-        Ok((names.applied(), names.query(query)?))
+        let namespace = self.shared.namespace.read();
+        Ok((namespace.applied(), namespace.query(query)?))
     }
 
-    /// One event that `Watch::event` has left for later is done.
+    /// Completes one event of `index` that the observer had deferred.
+    // RENAME: complete_event
     pub fn consequences_done(&self, index: u64) {
-        self.shared.settling.done(index);
-        self.shared.answer_settled();
+        self.shared.barriers.done(index);
+        self.shared.reply_to_barriers();
     }
 
-    /// This node's number in the cluster.
+    /// Returns this node's member number.
     pub fn member(&self) -> Option<u32> {
         number_of(&*self.cluster.read().clone()?, self.rpc.fabric().id())
     }
 
-    /// Whether this node alone knows how long the file is, and others have to ask it. As of what its replica has applied.
+    /// Returns whether this node holds the file's size delegation, according to the local replica.
+    // RENAME: holds_delegation
     pub fn is_author(&self, inode: Inode) -> bool {
-        self.member().is_some_and(|member| self.shared.names.read().is_author(inode, member))
+        self.member().is_some_and(|member| self.shared.namespace.read().holds_delegation(inode, member))
     }
 
-    /// Orphans that are said to be open on this node, for after `Event::Restored`.
+    /// Returns the orphans that this node has not released. Used to resynchronize after `Event::Restored`.
     pub fn orphans(&self) -> Vec<Inode> {
-        self.member().map_or_else(Vec::new, |member| self.shared.names.read().held_by(member).collect())
+        self.member().map_or_else(Vec::new, |member| self.shared.namespace.read().held_by(member).collect())
     }
 
     pub(super) fn cluster(&self, operation: &'static str) -> Result<Arc<AnyCluster>, NameError> {
@@ -299,7 +336,7 @@ impl NamesClient {
         &self.rpc
     }
 
-    /// Members aren't all connected to each other from the start.
+    /// Connects to a peer after `PeerLost`. Connections between members are established on demand.
     pub(super) fn reconnect(&self, peer: NodeId, error: &CallError) {
         if !matches!(error, CallError::PeerLost { .. }) {
             return;
@@ -310,16 +347,16 @@ impl NamesClient {
         }
     }
 
-    /// What this node can answer a member, or itself.
-    fn serve_query(&self, peer: NodeId, query: &Query) -> Asked {
-        // First ask, then read: see `ClusterNode::is_up_to_date`.
+    /// Answers a query from `peer`, which may be this node, if the local replica is up to date.
+    fn serve_query(&self, peer: NodeId, query: &Query) -> QueryReply {
+        // The freshness check must precede the read; see `ClusterNode::is_up_to_date`.
         let Some(cluster) = self.cluster.read().clone().filter(|cluster| cluster.is_up_to_date()) else {
-            return Asked::NotLeader;
+            return QueryReply::NotLeader;
         };
-        let names = self.shared.names.read();
-        match names.ask(query, || number_of(&cluster, peer)) {
-            Ok(found) => Asked::Found { index: names.applied(), found },
-            Err(refusal) => Asked::Refused(refusal),
+        let namespace = self.shared.namespace.read();
+        match namespace.query_for(query, || number_of(&cluster, peer)) {
+            Ok(found) => QueryReply::Found { index: namespace.applied(), found },
+            Err(error) => QueryReply::Failed(error),
         }
     }
 }
@@ -330,41 +367,41 @@ fn number_of(cluster: &AnyCluster, id: NodeId) -> Option<u32> {
 
 impl Service for NamesClient {
     fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
-        if let Ok(settle) = message.decode::<Settle>() {
-            self.shared.settling.keep(settle, responder);
-            return self.shared.answer_settled();
+        if let Ok(barrier) = message.decode::<Barrier>() {
+            self.shared.barriers.enqueue(barrier, responder);
+            return self.shared.reply_to_barriers();
         }
-        if let Ok(Tell { inode }) = message.decode() {
-            let told = move || {
-                if let Err(why) = responder.reply(&Told, &[]) {
-                    tracing::debug!(%peer, "could not say that a file's size is known: {why}");
+        if let Ok(RecallSize { inode }) = message.decode() {
+            let ack = move || {
+                if let Err(error) = responder.reply(&RecallSizeAck, &[]) {
+                    tracing::debug!(%peer, "failed to ack size recall: {error}");
                 }
             };
-            return self.shared.watch.tell_size(inode, Box::new(told));
+            return self.shared.observer.tell_size(inode, Box::new(ack));
         }
-        let answered = match message.decode::<Ask>() {
-            Ok(Ask(query)) => responder.reply(&self.serve_query(peer, &query), &[]),
-            Err(why) => return responder.malformed(&why.to_string()),
+        let reply = match message.decode::<QueryRequest>() {
+            Ok(QueryRequest(query)) => responder.reply(&self.serve_query(peer, &query), &[]),
+            Err(error) => return responder.malformed(&error.to_string()),
         };
-        if let Err(why) = answered {
-            tracing::debug!(%peer, "a query about names was not answered: {why}");
+        if let Err(error) = reply {
+            tracing::debug!(%peer, "failed to reply to namespace query: {error}");
         }
     }
 
     fn one_way(&self, peer: NodeId, message: Incoming<'_>) {
-        tracing::warn!(%peer, kind = message.kind, "a message about names that wants no answer");
+        tracing::warn!(%peer, kind = message.kind, "unexpected one-way namespace message");
     }
 }
 
 impl Listener for NamesClient {
-    /// Where applying had no consequences, nobody else notices that a request has waited long enough.
+    /// Replies to completed barriers. Nothing else does so for a command without deferred events.
     fn tick(&self, _now: Nanos) {
-        self.shared.answer_settled();
+        self.shared.reply_to_barriers();
     }
 }
 
 impl fmt::Debug for NamesClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NamesClient").field("member", &self.member()).finish_non_exhaustive()
+        f.debug_struct("NamespaceClient").field("member", &self.member()).finish_non_exhaustive()
     }
 }

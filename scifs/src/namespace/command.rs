@@ -1,20 +1,26 @@
-//! What changes the name space. Every command is applied once, in the same order, by every member. Bytes: `WIRE.md`.
+//! Commands that modify the namespace. Every member applies each command once, in log order.
+
+use serde::{Deserialize, Serialize};
 
 use super::attr::{Attr, Consistency, Inode, Time};
+use super::fields;
 
-/// What a new entry is to be.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The type and initial contents of a new inode.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: NewInode
 pub enum Make {
-    /// `address`: where it is to lie, else it is chosen when somebody asks. `size`: how long it is from the start, all zeros.
-    /// `author`: the member that is to be its author, see [`Command::Wrote`].
+    /// A regular file of `size` zero bytes. Without an `address`, one is assigned on first use. `delegate`
+    /// requests the size delegation for a member.
     File {
         consistency: Consistency,
         address: Option<u64>,
         size: u64,
+        // RENAME: delegate
         author: Option<u32>,
     },
     Directory,
     SymLink {
+        #[serde(with = "fields::Target")]
         target: Vec<u8>,
     },
     Special {
@@ -23,7 +29,7 @@ pub enum Make {
     },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Special {
     Fifo,
     Socket,
@@ -31,8 +37,9 @@ pub enum Special {
     BlockDevice,
 }
 
-/// What is to be changed; `None` stays as it is. The change time always becomes the command's `now`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The attributes to set; `None` leaves one unchanged. `ctime` is always set to the command's `now`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: AttrChanges
 pub struct Changes {
     pub mode: Option<u32>,
     pub uid: Option<u32>,
@@ -40,12 +47,13 @@ pub struct Changes {
     pub size: Option<u64>,
     pub atime: Option<Time>,
     pub mtime: Option<Time>,
-    /// Takes the set-user-id bit and, if the group may execute, the set-group-id bit: what a write does.
+    /// Clears setuid, and setgid if the file is group-executable, as a write does.
     pub drop_privileges: bool,
 }
 
-/// How a rename treats what has the new name already.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// How a rename treats an existing target, as in `renameat2`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: RenameMode
 pub enum Renaming {
     #[default]
     Replace,
@@ -53,8 +61,9 @@ pub enum Renaming {
     Exchange,
 }
 
-/// Whether an extended attribute may or must exist already.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Whether an extended attribute may or must already exist, as in `setxattr`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: XattrMode
 pub enum Setting {
     #[default]
     Either,
@@ -62,124 +71,160 @@ pub enum Setting {
     Replace,
 }
 
-/// `now` is the proposer's clock. Permissions were checked by the kernel (`default_permissions`); structure is checked here.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A namespace update. `now` is the proposer's time. The kernel has already checked permissions
+/// (`default_permissions`), so the state machine checks only structural constraints.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Answers the new inode's `Attr`. `Exists` if the name is taken.
+    /// Creates an inode and returns its `Attr`.
+    // RENAME: Create
     Make {
+        #[serde(deserialize_with = "fields::inode")]
         parent: Inode,
+        #[serde(with = "fields::Name")]
         name: Vec<u8>,
+        // RENAME: kind
         what: Make,
         mode: u32,
         uid: u32,
         gid: u32,
         now: Time,
     },
-    /// Another name for an inode. Answers its `Attr`.
+    /// Creates a hard link and returns the inode's `Attr`.
     Link {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
+        #[serde(deserialize_with = "fields::inode")]
         parent: Inode,
+        #[serde(with = "fields::Name")]
         name: Vec<u8>,
         now: Time,
     },
-    /// Answers the `Attr` of what had the name.
+    /// Removes a directory entry and returns its inode's `Attr`.
     Unlink {
+        #[serde(deserialize_with = "fields::inode")]
         parent: Inode,
+        #[serde(with = "fields::Name")]
         name: Vec<u8>,
         now: Time,
     },
     RmDir {
+        #[serde(deserialize_with = "fields::inode")]
         parent: Inode,
+        #[serde(with = "fields::Name")]
         name: Vec<u8>,
         now: Time,
     },
-    /// Answers the `Attr` of what was moved.
+    /// Renames an entry and returns its inode's `Attr`.
     Rename {
+        #[serde(deserialize_with = "fields::inode")]
         parent: Inode,
+        #[serde(with = "fields::Name")]
         name: Vec<u8>,
+        #[serde(deserialize_with = "fields::inode")]
         new_parent: Inode,
+        #[serde(with = "fields::Name")]
         new_name: Vec<u8>,
+        // RENAME: mode
         how: Renaming,
         now: Time,
     },
-    /// Answers the new `Attr`.
+    /// Sets attributes and returns the new `Attr`.
     SetAttr {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
         changes: Changes,
         now: Time,
     },
-    /// The file is at least this long. Answers the new `Attr`. `author`: the member that would like to be its author.
+    /// Extends the file to at least `size` bytes and returns the new `Attr`. `delegate` requests the size
+    /// delegation for a member.
     Grow {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
         size: u64,
+        // RENAME: delegate
         author: Option<u32>,
         now: Time,
     },
-    /// These pages become zeros. Without a number of pages, all those from the first on that lie behind the end at that moment:
-    /// what was written there by somebody by whom the file did not grow. Answers the new `Attr`; the layout comes with the
-    /// event `Relaid`.
+    /// Punches a hole, emits the new layout as an event and returns the new `Attr`.
+    ///
+    /// If `pages` is 0, covers all pages from `first_page` on that lie past EOF. This discards data from a
+    /// write whose size extension did not take effect.
     Punch {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
         first_page: u32,
         pages: u32,
         now: Time,
     },
-    /// A member says what it has written. A file's author, which is the only member that has it open, makes the file longer without
-    /// telling each time; it says so here. Others have it do that when they want to know the size: [`Refusal::Authored`].
-    ///
-    /// [`Refusal::Authored`]: super::Refusal::Authored
+    /// Reports a member's write times, and the sizes of the files whose size delegation it holds.
+    // RENAME: ReportWrites
     Wrote {
         member: u32,
+        #[serde(with = "fields::WriteReports")]
         files: Vec<Wrote>,
     },
     SetXattr {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
+        #[serde(with = "fields::XattrName")]
         name: Vec<u8>,
+        #[serde(with = "fields::XattrValue")]
         value: Vec<u8>,
+        // RENAME: mode
         setting: Setting,
         now: Time,
     },
     RemoveXattr {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
+        #[serde(with = "fields::XattrName")]
         name: Vec<u8>,
         now: Time,
     },
-    /// The file needs its address now. Answers `Address`: the same for ever, unless it is changed while the file is empty.
-    Pin {
+    /// Returns the file's `Address`, assigning one if necessary. It can change only while the file is empty.
+    AssignAddress {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
     },
-    /// A member has none of these orphans open.
+    /// Reports that a member no longer has these orphans open.
+    // RENAME: ReleaseOrphans
     LetGo {
         member: u32,
+        #[serde(serialize_with = "fields::InodeList::serialize", deserialize_with = "fields::inodes")]
         inodes: Vec<Inode>,
     },
 }
 
-/// What a member has made of one file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A member's report of its writes to one file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: WriteReport
 pub struct Wrote {
+    #[serde(deserialize_with = "fields::inode")]
     pub inode: Inode,
-    /// When it was written to last: its times move forward to that, never back.
+    /// The time of the last write. Ignored if `mtime` was set later.
     pub written: Option<Time>,
-    /// If the member is its author, the file is at least so long.
+    /// The minimum size of the file. Ignored unless the member holds the size delegation.
     pub size: u64,
-    /// The last command that it took into account when it said so. If the file was cut after that, this says nothing any more.
+    /// The log index on which the report is based. A later truncate invalidates `size`.
     pub index: u64,
-    /// Whether it goes on being the author.
+    /// Whether the member keeps the size delegation.
+    // RENAME: keep_delegation
     pub stays: bool,
 }
 
-/// What applying a command answers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The result of a successful command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: CommandResult
 pub enum Answer {
     Done,
     Attr(Attr),
     Address(u64),
 }
 
-/// The answer, and where in the log the command stands: what `NamesClient::settle` wants.
+/// A command's result and its log index, which can be passed to `NamespaceClient::barrier`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
     pub index: u64,
+    // RENAME: result
     pub answer: Answer,
 }

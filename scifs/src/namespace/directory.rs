@@ -1,12 +1,15 @@
-//! One directory's entries: found by name, and listed in the order in which they were added.
+//! The entries of one directory, indexed by name and listed in insertion order.
 //!
-//! The cookie of an entry is a number that only grows, so a reader that stopped behind one goes on at the next whatever was
-//! added or removed meanwhile: it sees each entry that stays exactly once.
+//! `readdir` cookies increase monotonically, so a listing can resume despite concurrent changes and returns
+//! every surviving entry exactly once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
 use super::attr::Inode;
+use super::limits::NAME_BYTES_MAX;
 
 /// Cookies of "." and "..".
 pub(super) const COOKIE_SELF: u64 = 1;
@@ -16,13 +19,13 @@ pub(super) const COOKIE_FIRST: u64 = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Directory {
     pub(super) parent: Inode,
-    entries: BTreeMap<Arc<[u8]>, Place>,
+    entries: BTreeMap<Arc<[u8]>, Slot>,
     order: BTreeMap<u64, Arc<[u8]>>,
     next_cookie: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct Slot {
     inode: Inode,
     cookie: u64,
 }
@@ -32,25 +35,12 @@ impl Directory {
         Self { parent, entries: BTreeMap::new(), order: BTreeMap::new(), next_cookie: COOKIE_FIRST }
     }
 
-    /// For a snapshot: entries follow by `restore_entry`.
-    pub(super) fn restored(parent: Inode, next_cookie: u64) -> Self {
-        Self { next_cookie: next_cookie.max(COOKIE_FIRST), ..Self::new(parent) }
-    }
-
-    /// False if the name or the cookie is taken, or the cookie was not given yet.
-    pub(super) fn restore_entry(&mut self, cookie: u64, name: &[u8], inode: Inode) -> bool {
+    /// Adds an entry from a snapshot. Returns false for a duplicate name, or a duplicate or unissued cookie.
+    fn restore_entry(&mut self, cookie: u64, name: &[u8], inode: Inode) -> bool {
         let name: Arc<[u8]> = Arc::from(name);
         (COOKIE_FIRST..self.next_cookie).contains(&cookie)
             && self.order.insert(cookie, Arc::clone(&name)).is_none()
-            && self.entries.insert(name, Place { inode, cookie }).is_none()
-    }
-
-    pub(super) fn next_cookie(&self) -> u64 {
-        self.next_cookie
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.entries.len()
+            && self.entries.insert(name, Slot { inode, cookie }).is_none()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -58,46 +48,76 @@ impl Directory {
     }
 
     pub(super) fn get(&self, name: &[u8]) -> Option<Inode> {
-        self.entries.get(name).map(|place| place.inode)
+        self.entries.get(name).map(|slot| slot.inode)
     }
 
-    /// A name that is not taken.
+    /// Adds an entry. `name` must not exist.
     pub(super) fn add(&mut self, name: &[u8], inode: Inode) {
         let name: Arc<[u8]> = Arc::from(name);
         self.order.insert(self.next_cookie, Arc::clone(&name));
-        self.entries.insert(name, Place { inode, cookie: self.next_cookie });
+        self.entries.insert(name, Slot { inode, cookie: self.next_cookie });
         self.next_cookie += 1;
     }
 
-    /// A name that stays, for another inode.
-    pub(super) fn point(&mut self, name: &[u8], inode: Inode) {
-        if let Some(place) = self.entries.get_mut(name) {
-            place.inode = inode;
+    /// Points an existing entry at another inode.
+    pub(super) fn retarget(&mut self, name: &[u8], inode: Inode) {
+        if let Some(slot) = self.entries.get_mut(name) {
+            slot.inode = inode;
         }
     }
 
-    /// To a name that is not taken.
+    /// Renames an entry and keeps its cookie. `to` must not exist.
     pub(super) fn rename(&mut self, from: &[u8], to: &[u8]) {
-        if let Some(place) = self.entries.remove(from) {
+        if let Some(slot) = self.entries.remove(from) {
             let name: Arc<[u8]> = Arc::from(to);
-            self.order.insert(place.cookie, Arc::clone(&name));
-            self.entries.insert(name, place);
+            self.order.insert(slot.cookie, Arc::clone(&name));
+            self.entries.insert(name, slot);
         }
     }
 
     pub(super) fn remove(&mut self, name: &[u8]) {
-        if let Some(place) = self.entries.remove(name) {
-            self.order.remove(&place.cookie);
+        if let Some(slot) = self.entries.remove(name) {
+            self.order.remove(&slot.cookie);
         }
     }
 
-    /// Cookie, name and inode of the entries behind a cookie.
+    /// Iterates over the (cookie, name, inode) of the entries after `cookie`.
     pub(super) fn after(&self, cookie: u64) -> impl Iterator<Item = (u64, &Arc<[u8]>, Inode)> {
         let first = cookie.saturating_add(1);
         self.order.range(first..).filter_map(|(cookie, name)| {
-            let place = self.entries.get(name)?;
-            Some((*cookie, name, place.inode))
+            let slot = self.entries.get(name)?;
+            Some((*cookie, name, slot.inode))
         })
+    }
+}
+
+/// The snapshot form of a directory.
+#[derive(Serialize, Deserialize)]
+struct DirectoryRecord<'a> {
+    parent: Inode,
+    next_cookie: u64,
+    /// Cookie, name and inode of each entry.
+    #[serde(borrow)]
+    entries: Vec<(u64, &'a [u8], Inode)>,
+}
+
+impl Serialize for Directory {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let entries = self.after(0).map(|(cookie, name, inode)| (cookie, &name[..], inode)).collect();
+        DirectoryRecord { parent: self.parent, next_cookie: self.next_cookie, entries }.serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Directory {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let DirectoryRecord { parent, next_cookie, entries } = DirectoryRecord::deserialize(from)?;
+        let mut directory = Self { next_cookie: next_cookie.max(COOKIE_FIRST), ..Self::new(parent) };
+        for (cookie, name, inode) in entries {
+            if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !directory.restore_entry(cookie, name, inode) {
+                return Err(de::Error::custom("invalid directory entry"));
+            }
+        }
+        Ok(directory)
     }
 }
 
@@ -110,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_stays_valid_while_entries_come_and_go() {
+    fn cookie_survives_insertion_and_removal() {
         let mut directory = Directory::new(1);
         for (name, inode) in [(b"b", 10), (b"a", 11), (b"c", 12)] {
             directory.add(name, inode);
@@ -118,11 +138,11 @@ mod tests {
         assert_eq!(listed(&directory, 0), [(3, 10), (4, 11), (5, 12)]);
         directory.remove(b"a");
         directory.add(b"a", 13);
-        assert_eq!(listed(&directory, 4), [(5, 12), (6, 13)], "its own entry is gone, the place is not");
+        assert_eq!(listed(&directory, 4), [(5, 12), (6, 13)], "the cookie must outlive its entry");
     }
 
     #[test]
-    fn whoever_renames_what_it_lists_comes_to_the_end() {
+    fn renamed_entry_is_not_listed_again() {
         let mut directory = Directory::new(1);
         [10, 11].into_iter().zip([b"a", b"b"]).for_each(|(inode, name)| directory.add(name, inode));
         directory.rename(b"a", b"c");
@@ -154,10 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_pointed_elsewhere_keeps_its_place() {
+    fn retargeted_entry_keeps_its_cookie() {
         let mut directory = Directory::new(1);
         directory.add(b"x", 7);
-        directory.point(b"x", 8);
+        directory.retarget(b"x", 8);
         assert_eq!(listed(&directory, 2), [(3, 8)]);
         assert_eq!(directory.get(b"x"), Some(8));
     }

@@ -1,6 +1,7 @@
-//! Why something about names can't be done.
+//! Namespace errors and their errno values.
 
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::attr::Inode;
@@ -10,84 +11,84 @@ use super::limits::{
     XATTR_VALUE_BYTES_MAX, XATTRS_BYTES_MAX,
 };
 
-/// The name space's own refusals: the same on every member. It has changed nothing.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
+/// A deterministic error from the state machine. The failed operation has changed nothing.
+#[derive(Clone, Debug, Error, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: FsError
 pub enum Refusal {
-    #[error("there is no such name")]
+    #[error("no such file or directory")]
     NotFound,
-    #[error("there is no such inode any more")]
+    #[error("the inode no longer exists")]
+    // RENAME: Stale
     Gone,
-    #[error("the name is taken")]
+    #[error("file exists")]
     Exists,
     #[error("not a directory")]
     NotDirectory,
-    #[error("a directory")]
+    #[error("is a directory")]
     IsDirectory,
-    #[error("the directory is not empty")]
+    #[error("directory not empty")]
     NotEmpty,
-    #[error("not a name: empty, a dot or two, or with a slash or a zero in it")]
+    #[error("invalid name: must not be empty, \".\" or \"..\", or contain '/' or NUL")]
     BadName,
-    #[error("a name is longer than {NAME_BYTES_MAX} bytes")]
+    #[error("name exceeds {NAME_BYTES_MAX} bytes")]
     NameTooLong,
-    #[error("a symbolic link's target is longer than {TARGET_BYTES_MAX} bytes")]
+    #[error("symlink target exceeds {TARGET_BYTES_MAX} bytes")]
     TargetTooLong,
-    #[error("a directory can't be moved into itself")]
+    #[error("cannot move a directory into itself")]
     IntoItself,
-    #[error("not for this kind of file")]
+    #[error("operation not supported for this file type")]
     WrongKind,
-    #[error("a directory has one name only")]
+    #[error("cannot hard-link a directory")]
     LinkToDirectory,
-    #[error("a file has at most {LINKS_MAX} names")]
+    #[error("limit of {LINKS_MAX} hard links reached")]
     TooManyLinks,
-    #[error("there are at most {INODES_MAX} files; delete some")]
+    #[error("limit of {INODES_MAX} inodes reached; delete some files")]
     TooManyInodes,
-    #[error("all names together take at most {STATE_BYTES_MAX} bytes; delete some files")]
+    #[error("metadata limit of {STATE_BYTES_MAX} bytes reached; delete some files")]
     StateFull,
-    #[error("a file has at most {FILE_BYTES_MAX} bytes")]
-    TooLong,
-    #[error(
-        "a file's pages fall into at most {PIECES_MAX} pieces and {GENERATION_MAX} generations; overwrite it with zeros"
-    )]
+    #[error("file size exceeds {FILE_BYTES_MAX} bytes")]
+    FileTooLarge,
+    #[error("file layout exceeds {PIECES_MAX} pieces or {GENERATION_MAX} generations; write zeros instead")]
     LayoutFull,
-    #[error("there is no such attribute")]
+    #[error("no such extended attribute")]
     NoXattr,
-    #[error("the attribute exists")]
+    #[error("extended attribute exists")]
     XattrExists,
-    #[error("attributes of this name are not kept")]
+    #[error("unsupported extended attribute namespace")]
     XattrUnsupported,
-    #[error("an attribute's name is empty or longer than {XATTR_NAME_BYTES_MAX} bytes")]
+    #[error("extended attribute name is empty or exceeds {XATTR_NAME_BYTES_MAX} bytes")]
     XattrName,
-    #[error("an attribute's value is longer than {XATTR_VALUE_BYTES_MAX} bytes")]
+    #[error("extended attribute value exceeds {XATTR_VALUE_BYTES_MAX} bytes")]
     XattrTooLong,
-    #[error("attributes of one file take at most {XATTRS_BYTES_MAX} bytes")]
+    #[error("the file's extended attributes exceed {XATTRS_BYTES_MAX} bytes")]
     XattrsFull,
-    #[error("this attribute can't be removed")]
+    #[error("this extended attribute cannot be removed")]
     XattrFixed,
-    #[error("there is no such property; user.scifs.address and user.scifs.consistency can be set")]
+    #[error("unknown property; only user.scifs.address and user.scifs.consistency can be set")]
     UnknownProperty,
-    #[error("the consistency is \"strict\" or \"lazy\"")]
+    #[error("consistency must be \"strict\" or \"lazy\"")]
     BadConsistency,
     #[error(
-        "an address is a multiple of {ADDRESS_UNIT:#x} from {ADDRESS_FIRST:#x} up to {ADDRESS_END:#x}, and the file ends before that"
+        "the address must be a multiple of {ADDRESS_UNIT:#x}, and the file must fit in \
+ {ADDRESS_FIRST:#x}..{ADDRESS_END:#x}"
     )]
     BadAddress,
-    #[error("this can be changed only as long as the file is empty")]
+    #[error("this property can be changed only while the file is empty")]
     NotEmptyFile,
-    #[error("the addresses from {address:#x} on belong to inode {inode}; choose others")]
+    #[error("address range overlaps inode {inode} at {address:#x}; choose another address")]
     Overlaps { address: u64, inode: Inode },
     #[error(
-        "the file can't grow at its address: inode {inode} begins at {address:#x}; delete that, or make this one anew with its full size"
+        "cannot grow the file: inode {inode} starts at {address:#x}; delete that file or recreate this \
+ one at its full size"
     )]
-    NoRoom { address: u64, inode: Inode },
-    #[error(
-        "the file can't grow at its address: it would go beyond {ADDRESS_END:#x}; make it anew with its full size"
-    )]
+    GrowthBlocked { address: u64, inode: Inode },
+    #[error("cannot grow the file past address {ADDRESS_END:#x}; recreate it at its full size")]
     EndOfAddresses,
-    #[error("no free range of addresses is long enough for this file; delete files, or make it shorter")]
+    #[error("no free address range is large enough; delete files or shrink this one")]
     NoAddress,
-    #[error("only member {author} knows how long inode {inode} is")]
-    Authored { author: u32, inode: Inode },
-    #[error("not a command of this version; are all nodes the same version of scifs?")]
+    #[error("the size of inode {inode} is delegated to member {holder}")]
+    SizeDelegated { holder: u32, inode: Inode },
+    #[error("malformed command; check that all nodes run the same version of scifs")]
     Malformed,
 }
 
@@ -112,41 +113,44 @@ impl Refusal {
             Self::TooManyInodes | Self::StateFull | Self::LayoutFull | Self::XattrsFull | Self::NoAddress => {
                 Errno::NOSPC
             }
-            Self::TooLong | Self::NoRoom { .. } | Self::EndOfAddresses => Errno::FBIG,
+            Self::FileTooLarge | Self::GrowthBlocked { .. } | Self::EndOfAddresses => Errno::FBIG,
             Self::NoXattr => Errno::NODATA,
             Self::XattrUnsupported => Errno::OPNOTSUPP,
             Self::XattrName => Errno::RANGE,
             Self::XattrTooLong => Errno::TOOBIG,
             Self::NotEmptyFile => Errno::BUSY,
             Self::Overlaps { .. } => Errno::ADDRINUSE,
-            Self::Authored { .. } => Errno::AGAIN,
+            Self::SizeDelegated { .. } => Errno::AGAIN,
             Self::Malformed => Errno::IO,
         }
     }
 }
 
-/// What asking or changing names ends in when it fails.
+/// The failure of a namespace command or query.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
+// RENAME: NamespaceError
 pub enum NameError {
     #[error(transparent)]
+    // RENAME: Fs
     Refused(#[from] Refusal),
-    #[error("{operation}: this node is not a member of a cluster (any longer)")]
+    #[error("{operation}: this node is not a cluster member")]
     NotMember { operation: &'static str },
     #[error(
-        "{operation}: not decided within {waited_ms} ms: {why}; it may still take effect: look before you retry"
+        "{operation}: not committed within {waited_ms} ms: {error}; it may still take effect, so check \
+ before retrying"
     )]
-    Undecided { operation: &'static str, waited_ms: u64, why: String },
-    #[error("{operation}: nobody answered within {waited_ms} ms: {why}")]
-    NoAnswer { operation: &'static str, waited_ms: u64, why: String },
-    #[error("{operation}: the answer makes no sense: {why}; are all nodes the same version of scifs?")]
-    Nonsense { operation: &'static str, why: String },
+    NotCommitted { operation: &'static str, waited_ms: u64, error: String },
+    #[error("{operation}: no reply within {waited_ms} ms: {error}")]
+    Timeout { operation: &'static str, waited_ms: u64, error: String },
+    #[error("{operation}: invalid reply: {error}; check that all nodes run the same version of scifs")]
+    Protocol { operation: &'static str, error: String },
 }
 
 impl NameError {
-    /// What a program gets.
+    /// Returns the errno to report to the calling process.
     pub fn errno(&self) -> Errno {
         match self {
-            Self::Refused(why) => why.errno(),
+            Self::Refused(error) => error.errno(),
             _ => Errno::IO,
         }
     }

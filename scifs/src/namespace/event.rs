@@ -1,60 +1,55 @@
-//! What a change means for a node that has to do with the file: told by the replica of that node as it applies the log.
+//! Change notifications that a node's replica emits as it applies the log.
 
 use super::attr::{Attr, Consistency, Inode, Layout};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The file is longer than it was.
+    /// The file was extended.
     Grown { inode: Inode, size: u64 },
-    /// The file was cut or a hole was punched: pages whose generation changed are zeros from now on.
+    /// The file was truncated or a hole was punched. Pages with a new generation now read as zeros.
+    // RENAME: LayoutChanged
     Relaid { inode: Inode, size: u64, layout: Layout },
-    /// A directory was moved into another one. Who knows it by this name has to forget that, or can't move it on.
+    /// A directory moved to another parent. Its old dentry must be invalidated, or later renames may fail.
     Moved { parent: Inode, name: Vec<u8> },
-    /// It has no name any more. If this node has it open, it says `LetGo` at its last close, else at once.
+    /// The last link was removed. Each node must release the orphan as soon as it does not have it open.
     Orphaned { inode: Inode },
-    /// It is gone: whatever is known about it and all its generations is to be forgotten.
+    /// The inode was deleted. All state for it and its generations must be discarded.
     Deleted { inode: Inode },
-    /// Of an empty file.
+    /// The consistency model of an empty file changed.
     Consistency { inode: Inode, consistency: Consistency },
-    /// This node has come to know all names anew (it joined, or lagged behind): events may be missing before this one.
+    /// The replica was restored from a snapshot, so earlier events may have been missed.
     Restored,
 }
 
-/// Who is told. Called in the order of the log, while the cluster is locked: it must not wait, nor call the cluster or the
-/// client.
+/// Connects the namespace to the node's open files. Events arrive in log order under the cluster lock, so
+/// implementations must not block or call into the cluster or the namespace client.
+// RENAME: Observer
 pub trait Watch: Send + Sync + 'static {
     fn event(&self, index: u64, event: Event) -> Consequences;
 
-    /// Somebody wants to know how long a file is whose author this node may be: it has the cluster know, and is its author no longer
-    /// when `done` runs. Called on a thread that must not wait.
+    /// Reports the file's size and returns its delegation, if this node holds it. Calls `done` once that is
+    /// committed. Must not block.
+    // RENAME: recall_size
     fn tell_size(&self, _inode: Inode, done: Box<dyn FnOnce() + Send>) {
         done();
     }
 
-    /// Whether somebody on this node has the file open, or is about to.
+    /// Returns whether the file is open, or being opened, on this node.
     fn is_open(&self, _inode: Inode) -> bool {
         false
     }
 
-    /// What the cluster said of a file as of this index: this node may know better what it has written itself.
+    /// Merges this node's unreported writes into attributes that reflect the log up to `index`.
+    // RENAME: merge_local_writes
     fn correct(&self, _index: u64, _attr: &mut Attr) {}
 }
 
-/// What became of an event.
+/// Whether the observer has finished handling an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: EventStatus
 pub enum Consequences {
-    /// Nothing is left to be done.
     Done,
-    /// `consequences_done(index)` will be called once for this event.
+    /// The observer will call `NamespaceClient::complete_event` exactly once for this event.
+    // RENAME: Deferred
     Later,
-}
-
-/// For tests, and for nodes that have nothing to do with files.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct NoWatch;
-
-impl Watch for NoWatch {
-    fn event(&self, _index: u64, _event: Event) -> Consequences {
-        Consequences::Done
-    }
 }

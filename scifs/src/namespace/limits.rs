@@ -1,53 +1,55 @@
-//! Every bound of the name space, by name.
+//! Limits of the namespace.
 
 use scios::limits::{COMMAND_BYTES_MAX, SEGMENT_BYTES_MAX, SNAPSHOT_BYTES_MAX};
 
-/// The longest name of a directory's entry (NAME_MAX).
+/// Maximum length of a file name (NAME_MAX).
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// The longest target of a symbolic link: PATH_MAX without the zero at its end.
+/// Maximum length of a symlink target: PATH_MAX without the terminating NUL.
 pub const TARGET_BYTES_MAX: usize = 4095;
 
-/// Names of one file. Directories inside a directory are bounded by `INODES_MAX` alone.
+/// Maximum hard links to a file. Subdirectories are limited only by `INODES_MAX`.
 pub const LINKS_MAX: u32 = 65_000;
 
-/// Files, directories and everything else that has an inode.
+/// Maximum number of inodes, excluding orphans.
 pub const INODES_MAX: usize = 1 << 20;
 
-/// Inode numbers are never given twice and stay below this, so that an inode and a generation make a segment's number.
+/// Exclusive upper bound on inode numbers, so that an inode and a generation fit in a 64-bit segment ID.
 pub const INODE_MAX: u64 = 1 << 40;
 
-/// Generations of one file: how often it may be cut or punched in its life.
+/// Maximum generation of a file. Limits the truncates and hole punches over its lifetime.
 pub const GENERATION_MAX: u32 = (1 << 24) - 1;
 
-/// What all names together may take in a snapshot. The rest of the cluster's room is for its own state.
+/// The namespace's size budget within a snapshot. The rest is headroom for state that is not counted.
 pub const STATE_BYTES_MAX: usize = SNAPSHOT_BYTES_MAX / 4 * 3;
 
-/// The largest file: 16 TiB.
+/// Maximum file size: 16 TiB.
 pub const FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX;
 
-/// Pieces of one file's layout: each cut further back than the last one, and each hole, leaves one or two behind.
+/// Maximum pieces in a layout. A truncate adds at most one, and a hole at most two.
 pub const PIECES_MAX: usize = 16_384;
 
-/// The longest value of an extended attribute: with its name it fits into a command.
+/// Maximum length of an xattr value, chosen so that the name and value fit in one command.
 pub const XATTR_VALUE_BYTES_MAX: usize = COMMAND_BYTES_MAX / 4 * 3;
 
-/// The longest name of an extended attribute (XATTR_NAME_MAX).
+/// Maximum length of an xattr name (XATTR_NAME_MAX).
 pub const XATTR_NAME_BYTES_MAX: usize = 255;
 
-/// Names and values of all extended attributes of one inode. What listing them returns fits into XATTR_LIST_MAX.
+/// Maximum total size of an inode's xattrs. Keeps the result of `listxattr` within XATTR_LIST_MAX.
 pub const XATTRS_BYTES_MAX: usize = 64 * 1024;
 
-/// Entries in one answer to a reader of a directory.
+/// Maximum entries in one `ReadDir` reply.
 pub const ENTRIES_MAX: usize = 1024;
 
-/// Inodes in one `LetGo`.
+/// Maximum inodes in one `ReleaseOrphans` command.
+// RENAME: RELEASE_ORPHANS_MAX
 pub const LET_GO_MAX: usize = 2048;
 
-/// Files in one `Wrote`.
+/// Maximum files in one `ReportWrites` command.
+// RENAME: WRITE_REPORTS_MAX
 pub const WROTE_MAX: usize = 512;
 
-/// Where files' addresses lie, and what they are multiples of.
+/// The bounds and alignment of the virtual addresses assigned to files.
 pub const ADDRESS_FIRST: u64 = 0x2000_0000_0000;
 pub const ADDRESS_END: u64 = 0x4000_0000_0000;
 pub const ADDRESS_UNIT: u64 = 2 << 20;

@@ -1,17 +1,18 @@
-//! Inodes without a name live as long as some member has them open.
+//! Orphans: unlinked inodes, which survive as long as any member has them open.
 //!
-//! When the last name goes, every member of that moment may have the inode open, so all are its holders. Each says `LetGo`
-//! when it has it open no longer; a member that left or died is taken out. Nobody can open it anew: it has no name.
+//! When the last link is removed, every current member is recorded as a holder. A holder is removed when it
+//! sends `ReleaseOrphans` or leaves the cluster. No holder is ever added, because an orphan cannot be looked
+//! up.
 
 use std::collections::BTreeSet;
 
 use super::attr::Inode;
 use super::event::Event;
-use super::node::Body;
-use super::state::Names;
+use super::inode::Body;
+use super::state::Namespace;
 
-impl Names {
-    pub(super) fn let_go(&mut self, member: u32, inodes: &[Inode]) {
+impl Namespace {
+    pub(super) fn release_orphans(&mut self, member: u32, inodes: &[Inode]) {
         for inode in inodes {
             if let Some(holders) = self.orphans.get_mut(inode) {
                 holders.remove(&member);
@@ -20,7 +21,7 @@ impl Names {
         }
     }
 
-    /// The members are these from now on.
+    /// Updates the member set and releases the orphans and delegations of departed members.
     pub fn set_members(&mut self, members: BTreeSet<u32>) -> Vec<Event> {
         self.members = members;
         let mut free = Vec::new();
@@ -33,7 +34,7 @@ impl Names {
         for inode in free {
             self.delete_if_free(inode);
         }
-        self.end_authors();
+        self.revoke_departed_delegations();
         self.take_events()
     }
 
@@ -42,7 +43,7 @@ impl Names {
             return;
         }
         self.orphans.remove(&inode);
-        self.authors.remove(&inode);
+        self.delegations.remove(&inode);
         let Some(node) = self.inodes.remove(&inode) else { return };
         self.weight -= node.weight();
         if let Body::File(file) = &node.body
@@ -50,10 +51,10 @@ impl Names {
         {
             self.addresses.release(address);
         }
-        self.tell(Event::Deleted { inode });
+        self.emit(Event::Deleted { inode });
     }
 
-    /// Orphans that this member is said to hold.
+    /// Iterates over the orphans that `member` has not released.
     pub fn held_by(&self, member: u32) -> impl Iterator<Item = Inode> {
         self.orphans.iter().filter(move |(_, holders)| holders.contains(&member)).map(|(inode, _)| *inode)
     }

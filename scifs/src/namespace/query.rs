@@ -1,64 +1,85 @@
-//! What the name space can be asked. Bytes: `WIRE.md`.
+//! Read-only namespace queries and their results.
+
+use scios::rpc::codec::Bounded;
+use serde::{Deserialize, Serialize};
 
 use super::attr::{Attr, FileInfo, Inode, Kind};
+use super::fields;
+use super::limits::ENTRIES_MAX;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
     Lookup {
+        #[serde(deserialize_with = "fields::inode")]
         parent: Inode,
+        #[serde(with = "fields::Name")]
         name: Vec<u8>,
     },
     GetAttr {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
     },
-    /// Entries behind a cookie (0: from the start), at most `max` of them. With "." and "..".
+    /// Lists up to `max` entries, including "." and "..", after the cookie `after` (0 to start).
     ReadDir {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
         after: u64,
         max: u32,
     },
     ReadLink {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
     },
     GetXattr {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
+        #[serde(with = "fields::XattrName")]
         name: Vec<u8>,
     },
     ListXattr {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
     },
     StatFs,
-    /// A regular file with its layout.
+    /// Returns a regular file's attributes and layout.
     File {
+        #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: QueryResult
 pub enum Found {
-    /// Of `Lookup` and `GetAttr`.
+    /// The result of `Lookup` and `GetAttr`.
     Attr(Attr),
-    /// Fewer than asked for: the end, or as much as one answer holds; an empty list is the end.
+    /// May hold fewer entries than requested. Only an empty list marks the end of the directory.
+    #[serde(with = "Bounded::<ENTRIES_MAX>")]
     Entries(Vec<Entry>),
+    #[serde(with = "fields::Target")]
     Target(Vec<u8>),
+    #[serde(with = "fields::XattrValue")]
     Value(Vec<u8>),
+    #[serde(serialize_with = "fields::XattrList::serialize", deserialize_with = "fields::xattr_names")]
     XattrNames(Vec<Vec<u8>>),
     Totals(Totals),
     File(FileInfo),
 }
 
-/// One entry of a directory.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A directory entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Where to go on behind it. Stays valid whatever comes and goes.
+    /// The position at which to resume after this entry. Remains valid when the directory changes.
     pub cookie: u64,
+    #[serde(deserialize_with = "fields::inode")]
     pub inode: Inode,
     pub kind: Kind,
+    #[serde(with = "fields::Name")]
     pub name: Vec<u8>,
 }
 
-/// What `statfs` needs to know of names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Inode counts for `statfs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
     pub inodes: u64,
     pub inodes_max: u64,

@@ -1,16 +1,16 @@
-//! Rename, with everything that POSIX and Linux ask of it.
+//! `rename`, including `RENAME_NOREPLACE` and `RENAME_EXCHANGE`.
 
 use super::attr::{Inode, ROOT, Time};
 use super::command::{Answer, Renaming};
 use super::error::Refusal;
 use super::event::Event;
-use super::node::{Body, entry_weight};
-use super::state::Names;
+use super::inode::{Body, entry_weight};
+use super::state::Namespace;
 
-/// A directory and a name in it.
+/// A parent directory and a name.
 type Entry<'a> = (Inode, &'a [u8]);
 
-impl Names {
+impl Namespace {
     pub(super) fn rename(
         &mut self,
         from: Entry<'_>,
@@ -34,7 +34,7 @@ impl Names {
             let exchange = how == Renaming::Exchange;
             return Err(if exchange { Refusal::IntoItself } else { Refusal::NotEmpty });
         }
-        // Two names of one file, or twice the same name: nothing happens, both stay.
+        // POSIX: if both names refer to the same inode, rename does nothing.
         if other == Some(moved) {
             return self.attr(moved);
         }
@@ -48,7 +48,7 @@ impl Names {
         }
     }
 
-    /// Whether a directory is `ancestor` or somewhere in it.
+    /// Returns whether `directory` is `ancestor` or one of its descendants.
     fn is_within(&self, directory: Inode, ancestor: Inode) -> bool {
         let mut at = directory;
         loop {
@@ -71,7 +71,7 @@ impl Names {
         }
     }
 
-    /// The new name was free.
+    /// Renames to a name that does not exist.
     fn move_entry(
         &mut self,
         from: Entry<'_>,
@@ -79,14 +79,14 @@ impl Names {
         moved: Inode,
         now: Time,
     ) -> Result<Answer, Refusal> {
-        self.room_for(entry_weight(to.1).saturating_sub(entry_weight(from.1)))?;
+        self.check_budget(entry_weight(to.1).saturating_sub(entry_weight(from.1)))?;
         self.weight += entry_weight(to.1);
-        self.carry(from, to, moved, now);
-        self.settle_in(moved, from.0, to.0, now);
+        self.relink(from, to, moved, now);
+        self.reparent(moved, from.0, to.0, now);
         self.attr(moved)
     }
 
-    /// The new name's inode loses it.
+    /// Renames over an existing entry, unlinking `other`.
     fn move_over(
         &mut self,
         from: Entry<'_>,
@@ -99,27 +99,28 @@ impl Names {
             self.change_links(to.0, -1);
         }
         self.edit(to.0, now, |directory| directory.remove(to.1));
-        self.carry(from, to, moved, now);
-        self.settle_in(moved, from.0, to.0, now);
-        self.drop_name(other, now)?;
+        self.relink(from, to, moved, now);
+        self.reparent(moved, from.0, to.0, now);
+        self.drop_link(other, now)?;
         self.attr(moved)
     }
 
-    /// To a name that is free. In its directory it keeps its place: a program that renames what it lists would never come to the end.
-    fn carry(&mut self, from: Entry<'_>, to: Entry<'_>, moved: Inode, now: Time) {
+    /// Moves an entry to an unused name. Within one directory it keeps its cookie; otherwise a process that
+    /// renames entries while listing them would never reach the end.
+    fn relink(&mut self, from: Entry<'_>, to: Entry<'_>, moved: Inode, now: Time) {
         if from.0 == to.0 {
             self.weight -= entry_weight(from.1);
             self.edit(to.0, now, |directory| directory.rename(from.1, to.1));
         } else {
             self.remove_entry(from.0, from.1, now);
             self.edit(to.0, now, |directory| directory.add(to.1, moved));
-            self.tell_moved(from, moved);
+            self.emit_moved(from, moved);
         }
     }
 
-    fn tell_moved(&mut self, (parent, name): Entry<'_>, moved: Inode) {
+    fn emit_moved(&mut self, (parent, name): Entry<'_>, moved: Inode) {
         if self.node(moved).is_ok_and(|node| node.is_directory()) {
-            self.tell(Event::Moved { parent, name: name.to_vec() });
+            self.emit(Event::Moved { parent, name: name.to_vec() });
         }
     }
 
@@ -129,19 +130,19 @@ impl Names {
         (to, other): (Entry<'_>, Inode),
         now: Time,
     ) -> Result<Answer, Refusal> {
-        self.edit(from.0, now, |directory| directory.point(from.1, other));
-        self.edit(to.0, now, |directory| directory.point(to.1, moved));
-        self.settle_in(moved, from.0, to.0, now);
-        self.settle_in(other, to.0, from.0, now);
+        self.edit(from.0, now, |directory| directory.retarget(from.1, other));
+        self.edit(to.0, now, |directory| directory.retarget(to.1, moved));
+        self.reparent(moved, from.0, to.0, now);
+        self.reparent(other, to.0, from.0, now);
         if from.0 != to.0 {
-            self.tell_moved(from, moved);
-            self.tell_moved(to, other);
+            self.emit_moved(from, moved);
+            self.emit_moved(to, other);
         }
         self.attr(moved)
     }
 
-    /// What was moved knows its new directory, and the directories know how many are in them.
-    fn settle_in(&mut self, moved: Inode, old_parent: Inode, new_parent: Inode, now: Time) {
+    /// Updates the moved inode's `ctime` and, for a directory, its parent and both parents' link counts.
+    fn reparent(&mut self, moved: Inode, old_parent: Inode, new_parent: Inode, now: Time) {
         let Some(node) = self.inodes.get_mut(&moved) else { return };
         node.ctime = now;
         if let Body::Directory(directory) = &mut node.body {

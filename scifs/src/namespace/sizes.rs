@@ -1,54 +1,54 @@
-//! How long files are, and which generation their pages belong to.
+//! File sizes and layouts: extension, truncation and hole punching.
 //!
-//! Cutting a file and punching a hole begin a new generation for the pages concerned. A page of a generation that nobody has
-//! written to is zeros, so nothing has to be overwritten, here or anywhere.
+//! Truncation and hole punching assign a new generation to the affected pages. Unwritten pages of a
+//! generation read as zeros, so no node has to overwrite any data.
 
 use super::attr::{Inode, Layout, Piece, Time, pages};
 use super::command::Answer;
 use super::error::Refusal;
 use super::event::Event;
+use super::inode::{File, PIECE_WEIGHT};
 use super::limits::{FILE_BYTES_MAX, GENERATION_MAX, PIECES_MAX};
-use super::node::{File, PIECE_WEIGHT};
-use super::state::Names;
+use super::state::Namespace;
 
-impl Names {
+impl Namespace {
     pub(super) fn grow(
         &mut self,
         inode: Inode,
         size: u64,
-        author: Option<u32>,
+        delegate: Option<u32>,
         now: Time,
     ) -> Result<Answer, Refusal> {
         if size > self.node(inode)?.file()?.size {
             self.set_size(inode, size)?;
         }
-        self.set_author(inode, author);
-        self.node_mut(inode)?.changed(now);
+        self.grant_delegation(inode, delegate);
+        self.node_mut(inode)?.mark_modified(now);
         self.attr(inode)
     }
 
-    /// Longer or shorter; the times are the caller's.
+    /// Extends or truncates a file. The caller updates the timestamps.
     pub(super) fn set_size(&mut self, inode: Inode, size: u64) -> Result<(), Refusal> {
         let file = self.node(inode)?.file()?;
         if size > FILE_BYTES_MAX {
-            return Err(Refusal::TooLong);
+            return Err(Refusal::FileTooLarge);
         }
         let (old, address) = (file.size, file.address);
         if size == old {
             return Ok(());
         }
         if size < old && pages(size) < pages(old) {
-            let first = u32::try_from(pages(size)).map_err(|_| Refusal::TooLong)?;
-            self.relay(inode, |file| file.cut(first))?;
+            let first = u32::try_from(pages(size)).map_err(|_| Refusal::FileTooLarge)?;
+            self.update_layout(inode, |file| file.truncate(first))?;
         }
-        // A range that becomes shorter is never refused, so nothing is half done here.
+        // Shrinking a range cannot fail, so an error here never follows a layout change.
         if let Some(address) = address {
             self.addresses.resize(address, size)?;
         }
         let file = self.file_mut(inode)?;
         file.size = size;
         let layout = file.layout.clone();
-        self.tell(if size > old {
+        self.emit(if size > old {
             Event::Grown { inode, size }
         } else {
             Event::Relaid { inode, size, layout }
@@ -63,35 +63,36 @@ impl Names {
         count: u32,
         now: Time,
     ) -> Result<Answer, Refusal> {
-        let behind = u32::try_from(pages(self.node(inode)?.file()?.size)).unwrap_or(u32::MAX);
+        let end_page = u32::try_from(pages(self.node(inode)?.file()?.size)).unwrap_or(u32::MAX);
         if count == 0 {
-            self.check_authored(inode)?;
+            self.check_not_delegated(inode)?;
         }
-        self.relay(inode, |file| match count {
-            0 => file.cut(first_page.max(behind)),
+        self.update_layout(inode, |file| match count {
+            0 => file.truncate(first_page.max(end_page)),
             count => file.punch(first_page, count),
         })?;
-        self.tell_relaid(inode)?;
-        self.node_mut(inode)?.changed(now);
+        self.emit_layout_changed(inode)?;
+        self.node_mut(inode)?.mark_modified(now);
         self.attr(inode)
     }
 
-    /// What was written behind the end of the file goes.
-    pub(super) fn cut_behind(&mut self, inode: Inode) -> Result<(), Refusal> {
-        let behind = u32::try_from(pages(self.node(inode)?.file()?.size)).map_err(|_| Refusal::TooLong)?;
-        self.relay(inode, |file| file.cut(behind))?;
-        self.tell_relaid(inode)
+    /// Discards all pages past EOF.
+    pub(super) fn discard_past_eof(&mut self, inode: Inode) -> Result<(), Refusal> {
+        let end_page =
+            u32::try_from(pages(self.node(inode)?.file()?.size)).map_err(|_| Refusal::FileTooLarge)?;
+        self.update_layout(inode, |file| file.truncate(end_page))?;
+        self.emit_layout_changed(inode)
     }
 
-    fn tell_relaid(&mut self, inode: Inode) -> Result<(), Refusal> {
+    fn emit_layout_changed(&mut self, inode: Inode) -> Result<(), Refusal> {
         let file = self.node(inode)?.file()?;
         let (size, layout) = (file.size, file.layout.clone());
-        self.tell(Event::Relaid { inode, size, layout });
+        self.emit(Event::Relaid { inode, size, layout });
         Ok(())
     }
 
-    /// Gives a file another layout, if there is room for it.
-    fn relay(
+    /// Replaces a file's layout, if the snapshot budget allows it.
+    fn update_layout(
         &mut self,
         inode: Inode,
         change: impl FnOnce(&File) -> Result<(Layout, u32), Refusal>,
@@ -100,7 +101,7 @@ impl Names {
         let before = file.layout.pieces.len() * PIECE_WEIGHT;
         let (layout, generation) = change(file)?;
         let after = layout.pieces.len() * PIECE_WEIGHT;
-        self.room_for(after.saturating_sub(before))?;
+        self.check_budget(after.saturating_sub(before))?;
         self.weight = self.weight + after - before;
         let file = self.file_mut(inode)?;
         (file.layout, file.generation) = (layout, generation);
@@ -109,8 +110,8 @@ impl Names {
 }
 
 impl File {
-    /// The layout without what lies at and above a page, and the generation that begins there.
-    fn cut(&self, first: u32) -> Result<(Layout, u32), Refusal> {
+    /// Returns the layout with a new generation for all pages from `first` on, and that generation.
+    fn truncate(&self, first: u32) -> Result<(Layout, u32), Refusal> {
         let generation = self.next_generation()?;
         let mut pieces: Vec<Piece> =
             self.layout.pieces.iter().copied().filter(|piece| piece.first_page < first).collect();
@@ -118,16 +119,16 @@ impl File {
         bounded(pieces, generation)
     }
 
-    /// The layout with a new generation for a run of pages.
+    /// Returns the layout with a new generation for a range of pages, and that generation.
     fn punch(&self, first: u32, pages: u32) -> Result<(Layout, u32), Refusal> {
         let generation = self.next_generation()?;
-        let behind = first.checked_add(pages);
+        let end_page = first.checked_add(pages);
         let old = &self.layout.pieces;
         let mut pieces: Vec<Piece> = old.iter().copied().filter(|piece| piece.first_page < first).collect();
         pieces.push(Piece { first_page: first, generation });
-        if let Some(behind) = behind {
-            pieces.push(Piece { first_page: behind, generation: self.layout.generation(behind) });
-            pieces.extend(old.iter().copied().filter(|piece| piece.first_page > behind));
+        if let Some(end_page) = end_page {
+            pieces.push(Piece { first_page: end_page, generation: self.layout.generation(end_page) });
+            pieces.extend(old.iter().copied().filter(|piece| piece.first_page > end_page));
         }
         bounded(pieces, generation)
     }

@@ -1,20 +1,21 @@
-//! The replicated state machine: commands in, answers and events out. A command is checked completely before it changes
-//! anything, so a refusal leaves everything as it was.
+//! The replicated state machine. Each command is fully validated before it modifies any state, so a failed
+//! command has no effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::addresses::Addresses;
 use super::attr::{Inode, ROOT, Time};
-use super::authors::Author;
 use super::command::{Answer, Command};
+use super::delegations::Delegation;
 use super::directory::Directory;
 use super::error::Refusal;
 use super::event::Event;
+use super::inode::{Body, File, InodeData, MODE_BITS};
 use super::limits::{INODES_MAX, STATE_BYTES_MAX};
-use super::node::{Body, File, MODE_BITS, Node};
 
-/// The root directory of a new cluster, as its founder makes it.
+/// The attributes of a new cluster's root directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: RootAttrs
 pub struct Founding {
     pub uid: u32,
     pub gid: u32,
@@ -22,44 +23,43 @@ pub struct Founding {
     pub now: Time,
 }
 
-/// All names. Equal on all members that have applied the same commands.
+/// The namespace state. Identical on all members that have applied the same log entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Names {
-    pub(super) inodes: BTreeMap<Inode, Node>,
+pub struct Namespace {
+    pub(super) inodes: BTreeMap<Inode, InodeData>,
     pub(super) next_inode: Inode,
     pub(super) addresses: Addresses,
-    /// Inodes without a name, and the members that may have them open.
+    /// Unlinked inodes and the members that may still have them open.
     pub(super) orphans: BTreeMap<Inode, BTreeSet<u32>>,
     pub(super) members: BTreeSet<u32>,
-    /// Members that know better than the names how long a file is.
-    pub(super) authors: BTreeMap<Inode, Author>,
-    /// The last command that was applied.
+    /// The files whose size is delegated to a member.
+    pub(super) delegations: BTreeMap<Inode, Delegation>,
+    /// Log index of the last applied command.
     pub(super) applied: u64,
-    /// What all of it takes in a snapshot, at most.
+    /// The bytes charged to the snapshot budget, `STATE_BYTES_MAX`.
     pub(super) weight: usize,
     events: Vec<Event>,
 }
 
-/// What a command did.
+/// The result and events of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Done {
+pub struct ApplyResult {
     pub answer: Result<Answer, Refusal>,
-    /// In order.
     pub events: Vec<Event>,
 }
 
-impl Names {
-    pub fn new(founding: &Founding) -> Self {
-        let root = Node {
-            mode: founding.mode & MODE_BITS,
-            uid: founding.uid,
-            gid: founding.gid,
+impl Namespace {
+    pub fn new(root_attrs: &Founding) -> Self {
+        let root = InodeData {
+            mode: root_attrs.mode & MODE_BITS,
+            uid: root_attrs.uid,
+            gid: root_attrs.gid,
             links: 2,
-            atime: founding.now,
-            mtime: founding.now,
-            ctime: founding.now,
-            dated: founding.now,
-            birth: founding.now,
+            atime: root_attrs.now,
+            mtime: root_attrs.now,
+            ctime: root_attrs.now,
+            dated: root_attrs.now,
+            birth: root_attrs.now,
             xattrs: BTreeMap::new(),
             body: Body::Directory(Directory::new(ROOT)),
         };
@@ -67,7 +67,7 @@ impl Names {
         Self { inodes: BTreeMap::from([(ROOT, root)]), weight, ..Self::empty(ROOT + 1) }
     }
 
-    /// Without even a root: what a snapshot is put into.
+    /// Creates a namespace without a root, to be filled by the caller.
     pub(super) fn empty(next_inode: Inode) -> Self {
         Self {
             inodes: BTreeMap::new(),
@@ -75,26 +75,26 @@ impl Names {
             addresses: Addresses::new(),
             orphans: BTreeMap::new(),
             members: BTreeSet::new(),
-            authors: BTreeMap::new(),
+            delegations: BTreeMap::new(),
             applied: 0,
             weight: 0,
             events: Vec::new(),
         }
     }
 
-    /// Applies the command at this place of the log.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Done {
+    /// Applies the command at log index `index`.
+    pub fn apply(&mut self, index: u64, command: &Command) -> ApplyResult {
         self.applied = index;
         let answer = command.check().and_then(|()| self.execute(command));
-        Done { answer, events: std::mem::take(&mut self.events) }
+        ApplyResult { answer, events: std::mem::take(&mut self.events) }
     }
 
-    /// A command that makes no sense to this version.
+    /// Skips a log entry that could not be decoded.
     pub fn skip(&mut self, index: u64) {
         self.applied = index;
     }
 
-    /// The index of the last command that was applied.
+    /// Returns the log index of the last applied command.
     pub fn applied(&self) -> u64 {
         self.applied
     }
@@ -102,8 +102,8 @@ impl Names {
     fn execute(&mut self, command: &Command) -> Result<Answer, Refusal> {
         match command {
             Command::Make { parent, name, what, mode, uid, gid, now } => {
-                let new = super::tree::New { what, mode: *mode, uid: *uid, gid: *gid };
-                self.make(*parent, name, &new, *now)
+                let new = super::tree::CreateArgs { what, mode: *mode, uid: *uid, gid: *gid };
+                self.create(*parent, name, &new, *now)
             }
             Command::Link { inode, parent, name, now } => self.link(*inode, *parent, name, *now),
             Command::Unlink { parent, name, now } => self.unlink(*parent, name, *now),
@@ -118,19 +118,19 @@ impl Names {
                 self.set_xattr(*inode, name, value, *setting, *now)
             }
             Command::RemoveXattr { inode, name, now } => self.remove_xattr(*inode, name, *now),
-            Command::Pin { inode } => self.pin(*inode),
+            Command::AssignAddress { inode } => self.assign_address(*inode),
             Command::LetGo { member, inodes } => {
-                self.let_go(*member, inodes);
+                self.release_orphans(*member, inodes);
                 Ok(Answer::Done)
             }
             Command::Wrote { member, files } => {
-                self.wrote(*member, files);
+                self.report_writes(*member, files);
                 Ok(Answer::Done)
             }
         }
     }
 
-    pub(super) fn tell(&mut self, event: Event) {
+    pub(super) fn emit(&mut self, event: Event) {
         self.events.push(event);
     }
 
@@ -138,11 +138,11 @@ impl Names {
         std::mem::take(&mut self.events)
     }
 
-    pub(super) fn node(&self, inode: Inode) -> Result<&Node, Refusal> {
+    pub(super) fn node(&self, inode: Inode) -> Result<&InodeData, Refusal> {
         self.inodes.get(&inode).ok_or(Refusal::Gone)
     }
 
-    pub(super) fn node_mut(&mut self, inode: Inode) -> Result<&mut Node, Refusal> {
+    pub(super) fn node_mut(&mut self, inode: Inode) -> Result<&mut InodeData, Refusal> {
         self.inodes.get_mut(&inode).ok_or(Refusal::Gone)
     }
 
@@ -154,20 +154,20 @@ impl Names {
         Ok(Answer::Attr(self.node(inode)?.attr(inode)))
     }
 
-    /// A directory that has a name still, so that something can be in it.
+    /// Returns a directory, or `NotFound` if it has been removed.
     pub(super) fn directory(&self, inode: Inode) -> Result<&Directory, Refusal> {
         let node = self.node(inode)?;
         let directory = node.directory()?;
         if node.links == 0 { Err(Refusal::NotFound) } else { Ok(directory) }
     }
 
-    /// Changes a directory's entries, and with them its times.
+    /// Modifies a directory's entries and updates its timestamps.
     pub(super) fn edit(&mut self, inode: Inode, now: Time, edit: impl FnOnce(&mut Directory)) {
         if let Some(node) = self.inodes.get_mut(&inode) {
             if let Body::Directory(directory) = &mut node.body {
                 edit(directory);
             }
-            node.changed(now);
+            node.mark_modified(now);
         }
     }
 
@@ -177,13 +177,13 @@ impl Names {
         }
     }
 
-    /// Whether so many bytes more still fit into a snapshot.
-    pub(super) fn room_for(&self, more: usize) -> Result<(), Refusal> {
+    /// Checks that `more` additional bytes fit in the snapshot budget.
+    pub(super) fn check_budget(&self, more: usize) -> Result<(), Refusal> {
         if self.weight.saturating_add(more) > STATE_BYTES_MAX { Err(Refusal::StateFull) } else { Ok(()) }
     }
 
-    pub(super) fn room_for_inode(&self) -> Result<(), Refusal> {
-        // Orphans don't count: nobody sees what could be deleted to have room.
+    pub(super) fn check_inode_limit(&self) -> Result<(), Refusal> {
+        // Orphans are not counted, because users can neither see nor delete them.
         let named = self.inodes.len() - self.orphans.len();
         if named >= INODES_MAX { Err(Refusal::TooManyInodes) } else { Ok(()) }
     }

@@ -1,4 +1,4 @@
-//! Names come and go: make, link, unlink, rmdir.
+//! Creation and removal of directory entries: create, link, unlink and rmdir.
 
 use std::collections::BTreeMap;
 
@@ -7,39 +7,39 @@ use super::command::{Answer, Make};
 use super::directory::Directory;
 use super::error::Refusal;
 use super::event::Event;
+use super::inode::{Body, File, INODE_WEIGHT, InodeData, MODE_BITS, SET_GID, entry_weight};
 use super::limits::{FILE_BYTES_MAX, INODE_MAX, LINKS_MAX};
-use super::node::{Body, File, MODE_BITS, NODE_WEIGHT, Node, SET_GID, entry_weight};
-use super::state::Names;
+use super::state::Namespace;
 
-/// What is to be made, by whom.
-pub(super) struct New<'a> {
+/// The type, mode and owner of an inode to create.
+pub(super) struct CreateArgs<'a> {
     pub(super) what: &'a Make,
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) gid: u32,
 }
 
-impl Names {
-    pub(super) fn make(
+impl Namespace {
+    pub(super) fn create(
         &mut self,
         parent: Inode,
         name: &[u8],
-        new: &New<'_>,
+        new: &CreateArgs<'_>,
         now: Time,
     ) -> Result<Answer, Refusal> {
         if self.directory(parent)?.get(name).is_some() {
             return Err(Refusal::Exists);
         }
-        self.room_for_inode()?;
+        self.check_inode_limit()?;
         let extra = if let Make::SymLink { target } = new.what { target.len() } else { 0 };
-        self.room_for(2 * NODE_WEIGHT + entry_weight(name) + extra)?;
+        self.check_budget(2 * INODE_WEIGHT + entry_weight(name) + extra)?;
         let inode = self.next_inode;
         if inode >= INODE_MAX {
             return Err(Refusal::TooManyInodes);
         }
-        // The last that can be refused.
+        // This may reserve an address range, so it must be the last step that can fail.
         let body = self.body(inode, parent, new.what)?;
-        let mut node = Node {
+        let mut node = InodeData {
             mode: new.mode & MODE_BITS,
             uid: new.uid,
             gid: new.gid,
@@ -62,7 +62,7 @@ impl Names {
         self.inodes.insert(inode, node);
         self.edit(parent, now, |directory| directory.add(name, inode));
         if let Make::File { author, .. } = new.what {
-            self.set_author(inode, *author);
+            self.grant_delegation(inode, *author);
         }
         self.attr(inode)
     }
@@ -71,7 +71,7 @@ impl Names {
         Ok(match what {
             Make::File { consistency, address, size, author: _ } => {
                 if *size > FILE_BYTES_MAX {
-                    return Err(Refusal::TooLong);
+                    return Err(Refusal::FileTooLarge);
                 }
                 if let Some(address) = address {
                     self.addresses.claim(inode, *address, *size)?;
@@ -85,8 +85,8 @@ impl Names {
         })
     }
 
-    /// In a directory with the set-group-id bit, everything new belongs to its group, and new directories have the bit too.
-    fn inherit(&self, parent: Inode, node: &mut Node) {
+    /// Applies setgid inheritance: a new inode gets the parent's group, and a new directory also the bit.
+    fn inherit(&self, parent: Inode, node: &mut InodeData) {
         let Some(parent) = self.inodes.get(&parent).filter(|parent| parent.mode & SET_GID != 0) else {
             return;
         };
@@ -113,7 +113,7 @@ impl Names {
             LINKS_MAX.. => return Err(Refusal::TooManyLinks),
             _ => {}
         }
-        self.room_for(entry_weight(name))?;
+        self.check_budget(entry_weight(name))?;
         self.weight += entry_weight(name);
         let node = self.node_mut(inode)?;
         node.links += 1;
@@ -128,7 +128,7 @@ impl Names {
             return Err(Refusal::IsDirectory);
         }
         self.remove_entry(parent, name, now);
-        self.drop_name(inode, now)
+        self.drop_link(inode, now)
     }
 
     pub(super) fn remove_directory(
@@ -143,7 +143,7 @@ impl Names {
         }
         self.remove_entry(parent, name, now);
         self.change_links(parent, -1);
-        self.drop_name(inode, now)
+        self.drop_link(inode, now)
     }
 
     pub(super) fn remove_entry(&mut self, parent: Inode, name: &[u8], now: Time) {
@@ -151,14 +151,14 @@ impl Names {
         self.edit(parent, now, |directory| directory.remove(name));
     }
 
-    /// One name fewer; a directory's only one. Without any it is an orphan. Answers what it is now.
-    pub(super) fn drop_name(&mut self, inode: Inode, now: Time) -> Result<Answer, Refusal> {
+    /// Removes one link and returns the new attributes. An inode without links becomes an orphan.
+    pub(super) fn drop_link(&mut self, inode: Inode, now: Time) -> Result<Answer, Refusal> {
         let node = self.node_mut(inode)?;
         node.ctime = now;
         node.links = if node.is_directory() { 0 } else { node.links.saturating_sub(1) };
         let (orphan, attr) = (node.links == 0, node.attr(inode));
         if orphan {
-            self.tell(Event::Orphaned { inode });
+            self.emit(Event::Orphaned { inode });
             let holders = self.members.clone();
             self.orphans.insert(inode, holders);
             self.delete_if_free(inode);

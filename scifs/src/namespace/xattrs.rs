@@ -1,23 +1,24 @@
-//! Extended attributes. Most are only kept; `user.scifs.address` and `user.scifs.consistency` are what a file is.
+//! Extended attributes. Most are stored verbatim; `user.scifs.address` and `user.scifs.consistency` expose
+//! properties of the file.
 
 use super::attr::{Consistency, Inode, Time};
 use super::command::{Answer, Setting};
 use super::error::Refusal;
 use super::event::Event;
+use super::inode::{InodeData, xattr_weight};
 use super::limits::XATTRS_BYTES_MAX;
-use super::node::{Node, xattr_weight};
-use super::state::Names;
+use super::state::Namespace;
 
 pub const XATTR_ADDRESS: &[u8] = b"user.scifs.address";
 pub const XATTR_CONSISTENCY: &[u8] = b"user.scifs.consistency";
-const XATTR_OURS: &[u8] = b"user.scifs.";
+const PROPERTY_PREFIX: &[u8] = b"user.scifs.";
 
-/// As `user.scifs.address` shows it.
+/// Formats an address as the value of `user.scifs.address`.
 pub fn address_text(address: u64) -> String {
     format!("{address:#x}")
 }
 
-/// As people write it: hexadecimal with 0x, or decimal.
+/// Parses a decimal or `0x`-prefixed hexadecimal address.
 pub fn parse_address(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?.trim();
     match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
@@ -28,7 +29,7 @@ pub fn parse_address(text: &[u8]) -> Option<u64> {
     }
 }
 
-impl Names {
+impl Namespace {
     pub(super) fn set_xattr(
         &mut self,
         inode: Inode,
@@ -39,16 +40,16 @@ impl Names {
     ) -> Result<Answer, Refusal> {
         let node = self.node(inode)?;
         check_namespace(name)?;
-        if name.starts_with(XATTR_OURS) {
+        if name.starts_with(PROPERTY_PREFIX) {
             return self.set_property(inode, name, value, setting, now);
         }
         let before = node.xattrs.get(name).map(|old| xattr_weight(name, old));
-        allow(before.is_some(), setting)?;
+        check_mode(before.is_some(), setting)?;
         let (before, after) = (before.unwrap_or(0), xattr_weight(name, value));
-        if all_xattrs(node) - before + after > XATTRS_BYTES_MAX {
+        if total_xattr_weight(node) - before + after > XATTRS_BYTES_MAX {
             return Err(Refusal::XattrsFull);
         }
-        self.room_for(after.saturating_sub(before))?;
+        self.check_budget(after.saturating_sub(before))?;
         self.weight = self.weight + after - before;
         let node = self.node_mut(inode)?;
         node.xattrs.insert(name.to_vec(), value.to_vec());
@@ -59,7 +60,7 @@ impl Names {
     pub(super) fn remove_xattr(&mut self, inode: Inode, name: &[u8], now: Time) -> Result<Answer, Refusal> {
         let node = self.node_mut(inode)?;
         check_namespace(name)?;
-        if name.starts_with(XATTR_OURS) {
+        if name.starts_with(PROPERTY_PREFIX) {
             return Err(Refusal::XattrFixed);
         }
         let value = node.xattrs.remove(name).ok_or(Refusal::NoXattr)?;
@@ -68,7 +69,8 @@ impl Names {
         Ok(Answer::Done)
     }
 
-    /// As long as a file is empty, nobody can have a page of it, so what it is may still change.
+    /// Sets a `user.scifs.*` property. Allowed only while the file is empty, when no node holds any of its
+    /// pages.
     fn set_property(
         &mut self,
         inode: Inode,
@@ -78,14 +80,14 @@ impl Names {
         now: Time,
     ) -> Result<Answer, Refusal> {
         let file = self.node(inode)?.file()?;
-        self.check_authored(inode)?;
+        self.check_not_delegated(inode)?;
         let (empty, old) = (file.size == 0, file.address);
-        let late = if empty { Ok(()) } else { Err(Refusal::NotEmptyFile) };
+        let require_empty = if empty { Ok(()) } else { Err(Refusal::NotEmptyFile) };
         match name {
             XATTR_ADDRESS => {
                 let address = parse_address(value).ok_or(Refusal::BadAddress)?;
-                allow(old.is_some(), setting)?;
-                late?;
+                check_mode(old.is_some(), setting)?;
+                require_empty?;
                 self.addresses.check(address, 0, old)?;
                 if let Some(old) = old {
                     self.addresses.release(old);
@@ -95,10 +97,10 @@ impl Names {
             }
             XATTR_CONSISTENCY => {
                 let consistency = Consistency::from_name(value).ok_or(Refusal::BadConsistency)?;
-                allow(true, setting)?;
-                late?;
+                check_mode(true, setting)?;
+                require_empty?;
                 self.file_mut(inode)?.consistency = consistency;
-                self.tell(Event::Consistency { inode, consistency });
+                self.emit(Event::Consistency { inode, consistency });
             }
             _ => return Err(Refusal::UnknownProperty),
         }
@@ -106,26 +108,31 @@ impl Names {
         Ok(Answer::Done)
     }
 
-    /// Gives a file its address, if it has none.
-    pub(super) fn pin(&mut self, inode: Inode) -> Result<Answer, Refusal> {
+    /// Returns a file's address, assigning one if it has none.
+    pub(super) fn assign_address(&mut self, inode: Inode) -> Result<Answer, Refusal> {
         let file = self.node(inode)?.file()?;
         if let Some(address) = file.address {
             return Ok(Answer::Address(address));
         }
-        self.check_authored(inode)?;
-        let address = self.addresses.place(inode, file.size)?;
+        self.check_not_delegated(inode)?;
+        let address = self.addresses.allocate(inode, file.size)?;
         self.file_mut(inode)?.address = Some(address);
         Ok(Answer::Address(address))
     }
 }
 
-/// Access control lists would have to be obeyed, and `system.` has nothing else that could be kept.
+/// Rejects unsupported xattr namespaces. `system.` is excluded because storing ACLs would require enforcing
+/// them.
 pub(super) fn check_namespace(name: &[u8]) -> Result<(), Refusal> {
-    let kept = [&b"user."[..], b"trusted.", b"security."];
-    if kept.iter().any(|prefix| name.starts_with(prefix)) { Ok(()) } else { Err(Refusal::XattrUnsupported) }
+    let supported = [&b"user."[..], b"trusted.", b"security."];
+    if supported.iter().any(|prefix| name.starts_with(prefix)) {
+        Ok(())
+    } else {
+        Err(Refusal::XattrUnsupported)
+    }
 }
 
-fn allow(exists: bool, setting: Setting) -> Result<(), Refusal> {
+fn check_mode(exists: bool, setting: Setting) -> Result<(), Refusal> {
     match (exists, setting) {
         (true, Setting::Create) => Err(Refusal::XattrExists),
         (false, Setting::Replace) => Err(Refusal::NoXattr),
@@ -133,6 +140,6 @@ fn allow(exists: bool, setting: Setting) -> Result<(), Refusal> {
     }
 }
 
-fn all_xattrs(node: &Node) -> usize {
+fn total_xattr_weight(node: &InodeData) -> usize {
     node.xattrs.iter().map(|(name, value)| xattr_weight(name, value)).sum()
 }

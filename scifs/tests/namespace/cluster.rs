@@ -1,9 +1,9 @@
-//! Three nodes on loopback with the same names.
+//! Tests of the replicated namespace on three nodes over loopback TCP.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use scifs::namespace::{
     Answer, Changes, Command, Consequences, Consistency, Event, Found, Founding, Inode, Make, NameError,
@@ -12,38 +12,38 @@ use scifs::namespace::{
 use scios::cluster::{Ended, Machine, Standing, View};
 use scios::node::{AnyCluster, FabricKind, LifeParts, Node, NodeConfig, Upper};
 
-const FAILURE: Duration = Duration::from_secs(4);
-const PATIENCE: Duration = Duration::from_secs(60);
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const NOW: Time = Time { seconds: 1, nanos: 0 };
 
-/// Nothing but names on top of a node.
-struct Top {
+/// Membership hooks that run only the namespace.
+struct Hooks {
     client: Mutex<Option<Arc<NamesClient>>>,
-    watch: Arc<Recorder>,
+    observer: Arc<Recorder>,
 }
 
-/// Tells the test what it hears, and leaves what concerns layouts for later.
-struct Recorder(Mutex<Sender<(u64, Event)>>);
+/// Forwards events to the test and defers the completion of layout changes.
+struct Recorder(Sender<(u64, Event)>);
 
 impl Watch for Recorder {
     fn event(&self, index: u64, event: Event) -> Consequences {
         let later = matches!(event, Event::Relaid { .. });
-        let _ = self.0.lock().send((index, event));
+        let _ = self.0.send((index, event));
         if later { Consequences::Later } else { Consequences::Done }
     }
 }
 
-impl Upper for Top {
+impl Upper for Hooks {
     fn begin(&self, life: &LifeParts<'_>) -> Box<dyn Machine> {
-        let founding = Founding { uid: 0, gid: 0, mode: 0o755, now: NOW };
+        let root_attrs = Founding { uid: 0, gid: 0, mode: 0o755, now: NOW };
         let client =
-            NamesClient::new(life.rpc, &founding, PATIENCE, Arc::clone(&self.watch) as Arc<dyn Watch>);
+            NamesClient::new(life.rpc, &root_attrs, TIMEOUT, Arc::clone(&self.observer) as Arc<dyn Watch>);
         let machine = client.machine();
         *self.client.lock() = Some(client);
         machine
     }
     fn cluster(&self, _number: u64, cluster: &Arc<AnyCluster>) {
-        self.client.lock().as_ref().expect("begin came first").set_cluster(cluster);
+        self.client.lock().as_ref().expect("begin must be called first").set_cluster(cluster);
     }
     fn view(&self, _number: u64, _view: &Arc<View>) {}
     fn standing(&self, _number: u64, _standing: Standing) {}
@@ -56,15 +56,15 @@ impl Upper for Top {
 
 struct Member {
     node: Node,
-    names: Arc<NamesClient>,
+    namespace: Arc<NamesClient>,
     events: Receiver<(u64, Event)>,
 }
 
 impl Member {
     fn start(name: &str, join: &[String]) -> Self {
-        let (tell, events) = channel();
-        let watch = Arc::new(Recorder(Mutex::new(tell)));
-        let top = Arc::new(Top { client: Mutex::new(None), watch });
+        let (sender, events) = unbounded();
+        let observer = Arc::new(Recorder(sender));
+        let hooks = Arc::new(Hooks { client: Mutex::new(None), observer });
         let config = NodeConfig {
             name: name.into(),
             listen: Some("127.0.0.1:0".into()),
@@ -73,40 +73,40 @@ impl Member {
             memory_bytes: 16 << 20,
             secret: None,
             spin_us: 0,
-            failure_timeout: FAILURE,
+            failure_timeout: FAILURE_TIMEOUT,
             voters_max: 3,
         };
-        let node = Node::start(config, Arc::clone(&top) as Arc<dyn Upper>).expect("a node on loopback");
-        let names = top.client.lock().clone().expect("it is a member");
-        Self { node, names, events }
+        let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn Upper>).expect("start node");
+        let namespace = hooks.client.lock().clone().expect("node has joined");
+        Self { node, namespace, events }
     }
 
-    fn make(&self, name: &str) -> Inode {
+    fn create(&self, name: &str) -> Inode {
         let what = Make::File { consistency: Consistency::Strict, address: None, size: 0, author: None };
         let name = name.into();
-        let make = Command::Make { parent: ROOT, name, what, mode: 0o644, uid: 0, gid: 0, now: NOW };
-        match self.names.run(&make).expect("the cluster is whole").answer {
+        let create = Command::Make { parent: ROOT, name, what, mode: 0o644, uid: 0, gid: 0, now: NOW };
+        match self.namespace.run(&create).expect("create file").answer {
             Answer::Attr(attr) => attr.inode,
             other => panic!("{other:?}"),
         }
     }
 
     fn lookup(&self, name: &str) -> Result<Found, NameError> {
-        self.names.ask(&Query::Lookup { parent: ROOT, name: name.into() })
+        self.namespace.ask(&Query::Lookup { parent: ROOT, name: name.into() })
     }
 
-    /// Answers where in the log that is.
+    /// Resizes a file and returns the command's log index.
     fn resize(&self, inode: Inode, size: u64) -> u64 {
         let changes = Changes { size: Some(size), ..Changes::default() };
-        self.names.run(&Command::SetAttr { inode, changes, now: NOW }).expect("the cluster is whole").index
+        self.namespace.run(&Command::SetAttr { inode, changes, now: NOW }).expect("resize file").index
     }
 
-    /// The event `Relaid` of this index.
-    fn wait_relaid(&self, index: u64) {
-        let deadline = Instant::now() + PATIENCE;
+    /// Waits for the layout change at `index`.
+    fn wait_for_layout_change(&self, index: u64) {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            match self.events.recv_timeout(left).expect("an event in time") {
+            match self.events.recv_timeout(left).expect("timed out waiting for an event") {
                 (at, Event::Relaid { .. }) if at == index => return,
                 _ => {}
             }
@@ -114,36 +114,36 @@ impl Member {
     }
 }
 
-fn three() -> [Member; 3] {
+fn start_cluster() -> [Member; 3] {
     let first = Member::start("ant", &[]);
     let join = [first.node.life().address()];
     let others = ["bee", "cat"].map(|name| Member::start(name, &join));
     let [second, third] = others;
     let members = [first, second, third];
-    // With fewer voters the death of one would be the end.
-    let deadline = Instant::now() + PATIENCE;
+    // The cluster tolerates a failure only once all three nodes vote.
+    let deadline = Instant::now() + TIMEOUT;
     let all_vote = |member: &Member| {
         let status = member.node.life().cluster().status();
         status.voters.len() == 3 && status.voters_outgoing.is_empty() && !status.voters_changing
     };
     while !members.iter().all(all_vote) {
-        assert!(Instant::now() < deadline, "three voters in time");
+        assert!(Instant::now() < deadline, "timed out waiting for three voters");
         std::thread::sleep(Duration::from_millis(5));
     }
     members
 }
 
 #[test]
-fn a_name_is_seen_by_every_node_when_the_call_that_made_it_returns() {
-    let members = three();
+fn completed_commands_are_visible_on_every_node() {
+    let members = start_cluster();
     for round in 0..60 {
         let name = format!("f{round}");
-        members[round % 3].make(&name);
+        members[round % 3].create(&name);
         for member in &members {
             assert!(matches!(member.lookup(&name), Ok(Found::Attr(_))), "{name}");
         }
         let unlink = Command::Unlink { parent: ROOT, name: name.clone().into(), now: NOW };
-        members[(round + 1) % 3].names.run(&unlink).expect("it is there");
+        members[(round + 1) % 3].namespace.run(&unlink).expect("unlink");
         for member in &members {
             assert_eq!(member.lookup(&name), Err(NameError::Refused(Refusal::NotFound)));
         }
@@ -151,79 +151,79 @@ fn a_name_is_seen_by_every_node_when_the_call_that_made_it_returns() {
 }
 
 #[test]
-fn a_change_has_settled_when_every_other_member_is_done_with_it() {
-    let members = three();
-    let inode = members[0].make("f");
+fn barrier_waits_for_deferred_events_on_all_other_members() {
+    let members = start_cluster();
+    let inode = members[0].create("f");
     members[0].resize(inode, 100_000);
     let index = members[0].resize(inode, 1);
-    let names = Arc::clone(&members[0].names);
-    let (tell, told) = channel();
-    let settling = std::thread::spawn(move || tell.send(names.settle(index)));
-    members[1].wait_relaid(index);
-    members[2].wait_relaid(index);
-    members[1].names.consequences_done(index);
-    // Whatever cat answers it has answered before this round trip to it ends.
-    members[2].lookup("f").expect("it is there");
-    assert!(told.try_recv().is_err(), "cat is not done yet");
-    members[2].names.consequences_done(index);
-    assert_eq!(told.recv_timeout(PATIENCE), Ok(Ok(())));
-    settling.join().expect("it returns").expect("it was heard");
+    let namespace = Arc::clone(&members[0].namespace);
+    let (sender, receiver) = unbounded();
+    let barrier = std::thread::spawn(move || sender.send(namespace.settle(index)));
+    members[1].wait_for_layout_change(index);
+    members[2].wait_for_layout_change(index);
+    members[1].namespace.consequences_done(index);
+    // This round trip gives a premature reply from the third member time to arrive.
+    members[2].lookup("f").expect("lookup");
+    assert!(receiver.try_recv().is_err(), "barrier returned before the third member completed its event");
+    members[2].namespace.consequences_done(index);
+    assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(Ok(())));
+    barrier.join().expect("join thread").expect("send result");
 }
 
 #[test]
-fn a_change_settles_without_a_member_that_dies() {
-    let [ant, bee, cat] = three();
-    let inode = ant.make("f");
+fn barrier_completes_when_a_member_fails() {
+    let [ant, bee, cat] = start_cluster();
+    let inode = ant.create("f");
     ant.resize(inode, 100_000);
     let index = ant.resize(inode, 1);
-    cat.wait_relaid(index);
-    bee.wait_relaid(index);
-    bee.names.consequences_done(index);
+    cat.wait_for_layout_change(index);
+    bee.wait_for_layout_change(index);
+    bee.namespace.consequences_done(index);
     drop(cat);
-    assert_eq!(ant.names.settle(index), Ok(()));
-    // And where nothing followed from a command, nobody waits for long.
+    assert_eq!(ant.namespace.settle(index), Ok(()));
+    // A barrier must also complete for a command without deferred events.
     let grown = ant.resize(inode, 2);
-    assert_eq!(ant.names.settle(grown), Ok(()));
+    assert_eq!(ant.namespace.settle(grown), Ok(()));
 }
 
 #[test]
-fn nodes_that_ask_for_an_address_at_once_get_the_same_one() {
-    let members = three();
-    let inode = members[0].make("f");
+fn concurrent_address_requests_get_the_same_address() {
+    let members = start_cluster();
+    let inode = members[0].create("f");
     let addresses: Vec<u64> = std::thread::scope(|scope| {
-        let ask = |names: Arc<NamesClient>| names.address(inode).expect("there is room");
-        let clients = members.iter().map(|member| Arc::clone(&member.names));
-        let threads: Vec<_> = clients.map(|names| scope.spawn(move || ask(names))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("it returns")).collect()
+        let ask = |namespace: Arc<NamesClient>| namespace.address(inode).expect("assign address");
+        let clients = members.iter().map(|member| Arc::clone(&member.namespace));
+        let threads: Vec<_> = clients.map(|namespace| scope.spawn(move || ask(namespace))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("join thread")).collect()
     });
     assert!(addresses.iter().all(|address| *address == addresses[0]), "{addresses:x?}");
-    let other = members[1].make("g");
+    let other = members[1].create("g");
     let query = Query::GetXattr { inode: other, name: XATTR_ADDRESS.to_vec() };
-    let shown = members[2].names.ask(&query).expect("asking gives one");
-    let address = members[0].names.address(other).expect("it has one");
+    let shown = members[2].namespace.ask(&query).expect("getxattr assigns an address");
+    let address = members[0].namespace.address(other).expect("get address");
     assert_eq!(shown, Found::Value(address_text(address).into_bytes()));
 }
 
 #[test]
-fn names_outlive_the_node_that_made_them() {
-    let [ant, bee, cat] = three();
-    let inode = ant.make("f");
+fn files_outlive_the_node_that_created_them() {
+    let [ant, bee, cat] = start_cluster();
+    let inode = ant.create("f");
     drop(ant);
     let found = bee.lookup("f");
     assert!(matches!(found, Ok(Found::Attr(attr)) if attr.inode == inode), "{found:?}");
-    cat.make("g");
+    cat.create("g");
     assert!(matches!(bee.lookup("g"), Ok(Found::Attr(_))));
 }
 
 #[test]
-fn a_node_that_joins_late_knows_everything() {
-    let members = three();
+fn late_joiner_receives_a_snapshot() {
+    let members = start_cluster();
     for number in 0..50 {
-        members[0].make(&format!("f{number}"));
+        members[0].create(&format!("f{number}"));
     }
     let late = Member::start("dog", &[members[1].node.life().address()]);
     let query = Query::ReadDir { inode: ROOT, after: 0, max: 1000 };
-    assert_eq!(late.names.ask(&query), members[0].names.ask(&query));
+    assert_eq!(late.namespace.ask(&query), members[0].namespace.ask(&query));
     assert!(late.events.try_iter().any(|(_, event)| event == Event::Restored));
-    assert_eq!(late.names.member(), Some(4));
+    assert_eq!(late.namespace.member(), Some(4));
 }

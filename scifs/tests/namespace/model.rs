@@ -1,15 +1,17 @@
-//! The names under test and the real directory, side by side.
+//! The state of the differential test: the namespace under test and a reference directory on tmpfs.
 
 use std::collections::BTreeMap;
 
 use rustix::fd::OwnedFd;
 use rustix::fs::Dir;
 use rustix::io::Errno;
-use scifs::namespace::{Answer, Attr, Command, Found, Founding, Inode, Names, Query, ROOT, Time};
+use scifs::namespace::{Answer, Attr, Command, Found, Founding, Inode, Namespace, Query, ROOT, Time};
 
-use crate::real::{Scratch, Seen, stat};
+use tempfile::TempDir;
 
-/// A fixed sequence for a seed (splitmix64).
+use crate::tmpfs::{ComparedAttrs, create_root, stat};
+
+/// A seeded splitmix64 generator.
 pub(crate) struct Random(u64);
 
 impl Random {
@@ -31,35 +33,34 @@ impl Random {
 
 pub(crate) struct Model {
     pub(crate) random: Random,
-    pub(crate) names: Names,
+    pub(crate) namespace: Namespace,
     index: u64,
-    /// Every directory there ever was, with its real counterpart: removed ones can still be named by those who have them open.
+    /// Every directory created so far, with its tmpfs counterpart. Removed ones stay accessible while open.
     pub(crate) directories: Vec<(Inode, OwnedFd)>,
-    /// How often each kind of command has worked, by its name: a comparison of refusals alone would prove little.
-    pub(crate) worked: BTreeMap<String, u32>,
-    _scratch: Scratch,
+    /// Successes per operation kind. A run in which everything fails would prove little.
+    pub(crate) successes: BTreeMap<String, u32>,
+    _scratch: TempDir,
 }
 
 impl Model {
     pub(crate) fn new(seed: u64) -> Self {
-        let scratch = Scratch::new();
-        let root = scratch.open();
+        let (scratch, root) = create_root();
         let stat = rustix::fs::fstat(&root).expect("stat the scratch directory");
-        let founding = Founding {
+        let root_attrs = Founding {
             uid: stat.st_uid,
             gid: stat.st_gid,
             mode: stat.st_mode & 0o7777,
             now: time(2_000_000),
         };
-        let mut names = Names::new(&founding);
-        // A member that never lets go, so that removed directories stay known.
-        names.set_members([1].into());
+        let mut namespace = Namespace::new(&root_attrs);
+        // This member never releases orphans, so removed directories keep their inodes.
+        namespace.set_members([1].into());
         Self {
             random: Random::new(seed),
-            names,
+            namespace,
             index: 0,
             directories: vec![(ROOT, root)],
-            worked: BTreeMap::new(),
+            successes: BTreeMap::new(),
             _scratch: scratch,
         }
     }
@@ -70,61 +71,68 @@ impl Model {
 
     pub(crate) fn apply(&mut self, command: &Command) -> Result<Answer, Errno> {
         self.index += 1;
-        let decoded = Command::decode(&command.encode().expect("what the test makes can be sent"));
-        assert_eq!(decoded.as_ref(), Ok(command), "what travels is what was meant");
-        self.names.apply(self.index, command).answer.map_err(|why| why.errno())
+        let decoded = Command::decode(&command.encode().expect("encode command"));
+        assert_eq!(decoded.as_ref(), Ok(command), "command must round-trip");
+        self.namespace.apply(self.index, command).answer.map_err(|error| error.errno())
     }
 
     pub(crate) fn query(&self, query: &Query) -> Result<Found, Errno> {
-        self.names.query(query).map_err(|why| why.errno())
+        self.namespace.query(query).map_err(|error| error.errno())
     }
 
     pub(crate) fn lookup(&self, parent: Inode, name: &[u8]) -> Result<Attr, Errno> {
         match self.query(&Query::Lookup { parent, name: name.to_vec() })? {
             Found::Attr(attr) => Ok(attr),
-            other => panic!("a lookup found {other:?}"),
+            other => panic!("unexpected lookup result: {other:?}"),
         }
     }
 
-    /// One name in one directory.
+    /// Compares the attributes of one directory entry.
     pub(crate) fn compare_entry(&self, (parent, fd): (Inode, &OwnedFd), name: &[u8]) -> Result<(), String> {
-        let ours = self.lookup(parent, name).map(|attr| Seen::from(&attr));
-        let real = stat(fd, name).map(|stat| Seen::from(&stat));
-        let two_wrongs = name.len() > 255 && ours.is_err() && real.is_err();
-        if ours == real || two_wrongs {
+        let actual = self.lookup(parent, name).map(|attr| ComparedAttrs::from(&attr));
+        let expected = stat(fd, name).map(|stat| ComparedAttrs::from(&stat));
+        let ambiguous_error = name.len() > 255 && actual.is_err() && expected.is_err();
+        if actual == expected || ambiguous_error {
             Ok(())
         } else {
-            Err(format!("entry {name:?}: {ours:?} here, {real:?} there"))
+            Err(format!("entry {name:?}: got {actual:?}, expected {expected:?}"))
         }
     }
 
     pub(crate) fn compare_directory(&self, inode: Inode, fd: &OwnedFd) -> Result<(), String> {
         let Ok(Found::Attr(attr)) = self.query(&Query::GetAttr { inode }) else {
-            return Err(format!("directory {inode} is gone"));
+            return Err(format!("directory {inode} is missing"));
         };
-        let real = rustix::fs::fstat(fd).map_err(|why| why.to_string())?;
-        let (ours, real) = (Seen::from(&attr), Seen::from(&real));
-        if ours == real { Ok(()) } else { Err(format!("directory {inode}: {ours:?} here, {real:?} there")) }
+        let expected = rustix::fs::fstat(fd).map_err(|error| error.to_string())?;
+        let (actual, expected) = (ComparedAttrs::from(&attr), ComparedAttrs::from(&expected));
+        if actual == expected {
+            Ok(())
+        } else {
+            Err(format!("directory {inode}: got {actual:?}, expected {expected:?}"))
+        }
     }
 
-    /// The whole tree, and what a snapshot makes of it.
+    /// Compares the whole tree and checks that a snapshot round-trips.
     pub(crate) fn compare_everything(&self) -> Result<(), String> {
         for (inode, fd) in &self.directories {
             self.compare_directory(*inode, fd)?;
-            let ours = self.list(*inode)?;
-            let real = list(fd)?;
-            if !ours.keys().eq(real.iter()) {
-                return Err(format!("directory {inode} has {:?} here, {real:?} there", ours.keys()));
+            let actual = self.list(*inode)?;
+            let expected = list(fd)?;
+            if !actual.keys().eq(expected.iter()) {
+                return Err(format!(
+                    "directory {inode}: got entries {:?}, expected {expected:?}",
+                    actual.keys()
+                ));
             }
-            for name in ours.keys().filter(|name| !matches!(&name[..], b"." | b"..")) {
+            for name in actual.keys().filter(|name| !matches!(&name[..], b"." | b"..")) {
                 self.compare_entry((*inode, fd), name)?;
             }
         }
-        let bytes = self.names.snapshot();
-        match Names::from_snapshot(&bytes) {
-            Ok(copy) if copy == self.names => Ok(()),
-            Ok(_) => Err("a snapshot brings back something else".into()),
-            Err(why) => Err(format!("a snapshot can't be read: {why}")),
+        let bytes = self.namespace.snapshot();
+        match Namespace::from_snapshot(&bytes) {
+            Ok(copy) if copy == self.namespace => Ok(()),
+            Ok(_) => Err("restored snapshot differs".into()),
+            Err(error) => Err(format!("failed to restore snapshot: {error}")),
         }
     }
 
@@ -132,8 +140,8 @@ impl Model {
         let (mut all, mut after) = (BTreeMap::new(), 0);
         loop {
             let query = Query::ReadDir { inode, after, max: 3 };
-            let Found::Entries(entries) = self.query(&query).map_err(|why| why.to_string())? else {
-                return Err("no list".into());
+            let Found::Entries(entries) = self.query(&query).map_err(|error| error.to_string())? else {
+                return Err("unexpected ReadDir result".into());
             };
             let Some(last) = entries.last() else { return Ok(all) };
             after = last.cookie;
@@ -147,11 +155,11 @@ impl Model {
 }
 
 fn list(fd: &OwnedFd) -> Result<std::collections::BTreeSet<Vec<u8>>, String> {
-    match Dir::read_from(fd).map_err(|why| why.to_string())?.collect::<Result<Vec<_>, _>>() {
+    match Dir::read_from(fd).map_err(|error| error.to_string())?.collect::<Result<Vec<_>, _>>() {
         Ok(entries) => Ok(entries.iter().map(|entry| entry.file_name().to_bytes().to_vec()).collect()),
-        // A removed directory can't be listed; here it is empty.
+        // Linux fails to list a removed directory, whereas the namespace lists it as empty.
         Err(Errno::NOENT) => Ok([].into()),
-        Err(why) => Err(why.to_string()),
+        Err(error) => Err(error.to_string()),
     }
 }
 

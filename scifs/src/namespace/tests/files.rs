@@ -1,4 +1,4 @@
-//! Sizes, layouts and times of files; limits.
+//! Tests of file sizes, layouts, timestamps and limits.
 
 use super::*;
 use crate::namespace::limits::*;
@@ -6,7 +6,7 @@ use crate::namespace::limits::*;
 const PAGE: u64 = 4096;
 
 #[test]
-fn cutting_a_file_begins_a_new_generation_behind_its_end() {
+fn truncate_starts_a_new_generation_past_eof() {
     let mut log = Log::new();
     let inode = log.file("f");
     log.resize(inode, 10 * PAGE).unwrap();
@@ -23,7 +23,7 @@ fn cutting_a_file_begins_a_new_generation_behind_its_end() {
 }
 
 #[test]
-fn cutting_within_the_last_page_keeps_the_generations_but_tells() {
+fn truncate_within_the_last_page_keeps_the_layout_but_emits_an_event() {
     let mut log = Log::new();
     let inode = log.file("f");
     log.resize(inode, 5000).unwrap();
@@ -33,7 +33,7 @@ fn cutting_within_the_last_page_keeps_the_generations_but_tells() {
 }
 
 #[test]
-fn a_hole_has_a_generation_of_its_own_and_what_is_around_it_keeps_its() {
+fn punch_changes_only_the_generation_of_the_hole() {
     let mut log = Log::new();
     let inode = log.file("f");
     log.resize(inode, 100 * PAGE).unwrap();
@@ -47,12 +47,12 @@ fn a_hole_has_a_generation_of_its_own_and_what_is_around_it_keeps_its() {
     assert_eq!(punch(&mut log, 15, 5), pieces(&[(0, 0), (10, 2), (15, 3), (20, 2), (30, 0)]));
     assert_eq!(punch(&mut log, 5, 12), pieces(&[(0, 0), (5, 4), (17, 3), (20, 2), (30, 0)]));
     assert_eq!(punch(&mut log, 0, u32::MAX), pieces(&[(0, 5), (u32::MAX, 0)]));
-    assert_eq!(log.info(inode).attr.size, 100 * PAGE, "a hole leaves the size");
+    assert_eq!(log.info(inode).attr.size, 100 * PAGE, "punching must not change the size");
     assert_eq!(log.info(inode).layout.generation(u32::MAX - 1), 5);
 }
 
 #[test]
-fn what_was_written_behind_the_end_goes_and_what_the_file_has_grown_by_stays() {
+fn open_ended_punch_discards_only_pages_past_eof() {
     let mut log = Log::new();
     let inode = log.file("f");
     log.resize(inode, 10 * PAGE + 1).unwrap();
@@ -64,9 +64,9 @@ fn what_was_written_behind_the_end_goes_and_what_the_file_has_grown_by_stays() {
     assert_eq!(log.info(inode).attr.size, 10 * PAGE + 1);
 }
 
-/// Page by page: each is zeros exactly if it was cut off or punched since it was last written.
+/// A page's generation must change if and only if the page is truncated or punched.
 #[test]
-fn layouts_agree_with_a_file_that_is_kept_page_by_page() {
+fn layout_matches_a_per_page_model() {
     let mut log = Log::new();
     let inode = log.file("f");
     let (mut model, mut size, mut seed) = (vec![0u32; 64], 0u64, 7u64);
@@ -95,20 +95,23 @@ fn layouts_agree_with_a_file_that_is_kept_page_by_page() {
             let new = layout.generation(page as u32);
             let kept = before.generation(page as u32) == new;
             assert_eq!(kept, !fresh[page], "page {page}");
-            assert!(new >= model[page] || kept, "a generation is never used again for a page");
+            assert!(new >= model[page] || kept, "generation reused");
             model[page] = new;
         }
     }
 }
 
 #[test]
-fn a_layout_has_a_bound_and_cutting_to_nothing_makes_room() {
+fn layout_is_bounded_and_truncate_to_zero_resets_it() {
     let mut log = Log::new();
     let inode = log.file("f");
     log.resize(inode, FILE_BYTES_MAX).unwrap();
     let full = (0..).find_map(|at| {
         let now = log.now();
-        log.names.apply(at, &Command::Punch { inode, first_page: at as u32 * 2, pages: 1, now }).answer.err()
+        log.namespace
+            .apply(at, &Command::Punch { inode, first_page: at as u32 * 2, pages: 1, now })
+            .answer
+            .err()
     });
     assert_eq!(full, Some(Refusal::LayoutFull));
     assert!(log.info(inode).layout.pieces.len() <= PIECES_MAX);
@@ -117,7 +120,7 @@ fn a_layout_has_a_bound_and_cutting_to_nothing_makes_room() {
 }
 
 #[test]
-fn a_file_grows_by_writes_but_never_shrinks_by_them() {
+fn grow_never_shrinks_a_file() {
     let mut log = Log::new();
     let inode = log.file("f");
     let now = log.now();
@@ -129,78 +132,78 @@ fn a_file_grows_by_writes_but_never_shrinks_by_them() {
 }
 
 #[test]
-fn no_file_is_longer_than_the_limit() {
+fn file_size_is_limited() {
     let mut log = Log::new();
     let inode = log.file("f");
     let now = log.now();
     log.resize(inode, FILE_BYTES_MAX).unwrap();
     assert_eq!(
         log.run(&Command::Grow { inode, size: FILE_BYTES_MAX + 1, author: None, now }),
-        Err(Refusal::TooLong)
+        Err(Refusal::FileTooLarge)
     );
-    assert_eq!(log.resize(inode, u64::MAX), Err(Refusal::TooLong));
+    assert_eq!(log.resize(inode, u64::MAX), Err(Refusal::FileTooLarge));
 }
 
 #[test]
-fn only_files_have_sizes_that_change() {
+fn only_regular_files_can_be_resized() {
     let mut log = Log::new();
-    let directory = log.make_in(ROOT, "d", Make::Directory);
-    let link = log.make_in(ROOT, "l", Make::SymLink { target: b"f".to_vec() });
+    let directory = log.create_in(ROOT, "d", Make::Directory);
+    let link = log.create_in(ROOT, "l", Make::SymLink { target: b"f".to_vec() });
     assert_eq!(log.resize(directory, 0), Err(Refusal::IsDirectory));
     assert_eq!(log.resize(link, 0), Err(Refusal::WrongKind));
 }
 
-fn wrote(log: &mut Log, inode: Inode, written: Time) -> Attr {
-    let wrote = Wrote { inode, written: Some(written), size: 0, index: 0, stays: false };
-    log.run(&Command::Wrote { member: 1, files: vec![wrote] }).unwrap();
+fn report(log: &mut Log, inode: Inode, written: Time) -> Attr {
+    let report = Wrote { inode, written: Some(written), size: 0, index: 0, stays: false };
+    log.run(&Command::Wrote { member: 1, files: vec![report] }).unwrap();
     log.get_attr(inode).unwrap()
 }
 
 #[test]
-fn the_time_of_a_write_that_is_told_late_undoes_nothing() {
+fn late_write_report_does_not_override_newer_timestamps() {
     let mut log = Log::new();
     let inode = log.file("f");
     let written = Time { seconds: START + 50, nanos: 1 };
-    let attr = wrote(&mut log, inode, written);
+    let attr = report(&mut log, inode, written);
     assert_eq!((attr.mtime, attr.ctime), (written, written));
     let (set, now) = (Time { seconds: 5, nanos: 5 }, Time { seconds: START + 60, nanos: 0 });
     let changes = Changes { mtime: Some(set), ..Changes::default() };
     log.attr(&Command::SetAttr { inode, changes, now });
-    let attr = wrote(&mut log, inode, Time { seconds: START + 55, nanos: 0 });
+    let attr = report(&mut log, inode, Time { seconds: START + 55, nanos: 0 });
     assert_eq!((attr.mtime, attr.ctime), (set, now));
-    // A change of something else undoes no write either.
+    // A later chmod must not suppress the write's mtime.
     let (written, later) = [65, 70].map(|after| Time { seconds: START + after, nanos: 0 }).into();
     log.attr(&Command::SetAttr {
         inode,
         changes: Changes { mode: Some(0o600), ..Changes::default() },
         now: later,
     });
-    let attr = wrote(&mut log, inode, written);
+    let attr = report(&mut log, inode, written);
     assert_eq!((attr.mtime, attr.ctime), (written, later));
 }
 
 #[test]
-fn a_file_has_a_limited_number_of_names() {
+fn link_count_is_limited() {
     let mut log = Log::new();
     let inode = log.file("f");
-    log.names.node_mut(inode).unwrap().links = LINKS_MAX;
+    log.namespace.node_mut(inode).unwrap().links = LINKS_MAX;
     let now = log.now();
     let link = Command::Link { inode, parent: ROOT, name: b"g".to_vec(), now };
     assert_eq!(log.run(&link), Err(Refusal::TooManyLinks));
 }
 
 #[test]
-fn when_names_take_too_much_nothing_is_added_and_deleting_helps() {
+fn full_snapshot_budget_rejects_additions_until_a_file_is_deleted() {
     let mut log = Log::new();
-    log.make_in(ROOT, "old", Make::SymLink { target: vec![b't'; TARGET_BYTES_MAX] });
-    // As if others were there.
-    log.names.weight = STATE_BYTES_MAX - 1000;
+    log.create_in(ROOT, "old", Make::SymLink { target: vec![b't'; TARGET_BYTES_MAX] });
+    // Simulate a nearly full namespace.
+    log.namespace.weight = STATE_BYTES_MAX - 1000;
     let (name, now, target) = (b"new".to_vec(), log.now(), vec![b't'; 1000]);
     let what = Make::SymLink { target };
-    let make = Command::Make { parent: ROOT, name, what, mode: 0o777, uid: 0, gid: 0, now };
-    assert_eq!(log.run(&make), Err(Refusal::StateFull));
+    let create = Command::Make { parent: ROOT, name, what, mode: 0o777, uid: 0, gid: 0, now };
+    assert_eq!(log.run(&create), Err(Refusal::StateFull));
     assert_eq!(log.set_xattr(ROOT, b"trusted.a", &[0; 1000]), Err(Refusal::StateFull));
     log.unlink("old").unwrap();
-    log.names.set_members([].into());
-    log.attr(&make);
+    log.namespace.set_members([].into());
+    log.attr(&create);
 }

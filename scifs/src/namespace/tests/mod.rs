@@ -1,16 +1,17 @@
-//! What a comparison with a local file system can't show.
+//! State machine tests for behaviour that the differential test against tmpfs cannot cover.
 
 use super::*;
 
-mod authors;
+mod delegations;
 mod files;
 mod orphans;
 mod properties;
 mod snapshots;
+mod wire;
 
-/// Names with two members, and a log that counts.
+/// A two-member namespace with a log index and the events of the last command.
 struct Log {
-    names: Names,
+    namespace: Namespace,
     index: u64,
     events: Vec<Event>,
 }
@@ -20,25 +21,25 @@ const START: i64 = 1000;
 impl Log {
     fn new() -> Self {
         let now = Time { seconds: START, nanos: 0 };
-        let mut names = Names::new(&Founding { uid: 0, gid: 0, mode: 0o755, now });
-        assert!(names.set_members([1, 2].into()).is_empty());
-        Self { names, index: 0, events: Vec::new() }
+        let mut namespace = Namespace::new(&Founding { uid: 0, gid: 0, mode: 0o755, now });
+        assert!(namespace.set_members([1, 2].into()).is_empty());
+        Self { namespace, index: 0, events: Vec::new() }
     }
 
-    /// The time of the next command.
+    /// Returns the timestamp for the next command.
     fn now(&self) -> Time {
         Time { seconds: START + 1 + self.index as i64, nanos: 0 }
     }
 
     fn run(&mut self, command: &Command) -> Result<Answer, Refusal> {
         self.index += 1;
-        let before = self.names.clone();
-        let done = self.names.apply(self.index, command);
+        let before = self.namespace.clone();
+        let done = self.namespace.apply(self.index, command);
         if done.answer.is_err() {
-            assert!(done.events.is_empty(), "a refusal is no event");
-            self.names.applied = before.applied;
-            assert_eq!(self.names, before, "a refusal changes nothing: {command:?}");
-            self.names.applied = self.index;
+            assert!(done.events.is_empty(), "failed command emitted events");
+            self.namespace.applied = before.applied;
+            assert_eq!(self.namespace, before, "failed command changed the state: {command:?}");
+            self.namespace.applied = self.index;
         }
         self.events = done.events;
         done.answer
@@ -51,13 +52,13 @@ impl Log {
         }
     }
 
-    fn make_in(&mut self, parent: Inode, name: &str, what: Make) -> Inode {
+    fn create_in(&mut self, parent: Inode, name: &str, what: Make) -> Inode {
         let (name, now) = (name.into(), self.now());
         self.attr(&Command::Make { parent, name, what, mode: 0o644, uid: 1, gid: 1, now }).inode
     }
 
     fn file(&mut self, name: &str) -> Inode {
-        self.make_in(ROOT, name, empty_file())
+        self.create_in(ROOT, name, empty_file())
     }
 
     fn resize(&mut self, inode: Inode, size: u64) -> Result<Answer, Refusal> {
@@ -76,14 +77,14 @@ impl Log {
     }
 
     fn get_attr(&self, inode: Inode) -> Result<Attr, Refusal> {
-        match self.names.query(&Query::GetAttr { inode })? {
+        match self.namespace.query(&Query::GetAttr { inode })? {
             Found::Attr(attr) => Ok(attr),
             other => panic!("{other:?}"),
         }
     }
 
     fn info(&self, inode: Inode) -> FileInfo {
-        match self.names.query(&Query::File { inode }) {
+        match self.namespace.query(&Query::File { inode }) {
             Ok(Found::File(info)) => info,
             other => panic!("{other:?}"),
         }

@@ -1,65 +1,68 @@
-//! Addresses, consistency, and extended attributes.
+//! Tests of addresses, consistency models, extended attributes and name validation.
 
 use super::*;
 use crate::namespace::limits::*;
 
 const AT: u64 = ADDRESS_FIRST + (1 << 40);
 
-fn pin(log: &mut Log, inode: Inode) -> Result<u64, Refusal> {
-    match log.run(&Command::Pin { inode })? {
+fn assign_address(log: &mut Log, inode: Inode) -> Result<u64, Refusal> {
+    match log.run(&Command::AssignAddress { inode })? {
         Answer::Address(address) => Ok(address),
         other => panic!("{other:?}"),
     }
 }
 
-fn make_at(log: &mut Log, name: &str, address: u64, size: u64) -> Result<Answer, Refusal> {
+fn create_at(log: &mut Log, name: &str, address: u64, size: u64) -> Result<Answer, Refusal> {
     let what = Make::File { consistency: Consistency::Lazy, address: Some(address), size, author: None };
     let (name, now) = (name.into(), log.now());
     log.run(&Command::Make { parent: ROOT, name, what, mode: 0o600, uid: 0, gid: 0, now })
 }
 
 #[test]
-fn a_file_has_no_address_until_somebody_asks_and_then_one_for_ever() {
+fn address_is_assigned_on_demand_and_stays_fixed() {
     let mut log = Log::new();
     let inode = log.file("f");
     assert_eq!(log.info(inode).address, None);
-    let address = pin(&mut log, inode).unwrap();
+    let address = assign_address(&mut log, inode).unwrap();
     log.resize(inode, 1 << 40).unwrap();
     log.resize(inode, 0).unwrap();
-    assert_eq!(pin(&mut log, inode), Ok(address));
+    assert_eq!(assign_address(&mut log, inode), Ok(address));
     assert_eq!(log.info(inode).address, Some(address));
 }
 
 #[test]
-fn a_file_is_made_where_it_is_asked_to_be_with_all_its_size() {
+fn create_at_a_fixed_address_reserves_the_full_size() {
     let mut log = Log::new();
-    make_at(&mut log, "f", AT, 1 << 30).unwrap();
+    create_at(&mut log, "f", AT, 1 << 30).unwrap();
     let end = AT + (1 << 30);
     let inode = 2;
-    assert_eq!(make_at(&mut log, "g", end - ADDRESS_UNIT, 1), Err(Refusal::Overlaps { address: AT, inode }));
-    make_at(&mut log, "g", end, 1).unwrap();
+    assert_eq!(
+        create_at(&mut log, "g", end - ADDRESS_UNIT, 1),
+        Err(Refusal::Overlaps { address: AT, inode })
+    );
+    create_at(&mut log, "g", end, 1).unwrap();
     let refused = log.resize(inode, (1 << 30) + 1);
-    assert_eq!(refused, Err(Refusal::NoRoom { address: end, inode: 3 }));
-    assert_eq!(refused.map_err(|why| why.errno()), Err(rustix::io::Errno::FBIG));
+    assert_eq!(refused, Err(Refusal::GrowthBlocked { address: end, inode: 3 }));
+    assert_eq!(refused.map_err(|error| error.errno()), Err(rustix::io::Errno::FBIG));
 }
 
 #[test]
-fn a_file_that_nobody_asked_about_is_in_nobodys_way() {
+fn file_without_an_address_uses_no_address_space() {
     let mut log = Log::new();
     let inode = log.file("f");
     log.resize(inode, FILE_BYTES_MAX).unwrap();
-    make_at(&mut log, "g", 0x3000_0000_0000, FILE_BYTES_MAX).unwrap();
-    assert_eq!(pin(&mut log, inode), Ok(ADDRESS_FIRST));
+    create_at(&mut log, "g", 0x3000_0000_0000, FILE_BYTES_MAX).unwrap();
+    assert_eq!(assign_address(&mut log, inode), Ok(ADDRESS_FIRST));
 }
 
 #[test]
-fn a_deleted_files_addresses_are_free_again() {
+fn deletion_frees_the_address_range() {
     let mut log = Log::new();
-    make_at(&mut log, "f", AT, 1 << 30).unwrap();
+    create_at(&mut log, "f", AT, 1 << 30).unwrap();
     log.unlink("f").unwrap();
-    assert!(make_at(&mut log, "g", AT, 1).is_err(), "somebody may still have it mapped");
-    log.names.set_members([].into());
-    make_at(&mut log, "g", AT, 1).unwrap();
+    assert!(create_at(&mut log, "g", AT, 1).is_err(), "the orphan may still be mapped");
+    log.namespace.set_members([].into());
+    create_at(&mut log, "g", AT, 1).unwrap();
 }
 
 #[test]
@@ -70,7 +73,7 @@ fn properties_change_only_while_a_file_is_empty() {
     assert_eq!(log.events, [Event::Consistency { inode, consistency: Consistency::Lazy }]);
     log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes()).unwrap();
     log.set_xattr(inode, XATTR_ADDRESS, (AT + ADDRESS_UNIT).to_string().as_bytes()).unwrap();
-    assert_eq!(pin(&mut log, inode), Ok(AT + ADDRESS_UNIT));
+    assert_eq!(assign_address(&mut log, inode), Ok(AT + ADDRESS_UNIT));
     log.resize(inode, 1).unwrap();
     assert_eq!(log.set_xattr(inode, XATTR_CONSISTENCY, b"strict"), Err(Refusal::NotEmptyFile));
     assert_eq!(log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes()), Err(Refusal::NotEmptyFile));
@@ -79,7 +82,7 @@ fn properties_change_only_while_a_file_is_empty() {
 }
 
 #[test]
-fn invalid_properties_are_refused() {
+fn invalid_properties_are_rejected() {
     let mut log = Log::new();
     let inode = log.file("f");
     for bad in
@@ -89,14 +92,14 @@ fn invalid_properties_are_refused() {
     }
     assert_eq!(log.set_xattr(inode, XATTR_CONSISTENCY, b"loose"), Err(Refusal::BadConsistency));
     assert_eq!(log.set_xattr(inode, b"user.scifs.colour", b"red"), Err(Refusal::UnknownProperty));
-    make_at(&mut log, "g", AT, 1).unwrap();
+    create_at(&mut log, "g", AT, 1).unwrap();
     let taken = log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes());
     assert_eq!(taken, Err(Refusal::Overlaps { address: AT, inode: 3 }));
     assert_eq!(log.info(inode).address, None);
 }
 
 #[test]
-fn attributes_are_bounded_and_kept_by_namespace() {
+fn xattr_sizes_and_namespaces_are_restricted() {
     let mut log = Log::new();
     let inode = log.file("f");
     assert_eq!(log.set_xattr(inode, b"system.posix_acl_access", b"x"), Err(Refusal::XattrUnsupported));
@@ -109,7 +112,7 @@ fn attributes_are_bounded_and_kept_by_namespace() {
     assert_eq!(log.set_xattr(inode, b"user.c", &long[1..]), Err(Refusal::XattrsFull));
     log.set_xattr(inode, b"user.a", b"short").unwrap();
     log.set_xattr(inode, b"security.c", &long[1..]).unwrap();
-    let names = log.names.query(&Query::ListXattr { inode });
+    let names = log.namespace.query(&Query::ListXattr { inode });
     assert_eq!(names, Ok(Found::XattrNames(vec![b"security.c".into(), b"user.a".into(), b"user.b".into()])));
     let now = log.now();
     let remove = Command::RemoveXattr { inode, name: XATTR_ADDRESS.to_vec(), now };
@@ -117,10 +120,10 @@ fn attributes_are_bounded_and_kept_by_namespace() {
 }
 
 #[test]
-fn names_have_a_longest_length_and_some_are_none() {
+fn overlong_and_invalid_names_are_rejected() {
     let mut log = Log::new();
     let long = vec![b'x'; NAME_BYTES_MAX + 1];
-    for (name, why) in [
+    for (name, error) in [
         (&long[..], Refusal::NameTooLong),
         (b"", Refusal::BadName),
         (b".", Refusal::BadName),
@@ -129,6 +132,6 @@ fn names_have_a_longest_length_and_some_are_none() {
         (b"a\0", Refusal::BadName),
     ] {
         let (name, now) = (name.to_vec(), log.now());
-        assert_eq!(log.run(&Command::Unlink { parent: ROOT, name, now }), Err(why));
+        assert_eq!(log.run(&Command::Unlink { parent: ROOT, name, now }), Err(error));
     }
 }

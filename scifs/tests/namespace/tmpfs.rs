@@ -1,44 +1,26 @@
-//! A directory of a real file system, in memory, that is removed at the end.
-
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
+//! The reference file system of the differential test: a temporary directory on tmpfs.
 
 use rustix::fd::OwnedFd;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 use scifs::namespace::{Attr, Kind};
+use tempfile::TempDir;
 
-/// Removed with everything in it.
-pub(crate) struct Scratch(PathBuf);
-
-impl Scratch {
-    pub(crate) fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("scifs-names-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let path = PathBuf::from("/dev/shm").join(name);
-        std::fs::create_dir(&path).expect("/dev/shm is a tmpfs on Linux");
-        Self(path)
-    }
-
-    pub(crate) fn open(&self) -> OwnedFd {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        rustix::fs::openat(CWD, &self.0, flags, Mode::empty()).expect("open the scratch directory")
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
+/// Creates and opens the root of the reference tree.
+pub(crate) fn create_root() -> (TempDir, OwnedFd) {
+    let directory = TempDir::with_prefix_in("scifs-namespace-", "/dev/shm").expect("create directory");
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let fd = rustix::fs::openat(CWD, directory.path(), flags, Mode::empty()).expect("open directory");
+    (directory, fd)
 }
 
 pub(crate) fn stat(directory: &OwnedFd, name: &[u8]) -> Result<Stat, Errno> {
     rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)
 }
 
-/// What both should agree on. A directory's size means nothing.
+/// The attributes that must match. Directory sizes are ignored.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ComparedAttrs {
     kind: Kind,
     mode: u32,
     links: u64,
@@ -49,12 +31,12 @@ pub(crate) struct Seen {
     mtime: Option<i64>,
 }
 
-/// Times that a test has set are small; others are the clock's, which the two don't share.
+/// Keeps only the small timestamps set by the test. Others come from two different clocks.
 fn mtime(seconds: i64) -> Option<i64> {
     (seconds < 1_000_000).then_some(seconds)
 }
 
-impl From<&Stat> for Seen {
+impl From<&Stat> for ComparedAttrs {
     fn from(stat: &Stat) -> Self {
         let kind = match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => Kind::Directory,
@@ -78,7 +60,7 @@ impl From<&Stat> for Seen {
     }
 }
 
-impl From<&Attr> for Seen {
+impl From<&Attr> for ComparedAttrs {
     fn from(attr: &Attr) -> Self {
         Self {
             kind: attr.kind,

@@ -1,15 +1,18 @@
-//! One inode, as the state machine keeps it.
+//! The state machine's representation of an inode, and its accounting against the snapshot size budget.
 
 use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
 
 use super::attr::{Attr, Consistency, Inode, Kind, Layout, Time};
 use super::command::Special;
 use super::directory::Directory;
 use super::error::Refusal;
+use super::fields;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Node {
-    /// Permissions and the three bits above them.
+pub(super) struct InodeData {
+    /// Permission, setuid, setgid and sticky bits.
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) gid: u32,
@@ -17,29 +20,29 @@ pub(super) struct Node {
     pub(super) atime: Time,
     pub(super) mtime: Time,
     pub(super) ctime: Time,
-    /// See `Attr`.
+    /// When `mtime` was last set; see [`Attr`].
     pub(super) dated: Time,
     pub(super) birth: Time,
     pub(super) xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(super) body: Body,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Body {
     File(File),
     Directory(Directory),
-    SymLink(Vec<u8>),
+    SymLink(#[serde(with = "fields::Target")] Vec<u8>),
     Special { kind: Special, device: u32 },
 }
 
-/// What only regular files have.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The state of a regular file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct File {
     pub(super) size: u64,
     pub(super) consistency: Consistency,
     pub(super) address: Option<u64>,
     pub(super) layout: Layout,
-    /// The last generation that was begun.
+    /// The most recently allocated generation.
     pub(super) generation: u32,
 }
 
@@ -48,10 +51,10 @@ pub(super) const SET_GID: u32 = 0o2000;
 pub(super) const GROUP_EXECUTE: u32 = 0o0010;
 pub(super) const MODE_BITS: u32 = 0o7777;
 
-/// A directory's size says nothing; programs like it to be more than zero.
+/// The nominal size of a directory. Some applications expect it to be non-zero.
 const DIRECTORY_BYTES: u64 = 4096;
 
-impl Node {
+impl InodeData {
     pub(super) fn attr(&self, inode: Inode) -> Attr {
         Attr {
             inode,
@@ -121,14 +124,14 @@ impl Node {
         }
     }
 
-    /// Its contents have changed.
-    pub(super) fn changed(&mut self, now: Time) {
+    /// Updates the timestamps after a change to the contents.
+    pub(super) fn mark_modified(&mut self, now: Time) {
         self.mtime = now;
         self.dated = now;
         self.ctime = self.ctime.max(now);
     }
 
-    /// What a change of owner or contents does to a program's privileges.
+    /// Clears the setuid and setgid bits as Linux does after a chown or write.
     pub(super) fn drop_privileges(&mut self) {
         if self.is_directory() {
             return;
@@ -139,7 +142,7 @@ impl Node {
         }
     }
 
-    /// No more than what it takes in a snapshot; its directory's entries are counted by themselves.
+    /// Returns the bytes charged to the snapshot budget for this inode, excluding its directory entries.
     pub(super) fn weight(&self) -> usize {
         let xattrs: usize = self.xattrs.iter().map(|(name, value)| xattr_weight(name, value)).sum();
         let body = match &self.body {
@@ -147,12 +150,12 @@ impl Node {
             Body::Directory(_) | Body::Special { .. } => 0,
             Body::SymLink(target) => target.len(),
         };
-        NODE_WEIGHT + xattrs + body
+        INODE_WEIGHT + xattrs + body
     }
 }
 
-/// Bytes of a snapshot, at most: `WIRE.md` counts them.
-pub(super) const NODE_WEIGHT: usize = 112;
+// Bytes charged to the snapshot budget per item, excluding names and values. See `WIRE.md`.
+pub(super) const INODE_WEIGHT: usize = 112;
 pub(super) const ENTRY_WEIGHT: usize = 24;
 pub(super) const PIECE_WEIGHT: usize = 9;
 const XATTR_WEIGHT: usize = 8;

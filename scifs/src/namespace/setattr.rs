@@ -1,17 +1,17 @@
-//! chmod, chown, utimes. Who may do it was checked by the kernel.
+//! `setattr`: chmod, chown, truncate and utimes. The kernel has already checked permissions.
 
 use super::attr::{Inode, Time};
 use super::command::{Answer, Changes};
 use super::error::Refusal;
-use super::node::MODE_BITS;
-use super::state::Names;
+use super::inode::MODE_BITS;
+use super::state::Namespace;
 
-impl Names {
+impl Namespace {
     pub(super) fn set_attr(&mut self, inode: Inode, changes: &Changes, now: Time) -> Result<Answer, Refusal> {
         self.node(inode)?;
         if let Some(size) = changes.size {
             self.set_size(inode, size)?;
-            self.forget_untold(inode);
+            self.invalidate_size_reports(inode);
         }
         let node = self.node_mut(inode)?;
         let owner = changes.uid.is_some() || changes.gid.is_some();

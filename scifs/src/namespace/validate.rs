@@ -1,5 +1,4 @@
-//! What can be said about a command or a query without looking at the state. Checked before it leaves its node, and again by
-//! every replica.
+//! Stateless validation of commands and queries, performed by the sender and again by each replica.
 
 use super::command::{Command, Make};
 use super::error::Refusal;

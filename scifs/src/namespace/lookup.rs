@@ -1,15 +1,15 @@
-//! Queries: they change nothing.
+//! Executes queries against the state machine.
 
 use super::attr::{FileInfo, Inode};
 use super::directory::{COOKIE_PARENT, COOKIE_SELF};
 use super::error::Refusal;
+use super::inode::Body;
 use super::limits::{ENTRIES_MAX, INODES_MAX};
-use super::node::Body;
 use super::query::{Entry, Found, Query, Totals};
-use super::state::Names;
+use super::state::Namespace;
 use super::xattrs::{XATTR_ADDRESS, XATTR_CONSISTENCY, address_text, check_namespace};
 
-impl Names {
+impl Namespace {
     pub fn query(&self, query: &Query) -> Result<Found, Refusal> {
         query.check()?;
         match query {
@@ -36,14 +36,14 @@ impl Names {
         let node = self.node(inode)?;
         let directory = node.directory()?;
         let max = ENTRIES_MAX.min(max as usize);
-        // A removed directory has nothing in it, not even itself.
+        // A removed directory has no entries, not even "." and "..".
         let dots = [(COOKIE_SELF, &b"."[..], inode), (COOKIE_PARENT, b"..", directory.parent)];
         let dots = dots.into_iter().filter(|(cookie, ..)| node.links > 0 && *cookie > after);
         let rest = directory.after(after).map(|(cookie, name, inode)| (cookie, &name[..], inode));
         dots.chain(rest)
             .take(max)
             .map(|(cookie, name, inode)| {
-                // A removed directory's parent may be gone, but then the list is empty.
+                // ".." cannot dangle: only a removed directory can lose its parent.
                 let kind = self.node(inode)?.kind();
                 Ok(Entry { cookie, inode, kind, name: name.to_vec() })
             })

@@ -1,0 +1,87 @@
+//! The responder side of a barrier: tracks the applied index and the incomplete events of this node.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use scios::rpc::Responder;
+
+use super::attr::Inode;
+use super::wire::{Barrier, BarrierAck};
+
+/// Holds other members' barrier requests until their log index is complete.
+#[derive(Debug, Default)]
+pub(super) struct BarrierTracker {
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    applied: u64,
+    /// The number of incomplete events per log index.
+    pending: BTreeMap<u64, u32>,
+    waiting: Vec<(Barrier, Responder)>,
+}
+
+impl State {
+    /// Returns whether `index` is applied and its events are complete. Events of earlier entries are left to
+    /// their own barriers: they may depend on this requester, so waiting for them could deadlock.
+    fn is_complete(&self, index: u64) -> bool {
+        self.applied >= index && !self.pending.contains_key(&index)
+    }
+}
+
+impl BarrierTracker {
+    /// Registers an event before it is delivered.
+    pub(super) fn begin(&self, index: u64) {
+        *self.state.lock().pending.entry(index).or_default() += 1;
+    }
+
+    /// Records that all events up to `index` have been registered.
+    pub(super) fn applied(&self, index: u64) {
+        let mut state = self.state.lock();
+        state.applied = state.applied.max(index);
+    }
+
+    /// Completes one event of `index`. Sends no reply, so it is safe to call under the cluster lock.
+    pub(super) fn done(&self, index: u64) {
+        let mut state = self.state.lock();
+        if let Some(left) = state.pending.get_mut(&index) {
+            *left -= 1;
+            if *left == 0 {
+                state.pending.remove(&index);
+            }
+        }
+    }
+
+    /// Replies to completed and abandoned barriers. Must not be called under the cluster lock.
+    pub(super) fn reply_ready(&self, is_open: impl Fn(Inode) -> bool) {
+        let mut state = self.state.lock();
+        if state.waiting.is_empty() {
+            return;
+        }
+        let waiting = std::mem::take(&mut state.waiting);
+        let (ready, rest): (Vec<_>, Vec<_>) =
+            waiting.into_iter().partition(|(barrier, r)| state.is_complete(barrier.index) || !r.is_wanted());
+        state.waiting = rest;
+        drop(state);
+        for (barrier, responder) in ready {
+            let peer = responder.peer();
+            let ack = BarrierAck { is_open: is_open(barrier.inode) };
+            if let Err(error) = responder.reply(&ack, &[]) {
+                tracing::debug!(%peer, "failed to reply to namespace barrier: {error}");
+            }
+        }
+    }
+
+    /// Queues a request until `reply_ready` finds it complete.
+    pub(super) fn enqueue(&self, barrier: Barrier, responder: Responder) {
+        self.state.lock().waiting.push((barrier, responder));
+    }
+
+    /// Fails all queued requests at shutdown.
+    pub(super) fn end(&self) {
+        let waiting = std::mem::take(&mut self.state.lock().waiting);
+        // Dropping a responder notifies its requester, so do it outside the lock.
+        drop(waiting);
+    }
+}

@@ -1,0 +1,303 @@
+//! Round-trip, size, golden and fuzz tests of the wire encodings.
+
+use scios::limits::{COMMAND_BYTES_MAX, RESULT_BYTES_MAX, RPC_MESSAGE_BYTES_MAX};
+use scios::rpc::codec::{Message, Reader, Writer, decode};
+
+use crate::namespace::limits::*;
+use crate::namespace::wire::*;
+use crate::namespace::*;
+
+const NOW: Time = Time { seconds: 0x0102_0304, nanos: 5 };
+
+/// All errors, in the order of their wire codes.
+const ERRORS: [Refusal; 34] = [
+    Refusal::NotFound,
+    Refusal::Gone,
+    Refusal::Exists,
+    Refusal::NotDirectory,
+    Refusal::IsDirectory,
+    Refusal::NotEmpty,
+    Refusal::BadName,
+    Refusal::NameTooLong,
+    Refusal::TargetTooLong,
+    Refusal::IntoItself,
+    Refusal::WrongKind,
+    Refusal::LinkToDirectory,
+    Refusal::TooManyLinks,
+    Refusal::TooManyInodes,
+    Refusal::StateFull,
+    Refusal::FileTooLarge,
+    Refusal::LayoutFull,
+    Refusal::NoXattr,
+    Refusal::XattrExists,
+    Refusal::XattrUnsupported,
+    Refusal::XattrName,
+    Refusal::XattrTooLong,
+    Refusal::XattrsFull,
+    Refusal::XattrFixed,
+    Refusal::UnknownProperty,
+    Refusal::BadConsistency,
+    Refusal::BadAddress,
+    Refusal::NotEmptyFile,
+    Refusal::Overlaps { address: 1, inode: 2 },
+    Refusal::GrowthBlocked { address: 1, inode: 2 },
+    Refusal::EndOfAddresses,
+    Refusal::NoAddress,
+    Refusal::SizeDelegated { holder: 1, inode: 2 },
+    Refusal::Malformed,
+];
+
+fn attr() -> Attr {
+    Attr {
+        inode: 9,
+        kind: Kind::File,
+        mode: 0o4755,
+        links: 2,
+        uid: 3,
+        gid: 4,
+        size: 5,
+        device: 6,
+        atime: NOW,
+        mtime: Time { seconds: -1, nanos: 999_999_999 },
+        ctime: NOW,
+        dated: NOW,
+        birth: NOW,
+    }
+}
+
+fn commands() -> Vec<Command> {
+    let (name, now) = (b"name".to_vec(), NOW);
+    let changes = Changes {
+        mode: Some(0o644),
+        uid: Some(7),
+        size: Some(8),
+        mtime: Some(NOW),
+        drop_privileges: true,
+        ..Changes::default()
+    };
+    let file = Make::File {
+        consistency: Consistency::Lazy,
+        address: Some(ADDRESS_FIRST),
+        size: 1 << 40,
+        author: Some(3),
+    };
+    let device = Make::Special { kind: Special::BlockDevice, device: 0x0803 };
+    let kinds = [file, Make::Directory, Make::SymLink { target: b"to".to_vec() }, device];
+    let create =
+        |what| Command::Make { parent: 1, name: name.clone(), what, mode: 0o644, uid: 1, gid: 2, now };
+    let mut all: Vec<Command> = kinds.into_iter().map(create).collect();
+    // The lists use the widest varints, so that the size checks cover the worst case.
+    let written = Some(Time { seconds: i64::MIN, nanos: 999_999_999 });
+    let report = Wrote { inode: INODE_MAX - 1, written, size: u64::MAX, index: u64::MAX, stays: true };
+    for how in [Renaming::Replace, Renaming::NoReplace, Renaming::Exchange] {
+        let (name, new_name) = (name.clone(), b"other".to_vec());
+        all.push(Command::Rename { parent: 1, name, new_parent: 2, new_name, how, now });
+    }
+    all.extend([
+        Command::Link { inode: 3, parent: 1, name: name.clone(), now },
+        Command::Unlink { parent: 1, name: name.clone(), now },
+        Command::RmDir { parent: 1, name: name.clone(), now },
+        Command::SetAttr { inode: 3, changes, now },
+        Command::Grow { inode: 3, size: 4097, author: Some(2), now },
+        Command::Punch { inode: 3, first_page: 4, pages: 600, now },
+        Command::SetXattr {
+            inode: 3,
+            name: b"user.a".to_vec(),
+            value: vec![1; XATTR_VALUE_BYTES_MAX],
+            setting: Setting::Create,
+            now,
+        },
+        Command::RemoveXattr { inode: 3, name: b"user.a".to_vec(), now },
+        Command::AssignAddress { inode: 3 },
+        Command::LetGo { member: 2, inodes: vec![INODE_MAX - 1; LET_GO_MAX] },
+        Command::Wrote { member: 2, files: vec![report; WROTE_MAX] },
+    ]);
+    all
+}
+
+fn query_results() -> Vec<Found> {
+    let entry =
+        Entry { cookie: u64::MAX, inode: INODE_MAX - 1, kind: Kind::Fifo, name: vec![b'n'; NAME_BYTES_MAX] };
+    let piece = |offset: u32| Piece { first_page: offset, generation: offset };
+    let layout = Layout { pieces: (0..PIECES_MAX as u32).map(piece).collect() };
+    let info = FileInfo { attr: attr(), layout, consistency: Consistency::Lazy, address: Some(1 << 45) };
+    vec![
+        Found::Attr(attr()),
+        Found::Entries(vec![entry; ENTRIES_MAX]),
+        Found::Target(vec![b't'; TARGET_BYTES_MAX]),
+        Found::Value(vec![7; XATTR_VALUE_BYTES_MAX]),
+        Found::XattrNames(vec![b"user.a".to_vec(), b"user.b".to_vec()]),
+        Found::Totals(Totals { inodes: 5, inodes_max: 6 }),
+        Found::File(info),
+    ]
+}
+
+fn queries() -> Vec<Query> {
+    vec![
+        Query::Lookup { parent: 1, name: b"n".to_vec() },
+        Query::GetAttr { inode: 1 },
+        Query::ReadDir { inode: 1, after: 7, max: 100 },
+        Query::ReadLink { inode: 2 },
+        Query::GetXattr { inode: 2, name: b"user.a".to_vec() },
+        Query::ListXattr { inode: 2 },
+        Query::StatFs,
+        Query::File { inode: 2 },
+    ]
+}
+
+fn bytes_of(message: &impl Message) -> Vec<u8> {
+    let mut writer = Writer::new();
+    message.encode(&mut writer);
+    writer.finish().unwrap().to_vec()
+}
+
+/// Feeds truncated and bit-flipped copies of `bytes` to a decoder. Samples the offsets of long inputs.
+fn fuzz(bytes: &[u8], read: impl Fn(&[u8])) {
+    let sampled = |offset: &usize| *offset < 400 || offset.is_multiple_of(211);
+    for end in (0..bytes.len()).filter(sampled) {
+        read(&bytes[..end]);
+    }
+    for offset in (0..bytes.len()).filter(sampled) {
+        for change in [1, 0x80, 0xff] {
+            let mut other = bytes.to_vec();
+            other[offset] ^= change;
+            read(&other);
+        }
+    }
+}
+
+#[test]
+fn commands_round_trip_and_fit_in_a_log_entry() {
+    for command in commands() {
+        command.check().unwrap();
+        let bytes = command.encode().unwrap();
+        assert!(bytes.len() <= COMMAND_BYTES_MAX, "{command:?}");
+        assert_eq!(Command::decode(&bytes).unwrap(), command);
+    }
+}
+
+#[test]
+fn outcomes_round_trip_and_fit_in_a_result() {
+    let mut outcomes: Vec<Result<Answer, Refusal>> =
+        vec![Ok(Answer::Done), Ok(Answer::Attr(attr())), Ok(Answer::Address(ADDRESS_FIRST))];
+    outcomes.extend(ERRORS.map(Err));
+    for outcome in outcomes {
+        let bytes = encode_outcome(77, &outcome).unwrap();
+        assert!(bytes.len() <= RESULT_BYTES_MAX);
+        assert_eq!(decode_outcome(&bytes).unwrap(), (77, outcome));
+    }
+}
+
+#[test]
+fn error_codes_are_stable_and_unique() {
+    for (code, error) in (0..).zip(ERRORS) {
+        assert_eq!(encode_outcome(0, &Err(error)).unwrap()[..3], [0, 1, code]);
+    }
+}
+
+#[test]
+fn invalid_fields_are_rejected() {
+    for command in [
+        Command::AssignAddress { inode: 0 },
+        Command::AssignAddress { inode: INODE_MAX },
+        Command::LetGo { member: 1, inodes: vec![1, 0] },
+        Command::Unlink { parent: 1, name: b"a".to_vec(), now: Time { seconds: 0, nanos: 1_000_000_000 } },
+    ] {
+        assert!(Command::decode(&command.encode().unwrap()).is_err(), "{command:?}");
+    }
+    let file = |pieces: &[_]| {
+        let layout = Layout { pieces: super::pieces(pieces) };
+        Found::File(FileInfo { attr: attr(), layout, consistency: Consistency::Strict, address: None })
+    };
+    let long_name = Found::XattrNames(vec![vec![b'n'; XATTR_NAME_BYTES_MAX + 1]]);
+    for found in [file(&[]), file(&[(1, 0)]), file(&[(0, 0), (0, 1)]), long_name] {
+        let reply = QueryReply::Found { index: 1, found };
+        assert!(decode::<QueryReply>(&bytes_of(&reply)).is_err(), "{reply:?}");
+    }
+}
+
+#[test]
+fn overlong_name_is_rejected_by_sender_and_receiver() {
+    assert!(Command::Unlink { parent: 1, name: vec![b'n'; 256], now: NOW }.encode().is_err());
+    // A `Lookup` in inode 1, with a two-byte varint for the name's length.
+    let lookup = |varint: [u8; 2], length| [&[0, 1][..], &varint, &vec![b'n'; length]].concat();
+    assert!(decode::<QueryRequest>(&lookup([0xff, 1], 255)).is_ok());
+    assert!(decode::<QueryRequest>(&lookup([0x80, 2], 256)).is_err());
+}
+
+#[test]
+fn queries_and_replies_round_trip_and_fit_in_a_message() {
+    for query in queries() {
+        assert_eq!(
+            decode::<QueryRequest>(&bytes_of(&QueryRequest(query.clone()))).unwrap(),
+            QueryRequest(query)
+        );
+    }
+    for found in query_results() {
+        let reply = QueryReply::Found { index: 3, found };
+        let bytes = bytes_of(&reply);
+        assert!(bytes.len() <= RPC_MESSAGE_BYTES_MAX);
+        assert_eq!(decode::<QueryReply>(&bytes).unwrap(), reply);
+    }
+    assert_eq!(decode::<QueryReply>(&bytes_of(&QueryReply::NotLeader)).unwrap(), QueryReply::NotLeader);
+    let failed = QueryReply::Failed(Refusal::NotFound);
+    assert_eq!(decode::<QueryReply>(&bytes_of(&failed)).unwrap(), failed);
+}
+
+#[test]
+fn corrupted_input_never_panics() {
+    for command in commands() {
+        fuzz(&command.encode().unwrap(), |bytes| drop(Command::decode(bytes)));
+    }
+    let outcome = encode_outcome(1, &Ok(Answer::Attr(attr()))).unwrap();
+    fuzz(&outcome, |bytes| drop(decode_outcome(bytes)));
+    for query in queries() {
+        fuzz(&bytes_of(&QueryRequest(query)), |bytes| drop(QueryRequest::decode(&mut Reader::new(bytes))));
+    }
+    for found in query_results() {
+        fuzz(&bytes_of(&QueryReply::Found { index: 1, found }), |bytes| {
+            drop(QueryReply::decode(&mut Reader::new(bytes)));
+        });
+    }
+}
+
+#[test]
+fn encodings_match_golden_bytes() {
+    let create = Command::Make {
+        parent: 2,
+        name: b"ab".to_vec(),
+        what: Make::File { consistency: Consistency::Strict, address: None, size: 3, author: Some(9) },
+        mode: 0o644,
+        uid: 4,
+        gid: 5,
+        now: Time { seconds: 6, nanos: 7 },
+    };
+    let golden = [
+        // Variant, parent, name.
+        &[0, 2, 2, b'a', b'b'][..],
+        // A file: strict, no address, 3 bytes, delegated to member 9.
+        &[0, 0, 0, 3, 1, 9],
+        // Mode, uid, gid, time.
+        &[0xa4, 3, 4, 5, 12, 7],
+    ]
+    .concat();
+    assert_eq!(create.encode().unwrap(), golden);
+    let variants: Vec<_> = commands().iter().map(|command| command.encode().unwrap()[0]).collect();
+    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8]);
+    assert_eq!(encode_outcome(258, &Ok(Answer::Done)).unwrap(), [0x82, 2, 0, 0]);
+    assert_eq!(encode_outcome(1, &Err(Refusal::Exists)).unwrap(), [1, 1, 2]);
+    assert_eq!(bytes_of(&QueryRequest(Query::ReadDir { inode: 1, after: 2, max: 3 })), [2, 1, 2, 3]);
+    assert_eq!(bytes_of(&Barrier { index: 4, inode: 5 }), [4, 5]);
+    assert_eq!(bytes_of(&BarrierAck { is_open: true }), [1]);
+    assert_eq!(bytes_of(&RecallSize { inode: 5 }), [5]);
+    assert!(bytes_of(&RecallSizeAck).is_empty());
+    let kinds = [
+        QueryRequest::KIND,
+        QueryReply::KIND,
+        Barrier::KIND,
+        BarrierAck::KIND,
+        RecallSize::KIND,
+        RecallSizeAck::KIND,
+    ];
+    assert_eq!(kinds, [272, 273, 274, 275, 276, 277]);
+}
