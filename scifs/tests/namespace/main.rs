@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use model::{Model, Random};
 
 const STEPS: u32 = 4000;
+const SEEDS: u32 = 25;
 
 /// The number of operation kinds. Each must succeed `SUCCESSES_MIN` times for the test to be meaningful.
 const KINDS: usize = 10;
@@ -44,7 +45,7 @@ fn namespace_behaves_like_tmpfs() {
         return;
     }
     let (mut seeds, mut successes) = (Random::new(1), BTreeMap::<_, u32>::new());
-    for (kind, count) in (0..scios::sample_size(8, 25)).flat_map(|_| run(seeds.next())) {
+    for (kind, count) in (0..SEEDS).flat_map(|_| run(seeds.next())) {
         *successes.entry(kind).or_default() += count;
     }
     assert_eq!(successes.values().filter(|count| **count >= SUCCESSES_MIN).count(), KINDS, "{successes:?}");
