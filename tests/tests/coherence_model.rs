@@ -1,26 +1,25 @@
-//! Exhaustive model checking of the coherence engine. See "Verification" in
+//! Model checking of the coherence engine. See "Verification" in
 //! `scifs/src/coherence/PROTOCOL.md`.
 
-use scifs_tests::model::explore::explore;
+use scifs_tests::model::explore::verify;
 use scifs_tests::model::scopes::{crash_and_restart, failure_free};
 use scifs_tests::model::world::Scope;
 
 /// Keeps the table of 8-byte fingerprints below 1 GiB.
 const STATES_MAX: usize = 40_000_000;
 
-fn explore_all(name: &str, scope: &Scope, states_min: usize) {
-    match explore(scope, STATES_MAX) {
-        Ok(explored) => {
-            println!("{name}: {explored:?}");
-            assert!(explored.states > states_min, "implausibly small state space");
-        }
-        Err(counterexample) => panic!("{name}: {counterexample}"),
+/// The number of states visited per scope without `SCIFS_FULL=1`.
+const STATES_SAMPLED: usize = 200_000;
+
+fn check_scope(name: &str, scope: &Scope, states_min: usize) {
+    if let Some(explored) = verify(name, scope, STATES_SAMPLED, STATES_MAX) {
+        assert!(explored.states > states_min, "implausibly small state space");
     }
 }
 
 #[test]
 fn three_nodes_two_pages_two_operations_each() {
-    explore_all("3 nodes, 2 pages, 2 operations each", &failure_free(3, 2, 2), 500_000);
+    check_scope("3 nodes, 2 pages, 2 operations each", &failure_free(3, 2, 2), 500_000);
 }
 
 /// Explores the crash and restart of one node. Each node has its own test so that they run in parallel.
@@ -28,7 +27,7 @@ fn explore_crash_of(node: usize) {
     let (pages, states_min) = scios::sample_size((1, 10_000), (2, 1_000_000));
     let scope = Scope { may_fail: vec![node], ..crash_and_restart(3, pages, 1) };
     let name = format!("3 nodes, {pages} page(s), 1 operation each, node {node} crashes and restarts");
-    explore_all(&name, &scope, states_min);
+    check_scope(&name, &scope, states_min);
 }
 
 #[test]

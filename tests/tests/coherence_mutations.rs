@@ -1,6 +1,6 @@
 //! Verifies that the model checker detects every injected bug and accepts the unmodified protocol.
 
-use scifs_tests::model::explore::explore;
+use scifs_tests::model::explore::verify;
 use scifs_tests::mutations::{Mutant, unmodified_scopes};
 
 #[test]
@@ -22,9 +22,6 @@ fn every_mutation_is_detected() {
 #[test]
 fn unmodified_protocol_passes() {
     for (name, scope) in unmodified_scopes() {
-        match explore(&scope, 20_000_000) {
-            Ok(explored) => println!("{name}: {explored:?}"),
-            Err(counterexample) => panic!("{name}: {counterexample}"),
-        }
+        verify(name, &scope, 80_000, 20_000_000);
     }
 }

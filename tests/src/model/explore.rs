@@ -59,6 +59,25 @@ pub fn explore(scope: &Scope, states_max: usize) -> Result<Explored, Box<Counter
     Ok(Explored { states: search.visited.len(), steps: search.steps, depth: search.depth, seconds })
 }
 
+/// Asserts that a scope has no violation. Returns the statistics if the search was exhaustive.
+///
+/// With `SCIFS_FULL=1` the search must finish within `states_max` states. Otherwise it stops after
+/// `sample` states.
+pub fn verify(name: &str, scope: &Scope, sample: usize, states_max: usize) -> Option<Explored> {
+    let limit = scios::sample_size(sample, states_max);
+    match explore(scope, limit) {
+        Ok(explored) => {
+            println!("{name}: {explored:?}");
+            Some(explored)
+        }
+        Err(error) if limit < states_max && error.violation == Violation::StateLimit(limit) => {
+            println!("{name}: sampled {limit} states");
+            None
+        }
+        Err(counterexample) => panic!("{name}: {counterexample}"),
+    }
+}
+
 #[derive(Default)]
 struct Search {
     visited: Fingerprints,

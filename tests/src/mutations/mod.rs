@@ -11,6 +11,7 @@ use crate::model::scopes::{
     cold, crash_and_restart, crash_only, evicting, failure_free, leaving, mixed_epochs, overwriting,
     slow_mappers, two_epoch_changes, with_hold_time,
 };
+use crate::model::violation::Violation;
 use crate::model::world::Scope;
 use protocols::{IgnoreLocalConflicts, ShareWithoutDowngrade};
 
@@ -43,9 +44,11 @@ impl Mutant {
         engine_mutants.chain(protocol_mutants).collect()
     }
 
-    /// Runs the model checker. Returns `None` if the bug goes undetected.
+    /// Runs the model checker. Returns `None` if the bug goes undetected within the state limit.
     pub fn check(&self) -> Option<Box<Counterexample>> {
-        explore(&self.scope, STATES_MAX).err()
+        explore(&self.scope, STATES_MAX)
+            .err()
+            .filter(|error| !matches!(error.violation, Violation::StateLimit(_)))
     }
 }
 
