@@ -124,8 +124,8 @@ impl Engine {
         let version = entry.version;
         let acks = plan.invalidate.len() as u16;
         for sharer in plan.invalidate.iter() {
-            let request = Order { task: Task::Invalidate, to: request.requester, acks: 0, version };
-            self.send(cx, sharer, page, Body::Order(request));
+            let invalidate = Order { task: Task::Invalidate, to: request.requester, acks: 0, version };
+            self.send(cx, sharer, page, Body::Order(invalidate));
         }
         let (data, supplier) = match plan.source {
             Source::From(supplier) => return self.forward(cx, page, request, supplier, acks, version),

@@ -52,9 +52,11 @@ impl Mutant {
     }
 }
 
-/// Returns the smallest scope that exposes a mutation.
+/// Returns a small scope that exposes a mutation.
 fn scope(mutation: Mutation) -> Scope {
     use Mutation as M;
+    let home_fails = |scope| Scope { may_fail: vec![0], ..scope };
+    let non_home_fails = |scope| Scope { may_fail: vec![2], ..scope };
     match mutation {
         M::AckAndKeep | M::WriteBeforeAcks | M::OneAckLess | M::LoseEarlyAck => failure_free(3, 1, 2),
         M::ForgetReader | M::ForgetSupplier | M::SkipInvalidation | M::DropQueued => failure_free(3, 1, 2),
@@ -63,17 +65,18 @@ fn scope(mutation: Mutation) -> Scope {
         }
         M::KeepCopyInUpgrade | M::UpgradeWithoutCopy | M::ReuseVersion => failure_free(3, 1, 2),
         M::DontWaitForMappers => slow_mappers(2, 2),
-        M::EvictLastCopy => evicting(failure_free(3, 1, 2), 2),
+        M::EvictLastCopy => evicting(failure_free(2, 1, 2), 2),
         M::EvictPrimaryCopy => evicting(two_epoch_changes(3, 1, 1), 1),
-        M::AssumeGrantDelivered => evicting(crash_and_restart(3, 1, 1), 1),
+        M::AssumeGrantDelivered => non_home_fails(evicting(crash_only(3, 1, 1), 1)),
         M::AcceptOldEpoch => mixed_epochs(crash_and_restart(3, 1, 1)),
-        M::DropInTransferAtFence | M::RestoreStaleCopy | M::HideShared | M::ServeBeforeReports => {
-            crash_and_restart(3, 1, 1)
-        }
-        M::DontReissueRequests | M::LostReadsAsZeros | M::DontMarkExtentLost => crash_and_restart(3, 1, 1),
-        M::ForgetResolution => two_epoch_changes(3, 1, 1),
+        M::DropInTransferAtFence | M::HideShared => crash_and_restart(3, 1, 1),
+        M::ServeBeforeReports | M::DontReissueRequests => crash_and_restart(3, 1, 1),
+        M::RestoreStaleCopy | M::LostReadsAsZeros => non_home_fails(crash_only(3, 1, 1)),
+        M::DontMarkExtentLost => home_fails(crash_only(3, 1, 1)),
+        M::ForgetResolution => non_home_fails(two_epoch_changes(3, 1, 1)),
         M::ForgetRegistration => cold(failure_free(3, 1, 1)),
-        M::GrantAfterClose | M::DontWaitForLeaveAck | M::LeaveWithLastCopy => leaving(failure_free(3, 1, 1)),
+        M::GrantAfterClose | M::DontWaitForLeaveAck => home_fails(leaving(failure_free(3, 1, 1))),
+        M::LeaveWithLastCopy => leaving(failure_free(3, 1, 1)),
         M::HideLostWhenLeaving | M::DontMarkInheritedLost => leaving(crash_only(3, 1, 1)),
     }
 }

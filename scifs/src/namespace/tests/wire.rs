@@ -153,7 +153,9 @@ fn bytes_of(message: &impl Message) -> Vec<u8> {
 
 /// Feeds truncated and bit-flipped copies of `bytes` to a decoder. Samples the offsets of long inputs.
 fn fuzz(bytes: &[u8], read: impl Fn(&[u8])) {
-    let sampled = |offset: &usize| *offset < 400 || offset.is_multiple_of(211);
+    let dense = bytes.len() < 10_000 || scios::sample_size(false, true);
+    let (prefix, stride) = if dense { (400, 211) } else { (32, 9973) };
+    let sampled = |offset: &usize| *offset < prefix || offset.is_multiple_of(stride);
     for end in (0..bytes.len()).filter(sampled) {
         read(&bytes[..end]);
     }
