@@ -1,131 +1,164 @@
-//! The kernel's side of a mount, by itself: a file system of one file whose locks are never free.
+//! Tests the FUSE session against the real kernel, with a one-file file system whose locks always block.
 
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
-use scifs::fuse::kernel::{
-    Attr, DirBuffer, Entry, FileKind, FileSystem, Header, Ioctl, MountSetting, OpenFlags, Operation, Reply,
-    Session, SessionConfig,
+use fuser::{
+    Errno, FileAttr, FileHandle, FileType, Filesystem, Generation, INodeNo, IoctlFlags, KernelConfig,
+    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, Request,
+    RequestId,
 };
+use rustix::process::{Pid, Signal, kill_process};
+use scifs::fuse::{MountSetting, Session, negotiate};
 
-/// Longer than a process takes to start on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Exceeds the startup time of a process on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_secs(60);
 
-const FILE: u64 = 2;
-/// Takes eight bytes and gives them back in the other order.
-const TURN_ROUND: u32 = 0xC008_F500;
-/// Takes and gives nothing, and ends when it is interrupted.
-const WAIT: u32 = 0xF501;
+const FILE: INodeNo = INodeNo(2);
 const CONTENT: &[u8] = b"one page, or less\n";
 
-/// Keeps the replies of waiting locks until the kernel interrupts them.
+/// An ioctl that reverses eight bytes.
+const REVERSE: u32 = nix::request_code_readwrite!(0xF5, 0, 8) as u32;
+/// An ioctl that blocks until it is interrupted.
+const WAIT: u32 = nix::request_code_none!(0xF5, 1) as u32;
+
+type FailRequest = Box<dyn FnOnce(Errno) + Send>;
+
+/// Requests that stay pending until the kernel interrupts them.
 #[derive(Default)]
-struct Locked {
-    waiting: Mutex<Vec<Reply>>,
+struct Blocked {
+    waiting: Mutex<HashMap<u64, FailRequest>>,
     interrupts: Mutex<u32>,
     changed: Condvar,
 }
 
-fn attr(inode: u64) -> Attr {
+struct TestFs(Arc<Blocked>);
+
+fn attr(ino: INodeNo) -> FileAttr {
     let (kind, size) =
-        if inode == FILE { (FileKind::File, CONTENT.len() as u64) } else { (FileKind::Directory, 0) };
-    Attr {
-        inode,
+        if ino == FILE { (FileType::RegularFile, CONTENT.len() as u64) } else { (FileType::Directory, 0) };
+    FileAttr {
+        ino,
         kind,
         size,
-        blocks_512: 1,
-        atime: (0, 0),
-        mtime: (0, 0),
-        ctime: (0, 0),
-        permissions: 0o755,
-        links: 1,
+        blocks: 1,
+        atime: UNIX_EPOCH,
+        mtime: UNIX_EPOCH,
+        ctime: UNIX_EPOCH,
+        crtime: UNIX_EPOCH,
+        perm: 0o755,
+        nlink: 1,
         uid: 0,
         gid: 0,
-        device: 0,
-        block_bytes: 4096,
+        rdev: 0,
+        blksize: 4096,
+        flags: 0,
     }
 }
 
-impl FileSystem for Locked {
-    fn handle(&self, header: &Header, operation: Operation<'_>, reply: Reply) {
-        let ever = Duration::from_secs(60);
-        match operation {
-            Operation::Lookup { name } if name == "file" => {
-                reply.entry(&Entry { attr: attr(FILE), generation: 0, name_valid: ever, attr_valid: ever });
-            }
-            Operation::Lookup { .. } => reply.error(Errno::NOENT),
-            Operation::GetAttr { .. } => reply.attr(&attr(header.inode), ever),
-            Operation::Open { .. } | Operation::OpenDir { .. } => reply.opened(1, OpenFlags::default()),
-            Operation::Read { offset, .. } => reply.data(CONTENT.get(offset as usize..).unwrap_or_default()),
-            Operation::ReadDir { offset, bytes_max, .. } => {
-                let mut buffer = DirBuffer::new(bytes_max);
-                if offset == 0 {
-                    buffer.push(FILE, 1, FileKind::File, "file".as_ref());
-                }
-                reply.directory(&buffer);
-            }
-            Operation::SetLock { wait: true, .. } => {
-                self.waiting.lock().unwrap().push(reply);
-                self.changed.notify_all();
-            }
-            Operation::Ioctl(ioctl) => self.ioctl(&ioctl, reply),
-            Operation::Interrupt { unique } => self.interrupt(unique, reply),
-            Operation::Release { .. } | Operation::ReleaseDir { .. } | Operation::Flush { .. } => {
-                reply.empty()
-            }
-            Operation::Forget(_) => {}
-            _ => reply.error(Errno::NOSYS),
+impl Filesystem for TestFs {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+        negotiate(config)
+    }
+
+    fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if name == "file" {
+            reply.entry(&TTL, &attr(FILE), Generation(0))
+        } else {
+            reply.error(Errno::ENOENT)
         }
+    }
+
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        reply.attr(&TTL, &attr(ino));
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        _size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        reply.data(CONTENT.get(offset as usize..).unwrap_or_default());
+    }
+
+    fn readdir(&self, _: &Request, _: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+        if offset == 0 {
+            assert!(!reply.add(FILE, 1, FileType::RegularFile, "file"));
+        }
+        reply.ok();
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        _: LockOwner,
+        _lock_type: i32,
+        _pid: u32,
+        _wait: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.0.insert(req, Box::new(|errno| reply.error(errno)));
+    }
+
+    fn ioctl(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        flags: IoctlFlags,
+        command: u32,
+        input: &[u8],
+        out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        match command {
+            REVERSE => {
+                let mut output: Vec<_> = input.iter().rev().copied().collect();
+                output[0] = u8::from(flags.contains(IoctlFlags::FUSE_IOCTL_DIR));
+                assert_eq!(out_size as usize, output.len());
+                reply.ioctl(42, &output);
+            }
+            WAIT => self.0.insert(req, Box::new(|errno| reply.error(errno))),
+            _ => reply.error(Errno::ENOTTY),
+        }
+    }
+
+    fn interrupt(&self, _: &Request, id: RequestId) -> Result<(), Errno> {
+        // The interrupt may overtake its request; EAGAIN has it delivered again.
+        let fail = self.0.waiting.lock().unwrap().remove(&id.0).ok_or(Errno::EAGAIN)?;
+        // Count before replying, so that the count is final when the process exits.
+        *self.0.interrupts.lock().unwrap() += 1;
+        fail(Errno::EINTR);
+        Ok(())
     }
 }
 
-impl Locked {
-    fn ioctl(&self, ioctl: &Ioctl<'_>, reply: Reply) {
-        match ioctl.command {
-            TURN_ROUND => {
-                let mut answer: Vec<_> = ioctl.data.iter().rev().copied().collect();
-                answer[0] = u8::from(ioctl.on_directory);
-                assert_eq!(ioctl.answer_bytes_max, answer.len());
-                reply.ioctl(42, &answer);
-            }
-            WAIT => {
-                self.waiting.lock().unwrap().push(reply);
-                self.changed.notify_all();
-            }
-            _ => reply.error(Errno::NOTTY),
-        }
-    }
-
-    /// An interrupt may overtake the request that it is for; EAGAIN has the kernel send it again.
-    fn interrupt(&self, unique: u64, reply: Reply) {
-        let mut waiting = self.waiting.lock().unwrap();
-        match waiting.iter().position(|waiter| waiter.unique() == unique) {
-            Some(at) => {
-                // Before the process hears of it: once that has ended, all are counted.
-                *self.interrupts.lock().unwrap() += 1;
-                waiting.swap_remove(at).error(Errno::INTR);
-                reply.none();
-            }
-            None => reply.error(Errno::AGAIN),
-        }
-    }
-}
-
-/// A mount on a folder of its own; both are gone when it is dropped.
+/// A mount on a temporary directory. Dropping it unmounts and removes the directory.
 struct Mounted {
-    folder: PathBuf,
+    directory: PathBuf,
     session: Option<Session>,
+    blocked: Arc<Blocked>,
 }
 
 impl Mounted {
-    fn new(test: &str, files: Arc<dyn FileSystem>) -> Self {
-        let folder = std::env::temp_dir().join(format!("scifs-{}-{test}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        let setting = MountSetting {
+    fn new() -> Self {
+        // Removed with rmdir instead of recursively, which also proves that the mount is gone.
+        let directory = tempfile::tempdir().unwrap().keep();
+        let options = MountSetting {
             source: "scifs".into(),
             read_only: false,
             nosuid: true,
@@ -135,70 +168,73 @@ impl Mounted {
             allow_other: false,
             default_permissions: true,
         };
-        let config = SessionConfig { workers: 2, write_bytes_max: 1 << 20, readahead_bytes_max: 4096 };
-        let session = Session::mount(&folder, &setting, config).unwrap();
-        session.serve(&files).unwrap();
-        Self { folder, session: Some(session) }
+        let blocked = Arc::default();
+        let session =
+            Session::mount(&directory, &options, 2, TestFs(Arc::clone(&blocked)), |_| Ok(())).unwrap();
+        Self { directory, session: Some(session), blocked }
     }
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
         drop(self.session.take());
-        std::fs::remove_dir(&self.folder).unwrap();
+        std::fs::remove_dir(&self.directory).unwrap();
     }
 }
 
 #[test]
-fn a_mount_serves_names_and_bytes_until_it_is_unmounted() {
-    let mounted = Mounted::new("serves", Arc::new(Locked::default()));
-    let names: Vec<_> = std::fs::read_dir(&mounted.folder).unwrap().map(|e| e.unwrap().file_name()).collect();
-    assert_eq!(names, ["file"]);
-    assert_eq!(std::fs::read(mounted.folder.join("file")).unwrap(), CONTENT);
-    assert!(std::fs::read(mounted.folder.join("none")).is_err());
-    let folder = mounted.folder.clone();
-    drop(mounted);
-    assert!(!folder.exists());
+fn kernel_readahead_is_disabled() {
+    let mounted = Mounted::new();
+    let minor = rustix::fs::minor(std::fs::metadata(&mounted.directory).unwrap().dev());
+    assert_eq!(std::fs::read_to_string(format!("/sys/class/bdi/0:{minor}/read_ahead_kb")).unwrap(), "0\n");
 }
 
 #[test]
-fn a_process_that_waits_for_a_lock_can_be_interrupted_and_killed() {
-    let files = Arc::new(Locked::default());
-    let mounted = Mounted::new("interrupt", Arc::clone(&files) as Arc<dyn FileSystem>);
+fn mount_serves_entries_and_data_until_unmounted() {
+    let mounted = Mounted::new();
+    let names: Vec<_> =
+        std::fs::read_dir(&mounted.directory).unwrap().map(|e| e.unwrap().file_name()).collect();
+    assert_eq!(names, ["file"]);
+    assert_eq!(std::fs::read(mounted.directory.join("file")).unwrap(), CONTENT);
+    assert!(std::fs::read(mounted.directory.join("none")).is_err());
+    let directory = mounted.directory.clone();
+    drop(mounted);
+    assert!(!directory.exists());
+}
+
+#[test]
+fn process_blocked_on_a_lock_can_be_interrupted_and_killed() {
+    let mounted = Mounted::new();
     for (round, signal) in [(1, Signal::TERM), (2, Signal::KILL)] {
         let mut command = Command::new("flock");
-        command.arg(mounted.folder.join("file")).arg("true");
-        files.wait_and_be_hit(command, signal, round);
+        command.arg(mounted.directory.join("file")).arg("true");
+        mounted.blocked.assert_interruptible(command, signal, round);
     }
 }
 
 #[test]
-fn an_ioctl_brings_bytes_both_ways_and_a_result_on_files_and_directories() {
-    let mounted = Mounted::new("ioctl", Arc::new(Locked::default()));
-    let ask =
-        "data = bytearray(b'abcdefgh'); print(fcntl.ioctl(file, 0xC008F500, data, True), data.decode())";
-    let answer = |name: &str, ask: &str| {
-        let output = python(&mounted.folder.join(name), ask).output().unwrap();
+fn ioctl_transfers_data_and_a_result_on_files_and_directories() {
+    let mounted = Mounted::new();
+    let script =
+        &format!("data = bytearray(b'abcdefgh'); print(fcntl.ioctl(file, {REVERSE}, data), data.decode())");
+    let run = |name: &str, script: &str| {
+        let output = python(&mounted.directory.join(name), script).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
-    assert_eq!(answer("file", ask), "42 \0gfedcba\n");
-    assert_eq!(answer("", ask), "42 \x01gfedcba\n");
+    assert_eq!(run("file", script), "42 \0gfedcba\n");
+    assert_eq!(run("", script), "42 \x01gfedcba\n");
     let unknown = "
 try: fcntl.ioctl(file, 0xF577)
 except OSError as error: print(error.errno)";
-    assert_eq!(answer("file", unknown), "25\n");
+    assert_eq!(run("file", unknown), "25\n");
 }
 
 #[test]
-fn a_process_that_waits_in_an_ioctl_can_be_interrupted_and_killed() {
-    let files = Arc::new(Locked::default());
-    let mounted = Mounted::new("ioctl-wait", Arc::clone(&files) as Arc<dyn FileSystem>);
+fn process_blocked_in_an_ioctl_can_be_interrupted_and_killed() {
+    let mounted = Mounted::new();
     for (round, signal) in [(1, Signal::TERM), (2, Signal::KILL)] {
-        files.wait_and_be_hit(
-            python(&mounted.folder.join("file"), "fcntl.ioctl(file, 0xF501)"),
-            signal,
-            round,
-        );
+        let command = python(&mounted.directory.join("file"), &format!("fcntl.ioctl(file, {WAIT})"));
+        mounted.blocked.assert_interruptible(command, signal, round);
     }
 }
 
@@ -209,14 +245,18 @@ fn python(path: &Path, code: &str) -> Command {
     command
 }
 
-impl Locked {
-    /// Runs what will wait, sends it a signal when it does, and sees it end.
-    fn wait_and_be_hit(&self, mut command: Command, signal: Signal, interrupts: u32) {
+impl Blocked {
+    fn insert(&self, req: &Request, fail: FailRequest) {
+        self.waiting.lock().unwrap().insert(req.request_id().0, fail);
+        self.changed.notify_all();
+    }
+
+    /// Runs `command`, signals it once it has blocked, and checks that it exits through an interrupt.
+    fn assert_interruptible(&self, mut command: Command, signal: Signal, interrupts: u32) {
         let mut child = command.stdin(Stdio::null()).spawn().unwrap();
         let waiting = self.waiting.lock().unwrap();
-        let (waiting, _) =
-            self.changed.wait_timeout_while(waiting, PATIENCE, |list| list.is_empty()).unwrap();
-        assert_eq!(waiting.len(), 1, "it never asked");
+        let (waiting, _) = self.changed.wait_timeout_while(waiting, TIMEOUT, |list| list.is_empty()).unwrap();
+        assert_eq!(waiting.len(), 1, "the request never arrived");
         drop(waiting);
         kill_process(Pid::from_child(&child), signal).unwrap();
         assert!(!child.wait().unwrap().success());

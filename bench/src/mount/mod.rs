@@ -73,7 +73,7 @@ pub(crate) enum MountBenchError {
     #[error("cannot {what} a TCP connection on loopback: {source}")]
     Socket { what: &'static str, source: std::io::Error },
     #[error(transparent)]
-    Mount(#[from] scifs::fuse::kernel::MountError),
+    Mount(#[from] scifs::fuse::MountError),
     #[error(transparent)]
     Options(#[from] scifs::options::OptionsError),
     #[error(transparent)]

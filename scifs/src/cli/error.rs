@@ -7,7 +7,7 @@ use crate::daemon::MountFailed;
 use crate::daemon::control::ControlError;
 use crate::daemon::metrics_http::MetricsError;
 use crate::exit::Exit;
-use crate::fuse::kernel::MountError;
+use crate::fuse::MountError;
 use crate::options::OptionsError;
 use scios::auth::SecretError;
 use scios::logging::LoggingError;

@@ -1,5 +1,6 @@
 //! A node without a mount: it donates memory, votes, and keeps pages for others.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,8 +8,7 @@ use scios::node::{Node, NodeConfig};
 
 use super::MountFailed;
 use super::upper::Above;
-use crate::fuse::files::{FilesConfig, FilesStatus};
-use crate::fuse::kernel::{MountError, Session};
+use crate::fuse::{FilesConfig, FilesStatus, MountSetting, Session};
 use crate::namespace::{Consistency, Founding, Time};
 
 /// Threads for each kind of waiting that requests do.
@@ -83,16 +83,14 @@ impl Donor {
         }
     }
 
-    /// Has the session's requests answered.
-    pub(super) fn serve(&self, session: &Session) -> Result<(), MountError> {
-        let Some(service) = self.above.service() else { return Ok(()) };
-        service.mounted(session.notifier()?);
-        session.measure(self.node.registry());
-        session.serve(&service.requests())
+    /// Mounts the file system and starts serving it.
+    pub(super) fn mount(&self, mountpoint: &Path, setting: &MountSetting) -> Result<Session, MountFailed> {
+        let service = self.above.service().ok_or_else(|| MountFailed::Parts("service not started".into()))?;
+        Ok(service.mount(mountpoint, setting, self.node.registry())?)
     }
 
     pub(super) fn files_status(&self) -> FilesStatus {
-        self.above.service().map(crate::fuse::files::FilesService::status).unwrap_or_default()
+        self.above.service().map(crate::fuse::FilesService::status).unwrap_or_default()
     }
 }
 

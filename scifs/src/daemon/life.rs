@@ -13,7 +13,7 @@ use scios::rpc::{Rpc, Service};
 
 use super::post::{LOCK_KINDS, Mail, SYNC_KINDS};
 use crate::coherence::{self, Epoch, MemberNo};
-use crate::fuse::files::{Present, Turn};
+use crate::fuse::{Present, Turn};
 use crate::namespace::{Founding, NamesClient, Watch};
 use crate::pager::{Files, KernelCache, Membership, NodeMember, NodeView, Pages, PagesConfig, Programs};
 use crate::sync::futex::Waits;

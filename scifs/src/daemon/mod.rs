@@ -15,8 +15,7 @@ use scios::node::{Node, NodeConfig, NodeError};
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::fuse::files::FilesStatus;
-use crate::fuse::kernel::{MountError, MountSetting, Session, SessionConfig};
+use crate::fuse::{FilesStatus, MountError, MountSetting, Session};
 use crate::namespace::Consistency;
 
 pub use donor::{Donor, Left};
@@ -55,9 +54,6 @@ pub struct MountStatus {
 
 const WORKERS_DEFAULT: usize = 4;
 
-/// The longest write in one request, and the longest read.
-const WRITE_BYTES_MAX: usize = 1 << 20;
-
 /// A node whose cluster's files are mounted on a folder. Dropped, it unmounts and vanishes as if it had crashed.
 #[derive(Debug)]
 pub struct Mount {
@@ -74,14 +70,7 @@ impl Mount {
         }
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
         let donor = Donor::start_with(config.node, config.consistency, workers)?;
-        let session = SessionConfig {
-            workers,
-            write_bytes_max: WRITE_BYTES_MAX,
-            // More would fetch pages that nobody asked for from whoever writes to them.
-            readahead_bytes_max: scios::limits::PAGE_BYTES as u32,
-        };
-        let session = Session::mount(&config.mountpoint, &config.setting, session)?;
-        donor.serve(&session)?;
+        let session = donor.mount(&config.mountpoint, &config.setting)?;
         Ok(Self { mountpoint: config.mountpoint, session, donor })
     }
 

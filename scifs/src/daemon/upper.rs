@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -11,45 +10,18 @@ use parking_lot::Mutex;
 use scios::cluster::{Ended, Machine, NoMachine, Standing, View};
 use scios::memory::Memory;
 use scios::node::{AnyCluster, LifeParts, Upper};
-use scios::verbs::Aside;
 
 use super::life::LifeAbove;
-use crate::fuse::files::{Attaching, FilesConfig, FilesService};
+use crate::fuse::{FilesConfig, FilesService};
 use crate::namespace::Founding;
 use crate::pager::{Files, Programs};
-use crate::vm::Vm;
+use crate::vm::{Attaching, Vm};
 
 /// What the first membership brings along and all later ones share.
 struct Lasting {
     files: Arc<Files>,
     service: Arc<FilesService>,
     vm: Arc<Vm>,
-    asking: Arc<Asking>,
-}
-
-/// Who asks this node for something: programs that share its memory, and the kernel for all others.
-struct Asking {
-    service: Arc<FilesService>,
-    vm: Arc<Vm>,
-}
-
-impl Aside for Asking {
-    fn look(&self) -> bool {
-        self.vm.look()
-    }
-
-    fn poll(&self) -> bool {
-        self.service.look() || self.vm.look()
-    }
-
-    fn watch(&self) -> Option<Arc<dyn AsFd + Send + Sync>> {
-        self.vm.watch()
-    }
-
-    fn leave(&self) {
-        self.service.leave();
-        self.vm.leave();
-    }
 }
 
 pub(super) struct Above {
@@ -97,8 +69,7 @@ impl Above {
         let vm = Vm::start(service.for_programs()).map_err(|error| error.to_string())?;
         service.set_attaching(Arc::clone(&vm) as Arc<dyn Attaching>);
         let service = Arc::new(service);
-        let asking = Arc::new(Asking { service: Arc::clone(&service), vm: Arc::clone(&vm) });
-        Ok(self.lasting.get_or_init(|| Lasting { files, service, vm, asking }))
+        Ok(self.lasting.get_or_init(|| Lasting { files, service, vm }))
     }
 
     fn begin_life(&self, parts: &LifeParts<'_>) -> Result<Arc<LifeAbove>, String> {
@@ -108,8 +79,8 @@ impl Above {
         let watch = lasting.service.watch(parts.number);
         let programs = Arc::clone(&lasting.vm) as Arc<dyn Programs>;
         lasting.vm.show(parts.registry);
-        let asking: Weak<Asking> = Arc::downgrade(&lasting.asking);
-        parts.rpc.fabric().look_after(asking);
+        let poll_hook: Weak<Vm> = Arc::downgrade(&lasting.vm);
+        parts.rpc.fabric().look_after(poll_hook);
         LifeAbove::begin(parts, &lasting.files, (cache, programs), watch, (&self.founding, self.patience))
             .map(Arc::new)
             .map_err(|error| error.to_string())

@@ -3,10 +3,14 @@
 use std::ffi::OsStr;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::io::Errno;
-use scifs::fuse::kernel::{Attr, Entry, FileKind, FileSystem, Header, OpenFlags, Operation, Reply};
+use fuser::{
+    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
+    KernelConfig, LockOwner, OpenAccMode, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen,
+    ReplyWrite, Request, TimeOrNow, WriteFlags,
+};
+use nix::libc::F_UNLCK;
 
 use super::side::{FILE, Side};
 
@@ -14,11 +18,6 @@ pub(super) const NAME: &str = "file";
 
 /// The kernel may keep names and attributes: they never change.
 const EVER: Duration = Duration::from_secs(3600);
-
-/// `F_UNLCK`
-const UNLOCK: u32 = 2;
-/// `O_ACCMODE`
-const ACCESS_MODE: u32 = 3;
 
 pub(super) struct Files {
     side: Arc<Side>,
@@ -30,99 +29,167 @@ impl Files {
         Self { side: Arc::clone(side), bytes: side.bytes() }
     }
 
-    fn attr(&self, inode: u64) -> Attr {
+    fn attr(&self, ino: INodeNo) -> FileAttr {
         let (kind, size) =
-            if inode == FILE { (FileKind::File, self.bytes) } else { (FileKind::Directory, 0) };
-        Attr {
-            inode,
+            if ino == FILE { (FileType::RegularFile, self.bytes) } else { (FileType::Directory, 0) };
+        FileAttr {
+            ino,
             kind,
             size,
-            blocks_512: size / 512,
-            atime: (0, 0),
-            mtime: (0, 0),
-            ctime: (0, 0),
-            permissions: 0o755,
-            links: 1,
+            blocks: size / 512,
+            atime: UNIX_EPOCH,
+            mtime: UNIX_EPOCH,
+            ctime: UNIX_EPOCH,
+            crtime: UNIX_EPOCH,
+            perm: 0o755,
+            nlink: 1,
             uid: rustix::process::getuid().as_raw(),
             gid: rustix::process::getgid().as_raw(),
-            device: 0,
-            block_bytes: 4096,
+            rdev: 0,
+            blksize: 4096,
+            flags: 0,
         }
     }
+}
 
-    fn lookup(&self, name: &OsStr, reply: Reply) {
+fn report(error: &io::Error) -> Errno {
+    eprintln!("scifs-bench: baseline: {error}");
+    Errno::EIO
+}
+
+impl Filesystem for Files {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        scifs::fuse::negotiate(config)
+    }
+
+    fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         if name == NAME {
-            reply.entry(&Entry { attr: self.attr(FILE), generation: 0, name_valid: EVER, attr_valid: EVER });
+            reply.entry(&EVER, &self.attr(FILE), Generation(0));
         } else {
-            reply.error(Errno::NOENT);
+            reply.error(Errno::ENOENT);
         }
     }
 
-    fn open(&self, flags: u32, reply: Reply) {
-        let writes = flags & ACCESS_MODE != 0;
-        if writes {
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        reply.attr(&EVER, &self.attr(ino));
+    }
+
+    fn setattr(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _mode: Option<u32>,
+        _uid: Option<u32>,
+        _gid: Option<u32>,
+        _size: Option<u64>,
+        _atime: Option<TimeOrNow>,
+        _mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        reply.attr(&EVER, &self.attr(ino));
+    }
+
+    fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+        let writable = flags.acc_mode() != OpenAccMode::O_RDONLY;
+        if writable {
             self.side.opened();
         }
-        let flags =
-            OpenFlags { direct_io: true, keep_cache: true, parallel_direct_writes: true, no_flush: false };
-        reply.opened(u64::from(writes), flags);
+        let flags = FopenFlags::FOPEN_DIRECT_IO
+            | FopenFlags::FOPEN_KEEP_CACHE
+            | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES;
+        reply.opened(FileHandle(writable.into()), flags);
     }
 
-    fn read(&self, offset: u64, bytes: u32, from_cache: bool, reply: Reply) {
-        let mut reply = Some(reply);
-        let offset = offset as usize;
-        let done = self.side.read(offset..offset.saturating_add(bytes as usize), from_cache, |bytes| {
-            if let Some(reply) = reply.take() {
-                reply.data(bytes);
-            }
-        });
-        if let (Err(error), Some(reply)) = (done, reply) {
-            fail(reply, &error);
+    fn release(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        if fh.0 != 0 {
+            self.side.closed();
+        }
+        reply.ok();
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        lock_owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let range = offset as usize..offset.saturating_add(size.into()) as usize;
+        // Page-cache fills have no lock owner. On failure, dropping the reply sends EIO.
+        if let Err(error) = self.side.read(range, lock_owner.is_none(), |bytes| reply.data(bytes)) {
+            report(&error);
         }
     }
-}
 
-fn fail(reply: Reply, error: &io::Error) {
-    eprintln!("scifs-bench: floor: {error}");
-    reply.error(Errno::IO);
-}
-
-fn answer(reply: Reply, done: io::Result<()>) {
-    match done {
-        Ok(()) => reply.empty(),
-        Err(error) => fail(reply, &error),
-    }
-}
-
-impl FileSystem for Files {
-    fn handle(&self, header: &Header, operation: Operation<'_>, reply: Reply) {
-        match operation {
-            Operation::Read { offset, bytes, from_cache, .. } => self.read(offset, bytes, from_cache, reply),
-            Operation::Write { offset, data, from_cache, .. } => {
-                match self.side.write(offset as usize, data, from_cache) {
-                    Ok(()) => reply.written(data.len() as u32),
-                    Err(error) => fail(reply, &error),
-                }
-            }
-            Operation::SetLock { lock, .. } if lock.kind == UNLOCK => reply.empty(),
-            Operation::SetLock { .. } => answer(reply, self.side.lock()),
-            Operation::Lookup { name } => self.lookup(name, reply),
-            Operation::GetAttr { .. } | Operation::SetAttr(_) => reply.attr(&self.attr(header.inode), EVER),
-            Operation::Open { flags } => self.open(flags, reply),
-            Operation::OpenDir { .. } => reply.opened(0, OpenFlags::default()),
-            Operation::Release { handle, .. } => {
-                if handle != 0 {
-                    self.side.closed();
-                }
-                reply.empty();
-            }
-            // Removing the file ends a measurement; this mount ends with it.
-            Operation::Flush { .. }
-            | Operation::FSync { .. }
-            | Operation::ReleaseDir { .. }
-            | Operation::Unlink { .. } => reply.empty(),
-            Operation::Forget(_) => {}
-            _ => reply.error(Errno::NOSYS),
+    fn write(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        data: &[u8],
+        flags: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        match self.side.write(offset as usize, data, flags.contains(WriteFlags::FUSE_WRITE_CACHE)) {
+            Ok(()) => reply.written(data.len() as u32),
+            Err(error) => reply.error(report(&error)),
         }
+    }
+
+    fn setlk(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        _: LockOwner,
+        _start: u64,
+        _end: u64,
+        lock_type: i32,
+        _pid: u32,
+        _wait: bool,
+        reply: ReplyEmpty,
+    ) {
+        if lock_type != F_UNLCK
+            && let Err(error) = self.side.lock()
+        {
+            return reply.error(report(&error));
+        }
+        reply.ok();
+    }
+
+    fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+        reply.ok();
+    }
+
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        reply.ok();
+    }
+
+    /// Pretends to succeed. The workload removes its file only just before the unmount.
+    fn unlink(&self, _: &Request, _: INodeNo, _: &OsStr, reply: ReplyEmpty) {
+        reply.ok();
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use scifs::fuse::kernel::{FileSystem, MountSetting, Session, SessionConfig};
+use scifs::fuse::{MountSetting, Session};
 
 use self::files::{Files, NAME};
 use self::link::Link;
@@ -20,9 +20,7 @@ use super::MountBenchError;
 use crate::part::{Scratch, until_unwanted};
 use crate::wire::{Pair, answer};
 
-/// As the mounts of SciFS have it.
-const SETTING: SessionConfig =
-    SessionConfig { workers: 2, write_bytes_max: 1 << 20, readahead_bytes_max: 4096 };
+const FUSE_WORKERS: usize = 2;
 
 /// A side and its mount, which is gone when this is dropped.
 struct Mounted {
@@ -43,10 +41,10 @@ impl Mounted {
             allow_other: false,
             default_permissions: false,
         };
-        let session = Session::mount(folder.path(), &setting, SETTING)?;
-        // Set once, before anything else can have a page of this side.
-        let _ = side.notifier.set(session.notifier()?);
-        session.serve(&(Arc::new(Files::new(side)) as Arc<dyn FileSystem>))?;
+        let session = Session::mount(folder.path(), &setting, FUSE_WORKERS, Files::new(side), |session| {
+            side.notifier.get_or_init(|| session.notifier());
+            Ok(())
+        })?;
         Ok(Self { folder, session })
     }
 

@@ -8,15 +8,15 @@ use std::io;
 use std::ops::Range;
 use std::sync::OnceLock;
 
+use fuser::{INodeNo, Notifier};
 use parking_lot::Mutex;
-use scifs::fuse::kernel::Notifier;
 
 use super::link::Link;
 use crate::sweep::PAGE_BYTES;
 use crate::wire::{Ask, Gives, bytes_of};
 
 /// The inode of the only file.
-pub(super) const FILE: u64 = 2;
+pub(super) const FILE: INodeNo = INodeNo(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Held {
@@ -170,7 +170,7 @@ impl Gives for Side {
             // Not under the lock: the kernel writes dirty pages back before this returns.
             let notifier = self.notifier.get().ok_or_else(unready)?;
             let range = bytes_of(&run);
-            notifier.inval_inode(FILE, range.start as u64, range.len() as u64)?;
+            notifier.inval_inode(FILE, range.start as i64, range.len() as i64)?;
         }
         let mut inner = self.inner.lock();
         let held = if ask == Ask::Share { Held::Shared } else { Held::Nothing };

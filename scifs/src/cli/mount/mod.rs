@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::supervisor::node_config;
 use super::{CliError, command_names};
 use crate::daemon::MountConfig;
-use crate::fuse::kernel::MountSetting;
+use crate::fuse::MountSetting;
 use crate::options::{Access, HostPort, Options};
 use crate::tools::SELF_EXE;
 

@@ -1,0 +1,143 @@
+//! Conversions between the types and errors of the namespace, the pager and FUSE.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use fuser::{FileAttr, FileType, INodeNo, TimeOrNow};
+use rustix::io::Errno;
+use scios::limits::PAGE_BYTES;
+
+use crate::namespace::{self, Attr, Found, Kind, NameError, Time};
+use crate::pager::{self, Files, PageFault};
+
+/// The page size, for arithmetic on file offsets.
+pub(super) const PAGE: u64 = PAGE_BYTES as u64;
+
+/// Reported as `st_blksize`. Python and other runtimes size their buffers by it; C stdio uses at most 8 KiB.
+const PREFERRED_IO_BYTES: u32 = 128 << 10;
+
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
+
+pub(super) fn now() -> Time {
+    time(TimeOrNow::Now)
+}
+
+pub(super) fn time(time: TimeOrNow) -> Time {
+    let time = match time {
+        TimeOrNow::Now => SystemTime::now(),
+        TimeOrNow::SpecificTime(time) => time,
+    };
+    let nanos = match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.as_nanos().cast_signed(),
+        Err(before) => -before.duration().as_nanos().cast_signed(),
+    };
+    Time {
+        seconds: nanos.div_euclid(NANOS_PER_SECOND) as i64,
+        nanos: nanos.rem_euclid(NANOS_PER_SECOND) as u32,
+    }
+}
+
+fn system_time(time: Time) -> SystemTime {
+    let seconds = Duration::from_secs(time.seconds.unsigned_abs());
+    let whole = if time.seconds < 0 { UNIX_EPOCH - seconds } else { UNIX_EPOCH + seconds };
+    whole.checked_add(Duration::from_nanos(time.nanos.into())).unwrap_or(whole)
+}
+
+pub(super) fn file_type(kind: Kind) -> FileType {
+    match kind {
+        Kind::File => FileType::RegularFile,
+        Kind::Directory => FileType::Directory,
+        Kind::SymLink => FileType::Symlink,
+        Kind::Fifo => FileType::NamedPipe,
+        Kind::Socket => FileType::Socket,
+        Kind::CharDevice => FileType::CharDevice,
+        Kind::BlockDevice => FileType::BlockDevice,
+    }
+}
+
+pub(super) fn file_attr(attr: &Attr, files: &Files) -> FileAttr {
+    FileAttr {
+        ino: INodeNo(attr.inode),
+        kind: file_type(attr.kind),
+        size: attr.size,
+        blocks: blocks(attr, files),
+        atime: system_time(attr.atime),
+        mtime: system_time(attr.mtime),
+        ctime: system_time(attr.ctime),
+        crtime: UNIX_EPOCH,
+        perm: (attr.mode & 0o7777) as u16,
+        nlink: attr.links,
+        uid: attr.uid,
+        gid: attr.gid,
+        rdev: attr.device,
+        blksize: PREFERRED_IO_BYTES,
+        flags: 0,
+    }
+}
+
+/// Computes `st_blocks` from the pages resident on this node. A value below the size makes copy tools look
+/// for holes. It is never 0 for a non-empty file, which some tools would treat as one large hole.
+fn blocks(attr: &Attr, files: &Files) -> u64 {
+    let total = attr.size.next_multiple_of(PAGE) / 512;
+    if attr.kind != Kind::File {
+        return total;
+    }
+    let resident = files.get(attr.inode).map_or(0, |file| file.memory().resident_pages());
+    (resident * (PAGE / 512)).clamp(total.min(1), total)
+}
+
+pub(super) fn pager_layout(layout: &namespace::Layout) -> pager::Layout {
+    let piece = |piece: &namespace::Piece| pager::Piece {
+        first_page: piece.first_page,
+        generation: piece.generation,
+    };
+    pager::Layout::new(layout.pieces.iter().map(piece).collect())
+}
+
+/// Extracts the attributes from the result of a lookup or getattr query.
+pub(super) fn queried_attr(result: Result<Found, NameError>) -> Result<Attr, Errno> {
+    match result.map_err(namespace_errno)? {
+        Found::Attr(attr) => Ok(attr),
+        _ => Err(unexpected_response("getattr")),
+    }
+}
+
+/// Maps a namespace error to an errno, and logs it unless it is an ordinary POSIX error.
+pub(super) fn namespace_errno(error: NameError) -> Errno {
+    if !matches!(error, NameError::Refused(_)) {
+        tracing::warn!(%error, "namespace request failed");
+    }
+    error.errno()
+}
+
+/// Logs a namespace response of the wrong type and returns EIO.
+pub(super) fn unexpected_response(request: &'static str) -> Errno {
+    tracing::error!(request, "unexpected response type from the namespace");
+    Errno::IO
+}
+
+pub(super) fn pager_errno(error: PageFault) -> Errno {
+    tracing::debug!(%error, "page request failed");
+    match error {
+        PageFault::Full => Errno::NOSPC,
+        PageFault::Gone => Errno::STALE,
+        PageFault::Range => Errno::FBIG,
+        PageFault::Busy => Errno::AGAIN,
+        PageFault::Memory => Errno::NFILE,
+        PageFault::Lost | PageFault::Ended => Errno::IO,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamps_round_trip_over_the_full_range() {
+        for seconds in [i64::MIN, -1, 0, 1, i64::MAX] {
+            for nanos in [0, 1, 999_999_999] {
+                let original = Time { seconds, nanos };
+                assert_eq!(time(TimeOrNow::SpecificTime(system_time(original))), original);
+            }
+        }
+    }
+}

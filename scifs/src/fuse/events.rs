@@ -1,0 +1,252 @@
+//! Applies namespace events to the pager and the kernel's caches.
+//!
+//! One thread applies events in log order. It must never block on another request, because that request may
+//! itself be waiting for an event to be applied. Kernel notifications, which can block, run on other threads.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::{Arc, Weak};
+
+use crossbeam_channel::{Receiver, Sender};
+
+use super::convert::{PAGE, pager_layout};
+use super::size::publish;
+use super::state::{Completion, MountState, Pool, Present, resize_lock_id};
+use crate::namespace::{Attr, Consequences, Event, Found, Inode, Layout, Query, Watch};
+use crate::pager::{File, Files, KernelCache};
+
+/// An input of the event thread.
+pub(super) enum Message {
+    Event {
+        incarnation: u64,
+        index: u64,
+        event: Event,
+    },
+    /// The layout of a file changed that the pager does not track.
+    UntrackedLayout {
+        incarnation: u64,
+        inode: Inode,
+        layout: Layout,
+    },
+    /// Activates an incarnation once all earlier events are applied.
+    Activate {
+        incarnation: u64,
+    },
+    Shutdown,
+}
+
+/// Receives the namespace callbacks of one incarnation. Never blocks.
+pub(super) struct NamespaceObserver {
+    pub(super) incarnation: u64,
+    pub(super) files: Arc<Files>,
+    pub(super) state: Weak<MountState>,
+    /// Disconnected after shutdown, when events no longer matter.
+    pub(super) events: Sender<Message>,
+}
+
+impl Watch for NamespaceObserver {
+    fn event(&self, index: u64, event: Event) -> Consequences {
+        let incarnation = self.incarnation;
+        let status = match event {
+            Event::Grown { inode, .. } if self.files.get(inode).is_none() => return Consequences::Done,
+            Event::Relaid { inode, layout, .. } if self.files.get(inode).is_none() => {
+                let _ = self.events.send(Message::UntrackedLayout { incarnation, inode, layout });
+                return Consequences::Done;
+            }
+            Event::Consistency { .. } => return Consequences::Done,
+            Event::Grown { .. } | Event::Relaid { .. } => Consequences::Later,
+            _ => Consequences::Done,
+        };
+        self.events.send(Message::Event { incarnation, index, event }).map_or(Consequences::Done, |()| status)
+    }
+
+    fn tell_size(&self, inode: Inode, done: Box<dyn FnOnce() + Send>) {
+        let Some(state) = self.state.upgrade() else { return done() };
+        let Some(backend) = state.backends.get(self.incarnation) else { return done() };
+        // If the pool is full, the requester repeats the recall.
+        state.defer(Pool::Publish, move |state| {
+            publish::return_delegations(state, &backend, &[inode]);
+            done();
+        });
+    }
+
+    fn is_open(&self, inode: Inode) -> bool {
+        self.state.upgrade().is_some_and(|state| state.open_files.is_open(inode))
+    }
+
+    fn correct(&self, index: u64, attr: &mut Attr) {
+        if let Some(file) = self.files.get(attr.inode) {
+            attr.size = file.size_at(index, attr.size);
+        }
+        if let Some(mtime) = self.state.upgrade().and_then(|state| state.mtimes.get(attr.inode)) {
+            attr.touch(mtime);
+        }
+    }
+}
+
+pub(super) struct EventLoop {
+    pub(super) state: Arc<MountState>,
+    pub(super) cache_updates: Sender<CacheUpdate>,
+}
+
+impl EventLoop {
+    pub(super) fn run(self, messages: Receiver<Message>) {
+        for message in messages {
+            match message {
+                Message::Event { incarnation, index, event } => {
+                    if let Some(backend) = self.state.backends.get(incarnation) {
+                        self.apply(&backend, index, event);
+                    }
+                }
+                Message::UntrackedLayout { incarnation, inode, layout } => {
+                    if let Some(backend) = self.state.backends.get(incarnation) {
+                        backend.pages.relayout_unseen(inode, &pager_layout(&layout));
+                    }
+                }
+                Message::Activate { incarnation } => self.state.activate(incarnation),
+                Message::Shutdown => return,
+            }
+        }
+    }
+
+    fn apply(&self, backend: &Arc<Present>, index: u64, event: Event) {
+        let ack = || {
+            let namespace = Arc::clone(&backend.names);
+            Completion::new(move || namespace.consequences_done(index))
+        };
+        match event {
+            Event::Grown { inode, size } => {
+                let Some(file) = self.state.files.get(inode) else { return ack().run() };
+                file.resize(index, size);
+                if self.state.open_files.is_open(inode) {
+                    self.queue(CacheUpdate { file, stale: Vec::new(), done: ack() });
+                } else {
+                    ack().run();
+                }
+            }
+            Event::Relaid { inode, size, layout } => {
+                self.change_layout(backend, inode, index, size, &layout, ack())
+            }
+            Event::Orphaned { inode } => self.state.open_files.on_orphaned(inode),
+            Event::Deleted { inode } => self.delete(backend, inode),
+            Event::Restored => self.resynchronize(backend),
+            Event::Moved { parent, name } => {
+                // Detached, because this may block on a local rename that is waiting for another node.
+                let cache = Arc::clone(&self.state.page_cache);
+                let invalidate = move || cache.invalidate_entry(parent, OsStr::from_bytes(&name));
+                if let Err(error) = std::thread::Builder::new().name("fuse-dentry".into()).spawn(invalidate) {
+                    tracing::warn!(%error, parent, "failed to spawn a thread to invalidate a dentry");
+                }
+            }
+            Event::Consistency { .. } => {}
+        }
+    }
+
+    /// Switches the pager to a new layout and then invalidates the page cache, so that a fault in between
+    /// already sees the new layout.
+    fn change_layout(
+        &self,
+        backend: &Present,
+        inode: Inode,
+        index: u64,
+        size: u64,
+        layout: &Layout,
+        done: Completion,
+    ) {
+        let Some(file) = self.state.files.get(inode) else { return done.run() };
+        backend.pages.relayout(&file, &pager_layout(layout), (index, size));
+        // This includes pages made stale by a refresh that overtook the event.
+        let stale = file.take_undropped();
+        self.queue(CacheUpdate { file, stale, done });
+    }
+
+    fn queue(&self, update: CacheUpdate) {
+        if self.state.open_files.begin_cache_update(update.file.inode(), &update.done) {
+            // The receiver runs until this sender is dropped.
+            let _ = self.cache_updates.send(update);
+        }
+    }
+
+    fn delete(&self, backend: &Present, inode: Inode) {
+        self.state.open_files.forget_released(inode);
+        self.state.mtimes.forget(inode);
+        backend.pages.forget(inode);
+        if let Ok(locks) = backend.locks() {
+            locks.forget(inode);
+            locks.forget(resize_lock_id(inode));
+        }
+    }
+
+    /// Reconciles all known files with a replica that was restored from a snapshot and so skipped events.
+    fn resynchronize(&self, backend: &Arc<Present>) {
+        self.state.open_files.forget_all_released();
+        // Recall size delegations that were granted without knowing that the files are open here.
+        let (open, job_backend) = (self.state.open_files.inodes(), Arc::clone(backend));
+        self.state.pools.execute(Pool::Namespace, move || {
+            for inode in open {
+                if let Err(errno) = job_backend.refresh(inode) {
+                    tracing::debug!(inode, %errno, "failed to refresh an open file after a snapshot");
+                }
+            }
+        });
+        for file in self.state.files.all() {
+            let inode = file.inode();
+            match backend.names.local_at(&Query::File { inode }) {
+                Ok((index, Found::File(info))) => {
+                    let done = Completion::new(|| ());
+                    self.change_layout(backend, inode, index, info.attr.size, &info.layout, done);
+                }
+                Ok(_) => {}
+                Err(_) => self.delete(backend, inode),
+            }
+        }
+        // Every member must release an orphan, even one that it has never seen.
+        for inode in backend.names.orphans() {
+            self.state.open_files.on_orphaned(inode);
+        }
+    }
+}
+
+/// A change of size or layout that the page cache does not reflect yet.
+#[derive(Clone)]
+pub(super) struct CacheUpdate {
+    file: Arc<File>,
+    /// Inclusive page ranges to invalidate.
+    stale: Vec<(u32, u32)>,
+    done: Completion,
+}
+
+impl CacheUpdate {
+    fn apply(&self, state: &MountState) {
+        let inode = self.file.inode();
+        for &(first, last) in &self.stale {
+            let pages = u64::from(last - first) + 1;
+            state.page_cache.drop_pages(inode, u64::from(first) * PAGE, pages * PAGE);
+        }
+        // This is needed after a truncation too, since an earlier one may have left a smaller `i_size`.
+        state.extend_mappings(&self.file);
+        state.open_files.end_cache_update(inode, &self.done);
+    }
+}
+
+/// Applies page-cache updates until the event thread exits.
+///
+/// An invalidation may block on a later local truncation, which in turn may wait for updates of other files.
+/// Each invalidation therefore gets its own thread. Their order is irrelevant: an update always sends the
+/// latest size, and a redundant invalidation only causes another fault.
+pub(super) fn run_cache_updates(state: &Arc<MountState>, updates: Receiver<CacheUpdate>) {
+    for update in updates {
+        if update.stale.is_empty() {
+            update.apply(state);
+            continue;
+        }
+        let job = {
+            let (state, update) = (Arc::clone(state), update.clone());
+            move || update.apply(&state)
+        };
+        if let Err(error) = std::thread::Builder::new().name("fuse-truncate".into()).spawn(job) {
+            tracing::warn!(%error, "failed to spawn an invalidation thread; invalidating inline");
+            update.apply(state);
+        }
+    }
+}

@@ -1,0 +1,483 @@
+//! The [`fuser::Filesystem`] implementation, which times each request and routes it to its operation.
+//!
+//! FORGET needs no handler, because inode numbers are never reused.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use fuser::{
+    AccessFlags, BsdFileFlags, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
+    ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+};
+use nix::libc::O_APPEND;
+use rustix::io::Errno;
+
+use super::convert::{self, file_attr};
+use super::ops::dir::Entry;
+use super::ops::{attr, dir, io, ioctl, lock, open, sparse, xattr};
+use super::reply::{Reply, RequestMetrics, SendValue};
+use super::session::negotiate;
+use super::size::extend::WriteRequest;
+use super::state::{MountState, Pool, Present, mark_fuse_worker};
+use super::workarounds::WritebackBarrier;
+use crate::namespace::{Changes, Make, Query};
+use crate::sync::locks::{LockRequest, Space};
+
+/// The inclusive end of a lock that covers the whole file.
+const OFFSET_MAX: u64 = i64::MAX as u64;
+
+pub(super) struct SciFs {
+    pub(super) state: Arc<MountState>,
+    pub(super) metrics: RequestMetrics,
+    pub(super) mountpoint: PathBuf,
+}
+
+impl SciFs {
+    /// Starts handling a request. `kind` labels its latency metric.
+    fn begin<R>(&self, kind: &'static str, req: &Request, reply: R) -> Reply<R> {
+        // `fuser` has no hook that runs when a worker starts.
+        mark_fuse_worker();
+        self.metrics.track(kind, req.request_id().0, reply)
+    }
+
+    /// Runs an operation on the namespace pool and replies with its result.
+    fn blocking<R: SendValue>(
+        &self,
+        reply: Reply<R>,
+        operation: impl FnOnce(&Present) -> Result<R::Value, Errno> + Send + 'static,
+    ) {
+        self.state.reply_from(Pool::Namespace, reply, |_, backend| operation(backend));
+    }
+
+    fn create_inode(&self, entry: Entry, kind: Make, mode: u32, owner: Owner, reply: Reply<ReplyEntry>) {
+        self.state.reply_from(Pool::Namespace, reply, move |state, backend| {
+            Ok(file_attr(&dir::create(backend, entry, kind, mode, owner)?, &state.files))
+        });
+    }
+
+    /// Runs an operation on the extended attribute `name`, unless its prefix is unsupported.
+    fn with_xattr<R: SendValue>(
+        &self,
+        name: &OsStr,
+        reply: Reply<R>,
+        operation: impl FnOnce(&Present, Vec<u8>) -> Result<R::Value, Errno> + Send + 'static,
+    ) {
+        if xattr::is_unsupported(name.as_bytes()) {
+            return reply.error(Errno::OPNOTSUPP);
+        }
+        let name = name.as_bytes().to_vec();
+        self.blocking(reply, |backend| operation(backend, name));
+    }
+}
+
+impl Filesystem for SciFs {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+        negotiate(config)?;
+        if !config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
+            tracing::warn!(
+                "the kernel is older than Linux 6.6: MAP_SHARED fails with ENODEV, except under \
+                 `scifs exec` or through scifs_map"
+            );
+        } else if let Some(barrier) = WritebackBarrier::if_needed(config.kernel_abi(), &self.mountpoint) {
+            self.state.page_cache.set_barrier(barrier);
+        }
+        Ok(())
+    }
+
+    /// Cancels a lock, futex or barrier wait. All other requests complete in bounded time.
+    fn interrupt(&self, _: &Request, RequestId(id): RequestId) -> Result<(), fuser::Errno> {
+        let cancelled = self.state.backends.current().is_ok_and(|backend| {
+            backend.locks().is_ok_and(|locks| locks.interrupt(id))
+                || backend.futexes().is_ok_and(|futexes| futexes.interrupt(id))
+        });
+        // The request may not have started waiting yet. EAGAIN makes `fuser` retry while it is pending.
+        if cancelled { Ok(()) } else { Err(fuser::Errno::EAGAIN) }
+    }
+
+    fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let query = Query::Lookup { parent: parent.0, name: name.as_bytes().to_vec() };
+        attr::query(&self.state, query, self.begin("lookup", req, reply));
+    }
+
+    fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let reply = self.begin("getattr", req, reply);
+        if fh == Some(WritebackBarrier::HANDLE) {
+            return reply.error(Errno::IO);
+        }
+        attr::query(&self.state, Query::GetAttr { inode: ino.0 }, reply);
+    }
+
+    fn setattr(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        let changes = move || Changes {
+            mode: mode.map(|mode| mode & 0o7777),
+            uid,
+            gid,
+            size,
+            atime: atime.map(convert::time),
+            mtime: mtime.map(convert::time),
+            drop_privileges: false,
+        };
+        attr::set(&self.state, ino.0, changes, self.begin("setattr", req, reply));
+    }
+
+    fn statfs(&self, req: &Request, _: INodeNo, reply: ReplyStatfs) {
+        attr::statfs(&self.state, self.begin("statfs", req, reply));
+    }
+
+    /// Grants all access. Only the kernel checks permissions, under `default_permissions`.
+    fn access(&self, req: &Request, _: INodeNo, _: AccessFlags, reply: ReplyEmpty) {
+        self.begin("access", req, reply).send(Ok(()));
+    }
+
+    fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
+        self.blocking(self.begin("readlink", req, reply), move |backend| dir::readlink(backend, ino.0));
+    }
+
+    fn mknod(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        rdev: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let reply = self.begin("mknod", req, reply);
+        match dir::mknod_kind(mode, rdev, self.state.consistency) {
+            Ok(kind) => self.create_inode(Entry::new(parent, name), kind, mode, owner, reply),
+            Err(errno) => reply.error(errno),
+        }
+    }
+
+    fn mkdir(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let reply = self.begin("mkdir", req, reply);
+        self.create_inode(Entry::new(parent, name), Make::Directory, mode, owner, reply);
+    }
+
+    fn symlink(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let kind = Make::SymLink { target: target.as_os_str().as_bytes().to_vec() };
+        self.create_inode(Entry::new(parent, name), kind, 0o777, owner, self.begin("symlink", req, reply));
+    }
+
+    fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let entry = Entry::new(parent, name);
+        self.state.reply_from(Pool::Namespace, self.begin("link", req, reply), move |state, backend| {
+            Ok(file_attr(&dir::link(backend, ino.0, entry)?, &state.files))
+        });
+    }
+
+    fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let entry = Entry::new(parent, name);
+        self.blocking(self.begin("unlink", req, reply), |backend| dir::unlink(backend, entry));
+    }
+
+    fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let entry = Entry::new(parent, name);
+        self.blocking(self.begin("rmdir", req, reply), |backend| dir::rmdir(backend, entry));
+    }
+
+    fn rename(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+        flags: RenameFlags,
+        _: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let reply = self.begin(if flags.is_empty() { "rename" } else { "rename2" }, req, reply);
+        let (from, to) = (Entry::new(parent, name), Entry::new(new_parent, new_name));
+        self.blocking(reply, move |backend| dir::rename(backend, from, to, flags));
+    }
+
+    fn opendir(&self, req: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        self.begin("opendir", req, reply).finish().opened(FileHandle(0), FopenFlags::empty());
+    }
+
+    fn readdir(&self, req: &Request, ino: INodeNo, _: FileHandle, offset: u64, reply: ReplyDirectory) {
+        let mut reply = self.begin("readdir", req, reply);
+        self.state.defer(Pool::Namespace, move |state| {
+            let backend = state.backends.current();
+            let result = backend.and_then(|backend| dir::readdir(&backend, ino.0, offset, reply.raw_mut()));
+            reply.send(result);
+        });
+    }
+
+    fn releasedir(&self, req: &Request, _: INodeNo, _: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.begin("releasedir", req, reply).send(Ok(()));
+    }
+
+    /// Succeeds immediately, because directory changes are replicated before they are acknowledged.
+    fn fsyncdir(&self, req: &Request, _: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        self.begin("fsyncdir", req, reply).send(Ok(()));
+    }
+
+    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+        let reply = self.begin("open", req, reply);
+        if self.state.page_cache.is_barrier_open(req.pid()) {
+            return reply.finish().opened(WritebackBarrier::HANDLE, WritebackBarrier::OPEN_FLAGS);
+        }
+        open::open(&self.state, ino.0, flags.0, reply);
+    }
+
+    fn create(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let reply = self.begin("create", req, reply);
+        open::create(&self.state, Entry::new(parent, name), mode, flags, owner, reply);
+    }
+
+    fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        open::flush(&self.state, ino.0, fh.0, owner.0, self.begin("flush", req, reply));
+    }
+
+    fn fsync(&self, req: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        open::sync_metadata(&self.state, ino.0, false, self.begin("fsync", req, reply));
+    }
+
+    fn release(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        _: OpenFlags,
+        flock_owner: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        let reply = self.begin("release", req, reply);
+        open::release(&self.state, ino.0, fh.0, flock_owner.is_some());
+        reply.send(Ok(()));
+    }
+
+    fn read(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        lock_owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let reply = self.begin("read", req, reply);
+        if fh == WritebackBarrier::HANDLE {
+            return reply.error(Errno::IO);
+        }
+        self.state.with_handle(fh.0, reply, |backend, handle, reply| {
+            if handle.has_lost_lock() {
+                return reply.error(Errno::IO);
+            }
+            // The kernel sends a lock owner with every direct read, and never with a page-cache fill.
+            let operation = if lock_owner.is_some() { io::read } else { io::fill };
+            operation(&self.state, backend, handle, offset, size, reply);
+        });
+    }
+
+    fn write(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        data: &[u8],
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let reply = self.begin("write", req, reply);
+        if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            return io::write_back(&self.state, fh.0, offset, data, reply);
+        }
+        self.state.with_handle(fh.0, reply, |backend, handle, reply| {
+            if handle.has_lost_lock() {
+                return reply.error(Errno::IO);
+            }
+            let append = flags.0 & O_APPEND != 0;
+            let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+            let request = WriteRequest { handle, offset, append, clear_setid, reply };
+            io::write(&self.state, backend, request, data.to_vec());
+        });
+    }
+
+    fn fallocate(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        self.state.with_handle(fh.0, self.begin("fallocate", req, reply), |backend, handle, reply| {
+            sparse::fallocate(&self.state, backend, handle, offset, length, mode, reply);
+        });
+    }
+
+    fn lseek(&self, req: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+        self.state.with_handle(fh.0, self.begin("lseek", req, reply), |_, handle, reply| {
+            self.blocking(reply, move |backend| {
+                sparse::seek(backend, &handle, offset.cast_unsigned(), whence)
+            });
+        });
+    }
+
+    fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let reply = self.begin("getxattr", req, reply);
+        self.with_xattr(name, reply, move |backend, name| Ok((xattr::get(backend, ino.0, name)?, size)));
+    }
+
+    fn setxattr(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        let (reply, value) = (self.begin("setxattr", req, reply), value.to_vec());
+        self.with_xattr(name, reply, move |backend, name| xattr::set(backend, ino.0, name, value, flags));
+    }
+
+    fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let (reply, is_root) = (self.begin("listxattr", req, reply), req.uid() == Some(0));
+        self.blocking(reply, move |backend| Ok((xattr::list(backend, ino.0, is_root)?, size)));
+    }
+
+    fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let reply = self.begin("removexattr", req, reply);
+        self.with_xattr(name, reply, move |backend, name| xattr::remove(backend, ino.0, name));
+    }
+
+    fn getlk(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        FileHandle(handle): FileHandle,
+        LockOwner(owner): LockOwner,
+        start: u64,
+        end: u64,
+        lock_type: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        let reply = self.begin("getlk", req, reply);
+        let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
+        let request = LockRequest { space: Space::Posix, owner, pid, start, end, kind, wait: false, handle };
+        lock::test(&self.state, ino.0, request, reply);
+    }
+
+    fn setlk(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        FileHandle(handle): FileHandle,
+        LockOwner(owner): LockOwner,
+        start: u64,
+        end: u64,
+        lock_type: i32,
+        pid: u32,
+        wait: bool,
+        reply: ReplyEmpty,
+    ) {
+        let reply = self.begin(if wait { "setlkw" } else { "setlk" }, req, reply);
+        let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
+        let request = LockRequest { space: Space::Posix, owner, pid, start, end, kind, wait, handle };
+        lock::set(&self.state, ino.0, request, reply);
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        FileHandle(handle): FileHandle,
+        _: LockOwner,
+        lock_type: i32,
+        pid: u32,
+        wait: bool,
+        reply: ReplyEmpty,
+    ) {
+        let reply = self.begin(if wait { "setlkw" } else { "setlk" }, req, reply);
+        let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
+        // The kernel derives its lock owner from the address of the `struct file`, which can be reused before
+        // RELEASE arrives. Handles are never reused.
+        let (owner, start, end) = (handle, 0, OFFSET_MAX);
+        let request = LockRequest { space: Space::Flock, owner, pid, start, end, kind, wait, handle };
+        lock::set(&self.state, ino.0, request, reply);
+    }
+
+    fn ioctl(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        flags: IoctlFlags,
+        command: u32,
+        input: &[u8],
+        _out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        // IDs are absent only on idmapped mounts, which are not enabled.
+        let caller = Owner { uid: req.uid().unwrap_or(u32::MAX), gid: req.gid().unwrap_or(u32::MAX) };
+        let fh = (!flags.contains(IoctlFlags::FUSE_IOCTL_DIR)).then_some(fh.0);
+        ioctl::dispatch(&self.state, caller, fh, command, input, self.begin("ioctl", req, reply));
+    }
+}

@@ -1,0 +1,83 @@
+//! LOOKUP, GETATTR, SETATTR and STATFS.
+
+use std::sync::Arc;
+
+use fuser::{FileAttr, ReplyAttr, ReplyStatfs};
+use rustix::io::Errno;
+
+use crate::fuse::convert::{PAGE, file_attr, queried_attr, unexpected_response};
+use crate::fuse::reply::{Reply, SendValue};
+use crate::fuse::size::truncate::truncate;
+use crate::fuse::state::{MountState, Pool};
+use crate::namespace::limits::NAME_BYTES_MAX;
+use crate::namespace::{Changes, Found, Inode, Query};
+
+/// Replies with the attributes that `query` finds. Uses a pool thread only if the asynchronous query fails.
+pub(crate) fn query<R: SendValue<Value = FileAttr>>(state: &Arc<MountState>, query: Query, reply: Reply<R>) {
+    let backend = match state.backends.current() {
+        Ok(backend) => backend,
+        Err(errno) => return reply.error(errno),
+    };
+    let (state, retry) = (Arc::downgrade(state), query.clone());
+    backend.names.ask_then(&query, move |result| {
+        let Some(state) = state.upgrade() else { return reply.error(Errno::IO) };
+        match result {
+            Some(result) => reply.send(queried_attr(result).map(|attr| file_attr(&attr, &state.files))),
+            None => state.reply_from(Pool::Namespace, reply, move |state, backend| {
+                Ok(file_attr(&queried_attr(backend.names.ask(&retry))?, &state.files))
+            }),
+        }
+    });
+}
+
+/// Changes attributes. `changes` is evaluated again before the commit, so that UTIME_NOW is later than any
+/// write that this request waited for.
+pub(crate) fn set(
+    state: &Arc<MountState>,
+    inode: Inode,
+    changes: impl Fn() -> Changes + Send + 'static,
+    reply: Reply<ReplyAttr>,
+) {
+    let Changes { size, mtime, .. } = changes();
+    if size.is_some() {
+        return truncate(state, inode, changes, reply);
+    }
+    let pool = if mtime.is_some() { Pool::Invalidate } else { Pool::Namespace };
+    state.reply_from(pool, reply, move |state, backend| {
+        // Write back dirty mapped pages now, or their later writeback would overwrite the new mtime.
+        if mtime.is_some()
+            && let Some(file) = state.files.get(inode).filter(|file| file.has_writers())
+        {
+            backend.pages.write_stores_back(&file);
+        }
+        let superseded = mtime.and(state.mtimes.get(inode));
+        let (attr, _) = backend.set_attr(inode, changes())?;
+        if let Some(superseded) = superseded {
+            state.mtimes.mark_published(inode, superseded);
+        }
+        Ok(file_attr(&attr, &state.files))
+    });
+}
+
+/// Reports the combined memory of all members as the capacity of the file system.
+pub(crate) fn statfs(state: &Arc<MountState>, reply: Reply<ReplyStatfs>) {
+    state.defer(Pool::Namespace, |state| {
+        let usage = state.backends.current().and_then(|backend| match backend.query(&Query::StatFs)? {
+            Found::Totals(totals) => Ok((totals, backend.cluster_memory())),
+            _ => Err(unexpected_response("statfs")),
+        });
+        match usage {
+            Ok((totals, (bytes, free))) => reply.finish().statfs(
+                bytes / PAGE,
+                free / PAGE,
+                free / PAGE,
+                totals.inodes_max,
+                totals.inodes_max.saturating_sub(totals.inodes),
+                PAGE as u32,
+                NAME_BYTES_MAX as u32,
+                PAGE as u32,
+            ),
+            Err(errno) => reply.error(errno),
+        }
+    });
+}

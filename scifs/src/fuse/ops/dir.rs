@@ -1,0 +1,115 @@
+//! Directory operations: creating, linking, renaming, removing and listing entries.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use fuser::{INodeNo, Owner, RenameFlags, ReplyDirectory};
+use rustix::fs::FileType;
+use rustix::io::Errno;
+
+use crate::fuse::convert::{file_type, namespace_errno, now, unexpected_response};
+use crate::fuse::state::Present;
+use crate::namespace::{
+    Attr, Command, Consistency, Found, Inode, Make, NameError, Query, Refusal, Renaming, Special,
+};
+
+/// Entries per namespace query; roughly what fits in one READDIR reply.
+const READDIR_BATCH: u32 = 128;
+
+/// A name within a directory.
+#[derive(Clone)]
+pub(crate) struct Entry {
+    parent: Inode,
+    name: Vec<u8>,
+}
+
+impl Entry {
+    pub(crate) fn new(parent: INodeNo, name: &OsStr) -> Self {
+        Self { parent: parent.0, name: name.as_bytes().to_vec() }
+    }
+}
+
+/// Creates an inode of any type.
+pub(crate) fn create(
+    backend: &Present,
+    entry: Entry,
+    kind: Make,
+    mode: u32,
+    owner: Owner,
+) -> Result<Attr, Errno> {
+    let (Entry { parent, name }, Owner { uid, gid }) = (entry, owner);
+    let command = Command::Make { parent, name, what: kind, mode: mode & 0o7777, uid, gid, now: now() };
+    Ok(backend.commit_inode(&command)?.0)
+}
+
+/// Decodes the file type in the `mode` of mknod(2).
+pub(crate) fn mknod_kind(mode: u32, device: u32, consistency: Consistency) -> Result<Make, Errno> {
+    let special = |kind| Ok(Make::Special { kind, device });
+    // The VFS has already replaced a type of 0 with S_IFREG.
+    match FileType::from_raw_mode(mode) {
+        FileType::RegularFile => Ok(Make::File { consistency, address: None, size: 0, author: None }),
+        FileType::Fifo => special(Special::Fifo),
+        FileType::Socket => special(Special::Socket),
+        FileType::CharacterDevice => special(Special::CharDevice),
+        FileType::BlockDevice => special(Special::BlockDevice),
+        FileType::Directory => Err(Errno::PERM),
+        FileType::Symlink | FileType::Unknown => Err(Errno::INVAL),
+    }
+}
+
+pub(crate) fn link(backend: &Present, inode: Inode, Entry { parent, name }: Entry) -> Result<Attr, Errno> {
+    Ok(backend.commit_inode(&Command::Link { inode, parent, name, now: now() })?.0)
+}
+
+pub(crate) fn unlink(backend: &Present, Entry { parent, name }: Entry) -> Result<(), Errno> {
+    backend.commit(&Command::Unlink { parent, name, now: now() }).map(drop)
+}
+
+pub(crate) fn rmdir(backend: &Present, Entry { parent, name }: Entry) -> Result<(), Errno> {
+    backend.commit(&Command::RmDir { parent, name, now: now() }).map(drop)
+}
+
+pub(crate) fn rename(backend: &Present, from: Entry, to: Entry, flags: RenameFlags) -> Result<(), Errno> {
+    let mode = match flags {
+        RenameFlags::RENAME_NOREPLACE => Renaming::NoReplace,
+        RenameFlags::RENAME_EXCHANGE => Renaming::Exchange,
+        _ if flags.is_empty() => Renaming::Replace,
+        _ => return Err(Errno::INVAL),
+    };
+    let (Entry { parent, name }, Entry { parent: new_parent, name: new_name }) = (from, to);
+    backend.commit(&Command::Rename { parent, name, new_parent, new_name, how: mode, now: now() }).map(drop)
+}
+
+pub(crate) fn readlink(backend: &Present, inode: Inode) -> Result<Vec<u8>, Errno> {
+    match backend.query(&Query::ReadLink { inode })? {
+        Found::Target(target) => Ok(target),
+        _ => Err(unexpected_response("readlink")),
+    }
+}
+
+/// Fills `buffer` with the entries that follow the cookie `after`.
+pub(crate) fn readdir(
+    backend: &Present,
+    inode: Inode,
+    mut after: u64,
+    buffer: &mut ReplyDirectory,
+) -> Result<(), Errno> {
+    loop {
+        let entries = match backend.names.ask(&Query::ReadDir { inode, after, max: READDIR_BATCH }) {
+            Ok(Found::Entries(entries)) if entries.is_empty() => return Ok(()),
+            Ok(Found::Entries(entries)) => entries,
+            Ok(_) => return Err(unexpected_response("readdir")),
+            // A directory that was removed while open reads as empty.
+            Err(NameError::Refused(Refusal::Gone)) => return Ok(()),
+            Err(error) => return Err(namespace_errno(error)),
+        };
+        for entry in &entries {
+            let name = OsStr::from_bytes(&entry.name);
+            let is_full = buffer.add(INodeNo(entry.inode), entry.cookie, file_type(entry.kind), name);
+            if is_full {
+                return Ok(());
+            }
+            after = entry.cookie;
+        }
+    }
+}

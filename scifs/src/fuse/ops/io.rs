@@ -1,0 +1,137 @@
+//! READ and WRITE: direct I/O from read(2) and write(2), and page-cache fills and writeback for mappings.
+
+use std::sync::Arc;
+
+use fuser::{ReplyData, ReplyWrite};
+use rustix::io::Errno;
+
+use crate::fuse::convert::{PAGE, pager_errno};
+use crate::fuse::reply::Reply;
+use crate::fuse::size::extend::{self, WriteRequest};
+use crate::fuse::state::{Handle, MountState, Pool, Present};
+use crate::namespace::limits::FILE_BYTES_MAX;
+
+/// Serves read(2). A read that crosses the cached EOF refreshes the size, unless it is delegated to this
+/// node.
+pub(crate) fn read(
+    state: &Arc<MountState>,
+    backend: Arc<Present>,
+    handle: Arc<Handle>,
+    offset: u64,
+    bytes: u32,
+    reply: Reply<ReplyData>,
+) {
+    let available = move |size: u64| size.saturating_sub(offset).min(bytes.into()) as usize;
+    let size = handle.file.size();
+    let is_delegated = || state.delegations.is_held(handle.inode) && backend.cluster.may_act();
+    if available(size) == bytes as usize || is_delegated() {
+        return read_range(&backend, &handle, offset, available(size), reply);
+    }
+    state.defer(Pool::Namespace, move |_| match backend.current_size(handle.inode) {
+        Ok(size) => read_range(&backend, &handle, offset, available(size), reply),
+        Err(errno) => reply.error(errno),
+    });
+}
+
+fn read_range(backend: &Present, handle: &Handle, offset: u64, bytes: usize, reply: Reply<ReplyData>) {
+    if bytes == 0 {
+        return reply.finish().data(&[]);
+    }
+    let pager = Arc::clone(&backend.pages);
+    backend.pages.read(&handle.file, offset, bytes, move |result| match result {
+        Ok(data) => {
+            reply.finish().data(&data);
+            pager.give_back(data);
+        }
+        Err(error) => reply.error(pager_errno(error)),
+    });
+}
+
+/// Serves a page fault on a mapping. The kernel holds the page lock until it has the reply.
+pub(crate) fn fill(
+    state: &Arc<MountState>,
+    backend: Arc<Present>,
+    handle: Arc<Handle>,
+    offset: u64,
+    bytes: u32,
+    reply: Reply<ReplyData>,
+) {
+    if let Some(fast_path) = state.fast_path.get() {
+        fast_path.kernel_fills(reply.started());
+    }
+    state.page_cache.on_fill(&handle.file);
+    // Reject multi-page readahead. It would keep one page locked while waiting for the owner of another,
+    // which may be waiting for the first. The kernel falls back to reading single pages on demand.
+    let page = match u32::try_from(offset / PAGE) {
+        Ok(page) if u64::from(bytes) <= PAGE => page,
+        _ => return reply.error(Errno::AGAIN),
+    };
+    if offset < handle.file.size() {
+        return fill_page(&backend, &handle, page, reply);
+    }
+    state.defer(Pool::Namespace, move |_| match backend.current_size(handle.inode) {
+        Ok(size) if offset < size => fill_page(&backend, &handle, page, reply),
+        // The process gets SIGBUS, as for any access beyond EOF.
+        Ok(_) => reply.error(Errno::IO),
+        Err(errno) => reply.error(errno),
+    });
+}
+
+fn fill_page(backend: &Present, handle: &Handle, page: u32, reply: Reply<ReplyData>) {
+    backend.pages.map_read(&handle.file, page, reply.started(), move |result| match result {
+        Ok(data) => reply.finish().data(data),
+        Err(error) => {
+            tracing::warn!(%error, page, "failed to fetch a mapped page");
+            reply.error(Errno::IO);
+        }
+    });
+}
+
+/// Accepts writeback of dirty mapped pages. Never blocks: an invalidation may be waiting with locks held.
+///
+/// The kernel picks any writable handle for writeback, so a lost lock on `fh` does not fail the request.
+pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], reply: Reply<ReplyWrite>) {
+    let Ok(backend) = state.backends.current() else {
+        // The pages were lost with the incarnation. The kernel would report an error to the next reader.
+        tracing::debug!(bytes = data.len(), "discarded writeback from a previous incarnation");
+        return reply.send(Ok(data.len()));
+    };
+    reply.send(state.live_handle(fh).and_then(|handle| {
+        backend.pages.write_back(&handle.file, offset, data).map_err(pager_errno)?;
+        state.mtimes.touch(handle.inode);
+        Ok(data.len())
+    }));
+}
+
+/// Serves write(2).
+pub(crate) fn write(
+    state: &Arc<MountState>,
+    backend: Arc<Present>,
+    request: WriteRequest,
+    mut data: Vec<u8>,
+) {
+    let (file, offset) = (Arc::clone(&request.handle.file), request.offset);
+    let capacity = FILE_BYTES_MAX.saturating_sub(offset);
+    if capacity == 0 && !data.is_empty() {
+        return request.reply.error(Errno::FBIG);
+    }
+    data.truncate(usize::try_from(capacity).unwrap_or(usize::MAX));
+    let end = offset + data.len() as u64;
+    let changes_mode = request.clear_setid && backend.is_setid(file.inode());
+    // Sample the layout before the size, so that a truncation in between is detected below.
+    let layout = file.runs(offset, data.len());
+    if request.append || end > file.size() || changes_mode {
+        return extend::write(state, backend, request, data);
+    }
+    state.mtimes.touch(file.inode());
+    let (state, pager) = (Arc::clone(state), Arc::clone(&backend.pages));
+    pager.write_kept(&file, offset, data, move |result, data| {
+        let file = &request.handle.file;
+        // A concurrent truncation may have discarded part of the data, so repeat the write after it.
+        // Repeating it in any other case could overwrite newer data.
+        if result.is_ok() && (end > file.size() || file.runs(offset, data.len()) != layout) {
+            return extend::write(&state, backend, request, data);
+        }
+        request.reply.send(result.map(|()| data.len()).map_err(pager_errno));
+    });
+}

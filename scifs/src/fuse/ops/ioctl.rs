@@ -1,0 +1,152 @@
+//! The ioctls defined in [`scifs_client::abi`].
+
+use std::sync::{Arc, Weak};
+
+use fuser::{Owner, ReplyIoctl};
+use rustix::io::Errno;
+use scifs_client::abi;
+
+use super::futex;
+use crate::coherence::Mode;
+use crate::fuse::convert::namespace_errno;
+use crate::fuse::reply::Reply;
+use crate::fuse::state::{Handle, MountState, Pool, Present};
+use crate::namespace::{Attr, Inode};
+use crate::pager::Later;
+use crate::vm::Wanted;
+
+const PREFETCH_READ: u32 = 0;
+const PREFETCH_WRITE: u32 = 1;
+
+/// Dispatches an ioctl. `fh` is `None` for a directory.
+pub(crate) fn dispatch(
+    state: &Arc<MountState>,
+    caller: Owner,
+    fh: Option<u64>,
+    command: u32,
+    input: &[u8],
+    reply: Reply<ReplyIoctl>,
+) {
+    match (command, fh) {
+        (abi::INFO, _) => send_output(reply, info(state).map(|info| info.to_bytes())),
+        (abi::BARRIER, _) => futex::barrier(state, input, reply),
+        (abi::ATTACH, Some(fh)) => state.with_handle(fh, reply, |backend, handle, reply| {
+            state.defer(Pool::Namespace, move |state| {
+                let ticket = attach(state, &backend, caller, fh, &handle);
+                send_output(reply, ticket.map(|ticket| ticket.to_bytes()));
+            });
+        }),
+        (abi::PREFETCH, Some(fh)) => prefetch(state, fh, input, reply),
+        (abi::WAIT, Some(fh)) => futex::wait(state, fh, input, reply),
+        (abi::NOTIFY, Some(fh)) => futex::notify(state, fh, input, reply),
+        _ => reply.error(Errno::NOTTY),
+    }
+}
+
+fn send_output(reply: Reply<ReplyIoctl>, output: Result<impl AsRef<[u8]>, Errno>) {
+    match output {
+        Ok(output) => reply.finish().ioctl(0, output.as_ref()),
+        Err(errno) => reply.error(errno),
+    }
+}
+
+fn info(state: &MountState) -> Result<abi::Info, Errno> {
+    let backend = state.backends.current()?;
+    let counts = backend.pages.counts();
+    let memory = backend.memory.status();
+    let saturate = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    Ok(abi::Info {
+        version: abi::VERSION,
+        node: backend.names.member().ok_or(Errno::IO)?,
+        nodes: saturate(backend.cluster.view().len()),
+        attached: state.fast_path.get().map_or(0, |fast_path| saturate(fast_path.programs())),
+        faults: counts.faults,
+        faults_remote: counts.faults_elsewhere,
+        pages_received: counts.received,
+        pages_sent: counts.sent,
+        pages_revoked: counts.revoked,
+        memory_used: memory.used_bytes(),
+        memory_budget: memory.budget_bytes,
+    })
+}
+
+/// Keeps an unlinked file alive while a fast-path mapping outlives its descriptor.
+#[derive(Debug)]
+struct InodeRef {
+    state: Weak<MountState>,
+    inode: Inode,
+}
+
+impl Drop for InodeRef {
+    fn drop(&mut self) {
+        if let Some(state) = self.state.upgrade() {
+            state.open_files.drop_ref(self.inode);
+        }
+    }
+}
+
+/// Issues a ticket with which the caller can map the file through the fast path.
+fn attach(
+    state: &Arc<MountState>,
+    backend: &Present,
+    caller: Owner,
+    fh: u64,
+    handle: &Handle,
+) -> Result<abi::Attach, Errno> {
+    let fast_path = state.fast_path.get().ok_or(Errno::NOTTY)?;
+    state.open_files.add_ref(handle.inode)?;
+    let open = Arc::new(InodeRef { state: Arc::downgrade(state), inode: handle.inode });
+    let address = backend.names.address(handle.inode).map_err(namespace_errno)?;
+    let attr = backend.attr(handle.inode)?;
+    fast_path.attach(Wanted {
+        file: Arc::clone(&handle.file),
+        handle: fh,
+        address,
+        size: attr.size,
+        writable: handle.writable || has_write_permission(&attr, caller),
+        uid: caller.uid,
+        open,
+    })
+}
+
+/// Checks the mode bits. FUSE does not report the caller's supplementary groups, so they are ignored.
+fn has_write_permission(attr: &Attr, caller: Owner) -> bool {
+    let bit = match caller {
+        Owner { uid: 0, .. } => return true,
+        Owner { uid, .. } if uid == attr.uid => 0o200,
+        Owner { gid, .. } if gid == attr.gid => 0o020,
+        _ => 0o002,
+    };
+    attr.mode & bit != 0
+}
+
+fn prefetch(state: &Arc<MountState>, fh: u64, input: &[u8], reply: Reply<ReplyIoctl>) {
+    let Ok(hint) = abi::Prefetch::from_bytes(input) else { return reply.error(Errno::INVAL) };
+    let mode = match (hint.mode, hint.reserved) {
+        (PREFETCH_READ, 0) => Mode::Read,
+        (PREFETCH_WRITE, 0) => Mode::Write,
+        _ => return reply.error(Errno::INVAL),
+    };
+    state.with_handle(fh, reply, |backend, handle, reply| {
+        if mode == Mode::Write && !handle.writable {
+            return reply.error(Errno::BADF);
+        }
+        // Requesting many pages would occupy a FUSE worker for too long.
+        state.defer(Pool::Namespace, move |state| {
+            if hint.offset.saturating_add(hint.bytes) > handle.file.size()
+                && let Err(errno) = backend.refresh(handle.inode)
+            {
+                return reply.error(errno);
+            }
+            let state = Arc::downgrade(state);
+            let executor: Arc<Later> = Arc::new(move |next_window| {
+                if let Some(state) = state.upgrade() {
+                    // If the pool is full, the rest of the hint is ignored.
+                    state.pools.execute(Pool::Namespace, next_window);
+                }
+            });
+            backend.pages.prefetch(&handle.file, (hint.offset, hint.bytes), mode, &executor);
+            reply.send(Ok(0));
+        });
+    });
+}

@@ -1,0 +1,93 @@
+//! flock(2), POSIX record locks and OFD locks.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fuser::{ReplyEmpty, ReplyLock};
+use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
+use rustix::io::Errno;
+
+use crate::fuse::reply::Reply;
+use crate::fuse::state::{MountState, Pool, RELEASE_DELAY_MAX};
+use crate::namespace::Inode;
+use crate::sync::locks::{Kind, LockRequest, Locks};
+
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_micros(100);
+
+/// Decodes an `l_type`. `None` means unlock.
+pub(crate) fn kind(lock_type: i32) -> Result<Option<Kind>, Errno> {
+    match lock_type {
+        F_RDLCK => Ok(Some(Kind::Read)),
+        F_WRLCK => Ok(Some(Kind::Write)),
+        F_UNLCK => Ok(None),
+        _ => Err(Errno::INVAL),
+    }
+}
+
+fn lock_manager(state: &MountState) -> Result<Arc<Locks>, Errno> {
+    state.backends.current()?.locks().cloned()
+}
+
+/// Acquires, converts or releases a lock.
+pub(crate) fn set(state: &Arc<MountState>, inode: Inode, request: LockRequest, reply: Reply<ReplyEmpty>) {
+    // Even an unlock fails, because success would imply that the lock had been held throughout.
+    if state.open_files.get(request.handle).is_ok_and(|handle| handle.has_lost_lock()) {
+        return reply.error(Errno::IO);
+    }
+    submit(state, inode, request, reply, true);
+}
+
+fn submit(
+    state: &Arc<MountState>,
+    inode: Inode,
+    request: LockRequest,
+    reply: Reply<ReplyEmpty>,
+    retry_on_conflict: bool,
+) {
+    let locks = match lock_manager(state) {
+        Ok(locks) => locks,
+        Err(errno) => return reply.error(errno),
+    };
+    let state = Arc::clone(state);
+    locks.set(inode, request, reply.id(), move |result| match result {
+        Err(Errno::WOULDBLOCK) if retry_on_conflict => {
+            retry_after_release(&state, inode, request, reply, Instant::now() + RELEASE_DELAY_MAX);
+        }
+        result => reply.send(result),
+    });
+}
+
+/// Retries once no RELEASE is expected for the inode. close(2) returns before RELEASE has dropped the file's
+/// locks, but applications expect them to be gone.
+fn retry_after_release(
+    state: &Arc<MountState>,
+    inode: Inode,
+    request: LockRequest,
+    reply: Reply<ReplyEmpty>,
+    deadline: Instant,
+) {
+    if !state.open_files.is_closing(inode) || Instant::now() >= deadline {
+        return submit(state, inode, request, reply, false);
+    }
+    // Requeue after each poll, so that other jobs in the pool can run.
+    state.defer(Pool::Invalidate, move |state| {
+        std::thread::sleep(RELEASE_POLL_INTERVAL);
+        retry_after_release(state, inode, request, reply, deadline);
+    });
+}
+
+/// Reports a lock that conflicts with `request`, for F_GETLK.
+pub(crate) fn test(state: &MountState, inode: Inode, request: LockRequest, reply: Reply<ReplyLock>) {
+    let locks = match lock_manager(state) {
+        Ok(locks) => locks,
+        Err(errno) => return reply.error(errno),
+    };
+    locks.test(inode, &request, move |result| match result {
+        Ok(None) => reply.finish().locked(request.start, request.end, F_UNLCK, request.pid),
+        Ok(Some(conflict)) => {
+            let lock_type = if conflict.kind == Kind::Read { F_RDLCK } else { F_WRLCK };
+            reply.finish().locked(conflict.range.start, conflict.range.end, lock_type, conflict.pid);
+        }
+        Err(errno) => reply.error(errno),
+    });
+}

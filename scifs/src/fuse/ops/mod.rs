@@ -1,0 +1,14 @@
+//! The file system operations.
+//!
+//! A public function that takes a reply runs on a FUSE worker and must not block. One that returns a `Result`
+//! may block, and is called on a pool thread.
+
+pub(super) mod attr;
+pub(super) mod dir;
+mod futex;
+pub(super) mod io;
+pub(super) mod ioctl;
+pub(super) mod lock;
+pub(super) mod open;
+pub(super) mod sparse;
+pub(super) mod xattr;

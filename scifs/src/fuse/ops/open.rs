@@ -1,0 +1,145 @@
+//! OPEN, CREATE, FLUSH, FSYNC and RELEASE.
+
+use std::sync::Arc;
+
+use fuser::{FileHandle, Owner, ReplyCreate, ReplyEmpty, ReplyOpen};
+use nix::libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_WRONLY};
+use rustix::io::Errno;
+
+use super::dir::{self, Entry};
+use crate::fuse::convert::file_attr;
+use crate::fuse::reply::Reply;
+use crate::fuse::size::publish;
+use crate::fuse::state::{Handle, MountState, Pool, Present};
+use crate::namespace::{Attr, FileInfo, Inode, Make};
+use crate::pager::File;
+use crate::sync::locks::Space;
+
+fn is_readable(flags: i32) -> bool {
+    flags & O_ACCMODE != O_WRONLY
+}
+
+fn is_writable(flags: i32) -> bool {
+    flags & O_ACCMODE != O_RDONLY
+}
+
+/// Selects the pool for an open. A read-write open may have to invalidate the page cache.
+fn pool_for(flags: i32) -> Pool {
+    if is_readable(flags) && is_writable(flags) { Pool::Invalidate } else { Pool::Namespace }
+}
+
+pub(crate) fn open(state: &Arc<MountState>, inode: Inode, flags: i32, reply: Reply<ReplyOpen>) {
+    state.reply_from(pool_for(flags), reply, move |state, backend| {
+        open_handle(state, backend, inode, flags, || backend.refresh(inode)).map(|(_, fh)| fh)
+    });
+}
+
+pub(crate) fn create(
+    state: &Arc<MountState>,
+    entry: Entry,
+    mode: u32,
+    flags: i32,
+    owner: Owner,
+    reply: Reply<ReplyCreate>,
+) {
+    state.reply_from(pool_for(flags), reply, move |state, backend| {
+        let delegate = is_writable(flags).then(|| backend.names.member()).flatten();
+        let kind = Make::File { consistency: state.consistency, address: None, size: 0, author: delegate };
+        let inode = match dir::create(backend, entry.clone(), kind, mode, owner) {
+            // Another node created the file first. Opening it here would bypass the permission check, which
+            // the kernel skips after CREATE. ESTALE makes the kernel repeat the lookup.
+            Err(Errno::EXIST) if flags & O_EXCL == 0 => return Err(Errno::STALE),
+            result => result?.inode,
+        };
+        // The local replica suffices: any change by another node is ordered after this open.
+        let opened = open_handle(state, backend, inode, flags, || backend.refresh_local(inode));
+        if opened.is_ok() && delegate.is_some() {
+            state.delegations.accept(inode, || backend.names.is_author(inode));
+        }
+        if let Err(errno) = opened
+            && let Err(error) = dir::unlink(backend, entry)
+        {
+            tracing::warn!(inode, %errno, %error, "failed to remove a new file that could not be opened");
+        }
+        opened.map(|(attr, fh)| (file_attr(&attr, &state.files), fh))
+    });
+}
+
+fn open_handle(
+    state: &MountState,
+    backend: &Present,
+    inode: Inode,
+    flags: i32,
+    refresh: impl FnOnce() -> Result<(Arc<File>, FileInfo), Errno>,
+) -> Result<(Attr, FileHandle), Errno> {
+    state.open_files.add_ref(inode)?;
+    let (file, info) = refresh().inspect_err(|_| state.open_files.drop_ref(inode))?;
+    let handle = Handle::new(file, is_readable(flags), is_writable(flags));
+    if handle.allows_writable_mapping() {
+        // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
+        backend.pages.begin_writing(&handle.file);
+    }
+    Ok((info.attr, FileHandle(state.open_files.insert(handle))))
+}
+
+/// Handles close(2) of one descriptor: releases the process's record locks and publishes the metadata.
+pub(crate) fn flush(
+    state: &Arc<MountState>,
+    inode: Inode,
+    fh: u64,
+    lock_owner: u64,
+    reply: Reply<ReplyEmpty>,
+) {
+    state.open_files.begin_close(inode, fh);
+    let backend = state.backends.current().ok();
+    let state = Arc::clone(state);
+    let sync = move || sync_metadata(&state, inode, true, reply);
+    match backend.as_ref().and_then(|backend| backend.locks.get()) {
+        Some(locks) => locks.release_owner(inode, Space::Posix, lock_owner, sync),
+        None => sync(),
+    }
+}
+
+/// Replies once the file's size and modification time are published.
+pub(crate) fn sync_metadata(
+    state: &Arc<MountState>,
+    inode: Inode,
+    is_closing: bool,
+    reply: Reply<ReplyEmpty>,
+) {
+    if !publish::is_dirty(state, inode) {
+        return reply.send(Ok(()));
+    }
+    state.reply_from(Pool::Publish, reply, move |state, backend| {
+        // Further appends are unlikely after a close of the only open file.
+        if is_closing && state.open_files.is_open_once(inode) {
+            publish::return_delegations(state, backend, &[inode]);
+        } else {
+            publish::flush(state, backend, &[inode]);
+        }
+        // Without the size, other nodes cannot see the appended data.
+        if publish::is_size_dirty(state, inode) { Err(Errno::IO) } else { Ok(()) }
+    });
+}
+
+/// Handles the last close of an open file. The kernel sends RELEASE asynchronously.
+pub(crate) fn release(state: &MountState, inode: Inode, fh: u64, may_hold_flock: bool) {
+    let Some(handle) = state.open_files.remove(fh) else { return };
+    if let Some(fast_path) = state.fast_path.get() {
+        fast_path.released(fh);
+    }
+    if handle.allows_writable_mapping() {
+        state.page_cache.remove_writer(&handle.file);
+    }
+    if let Ok(backend) = state.backends.current()
+        && let Ok(locks) = backend.locks()
+    {
+        if may_hold_flock {
+            locks.release_owner(inode, Space::Flock, fh, || {});
+        }
+        // The kernel sends no unlock request for OFD locks.
+        locks.release_handle(inode, fh);
+    }
+    state.open_files.end_close(inode, fh);
+    state.open_files.drop_ref(inode);
+}

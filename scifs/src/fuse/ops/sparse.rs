@@ -1,0 +1,120 @@
+//! Sparse files: fallocate(2), SEEK_DATA and SEEK_HOLE.
+
+use std::sync::Arc;
+
+use fuser::ReplyEmpty;
+use nix::libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE, SEEK_DATA, SEEK_HOLE};
+use rustix::io::Errno;
+
+use crate::fuse::convert::{PAGE, namespace_errno, pager_errno};
+use crate::fuse::reply::Reply;
+use crate::fuse::size::extend;
+use crate::fuse::state::{Handle, MountState, Pool, Present, block_on};
+use crate::namespace::Inode;
+use crate::namespace::limits::FILE_BYTES_MAX;
+
+/// Holes up to this size are zeroed page by page. Larger ones change the layout, at a constant cost.
+const ZEROED_PAGES_MAX: u64 = 512;
+
+pub(crate) fn fallocate(
+    state: &Arc<MountState>,
+    backend: Arc<Present>,
+    handle: Arc<Handle>,
+    offset: u64,
+    bytes: u64,
+    mode: i32,
+    reply: Reply<ReplyEmpty>,
+) {
+    let Some(end) = offset.checked_add(bytes).filter(|end| *end <= FILE_BYTES_MAX) else {
+        return reply.error(Errno::FBIG);
+    };
+    state.mtimes.touch(handle.inode);
+    state.defer(Pool::Invalidate, move |state| match apply_mode(&backend, &handle, offset, end, mode) {
+        Ok(()) if mode & FALLOC_FL_KEEP_SIZE == 0 => {
+            extend::to_size(state, backend, handle.inode, end, reply)
+        }
+        result => reply.send(result),
+    });
+}
+
+fn apply_mode(backend: &Present, handle: &Handle, offset: u64, end: u64, mode: i32) -> Result<(), Errno> {
+    match mode & !FALLOC_FL_KEEP_SIZE {
+        // Memory is not reserved, but a range that cannot fit fails now rather than at a later store.
+        0 => {
+            let (_, free) = backend.cluster_memory();
+            if end - offset > free { Err(Errno::NOSPC) } else { Ok(()) }
+        }
+        // PUNCH_HOLE is valid only together with KEEP_SIZE.
+        FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE if mode != FALLOC_FL_PUNCH_HOLE => {
+            zero(backend, handle, offset, end.min(backend.attr(handle.inode)?.size))
+        }
+        _ => Err(Errno::OPNOTSUPP),
+    }
+}
+
+/// Zeroes a byte range and frees the pages that it covers completely.
+fn zero(backend: &Present, handle: &Handle, offset: u64, end: u64) -> Result<(), Errno> {
+    if offset >= end {
+        return Ok(());
+    }
+    let (first, last) = (offset.next_multiple_of(PAGE), end / PAGE * PAGE);
+    if first > last {
+        // The range lies within one page.
+        return write_zeros(backend, handle, offset, end);
+    }
+    write_zeros(backend, handle, offset, first)?;
+    // Never round up, even at EOF: another process may be appending to the same page.
+    write_zeros(backend, handle, last, end)?;
+    let count = (last - first) / PAGE;
+    let (Ok(first_page), Ok(count_32)) = (u32::try_from(first / PAGE), u32::try_from(count)) else {
+        return Err(Errno::FBIG);
+    };
+    if count > ZEROED_PAGES_MAX {
+        return punch(backend, handle.inode, first_page, count_32);
+    }
+    if count == 0 {
+        return Ok(());
+    }
+    match block_on(|done| backend.pages.zero(&handle.file, first_page..first_page + count_32, done)) {
+        // Zeroing needs memory, whereas a layout change does not.
+        Err(Errno::NOSPC) => punch(backend, handle.inode, first_page, count_32),
+        zeroed => zeroed,
+    }
+}
+
+/// Discards pages through a layout change and waits until every node has applied it.
+fn punch(backend: &Present, inode: Inode, first_page: u32, pages: u32) -> Result<(), Errno> {
+    let index = backend.discard_pages(inode, first_page, pages)?;
+    backend.names.settle(index).map_err(namespace_errno)
+}
+
+/// Zeroes part of one page. This works even when memory is full, since punching holes is a way to free it.
+fn write_zeros(backend: &Present, handle: &Handle, from: u64, to: u64) -> Result<(), Errno> {
+    if from >= to {
+        return Ok(());
+    }
+    block_on(|done| backend.pages.clear(&handle.file, from, (to - from) as usize, done))
+}
+
+pub(crate) fn seek(backend: &Present, handle: &Handle, offset: u64, whence: i32) -> Result<u64, Errno> {
+    let size = backend.attr(handle.inode)?.size;
+    if offset >= size {
+        return Err(Errno::NXIO);
+    }
+    let page_of = |at: u64| u32::try_from(at / PAGE).map_err(|_| Errno::NXIO);
+    let (page, last) = (page_of(offset)?, page_of(size - 1)?);
+    // The result is never before the starting offset.
+    let position = |page: u64| offset.max(page * PAGE);
+    match whence {
+        SEEK_DATA => match backend.pages.next_data(&handle.file, page, last).map_err(pager_errno)? {
+            Some(page) => Ok(position(u64::from(page))),
+            None => Err(Errno::NXIO),
+        },
+        // Every file has an implicit hole at EOF.
+        SEEK_HOLE => {
+            let hole = backend.pages.next_hole(&handle.file, page, last).map_err(pager_errno)?;
+            Ok(position(hole).min(size))
+        }
+        _ => Err(Errno::INVAL),
+    }
+}

@@ -1,0 +1,140 @@
+//! Extended attributes. The `user.scifs.` attributes expose a file's address, consistency and placement.
+
+use std::collections::BTreeMap;
+
+use nix::libc::{XATTR_CREATE, XATTR_REPLACE};
+use rustix::io::Errno;
+use serde_json::{Value, json};
+
+use crate::fuse::convert::{self, namespace_errno, unexpected_response};
+use crate::fuse::state::Present;
+use crate::namespace::{Command, Consistency, Found, Inode, Query, Setting, address_text};
+use crate::pager::FileStat;
+
+const RESERVED_PREFIX: &[u8] = b"user.scifs.";
+const ADDRESS: &[u8] = b"user.scifs.address";
+const CONSISTENCY: &[u8] = b"user.scifs.consistency";
+const HOME: &[u8] = b"user.scifs.home";
+const REPLICAS: &[u8] = b"user.scifs.replicas";
+const STATS: &[u8] = b"user.scifs.stats";
+
+/// Returns whether `name` has a prefix that SciFS does not store. The kernel asks for such attributes during
+/// many operations, so they are rejected without a namespace query.
+pub(crate) fn is_unsupported(name: &[u8]) -> bool {
+    !(name.starts_with(b"user.") || name.starts_with(b"trusted."))
+}
+
+pub(crate) fn get(backend: &Present, inode: Inode, name: Vec<u8>) -> Result<Vec<u8>, Errno> {
+    match name.as_slice() {
+        ADDRESS => Ok(address_text(backend.names.address(inode).map_err(namespace_errno)?).into_bytes()),
+        CONSISTENCY => match backend.query(&Query::File { inode })? {
+            Found::File(info) => Ok(info.consistency.name().into()),
+            _ => Err(unexpected_response("file")),
+        },
+        HOME | REPLICAS | STATS => stats(backend, inode, &name),
+        reserved if reserved.starts_with(RESERVED_PREFIX) => Err(Errno::INVAL),
+        _ => match backend.query(&Query::GetXattr { inode, name })? {
+            Found::Value(value) => Ok(value),
+            _ => Err(unexpected_response("getxattr")),
+        },
+    }
+}
+
+/// Limits per-node lists to keep the value well below XATTR_SIZE_MAX. Totals still cover all nodes.
+const NODES_SHOWN_MAX: usize = 128;
+
+/// Collects residency statistics from all members.
+fn stats(backend: &Present, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errno> {
+    // This also checks that the inode is a regular file.
+    let (file, _) = backend.refresh(inode)?;
+    if name == REPLICAS {
+        // Pages are not replicated.
+        return Ok(b"1".to_vec());
+    }
+    let view = backend.cluster.view();
+    let name_of = |node| view.member(node).map_or_else(|| "?".into(), |member| member.name.clone());
+    let by_node = backend.pages.stat(&file).into_iter().map(|(node, stat)| (name_of(node), stat));
+    let by_node: BTreeMap<String, Option<FileStat>> = by_node.collect();
+    let value = if name == HOME { homes(&by_node) } else { pages(&by_node) };
+    Ok(value.to_string().into())
+}
+
+/// Lists the nodes that are home to some page. Unresponsive members appear only in the stats, as `silent`.
+fn homes(by_node: &BTreeMap<String, Option<FileStat>>) -> Value {
+    let is_home = |stat: &Option<FileStat>| stat.is_some_and(|stat| stat.pages_home > 0);
+    let names = by_node.iter().filter(|(_, stat)| is_home(stat)).map(|(name, _)| name.as_str());
+    names.take(NODES_SHOWN_MAX).collect()
+}
+
+fn pages(by_node: &BTreeMap<String, Option<FileStat>>) -> Value {
+    let responses = || by_node.iter().filter_map(|(name, stat)| Some((name, (*stat)?)));
+    let sum = |field: fn(&FileStat) -> u64| responses().map(|(_, stat)| field(&stat)).sum::<u64>();
+    let to_json = |stat: FileStat| {
+        json!({
+            "exclusive": stat.pages_exclusive,
+            "shared": stat.pages_shared,
+            "moving": stat.pages_moving,
+            "home": stat.pages_home,
+        })
+    };
+    let nodes = responses().filter(|(_, stat)| !stat.is_empty()).take(NODES_SHOWN_MAX);
+    let silent: Vec<_> = by_node.iter().filter(|(_, stat)| stat.is_none()).map(|(name, _)| name).collect();
+    json!({
+        "pages_exclusive": sum(|stat| stat.pages_exclusive),
+        "pages_shared": sum(|stat| stat.pages_shared),
+        "pages_moving": sum(|stat| stat.pages_moving),
+        "pages_home": sum(|stat| stat.pages_home),
+        "nodes": nodes.map(|(name, stat)| (name.clone(), to_json(stat))).collect::<serde_json::Map<_, _>>(),
+        "silent": silent.into_iter().take(NODES_SHOWN_MAX).collect::<Vec<_>>(),
+    })
+}
+
+pub(crate) fn set(
+    backend: &Present,
+    inode: Inode,
+    name: Vec<u8>,
+    value: Vec<u8>,
+    flags: i32,
+) -> Result<(), Errno> {
+    match name.as_slice() {
+        ADDRESS => {}
+        CONSISTENCY => match Consistency::from_name(&value) {
+            Some(Consistency::Lazy) => {
+                tracing::warn!(inode, "consistency=lazy is not implemented; the file remains strict");
+                return Err(Errno::OPNOTSUPP);
+            }
+            Some(Consistency::Strict) => {}
+            None => return Err(Errno::INVAL),
+        },
+        HOME | REPLICAS | STATS => return Err(Errno::INVAL),
+        reserved if reserved.starts_with(RESERVED_PREFIX) => return Err(Errno::INVAL),
+        _ => {}
+    }
+    let setting = match flags {
+        0 => Setting::Either,
+        XATTR_CREATE => Setting::Create,
+        XATTR_REPLACE => Setting::Replace,
+        _ => return Err(Errno::INVAL),
+    };
+    let command = Command::SetXattr { inode, name, value, setting, now: convert::now() };
+    backend.commit(&command).map(drop)
+}
+
+/// Returns the NUL-terminated names. As on other file systems, only root sees `trusted.` attributes.
+pub(crate) fn list(backend: &Present, inode: Inode, is_root: bool) -> Result<Vec<u8>, Errno> {
+    match backend.query(&Query::ListXattr { inode })? {
+        Found::XattrNames(names) => {
+            let visible = names.iter().filter(|name| is_root || !name.starts_with(b"trusted."));
+            Ok(visible.flat_map(|name| name.iter().copied().chain([0])).collect())
+        }
+        _ => Err(unexpected_response("listxattr")),
+    }
+}
+
+pub(crate) fn remove(backend: &Present, inode: Inode, name: Vec<u8>) -> Result<(), Errno> {
+    if name.starts_with(RESERVED_PREFIX) {
+        return Err(Errno::PERM);
+    }
+    let command = Command::RemoveXattr { inode, name, now: convert::now() };
+    backend.commit(&command).map(drop)
+}

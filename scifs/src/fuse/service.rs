@@ -1,0 +1,237 @@
+//! The daemon's interface to the file system: startup, mounting, changes of incarnation and shutdown.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
+use parking_lot::Mutex;
+use scios::metrics::Registry;
+use serde::Serialize;
+
+use super::events::{EventLoop, Message, NamespaceObserver, run_cache_updates};
+use super::filesystem::SciFs;
+use super::mount::{MountError, MountSetting};
+use super::reply::RequestMetrics;
+use super::session::Session;
+use super::size::publish;
+use super::state::{MountState, Present};
+use super::vm_host::VmHost;
+use crate::namespace::limits::LET_GO_MAX;
+use crate::namespace::{Command, Consistency, Inode, Watch};
+use crate::pager::{Files, KernelCache};
+use crate::vm::{Attaching, Upward};
+
+const FIRST_INCARNATION: u64 = 0;
+
+/// How often buffered sizes, modification times and orphan releases are published.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long an unused orphan is kept. Exceeds the time from a LOOKUP to the OPEN that follows it.
+const ORPHAN_GRACE_PERIOD: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+// RENAME: FuseConfig
+pub struct FilesConfig {
+    /// The consistency model of new files.
+    pub consistency: Consistency,
+    /// The thread limit of each pool for blocking operations.
+    // RENAME: threads_per_pool
+    pub threads: usize,
+    /// The number of FUSE workers; 0 on a node without a mount.
+    pub workers: usize,
+}
+
+/// Usage counts of the mount. The field names appear in `scifs status --json`.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+// RENAME: FuseStatus
+pub struct FilesStatus {
+    pub open_handles: u64,
+    pub open_files: u64,
+    pub known_files: u64,
+    /// Requests blocked on a futex or a barrier.
+    pub waiting: u64,
+}
+
+/// The file system layer of a node. It also runs without a mount, to apply namespace events to the pager.
+// RENAME: FuseService
+pub struct FilesService {
+    state: Arc<MountState>,
+    events: Sender<Message>,
+    stop_flusher: Sender<()>,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl FilesService {
+    pub fn start(config: FilesConfig, files: Arc<Files>) -> std::io::Result<Self> {
+        let state = Arc::new(MountState::new(config.consistency, files, config.workers, config.threads));
+        let (events, event_rx) = unbounded();
+        let (cache_updates, update_rx) = unbounded();
+        let (stop_flusher, stop_rx) = bounded(1);
+        let threads = vec![
+            spawn("fuse-events", &state, |state| EventLoop { state, cache_updates }.run(event_rx))?,
+            spawn("fuse-cache", &state, |state| run_cache_updates(&state, update_rx))?,
+            spawn("fuse-flusher", &state, move |state| run_flusher(&state, &stop_rx))?,
+        ];
+        Ok(Self { state, events, stop_flusher, threads: Mutex::new(threads) })
+    }
+
+    /// Mounts the file system and starts serving requests. May be called only once.
+    pub fn mount(
+        &self,
+        mountpoint: &Path,
+        setting: &MountSetting,
+        registry: &Arc<Registry>,
+    ) -> Result<Session, MountError> {
+        let filesystem = SciFs {
+            state: Arc::clone(&self.state),
+            metrics: RequestMetrics::new(registry),
+            mountpoint: mountpoint.into(),
+        };
+        let cache = &self.state.page_cache;
+        Session::mount(mountpoint, setting, cache.workers(), filesystem, |session| {
+            cache.connect(session.notifier(), session)
+        })
+    }
+
+    /// Creates the observer to register with the namespace of an incarnation.
+    // RENAME: namespace_observer
+    pub fn watch(&self, incarnation: u64) -> Arc<dyn Watch> {
+        let (files, state) = (Arc::clone(&self.state.files), Arc::downgrade(&self.state));
+        Arc::new(NamespaceObserver { incarnation, files, state, events: self.events.clone() })
+    }
+
+    /// Returns the pager's interface to the page cache. It is valid before mounting too.
+    // RENAME: page_cache
+    pub fn cache(&self) -> Arc<dyn KernelCache> {
+        Arc::clone(&self.state.page_cache) as Arc<dyn KernelCache>
+    }
+
+    /// Enables the ATTACH ioctl. May be called only once.
+    // RENAME: set_fast_path
+    pub fn set_attaching(&self, fast_path: Arc<dyn Attaching>) {
+        if self.state.fast_path.set(fast_path).is_err() {
+            tracing::error!("fast path registered twice");
+        }
+    }
+
+    /// Returns the fast path's interface to the file system.
+    // RENAME: vm_host
+    pub fn for_programs(&self) -> Box<dyn Upward> {
+        Box::new(VmHost(Arc::downgrade(&self.state)))
+    }
+
+    /// Starts applying the namespace events of a new incarnation.
+    // RENAME: add_incarnation
+    pub fn begin(&self, incarnation: u64, backend: Arc<Present>) {
+        self.state.backends.insert(incarnation, backend);
+    }
+
+    /// Routes requests to an incarnation that has obtained its lease. After a rejoin, this takes effect only
+    /// once the event thread has reconciled the open files with the new replica.
+    // RENAME: activate_incarnation
+    pub fn serve(&self, incarnation: u64) {
+        if incarnation == FIRST_INCARNATION {
+            return self.state.activate(incarnation);
+        }
+        // Sending fails only after shutdown.
+        let _ = self.events.send(Message::Activate { incarnation });
+    }
+
+    /// Removes an incarnation. Requests fail with EIO until the next one is activated.
+    // RENAME: remove_incarnation
+    pub fn end_life(&self, incarnation: u64) {
+        self.state.backends.remove(incarnation);
+        self.state.delegations.clear();
+    }
+
+    /// Fails further I/O through the existing handles and mappings of files whose locks were lost.
+    // RENAME: on_locks_lost
+    pub fn lose_locks(&self, inodes: &BTreeSet<Inode>) {
+        self.state.open_files.on_locks_lost(inodes);
+        if let Some(fast_path) = self.state.fast_path.get() {
+            fast_path.lose_locks(inodes);
+        }
+    }
+
+    pub fn status(&self) -> FilesStatus {
+        let waiting = self.state.backends.current().and_then(|backend| Ok(backend.futexes()?.waiting()));
+        FilesStatus {
+            open_handles: self.state.open_files.handle_count() as u64,
+            open_files: self.state.open_files.inodes().len() as u64,
+            known_files: self.state.files.all().len() as u64,
+            waiting: waiting.unwrap_or_default(),
+        }
+    }
+
+    /// Publishes the remaining metadata and joins the threads. Call this after unmounting.
+    // RENAME: shutdown
+    pub fn end(&self) {
+        self.state.pools.shutdown();
+        // Sending fails only on a repeated shutdown.
+        let _ = self.stop_flusher.try_send(());
+        let _ = self.events.send(Message::Shutdown);
+        for thread in self.threads.lock().drain(..) {
+            if thread.join().is_err() {
+                tracing::error!("file system thread panicked");
+            }
+        }
+    }
+}
+
+impl Drop for FilesService {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+impl fmt::Debug for FilesService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FuseService").field("status", &self.status()).finish_non_exhaustive()
+    }
+}
+
+fn spawn(
+    name: &str,
+    state: &Arc<MountState>,
+    run: impl FnOnce(Arc<MountState>) + Send + 'static,
+) -> std::io::Result<JoinHandle<()>> {
+    let state = Arc::clone(state);
+    std::thread::Builder::new().name(name.into()).spawn(|| run(state))
+}
+
+fn run_flusher(state: &MountState, stop: &Receiver<()>) {
+    while stop.recv_timeout(FLUSH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        flush(state, false);
+    }
+    flush(state, true);
+}
+
+/// Returns unused delegations, publishes dirty metadata and releases unused orphans.
+fn flush(state: &MountState, is_shutdown: bool) {
+    let Ok(backend) = state.backends.current() else { return };
+    let is_used = |inode: &Inode| !is_shutdown && state.open_files.is_open(*inode);
+    let (used, unused): (Vec<_>, Vec<_>) = state.delegations.inodes().into_iter().partition(is_used);
+    publish::return_delegations(state, &backend, &unused);
+    let candidates = state.mtimes.dirty().into_iter().chain(used);
+    let dirty: BTreeSet<Inode> = candidates.filter(|inode| publish::is_dirty(state, *inode)).collect();
+    publish::flush(state, &backend, &Vec::from_iter(dirty));
+    release_orphans(state, &backend, if is_shutdown { Duration::ZERO } else { ORPHAN_GRACE_PERIOD });
+    backend.update_free_memory();
+}
+
+fn release_orphans(state: &MountState, backend: &Present, grace_period: Duration) {
+    let Some(member) = backend.names.member() else { return };
+    for inodes in state.open_files.release_orphans(grace_period).chunks(LET_GO_MAX) {
+        if let Err(error) = backend.names.run(&Command::LetGo { member, inodes: inodes.to_vec() }) {
+            tracing::debug!(%error, "failed to release orphans; will retry");
+            for &inode in inodes {
+                state.open_files.forget_released(inode);
+                state.open_files.on_orphaned(inode);
+            }
+        }
+    }
+}

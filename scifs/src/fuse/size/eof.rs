@@ -1,0 +1,81 @@
+//! Ensures that the bytes beyond EOF read as zeros once a file grows over them.
+//!
+//! Writes within the file do not take the resize lock, so one that races with a truncation can leave data in
+//! the last page, beyond the new EOF. An extension therefore first zeroes the rest of that page. Later pages
+//! belong to a new layout generation and start out as zeros.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::io::Errno;
+
+use super::resize::AttemptError;
+use crate::coherence::limits::EXTENT_PAGES;
+use crate::fuse::convert::PAGE;
+use crate::fuse::state::{PAGER_TIMEOUT, PagerCallback, Present, block_on, block_on_or_cancel, start};
+use crate::pager::{Begun, File, PageFault};
+
+const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * PAGE;
+
+/// Prepares the range after `eof` to become a hole in the file.
+pub(super) fn prepare_hole(
+    backend: &Present,
+    file: &Arc<File>,
+    eof: u64,
+    timeout: Duration,
+) -> Result<(), AttemptError> {
+    let bytes = (eof.next_multiple_of(PAGE) - eof) as usize;
+    zero_tail(eof, timeout, |done| backend.pages.clear(file, eof, bytes, done))?;
+    Ok(reset_lost_pages(backend, file, eof)?)
+}
+
+/// Runs `zero` if `eof` lies within a page, and cancels it on timeout.
+pub(super) fn zero_tail(
+    eof: u64,
+    timeout: Duration,
+    zero: impl FnOnce(PagerCallback<()>) -> Option<Begun>,
+) -> Result<(), AttemptError> {
+    if !eof.is_multiple_of(PAGE) {
+        block_on_or_cancel(timeout, zero).ok_or(AttemptError::Stalled(None))??;
+    }
+    Ok(())
+}
+
+/// Replaces pages beyond `eof` that were marked lost when their home failed, although they held no data. Only
+/// the extent that contains `eof` can be affected: later ones have no home in this generation.
+pub(super) fn reset_lost_pages(backend: &Present, file: &Arc<File>, eof: u64) -> Result<(), Errno> {
+    let boundary = eof.next_multiple_of(PAGE);
+    if boundary.is_multiple_of(EXTENT_BYTES) || backend.cluster.view().departures == 0 {
+        return Ok(());
+    }
+    match start(|done| backend.pages.read(file, boundary, 1, done)).recv_timeout(PAGER_TIMEOUT) {
+        Ok(Err(PageFault::Lost)) => discard_from(backend, file, boundary),
+        _ => Ok(()),
+    }
+}
+
+/// Discards all pages from `boundary` on, which must be page-aligned and at or beyond EOF.
+pub(super) fn discard_from(backend: &Present, file: &File, boundary: u64) -> Result<(), Errno> {
+    let first = u32::try_from(boundary / PAGE).map_err(|_| Errno::FBIG)?;
+    backend.discard_pages(file.inode(), first, 0).map(drop)
+}
+
+/// Removes the data that a failed write left beyond `eof`. Whole pages are discarded rather than zeroed,
+/// because the write may have failed for lack of memory.
+pub(super) fn roll_back(
+    backend: &Present,
+    file: &Arc<File>,
+    eof: u64,
+    written: Range<u64>,
+) -> Result<(), Errno> {
+    let boundary = eof.next_multiple_of(PAGE);
+    if written.end > boundary {
+        discard_from(backend, file, boundary)?;
+    }
+    let tail = written.start.max(eof)..written.end.min(boundary);
+    if tail.is_empty() {
+        return Ok(());
+    }
+    block_on(|done| backend.pages.clear(file, tail.start, (tail.end - tail.start) as usize, done))
+}

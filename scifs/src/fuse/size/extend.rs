@@ -1,0 +1,204 @@
+//! Operations that may extend a file: writes beyond EOF, O_APPEND writes and fallocate(2).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{ReplyEmpty, ReplyWrite};
+use rustix::io::Errno;
+
+use super::eof;
+use super::resize::{AttemptError, AttemptResult, Resize};
+use crate::fuse::convert::{self, PAGE, pager_errno};
+use crate::fuse::reply::Reply;
+use crate::fuse::state::{Handle, MountState, Present, block_on, block_on_or_cancel, start};
+use crate::namespace::limits::FILE_BYTES_MAX;
+use crate::namespace::{Changes, Command, Inode};
+use crate::pager::File;
+
+/// A write is repeated if a hole punch changes the layout under it. After this many attempts, the punch is
+/// treated as the later operation.
+const REWRITES_MAX: u32 = 8;
+
+/// A write(2) request, without its data.
+pub(crate) struct WriteRequest {
+    pub(crate) handle: Arc<Handle>,
+    pub(crate) offset: u64,
+    /// O_APPEND is set. `offset` is ignored, because the kernel derived it from a possibly stale size.
+    pub(crate) append: bool,
+    /// The caller lacks CAP_FSETID, so the write clears the set-user-ID and set-group-ID bits.
+    pub(crate) clear_setid: bool,
+    pub(crate) reply: Reply<ReplyWrite>,
+}
+
+/// Performs a write that may change the size or mode, under a size delegation if possible.
+pub(crate) fn write(state: &Arc<MountState>, backend: Arc<Present>, request: WriteRequest, data: Vec<u8>) {
+    let (inode, file) = (request.handle.inode, Arc::clone(&request.handle.file));
+    if request.clear_setid && backend.is_setid(inode) {
+        return write_with_lock(state, backend, request, data);
+    }
+    let Some(guard) = state.delegations.begin_append(inode) else {
+        return write_with_lock(state, backend, request, data);
+    };
+    let size = file.size();
+    let offset = if request.append { size } else { request.offset };
+    let end = offset.saturating_add(data.len() as u64);
+    if offset > size || end > FILE_BYTES_MAX {
+        drop(guard);
+        return write_with_lock(state, backend, request, data);
+    }
+    let layout = file.runs(offset, data.len());
+    let (state, pager) = (Arc::clone(state), Arc::clone(&backend.pages));
+    pager.write_kept(&file, offset, data, move |result, data| {
+        let file = &request.handle.file;
+        if result.is_ok() && file.runs(offset, data.len()) == layout {
+            file.lengthen(end);
+            state.mtimes.touch(inode);
+            drop(guard);
+            return request.reply.send(Ok(data.len()));
+        }
+        drop(guard);
+        // The locked path either completes the write or rolls it back.
+        write_with_lock(&state, backend, request, data);
+    });
+}
+
+/// Extends a file with zeros to at least `size` bytes.
+pub(crate) fn to_size(
+    state: &Arc<MountState>,
+    backend: Arc<Present>,
+    inode: Inode,
+    size: u64,
+    reply: Reply<ReplyEmpty>,
+) {
+    let attempt = move |_: &MountState, backend: &Present, timeout| {
+        let (file, info) = backend.refresh(inode)?;
+        if size > info.attr.size {
+            eof::prepare_hole(backend, &file, info.attr.size, timeout)?;
+        }
+        Ok(((), commit_size(backend, &file, info.attr.size, size, None)?))
+    };
+    Resize::new(inode, reply.id(), attempt, |_, result| reply.send(result)).submit(state, backend);
+}
+
+fn write_with_lock(state: &Arc<MountState>, backend: Arc<Present>, request: WriteRequest, data: Vec<u8>) {
+    let WriteRequest { handle, offset, append, clear_setid, reply } = request;
+    let inode = handle.inode;
+    let attempt = move |state: &MountState, backend: &Present, timeout| {
+        if clear_setid && backend.is_setid(inode) {
+            backend.set_attr(inode, Changes { drop_privileges: true, ..Changes::default() })?;
+        }
+        let result = attempt_write(backend, &handle, (!append).then_some(offset), &data, timeout);
+        state.mtimes.touch(inode);
+        result
+    };
+    Resize::new(inode, reply.id(), attempt, |_, result| reply.send(result)).submit(state, backend);
+}
+
+/// Writes at `offset`, or at EOF if it is `None`, and then commits the new size.
+fn attempt_write(
+    backend: &Present,
+    handle: &Handle,
+    offset: Option<u64>,
+    data: &[u8],
+    timeout: Duration,
+) -> AttemptResult<usize> {
+    let (file, info) = backend.refresh(handle.inode)?;
+    let size = info.attr.size;
+    let offset = offset.unwrap_or(size);
+    let end =
+        offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_BYTES_MAX).ok_or(Errno::FBIG)?;
+    if offset > size {
+        eof::prepare_hole(backend, &file, size, timeout)?;
+    }
+    let mut written = write_data(backend, &file, size, offset, data, timeout);
+    let boundary = size.next_multiple_of(PAGE);
+    if matches!(written, Err(AttemptError::Failed(Errno::IO))) && end > boundary {
+        // Pages beyond EOF are marked lost when their home fails. They held no data, so replace them.
+        eof::discard_from(backend, &file, boundary)?;
+        written = write_data(backend, &file, size, offset, data, timeout);
+    }
+    // A write within one page is atomic.
+    let may_have_written = written.is_ok() || offset / PAGE != end.saturating_sub(1) / PAGE;
+    let delegate = handle.should_request_delegation().then(|| backend.names.member()).flatten();
+    let committed = written.and_then(|()| Ok(commit_size(backend, &file, size, end, delegate)?));
+    if let Err(AttemptError::Failed(_)) = &committed
+        && may_have_written
+        && let Err(errno) = eof::roll_back(backend, &file, size, offset..end)
+    {
+        tracing::warn!(inode = handle.inode, %errno, "failed to roll back a partial write beyond EOF");
+    }
+    Ok((data.len(), committed?))
+}
+
+fn write_data(
+    backend: &Present,
+    file: &Arc<File>,
+    size: u64,
+    offset: u64,
+    data: &[u8],
+    timeout: Duration,
+) -> Result<(), AttemptError> {
+    let write = if offset < size { write_across_eof } else { write_beyond_eof };
+    for _ in 0..REWRITES_MAX {
+        let layout = file.runs(offset, data.len());
+        write(backend, file, offset, data, timeout)?;
+        if file.runs(offset, data.len()) == layout {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Writes data that starts within the file. Its position is fixed, so it may safely complete after a timeout.
+fn write_across_eof(
+    backend: &Present,
+    file: &Arc<File>,
+    offset: u64,
+    data: &[u8],
+    timeout: Duration,
+) -> Result<(), AttemptError> {
+    let in_flight = start(|done| backend.pages.write(file, offset, data.to_vec(), done));
+    match in_flight.recv_timeout(timeout) {
+        Ok(result) => Ok(result.map_err(pager_errno)?),
+        Err(_) => Err(AttemptError::Stalled(Some(in_flight))),
+    }
+}
+
+/// Writes data that starts at or beyond EOF. The leading partial page is cancelled on timeout, because EOF
+/// may move before the retry. Later pages cannot stall, since no page cache holds them.
+fn write_beyond_eof(
+    backend: &Present,
+    file: &Arc<File>,
+    offset: u64,
+    data: &[u8],
+    timeout: Duration,
+) -> Result<(), AttemptError> {
+    let boundary = offset.next_multiple_of(PAGE);
+    let (head, rest) = data.split_at_checked((boundary - offset) as usize).unwrap_or((data, &[]));
+    if !head.is_empty() {
+        let write = |done| backend.pages.begin_write(file, offset, head.to_vec(), done);
+        block_on_or_cancel(timeout, write).ok_or(AttemptError::Stalled(None))??;
+    }
+    if !rest.is_empty() {
+        block_on(|done| backend.pages.write(file, boundary, rest.to_vec(), done))?;
+    }
+    Ok(())
+}
+
+/// Commits `size` if it exceeds `old_size`, and returns the log index. `delegate` is this node's member
+/// number if it requests the size delegation.
+fn commit_size(
+    backend: &Present,
+    file: &File,
+    old_size: u64,
+    size: u64,
+    delegate: Option<u32>,
+) -> Result<Option<u64>, Errno> {
+    if size <= old_size {
+        return Ok(None);
+    }
+    let command = Command::Grow { inode: file.inode(), size, author: delegate, now: convert::now() };
+    let (attr, index) = backend.commit_inode(&command)?;
+    file.resize(index, attr.size);
+    Ok(Some(index))
+}

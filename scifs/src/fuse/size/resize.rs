@@ -1,0 +1,135 @@
+//! Runs a size change under the file's cluster-wide resize lock.
+//!
+//! # Deadlock avoidance
+//!
+//! While a truncation is pending, the kernel blocks writeback of the file, so its dirty pages cannot be
+//! revoked. The lock holder may need such a page while that truncation waits for the lock. An attempt that
+//! waits too long for a page therefore releases the lock and queues again. For the same reason, the lock is
+//! released before waiting for other nodes to invalidate their page caches.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Receiver;
+use rustix::io::Errno;
+
+use super::publish;
+use crate::fuse::convert::namespace_errno;
+use crate::fuse::state::{MountState, PAGER_TIMEOUT, Pool, Present, Turn, resize_lock_id};
+use crate::namespace::Inode;
+use crate::pager::PageFault;
+
+/// How long the first attempt waits for a page; well above the normal transfer time.
+const PAGE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
+/// The timeout grows because a page may also be waiting for memory, and some attempt must last long enough to
+/// get ENOSPC.
+const BACKOFF_FACTOR: u32 = 4;
+const PAGE_TIMEOUT_MAX: Duration = Duration::from_secs(4);
+
+/// A resize that is still stalled after this long fails with EIO.
+const RESIZE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) enum AttemptError {
+    Failed(Errno),
+    /// A page did not arrive in time. If a write is still in flight, the retry must wait for its result.
+    Stalled(Option<Receiver<Result<(), PageFault>>>),
+}
+
+impl From<Errno> for AttemptError {
+    fn from(errno: Errno) -> Self {
+        Self::Failed(errno)
+    }
+}
+
+/// The value to reply with and, if the size changed, the log index that all nodes must apply first.
+pub(super) type AttemptResult<T> = Result<(T, Option<u64>), AttemptError>;
+
+type Attempt<T> = Box<dyn Fn(&MountState, &Present, Duration) -> AttemptResult<T> + Send>;
+type Complete<T> = Box<dyn FnOnce(&MountState, Result<T, Errno>) + Send>;
+
+/// A size change in progress.
+pub(super) struct Resize<T> {
+    inode: Inode,
+    request_id: u64,
+    started: Instant,
+    page_timeout: Duration,
+    attempt: Attempt<T>,
+    complete: Complete<T>,
+}
+
+impl<T: Send + 'static> Resize<T> {
+    /// Prepares a resize. `attempt` runs under the lock, possibly several times, and receives the page
+    /// timeout. `complete` runs once, on a pool thread.
+    pub(super) fn new(
+        inode: Inode,
+        request_id: u64,
+        attempt: impl Fn(&MountState, &Present, Duration) -> AttemptResult<T> + Send + 'static,
+        complete: impl FnOnce(&MountState, Result<T, Errno>) + Send + 'static,
+    ) -> Self {
+        Self {
+            inode,
+            request_id,
+            started: Instant::now(),
+            page_timeout: PAGE_TIMEOUT_MIN,
+            attempt: Box::new(attempt),
+            complete: Box::new(complete),
+        }
+    }
+
+    /// Queues for the resize lock. Does not block.
+    pub(super) fn submit(self, state: &Arc<MountState>, backend: Arc<Present>) {
+        let state = Arc::clone(state);
+        Arc::clone(&backend).acquire(resize_lock_id(self.inode), self.request_id, move |guard| match guard {
+            Ok(guard) => state.defer(Pool::Resize, |state| self.run(state, backend, guard)),
+            Err(errno) => self.fail(&state, errno),
+        });
+    }
+
+    /// Fails the resize from a pool thread, because its completion may block in the kernel.
+    pub(super) fn fail(self, state: &Arc<MountState>, errno: Errno) {
+        state.defer(Pool::Invalidate, move |state| self.finish(state, Err(errno)));
+    }
+
+    pub(super) fn finish(self, state: &MountState, result: Result<T, Errno>) {
+        (self.complete)(state, result);
+    }
+
+    fn run(mut self, state: &Arc<MountState>, backend: Arc<Present>, guard: Turn) {
+        let result = self.attempt_exclusively(state, &backend);
+        drop(guard);
+        self.page_timeout = PAGE_TIMEOUT_MAX.min(self.page_timeout * BACKOFF_FACTOR);
+        match result {
+            Ok((value, None)) => self.finish(state, Ok(value)),
+            Ok((value, Some(index))) => state.defer(Pool::Invalidate, move |state| {
+                // Wait until every node has dropped the truncated pages and extended its mappings.
+                let applied = backend.names.settle_file(index, self.inode).map_err(namespace_errno);
+                if let Ok(is_open_elsewhere) = applied {
+                    publish::accept_delegation(state, &backend, self.inode, is_open_elsewhere);
+                }
+                self.finish(state, applied.map(|_| value));
+            }),
+            Err(AttemptError::Failed(errno)) => self.finish(state, Err(errno)),
+            Err(AttemptError::Stalled(_)) if self.started.elapsed() > RESIZE_TIMEOUT => {
+                self.finish(state, Err(Errno::IO));
+            }
+            Err(AttemptError::Stalled(None)) => self.submit(state, backend),
+            Err(AttemptError::Stalled(Some(in_flight))) => state.defer(Pool::Invalidate, move |state| {
+                // The next attempt repeats the write and reports any error.
+                let _ = in_flight.recv_timeout(PAGER_TIMEOUT);
+                self.submit(state, backend);
+            }),
+        }
+    }
+
+    /// Runs one attempt with delegated appends paused and their size published.
+    fn attempt_exclusively(&self, state: &MountState, backend: &Present) -> AttemptResult<T> {
+        let _pause = state.delegations.pause(self.inode).ok_or(Errno::IO)?;
+        if publish::is_size_dirty(state, self.inode) {
+            publish::flush(state, backend, &[self.inode]);
+        }
+        if publish::is_size_dirty(state, self.inode) {
+            return Err(Errno::IO.into());
+        }
+        (self.attempt)(state, backend, self.page_timeout)
+    }
+}

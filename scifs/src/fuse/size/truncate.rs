@@ -1,0 +1,128 @@
+//! SETATTR with a size: truncate(2), ftruncate(2) and O_TRUNC.
+//!
+//! The kernel blocks writeback of the file until it has the reply, so nothing before the reply may wait for
+//! the local page cache to be invalidated.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fuser::ReplyAttr;
+use rustix::io::Errno;
+
+use super::eof;
+use super::resize::{AttemptError, AttemptResult, Resize};
+use crate::fuse::convert::file_attr;
+use crate::fuse::reply::Reply;
+use crate::fuse::state::{MountState, Pool, Present};
+use crate::namespace::limits::FILE_BYTES_MAX;
+use crate::namespace::{Attr, Changes, Inode};
+use crate::pager::File;
+
+/// Exceeds the duration of an invalidation that is not blocked.
+const INVALIDATION_TIMEOUT: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
+
+pub(crate) fn truncate(
+    state: &Arc<MountState>,
+    inode: Inode,
+    changes: impl Fn() -> Changes + Send + 'static,
+    reply: Reply<ReplyAttr>,
+) {
+    state.open_files.begin_truncation(inode);
+    let resize = Resize::new(
+        inode,
+        reply.id(),
+        move |state, backend, timeout| attempt(state, backend, inode, changes(), timeout),
+        move |state, result| complete(state, inode, result, reply),
+    );
+    // This check also stops new inline invalidations of the file, so it comes as early as possible.
+    let Some(file) = state.files.get(inode).filter(|file| !file.is_resizable()) else {
+        return submit(state, resize);
+    };
+    state.defer(Pool::Invalidate, move |state| match wait_for_inline_invalidations(&file) {
+        Ok(()) => submit(state, resize),
+        Err(errno) => resize.finish(state, Err(errno)),
+    });
+}
+
+/// Waits for invalidations that started on a receive thread or FUSE worker before the truncation arrived.
+///
+/// Such a thread may be blocked until the reply, while the truncation needs it to make progress. EINTR breaks
+/// the cycle. It occurs at most once per file, since later invalidations use a dedicated thread.
+fn wait_for_inline_invalidations(file: &File) -> Result<(), Errno> {
+    let started = Instant::now();
+    while !file.is_resizable() {
+        if started.elapsed() > INVALIDATION_TIMEOUT {
+            return Err(Errno::INTR);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+fn submit(state: &Arc<MountState>, resize: Resize<Attr>) {
+    match state.backends.current() {
+        Ok(backend) => resize.submit(state, backend),
+        Err(errno) => resize.fail(state, errno),
+    }
+}
+
+fn attempt(
+    state: &MountState,
+    backend: &Present,
+    inode: Inode,
+    changes: Changes,
+    timeout: Duration,
+) -> AttemptResult<Attr> {
+    let (file, info) = backend.refresh(inode)?;
+    let (old, new) = (info.attr.size, changes.size.unwrap_or(info.attr.size));
+    if new != old {
+        // The page cannot be revoked from the local page cache now, so only the daemon's frame is zeroed.
+        let tail = old.min(new);
+        match eof::zero_tail(tail, timeout, |done| backend.pages.cut_tail(&file, tail, done)) {
+            Err(AttemptError::Stalled(_)) if new < old => {
+                tracing::debug!(inode, "deferred zeroing the last page until the file is extended");
+            }
+            result => result?,
+        }
+    }
+    if new > old {
+        eof::reset_lost_pages(backend, &file, old)?;
+    }
+    // Raise `i_size` to the maximum until the reply. A process that learns the new size early can then access
+    // all of the file. The reply is also sure to change `i_size`, which makes the kernel drop its stale copy
+    // of the last page before the caller can store to it.
+    state.page_cache.extend(inode, FILE_BYTES_MAX);
+    // The command sets the modification time, superseding that of earlier writes.
+    state.mtimes.forget(inode);
+    let (attr, index) = backend.set_attr(inode, changes)?;
+    backend.refresh_local(inode)?;
+    Ok((attr, Some(index)))
+}
+
+fn complete(state: &MountState, inode: Inode, mut result: Result<Attr, Errno>, reply: Reply<ReplyAttr>) {
+    let failed = result.is_err();
+    let file = state.files.get(inode);
+    if let Some(file) = &file {
+        if failed {
+            file.forget_cut_in_kernel();
+        } else if let Some(fast_path) = state.fast_path.get() {
+            fast_path.resized(inode, file.size());
+        }
+    }
+    let guard = state.page_cache.lock_size(inode);
+    if let (Ok(attr), Some(file)) = (&mut result, file) {
+        // The reply overwrites `i_size`, and another node may have resized the file since.
+        attr.size = file.size();
+    }
+    reply.send(result.map(|attr| file_attr(&attr, &state.files)));
+    drop(guard);
+    // Resynchronize the kernel if it missed an update during the truncation, or if the truncation failed.
+    let missed_update = state.open_files.end_truncation(inode);
+    if (missed_update || failed)
+        && let Some(file) = state.files.get(inode)
+    {
+        state.page_cache.invalidate_file(inode);
+        state.extend_mappings(&file);
+    }
+}

@@ -1,0 +1,233 @@
+//! The cluster services behind the mount, and blocking wrappers for the pager's callbacks.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use crossbeam_channel::{Receiver, bounded};
+use parking_lot::RwLock;
+use rustix::io::Errno;
+use scios::memory::Memory;
+use scios::node::AnyCluster;
+
+use crate::fuse::convert::{self, namespace_errno, pager_errno, pager_layout, unexpected_response};
+use crate::namespace::{
+    Answer, Attr, Changes, Command, FileInfo, Found, Inode, NameError, NamesClient, Query,
+};
+use crate::pager::{Begun, File, PageFault, Pages};
+use crate::sync::futex::Waits;
+use crate::sync::locks::Locks;
+
+/// The services of one incarnation. A request keeps the backend it started with, and fails if that
+/// incarnation ends.
+#[derive(Debug)]
+// RENAME: Backend
+pub struct Present {
+    // RENAME: namespace
+    pub names: Arc<NamesClient>,
+    // RENAME: pager
+    pub pages: Arc<Pages>,
+    /// Set when the first membership view arrives, like `futexes`.
+    pub locks: OnceLock<Arc<Locks>>,
+    // RENAME: futexes
+    pub waits: OnceLock<Arc<Waits>>,
+    pub cluster: Arc<AnyCluster>,
+    pub memory: Arc<Memory>,
+}
+
+impl Present {
+    pub(crate) fn locks(&self) -> Result<&Arc<Locks>, Errno> {
+        self.locks.get().ok_or(Errno::IO)
+    }
+
+    pub(crate) fn futexes(&self) -> Result<&Arc<Waits>, Errno> {
+        self.waits.get().ok_or(Errno::IO)
+    }
+
+    /// Runs a linearizable namespace query.
+    pub(crate) fn query(&self, query: &Query) -> Result<Found, Errno> {
+        self.names.ask(query).map_err(namespace_errno)
+    }
+
+    /// Commits a namespace command and returns its log index.
+    pub(crate) fn commit(&self, command: &Command) -> Result<u64, Errno> {
+        Ok(self.names.run(command).map_err(namespace_errno)?.index)
+    }
+
+    /// Commits a command on one inode and returns the new attributes and the log index.
+    pub(crate) fn commit_inode(&self, command: &Command) -> Result<(Attr, u64), Errno> {
+        let applied = self.names.run(command).map_err(namespace_errno)?;
+        match applied.answer {
+            Answer::Attr(attr) => Ok((attr, applied.index)),
+            _ => Err(unexpected_response("inode command")),
+        }
+    }
+
+    pub(crate) fn attr(&self, inode: Inode) -> Result<Attr, Errno> {
+        convert::queried_attr(self.names.ask(&Query::GetAttr { inode }))
+    }
+
+    pub(crate) fn set_attr(&self, inode: Inode, changes: Changes) -> Result<(Attr, u64), Errno> {
+        self.commit_inode(&Command::SetAttr { inode, changes, now: convert::now() })
+    }
+
+    /// Checks the local replica for set-user-ID and set-group-ID bits, which another node may have set since
+    /// the file was opened.
+    pub(crate) fn is_setid(&self, inode: Inode) -> bool {
+        let result = self.names.local(&Query::GetAttr { inode });
+        matches!(result, Ok(Found::Attr(attr)) if attr.mode & 0o6000 != 0)
+    }
+
+    /// Queries the current size and layout of a regular file and applies them to the pager.
+    pub(crate) fn refresh(&self, inode: Inode) -> Result<(Arc<File>, FileInfo), Errno> {
+        let query = Query::File { inode };
+        let (index, Found::File(info)) = self.names.ask_at(&query).map_err(namespace_errno)? else {
+            return Err(unexpected_response("file"));
+        };
+        let file = self.pages.file(inode).map_err(pager_errno)?;
+        // Events were ignored until the pager knew the file, so the local replica may have newer changes.
+        match self.names.local_at(&query) {
+            Ok((newer, Found::File(info))) if newer > index => self.apply(&file, newer, &info),
+            _ => self.apply(&file, index, &info),
+        }
+        Ok((file, info))
+    }
+
+    /// Refreshes a file and returns its size.
+    pub(crate) fn current_size(&self, inode: Inode) -> Result<u64, Errno> {
+        Ok(self.refresh(inode)?.1.attr.size)
+    }
+
+    /// Refreshes a file from the local replica, which includes every command that this node has committed.
+    pub(crate) fn refresh_local(&self, inode: Inode) -> Result<(Arc<File>, FileInfo), Errno> {
+        // Register the file first, so that no event after the query is missed.
+        let file = self.pages.file(inode).map_err(pager_errno)?;
+        let query = Query::File { inode };
+        let (index, Found::File(info)) = self.names.local_at(&query).map_err(namespace_errno)? else {
+            return Err(unexpected_response("file"));
+        };
+        self.apply(&file, index, &info);
+        Ok((file, info))
+    }
+
+    /// Applies changes to a file, or its deletion, after the event thread has stopped.
+    pub fn catch_up(&self, inode: Inode) {
+        match (self.names.local_at(&Query::File { inode }), self.pages.files().get(inode)) {
+            (Ok((index, Found::File(info))), Some(file)) => self.apply(&file, index, &info),
+            (Err(NameError::Refused(_)), _) => self.pages.forget(inode),
+            _ => {}
+        }
+    }
+
+    fn apply(&self, file: &Arc<File>, index: u64, info: &FileInfo) {
+        self.pages.relayout(file, &pager_layout(&info.layout), (index, info.attr.size));
+    }
+
+    /// Discards `pages` pages by changing the file's layout, which needs no free memory. A count of 0 means
+    /// all pages beyond EOF. Returns the log index; other nodes may not have applied it yet.
+    pub(crate) fn discard_pages(&self, inode: Inode, first_page: u32, pages: u32) -> Result<u64, Errno> {
+        let index = self.commit(&Command::Punch { inode, first_page, pages, now: convert::now() })?;
+        self.refresh_local(inode)?;
+        Ok(index)
+    }
+
+    /// Returns the total and the free bytes of the cluster, as last announced by its members.
+    pub(crate) fn cluster_memory(&self) -> (u64, u64) {
+        let status = self.cluster.status();
+        let announced =
+            |id| status.announcements.iter().find(|entry| entry.member == id).map(|entry| entry.free);
+        status.view.members().fold((0, 0), |(total, free), member| {
+            let member_free = if member.id == status.id {
+                self.memory.status().free_bytes
+            } else {
+                announced(member.id).unwrap_or(member.memory)
+            };
+            (total + member.memory, free + member_free)
+        })
+    }
+
+    /// Passes each member's free memory to the pager, which uses it to place new homes.
+    pub(crate) fn update_free_memory(&self) {
+        let status = self.cluster.status();
+        for announcement in &status.announcements {
+            if let Some(member) = status.view.member(announcement.member) {
+                self.pages.free_memory().set(member.number, announcement.free);
+            }
+        }
+        if let Some(local) = status.view.member(status.id) {
+            self.pages.free_memory().set(local.number, self.memory.status().free_bytes);
+        }
+    }
+}
+
+/// The backends of all incarnations that have not ended.
+#[derive(Default)]
+pub(crate) struct Backends {
+    by_incarnation: RwLock<BTreeMap<u64, Arc<Present>>>,
+    current: ArcSwapOption<Present>,
+}
+
+impl Backends {
+    /// Returns the backend for new requests. Fails with EIO while the node is rejoining the cluster.
+    pub(crate) fn current(&self) -> Result<Arc<Present>, Errno> {
+        self.current.load_full().ok_or(Errno::IO)
+    }
+
+    pub(crate) fn get(&self, incarnation: u64) -> Option<Arc<Present>> {
+        self.by_incarnation.read().get(&incarnation).cloned()
+    }
+
+    pub(crate) fn insert(&self, incarnation: u64, backend: Arc<Present>) {
+        self.by_incarnation.write().insert(incarnation, backend);
+    }
+
+    pub(super) fn activate(&self, incarnation: u64) {
+        self.current.store(self.get(incarnation));
+    }
+
+    pub(crate) fn remove(&self, incarnation: u64) {
+        let removed = self.by_incarnation.write().remove(&incarnation);
+        if let Some(removed) = removed {
+            // The next incarnation may already be active.
+            self.current.compare_and_swap(Arc::as_ptr(&removed), None);
+        }
+    }
+}
+
+/// Exceeds all of the pager's internal timeouts.
+pub(crate) const PAGER_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) type PagerCallback<T> = Box<dyn FnOnce(Result<T, PageFault>) + Send>;
+
+/// Starts a pager operation and returns a channel for its result.
+pub(crate) fn start<T: Send + 'static, R>(
+    operation: impl FnOnce(PagerCallback<T>) -> R,
+) -> Receiver<Result<T, PageFault>> {
+    let (sender, receiver) = bounded(1);
+    operation(Box::new(move |result| {
+        // The caller may have timed out.
+        let _ = sender.send(result);
+    }));
+    receiver
+}
+
+/// Runs a pager operation to completion. Must be called on a pool thread.
+pub(crate) fn block_on<T: Send + 'static, R>(
+    operation: impl FnOnce(PagerCallback<T>) -> R,
+) -> Result<T, Errno> {
+    start(operation).recv_timeout(PAGER_TIMEOUT).map_err(|_| Errno::IO)?.map_err(pager_errno)
+}
+
+/// Runs a cancellable write. Returns `None` on timeout, after which the write can no longer take effect.
+pub(crate) fn block_on_or_cancel(
+    timeout: Duration,
+    write: impl FnOnce(PagerCallback<()>) -> Option<Begun>,
+) -> Option<Result<(), Errno>> {
+    let mut pending = None;
+    let result = start(|done| pending = write(done)).recv_timeout(timeout).ok();
+    if result.is_none() {
+        pending?.give_up();
+    }
+    result.map(|result| result.map_err(pager_errno))
+}

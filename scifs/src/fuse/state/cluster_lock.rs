@@ -1,0 +1,98 @@
+//! Internal cluster-wide locks that serialize the resizing of each file, and the departure of nodes.
+//!
+//! They are ordinary `flock` locks on IDs that no inode has. Like all locks, they stay cached at the last
+//! holder and are released if it fails.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{RecvTimeoutError, bounded};
+use rustix::io::Errno;
+
+use super::backend::Present;
+use crate::namespace::Inode;
+use crate::sync::locks::{Kind, LockRequest, Locks, Range, Space};
+
+/// Distinguishes internal lock IDs from inode numbers.
+const INTERNAL: u64 = 1 << 62;
+
+/// No file has inode 0, so this is not a resize lock.
+const LEAVE_LOCK_ID: u64 = INTERNAL;
+
+/// How long a departing node waits for the nodes that are leaving before it.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(600);
+
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) fn resize_lock_id(inode: Inode) -> u64 {
+    inode | INTERNAL
+}
+
+/// Holds an internal cluster-wide lock until it is dropped.
+// RENAME: ClusterLockGuard
+pub struct Turn {
+    locks: Arc<Locks>,
+    lock_id: u64,
+    owner: u64,
+}
+
+impl fmt::Debug for Turn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterLockGuard").field("lock_id", &self.lock_id).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.locks.release_owner(self.lock_id, Space::Flock, self.owner, || ());
+    }
+}
+
+impl Present {
+    /// Acquires an internal lock for a FUSE request and passes the guard to `done`. Does not block.
+    pub(crate) fn acquire(
+        &self,
+        lock_id: u64,
+        request_id: u64,
+        done: impl FnOnce(Result<Turn, Errno>) + Send + 'static,
+    ) {
+        let locks = match self.locks() {
+            Ok(locks) => locks,
+            Err(errno) => return done(Err(errno)),
+        };
+        // FUSE request IDs are even, so an odd ID makes the wait uninterruptible.
+        let owner = request_id | 1;
+        let request = LockRequest {
+            space: Space::Flock,
+            owner,
+            pid: 0,
+            start: Range::ALL.start,
+            end: Range::ALL.end,
+            kind: Some(Kind::Write),
+            wait: true,
+            handle: 0,
+        };
+        let guard = Turn { locks: Arc::clone(locks), lock_id, owner };
+        locks.set(lock_id, request, owner, move |result| done(result.map(|()| guard)));
+    }
+
+    /// Blocks until no other node is leaving, so that pages are not handed over to a departing node. The lock
+    /// ends with this node's membership. Returns `None` on timeout or loss of quorum.
+    // RENAME: acquire_leave_lock
+    pub fn wait_to_leave(&self) -> Option<Turn> {
+        let (sender, receiver) = bounded(1);
+        self.acquire(LEAVE_LOCK_ID, u64::MAX, move |guard| {
+            // If the caller has timed out, dropping the guard releases the lock.
+            let _ = sender.send(guard);
+        });
+        let started = Instant::now();
+        let keep_waiting = || self.cluster.may_act() && started.elapsed() < LEAVE_TIMEOUT;
+        loop {
+            match receiver.recv_timeout(LEASE_CHECK_INTERVAL) {
+                Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
+                result => return result.ok()?.ok(),
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The state shared by all requests. Like the mount, it outlives the node's incarnations.
+
+mod backend;
+mod cluster_lock;
+mod delegations;
+mod mtimes;
+mod open_files;
+mod page_cache;
+mod pools;
+
+use std::sync::{Arc, OnceLock};
+
+use rustix::io::Errno;
+
+pub use self::backend::Present;
+pub(super) use self::backend::{Backends, PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
+pub use self::cluster_lock::Turn;
+pub(super) use self::cluster_lock::resize_lock_id;
+pub(super) use self::delegations::{DelegationPause, Delegations};
+use self::mtimes::Mtimes;
+use self::open_files::OpenFiles;
+pub(super) use self::open_files::{Completion, Handle, RELEASE_DELAY_MAX};
+pub(super) use self::page_cache::{PageCache, mark_fuse_worker};
+pub(super) use self::pools::Pool;
+use self::pools::Pools;
+use super::reply::{Reply, SendError, SendValue};
+use crate::namespace::Consistency;
+use crate::pager::{File, Files};
+use crate::vm::Attaching;
+
+pub(super) struct MountState {
+    /// The consistency model of new files.
+    pub(super) consistency: Consistency,
+    pub(super) files: Arc<Files>,
+    pub(super) backends: Backends,
+    pub(super) open_files: OpenFiles,
+    pub(super) page_cache: Arc<PageCache>,
+    pub(super) pools: Pools,
+    pub(super) mtimes: Mtimes,
+    pub(super) delegations: Arc<Delegations>,
+    pub(super) fast_path: OnceLock<Arc<dyn Attaching>>,
+}
+
+impl MountState {
+    pub(super) fn new(
+        consistency: Consistency,
+        files: Arc<Files>,
+        fuse_workers: usize,
+        threads_per_pool: usize,
+    ) -> Self {
+        Self {
+            consistency,
+            files,
+            backends: Backends::default(),
+            open_files: OpenFiles::default(),
+            page_cache: Arc::new(PageCache::new(fuse_workers)),
+            pools: Pools::new(threads_per_pool),
+            mtimes: Mtimes::default(),
+            delegations: Arc::default(),
+            fast_path: OnceLock::new(),
+        }
+    }
+
+    /// Routes new requests to the given incarnation.
+    pub(super) fn activate(&self, incarnation: u64) {
+        // A request of the previous incarnation may have accepted a delegation after it ended.
+        self.delegations.clear();
+        self.backends.activate(incarnation);
+    }
+
+    /// Continues on a thread pool. If the pool is full, `job` is dropped and any reply it owns sends EIO.
+    pub(super) fn defer(self: &Arc<Self>, pool: Pool, job: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        let state = Arc::clone(self);
+        self.pools.execute(pool, move || job(&state));
+    }
+
+    /// Runs a blocking operation on a thread pool and replies with its result.
+    pub(super) fn reply_from<R: SendValue>(
+        self: &Arc<Self>,
+        pool: Pool,
+        reply: Reply<R>,
+        operation: impl FnOnce(&Self, &Present) -> Result<R::Value, Errno> + Send + 'static,
+    ) {
+        self.defer(pool, |state| {
+            reply.send(state.backends.current().and_then(|backend| operation(state, &backend)));
+        });
+    }
+
+    /// Passes the current backend and the open file `fh` to `operation`, or fails the request.
+    pub(super) fn with_handle<R: SendError>(
+        &self,
+        fh: u64,
+        reply: Reply<R>,
+        operation: impl FnOnce(Arc<Present>, Arc<Handle>, Reply<R>),
+    ) {
+        match (self.backends.current(), self.live_handle(fh)) {
+            (Ok(backend), Ok(handle)) => operation(backend, handle, reply),
+            (Err(errno), _) | (_, Err(errno)) => reply.error(errno),
+        }
+    }
+
+    /// Looks up an open file. Fails with ESTALE if the cluster has deleted it.
+    pub(super) fn live_handle(&self, fh: u64) -> Result<Arc<Handle>, Errno> {
+        let handle = self.open_files.get(fh)?;
+        if handle.file.is_gone() { Err(Errno::STALE) } else { Ok(handle) }
+    }
+
+    /// Lets fast-path and FUSE-path mappings reach the current end of the file.
+    pub(super) fn extend_mappings(&self, file: &File) {
+        if let Some(fast_path) = self.fast_path.get() {
+            fast_path.resized(file.inode(), file.size());
+        }
+        let _guard = self.page_cache.lock_size(file.inode());
+        self.page_cache.extend(file.inode(), file.size());
+    }
+}

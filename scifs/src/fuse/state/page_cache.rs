@@ -1,0 +1,158 @@
+//! Controls the kernel's page cache through FUSE notifications.
+//!
+//! A notification may block on a READ or a writeback WRITE of the same page. The calling thread must not owe
+//! the reply to such a READ or hold a lock that the WRITE handler needs, and at least one FUSE worker must
+//! stay free to serve them.
+
+use std::cell::Cell;
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::{Arc, OnceLock};
+
+use fuser::{INodeNo, Notifier};
+use parking_lot::{Mutex, MutexGuard, RwLock};
+
+use crate::fuse::workarounds::{SizeExtender, StoreNotifier, WritebackBarrier};
+use crate::pager::{File, ForKernel, KernelCache};
+
+/// Inodes are hashed onto this many locks. A collision causes only a short wait.
+const LOCK_STRIPES: usize = 64;
+
+thread_local! {
+    static IS_FUSE_WORKER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Records that the calling thread reads requests from `/dev/fuse`.
+pub(crate) fn mark_fuse_worker() {
+    IS_FUSE_WORKER.set(true);
+}
+
+struct Connection {
+    notifier: Notifier,
+    store: Arc<StoreNotifier>,
+    extender: SizeExtender,
+}
+
+/// The page cache of the mount. Until [`Self::connect`] is called, all notifications are no-ops.
+pub(crate) struct PageCache {
+    connection: OnceLock<Connection>,
+    barrier: OnceLock<Arc<WritebackBarrier>>,
+    fuse_workers: usize,
+    /// Held shared during a prefill, so that an invalidation can wait for it.
+    prefill_locks: [RwLock<()>; LOCK_STRIPES],
+    size_locks: [Mutex<()>; LOCK_STRIPES],
+}
+
+impl PageCache {
+    pub(super) fn new(fuse_workers: usize) -> Self {
+        Self {
+            connection: OnceLock::new(),
+            barrier: OnceLock::new(),
+            fuse_workers,
+            prefill_locks: std::array::from_fn(|_| RwLock::default()),
+            size_locks: std::array::from_fn(|_| Mutex::default()),
+        }
+    }
+
+    pub(crate) fn connect(&self, notifier: Notifier, device: impl AsFd) -> io::Result<()> {
+        let store = Arc::new(StoreNotifier::new(device)?);
+        let extender = SizeExtender::new(Arc::clone(&store))?;
+        let connection = Connection { notifier, store, extender };
+        self.connection.set(connection).map_err(|_| io::Error::other("the node is already mounted"))
+    }
+
+    pub(crate) fn set_barrier(&self, barrier: WritebackBarrier) {
+        self.barrier.get_or_init(|| Arc::new(barrier));
+    }
+
+    /// Returns whether an OPEN request from `pid` was issued by the writeback barrier.
+    pub(crate) fn is_barrier_open(&self, pid: u32) -> bool {
+        self.barrier.get().is_some_and(|barrier| barrier.is_opener(pid))
+    }
+
+    /// Serializes size updates. Hold the guard from reading a size until the kernel has received it, so that
+    /// the newest size arrives last.
+    pub(crate) fn lock_size(&self, inode: u64) -> MutexGuard<'_, ()> {
+        stripe(&self.size_locks, inode).lock()
+    }
+
+    /// Raises the kernel's `i_size` to at least `size`.
+    pub(crate) fn extend(&self, inode: u64, size: u64) {
+        self.notify("extend", inode, |connection| connection.extender.extend(inode, size));
+    }
+
+    /// Drops the old dentry of a renamed directory. A lookup would move the dentry too, but cannot do so
+    /// during another rename. Blocks on the parent's inode lock.
+    pub(crate) fn invalidate_entry(&self, parent: u64, name: &OsStr) {
+        self.notify("inval_entry", parent, |connection| {
+            connection.notifier.inval_entry(INodeNo(parent), name)
+        });
+    }
+
+    pub(crate) fn invalidate_file(&self, inode: u64) {
+        // A length of 0 extends to the end of the file.
+        self.drop_pages(inode, 0, 0);
+    }
+
+    /// Prepares the writeback barrier when a page of a writable file enters the cache.
+    pub(crate) fn on_fill(&self, file: &Arc<File>) {
+        if let Some(barrier) = self.barrier.get().filter(|_| file.has_writers()) {
+            let file = Arc::clone(file);
+            barrier.register(file.inode(), move || file.has_writers());
+        }
+    }
+
+    /// Records the release of a handle that allowed writable mappings.
+    pub(crate) fn remove_writer(&self, file: &File) {
+        file.end_writing();
+        if let Some(barrier) = self.barrier.get().filter(|_| !file.has_writers()) {
+            barrier.unregister(file.inode(), || file.has_writers());
+        }
+    }
+
+    /// Sends a notification. Failures are only logged: either the mount or the inode is gone, along with its
+    /// cached pages, or the kernel will read the pages on demand.
+    fn notify(&self, kind: &str, inode: u64, send: impl FnOnce(&Connection) -> io::Result<()>) {
+        if let Some(Err(error)) = self.connection.get().map(send) {
+            tracing::debug!(%error, kind, inode, "FUSE notification failed");
+        }
+    }
+}
+
+fn stripe<T>(locks: &[T; LOCK_STRIPES], inode: u64) -> &T {
+    &locks[inode as usize % LOCK_STRIPES]
+}
+
+impl KernelCache for PageCache {
+    fn drop_pages(&self, inode: u64, offset: u64, bytes: u64) {
+        self.notify("inval_inode", inode, |connection| {
+            // Wait for pages that have been granted but not yet stored.
+            drop(stripe(&self.prefill_locks, inode).write());
+            connection.notifier.inval_inode(INodeNo(inode), offset.cast_signed(), bytes.cast_signed())
+        });
+    }
+
+    fn take_pages(&self, file: &Arc<File>, offset: u64, bytes: u64) {
+        self.drop_pages(file.inode(), offset, bytes);
+        if let Some(barrier) = self.barrier.get() {
+            barrier.wait(file.inode(), offset, bytes);
+        }
+    }
+
+    fn give(&self, inode: u64, grant: &mut dyn FnMut() -> Option<ForKernel>) {
+        self.notify("store", inode, |connection| {
+            // A pending invalidation has priority.
+            let Some(_guard) = stripe(&self.prefill_locks, inode).try_read() else { return Ok(()) };
+            grant().map_or(Ok(()), |pages| connection.store.store(inode, pages.offset, &pages.frames))
+        });
+    }
+
+    fn is_worker(&self) -> bool {
+        IS_FUSE_WORKER.get()
+    }
+
+    fn workers(&self) -> usize {
+        self.fuse_workers
+    }
+}

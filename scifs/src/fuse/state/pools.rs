@@ -1,0 +1,74 @@
+//! Thread pools for the parts of a request that block, which must not run on a FUSE worker.
+
+use scios::WorkerPool;
+
+/// Each job belongs to a blocked system call, so the number of threads on the machine bounds the queue too.
+const QUEUED_MAX: usize = 1 << 16;
+
+/// Classifies a job by what it may wait for. A job never waits for a job in a later pool, so exhausting one
+/// pool cannot cause a deadlock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Pool {
+    /// Publishes local sizes and modification times. May wait for pages that no other node uses.
+    Publish,
+    /// Waits for the namespace, which may wait for another node to publish a size.
+    Namespace,
+    /// Also waits for pages, while holding a file's resize lock.
+    Resize,
+    /// Also waits for page-cache invalidation on any node. That may wait for a READ that is querying the
+    /// size, or for a truncation that is waiting for the resize lock.
+    Invalidate,
+}
+
+pub(crate) struct Pools([WorkerPool; 4]);
+
+impl Pools {
+    pub(super) fn new(threads_per_pool: usize) -> Self {
+        let names = ["fuse-publish", "fuse-namespace", "fuse-resize", "fuse-inval"];
+        Self(names.map(|name| WorkerPool::new(name, threads_per_pool, QUEUED_MAX)))
+    }
+
+    /// Queues `job`. Drops it and returns false if the pool is full or shut down.
+    pub(crate) fn execute(&self, pool: Pool, job: impl FnOnce() + Send + 'static) -> bool {
+        let result = self.0[pool as usize].execute(job);
+        result.inspect_err(|error| tracing::warn!(?pool, %error, "failed to queue a request")).is_ok()
+    }
+
+    /// Finishes the queued jobs and joins the threads.
+    pub(crate) fn shutdown(&self) {
+        self.0.iter().rev().for_each(WorkerPool::shutdown);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crossbeam_channel::unbounded;
+
+    use super::*;
+
+    #[test]
+    fn pool_makes_progress_while_another_is_exhausted() {
+        let pools = Pools::new(1);
+        let (unblock_tx, unblock_rx) = unbounded();
+        let (done_tx, done_rx) = unbounded();
+        assert!(pools.execute(Pool::Invalidate, move || {
+            unblock_rx.recv().unwrap();
+            done_tx.send(()).unwrap();
+        }));
+        assert!(pools.execute(Pool::Namespace, move || unblock_tx.send(()).unwrap()));
+        done_rx.recv().unwrap();
+    }
+
+    #[test]
+    fn shutdown_runs_queued_jobs_and_rejects_new_ones() {
+        let pools = Pools::new(1);
+        let (sender, receiver) = unbounded();
+        for number in 0..3 {
+            let sender = sender.clone();
+            assert!(pools.execute(Pool::Namespace, move || sender.send(number).unwrap()));
+        }
+        pools.shutdown();
+        assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [0, 1, 2]);
+        assert!(!pools.execute(Pool::Namespace, || {}));
+    }
+}

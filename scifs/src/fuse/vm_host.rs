@@ -1,0 +1,35 @@
+//! The file system services that the fast path calls.
+
+use std::sync::{Arc, Weak};
+
+use rustix::io::Errno;
+
+use super::state::{MountState, Pool};
+use crate::pager::{File, Pages};
+use crate::vm::{SizeDone, Upward};
+
+pub(super) struct VmHost(pub(super) Weak<MountState>);
+
+impl Upward for VmHost {
+    fn pages(&self) -> Option<Arc<Pages>> {
+        let backend = self.0.upgrade()?.backends.current().ok()?;
+        Some(Arc::clone(&backend.pages))
+    }
+
+    fn ask_size(&self, file: &Arc<File>, done: SizeDone) -> bool {
+        let Some(state) = self.0.upgrade() else { return false };
+        let file = Arc::clone(file);
+        Arc::clone(&state).pools.execute(Pool::Namespace, move || done(current_size(&state, &file)))
+    }
+
+    fn written(&self, inode: u64) {
+        if let Some(state) = self.0.upgrade() {
+            state.mtimes.touch(inode);
+        }
+    }
+}
+
+fn current_size(state: &MountState, file: &File) -> Result<u64, Errno> {
+    let backend = state.backends.current()?;
+    if file.is_gone() { Ok(0) } else { backend.current_size(file.inode()) }
+}
