@@ -96,6 +96,7 @@ fn a_fast_sender_gets_full_and_then_writable() {
         let (a, b) = pair(mode);
         let bytes = vec![7; MESSAGE_BYTES_MAX];
         let mut sent = 0;
+        let stalled = b.stall();
         let full = loop {
             match a.fabric.send(b.id(), &bytes, &[]) {
                 Ok(()) => sent += 1,
@@ -103,6 +104,7 @@ fn a_fast_sender_gets_full_and_then_writable() {
             }
             assert!(sent * bytes.len() < 100 * SEND_QUEUE_BYTES_MAX, "the send queue never filled up");
         };
+        drop(stalled);
         assert_eq!(full, SendError::Full);
         a.expect(Recorded::Writable);
         a.fabric.send(b.id(), b"last", &[]).unwrap();

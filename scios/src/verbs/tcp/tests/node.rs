@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::auth::Secret;
 use crate::verbs::tcp::TcpFabric;
@@ -118,6 +118,11 @@ impl Node {
             let waited = self.recorder.tick.wait_until(&mut ticked, deadline);
             assert!(!waited.timed_out(), "no tick within {TIMEOUT:?}");
         }
+    }
+
+    /// Blocks the handler on its next event other than a tick, until the guard is dropped.
+    pub(super) fn stall(&self) -> MutexGuard<'_, VecDeque<Recorded>> {
+        self.recorder.events.lock()
     }
 
     pub(super) fn has_no_events(&self) -> bool {
