@@ -11,12 +11,8 @@ use std::sync::{Arc, OnceLock, Weak};
 // RENAME: PollHook
 pub trait Aside: Send + Sync + 'static {
     /// Handles pending events without blocking. Returns false if there were none.
+    // RENAME: poll
     fn look(&self) -> bool;
-
-    /// Handles pending events on a busy-polling thread, including sources that have no descriptor to watch.
-    fn poll(&self) -> bool {
-        self.look()
-    }
 
     /// Returns a descriptor that is readable when events are pending, or `None` if the source is not assigned
     /// to the calling thread. Once given a descriptor, the thread must serve the source until it calls
@@ -44,10 +40,6 @@ impl PollHookSlot {
     }
 
     pub(super) fn poll(&self) -> bool {
-        self.get().is_some_and(|hook| hook.poll())
-    }
-
-    pub(super) fn on_readable(&self) -> bool {
         self.get().is_some_and(|hook| hook.look())
     }
 

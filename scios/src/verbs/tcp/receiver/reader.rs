@@ -188,7 +188,7 @@ impl HookPoller<'_> {
             let _ = poll(&mut fds, None);
             fds.map(|fd| !fd.revents().is_empty())
         };
-        if hook_ready && self.shared.hook.on_readable() {
+        if hook_ready && self.shared.hook.poll() {
             self.messages = 0;
         } else if socket_ready {
             self.messages += 1;
