@@ -1,8 +1,9 @@
-//! What the RPC layer adds to a round trip, in nanoseconds. Two nodes of one process whose fabric is a function call
-//! (one copy of the bytes, as a socket makes), so that nothing but this layer is measured:
+//! Measures the CPU time that the RPC layer adds to a round trip.
 //!
-//! - `raw`: the request's bytes to the peer's handler and an answer back, without RPC;
-//! - `rpc`: the same through codec, session and driver on both sides.
+//! Both nodes run in one process. Their fabric is a function call that copies the bytes once, like a socket.
+//!
+//! - `raw`: the baseline, which passes a request and a reply through the fabric only.
+//! - `rpc`: the same exchange through the codec, session and driver on both sides.
 //!
 //! `cargo bench -p scios --bench rpc` prints the medians of interleaved rounds.
 
@@ -22,7 +23,8 @@ use scios::{Epoch, Nanos, NodeId};
 const ROUNDS: usize = 15;
 const CALLS: u32 = 20_000;
 
-struct Wire {
+/// A fabric that delivers a message by calling the peer's handler.
+struct LoopbackFabric {
     id: NodeId,
     peer: NodeId,
     to: OnceLock<Arc<dyn Handler>>,
@@ -32,7 +34,7 @@ thread_local! {
     static BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
-impl Fabric for Wire {
+impl Fabric for LoopbackFabric {
     fn send(&self, _: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
         let mut bytes = BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default();
         bytes.clear();
@@ -40,7 +42,7 @@ impl Fabric for Wire {
         for slice in body {
             let start = bytes.len();
             bytes.resize(start + slice.bytes(), 0);
-            slice.read_to(&mut bytes[start..]).expect("the room was made");
+            slice.read_to(&mut bytes[start..]).expect("buffer was resized to fit");
         }
         if let Some(to) = self.to.get() {
             to.on_event(Event::Message { peer: self.id, bytes: &bytes });
@@ -80,10 +82,10 @@ impl Fabric for Wire {
     fn stop(&self) {}
 }
 
-/// 64 bytes on the wire with the frame's header.
-struct Ask([u64; 5]);
+/// A request of 64 bytes on the wire, including the frame header.
+struct EchoRequest([u64; 5]);
 
-impl Message for Ask {
+impl Message for EchoRequest {
     const KIND: u16 = 300;
     const FENCED: bool = true;
     fn encode(&self, to: &mut Writer) {
@@ -94,53 +96,53 @@ impl Message for Ask {
     }
 }
 
-struct Told([u64; 5]);
+struct EchoReply([u64; 5]);
 
-impl Message for Told {
+impl Message for EchoReply {
     const KIND: u16 = 301;
     const FENCED: bool = true;
     const BODY_BYTES_MAX: usize = 65_536;
     fn encode(&self, to: &mut Writer) {
-        Ask(self.0).encode(to);
+        EchoRequest(self.0).encode(to);
     }
     fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ask::decode(from).map(|ask| Self(ask.0))
+        EchoRequest::decode(from).map(|request| Self(request.0))
     }
 }
 
-impl Request for Ask {
-    type Reply = Told;
+impl Request for EchoRequest {
+    type Reply = EchoReply;
     const IDEMPOTENT: bool = true;
 }
 
-/// Answers with its body behind what was asked.
-struct Answering(Vec<RegionSlice>);
+/// Echoes the request and appends a fixed body.
+struct EchoService(Vec<RegionSlice>);
 
-impl Service for Answering {
+impl Service for EchoService {
     fn request(&self, _: NodeId, message: Incoming<'_>, responder: Responder) {
-        let ask = message.decode::<Ask>().expect("the bench's own message");
-        responder.reply(&Told(ask.0), &self.0).expect("the fabric takes everything");
+        let request = message.decode::<EchoRequest>().expect("valid request");
+        responder.reply(&EchoReply(request.0), &self.0).expect("loopback send cannot fail");
     }
     fn one_way(&self, _: NodeId, _: Incoming<'_>) {}
 }
 
-/// The same without RPC.
-struct RawAnswer {
-    fabric: Arc<Wire>,
+/// Echoes the request like `EchoService`, but bypasses the RPC layer.
+struct RawEcho {
+    fabric: Arc<LoopbackFabric>,
     body: Vec<RegionSlice>,
 }
 
-impl Handler for RawAnswer {
+impl Handler for RawEcho {
     fn on_event(&self, event: Event<'_>) {
         if let Event::Message { peer, bytes } = event {
-            self.fabric.send(peer, bytes, &self.body).expect("the fabric takes everything");
+            self.fabric.send(peer, bytes, &self.body).expect("loopback send cannot fail");
         }
     }
 }
 
-struct RawEnd(AtomicU64);
+struct RawSink(AtomicU64);
 
-impl Handler for RawEnd {
+impl Handler for RawSink {
     fn on_event(&self, event: Event<'_>) {
         if let Event::Message { bytes, .. } = event {
             self.0.fetch_add(bytes.len() as u64, Ordering::Relaxed);
@@ -148,58 +150,58 @@ impl Handler for RawEnd {
     }
 }
 
-fn wires() -> [Arc<Wire>; 2] {
+fn fabric_pair() -> [Arc<LoopbackFabric>; 2] {
     let [a, b] = [1, 2].map(|id| NodeId::new(id).expect("not zero"));
-    [(a, b), (b, a)].map(|(id, peer)| Arc::new(Wire { id, peer, to: OnceLock::new() }))
+    [(a, b), (b, a)].map(|(id, peer)| Arc::new(LoopbackFabric { id, peer, to: OnceLock::new() }))
 }
 
 fn raw(body: &[RegionSlice]) -> impl FnMut() + use<> {
-    let [a, b] = wires();
-    let end = Arc::new(RawEnd(AtomicU64::new(0)));
-    let answer = Arc::new(RawAnswer { fabric: b.clone(), body: body.to_vec() });
-    let _ = (a.to.set(answer), b.to.set(end));
-    move || a.send(a.peer, black_box(&[0; 64]), &[]).expect("the fabric takes everything")
+    let [a, b] = fabric_pair();
+    let sink = Arc::new(RawSink(AtomicU64::new(0)));
+    let response = Arc::new(RawEcho { fabric: b.clone(), body: body.to_vec() });
+    let _ = (a.to.set(response), b.to.set(sink));
+    move || a.send(a.peer, black_box(&[0; 64]), &[]).expect("loopback send cannot fail")
 }
 
 fn rpc(body: &[RegionSlice]) -> impl FnMut() + use<> {
-    let [a, b] = wires();
-    let (asking, answering) = (Rpc::new(a.clone()), Rpc::new(b.clone()));
-    answering.serve(256..=u16::MAX, Arc::new(Answering(body.to_vec())));
-    let _ = (a.to.set(answering.clone()), b.to.set(asking.clone()));
-    asking.start().expect("starts");
-    answering.start().expect("starts");
+    let [a, b] = fabric_pair();
+    let (client, server) = (Rpc::new(a.clone()), Rpc::new(b.clone()));
+    server.serve(256..=u16::MAX, Arc::new(EchoService(body.to_vec())));
+    let _ = (a.to.set(server.clone()), b.to.set(client.clone()));
+    client.start().expect("starts");
+    server.start().expect("starts");
     let done = Arc::new(AtomicU64::new(0));
     move || {
         let done = done.clone();
-        asking.call(a.peer, &Ask([1; 5]), &[], Duration::from_secs(1), move |answer| {
-            let answer = answer.expect("it is answered");
-            done.fetch_add(answer.body.len() as u64 + answer.message.0[0], Ordering::Relaxed);
+        client.call(a.peer, &EchoRequest([1; 5]), &[], Duration::from_secs(1), move |response| {
+            let response = response.expect("call succeeds");
+            done.fetch_add(response.body.len() as u64 + response.message.0[0], Ordering::Relaxed);
         });
     }
 }
 
-/// Both sessions of a round trip with their codec, without driver and fabric.
+/// Returns a round trip through both sessions and the codec, without the driver and the fabric.
 fn sessions() -> impl FnMut() {
     let now = Nanos(1);
     let [mut a, mut b] = [0, 1].map(|_| Session::<u32>::new(Epoch(1)));
     a.up(now);
     b.up(now);
-    let (mut ask, mut told, mut frame) = (Writer::new(), Writer::new(), Vec::new());
+    let (mut request, mut reply, mut frame) = (Writer::new(), Writer::new(), Vec::new());
     let spec = CallSpec { kind: 300, fenced: true, idempotent: true, deadline: Duration::from_secs(1) };
     move || {
-        ask.clear();
-        Ask(black_box([1; 5])).encode(&mut ask);
-        a.call(now, &spec, &mut ask, &[], 7).expect("there is room");
-        copy_frame(&ask, &mut frame);
+        request.clear();
+        EchoRequest(black_box([1; 5])).encode(&mut request);
+        a.call(now, &spec, &mut request, &[], 7).expect("queue is empty");
+        copy_frame(&request, &mut frame);
         let Ok(scios::rpc::session::Received::Request { id, message }) = b.receive(|| now, &frame) else {
-            unreachable!("a request arrives as one")
+            unreachable!("expected a request")
         };
-        let got = message.decode::<Ask>().expect("the bench's own message");
-        told.clear();
-        Told(got.0).encode(&mut told);
-        b.reply(id, 301, true, &mut told, &[]).expect("there is room");
-        copy_frame(&told, &mut frame);
-        black_box(a.receive(|| now, &frame).expect("an answer"));
+        let decoded = message.decode::<EchoRequest>().expect("valid request");
+        reply.clear();
+        EchoReply(decoded.0).encode(&mut reply);
+        b.reply(id, 301, true, &mut reply, &[]).expect("queue is empty");
+        copy_frame(&reply, &mut frame);
+        black_box(a.receive(|| now, &frame).expect("valid reply"));
     }
 }
 
@@ -210,7 +212,7 @@ fn copy_frame(message: &Writer, into: &mut Vec<u8>) {
 
 type Work = Box<dyn FnMut()>;
 
-/// Time of this thread on a processor: what others do on the machine doesn't count.
+/// Returns the CPU time of this thread, which excludes time spent preempted.
 fn thread_ns() -> f64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     time.tv_sec as f64 * 1e9 + time.tv_nsec as f64
@@ -231,23 +233,23 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 fn main() {
     let page = [Region::new("bench", 4096).expect("memory").whole()];
-    let mut works: [(&str, Work); 5] = [
+    let mut workloads: [(&str, Work); 5] = [
         ("sessions and codec only, 64 B -> 64 B", Box::new(sessions())),
         ("raw fabric, 64 B -> 64 B", Box::new(raw(&[]))),
         ("rpc, 64 B -> 64 B", Box::new(rpc(&[]))),
         ("raw fabric, 64 B -> 4 KiB", Box::new(raw(&page))),
         ("rpc, 64 B -> 4 KiB", Box::new(rpc(&page))),
     ];
-    let mut times = vec![Vec::new(); works.len()];
+    let mut times = vec![Vec::new(); workloads.len()];
     for round in 0..=ROUNDS {
-        for ((_, work), times) in works.iter_mut().zip(&mut times) {
+        for ((_, work), times) in workloads.iter_mut().zip(&mut times) {
             let time = measure(work.as_mut());
             if round > 0 {
                 times.push(time);
             }
         }
     }
-    for ((name, _), times) in works.iter().zip(times) {
-        println!("{name:<40} {:>8.0} ns a round trip", median(times));
+    for ((name, _), times) in workloads.iter().zip(times) {
+        println!("{name:<40} {:>8.0} ns per round trip", median(times));
     }
 }

@@ -1,5 +1,7 @@
-//! A file that becomes readable at a moment. A sleeper that gives `poll` a time instead has the kernel's timer set and
-//! taken back with each sleep, which costs more than the rest of it where the timer is an emulated one.
+//! A timerfd for the deadline of a poll loop.
+//!
+//! Passing a timeout to `poll` arms and cancels a kernel timer on every sleep, which dominates the cost of
+//! sleeping when the timer hardware is emulated. A timerfd is rearmed only when the deadline changes.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -23,12 +25,12 @@ impl Alarm {
         Ok(Self { timer, at: None })
     }
 
-    /// Readable from `at` on, until it is set to another moment.
+    /// Arms the timer. The descriptor is readable from `at` until a different deadline is set.
     pub fn set(&mut self, at: Nanos) -> Result<(), Errno> {
         if self.at == Some(at) {
             return Ok(());
         }
-        // Zero would turn it off.
+        // An expiration time of zero would disarm the timer.
         let nanos = at.0.max(1);
         let it_value =
             Timespec { tv_sec: (nanos / 1_000_000_000) as i64, tv_nsec: (nanos % 1_000_000_000) as i64 };

@@ -1,24 +1,24 @@
-//! Names of nodes and of the views they share.
+//! Node identifiers and membership epochs.
 
 use std::fmt;
 use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
-/// One run of one node. Drawn at random when the node starts, so a node that restarts without its memory is
-/// a new node to everybody, and nobody mistakes it for the one that died.
+/// Identifies one incarnation of a node. It is chosen at random on startup, so peers cannot confuse a
+/// restarted node, which has lost its memory, with its previous incarnation.
 ///
-/// Never zero: consensus libraries keep zero for "nobody".
+/// It is never zero, which raft-rs reserves as the invalid id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodeId(NonZeroU64);
 
 impl NodeId {
-    /// `None` for zero, which no node may have.
+    /// Returns `None` if `raw` is zero.
     pub fn new(raw: u64) -> Option<Self> {
         NonZeroU64::new(raw).map(Self)
     }
 
-    /// A fresh identity from the kernel's random source.
+    /// Generates an id with `getrandom(2)`.
     pub fn random() -> std::io::Result<Self> {
         loop {
             let mut bytes = [0u8; 8];
@@ -48,7 +48,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// The number of a member view: every view has another one, later views have higher ones. Zero is "no view yet".
+/// The version of the membership view. It increases with every view change; zero means no view yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 

@@ -1,8 +1,7 @@
-//! Log lines on stderr, for people and for the journal. Set up once, by the process; libraries only use `tracing`.
+//! Logging to stderr or syslog. The executable initializes it once; library code only uses `tracing`.
 //!
-//! Levels come from `SCIFS_LOG`, in the form `info` or `warn,scios::verbs=debug`; without it they are `info`, or
-//! `debug` with `-d`. Lines tell the peer or segment that they are about when they are written inside of [`peer_span`]
-//! or [`segment_span`].
+//! `SCIFS_LOG` sets the filter, for example `info` or `warn,scios::verbs=debug`. The default is `info`, or
+//! `debug` with `-d`. [`peer_span`] and [`segment_span`] tag log lines with a peer or a segment.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -20,16 +19,16 @@ pub const LOG_VARIABLE: &str = "SCIFS_LOG";
 #[derive(Debug, Error)]
 pub enum LoggingError {
     #[error(
-        "{LOG_VARIABLE}={text:?} is not understood: {source}; write a level (error, warn, info, debug, trace), \
-         or for example warn,scios::verbs=debug"
+        "invalid {LOG_VARIABLE}={text:?}: {source}; use a level (error, warn, info, debug, trace) \
+         or a filter such as warn,scios::verbs=debug"
     )]
     Filter { text: String, source: tracing_subscriber::filter::ParseError },
-    #[error("logging was set up twice in one process: {0}")]
-    Twice(tracing_subscriber::util::TryInitError),
+    #[error("logging is already initialized: {0}")]
+    AlreadyInitialized(tracing_subscriber::util::TryInitError),
 }
 
-/// Begins to log to stderr, in colours when that is a terminal. What can't be written is lost, silently: a daemon
-/// outlives the terminal and the pipe that it was started from.
+/// Starts logging to stderr, in color if it is a terminal. Write errors are ignored, because a daemon may
+/// outlive the terminal or pipe it was started with.
 pub fn init(debug: bool) -> Result<(), LoggingError> {
     use tracing_subscriber::util::SubscriberInitExt;
     let text = std::env::var(LOG_VARIABLE).ok();
@@ -37,17 +36,17 @@ pub fn init(debug: bool) -> Result<(), LoggingError> {
         .with_env_filter(filter(debug, text.as_deref())?)
         .with_ansi(io::stderr().is_terminal())
         .with_writer(|| Lossy(io::stderr()))
-        // It would report a failed write with eprintln!, which panics when stderr is closed.
+        // The subscriber reports internal errors with eprintln!, which panics if stderr is closed.
         .log_internal_errors(false)
         .finish()
         .try_init()
-        .map_err(LoggingError::Twice)
+        .map_err(LoggingError::AlreadyInitialized)
 }
 
-/// Begins to log to syslog, through a socket that is connected to it. What it doesn't take at once is lost.
+/// Starts logging to a connected syslog socket. Lines are dropped while the socket buffer is full.
 pub fn init_syslog(socket: UnixDatagram) -> Result<(), LoggingError> {
     use tracing_subscriber::util::SubscriberInitExt;
-    // A syslog that hangs must not hang the node.
+    // A stalled syslog daemon must not block the node.
     let _ = socket.set_nonblocking(true);
     let text = std::env::var(LOG_VARIABLE).ok();
     tracing_subscriber::fmt()
@@ -59,10 +58,10 @@ pub fn init_syslog(socket: UnixDatagram) -> Result<(), LoggingError> {
         .log_internal_errors(false)
         .finish()
         .try_init()
-        .map_err(LoggingError::Twice)
+        .map_err(LoggingError::AlreadyInitialized)
 }
 
-/// Makes a datagram of each line, with its priority in front (RFC 3164, as /dev/log has it).
+/// Sends each line as one datagram with an RFC 3164 priority prefix, as /dev/log expects.
 struct Syslog(UnixDatagram);
 
 impl<'a> MakeWriter<'a> for Syslog {
@@ -72,8 +71,8 @@ impl<'a> MakeWriter<'a> for Syslog {
         SyslogLine { socket: &self.0, level: Level::INFO }
     }
 
-    fn make_writer_for(&'a self, about: &Metadata<'_>) -> SyslogLine<'a> {
-        SyslogLine { socket: &self.0, level: *about.level() }
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> SyslogLine<'a> {
+        SyslogLine { socket: &self.0, level: *metadata.level() }
     }
 }
 
@@ -102,13 +101,14 @@ impl Write for SyslogLine<'_> {
     }
 }
 
-/// Log lines inside of it are about that peer. Made once a connection, not once a message. On the level `error`, so that
-/// a filter which leaves out lines doesn't leave out what the others are about.
+/// Creates a span that tags log lines with a peer. Create it per connection, not per message.
+///
+/// The span has level `error`, so the tag is present at every log level.
 pub fn peer_span(peer: NodeId) -> Span {
     tracing::error_span!("peer", id = %peer)
 }
 
-/// Log lines inside of it are about that segment.
+/// Creates a span that tags log lines with a segment.
 pub fn segment_span(segment: impl Display) -> Span {
     tracing::error_span!("segment", id = %segment)
 }
@@ -123,7 +123,7 @@ fn filter(debug: bool, text: Option<&str>) -> Result<EnvFilter, LoggingError> {
     }
 }
 
-/// Takes everything and passes on what it can.
+/// A writer that ignores errors.
 struct Lossy<W>(W);
 
 impl<W: Write> Write for Lossy<W> {
@@ -148,24 +148,24 @@ mod tests {
     const CHILD: &str = "SCIFS_TEST_LOGS_TO_A_BROKEN_STDERR";
 
     #[test]
-    fn levels_are_read_from_the_variable_and_mistakes_are_explained() {
+    fn filter_is_parsed_and_errors_explain_the_syntax() {
         assert_eq!(filter(false, None).unwrap().to_string(), "info");
         assert_eq!(filter(true, Some(" ")).unwrap().to_string(), "debug");
         assert_eq!(filter(true, Some("warn")).unwrap().to_string(), "warn");
         let text = filter(false, Some("warn,scios::verbs=debug")).unwrap().to_string();
         assert!(text.contains("scios::verbs=debug") && text.contains("warn"), "{text}");
-        let sentence = filter(false, Some("scios=loud")).unwrap_err().to_string();
-        assert!(sentence.contains("SCIFS_LOG=\"scios=loud\"") && sentence.contains("trace"), "{sentence}");
+        let message = filter(false, Some("scios=loud")).unwrap_err().to_string();
+        assert!(message.contains("SCIFS_LOG=\"scios=loud\"") && message.contains("trace"), "{message}");
     }
 
-    /// This test starts itself again with a stderr that can't be written: a pipe that nobody reads, and a full device.
+    /// Re-executes the test binary with stderr redirected to a broken pipe and to /dev/full.
     #[test]
-    fn a_node_that_cannot_write_to_stderr_goes_on() {
+    fn unwritable_stderr_is_not_fatal() {
         if std::env::var_os(CHILD).is_some() {
             init(true).unwrap();
             for n in 0..100 {
                 let _context = peer_span(NodeId::new(7).unwrap()).entered();
-                tracing::error!(n, "nobody reads this");
+                tracing::error!(n, "discarded");
             }
             return;
         }
@@ -174,11 +174,7 @@ mod tests {
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
         for stderr in [Stdio::from(writer), Stdio::from(full)] {
             let status = Command::new(std::env::current_exe().unwrap())
-                .args([
-                    "--exact",
-                    "logging::tests::a_node_that_cannot_write_to_stderr_goes_on",
-                    "--nocapture",
-                ])
+                .args(["--exact", "logging::tests::unwritable_stderr_is_not_fatal", "--nocapture"])
                 .env(CHILD, "1")
                 .stdout(Stdio::null())
                 .stderr(stderr)
@@ -189,28 +185,28 @@ mod tests {
     }
 
     #[test]
-    fn a_line_for_syslog_is_one_datagram_with_its_priority() {
-        let (ours, theirs) = UnixDatagram::pair().unwrap();
+    fn syslog_line_is_one_datagram_with_priority() {
+        let (sender, receiver) = UnixDatagram::pair().unwrap();
         let subscriber = tracing_subscriber::fmt()
             .with_ansi(false)
             .without_time()
             .with_level(false)
-            .with_writer(Syslog(ours))
+            .with_writer(Syslog(sender))
             .finish();
         tracing::subscriber::with_default(subscriber, || {
             tracing::warn!(page = 5, "slow");
             tracing::error!("gone");
         });
-        for (priority, words) in [("<28>scifs[", "slow page=5"), ("<27>scifs[", "gone")] {
+        for (priority, suffix) in [("<28>scifs[", "slow page=5"), ("<27>scifs[", "gone")] {
             let mut bytes = [0; 256];
-            let length = theirs.recv(&mut bytes).unwrap();
+            let length = receiver.recv(&mut bytes).unwrap();
             let line = String::from_utf8_lossy(&bytes[..length]).into_owned();
-            assert!(line.starts_with(priority) && line.ends_with(words), "{line}");
+            assert!(line.starts_with(priority) && line.ends_with(suffix), "{line}");
         }
     }
 
     #[test]
-    fn lines_tell_peer_and_segment() {
+    fn spans_tag_lines_with_peer_and_segment() {
         let (mut reader, writer) = io::pipe().unwrap();
         let subscriber = tracing_subscriber::fmt()
             .with_env_filter(filter(false, Some("warn")).unwrap())

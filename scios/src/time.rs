@@ -1,4 +1,4 @@
-//! Time as the pure parts see it: an argument, never a call.
+//! Timestamps. State machines take the current time as an argument, so tests can run them in virtual time.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Nanoseconds since an arbitrary start, monotonic within one node. Values of two nodes must not be compared.
+/// Nanoseconds since an arbitrary origin. Monotonic on one node, but not comparable between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Nanos(pub u64);
 
@@ -18,12 +18,12 @@ impl Nanos {
         Self(ms.saturating_mul(1_000_000))
     }
 
-    /// The time since `earlier`; zero when `earlier` is later.
+    /// Returns the time elapsed since `earlier`, saturating at zero.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// What the kernel's clock says that never goes back, and goes on while the machine is suspended: leases run out meanwhile.
+    /// Reads `CLOCK_BOOTTIME`, which advances during suspend, so that a suspended node's leases expire.
     pub fn monotonic() -> Self {
         let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         Self((t.tv_sec as u64).saturating_mul(1_000_000_000).saturating_add(t.tv_nsec as u64))

@@ -1,9 +1,8 @@
-//! A seeded corpus of mutated frames, and of mutated handshakes, on the decoders that every byte of a peer goes
-//! through: no panic, no memory beyond what a connection may have, an end of the connection for each that is
-//! malformed. `scios/fuzz` looks deeper; this runs with every test. `SCIOS_SEED=…` repeats a failure.
+//! Seeded mutation fuzzing of the TCP frame decoder and the handshake.
 //!
-//! What an error of a decoder leads to, the close with a logged reason, is shown over sockets in
-//! `verbs/tcp/tests/hostile.rs`.
+//! The decoders must not panic, must stay within the per-connection memory limit and must reject malformed
+//! input. `SCIOS_SEED=n` reproduces a failure. `scios/fuzz` has the coverage-guided fuzzers, and
+//! `verbs/tcp/tests/hostile.rs` checks over real sockets that a decode error closes the connection.
 
 use std::alloc::System;
 use std::sync::Arc;
@@ -17,13 +16,10 @@ use scios::limits::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, PLACED_BYTES_MAX, RE
 use scios::verbs::tcp::frame::{Bye, Header, Target};
 use scios::verbs::tcp::inbox::{Frame, Inbox};
 
-const MUTATED_FRAMES: usize = 1_000_000;
-const MUTATED_HANDSHAKES: usize = 20_000;
+/// The allowance for the test's own buffers and for allocator rounding.
+const TEST_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// What the test itself holds at most, beside the connection: its streams and the allocator's rounding.
-const OWN_BYTES_MAX: usize = 512 << 10;
-
-/// Everything that this program allocates is counted.
+/// Counts all allocations of this process.
 #[global_allocator]
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
@@ -34,7 +30,7 @@ impl Random {
         (self.0.next_u64() % limit as u64) as usize
     }
 
-    fn word(&mut self) -> u64 {
+    fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
 }
@@ -45,10 +41,10 @@ fn seed() -> u64 {
     seed
 }
 
-/// A frame that a peer could have sent.
+/// Generates a valid frame header.
 fn valid(random: &mut Random) -> Header {
-    let target = Target { key: random.word(), at: random.word() };
-    let tag = random.word() as u32;
+    let target = Target { key: random.next_u64(), at: random.next_u64() };
+    let tag = random.next_u64() as u32;
     let bytes = match random.below(50) {
         0 => random.below(MESSAGE_BYTES_MAX + 1),
         _ => random.below(200),
@@ -68,7 +64,7 @@ fn valid(random: &mut Random) -> Header {
     }
 }
 
-/// Appends a frame that was meddled with. True when nothing could read it as a valid one.
+/// Appends a mutated frame. Returns true if the result is definitely malformed.
 fn mutated(random: &mut Random, stream: &mut Vec<u8>) -> bool {
     let header = valid(random);
     let start = stream.len();
@@ -77,14 +73,14 @@ fn mutated(random: &mut Random, stream: &mut Vec<u8>) -> bool {
     stream.resize(stream.len() + header.body_bytes(), 0xa5);
     let frame = &mut stream[start..];
     match random.below(8) {
-        // Any bits of the header.
+        // Flip random header bits.
         0 => {
             for _ in 0..=random.below(8) {
                 frame[random.below(header_bytes)] ^= 1 << random.below(8);
             }
             false
         }
-        // A length that nothing may have.
+        // Set a length above every limit.
         1 => {
             let length = (PLACED_BYTES_MAX + 1 + random.below(1 << 30)) as u32;
             frame[4..8].copy_from_slice(&length.to_le_bytes());
@@ -98,15 +94,15 @@ fn mutated(random: &mut Random, stream: &mut Vec<u8>) -> bool {
             frame[3] = 1 + random.below(255) as u8;
             true
         }
-        // Cut short, and what comes next is taken for its rest.
+        // Truncate the frame, so that the next one is parsed as its remainder.
         4 => {
-            let cut = random.below(frame.len());
-            stream.truncate(start + cut);
+            let length = random.below(frame.len());
+            stream.truncate(start + length);
             false
         }
         5 => {
             for byte in frame.iter_mut() {
-                *byte = random.word() as u8;
+                *byte = random.next_u64() as u8;
             }
             false
         }
@@ -115,7 +111,7 @@ fn mutated(random: &mut Random, stream: &mut Vec<u8>) -> bool {
             stream.extend_from_slice(&again[..random.below(again.len() + 1)]);
             false
         }
-        // Another kind with the same bytes.
+        // Change only the frame kind.
         _ => {
             frame[0] = 1 + random.below(11) as u8;
             false
@@ -123,14 +119,14 @@ fn mutated(random: &mut Random, stream: &mut Vec<u8>) -> bool {
     }
 }
 
-/// Puts all of `stream` through the decoder, in pieces; true when it ends the connection.
-fn ends_connection(inbox: &mut Inbox, stream: &[u8], piece: usize) -> bool {
-    for piece in stream.chunks(piece) {
-        let mut rest = piece;
+/// Feeds `stream` to the decoder in chunks. Returns true on an error, which would close the connection.
+fn is_rejected(inbox: &mut Inbox, stream: &[u8], chunk: usize) -> bool {
+    for chunk in stream.chunks(chunk) {
+        let mut rest = chunk;
         while !rest.is_empty() {
-            let taken = inbox.put(rest);
-            assert!(taken > 0, "the buffer is full and nothing comes out");
-            rest = &rest[taken..];
+            let consumed = inbox.put(rest);
+            assert!(consumed > 0, "buffer is full but holds no complete frame");
+            rest = &rest[consumed..];
             loop {
                 match inbox.next_frame() {
                     Ok(Some(Frame::Message(bytes))) => assert!(bytes.len() <= MESSAGE_BYTES_MAX),
@@ -148,36 +144,41 @@ fn ends_connection(inbox: &mut Inbox, stream: &[u8], piece: usize) -> bool {
 }
 
 fn mutated_frames(random: &mut Random) {
+    let frames = scios::sample_size(100_000, 1_000_000);
     let before = ALLOCATOR.allocated();
     let mut inbox = Inbox::default();
     let mut stream = Vec::with_capacity(4 * MESSAGE_BYTES_MAX);
-    let (mut ended, mut doomed) = (0, 0);
-    // A doomed frame is only surely malformed where a frame may begin.
+    let (mut rejections, mut known_malformed) = (0, 0);
+    // A malformed frame is guaranteed to be rejected only if it starts at a frame boundary.
     let mut aligned = true;
-    for frame in 0..MUTATED_FRAMES {
+    for frame in 0..frames {
         stream.clear();
         let malformed = mutated(random, &mut stream);
-        let piece = 1 + random.below(stream.len() + 1);
-        let ends = ends_connection(&mut inbox, &stream, piece);
+        let chunk = 1 + random.below(stream.len() + 1);
+        let rejected = is_rejected(&mut inbox, &stream, chunk);
         if malformed && aligned {
-            doomed += 1;
-            assert!(ends, "frame {frame} kept its connection: {:?}", &stream[..stream.len().min(48)]);
+            known_malformed += 1;
+            assert!(rejected, "malformed frame {frame} was accepted: {:?}", &stream[..stream.len().min(48)]);
         }
-        aligned = ends || (inbox.is_empty() && inbox.payload_left() == 0);
-        if ends {
-            // The connection is closed; the next frame comes on another one.
-            ended += 1;
+        aligned = rejected || (inbox.is_empty() && inbox.payload_left() == 0);
+        if rejected {
+            // Simulate a reconnect.
+            rejections += 1;
             inbox = Inbox::default();
         }
         let held = ALLOCATOR.allocated().saturating_sub(before);
-        assert!(held <= RECEIVE_BUFFER_BYTES + OWN_BYTES_MAX, "{held} bytes are held after frame {frame}");
+        assert!(
+            held <= RECEIVE_BUFFER_BYTES + TEST_OVERHEAD_BYTES,
+            "{held} bytes are held after frame {frame}"
+        );
     }
-    println!("{MUTATED_FRAMES} frames: {ended} ended their connection, {doomed} of them had to");
-    assert!(ended > MUTATED_FRAMES / 4 && doomed > MUTATED_FRAMES / 8);
+    println!("{frames} frames: {rejections} rejected, {known_malformed} of them known to be malformed");
+    assert!(rejections > frames / 4 && known_malformed > frames / 8);
 }
 
-/// One message of a handshake, as good as real, then meddled with, to a fresh node.
+/// Feeds mutated Hello messages to new responders.
 fn mutated_handshakes(random: &mut Random) {
+    let handshakes = scios::sample_size(2_000, 20_000);
     let node = |id, secret: Option<&[u8]>| {
         let secret = secret.map(Secret::from_bytes);
         let id = NodeId::new(id).expect("not zero");
@@ -185,10 +186,10 @@ fn mutated_handshakes(random: &mut Random) {
     };
     let secrets: [Option<&[u8]>; 2] = [None, Some(b"only two nodes know it")];
     let mut refused = 0;
-    for round in 0..MUTATED_HANDSHAKES {
+    for round in 0..handshakes {
         let secret = secrets[round % 2];
-        let mut hello = Handshake::initiator(&node(1, secret)).expect("it can begin").take_output();
-        let untouched = hello.clone();
+        let mut hello = Handshake::initiator(&node(1, secret)).expect("valid initiator").take_output();
+        let original = hello.clone();
         for _ in 0..=random.below(4) {
             match random.below(3) {
                 0 => {
@@ -196,41 +197,43 @@ fn mutated_handshakes(random: &mut Random) {
                     hello[at] ^= 1 << random.below(8);
                 }
                 1 => hello.truncate(1 + random.below(hello.len())),
-                _ => hello.resize(hello.len() + random.below(2 * HANDSHAKE_BYTES_MAX), random.word() as u8),
+                _ => {
+                    hello.resize(hello.len() + random.below(2 * HANDSHAKE_BYTES_MAX), random.next_u64() as u8)
+                }
             }
         }
         let mut responder = Handshake::responder(&node(2, secret));
         let mut rest = hello.as_slice();
         let before = ALLOCATOR.allocated();
         while !rest.is_empty() {
-            let Ok((taken, progress)) = responder.receive(rest) else {
+            let Ok((consumed, progress)) = responder.receive(rest) else {
                 refused += 1;
                 break;
             };
-            // Whole and unchanged at its start, it is a real hello, whatever comes behind it.
-            let real = hello.starts_with(&untouched);
+            // A Hello remains valid if the mutation only appended bytes.
+            let intact = hello.starts_with(&original);
             assert!(
-                secret.is_none() || real || progress == Progress::Waiting,
-                "a changed hello was answered in round {round}"
+                secret.is_none() || intact || progress == Progress::Waiting,
+                "a modified Hello was accepted in round {round}"
             );
-            rest = &rest[taken..];
-            assert!(taken > 0);
+            rest = &rest[consumed..];
+            assert!(consumed > 0);
         }
         let held = ALLOCATOR.allocated().saturating_sub(before);
-        assert!(held <= 8 * HANDSHAKE_BYTES_MAX, "{held} bytes are held for a stranger in round {round}");
+        assert!(held <= 8 * HANDSHAKE_BYTES_MAX, "unauthenticated peer holds {held} bytes in round {round}");
     }
-    println!("{MUTATED_HANDSHAKES} handshakes: {refused} refused");
-    assert!(refused > MUTATED_HANDSHAKES / 4);
+    println!("{handshakes} handshakes: {refused} refused");
+    assert!(refused > handshakes / 4);
 }
 
-/// One test, because everything that runs beside it would be counted too.
+/// Must be the only test in its process, because allocations of concurrent tests would be counted too.
 #[test]
-fn a_million_mutated_frames_cost_a_connection_each_and_nothing_more() {
+fn mutated_input_is_rejected_with_bounded_memory() {
     let mut random = Random(Xoshiro256PlusPlus::seed_from_u64(seed()));
-    let most_before = ALLOCATOR.max_allocated();
+    let peak_before = ALLOCATOR.max_allocated();
     mutated_frames(&mut random);
-    let most = ALLOCATOR.max_allocated() - most_before;
-    // Two buffers for a moment: the old connection's and the new one's.
-    assert!(most <= 2 * RECEIVE_BUFFER_BYTES + OWN_BYTES_MAX, "{most} bytes were allocated at once");
+    let peak = ALLOCATOR.max_allocated() - peak_before;
+    // During a reconnect, the old and the new receive buffer briefly coexist.
+    assert!(peak <= 2 * RECEIVE_BUFFER_BYTES + TEST_OVERHEAD_BYTES, "{peak} bytes were allocated at once");
     mutated_handshakes(&mut random);
 }

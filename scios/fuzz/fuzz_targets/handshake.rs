@@ -1,5 +1,4 @@
-//! Both sides of the handshake on anything, with a secret and without. Nothing may come up from bytes that no peer
-//! with the secret has made.
+//! Fuzzes both sides of the handshake, with and without a secret. With a secret, no input may authenticate.
 #![no_main]
 
 use std::sync::{Arc, LazyLock};
@@ -23,24 +22,24 @@ fuzz_target!(|input: &[u8]| {
     let mut handshake = if mode & 2 != 0 {
         Handshake::responder(local)
     } else {
-        Handshake::initiator(local).expect("an initiator can always begin")
+        Handshake::initiator(local).expect("failed to create initiator")
     };
-    for piece in stream.chunks(usize::from(mode >> 2).max(1)) {
-        let mut rest = piece;
+    for chunk in stream.chunks(usize::from(mode >> 2).max(1)) {
+        let mut rest = chunk;
         while !rest.is_empty() {
-            let Ok((taken, progress)) = handshake.receive(rest) else { return };
-            assert!(taken <= rest.len());
-            rest = &rest[taken..];
+            let Ok((consumed, progress)) = handshake.receive(rest) else { return };
+            assert!(consumed <= rest.len());
+            rest = &rest[consumed..];
             match progress {
-                Progress::Waiting => assert!(rest.is_empty(), "stopped in the middle"),
+                Progress::Waiting => assert!(rest.is_empty(), "handshake is waiting with unconsumed input"),
                 Progress::Answered => {}
                 Progress::Identified => {
                     assert!(!secret, "an answer was forged");
-                    handshake.confirm(false).expect("it is its turn");
+                    handshake.confirm(false).expect("confirm is valid after Identified");
                 }
                 Progress::Confirmed { .. } => {
                     assert!(!secret, "a confirm was forged");
-                    handshake.verdict(true).expect("it is its turn");
+                    handshake.verdict(true).expect("verdict is valid after Confirmed");
                     return;
                 }
                 Progress::Accepted | Progress::Duplicate => {

@@ -1,5 +1,7 @@
-//! What every handshake message is wrapped in: enough to tell a SciFS node from anything else, and a node with a
-//! secret from one without. It is the same for all protocol versions, or they could not name each other's.
+//! Framing of handshake messages.
+//!
+//! The envelope identifies the sender as a SciFS node and indicates whether it uses a secret. Its layout must
+//! be the same in all protocol versions, so that nodes can report a version mismatch.
 //!
 //! ```text
 //! 0  magic "ScFS"    4  mode    5  step    6  body length, little-endian u16    8  body
@@ -10,14 +12,14 @@ use crate::limits::HANDSHAKE_BYTES_MAX;
 pub(super) const MAGIC: [u8; 4] = *b"ScFS";
 pub(super) const ENVELOPE_BYTES: usize = 8;
 
-/// With a secret or without.
+/// Whether the handshake is authenticated with a shared secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     Plain,
     Noise,
 }
 
-/// Which message of the handshake this is. Both directions differ, so that an echo isn't mistaken for an answer.
+/// The message type. Each direction has its own types, so an echo server cannot complete a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Hello,
@@ -47,7 +49,7 @@ impl Envelope<'_> {
             Step::Verdict => 4,
             Step::Reject => 5,
         };
-        // Bodies are made by this module's own callers and are far below the limit.
+        // Bodies are generated locally and are far shorter than `u16::MAX`.
         let length = (self.body.len() as u16).to_le_bytes();
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[mode, step]);
@@ -56,19 +58,19 @@ impl Envelope<'_> {
     }
 }
 
-/// The envelope at the start of `bytes` and its whole length; `None` while more bytes are needed. The error says what
-/// is wrong with it. Judged from the first byte on: what can't become an envelope any more is refused at once.
+/// Parses the envelope at the start of `bytes` and returns it with its total length, or `None` if it is
+/// incomplete. A wrong magic number is rejected at the first mismatching byte.
 pub(super) fn read(bytes: &[u8]) -> Result<Option<(Envelope<'_>, usize)>, &'static str> {
     let known = bytes.len().min(MAGIC.len());
     if bytes.get(..known) != MAGIC.get(..known) {
-        return Err("its first bytes are not SciFS's");
+        return Err("bad magic number");
     }
     let Some((head, rest)) = bytes.split_first_chunk::<ENVELOPE_BYTES>() else { return Ok(None) };
     let [_, _, _, _, mode, step, length @ ..] = *head;
     let mode = match mode {
         1 => Mode::Plain,
         2 => Mode::Noise,
-        _ => return Err("it names an unknown handshake mode"),
+        _ => return Err("unknown handshake mode"),
     };
     let step = match step {
         1 => Step::Hello,
@@ -76,11 +78,11 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Envelope<'_>, usize)>, &'stat
         3 => Step::Confirm,
         4 => Step::Verdict,
         5 => Step::Reject,
-        _ => return Err("it names an unknown handshake step"),
+        _ => return Err("unknown handshake step"),
     };
     let length = usize::from(u16::from_le_bytes(length));
     if length > HANDSHAKE_BYTES_MAX {
-        return Err("its handshake message is longer than allowed");
+        return Err("handshake message too long");
     }
     Ok(rest.get(..length).map(|body| (Envelope { mode, step, body }, ENVELOPE_BYTES + length)))
 }
@@ -90,19 +92,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_envelope_has_exactly_the_bytes_of_the_document() {
+    fn envelope_matches_golden_bytes() {
         let envelope = Envelope { mode: Mode::Noise, step: Step::Answer, body: b"xy" };
         let mut bytes = Vec::new();
         envelope.write(&mut bytes);
         assert_eq!(bytes, b"ScFS\x02\x02\x02\0xy");
         assert_eq!(read(&bytes), Ok(Some((envelope, 10))));
-        for cut in 0..bytes.len() {
-            assert_eq!(read(&bytes[..cut]), Ok(None));
+        for truncated in 0..bytes.len() {
+            assert_eq!(read(&bytes[..truncated]), Ok(None));
         }
     }
 
     #[test]
-    fn other_protocols_are_told_apart_at_their_first_byte() {
+    fn invalid_envelopes_are_rejected_early() {
         assert!(read(b"H").is_err());
         assert!(read(b"ScFS\x03\x01\0\0").is_err());
         assert!(read(b"ScFS\x01\x09\0\0").is_err());

@@ -1,17 +1,15 @@
-//! The handshake as a pure state machine: bytes in, bytes out, done or refused. `verbs/tcp/receiver` runs it over
-//! sockets, the fuzzer over anything.
+//! The connection handshake as a state machine without I/O. `verbs/tcp/receiver` drives it over sockets.
 //!
 //! ```text
 //!   initiator                                            responder
 //!   Hello   { version, id, address }            ─────►
 //!                                               ◄─────   Answer  { version, id, address }
-//!   Confirm { connected to you already? }       ─────►
-//!                                               ◄─────   Verdict { taken or duplicate }
+//!   Confirm { already connected? }              ─────►
+//!                                               ◄─────   Verdict { accepted or duplicate }
 //! ```
 //!
-//! With a secret, Hello and Answer are the messages of a Noise handshake, and Confirm and Verdict are its first
-//! records: a recorded Hello that somebody replays gets an Answer and never gets further, because the replayer
-//! cannot make the Confirm.
+//! With a secret, Hello and Answer form a Noise handshake, and Confirm and Verdict are the first encrypted
+//! records. An attacker who replays a Hello receives an Answer, but lacks the keys to produce the Confirm.
 
 use std::sync::Arc;
 
@@ -21,43 +19,46 @@ use super::envelope::{self, ENVELOPE_BYTES, Envelope, Mode, Step};
 use super::identity::{Local, PayloadError, Peer};
 use super::noise::{Exchange, Opener, Sealer};
 
-/// Why a handshake ended. Each side logs its own; the initiator's becomes a `ConnectError`.
+/// A handshake failure. Both sides log it; the initiator also converts it to a `ConnectError`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum HandshakeError {
     #[error("not a SciFS node: {0}")]
     NotSciFs(&'static str),
-    #[error("it speaks protocol version {theirs}, this node speaks {ours}")]
+    #[error("peer uses protocol version {theirs}, this node uses {ours}")]
     Version { ours: u16, theirs: u16 },
-    #[error("it was started with another secret")]
+    #[error("peer uses a different secret")]
     WrongSecret,
-    #[error("it requires a secret and this node has none")]
+    #[error("peer requires a secret but this node has none")]
     SecretRequired,
-    #[error("it has no secret but this node has one")]
+    #[error("peer has no secret but this node requires one")]
     SecretUnexpected,
-    #[error("it is this node itself")]
+    #[error("node connected to itself")]
+    // RENAME: SelfConnection
     Itself,
-    #[error("{0} came out of turn")]
+    #[error("unexpected handshake step: {0}")]
+    // RENAME: UnexpectedStep
     OutOfTurn(&'static str),
-    #[error("it could not prove that it took part in this handshake; perhaps an old one is being replayed")]
+    #[error("key confirmation failed; the handshake may be a replay")]
     Unconfirmed,
-    #[error("the cryptographic library refused: {0}")]
+    #[error("cryptographic operation failed: {0}")]
     Crypto(String),
 }
 
-/// What a call has led to.
+/// The outcome of [`Handshake::receive`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// More bytes are needed.
     Waiting,
-    /// Initiator: `peer` is known now; go on with `confirm`.
+    /// Initiator: the peer's identity is known. Call `confirm` next.
     Identified,
-    /// Responder: the Answer is out; `peer` is known but nothing proves yet that it isn't a replay.
+    /// Responder: the Answer is ready to send. The peer's identity is known, but the Hello may be a replay.
     Answered,
-    /// Responder: the peer is who it says and has `connected` to this node already, or not; go on with `verdict`.
+    /// Responder: the peer is confirmed. `connected` is set if it already has a connection to this node. Call
+    /// `verdict` next.
     Confirmed { connected: bool },
-    /// Initiator: the connection is up; `finish`.
+    /// Initiator: the responder accepted the connection. Call `finish` next.
     Accepted,
-    /// Initiator: the other side keeps another connection to this node.
+    /// Initiator: the responder rejected the connection in favor of another one to this node.
     Duplicate,
 }
 
@@ -72,7 +73,7 @@ enum State {
     Failed,
 }
 
-/// A handshake that succeeded. Frames begin behind it; in records, when there is a secret.
+/// A completed handshake. If a secret is set, `records` encrypts and decrypts all subsequent frames.
 #[derive(Debug)]
 pub struct Established {
     pub peer: Peer,
@@ -94,7 +95,7 @@ impl std::fmt::Debug for Handshake {
 }
 
 impl Handshake {
-    /// The side that connects. Its Hello is in `take_output` at once.
+    /// Creates the connecting side. The Hello is immediately available from `take_output`.
     pub fn initiator(local: &Arc<Local>) -> Result<Self, HandshakeError> {
         let mut this = Self::new(local, State::AwaitAnswer(None));
         let payload = local.payload();
@@ -110,7 +111,7 @@ impl Handshake {
         Ok(this)
     }
 
-    /// The side that accepts.
+    /// Creates the accepting side.
     pub fn responder(local: &Arc<Local>) -> Self {
         Self::new(local, State::AwaitHello)
     }
@@ -123,24 +124,25 @@ impl Handshake {
         self.peer.as_ref()
     }
 
-    /// What must be sent now; also after an error, which the other side is told if there is a way to.
+    /// Returns the bytes to send. Call it after an error too: the output may report the cause to the peer.
     pub fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.output)
     }
 
-    /// Takes bytes of the other side, at most to the end of one handshake message, and says how many it took. To be
-    /// called again with the rest, unless the handshake is over: then the rest are frames.
+    /// Consumes at most one handshake message and returns the number of bytes consumed.
+    ///
+    /// Call it again with the remaining input. Input that remains after the handshake belongs to frames.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<(usize, Progress), HandshakeError> {
         let before = self.input.len();
-        // One message is all that is ever kept, so a flood is not worth anything.
-        let room = (ENVELOPE_BYTES + crate::limits::HANDSHAKE_BYTES_MAX).saturating_sub(before);
-        let taken = bytes.len().min(room);
-        self.input.extend_from_slice(bytes.get(..taken).unwrap_or_default());
+        // Buffer at most one message, to bound the memory an unauthenticated peer can use.
+        let space = (ENVELOPE_BYTES + crate::limits::HANDSHAKE_BYTES_MAX).saturating_sub(before);
+        let consumed = bytes.len().min(space);
+        self.input.extend_from_slice(bytes.get(..consumed).unwrap_or_default());
         let input = std::mem::take(&mut self.input);
         let outcome = match envelope::read(&input) {
             Ok(None) => {
                 self.input = input;
-                return Ok((taken, Progress::Waiting));
+                return Ok((consumed, Progress::Waiting));
             }
             Ok(Some((message, length))) => {
                 self.advance(message).map(|progress| (length.saturating_sub(before), progress))
@@ -171,7 +173,7 @@ impl Handshake {
                 Ok(if accepted { Progress::Accepted } else { Progress::Duplicate })
             }
             (State::AwaitAnswer(_), Step::Hello) => {
-                Err(HandshakeError::NotSciFs("it sends back what it receives"))
+                Err(HandshakeError::NotSciFs("peer echoed the handshake"))
             }
             (_, step) => Err(HandshakeError::OutOfTurn(step_name(step))),
         }
@@ -191,7 +193,7 @@ impl Handshake {
             (Some(_), Mode::Plain) => return Err(self.reject(HandshakeError::SecretUnexpected)),
             (None, Mode::Noise) => return Err(self.reject(HandshakeError::SecretRequired)),
         };
-        // Answered even when the versions differ: the Answer is how the other side learns ours.
+        // Respond even if the versions differ, so that the initiator can report both.
         let ours = local.payload();
         let records = match exchange {
             None => {
@@ -232,7 +234,7 @@ impl Handshake {
         let ours = self.local.version;
         let peer = Peer::read(payload, ours).map_err(|error| match error {
             PayloadError::Version(theirs) => HandshakeError::Version { ours, theirs },
-            PayloadError::Malformed => HandshakeError::NotSciFs("its identity is malformed"),
+            PayloadError::Malformed => HandshakeError::NotSciFs("malformed identity"),
         })?;
         if peer.id == self.local.id {
             return Err(HandshakeError::Itself);
@@ -241,7 +243,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// Initiator, after `Identified`: says whether a connection to this peer is up already.
+    /// Sends the initiator's Confirm after `Identified`, stating whether this peer is already connected.
     pub fn confirm(&mut self, connected: bool) -> Result<(), HandshakeError> {
         match std::mem::replace(&mut self.state, State::Failed) {
             State::Identified(mut records) => {
@@ -253,7 +255,7 @@ impl Handshake {
         }
     }
 
-    /// Responder, after `Confirmed`: takes the connection, or calls it a duplicate.
+    /// Sends the responder's Verdict after `Confirmed`, accepting the connection or rejecting a duplicate.
     pub fn verdict(&mut self, accept: bool) -> Result<(), HandshakeError> {
         match std::mem::replace(&mut self.state, State::Failed) {
             State::Confirmed(mut records) => {
@@ -265,7 +267,7 @@ impl Handshake {
         }
     }
 
-    /// After an `Accepted`, or a `verdict` that accepts.
+    /// Completes the handshake after `Accepted` or `verdict(true)`.
     pub fn finish(self) -> Result<Established, HandshakeError> {
         match (self.state, self.peer) {
             (State::Finished(records), Some(peer)) => Ok(Established { peer, records }),
@@ -296,10 +298,10 @@ impl Handshake {
         Ok(())
     }
 
-    /// Tells the other side, in the clear, the little that it may know about why; gives the error back.
+    /// Sends an unencrypted Reject that contains only a reason code, and returns `error`.
     fn reject(&mut self, error: HandshakeError) -> HandshakeError {
         let code = match error {
-            // What it is to us is the opposite of what it is to them.
+            // The code describes the mismatch from the peer's point of view.
             HandshakeError::SecretUnexpected => REJECT_SECRET_REQUIRED,
             HandshakeError::SecretRequired => REJECT_SECRET_UNEXPECTED,
             _ => REJECT_WRONG_SECRET,
@@ -318,7 +320,7 @@ fn rejection(body: &[u8]) -> HandshakeError {
         [REJECT_SECRET_REQUIRED] => HandshakeError::SecretRequired,
         [REJECT_SECRET_UNEXPECTED] => HandshakeError::SecretUnexpected,
         [REJECT_WRONG_SECRET] => HandshakeError::WrongSecret,
-        _ => HandshakeError::NotSciFs("it refused for a reason that has no meaning"),
+        _ => HandshakeError::NotSciFs("unknown reject code"),
     }
 }
 
@@ -354,5 +356,4 @@ fn crypto(error: snow::Error) -> HandshakeError {
 }
 
 #[cfg(test)]
-#[path = "handshake_tests.rs"]
 mod tests;

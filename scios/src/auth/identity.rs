@@ -1,10 +1,10 @@
-//! What two nodes tell each other about themselves in the handshake.
+//! The identity that nodes exchange in the handshake.
 //!
 //! ```text
 //! 0  version, u16    2  node id, u64    10  listen address, UTF-8, to the end
 //! ```
 //!
-//! The version comes first for ever; the rest is only read when it is one's own.
+//! The version must remain the first field. The other fields are parsed only if the versions match.
 
 use std::fmt;
 
@@ -13,10 +13,10 @@ use super::secret::Secret;
 use crate::NodeId;
 use crate::limits::ADDRESS_BYTES_MAX;
 
-/// This node, as every one of its handshakes presents it.
+/// The identity and key of the local node.
 pub struct Local {
     pub id: NodeId,
-    /// Where peers reach it, `HOST:PORT`.
+    /// The advertised address, as `HOST:PORT`.
     pub address: String,
     pub version: u16,
     pub(super) psk: Option<Psk>,
@@ -42,7 +42,7 @@ impl Local {
     }
 }
 
-/// The node at the other end, as it presented itself.
+/// The identity that the remote node presented.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub id: NodeId,
@@ -56,17 +56,17 @@ pub(super) enum PayloadError {
 }
 
 impl Peer {
-    pub(super) fn read(payload: &[u8], ours: u16) -> Result<Self, PayloadError> {
+    pub(super) fn read(payload: &[u8], local_version: u16) -> Result<Self, PayloadError> {
         let (version, rest) = payload.split_first_chunk::<2>().ok_or(PayloadError::Malformed)?;
-        let theirs = u16::from_le_bytes(*version);
-        if theirs != ours {
-            return Err(PayloadError::Version(theirs));
+        let peer_version = u16::from_le_bytes(*version);
+        if peer_version != local_version {
+            return Err(PayloadError::Version(peer_version));
         }
         let (id, address) = rest.split_first_chunk::<8>().ok_or(PayloadError::Malformed)?;
         let id = NodeId::new(u64::from_le_bytes(*id)).ok_or(PayloadError::Malformed)?;
-        // It ends up in logs and tables: nothing that could forge a line there.
-        let plain = !address.is_empty() && address.iter().all(u8::is_ascii_graphic);
-        if !plain || address.len() > ADDRESS_BYTES_MAX {
+        // The address appears in logs and tables. Allow only printable ASCII to prevent log injection.
+        let printable = !address.is_empty() && address.iter().all(u8::is_ascii_graphic);
+        if !printable || address.len() > ADDRESS_BYTES_MAX {
             return Err(PayloadError::Malformed);
         }
         let address = std::str::from_utf8(address).map_err(|_| PayloadError::Malformed)?;
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_has_exactly_the_bytes_of_the_document() {
+    fn identity_matches_golden_bytes() {
         let id = NodeId::new(0x0102_0304_0506_0708).unwrap();
         let payload = Local::new(id, "a:1".into(), 0x0201, None).payload();
         assert_eq!(payload, b"\x01\x02\x08\x07\x06\x05\x04\x03\x02\x01a:1");
@@ -87,13 +87,13 @@ mod tests {
     }
 
     #[test]
-    fn of_another_version_nothing_but_the_version_is_read() {
+    fn version_is_checked_before_other_fields() {
         assert_eq!(Peer::read(b"\x09\0", 1), Err(PayloadError::Version(9)));
         assert_eq!(Peer::read(b"\x09\0whatever comes", 1), Err(PayloadError::Version(9)));
     }
 
     #[test]
-    fn nobody_is_node_zero_or_lives_at_an_address_with_a_line_break() {
+    fn zero_id_and_invalid_addresses_are_rejected() {
         let malformed = Err(PayloadError::Malformed);
         assert_eq!(Peer::read(b"\x01\0\0\0\0\0\0\0\0\0a:1", 1), malformed);
         assert_eq!(Peer::read(b"\x01\0\x01\0\0\0\0\0\0\0", 1), malformed);

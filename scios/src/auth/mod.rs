@@ -1,5 +1,7 @@
-//! Who may talk to this node: the cluster's shared secret, and the handshake in which two nodes prove to each other
-//! that they know it before any other byte is interpreted. `verbs/tcp/WIRE.md` draws the bytes.
+//! Peer authentication with the cluster's shared secret.
+//!
+//! Nodes prove knowledge of the secret in a handshake before any other traffic is parsed. `verbs/tcp/WIRE.md`
+//! specifies the wire format.
 
 mod envelope;
 mod handshake;

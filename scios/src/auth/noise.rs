@@ -1,8 +1,9 @@
-//! The cryptography: a Noise handshake (`NNpsk0`: both sides prove that they know the secret, and get fresh keys that
-//! no later theft of the secret reveals) and the records that carry everything after it.
+//! The Noise key exchange and the encrypted record layer.
 //!
-//! A record is a little-endian u16 length and that many bytes of ciphertext, the last 16 of which are the tag. Nonces
-//! count records and never travel, so a record that is repeated, left out, reordered or changed fails to open.
+//! The `NNpsk0` pattern provides mutual authentication by a pre-shared key, and forward secrecy.
+//!
+//! A record is a little-endian u16 length followed by ciphertext that ends in a 16-byte tag. The nonce is an
+//! implicit sequence number, so replaying, dropping, reordering or modifying a record makes decryption fail.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,10 +20,10 @@ const TAG_BYTES: usize = 16;
 const LENGTH_BYTES: usize = 2;
 const NOISE_MESSAGE_BYTES_MAX: usize = 65_535;
 
-/// The most that one record carries.
+/// The maximum plaintext length of a record.
 pub const RECORD_PLAIN_BYTES_MAX: usize = NOISE_MESSAGE_BYTES_MAX - TAG_BYTES;
 
-/// The key that both sides derive from the secret file's bytes.
+/// The pre-shared key, derived from the secret with HKDF.
 pub(super) struct Psk([u8; PSK_BYTES]);
 
 impl Psk {
@@ -38,7 +39,7 @@ impl Psk {
     }
 }
 
-/// The two messages of the Noise handshake.
+/// The state of the two-message Noise key exchange.
 pub(super) struct Exchange(HandshakeState);
 
 impl Exchange {
@@ -51,7 +52,7 @@ impl Exchange {
     }
 
     pub(super) fn write(&mut self, payload: &[u8]) -> Result<Vec<u8>, snow::Error> {
-        // 32 bytes of key and a tag or two are all that the pattern adds.
+        // Leave space for the 32-byte ephemeral key and the authentication tags.
         let mut message = vec![0; payload.len() + 2 * PSK_BYTES + 2 * TAG_BYTES];
         let used = self.0.write_message(payload, &mut message)?;
         message.truncate(used);
@@ -77,11 +78,11 @@ fn builder(psk: &Psk) -> Result<Builder<'_>, snow::Error> {
 
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum RecordError {
-    #[error("an encrypted record did not open: it was changed, repeated or left out on its way")]
+    #[error("encrypted record failed authentication: data was modified, replayed or dropped in transit")]
     Open,
-    #[error("an encrypted record of {0} bytes cannot be one")]
+    #[error("invalid encrypted record length {0}")]
     Length(usize),
-    #[error("a record could not be sealed")]
+    #[error("failed to encrypt a record")]
     Seal,
 }
 
@@ -92,30 +93,30 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Appends `plain` to `out` as one record or several.
+    /// Encrypts `plain` and appends it to `out` as one or more records.
     pub fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), RecordError> {
-        for piece in plain.chunks(RECORD_PLAIN_BYTES_MAX) {
-            let bytes = piece.len() + TAG_BYTES;
+        for chunk in plain.chunks(RECORD_PLAIN_BYTES_MAX) {
+            let bytes = chunk.len() + TAG_BYTES;
             let length = u16::try_from(bytes).map_err(|_| RecordError::Seal)?;
             out.extend_from_slice(&length.to_le_bytes());
             let start = out.len();
             out.resize(start + bytes, 0);
             let to = out.get_mut(start..).ok_or(RecordError::Seal)?;
-            self.keys.write_message(self.records, piece, to).map_err(|_| RecordError::Seal)?;
+            self.keys.write_message(self.records, chunk, to).map_err(|_| RecordError::Seal)?;
             self.records = self.records.checked_add(1).ok_or(RecordError::Seal)?;
         }
         Ok(())
     }
 }
 
-/// The receiving half.
+/// The receiving half of an encrypted connection.
 pub struct Opener {
     keys: Arc<StatelessTransportState>,
     records: u64,
 }
 
 impl Opener {
-    /// How long the record at the start of `bytes` is in all; `None` while more bytes are needed to tell.
+    /// Returns the total length of the record at the start of `bytes`, or `None` if its prefix is incomplete.
     pub fn record_bytes(bytes: &[u8]) -> Result<Option<usize>, RecordError> {
         let Some((length, _)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
         let length = usize::from(u16::from_le_bytes(*length));
@@ -125,7 +126,7 @@ impl Opener {
         Ok(Some(LENGTH_BYTES + length))
     }
 
-    /// Opens one whole record into `into`, which must have room for it; says how many bytes it held.
+    /// Decrypts one complete record and returns the plaintext length. `into` must be large enough.
     pub fn open(&mut self, record: &[u8], into: &mut [u8]) -> Result<usize, RecordError> {
         let sealed = record.get(LENGTH_BYTES..).ok_or(RecordError::Length(record.len()))?;
         let bytes = self.keys.read_message(self.records, sealed, into).map_err(|_| RecordError::Open)?;
@@ -150,7 +151,7 @@ impl fmt::Debug for Opener {
 mod tests {
     use super::*;
 
-    /// A whole exchange with ephemeral keys that are not random, so that its bytes can be written down.
+    /// Returns the Hello, the Answer and the first record of an exchange with fixed ephemeral keys.
     fn fixed() -> (Vec<u8>, Vec<u8>, Vec<u8>) {
         let psk = Psk::derive(&Secret::from_bytes(b"0123456789abcdef"));
         let build = |key| builder(&psk).unwrap().fixed_ephemeral_key_for_testing_only(key);
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn with_fixed_keys_the_bytes_are_those_of_the_document() {
+    fn fixed_keys_produce_golden_bytes() {
         let (hello, answer, record) = fixed();
         assert_eq!(
             hex(&hello),
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_in_order_or_not_at_all() {
+    fn records_decrypt_only_intact_and_in_order() {
         let psk = Psk::derive(&Secret::from_bytes(b"0123456789abcdef"));
         let (mut a, mut b) = (Exchange::initiator(&psk).unwrap(), Exchange::responder(&psk).unwrap());
         b.read(&a.write(b"").unwrap()).unwrap();
@@ -199,18 +200,18 @@ mod tests {
         }
         let mut plain = [0; 200];
         let [first, second, third] = records;
-        assert_eq!(opener.open(&second, &mut plain), Err(RecordError::Open), "left one out");
+        assert_eq!(opener.open(&second, &mut plain), Err(RecordError::Open), "skipped");
         assert_eq!(opener.open(&first, &mut plain), Ok(100));
-        assert_eq!(opener.open(&first, &mut plain), Err(RecordError::Open), "repeated");
-        assert_eq!(own.open(&second, &mut plain), Err(RecordError::Open), "sent back");
+        assert_eq!(opener.open(&first, &mut plain), Err(RecordError::Open), "replayed");
+        assert_eq!(own.open(&second, &mut plain), Err(RecordError::Open), "reflected");
         assert_eq!(opener.open(&second, &mut plain), Ok(100));
-        let cut = third.get(..third.len() - 1).unwrap();
-        assert_eq!(opener.open(cut, &mut plain), Err(RecordError::Open), "cut short");
+        let truncated = third.get(..third.len() - 1).unwrap();
+        assert_eq!(opener.open(truncated, &mut plain), Err(RecordError::Open), "truncated");
         assert_eq!(opener.open(&third, &mut plain), Ok(100));
     }
 
     #[test]
-    fn what_is_longer_than_a_record_becomes_several() {
+    fn long_plaintext_is_split_into_records() {
         let psk = Psk::derive(&Secret::from_bytes(b"0123456789abcdef"));
         let (mut a, mut b) = (Exchange::initiator(&psk).unwrap(), Exchange::responder(&psk).unwrap());
         b.read(&a.write(b"").unwrap()).unwrap();

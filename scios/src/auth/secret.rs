@@ -1,4 +1,4 @@
-//! The shared secret, read from a file that nobody else may read.
+//! The shared secret, loaded from a file that only its owner can access.
 
 use std::fmt;
 use std::fs::File;
@@ -14,30 +14,31 @@ use crate::limits::{SECRET_BYTES_MAX, SECRET_BYTES_MIN};
 #[derive(Debug, Error)]
 pub enum SecretError {
     #[error(
-        "there is no secret={path}; copy that of the cluster there, or make one with: head -c 32 /dev/urandom > {path}; chmod 600 {path}"
+        "secret={path} does not exist; copy the cluster's secret there, or create one with: \
+         head -c 32 /dev/urandom > {path}; chmod 600 {path}"
     )]
     Missing { path: PathBuf },
-    #[error("cannot read secret={path}: {source}; it has to belong to the user that runs the node")]
+    #[error("cannot read secret={path}: {source}; it must be owned by the user that runs the node")]
     Read { path: PathBuf, source: std::io::Error },
     #[error(
-        "secret={path} is no regular file; give the path of one with {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes"
+        "secret={path} is not a regular file; use a file of {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes"
     )]
     Kind { path: PathBuf },
-    #[error("secret={path} can be read by others (mode {mode:03o}); run: chmod 600 {path}")]
+    #[error("secret={path} is accessible to other users (mode {mode:03o}); run: chmod 600 {path}")]
     Exposed { path: PathBuf, mode: u32 },
     #[error(
-        "secret={path} has {bytes} bytes, but a secret has {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}; \
-         make one with: head -c 32 /dev/urandom > {path}"
+        "secret={path} has {bytes} bytes but must have {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}; \
+         create one with: head -c 32 /dev/urandom > {path}"
     )]
     Length { path: PathBuf, bytes: u64 },
 }
 
-/// What every node of a cluster knows and nobody else. Not printable on purpose.
+/// The secret shared by all nodes of a cluster. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Vec<u8>);
 
 impl Secret {
-    /// For tests and embedding; the same length limits as for files are the caller's to keep.
+    /// Creates a secret from memory. Unlike [`Secret::load`], this leaves checking the length to the caller.
     pub fn from_bytes(bytes: &[u8]) -> Self {
         Self(bytes.to_vec())
     }
@@ -47,16 +48,16 @@ impl Secret {
             ErrorKind::NotFound => SecretError::Missing { path: path.into() },
             _ => SecretError::Read { path: path.into(), source },
         };
-        // Without waiting for somebody at the other end of a FIFO.
+        // O_NONBLOCK prevents open from blocking if the path is a FIFO.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let file = rustix::fs::open(path, flags, Mode::empty()).map_err(|errno| read_error(errno.into()))?;
         let file = File::from(file);
-        // Asked of the open file, not of the path, so that it can't be exchanged in between.
-        let about = file.metadata().map_err(read_error)?;
-        if !about.is_file() {
+        // Check the descriptor rather than the path to avoid a TOCTOU race.
+        let metadata = file.metadata().map_err(read_error)?;
+        if !metadata.is_file() {
             return Err(SecretError::Kind { path: path.into() });
         }
-        let mode = about.mode() & 0o777;
+        let mode = metadata.mode() & 0o777;
         if mode & 0o077 != 0 {
             return Err(SecretError::Exposed { path: path.into(), mode });
         }

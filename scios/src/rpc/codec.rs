@@ -1,27 +1,35 @@
-//! How messages become bytes: explicit layouts, little-endian, no reflection. `WIRE.md` holds every layout; a change to
-//! one of them raises [`crate::verbs::PROTOCOL_VERSION`].
+//! Message encoding. `WIRE.md` specifies the format; changing it requires a new
+//! [`crate::verbs::PROTOCOL_VERSION`].
 //!
-//! - [`Writer`] appends to a buffer that is used again and again. A list or text that is longer than its limit is
-//!   remembered, and the message is refused before it leaves ([`Writer::finish`]).
-//! - [`Reader`] never panics and never allocates before a length was checked against a named limit *and* against the
-//!   bytes that are really there.
-//! - [`Message`] ties a type to its kind; [`Request`] ties it to its reply.
+//! [`Message`] assigns a kind number to a type, and [`Request`] names its reply type. A message normally
+//! derives serde's traits and is encoded as postcard by [`Writer::serialize`] and [`Reader::deserialize`].
+//! Give every string and list a limit with [`Bounded`]. Page messages, which are on the page-fault path, use
+//! fixed-width fields ([`Writer::u64`] and so on) instead.
+//!
+//! - [`Writer`] appends to a reusable buffer. If a field exceeds its limit, [`Writer::finish`] fails and the
+//!   message is not sent.
+//! - [`Reader`] never panics. It checks a length against both its limit and the remaining input before it
+//!   allocates.
 //!
 //! ```
-//! use scios::rpc::codec::{decode, DecodeError, Message, Reader, Writer};
+//! use scios::rpc::codec::{decode, Bounded, DecodeError, Message, Reader, Writer};
+//! use serde::{Deserialize, Serialize};
 //!
-//! #[derive(Debug, PartialEq)]
-//! struct Load { frames_free: u64, name: String }
+//! #[derive(Debug, PartialEq, Serialize, Deserialize)]
+//! struct Load {
+//!     frames_free: u64,
+//!     #[serde(with = "Bounded::<64>")]
+//!     name: String,
+//! }
 //!
 //! impl Message for Load {
 //!     const KIND: u16 = 300;
 //!     const FENCED: bool = false;
 //!     fn encode(&self, to: &mut Writer) {
-//!         to.u64(self.frames_free);
-//!         to.text("node name", &self.name, 64);
+//!         to.serialize(self);
 //!     }
 //!     fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-//!         Ok(Self { frames_free: from.u64()?, name: from.text("node name", 64)?.to_owned() })
+//!         from.deserialize()
 //!     }
 //! }
 //!
@@ -29,7 +37,7 @@
 //! let mut writer = Writer::new();
 //! load.encode(&mut writer);
 //! let bytes = writer.finish().unwrap();
-//! assert_eq!(bytes, [7, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, b'a', b'n', b't']);
+//! assert_eq!(bytes, [7, 3, b'a', b'n', b't']);
 //! assert_eq!(decode::<Load>(bytes).unwrap(), load);
 //! ```
 
@@ -43,59 +51,60 @@ pub use self::serde::{Bounded, DeserializeBounded, Length};
 pub use reader::Reader;
 pub use writer::Writer;
 
-/// Kinds below this are SciOS's own; the layers above choose theirs from here on.
+/// The first message kind available to higher layers. Lower kinds are reserved for SciOS.
+// RENAME: FIRST_APPLICATION_KIND
 pub const KIND_FIRST_ABOVE: u16 = 256;
 
-/// One type that travels. Its bytes are those of `encode`, followed by at most `BODY_BYTES_MAX` raw bytes.
+/// A type that can be sent to a peer, as encoded fields followed by an optional raw body.
 pub trait Message: Sized {
-    /// Unique in the cluster's protocol: 0..=255 are SciOS's own.
+    /// The unique number of this message type. SciOS reserves 0..=255.
     const KIND: u16;
-    /// Whether a receiver with another epoch refuses it. What builds the view itself (consensus, join, status) is not
-    /// fenced; everything that relies on the view is.
+    /// Whether the message is delivered only in the sender's membership epoch. Messages that depend on the
+    /// view must be fenced; those that establish it (consensus, join, status) are not.
     const FENCED: bool;
-    /// How many raw bytes (pages, usually) may follow the encoded fields.
+    /// The maximum length of the raw body, which usually holds page data.
     const BODY_BYTES_MAX: usize = 0;
 
     fn encode(&self, to: &mut Writer);
     fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError>;
 }
 
-/// A message that is answered.
+/// A message that expects a reply.
 pub trait Request: Message {
     type Reply: Message;
-    /// Whether running it twice does no more than running it once. Only then is it sent again when it may have run.
+    /// Whether repeated execution is harmless. Other requests are never retried if they may have run.
     const IDEMPOTENT: bool;
 }
 
-/// Why bytes are not the message they claim to be.
+/// A failure to decode a message.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum DecodeError {
-    #[error("ends too early: {needed} bytes needed at offset {at}, {left} are left")]
+    #[error("truncated message: need {needed} bytes at offset {at}, but only {left} remain")]
     Truncated { at: usize, needed: usize, left: usize },
-    #[error("{what} has length {length}, more than the {max} allowed")]
+    #[error("{what} has length {length}, which exceeds the limit of {max}")]
     TooLong { what: &'static str, length: usize, max: usize },
     #[error("{value} is not a valid {what}")]
     Invalid { what: &'static str, value: u64 },
     #[error("{what} is not UTF-8")]
     Text { what: &'static str },
-    #[error("{bytes} bytes follow the end of the message, at most {max} may")]
+    #[error("{bytes} trailing bytes after the message, at most {max} allowed")]
     Trailing { bytes: usize, max: usize },
-    #[error("message kind {got} came where kind {expected} was due")]
+    #[error("expected message kind {expected}, got {got}")]
     Kind { expected: u16, got: u16 },
     #[error("malformed message: {0}")]
     Malformed(postcard::Error),
 }
 
-/// Why a message can't be sent.
+/// A field that is too long to encode.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-#[error("{what} has length {length}, more than the {max} that the protocol allows; send less at a time")]
+#[error("{what} has length {length}, which exceeds the protocol limit of {max}; send less at a time")]
 pub struct EncodeError {
     pub what: &'static str,
     pub length: usize,
     pub max: usize,
 }
 
-/// A message from its bytes; whatever follows it is an error.
+/// Decodes a message and rejects trailing bytes.
 pub fn decode<M: Message>(bytes: &[u8]) -> Result<M, DecodeError> {
     let (message, body) = decode_with_body(bytes)?;
     if !body.is_empty() {
@@ -104,7 +113,7 @@ pub fn decode<M: Message>(bytes: &[u8]) -> Result<M, DecodeError> {
     Ok(message)
 }
 
-/// A message and the raw bytes that follow it, of which there may be `M::BODY_BYTES_MAX`.
+/// Decodes a message and returns it with its body of at most `M::BODY_BYTES_MAX` bytes.
 pub fn decode_with_body<M: Message>(bytes: &[u8]) -> Result<(M, &[u8]), DecodeError> {
     let mut reader = Reader::new(bytes);
     let message = M::decode(&mut reader)?;

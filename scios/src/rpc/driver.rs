@@ -1,5 +1,7 @@
-//! Sessions on a fabric: whatever the fabric delivers goes through the peer's session and straight into its service, on the
-//! thread that received it. No lock is held while a service, a listener or a completion runs, or while the fabric sends.
+//! Runs RPC sessions over a fabric.
+//!
+//! The receive thread passes each frame through the peer's session and calls the service directly. No lock is
+//! held while calling a service, a listener, a completion callback or the fabric.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -34,7 +36,7 @@ type Received<'a> = session::Received<'a, Waiter>;
 
 type Peers = FxHashMap<NodeId, Arc<Peer>>;
 
-/// A node's RPC endpoint. `new`, `serve` and `listen`, then `start`.
+/// A node's RPC endpoint. Register handlers with `serve` and `listen` before calling `start`.
 pub struct Rpc {
     fabric: Arc<dyn Fabric>,
     metrics: Arc<Metrics>,
@@ -42,24 +44,24 @@ pub struct Rpc {
     peers: ArcSwap<Peers>,
     services: ArcSwap<Vec<Registered>>,
     listeners: RwLock<Arc<[Arc<dyn Listener>]>>,
-    /// Addresses with a name that is being looked up.
+    /// Addresses whose host name is being resolved.
     dialing: Mutex<FxHashSet<String>>,
 }
 
-/// For status, and for those who choose among peers.
+/// Per-peer load statistics, for status output and peer selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerLoad {
     pub up: bool,
-    /// Calls of this node that are not over yet.
+    /// Outgoing calls in flight.
     pub calls: usize,
-    /// Requests of the peer that are not answered yet.
+    /// Incoming requests awaiting a reply.
     pub served: usize,
-    /// Bytes that wait to be sent, to be complete or for their epoch.
-    pub bytes_kept: usize,
+    /// Bytes queued for sending, being reassembled or deferred to a future epoch.
+    pub buffered_bytes: usize,
 }
 
 impl Rpc {
-    /// Without anybody who looks at its metrics.
+    /// Creates an endpoint whose metrics are not exported.
     pub fn new(fabric: Arc<dyn Fabric>) -> Arc<Self> {
         Self::with_metrics(fabric, &Registry::new())
     }
@@ -76,28 +78,28 @@ impl Rpc {
         })
     }
 
-    /// Gives messages of these kinds to a service. Where ranges overlap, the service that came first has them.
+    /// Registers a service for a range of message kinds. If ranges overlap, the first registration wins.
     pub fn serve(&self, kinds: RangeInclusive<u16>, service: Arc<dyn Service>) {
         let new = Registered { first: *kinds.start(), last: *kinds.end(), service };
         self.services.rcu(|services| services.iter().chain([&new]).cloned().collect::<Vec<_>>());
     }
 
-    /// Tells a listener what happens from now on, after those that came before it.
+    /// Registers a listener for future events. Listeners are called in registration order.
     pub fn listen(&self, listener: Arc<dyn Listener>) {
         let mut listeners = self.listeners.write();
         *listeners = listeners.iter().cloned().chain([listener]).collect();
     }
 
-    /// Begins to connect and to receive.
+    /// Starts the fabric with this endpoint as its event handler.
     pub fn start(self: &Arc<Self>) -> Result<(), FabricError> {
         self.fabric.start(Arc::clone(self) as Arc<dyn Handler>)
     }
 
-    /// Stops the fabric, ends every call, and lets go of services and listeners. Not from a receiving thread.
+    /// Stops the fabric, fails all calls and drops services and listeners. Must not run on a receive thread.
     pub fn stop(&self) {
         self.fabric.stop();
         for peer in self.peers.swap(Arc::default()).values() {
-            self.end_calls(peer, |may_have_run| CallError::Stopped { may_have_run });
+            self.fail_calls(peer, |may_have_run| CallError::Stopped { may_have_run });
         }
         let services = self.services.swap(Arc::default());
         let listeners = std::mem::replace(&mut *self.listeners.write(), Arc::from([]));
@@ -108,13 +110,13 @@ impl Rpc {
         &self.fabric
     }
 
-    /// Begins to connect, as [`Fabric::connect`] does, without waiting for a name service. What keeps it from beginning is told to
-    /// `failed`, on this thread or later on another.
+    /// Starts connecting like [`Fabric::connect`], but does not block on name resolution. If the attempt
+    /// cannot be started, `failed` is called, either inline or later on another thread.
     pub fn dial(self: &Arc<Self>, address: &str, failed: impl FnOnce(FabricError) + Send + 'static) {
         if !self.fabric.looks_up(address) {
             return self.fabric.connect(address).unwrap_or_else(failed);
         }
-        // One look-up of a name at a time, however often it is asked for meanwhile.
+        // Coalesce concurrent lookups of the same address.
         if !self.dialing.lock().insert(address.into()) {
             return;
         }
@@ -125,18 +127,18 @@ impl Rpc {
             connected.unwrap_or_else(failed);
         };
         if let Err(error) = std::thread::Builder::new().name("dialer".into()).spawn(dial) {
-            tracing::warn!(%error, address, "cannot start a thread to connect");
+            tracing::warn!(%error, address, "failed to spawn the dialer thread");
             self.dialing.lock().remove(address);
         }
     }
 
-    /// The view that messages of this node carry.
+    /// Returns the membership epoch of outgoing messages.
     pub fn epoch(&self) -> Epoch {
         Epoch(self.epoch.load(Ordering::Acquire))
     }
 
-    /// This node has a new view. Messages that waited for it are delivered with the next event of their peer, or
-    /// the next tick: not from here, so that this may be called while holding a lock.
+    /// Advances the membership epoch. Deferred messages are delivered on the peer's next event or the next
+    /// tick rather than inline, so the caller may hold locks.
     pub fn set_epoch(&self, epoch: Epoch) {
         self.epoch.fetch_max(epoch.0, Ordering::AcqRel);
         for peer in self.peers.load().values() {
@@ -144,27 +146,27 @@ impl Rpc {
         }
     }
 
-    /// The peer will not come back: what waits for it ends with `PeerLost`.
+    /// Removes a peer permanently and fails its pending calls with `PeerLost`.
     pub fn forget(&self, peer: NodeId) {
         let before = self.peers.rcu(|peers| without(peers, &[peer]));
-        if let Some(gone) = before.get(&peer) {
-            self.end_calls(gone, |may_have_run| CallError::PeerLost { may_have_run });
+        if let Some(removed) = before.get(&peer) {
+            self.fail_calls(removed, |may_have_run| CallError::PeerLost { may_have_run });
         }
     }
 
-    /// What is under way to and from a peer; nothing for one that was never connected.
+    /// Returns a peer's load statistics, or `None` if it has no session.
     pub fn load(&self, peer: NodeId) -> Option<PeerLoad> {
         self.peer(peer).map(|peer| {
             peer.with(|session| PeerLoad {
                 up: session.is_up(),
                 calls: session.calls_in_flight(),
                 served: session.requests_served(),
-                bytes_kept: session.bytes_kept(),
+                buffered_bytes: session.buffered_bytes(),
             })
         })
     }
 
-    fn end_calls(&self, peer: &Arc<Peer>, why: impl Fn(bool) -> CallError) {
+    fn fail_calls(&self, peer: &Arc<Peer>, why: impl Fn(bool) -> CallError) {
         let mut out = Vec::new();
         peer.with(|session| session.abandon(why, &mut out));
         self.deliver_all(peer, self.fabric.now(), out);
@@ -186,23 +188,23 @@ impl Rpc {
             peers
         });
         let peer = before.get(&id).map_or(new, Arc::clone);
-        // Who changes the epoch before this has changed it here as well, and who does so after it finds the peer: changes of one number
-        // have an order, which merely looking at it has not.
+        // A concurrent `set_epoch` must either be visible here or find the new peer in the map. This needs a
+        // read-modify-write, which is totally ordered with the one in `set_epoch`; a plain load is not.
         peer.set_epoch(Epoch(self.epoch.fetch_max(0, Ordering::AcqRel)));
         peer
     }
 
-    /// Calls who serves this kind, if anybody does.
+    /// Calls `call` with the service registered for `kind`, if any.
     fn with_service(&self, kind: u16, call: impl FnOnce(Option<&dyn Service>)) {
         let services = self.services.load();
         let serves = |service: &&Registered| (service.first..=service.last).contains(&kind);
         call(services.iter().find(serves).map(|found| &*found.service));
     }
 
-    fn tell(&self, what: impl Fn(&dyn Listener)) {
+    fn notify_listeners(&self, notify: impl Fn(&dyn Listener)) {
         let listeners = Arc::clone(&self.listeners.read());
         for listener in listeners.iter() {
-            what(listener.as_ref());
+            notify(listener.as_ref());
         }
     }
 
@@ -226,17 +228,17 @@ impl Rpc {
                     }
                 });
             }
-            Received::Completed { token, result } => token.end(&self.metrics, now(), result),
-            Received::Unwanted { id, kind } => {
+            Received::Completed { token, result } => token.complete(&self.metrics, now(), result),
+            Received::Cancelled { id, kind } => {
                 self.with_service(kind, |service| {
                     if let Some(service) = service {
-                        service.unwanted(peer.id, kind, id);
+                        service.cancelled(peer.id, kind, id);
                     }
                 });
             }
-            Received::OneWayRefused { kind, theirs, code } => {
+            Received::OneWayRefused { kind, peer_epoch, code } => {
                 self.metrics.one_ways_refused.increment();
-                self.tell(|listener| listener.one_way_refused(peer.id, kind, theirs, code));
+                self.notify_listeners(|listener| listener.one_way_refused(peer.id, kind, peer_epoch, code));
             }
         }
     }
@@ -249,7 +251,7 @@ impl Rpc {
 
     fn close(&self, peer: NodeId, violation: &Violation) {
         self.metrics.violations.increment();
-        tracing::warn!(%peer, %violation, "closing the connection: not a message of this protocol");
+        tracing::warn!(%peer, %violation, "closing connection after an RPC protocol violation");
         self.fabric.disconnect(peer);
     }
 
@@ -264,14 +266,14 @@ impl Rpc {
             Err(violation) => self.close(id, &violation),
         }
         if frames {
-            peer.pump();
+            peer.flush();
         }
         if releases {
             self.release(peer, now());
         }
     }
 
-    /// Delivers what has waited for its epoch; this thread was chosen by `start_release`.
+    /// Delivers deferred messages. `start_release` must have returned true on this thread.
     fn release(&self, peer: &Arc<Peer>, now: Nanos) {
         while let Some(received) = peer.with(|session| session.next_released(now)) {
             match received {
@@ -279,31 +281,31 @@ impl Rpc {
                 Err(violation) => self.close(peer.id, &violation),
             }
         }
-        peer.pump();
+        peer.flush();
     }
 
     fn on_up(&self, id: NodeId, address: &str) {
         let peer = self.peer_or_new(id);
         let now = self.fabric.now();
         peer.with(|session| session.up(now));
-        peer.pump();
-        self.tell(|listener| listener.up(id, address));
+        peer.flush();
+        self.notify_listeners(|listener| listener.up(id, address));
     }
 
     fn on_down(&self, id: NodeId, reason: &DownReason) {
         if let Some(peer) = self.peer(id) {
             let (now, mut out) = (self.fabric.now(), Vec::new());
             peer.with(|session| session.down(now, &mut out));
-            peer.went_down(now);
+            peer.mark_down(now);
             self.deliver_all(&peer, now, out);
         }
-        self.tell(|listener| listener.down(id, reason));
+        self.notify_listeners(|listener| listener.down(id, reason));
     }
 
     fn on_tick(&self, now: Nanos) {
         let (mut due, mut unused) = (Vec::new(), Vec::new());
         for peer in self.peers.load().values() {
-            if peer.alarm() <= now {
+            if peer.next_timeout() <= now {
                 due.push(Arc::clone(peer));
             } else if peer.is_unused(now) {
                 unused.push(peer.id);
@@ -319,25 +321,25 @@ impl Rpc {
             if releases {
                 self.release(&peer, now);
             }
-            peer.pump();
+            peer.flush();
         }
         if !unused.is_empty() {
-            // Looked at again: it may have come up in the meantime.
+            // Check again, since a peer may have reconnected.
             self.peers.rcu(|peers| {
                 let is_unused = |id: &&NodeId| peers.get(id).is_some_and(|peer| peer.is_unused(now));
                 without(peers, &unused.iter().filter(is_unused).copied().collect::<Vec<_>>())
             });
         }
-        self.tell(|listener| listener.tick(now));
+        self.notify_listeners(|listener| listener.tick(now));
     }
 }
 
-fn without(peers: &Peers, gone: &[NodeId]) -> Peers {
-    peers.iter().filter(|(id, _)| !gone.contains(id)).map(|(id, peer)| (*id, Arc::clone(peer))).collect()
+fn without(peers: &Peers, removed: &[NodeId]) -> Peers {
+    peers.iter().filter(|(id, _)| !removed.contains(id)).map(|(id, peer)| (*id, Arc::clone(peer))).collect()
 }
 
-/// How long an unused session is kept: until no peer can still be working on a request of it.
-const KEEP_UNUSED: std::time::Duration = std::time::Duration::from_millis(RPC_DEADLINE_MAX_MS);
+/// How long a disconnected, idle session is retained. After this, all its requests have expired on the peer.
+const IDLE_SESSION_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(RPC_DEADLINE_MAX_MS);
 
 impl Handler for Rpc {
     fn on_event(&self, event: Event<'_>) {
@@ -345,15 +347,17 @@ impl Handler for Rpc {
             Event::Message { peer, bytes } => self.on_message(peer, bytes),
             Event::Up { peer, address } => self.on_up(peer, address),
             Event::Down { peer, reason } => self.on_down(peer, &reason),
-            Event::ConnectFailed { address, reason } => self.tell(|l| l.connect_failed(address, &reason)),
-            Event::Written { peer, imm, bytes } => self.tell(|l| l.written(peer, imm, bytes)),
-            Event::Done { peer, op, result } => self.tell(|l| l.done(peer, op, result)),
+            Event::ConnectFailed { address, reason } => {
+                self.notify_listeners(|l| l.connect_failed(address, &reason))
+            }
+            Event::Written { peer, imm, bytes } => self.notify_listeners(|l| l.written(peer, imm, bytes)),
+            Event::Done { peer, op, result } => self.notify_listeners(|l| l.done(peer, op, result)),
             Event::Writable { peer } => {
                 if let Some(peer) = self.peer(peer) {
                     peer.with(session::Session::writable);
-                    peer.pump();
+                    peer.flush();
                 }
-                self.tell(|l| l.writable(peer));
+                self.notify_listeners(|l| l.writable(peer));
             }
             Event::Tick { now } => self.on_tick(now),
         }

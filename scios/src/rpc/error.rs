@@ -1,4 +1,4 @@
-//! How calls end when they don't end in an answer, and what costs a peer its connection.
+//! Call errors and protocol violations.
 
 use thiserror::Error;
 
@@ -7,33 +7,33 @@ use super::frame::FrameType;
 use crate::Epoch;
 use crate::limits::RPC_MESSAGE_BYTES_MAX;
 
-/// Why there is no answer. [`may_have_run`](Self::may_have_run) tells whether trying again is safe for a request that is
-/// not idempotent.
+/// A failed call. Check [`may_have_run`](Self::may_have_run) before retrying a non-idempotent request.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum CallError {
-    #[error("no answer before the deadline{}", ran(*may_have_run))]
+    #[error("call timed out{}", execution_note(*may_have_run))]
     TimedOut { may_have_run: bool },
-    #[error("the peer is not connected, or was lost{}", ran(*may_have_run))]
+    #[error("peer is not connected{}", execution_note(*may_have_run))]
     PeerLost { may_have_run: bool },
-    #[error("cancelled by its caller{}", ran(*may_have_run))]
+    #[error("call was cancelled{}", execution_note(*may_have_run))]
     Cancelled { may_have_run: bool },
-    #[error("refused: the peer's view is {theirs}; look up who is in charge now and ask again{}", ran(*may_have_run))]
-    StaleEpoch { theirs: Epoch, may_have_run: bool },
-    #[error("refused unserved: {why}{}", ran(*may_have_run))]
-    Refused { why: Refusal, may_have_run: bool },
-    #[error("the peer failed to do it: {0}")]
-    Failed(String),
-    #[error("it was run, but the answer was lost: {0}")]
-    AnswerLost(String),
-    #[error("the answer is not what was asked for: {0}")]
-    Answer(DecodeError),
-    #[error("as much as may be is under way to this peer; wait for some calls to end")]
-    TooManyCalls,
-    #[error("too much waits to be sent to this peer; go on when it is writable again")]
-    Full,
     #[error(
-        "a message of {bytes} bytes is longer than the {RPC_MESSAGE_BYTES_MAX} allowed; send it in parts"
+        "epoch mismatch: the peer is at {peer_epoch}; retry with the current membership{}",
+        execution_note(*may_have_run)
     )]
+    StaleEpoch { peer_epoch: Epoch, may_have_run: bool },
+    #[error("request rejected: {why}{}", execution_note(*may_have_run))]
+    Refused { why: Refusal, may_have_run: bool },
+    #[error("request failed on the peer: {0}")]
+    Failed(String),
+    #[error("request was executed, but the reply was lost: {0}")]
+    ReplyLost(String),
+    #[error("invalid reply: {0}")]
+    InvalidReply(DecodeError),
+    #[error("too many calls in flight to this peer; wait for some to complete")]
+    TooManyCalls,
+    #[error("send queue for this peer is full; retry when it is writable")]
+    Full,
+    #[error("message of {bytes} bytes exceeds the limit of {RPC_MESSAGE_BYTES_MAX}; send it in parts")]
     TooLong { bytes: usize },
     #[error(transparent)]
     Encode(#[from] EncodeError),
@@ -42,7 +42,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Every `name`.
+    /// All values that [`name`](Self::name) returns.
     pub const NAMES: [&str; 13] = [
         "timed_out",
         "peer_lost",
@@ -59,7 +59,7 @@ impl CallError {
         "stopped",
     ];
 
-    /// What counters and logs call it.
+    /// Returns the label used in metrics and logs.
     pub fn name(&self) -> &'static str {
         match self {
             Self::TimedOut { .. } => "timed_out",
@@ -68,8 +68,8 @@ impl CallError {
             Self::StaleEpoch { .. } => "stale_epoch",
             Self::Refused { .. } => "refused",
             Self::Failed(_) => "failed",
-            Self::AnswerLost(_) => "answer_lost",
-            Self::Answer(_) => "answer",
+            Self::ReplyLost(_) => "answer_lost",
+            Self::InvalidReply(_) => "answer",
             Self::TooManyCalls => "too_many_calls",
             Self::Full => "full",
             Self::TooLong { .. } => "too_long",
@@ -78,7 +78,7 @@ impl CallError {
         }
     }
 
-    /// False when the peer has certainly not run the request.
+    /// Returns false only if the peer definitely did not execute the request.
     pub fn may_have_run(&self) -> bool {
         match self {
             Self::TimedOut { may_have_run }
@@ -87,40 +87,40 @@ impl CallError {
             | Self::StaleEpoch { may_have_run, .. }
             | Self::Refused { may_have_run, .. }
             | Self::Stopped { may_have_run } => *may_have_run,
-            Self::Failed(_) | Self::AnswerLost(_) | Self::Answer(_) => true,
+            Self::Failed(_) | Self::ReplyLost(_) | Self::InvalidReply(_) => true,
             Self::TooManyCalls | Self::Full | Self::TooLong { .. } | Self::Encode(_) => false,
         }
     }
 }
 
-fn ran(may_have_run: bool) -> &'static str {
-    if may_have_run { " (it may have been run)" } else { "" }
+fn execution_note(may_have_run: bool) -> &'static str {
+    if may_have_run { " (the request may have been executed)" } else { "" }
 }
 
-/// Why a peer didn't run a request.
+/// The reason a peer rejected a request without executing it.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Refusal {
-    #[error("the peer has too much to do for this node; ask again later")]
+    #[error("the peer has too many pending requests from this node; retry later")]
     Busy,
-    #[error("the peer knows no message of kind {kind}; is it the same version of scifs?")]
+    #[error("the peer has no service for message kind {kind}; check that it runs the same scifs version")]
     UnknownKind { kind: u16 },
-    #[error("the peer could not read it: {0}")]
+    #[error("the peer failed to decode it: {0}")]
     Malformed(String),
 }
 
-/// What no honest peer sends; the connection is closed for it.
+/// A protocol violation by the peer, which closes the connection.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Violation {
-    #[error("a frame's head: {0}")]
+    #[error("invalid frame header: {0}")]
     Header(#[from] DecodeError),
-    #[error("{value} is no type of frame")]
+    #[error("unknown frame type {value}")]
     FrameType { value: u8 },
-    #[error("flags {flags:#04x} don't go with {frame_type:?}")]
+    #[error("invalid flags {flags:#04x} for frame type {frame_type:?}")]
     Flags { flags: u8, frame_type: FrameType },
-    #[error("a deadline of {deadline_us} µs doesn't go with {frame_type:?}")]
+    #[error("invalid deadline of {deadline_us} µs for frame type {frame_type:?}")]
     Deadline { deadline_us: u32, frame_type: FrameType },
-    #[error("a message of {bytes} bytes, more than the {RPC_MESSAGE_BYTES_MAX} allowed")]
+    #[error("message of {bytes} bytes exceeds the limit of {RPC_MESSAGE_BYTES_MAX}")]
     MessageTooLong { bytes: usize },
-    #[error("a fragment of {bytes} bytes where {left} are left of the message")]
+    #[error("invalid fragment of {bytes} bytes with {left} bytes of the message remaining")]
     Fragment { bytes: usize, left: usize },
 }

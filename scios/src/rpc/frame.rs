@@ -1,6 +1,6 @@
-//! The head of every RPC frame: 24 bytes, laid out in `WIRE.md`. A frame is one message of the fabric.
+//! The 24-byte RPC frame header and the error payload. Each fabric message holds one frame.
 //!
-//! Changing anything here means: raise `PROTOCOL_VERSION` in `verbs/mod.rs` and change `WIRE.md` and the golden bytes.
+//! When changing the format, increment `PROTOCOL_VERSION` and update `WIRE.md` and the golden tests.
 
 use super::codec::{DecodeError, Reader};
 use super::error::Violation;
@@ -9,7 +9,7 @@ use crate::limits::{MESSAGE_BYTES_MAX, RPC_DEADLINE_MAX_MS, RPC_ERROR_TEXT_BYTES
 
 pub const HEADER_BYTES: usize = 24;
 
-/// What one frame carries beside its header.
+/// The maximum payload of one frame. Longer messages are fragmented.
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - HEADER_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl FrameType {
         })
     }
 
-    /// The flags that make sense with this type.
+    /// Returns the mask of flags that are valid for this type.
     fn flags_allowed(self) -> u8 {
         match self {
             Self::Request | Self::OneWay | Self::Reply => Flags::MORE | Flags::CONTINUED | Flags::FENCED,
@@ -48,13 +48,13 @@ impl FrameType {
 pub struct Flags(pub u8);
 
 impl Flags {
-    /// The message goes on in a later frame.
+    /// More fragments follow.
     pub const MORE: u8 = 1;
-    /// The frame goes on with the message of the same type and id.
+    /// The frame continues the message with the same type and id.
     pub const CONTINUED: u8 = 2;
-    /// Only a receiver of the same epoch may act on it.
+    /// The message is delivered only if the receiver has the same epoch.
     pub const FENCED: u8 = 4;
-    /// In an error: the id is that of a one-way message, not of a request.
+    /// The error refers to a one-way message rather than a request.
     pub const ABOUT_ONE_WAY: u8 = 8;
 
     pub fn has(self, flag: u8) -> bool {
@@ -70,13 +70,13 @@ impl Flags {
 pub struct Header {
     pub frame_type: FrameType,
     pub flags: Flags,
-    /// Of the message; in an error or a cancel, of the message that it is about.
+    /// The message kind. Error and cancel frames carry the kind of the original message.
     pub kind: u16,
-    /// How long the sender still waits. Only a request has it, and always.
+    /// The caller's remaining timeout. Nonzero for requests and zero for all other types.
     pub deadline_us: u32,
-    /// The caller's name for a request, and of what is about it; one-way messages are numbered by themselves.
+    /// The request id, echoed by replies, errors and cancels. One-way messages have a separate sequence.
     pub id: u64,
-    /// The view in which the sender decided to send this; in an error, the view in which it was refused.
+    /// The sender's epoch when it created the message or, for an error, when it rejected the original.
     pub epoch: Epoch,
 }
 
@@ -97,7 +97,7 @@ impl Header {
         bytes
     }
 
-    /// The header and what follows it.
+    /// Parses and validates the header, and returns it with the payload.
     #[inline]
     pub fn split(frame: &[u8]) -> Result<(Self, &[u8]), Violation> {
         let mut reader = Reader::new(frame);
@@ -128,50 +128,50 @@ impl Header {
     }
 }
 
-/// Why a message was not acted on, or not answered.
+/// The status code of an error frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ErrorCode {
-    /// The message is of an older epoch than the receiver's. It was not run.
+    /// Not executed: the message's epoch is older than the receiver's.
     StaleEpoch = 1,
-    /// The message is of a newer epoch than the receiver's, which has no room to keep it. It was not run.
-    NotYet = 2,
-    /// The receiver serves as much for this peer as it can. It was not run.
+    /// Not executed: the message's epoch is newer than the receiver's, and it cannot be deferred any longer.
+    FutureEpoch = 2,
+    /// Not executed: the receiver has reached its limit of pending requests from this peer.
     Busy = 3,
-    /// Nobody serves this kind. It was not run.
+    /// Not executed: no service is registered for this kind.
     UnknownKind = 4,
-    /// The bytes are not a message of this kind. It was not run.
+    /// Not executed: the message could not be decoded.
     Malformed = 5,
-    /// It was run and failed; the text says how.
+    /// Executed and failed. The text gives the reason.
     Failed = 6,
-    /// It was run, but its answer did not get through: there was no room, or the handler gave none.
-    AnswerLost = 7,
+    /// Executed, but the reply could not be queued or the handler did not send one.
+    ReplyLost = 7,
 }
 
 impl ErrorCode {
     fn from_wire(value: u8) -> Option<Self> {
         Some(match value {
             1 => Self::StaleEpoch,
-            2 => Self::NotYet,
+            2 => Self::FutureEpoch,
             3 => Self::Busy,
             4 => Self::UnknownKind,
             5 => Self::Malformed,
             6 => Self::Failed,
-            7 => Self::AnswerLost,
+            7 => Self::ReplyLost,
             _ => return None,
         })
     }
 
-    /// The payload of an error frame. A text that is too long is cut.
+    /// Encodes the payload of an error frame, truncating the text if necessary.
     pub(super) fn to_payload(self, text: &str) -> Vec<u8> {
-        let mut cut = text.len().min(RPC_ERROR_TEXT_BYTES_MAX);
-        while !text.is_char_boundary(cut) {
-            cut -= 1;
+        let mut length = text.len().min(RPC_ERROR_TEXT_BYTES_MAX);
+        while !text.is_char_boundary(length) {
+            length -= 1;
         }
-        let mut bytes = Vec::with_capacity(5 + cut);
+        let mut bytes = Vec::with_capacity(5 + length);
         bytes.push(self as u8);
-        bytes.extend_from_slice(&(cut as u32).to_le_bytes());
-        bytes.extend_from_slice(text.as_bytes().get(..cut).unwrap_or_default());
+        bytes.extend_from_slice(&(length as u32).to_le_bytes());
+        bytes.extend_from_slice(text.as_bytes().get(..length).unwrap_or_default());
         bytes
     }
 

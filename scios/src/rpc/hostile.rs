@@ -1,4 +1,4 @@
-//! What fuzzers feed: a session between its calls and its answers, and a peer that sends anything.
+//! A fuzzing harness that feeds arbitrary frames to a session with calls in flight.
 
 use std::time::Duration;
 
@@ -10,32 +10,33 @@ use crate::limits::{
 };
 use crate::{Epoch, Nanos};
 
-/// The most that a peer can make a session keep, in bytes; control frames are checked before they are added.
-pub const BYTES_KEPT_MAX: usize = RPC_OUTBOX_BYTES_MAX
+/// The most bytes a peer can make a session buffer. Includes one extra control frame, because that limit is
+/// checked before the frame is queued.
+pub const BUFFERED_BYTES_MAX: usize = RPC_OUTBOX_BYTES_MAX
     + RPC_CONTROL_BYTES_MAX
     + RPC_ERROR_TEXT_BYTES_MAX
     + 64
     + RPC_MESSAGE_BYTES_MAX
     + RPC_HELD_BYTES_MAX;
 
-/// A session at epoch 2 with two calls under way, ids 0x1000 and 0x1001, to a peer that doesn't read what it is sent.
+/// A session at epoch 2 with two calls in flight (ids 0x1000 and 0x1001), whose peer never reads.
 #[derive(Debug)]
-pub struct Victim {
+pub struct Harness {
     session: Session<u32>,
     now: Nanos,
 }
 
-impl Default for Victim {
+impl Default for Harness {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Victim {
+impl Harness {
     pub fn new() -> Self {
-        let mut victim = Self { session: Session::new(Epoch(2)), now: Nanos(1) };
-        victim.connect();
-        victim
+        let mut harness = Self { session: Session::new(Epoch(2)), now: Nanos(1) };
+        harness.connect();
+        harness
     }
 
     fn connect(&mut self) {
@@ -43,13 +44,13 @@ impl Victim {
         for fenced in [true, false] {
             let spec =
                 CallSpec { kind: 300, fenced, idempotent: fenced, deadline: Duration::from_millis(50) };
-            // It is refused when a peer has left too many open, which is as good.
+            // Hitting the limit of calls in flight is harmless here.
             let _ = self.session.call(self.now, &spec, &mut Writer::new(), &[], 0);
         }
     }
 
-    /// One frame, a little time, and everything that a driver does. False if it cost the peer its connection; the next
-    /// frame is then the first of a new one.
+    /// Advances time by 1 ms and processes one frame as the driver would. On a protocol violation, simulates
+    /// a reconnect and returns false.
     pub fn feed(&mut self, frame: &[u8]) -> bool {
         let now = self.now + Duration::from_millis(1);
         self.now = now;
@@ -66,21 +67,22 @@ impl Victim {
         accepted
     }
 
-    /// Whether all bounds are kept.
+    /// Returns whether the session is within its resource limits.
     pub fn is_bounded(&self) -> bool {
-        self.session.bytes_kept() <= BYTES_KEPT_MAX && self.session.requests_served() <= RPC_SERVED_MAX
+        self.session.buffered_bytes() <= BUFFERED_BYTES_MAX
+            && self.session.requests_served() <= RPC_SERVED_MAX
     }
 }
 
-/// The entry for a fuzz target: `bytes` are frames, each behind its length in two bytes. Panics only when a bound is broken.
+/// Feeds a sequence of frames, each prefixed by a 16-bit length. Panics if a resource limit is exceeded.
 pub fn feed_all(bytes: &[u8]) {
-    let mut victim = Victim::new();
+    let mut harness = Harness::new();
     let mut left = bytes;
     while let Some((length, rest)) = left.split_first_chunk() {
         let length = usize::from(u16::from_le_bytes(*length)).min(rest.len());
         let (frame, rest) = rest.split_at(length);
-        victim.feed(frame);
-        assert!(victim.is_bounded(), "a peer made a session keep more than its limits");
+        harness.feed(frame);
+        assert!(harness.is_bounded(), "session exceeded its resource limits");
         left = rest;
     }
 }

@@ -1,9 +1,10 @@
-//! Typed messages between nodes: requests with a deadline that end exactly once, and one-way messages.
+//! Typed RPC between nodes: one-way messages, and calls that have a deadline and complete exactly once.
 //!
-//! - [`codec`]: how values become bytes; [`frame`]: the head of every frame. All layouts are in `WIRE.md`.
-//! - [`session`]: the protocol with one peer, a pure state machine.
-//! - [`driver`]: sessions on a fabric; [`service`]: what the layers above implement.
-//! - [`error`]: how calls end without an answer.
+//! - [`codec`] and [`frame`]: message encoding and the frame header, specified in `WIRE.md`.
+//! - [`session`]: the per-peer protocol state machine, without I/O.
+//! - [`driver`]: runs the sessions over a fabric.
+//! - [`service`]: the callback traits that higher layers implement.
+//! - [`error`]: call errors and protocol violations.
 
 pub mod codec;
 pub mod driver;
@@ -17,5 +18,5 @@ pub mod session;
 pub use codec::{Bounded, DecodeError, Message, Reader, Request, Writer};
 pub use driver::{CallId, Responder, Rpc, Way};
 pub use error::{CallError, Refusal};
-pub use service::{Answer, Incoming, Listener, Service};
+pub use service::{Incoming, Listener, Response, Service};
 pub use session::CallSpec;

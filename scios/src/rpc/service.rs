@@ -1,7 +1,7 @@
-//! What the layers above implement to be told: services for messages, listeners for everything else.
+//! Callback traits for higher layers: services handle messages, and listeners handle other events.
 //!
-//! All of it is called on the thread that received the event, holding no lock of this layer. It must not wait, and it may send,
-//! call and answer.
+//! Callbacks run on the receive thread with no RPC lock held. They may send, call and reply, but must not
+//! block.
 
 use std::sync::Arc;
 
@@ -15,60 +15,59 @@ use crate::{Epoch, Nanos, NodeId};
 
 /// Serves a range of message kinds.
 pub trait Service: Send + Sync + 'static {
-    /// A request. It is answered through the responder: at once, or later and from any thread.
+    /// Handles a request. The responder may be used immediately, or later from any thread.
     fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder);
 
-    /// A message that isn't answered.
+    /// Handles a one-way message.
     fn one_way(&self, peer: NodeId, message: Incoming<'_>);
 
-    /// The answer to a request that was given to `request` interests nobody any more: it was cancelled, or its deadline
-    /// has come. Its responder does nothing from now on.
-    fn unwanted(&self, peer: NodeId, kind: u16, id: u64) {
+    /// Reports that a delivered request was cancelled or has timed out. Any later reply is discarded.
+    fn cancelled(&self, peer: NodeId, kind: u16, id: u64) {
         let _ = (peer, kind, id);
     }
 }
 
-/// Is told about connections, one-sided operations and time.
+/// Receives connection events, completions of one-sided operations and timer ticks.
 pub trait Listener: Send + Sync + 'static {
     fn up(&self, _peer: NodeId, _address: &str) {}
-    /// Calls that this ends have ended already.
+    /// Reports a lost connection, after the calls that fail because of it have completed.
     fn down(&self, _peer: NodeId, _reason: &DownReason) {}
     fn connect_failed(&self, _address: &str, _reason: &ConnectError) {}
     fn done(&self, _peer: NodeId, _op: OpId, _result: Result<u64, OpError>) {}
     fn written(&self, _peer: NodeId, _imm: u32, _bytes: usize) {}
     fn writable(&self, _peer: NodeId) {}
     fn tick(&self, _now: Nanos) {}
-    /// A one-way message that this node sent was not acted on: its epoch was not the peer's, or the peer was busy.
-    fn one_way_refused(&self, _peer: NodeId, _kind: u16, _theirs: Epoch, _code: ErrorCode) {}
+    /// Reports that the peer rejected a one-way message, because of an epoch mismatch or overload.
+    fn one_way_refused(&self, _peer: NodeId, _kind: u16, _peer_epoch: Epoch, _code: ErrorCode) {}
 }
 
-/// What a typed call ends in.
+/// The decoded reply to a call.
 #[derive(Debug)]
-pub struct Answer<'a, M> {
+pub struct Response<'a, M> {
     pub message: M,
-    /// The raw bytes behind the message, as they lie in the receive buffer.
+    /// The raw body, borrowed from the receive buffer.
     pub body: &'a [u8],
-    /// The peer's view when it answered.
+    /// The peer's epoch when it replied.
     pub epoch: Epoch,
 }
 
-/// Called once when a call ends.
+/// The callback that receives the result of a call.
 pub type Completion = Box<dyn FnOnce(Result<Incoming<'_>, CallError>) + Send>;
 
 impl Incoming<'_> {
-    /// The message as its type, if it is of that kind and nothing follows it.
+    /// Decodes the message as `M`. Fails on a kind mismatch or trailing bytes.
     pub fn decode<M: Message>(&self) -> Result<M, DecodeError> {
         self.check::<M>()?;
         decode(&self.payload)
     }
 
-    /// The message as its type, and its body where it lies.
+    /// Decodes the message as `M` and borrows its body.
     pub fn decode_with_body<M: Message>(&self) -> Result<(M, &[u8]), DecodeError> {
         self.check::<M>()?;
         decode_with_body(&self.payload)
     }
 
-    /// A peer doesn't decide what is fenced.
+    /// Checks the kind and the fenced flag, so that a peer cannot bypass fencing by clearing the flag.
     fn check<M: Message>(&self) -> Result<(), DecodeError> {
         if self.kind != M::KIND {
             return Err(DecodeError::Kind { expected: M::KIND, got: self.kind });
@@ -80,7 +79,7 @@ impl Incoming<'_> {
     }
 }
 
-/// Who serves which kinds.
+/// A service and the inclusive range of kinds it handles.
 #[derive(Clone)]
 pub(super) struct Registered {
     pub first: u16,

@@ -1,26 +1,28 @@
-//! The RPC protocol with one peer as a pure state machine: no I/O, no clock, no threads. The driver and the tests drive the
-//! same one.
+//! The per-peer RPC protocol, as a state machine without I/O, clocks or threads.
 //!
-//! # Calling contract
+//! # Driver contract
 //!
-//! - One session for each peer, from the first time it is known until it is forgotten: request ids go on across
-//!   lost connections, so that a request that is sent again is recognized.
-//! - **Sending.** The session fills in the header of the message in a [`Writer`](super::codec::Writer). [`Outgoing::Direct`]: the caller gives frame and
-//!   body to the fabric at once, without holding the session, and if that fails calls [`Session::not_sent`]. [`Outgoing::Queued`]: the session has copied what it needs.
-//! - **Queue.** After any call, `while let Some(frame)` of [`Session::start_sending`] and then [`Session::sent`]: give the frame
-//!   to the fabric, again without holding the session.
-//! - **Receiving.** Every frame goes to [`Session::receive`], on one thread at a time. Afterwards, and on every tick, the
-//!   messages that have waited for their epoch come from [`Session::start_release`] and [`Session::next_released`].
-//! - **Time.** [`Session::tick`] when [`Session::alarm`] has come. Deadlines are as exact as the ticks.
-//! - A [`Violation`](super::error::Violation) means: close the connection.
+//! - **Lifetime.** Keep one session per peer across reconnects. Request ids then remain valid, and
+//!   retransmissions can be deduplicated.
+//! - **Sending.** The session writes the header into the message's [`Writer`](super::codec::Writer). On
+//!   [`Outgoing::Direct`], release the session lock, pass the frame and body to the fabric, and report a
+//!   failure to [`Session::not_sent`]. On [`Outgoing::Queued`], the session has made a copy.
+//! - **Flushing.** After every operation, drain the send queue with [`Session::start_sending`] and
+//!   [`Session::sent`]. Release the session lock while sending each frame.
+//! - **Receiving.** Pass every frame to [`Session::receive`], from one thread at a time. After that and after
+//!   every tick, deliver deferred messages with [`Session::start_release`] and [`Session::next_released`].
+//! - **Timers.** Call [`Session::tick`] once [`Session::next_timeout`] has passed. The tick interval
+//!   determines the precision of deadlines.
+//! - **Errors.** Close the connection on a [`Violation`](super::error::Violation).
 //!
-//! # What it promises
+//! # Guarantees
 //!
-//! - A call ends exactly once: with its answer or an error, at the latest at its deadline.
-//! - A request is sent again only if it is idempotent and its connection was lost, or if its peer has said that
-//!   it didn't run it because it doesn't know the epoch yet. It keeps the epoch in which it was first sent.
-//! - Fenced messages are acted on in their own epoch: older ones are refused, newer ones wait. Among fenced messages,
-//!   and among unfenced ones, the order of the sender is kept.
+//! - Every call completes exactly once, with a reply or an error, no later than its deadline.
+//! - A request is retransmitted only if it is idempotent and the connection was lost, or if the peer rejected
+//!   it unexecuted because it has not reached the request's epoch. A retransmission keeps the original epoch.
+//! - A fenced message is delivered only in its own epoch. Older messages are rejected and newer ones
+//!   deferred.
+//! - Send order is preserved among fenced messages and among unfenced messages.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -37,7 +39,7 @@ pub use calls::CallSpec;
 pub use outbox::QueuedFrame;
 
 use calls::Calls;
-use inbox::{Held, Reassembly};
+use inbox::{DeferredQueue, Reassembly};
 use outbox::Outbox;
 use served::Served;
 
@@ -46,7 +48,7 @@ use super::frame::ErrorCode;
 use crate::limits::RPC_RETRY_MS;
 use crate::{Epoch, Nanos};
 
-/// See the head of this file. `C` is what the caller wants back when a call ends.
+/// The protocol state for one peer. `C` is a per-call token that is returned on completion.
 #[derive(Debug)]
 pub struct Session<C> {
     up: bool,
@@ -55,78 +57,78 @@ pub struct Session<C> {
     served: Served,
     outbox: Outbox,
     reassembly: Reassembly,
-    held: Held,
+    deferred: DeferredQueue,
     one_ways: u64,
-    alarm: Nanos,
+    next_timeout: Nanos,
 }
 
-/// What to do with the buffer of a message that the session has accepted.
+/// How an accepted message is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outgoing {
-    /// Give it to the fabric now.
+    /// The caller must pass it to the fabric now.
     Direct,
-    /// Nothing: the session has a copy.
+    /// The session has queued a copy.
     Queued,
 }
 
-/// What became of a message that the fabric didn't take.
+/// The outcome for a message that the fabric rejected.
 #[derive(Debug)]
 pub enum Unsent<C> {
-    /// It will be sent later, or is of no interest any more.
+    /// The message will be sent later or is no longer needed.
     Handled,
-    /// The call that it was is over.
+    /// The message was a request, and its call has failed.
     Completed { token: C, error: CallError },
-    /// The one-way message that it was is lost.
+    /// The message was one-way and has been dropped.
     Lost(CallError),
 }
 
-/// What is left of a call that never began.
+/// The token and error of a call that could not be started or was cancelled.
 #[derive(Debug)]
 pub struct Rejected<C> {
     pub token: C,
     pub error: CallError,
 }
 
-/// What came out of a frame or a tick.
+/// An event produced by a frame or a tick.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Received<'a, C> {
     Nothing,
-    /// To be answered with [`Session::reply`] or [`Session::refuse`] under this id.
+    /// A request. Pass its id to [`Session::reply`] or [`Session::refuse`].
     Request {
         id: u64,
         message: Incoming<'a>,
     },
     OneWay(Incoming<'a>),
-    /// A call is over.
+    /// An outgoing call has completed.
     Completed {
         token: C,
         result: Result<Incoming<'a>, CallError>,
     },
-    /// A request that was delivered earlier needs no answer any more.
-    Unwanted {
+    /// A previously delivered request was cancelled or has timed out.
+    Cancelled {
         id: u64,
         kind: u16,
     },
-    /// A one-way message of this node was not acted on, since its epoch wasn't the peer's.
+    /// The peer rejected a one-way message, usually because of an epoch mismatch.
     OneWayRefused {
         kind: u16,
-        theirs: Epoch,
+        peer_epoch: Epoch,
         code: ErrorCode,
     },
 }
 
-/// A whole message, borrowed from its frame if it came in one.
+/// A complete message. The payload is borrowed from the frame unless it was reassembled or deferred.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incoming<'a> {
     pub kind: u16,
     pub fenced: bool,
-    /// The sender's view when it sent this.
+    /// The sender's epoch at the time of sending.
     pub epoch: Epoch,
     pub payload: Cow<'a, [u8]>,
 }
 
 impl<C> Session<C> {
-    /// For a peer that isn't connected yet.
+    /// Creates a session in the disconnected state.
     pub fn new(epoch: Epoch) -> Self {
         Self {
             up: false,
@@ -135,9 +137,9 @@ impl<C> Session<C> {
             served: Served::default(),
             outbox: Outbox::new(),
             reassembly: Reassembly::default(),
-            held: Held::default(),
+            deferred: DeferredQueue::default(),
             one_ways: 0,
-            alarm: Nanos::MAX,
+            next_timeout: Nanos::MAX,
         }
     }
 
@@ -154,9 +156,9 @@ impl<C> Session<C> {
         self.calls.len()
     }
 
-    /// What the session keeps of and for its peer, beside the copies of calls.
-    pub fn bytes_kept(&self) -> usize {
-        self.outbox.bytes() + self.reassembly.bytes() + self.held.bytes()
+    /// Returns the number of buffered bytes, excluding requests retained for retransmission.
+    pub fn buffered_bytes(&self) -> usize {
+        self.outbox.bytes() + self.reassembly.bytes() + self.deferred.bytes()
     }
 
     pub fn requests_served(&self) -> usize {
@@ -164,7 +166,7 @@ impl<C> Session<C> {
     }
 }
 
-const RETRY: Duration = Duration::from_millis(RPC_RETRY_MS);
+const RETRY_INTERVAL: Duration = Duration::from_millis(RPC_RETRY_MS);
 
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,11 @@
-//! The reading half of the codec: bytes that somebody else made.
+//! The message decoder.
 
 use super::DecodeError;
 use super::serde::take_exceeded_limit;
 use crate::verbs::{RemoteKey, RemoteSlice};
 use crate::{Epoch, NodeId};
 
-/// Takes fields from bytes that somebody else made.
+/// A cursor that decodes postcard values and fixed-width fields from untrusted input.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     left: &'a [u8],
@@ -26,17 +26,17 @@ impl<'a> Reader<'a> {
         Self { left: bytes, total: bytes.len() }
     }
 
-    /// How many bytes have not been taken yet.
+    /// Returns the number of unread bytes.
     pub fn left(&self) -> usize {
         self.left.len()
     }
 
-    /// Everything that has not been taken yet.
+    /// Consumes all remaining input.
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.left)
     }
 
-    /// The end of a message that nothing may follow.
+    /// Fails if any input remains.
     pub fn end(&self) -> Result<(), DecodeError> {
         match self.left.len() {
             0 => Ok(()),
@@ -61,7 +61,7 @@ impl<'a> Reader<'a> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            other => Err(DecodeError::Invalid { what: "truth value", value: u64::from(other) }),
+            other => Err(DecodeError::Invalid { what: "boolean", value: u64::from(other) }),
         }
     }
 
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// `bytes` bytes, not copied.
+    /// Borrows the next `bytes` bytes.
     #[inline]
     pub fn raw(&mut self, bytes: usize) -> Result<&'a [u8], DecodeError> {
         match self.left.split_at_checked(bytes) {
@@ -96,24 +96,24 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Length and bytes, not copied.
+    /// Borrows a length-prefixed byte string.
     pub fn bytes(&mut self, what: &'static str, max: usize) -> Result<&'a [u8], DecodeError> {
         let length = self.length(what, max)?;
         self.raw(length)
     }
 
-    /// Length in bytes and UTF-8, not copied.
+    /// Borrows a length-prefixed UTF-8 string.
     pub fn text(&mut self, what: &'static str, max_bytes: usize) -> Result<&'a str, DecodeError> {
         std::str::from_utf8(self.bytes(what, max_bytes)?).map_err(|_| DecodeError::Text { what })
     }
 
-    /// A text that ends up in logs and tables: nothing in it could forge a line there.
+    /// Borrows a string and rejects control characters, to prevent log injection.
     pub fn line(&mut self, what: &'static str, max_bytes: usize) -> Result<&'a str, DecodeError> {
         let text = self.text(what, max_bytes)?;
         if text.chars().any(char::is_control) { Err(DecodeError::Text { what }) } else { Ok(text) }
     }
 
-    /// Number of items and the items. Memory is taken only for items that can really be there.
+    /// Reads a length-prefixed list. The allocation is bounded by the remaining input.
     pub fn list<T>(
         &mut self,
         what: &'static str,

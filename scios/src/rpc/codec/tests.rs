@@ -1,6 +1,9 @@
-//! Golden bytes of every field type, and what a reader says to bytes that are wrong.
+//! Golden bytes, length limits and error reporting of the codec.
+
+use ::serde::{Deserialize, Serialize};
 
 use super::*;
+use crate::NodeId;
 use crate::verbs::RemoteKey;
 
 fn written(put: impl FnOnce(&mut Writer)) -> Vec<u8> {
@@ -31,7 +34,7 @@ fn numbers_are_little_endian() {
 }
 
 #[test]
-fn texts_lists_and_options_carry_their_length_first() {
+fn strings_lists_and_options_are_length_prefixed() {
     let bytes = written(|w| {
         w.text("name", "ab", 2);
         w.list("numbers", &[5u16, 6], 2, |w, n| w.u16(*n));
@@ -48,7 +51,7 @@ fn texts_lists_and_options_carry_their_length_first() {
 }
 
 #[test]
-fn a_remote_key_takes_24_bytes_and_a_remote_slice_36() {
+fn remote_key_and_slice_match_golden_bytes() {
     let key = RemoteKey { key: 1, base: 2, bytes: 3 };
     let slice = key.slice(4, 5);
     let bytes = written(|w| w.remote_slice(&slice));
@@ -64,7 +67,7 @@ fn a_remote_key_takes_24_bytes_and_a_remote_slice_36() {
 }
 
 #[test]
-fn a_writer_refuses_what_is_longer_than_its_limit_until_it_is_cleared() {
+fn writer_error_persists_until_cleared() {
     let mut writer = Writer::new();
     writer.text("name", "abc", 2);
     writer.u8(1);
@@ -75,9 +78,9 @@ fn a_writer_refuses_what_is_longer_than_its_limit_until_it_is_cleared() {
 }
 
 #[test]
-fn a_reader_names_what_is_wrong() {
+fn reader_reports_specific_errors() {
     assert_eq!(Reader::new(&[1, 2]).u32(), Err(DecodeError::Truncated { at: 0, needed: 4, left: 2 }));
-    assert_eq!(Reader::new(&[2]).bool(), Err(DecodeError::Invalid { what: "truth value", value: 2 }));
+    assert_eq!(Reader::new(&[2]).bool(), Err(DecodeError::Invalid { what: "boolean", value: 2 }));
     assert_eq!(Reader::new(&[0; 8]).node(), Err(DecodeError::Invalid { what: "node id", value: 0 }));
     let too_long = Err(DecodeError::TooLong { what: "name", length: 3, max: 2 });
     assert_eq!(Reader::new(&[3, 0, 0, 0, 0, 0, 0]).bytes("name", 2), too_long);
@@ -86,7 +89,7 @@ fn a_reader_names_what_is_wrong() {
 }
 
 #[test]
-fn a_list_that_claims_more_items_than_there_are_bytes_takes_no_memory() {
+fn list_length_beyond_the_input_is_rejected_before_allocating() {
     let claims = [0, 0, 0, 1, 7];
     let list = Reader::new(&claims).list("numbers", usize::MAX, Reader::u8);
     assert_eq!(list, Err(DecodeError::Truncated { at: 4, needed: 1 << 24, left: 1 }));
@@ -107,10 +110,62 @@ impl Message for Page {
 }
 
 #[test]
-fn a_body_is_given_as_it_lies_and_no_longer_than_its_kind_allows() {
+fn body_is_returned_unchanged_and_limited_per_kind() {
     let (_, body) = decode_with_body::<Page>(&[7, 1, 2]).unwrap();
     assert_eq!(body, [1, 2]);
     let trailing = decode_with_body::<Page>(&[7, 1, 2, 3]).err();
     assert_eq!(trailing, Some(DecodeError::Trailing { bytes: 3, max: 2 }));
     assert_eq!(decode::<Page>(&[7, 1]).err(), Some(DecodeError::Trailing { bytes: 1, max: 0 }));
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Name(#[serde(with = "Bounded::<2>")] String);
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct List<const MAX: usize>(#[serde(with = "Bounded::<MAX>")] Vec<u16>);
+
+#[test]
+fn bounded_fields_round_trip_at_the_limit() {
+    let value = (Name("ab".into()), List::<2>(vec![5, 300]));
+    let bytes = written(|w| w.serialize(&value));
+    assert_eq!(bytes, [2, b'a', b'b', 2, 5, 0xac, 0x02]);
+    let mut reader = Reader::new(&bytes);
+    assert_eq!(reader.deserialize(), Ok(value));
+    assert_eq!(reader.end(), Ok(()));
+}
+
+#[test]
+fn sender_rejects_bounded_fields_over_the_limit() {
+    let mut writer = Writer::new();
+    // The limit counts bytes, not characters.
+    writer.serialize(&Name("aü".into()));
+    assert_eq!(writer.finish(), Err(EncodeError { what: "string", length: 3, max: 2 }));
+    writer.clear();
+    writer.serialize(&List::<2>(vec![1, 2, 3]));
+    assert_eq!(writer.finish(), Err(EncodeError { what: "list", length: 3, max: 2 }));
+}
+
+#[test]
+fn receiver_rejects_bounded_fields_over_the_limit() {
+    let too_long = |what| DecodeError::TooLong { what, length: 3, max: 2 };
+    assert_eq!(Reader::new(b"\x03abc").deserialize::<Name>(), Err(too_long("string")));
+    assert_eq!(Reader::new(&[3, 1, 2, 3]).deserialize::<List<2>>(), Err(too_long("list")));
+    // The exceeded limit must not be reported for a later, unrelated error.
+    assert!(matches!(Reader::new(&[]).deserialize::<Name>(), Err(DecodeError::Malformed(_))));
+}
+
+#[test]
+fn claimed_length_beyond_the_input_is_rejected_without_allocating_it() {
+    // Reserving this many items would abort the process.
+    let bytes = written(|w| w.serialize(&(1u64 << 60, [1u8, 2, 3])));
+    let truncated = || DecodeError::Malformed(postcard::Error::DeserializeUnexpectedEnd);
+    assert_eq!(Reader::new(&bytes).deserialize::<Name>(), Err(truncated()));
+    assert_eq!(Reader::new(&bytes).deserialize::<List<{ usize::MAX }>>(), Err(truncated()));
+    assert!(matches!(Reader::new(&bytes).deserialize::<List<2>>(), Err(DecodeError::TooLong { max: 2, .. })));
+}
+
+#[test]
+fn zero_node_id_is_rejected() {
+    assert_eq!(Reader::new(&[1]).deserialize::<NodeId>().map(NodeId::get), Ok(1));
+    assert!(matches!(Reader::new(&[0]).deserialize::<NodeId>(), Err(DecodeError::Malformed(_))));
 }

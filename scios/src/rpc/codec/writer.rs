@@ -1,4 +1,4 @@
-//! The writing half of the codec.
+//! The message encoder.
 
 use super::EncodeError;
 use super::serde::take_exceeded_limit;
@@ -6,17 +6,17 @@ use crate::rpc::frame::{HEADER_BYTES, Header};
 use crate::verbs::{RemoteKey, RemoteSlice};
 use crate::{Epoch, NodeId};
 
-/// Appends fields to a buffer. Lengths are 32 bits and come before what they count.
+/// Appends postcard values and fixed-width fields to a buffer.
 #[derive(Debug)]
 pub struct Writer {
-    /// Begins with room for a frame's header, so that header and message leave in one piece without a copy.
+    /// Starts with headroom for the frame header, so the frame can be sent without a copy.
     bytes: Vec<u8>,
-    fault: Option<EncodeError>,
+    first_error: Option<EncodeError>,
 }
 
 impl Default for Writer {
     fn default() -> Self {
-        Self { bytes: vec![0; HEADER_BYTES], fault: None }
+        Self { bytes: vec![0; HEADER_BYTES], first_error: None }
     }
 }
 
@@ -34,17 +34,17 @@ impl Writer {
         Self::default()
     }
 
-    /// Empties the writer and keeps its memory.
+    /// Resets the writer, keeping its allocation.
     pub fn clear(&mut self) {
         self.bytes.truncate(HEADER_BYTES);
-        self.fault = None;
+        self.first_error = None;
     }
 
-    /// What was written, unless something in it was longer than its limit.
+    /// Returns the encoded message, or the error of the first field that exceeded its limit.
     pub fn finish(&self) -> Result<&[u8], EncodeError> {
-        match self.fault {
+        match self.first_error {
             None => Ok(self.payload()),
-            Some(fault) => Err(fault),
+            Some(first_error) => Err(first_error),
         }
     }
 
@@ -56,23 +56,22 @@ impl Writer {
         self.len() == 0
     }
 
-    /// Header and message as they travel.
+    /// Returns the frame header followed by the message.
     pub fn frame(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// The message without its header, whether or not it can be sent.
+    /// Returns the message without the header, ignoring encoding errors.
     pub(in crate::rpc) fn payload(&self) -> &[u8] {
         self.bytes.get(HEADER_BYTES..).unwrap_or_default()
     }
 
     pub(in crate::rpc) fn set_header(&mut self, header: Header) {
-        if let Some(room) = self.bytes.first_chunk_mut() {
-            *room = header.to_bytes();
+        if let Some(headroom) = self.bytes.first_chunk_mut() {
+            *headroom = header.to_bytes();
         }
     }
 
-    /// How much memory it keeps.
     pub(in crate::rpc) fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
@@ -81,7 +80,7 @@ impl Writer {
     pub fn serialize<T: serde::Serialize + ?Sized>(&mut self, value: &T) {
         if postcard::to_io(value, &mut self.bytes).is_err() {
             let unsupported = EncodeError { what: "unserializable value", length: self.len(), max: 0 };
-            self.fault.get_or_insert(take_exceeded_limit().unwrap_or(unsupported));
+            self.first_error.get_or_insert(take_exceeded_limit().unwrap_or(unsupported));
         }
     }
 
@@ -99,24 +98,24 @@ impl Writer {
         self.u64(epoch.0);
     }
 
-    /// Bytes whose number both sides know.
+    /// Appends bytes without a length prefix.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Length and bytes, at most `max` of them.
+    /// Appends a length-prefixed byte string of at most `max` bytes.
     pub fn bytes(&mut self, what: &'static str, bytes: &[u8], max: usize) {
         if self.length(what, bytes.len(), max) {
             self.raw(bytes);
         }
     }
 
-    /// Length in bytes and UTF-8.
+    /// Appends a length-prefixed UTF-8 string.
     pub fn text(&mut self, what: &'static str, text: &str, max_bytes: usize) {
         self.bytes(what, text.as_bytes(), max_bytes);
     }
 
-    /// Number of items and the items. An item must take at least one byte.
+    /// Appends a length-prefixed list. Each item must encode to at least one byte.
     pub fn list<T>(
         &mut self,
         what: &'static str,
@@ -131,7 +130,7 @@ impl Writer {
         }
     }
 
-    /// One byte, 0 or 1, and the value if it is 1.
+    /// Appends a presence byte, followed by the value if there is one.
     pub fn option<T>(&mut self, value: Option<&T>, put: impl FnOnce(&mut Self, &T)) {
         self.bool(value.is_some());
         if let Some(value) = value {
@@ -145,14 +144,14 @@ impl Writer {
         self.u64(key.bytes);
     }
 
-    /// The length of a slice is 32 bits: no operation moves more.
+    /// Appends a remote slice. A 32-bit length is enough for any fabric operation.
     pub fn remote_slice(&mut self, slice: &RemoteSlice) {
         self.remote_key(&slice.key);
         self.u64(slice.offset);
         self.length("remote slice", slice.bytes, u32::MAX as usize);
     }
 
-    /// Writes a length, or remembers that it is too much. True when what it counts should follow.
+    /// Appends a 32-bit length. Records an error and returns false if it exceeds `max`.
     fn length(&mut self, what: &'static str, length: usize, max: usize) -> bool {
         match u32::try_from(length) {
             Ok(short) if length <= max => {
@@ -160,7 +159,7 @@ impl Writer {
                 true
             }
             _ => {
-                self.fault.get_or_insert(EncodeError { what, length, max });
+                self.first_error.get_or_insert(EncodeError { what, length, max });
                 false
             }
         }

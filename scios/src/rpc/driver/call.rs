@@ -1,7 +1,6 @@
-//! Calling and telling peers: typed messages on top of bytes.
+//! The client API: calls and one-way messages.
 
 use std::cell::Cell;
-use std::sync::mpsc;
 use std::time::Duration;
 
 use super::Rpc;
@@ -11,11 +10,11 @@ use crate::limits::{RPC_DEADLINE_MAX_MS, RPC_SPARE_BYTES_MAX};
 use crate::memory::RegionSlice;
 use crate::rpc::codec::{DecodeError, Message, Request, Writer};
 use crate::rpc::error::CallError;
-use crate::rpc::service::{Answer, Completion, Incoming};
+use crate::rpc::service::{Completion, Incoming, Response};
 use crate::rpc::session::{CallSpec, Outgoing};
 use crate::{Nanos, NodeId};
 
-/// Names a call that is under way, to cancel it.
+/// A handle for cancelling a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CallId {
     pub peer: NodeId,
@@ -23,19 +22,21 @@ pub struct CallId {
 }
 
 impl Rpc {
-    /// Asks a peer. `done` runs exactly once: on the thread that receives the answer or the tick that ends the call, or, if the
-    /// call can't even begin, on this thread before `call` returns. So don't hold a lock that it takes.
+    /// Sends a request and calls `done` exactly once with the result.
+    ///
+    /// `done` runs on the thread that handles the reply or the timeout. If the call cannot be started, it
+    /// runs before this function returns, so the caller must not hold a lock that `done` acquires.
     pub fn call<R: Request>(
         &self,
         peer: NodeId,
         request: &R,
         body: &[RegionSlice],
         deadline: Duration,
-        done: impl FnOnce(Result<Answer<'_, R::Reply>, CallError>) + Send + 'static,
+        done: impl FnOnce(Result<Response<'_, R::Reply>, CallError>) + Send + 'static,
     ) -> CallId {
         let spec = CallSpec { kind: R::KIND, fenced: R::FENCED, idempotent: R::IDEMPOTENT, deadline };
         let done: Completion = Box::new(move |result| match result {
-            Ok(message) => done(answer::<R::Reply>(&message).map_err(CallError::Answer)),
+            Ok(message) => done(decode_reply::<R::Reply>(&message).map_err(CallError::InvalidReply)),
             Err(error) => done(Err(error)),
         });
         with_writer(|writer| {
@@ -44,7 +45,7 @@ impl Rpc {
         })
     }
 
-    /// As `call`, with bytes that are a message already.
+    /// Sends an already encoded request. See [`Rpc::call`].
     pub fn call_bytes(
         &self,
         peer: NodeId,
@@ -59,7 +60,8 @@ impl Rpc {
         })
     }
 
-    /// As `call`, and waits for the answer. Never on a thread that receives or in simulated time: it would wait for itself.
+    /// Sends a request and blocks for the reply. Must not run on a receive thread or the thread that drives a
+    /// simulation, since that thread has to deliver the reply.
     pub fn call_wait<R: Request>(
         &self,
         peer: NodeId,
@@ -70,40 +72,41 @@ impl Rpc {
     where
         R::Reply: Send + 'static,
     {
-        self.call_wait_with(peer, request, body, deadline, |answer| answer.message)
+        self.call_wait_with(peer, request, body, deadline, |response| response.message)
     }
 
-    /// As `call_wait`, for answers with a body: `take` sees it where it lies, on the thread that receives.
+    /// Blocks like [`Rpc::call_wait`], but runs `take` on the receive thread, where it can borrow the body.
     pub fn call_wait_with<R: Request, T: Send + 'static>(
         &self,
         peer: NodeId,
         request: &R,
         body: &[RegionSlice],
         deadline: Duration,
-        take: impl FnOnce(Answer<'_, R::Reply>) -> T + Send + 'static,
+        take: impl FnOnce(Response<'_, R::Reply>) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        let (sender, receiver) = mpsc::sync_channel(1);
+        let (sender, receiver) = crossbeam_channel::bounded(1);
         let id = self.call::<R>(peer, request, body, deadline, move |result| {
-            // The receiver is gone only if the wait below has ended without the tick, and then nobody asks.
+            // This fails only if the wait below has already timed out.
             let _ = sender.send(result.map(take));
         });
         let wait = deadline.min(Duration::from_millis(RPC_DEADLINE_MAX_MS));
-        receiver.recv_timeout(wait + WITHOUT_TICK).unwrap_or_else(|_| {
+        receiver.recv_timeout(wait + TICK_GRACE_PERIOD).unwrap_or_else(|_| {
             self.cancel(id);
             Err(CallError::TimedOut { may_have_run: true })
         })
     }
 
-    /// Gives up a call: its completion runs with `Cancelled` on this thread, unless it is over already.
+    /// Cancels a call. If it is still pending, its callback runs on this thread with `Cancelled`.
     pub fn cancel(&self, call: CallId) {
         let Some(peer) = self.peer(call.peer) else { return };
         if let Some(ended) = peer.with(|session| session.cancel(call.id)) {
-            peer.pump();
+            peer.flush();
             ended.token.fail(&self.metrics, ended.error);
         }
     }
 
-    /// Tells a peer. It arrives once, in order, or not at all if the connection is lost or its epoch is refused.
+    /// Sends a one-way message, which is delivered in order and at most once. It is dropped if the connection
+    /// fails or the peer rejects its epoch.
     pub fn one_way<M: Message>(
         &self,
         peer: NodeId,
@@ -113,21 +116,22 @@ impl Rpc {
         self.one_way_by(Way::InOrder, peer, message, body)
     }
 
-    /// As `one_way`, but for the order.
+    /// Sends a one-way message with the given ordering.
+    // RENAME: one_way_with_order
     pub fn one_way_by<M: Message>(
         &self,
-        way: Way,
+        order: Way,
         peer: NodeId,
         message: &M,
         body: &[RegionSlice],
     ) -> Result<(), CallError> {
         with_writer(|writer| {
             message.encode(writer);
-            self.one_way_written(way, peer, (M::KIND, M::FENCED), writer, body)
+            self.one_way_written(order, peer, (M::KIND, M::FENCED), writer, body)
         })
     }
 
-    /// As `one_way`, with bytes that are a message already.
+    /// Sends an already encoded one-way message.
     pub fn one_way_bytes(
         &self,
         peer: NodeId,
@@ -152,20 +156,20 @@ impl Rpc {
     ) -> CallId {
         let none = CallId { peer, id: 0 };
         let Some(to) = self.peer(peer) else {
-            let nobody = Waiter { began: Nanos::ZERO, done };
-            nobody.fail(&self.metrics, CallError::PeerLost { may_have_run: false });
+            let waiter = Waiter { started: Nanos::ZERO, done };
+            waiter.fail(&self.metrics, CallError::PeerLost { may_have_run: false });
             return none;
         };
         let now = self.fabric.now();
-        let waiter = Waiter { began: now, done };
+        let waiter = Waiter { started: now, done };
         match to.with(|session| session.call(now, spec, message, body, waiter)) {
             Ok((id, Outgoing::Direct)) => {
-                // A call that isn't sent ends through its completion.
+                // Send errors are reported through the completion callback.
                 let _ = to.send(Way::InOrder, message, body);
                 CallId { peer, id }
             }
             Ok((id, Outgoing::Queued)) => {
-                to.pump();
+                to.flush();
                 CallId { peer, id }
             }
             Err(rejected) => {
@@ -177,7 +181,7 @@ impl Rpc {
 
     fn one_way_written(
         &self,
-        way: Way,
+        order: Way,
         peer: NodeId,
         (kind, fenced): (u16, bool),
         message: &mut Writer,
@@ -186,36 +190,36 @@ impl Rpc {
         let peers = self.peers.load();
         let to = peers.get(&peer).ok_or(CallError::PeerLost { may_have_run: false })?;
         match to.with(|session| session.one_way(kind, fenced, message, body))? {
-            Outgoing::Direct => to.send(way, message, body),
+            Outgoing::Direct => to.send(order, message, body),
             Outgoing::Queued => {
-                to.pump();
+                to.flush();
                 Ok(())
             }
         }
     }
 }
 
-fn answer<'a, M: Message>(message: &'a Incoming<'_>) -> Result<Answer<'a, M>, DecodeError> {
+fn decode_reply<'a, M: Message>(message: &'a Incoming<'_>) -> Result<Response<'a, M>, DecodeError> {
     let (decoded, body) = message.decode_with_body()?;
-    Ok(Answer { message: decoded, body, epoch: message.epoch })
+    Ok(Response { message: decoded, body, epoch: message.epoch })
 }
 
-/// How much later than its deadline a call may end when ticks are late, before its waiter gives up by itself.
-const WITHOUT_TICK: Duration = Duration::from_secs(1);
+/// How long past its deadline a blocking call waits for a late tick before it cancels itself.
+const TICK_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 thread_local! {
-    /// The buffer of the last message of this thread.
+    /// This thread's cached encode buffer.
     static WRITER: Cell<Option<Writer>> = const { Cell::new(None) };
 }
 
-/// Lends a buffer that is used again. What runs inside may borrow one too, and gets another.
+/// Runs `write` with this thread's cached buffer. A nested call gets a separate buffer.
 pub(super) fn with_writer<T>(write: impl FnOnce(&mut Writer) -> T) -> T {
     let mut writer = WRITER.try_with(Cell::take).ok().flatten().unwrap_or_default();
     writer.clear();
     let result = write(&mut writer);
     if writer.capacity() <= RPC_SPARE_BYTES_MAX {
-        // A thread that is ending has no place for it any more.
-        let _ = WRITER.try_with(|kept| kept.set(Some(writer)));
+        // Thread-local storage is unavailable during thread exit.
+        let _ = WRITER.try_with(|cached| cached.set(Some(writer)));
     }
     result
 }

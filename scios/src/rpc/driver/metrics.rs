@@ -1,4 +1,4 @@
-//! What the driver counts, and a call as it waits for its end.
+//! RPC metrics, and the per-call state that records them on completion.
 
 use crate::Nanos;
 use crate::metrics::{Counter, Histogram, Registry};
@@ -18,26 +18,26 @@ pub(super) struct Metrics {
 impl Metrics {
     pub(super) fn new(registry: &Registry) -> Self {
         let failed = |why| {
-            let help = "Calls of this node that ended without an answer, by the reason.";
+            let help = "Outgoing calls that failed, by reason.";
             (why, registry.counter("scifs_rpc_calls_failed_total", help, &[("why", why)]))
         };
         let counter = |name, help| registry.counter(name, help, &[]);
         Self {
             call_ns: registry.histogram(
                 "scifs_rpc_call_ns",
-                "From the beginning of a call to its answer, in nanoseconds.",
+                "Latency of successful calls in nanoseconds.",
                 &[],
             ),
             calls_failed: CallError::NAMES.map(failed),
-            requests: counter("scifs_rpc_requests_total", "Requests of peers that were served."),
-            one_ways: counter("scifs_rpc_one_ways_total", "One-way messages of peers that were delivered."),
+            requests: counter("scifs_rpc_requests_total", "Requests received from peers."),
+            one_ways: counter("scifs_rpc_one_ways_total", "One-way messages received from peers."),
             one_ways_refused: counter(
                 "scifs_rpc_one_ways_refused_total",
-                "One-way messages of this node that a peer refused, mostly for their epoch.",
+                "Outgoing one-way messages rejected by a peer, usually for an epoch mismatch.",
             ),
             violations: counter(
                 "scifs_rpc_violations_total",
-                "Connections closed because a peer sent what is not of this protocol.",
+                "Connections closed because of an RPC protocol violation.",
             ),
         }
     }
@@ -50,9 +50,9 @@ impl Metrics {
     }
 }
 
-/// What a session keeps for a call of the driver.
+/// The start time and callback of a pending call.
 pub(super) struct Waiter {
-    pub began: Nanos,
+    pub started: Nanos,
     pub done: Completion,
 }
 
@@ -62,10 +62,10 @@ impl Waiter {
         (self.done)(Err(error));
     }
 
-    pub(super) fn end(self, metrics: &Metrics, now: Nanos, result: Result<Incoming<'_>, CallError>) {
+    pub(super) fn complete(self, metrics: &Metrics, now: Nanos, result: Result<Incoming<'_>, CallError>) {
         match result {
             Ok(message) => {
-                metrics.call_ns.record_duration(now.since(self.began));
+                metrics.call_ns.record_duration(now.since(self.started));
                 (self.done)(Ok(message));
             }
             Err(error) => self.fail(metrics, error),

@@ -1,4 +1,4 @@
-//! One peer's session, and how its frames get into the fabric.
+//! Per-peer driver state: the locked session and the send path to the fabric.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::KEEP_UNUSED;
+use super::IDLE_SESSION_TIMEOUT;
 use super::metrics::{Metrics, Waiter};
 use crate::memory::RegionSlice;
 use crate::rpc::codec::Writer;
@@ -15,14 +15,17 @@ use crate::rpc::session::{Session, Unsent};
 use crate::verbs::Fabric;
 use crate::{Epoch, Nanos, NodeId};
 
-/// Where a message goes among others to the same peer.
+/// The ordering of a message relative to others for the same peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: SendOrder
 pub enum Way {
-    /// Behind everything that was sent before.
+    /// Sent after all earlier messages.
     InOrder,
-    /// Nobody waits for it, so the next one may take it along, if it has no body. See `Fabric::send_along`.
+    /// May be delayed and sent with the next message, unless it has a body. See `Fabric::send_piggybacked`.
+    // RENAME: Piggybacked
     Along,
-    /// Before whatever may be taken along.
+    /// Sent ahead of messages that are waiting to be piggybacked.
+    // RENAME: Urgent
     First,
 }
 
@@ -31,49 +34,49 @@ pub(super) struct Peer {
     pub fabric: Arc<dyn Fabric>,
     pub metrics: Arc<Metrics>,
     session: Mutex<Session<Waiter>>,
-    /// The session's alarm, so that a tick looks at a thousand peers without a thousand locks.
-    alarm: AtomicU64,
+    /// A copy of the session's next timeout, so that a tick can scan peers without locking them.
+    next_timeout: AtomicU64,
     down_since: AtomicU64,
 }
 
 impl Peer {
     pub(super) fn new(id: NodeId, fabric: Arc<dyn Fabric>, metrics: Arc<Metrics>, epoch: Epoch) -> Self {
         let session = Mutex::new(Session::new(epoch));
-        let (alarm, down_since) = (AtomicU64::new(u64::MAX), AtomicU64::new(u64::MAX));
-        Self { id, fabric, metrics, session, alarm, down_since }
+        let (next_timeout, down_since) = (AtomicU64::new(u64::MAX), AtomicU64::new(u64::MAX));
+        Self { id, fabric, metrics, session, next_timeout, down_since }
     }
 
-    /// Every access to the session; never while calling anything outside of it.
+    /// Runs `f` under the session lock and refreshes the cached timeout. `f` must not call other components.
     #[inline]
-    pub(super) fn with<T>(&self, use_it: impl FnOnce(&mut Session<Waiter>) -> T) -> T {
+    pub(super) fn with<T>(&self, f: impl FnOnce(&mut Session<Waiter>) -> T) -> T {
         let mut session = self.session.lock();
-        let result = use_it(&mut session);
-        self.alarm.store(session.alarm().0, Ordering::Relaxed);
+        let result = f(&mut session);
+        self.next_timeout.store(session.next_timeout().0, Ordering::Relaxed);
         result
     }
 
-    pub(super) fn alarm(&self) -> Nanos {
-        Nanos(self.alarm.load(Ordering::Relaxed))
+    pub(super) fn next_timeout(&self) -> Nanos {
+        Nanos(self.next_timeout.load(Ordering::Relaxed))
     }
 
     pub(super) fn set_epoch(&self, epoch: Epoch) {
         self.with(|session| session.set_epoch(epoch));
     }
 
-    pub(super) fn went_down(&self, now: Nanos) {
+    pub(super) fn mark_down(&self, now: Nanos) {
         self.down_since.store(now.0, Ordering::Relaxed);
     }
 
     pub(super) fn is_unused(&self, now: Nanos) -> bool {
         let since = Nanos(self.down_since.load(Ordering::Relaxed));
-        now.since(since) > KEEP_UNUSED && self.session.lock().is_unused()
+        now.since(since) > IDLE_SESSION_TIMEOUT && self.session.lock().is_unused()
     }
 
-    /// Gives a message to the fabric that the session let go directly. An error concerns a one-way message; calls
-    /// end through their completion.
-    pub(super) fn send(&self, way: Way, message: &Writer, body: &[RegionSlice]) -> Result<(), CallError> {
+    /// Sends a message for which the session returned `Outgoing::Direct`. Returns an error only for one-way
+    /// messages; calls fail through their callback.
+    pub(super) fn send(&self, order: Way, message: &Writer, body: &[RegionSlice]) -> Result<(), CallError> {
         let (id, frame) = (self.id, message.frame());
-        let result = match way {
+        let result = match order {
             Way::First => self.fabric.send_first(id, frame, body),
             Way::Along if body.is_empty() => self.fabric.send_along(id, frame),
             Way::Along | Way::InOrder => self.fabric.send(id, frame, body),
@@ -82,7 +85,7 @@ impl Peer {
         let now = self.fabric.now();
         match self.with(|session| session.not_sent(now, message, body, why)) {
             Unsent::Handled => {
-                self.pump();
+                self.flush();
                 Ok(())
             }
             Unsent::Completed { token, error } => {
@@ -93,8 +96,8 @@ impl Peer {
         }
     }
 
-    /// Sends what is queued, as far as the fabric takes it.
-    pub(super) fn pump(&self) {
+    /// Sends queued frames until the queue is empty or the fabric is full.
+    pub(super) fn flush(&self) {
         let mut next = self.with(Session::start_sending);
         while let Some(frame) = next {
             let result = self.fabric.send(self.id, &frame.bytes, &[]);

@@ -1,4 +1,4 @@
-//! The right to answer one request, once.
+//! The handle through which a service replies to a request.
 
 use std::sync::Arc;
 
@@ -11,42 +11,43 @@ use crate::rpc::error::CallError;
 use crate::rpc::frame::ErrorCode;
 use crate::rpc::session::Outgoing;
 
-/// Answers at once or later, from any thread. Dropped without an answer, it tells the caller so.
+/// Replies to one request, at any time and from any thread. Dropping it unused fails the call.
 #[derive(Debug)]
-#[must_use = "a request is answered through it"]
+#[must_use = "dropping a responder fails the call"]
 pub struct Responder {
     peer: Arc<Peer>,
     id: u64,
     kind: u16,
-    answered: bool,
+    replied: bool,
 }
 
 impl Responder {
     pub(super) fn new(peer: Arc<Peer>, id: u64, kind: u16) -> Self {
-        Self { peer, id, kind, answered: false }
+        Self { peer, id, kind, replied: false }
     }
 
     pub fn peer(&self) -> NodeId {
         self.peer.id
     }
 
-    /// The caller's id of the request: what `Service::unwanted` names.
+    /// Returns the request id, as passed to `Service::cancelled`.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// The kind of the request.
+    /// Returns the message kind of the request.
     pub fn kind(&self) -> u16 {
         self.kind
     }
 
-    /// Whether the caller still waits.
+    /// Returns whether the caller is still waiting for the reply.
+    // RENAME: is_pending
     pub fn is_wanted(&self) -> bool {
         self.peer.with(|session| session.is_wanted(self.id))
     }
 
-    /// Answers with a message and what lies in `body`, in one operation of the fabric. An error says that the caller gets one
-    /// too; there is nothing to be done about it here.
+    /// Sends a reply and its body in one fabric operation. On error the remote call fails too, so the service
+    /// does not need to recover.
     pub fn reply<M: Message>(self, message: &M, body: &[RegionSlice]) -> Result<(), CallError> {
         with_writer(|writer| {
             message.encode(writer);
@@ -54,7 +55,7 @@ impl Responder {
         })
     }
 
-    /// Answers with bytes that are a message of that kind already.
+    /// Sends an already encoded reply.
     pub fn reply_bytes(
         self,
         kind: u16,
@@ -75,46 +76,46 @@ impl Responder {
         message: &mut Writer,
         body: &[RegionSlice],
     ) -> Result<(), CallError> {
-        self.answered = true;
-        let way = self.peer.with(|session| session.reply(self.id, kind, fenced, message, body));
-        match way {
+        self.replied = true;
+        let outgoing = self.peer.with(|session| session.reply(self.id, kind, fenced, message, body));
+        match outgoing {
             Ok(Outgoing::Direct) => self.peer.send(Way::InOrder, message, body),
             Ok(Outgoing::Queued) => {
-                self.peer.pump();
+                self.peer.flush();
                 Ok(())
             }
             Err(error) => {
-                self.peer.pump();
+                self.peer.flush();
                 Err(error)
             }
         }
     }
 
-    /// It was run and failed: the caller gets `CallError::Failed` with this text.
+    /// Reports that the request was executed and failed. The caller gets `CallError::Failed(text)`.
     pub fn fail(self, text: &str) {
         self.refuse(ErrorCode::Failed, text);
     }
 
-    /// The request's bytes make no sense: the caller gets `Refusal::Malformed`.
+    /// Rejects a request that cannot be decoded. The caller gets `Refusal::Malformed`.
     pub fn malformed(self, text: &str) {
         self.refuse(ErrorCode::Malformed, text);
     }
 
     pub(super) fn refuse(mut self, code: ErrorCode, text: &str) {
-        self.answer_error(code, text);
+        self.send_error(code, text);
     }
 
-    fn answer_error(&mut self, code: ErrorCode, text: &str) {
-        self.answered = true;
+    fn send_error(&mut self, code: ErrorCode, text: &str) {
+        self.replied = true;
         self.peer.with(|session| session.refuse(self.id, code, text));
-        self.peer.pump();
+        self.peer.flush();
     }
 }
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        if !self.answered {
-            self.answer_error(ErrorCode::AnswerLost, "the handler gave no answer");
+        if !self.replied {
+            self.send_error(ErrorCode::ReplyLost, "the handler did not reply");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Two nodes with their RPC on the simulated fabric.
+//! Two-node tests of the RPC driver.
 
 mod calls;
 mod faults;

@@ -1,4 +1,4 @@
-//! The bytes of `WIRE.md`, and frames that must not be understood.
+//! Golden bytes from `WIRE.md` and rejection of invalid headers.
 
 use super::*;
 
@@ -12,7 +12,7 @@ const REQUEST: Header = Header {
 };
 
 #[test]
-fn a_header_has_the_bytes_of_wire_md() {
+fn header_matches_golden_bytes() {
     let golden = [
         1, 4, 0x02, 0x01, 0x06, 0x05, 0x04, 0x03, // type, flags, kind, deadline
         0x0e, 0x0d, 0x0c, 0x0b, 0x0a, 0x09, 0x08, 0x07, // id
@@ -23,7 +23,7 @@ fn a_header_has_the_bytes_of_wire_md() {
 }
 
 #[test]
-fn every_type_has_the_number_of_wire_md() {
+fn frame_types_have_the_documented_values() {
     use FrameType::*;
     assert_eq!([Request, OneWay, Reply, Error, Cancel].map(|t| t as u8), [1, 2, 3, 4, 5]);
     for (value, ok) in [(0, false), (1, true), (5, true), (6, false), (255, false)] {
@@ -32,7 +32,7 @@ fn every_type_has_the_number_of_wire_md() {
 }
 
 #[test]
-fn an_error_has_the_bytes_of_wire_md() {
+fn error_payload_matches_golden_bytes() {
     let payload = ErrorCode::Failed.to_payload("no");
     assert_eq!(payload, [6, 2, 0, 0, 0, b'n', b'o']);
     assert_eq!(ErrorCode::from_payload(&payload), Ok((ErrorCode::Failed, "no")));
@@ -46,7 +46,7 @@ fn an_error_has_the_bytes_of_wire_md() {
 }
 
 #[test]
-fn a_long_error_text_is_cut_between_characters() {
+fn long_error_text_is_truncated_at_a_character_boundary() {
     let payload = ErrorCode::Failed.to_payload(&"ü".repeat(RPC_ERROR_TEXT_BYTES_MAX));
     let (_, text) = ErrorCode::from_payload(&payload).unwrap();
     assert_eq!(text.len(), RPC_ERROR_TEXT_BYTES_MAX);
@@ -56,7 +56,7 @@ fn a_long_error_text_is_cut_between_characters() {
 }
 
 #[test]
-fn flags_and_deadlines_that_dont_go_with_the_type_are_refused() {
+fn invalid_flags_and_deadlines_are_rejected() {
     let refused = |header: Header| Header::split(&header.to_bytes()).unwrap_err();
     let no_deadline = Header { deadline_us: 0, ..REQUEST };
     assert!(matches!(refused(no_deadline), Violation::Deadline { .. }));
@@ -71,7 +71,7 @@ fn flags_and_deadlines_that_dont_go_with_the_type_are_refused() {
 }
 
 #[test]
-fn a_short_frame_is_refused() {
+fn truncated_header_is_rejected() {
     for length in 0..HEADER_BYTES {
         assert!(Header::split(&REQUEST.to_bytes()[..length]).is_err());
     }

@@ -1,15 +1,15 @@
-//! The calls under way to one peer.
+//! The table of outgoing calls to one peer.
 //!
 //! ```text
 //!          call                    reply, error, deadline, cancel
 //!   free ────────▶ Sent ──────────────────────────────────────────▶ free
 //!                  │  ▲
-//!        "not yet",│  │ retry_at has come and the peer is up,
-//!   peer down and  │  │ or the peer comes up
+//!   future epoch,  │  │ retry_at has passed and the peer is up,
+//!   or peer down + │  │ or the peer reconnects
 //!      idempotent  ▼  │
 //!                 Waiting ──────── deadline, cancel, abandon ──────▶ free
 //! ```
-//! A call that isn't idempotent only waits when it certainly was not run.
+//! A non-idempotent call enters `Waiting` only if the peer definitely did not execute it.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ use crate::Nanos;
 use crate::limits::{RPC_CALLS_MAX, RPC_KEPT_BYTES_MAX, RPC_SPARE_BYTES_MAX};
 use crate::memory::RegionSlice;
 
-/// What a caller asks for, beside the bytes.
+/// The parameters of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallSpec {
     pub kind: u16,
     pub fenced: bool,
     pub idempotent: bool,
-    /// From now; at most `RPC_DEADLINE_MAX_MS`.
+    /// Relative to the start of the call, and capped at `RPC_DEADLINE_MAX_MS`.
     pub deadline: Duration,
 }
 
@@ -40,21 +40,21 @@ pub(super) struct Call<C> {
     pub spec: CallSpec,
     pub deadline: Nanos,
     pub state: CallState,
-    /// All of the request has been given to the fabric since the peer came up.
-    pub reached: bool,
-    /// An earlier connection may have carried it to the peer, which may have run it.
-    pub ran_before: bool,
-    /// The frame with all of its payload, if it may have to be sent again. It keeps the epoch of its caller's decision.
-    pub kept: Vec<u8>,
+    /// The whole request has been passed to the fabric on the current connection.
+    pub transmitted: bool,
+    /// The request was sent on an earlier connection, so the peer may have executed it.
+    pub transmitted_earlier: bool,
+    /// A copy of the request, with its original epoch. Empty if it can never be retransmitted.
+    pub retained: Vec<u8>,
 }
 
 impl<C> Call<C> {
     pub(super) fn may_have_run(&self) -> bool {
-        self.reached || self.ran_before
+        self.transmitted || self.transmitted_earlier
     }
 
-    /// When something has to be done about the call if nothing is heard.
-    pub(super) fn alarm(&self) -> Nanos {
+    /// Returns the time of the next retry or the deadline, whichever is earlier.
+    pub(super) fn next_timeout(&self) -> Nanos {
         match self.state {
             CallState::Sent => self.deadline,
             CallState::Waiting { retry_at } => self.deadline.min(retry_at),
@@ -67,75 +67,75 @@ const _: () = assert!(RPC_CALLS_MAX <= 1 << SLOT_BITS);
 
 #[derive(Debug)]
 struct Slot<C> {
-    /// How many calls have had this slot: with it, an id is never used twice.
-    serial: u64,
+    /// Incremented whenever the slot is reused, which makes ids unique.
+    generation: u64,
     call: Option<Call<C>>,
-    /// The memory of the last call's copy.
+    /// The previous call's retransmission buffer, cached for reuse.
     spare: Vec<u8>,
 }
 
-/// A slab: an id says where its call is, so that finding it costs one comparison.
+/// A generational slab. An id encodes the slot index and the generation, so lookup is O(1).
 #[derive(Debug)]
 pub(super) struct Calls<C> {
     slots: Vec<Slot<C>>,
     free: Vec<u16>,
-    kept_bytes: usize,
+    retained_bytes: usize,
 }
 
 impl<C> Calls<C> {
     pub(super) fn new() -> Self {
-        Self { slots: Vec::new(), free: Vec::new(), kept_bytes: 0 }
+        Self { slots: Vec::new(), free: Vec::new(), retained_bytes: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
-    /// A new id for a call, whose `kept` gets the memory of an earlier one. Gives the token back when full.
+    /// Inserts a call and returns its id, or returns the token if the table is full.
     pub(super) fn insert(&mut self, mut call: Call<C>) -> Result<u64, C> {
         let index = match self.free.pop() {
             Some(index) => index,
             None if self.slots.len() < RPC_CALLS_MAX => {
-                self.slots.push(Slot { serial: 0, call: None, spare: Vec::new() });
+                self.slots.push(Slot { generation: 0, call: None, spare: Vec::new() });
                 (self.slots.len() - 1) as u16
             }
             None => return Err(call.token),
         };
         let Some(slot) = self.slots.get_mut(usize::from(index)) else { return Err(call.token) };
-        slot.serial += 1;
-        call.kept = std::mem::take(&mut slot.spare);
+        slot.generation += 1;
+        call.retained = std::mem::take(&mut slot.spare);
         slot.call = Some(call);
-        Ok(slot.serial << SLOT_BITS | u64::from(index))
+        Ok(slot.generation << SLOT_BITS | u64::from(index))
     }
 
-    /// Whether a request of that length may be kept too.
-    pub(super) fn can_keep(&self, bytes: usize) -> bool {
-        self.kept_bytes.saturating_add(bytes) <= RPC_KEPT_BYTES_MAX
+    /// Returns whether `bytes` more fit within the limit on retransmission buffers.
+    pub(super) fn can_retain(&self, bytes: usize) -> bool {
+        self.retained_bytes.saturating_add(bytes) <= RPC_KEPT_BYTES_MAX
     }
 
-    /// Keeps a request to send it again.
-    pub(super) fn keep(&mut self, id: u64, frame: &[u8], body: &[RegionSlice]) {
+    /// Copies a request for retransmission.
+    pub(super) fn retain_request(&mut self, id: u64, frame: &[u8], body: &[RegionSlice]) {
         if let Some(call) = self.get_mut(id) {
-            gather_into(&mut call.kept, frame, body);
-            let bytes = call.kept.len();
-            self.kept_bytes += bytes;
+            gather_into(&mut call.retained, frame, body);
+            let bytes = call.retained.len();
+            self.retained_bytes += bytes;
         }
     }
 
     pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut Call<C>> {
         let slot = self.slots.get_mut(Self::index(id))?;
-        if slot.serial == id >> SLOT_BITS { slot.call.as_mut() } else { None }
+        if slot.generation == id >> SLOT_BITS { slot.call.as_mut() } else { None }
     }
 
     pub(super) fn remove(&mut self, id: u64) -> Option<Call<C>> {
         let index = Self::index(id);
         let slot = self.slots.get_mut(index)?;
-        if slot.serial != id >> SLOT_BITS {
+        if slot.generation != id >> SLOT_BITS {
             return None;
         }
         let mut call = slot.call.take()?;
-        let mut spare = std::mem::take(&mut call.kept);
-        self.kept_bytes -= spare.len();
+        let mut spare = std::mem::take(&mut call.retained);
+        self.retained_bytes -= spare.len();
         if spare.capacity() <= RPC_SPARE_BYTES_MAX {
             spare.clear();
             slot.spare = spare;
@@ -146,13 +146,13 @@ impl<C> Calls<C> {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Call<C>)> {
         self.slots.iter().enumerate().filter_map(|(index, slot)| {
-            slot.call.as_ref().map(|call| (slot.serial << SLOT_BITS | index as u64, call))
+            slot.call.as_ref().map(|call| (slot.generation << SLOT_BITS | index as u64, call))
         })
     }
 
-    /// The ids of the calls that `choose` picks, in the order of their slots.
-    pub(super) fn ids(&self, choose: impl Fn(&Call<C>) -> bool) -> Vec<u64> {
-        self.iter().filter(|(_, call)| choose(call)).map(|(id, _)| id).collect()
+    /// Returns the ids of the matching calls in slot order.
+    pub(super) fn ids(&self, predicate: impl Fn(&Call<C>) -> bool) -> Vec<u64> {
+        self.iter().filter(|(_, call)| predicate(call)).map(|(id, _)| id).collect()
     }
 
     fn index(id: u64) -> usize {
@@ -168,11 +168,19 @@ mod tests {
         let spec = CallSpec { kind: 1, fenced: false, idempotent: false, deadline: Duration::from_secs(1) };
         let state = CallState::Sent;
         let deadline = Nanos(1);
-        Call { token: 7, spec, deadline, state, reached: false, ran_before: false, kept: Vec::new() }
+        Call {
+            token: 7,
+            spec,
+            deadline,
+            state,
+            transmitted: false,
+            transmitted_earlier: false,
+            retained: Vec::new(),
+        }
     }
 
     #[test]
-    fn an_id_is_never_used_twice_and_never_zero() {
+    fn ids_are_unique_and_nonzero() {
         let mut calls = Calls::new();
         let first = calls.insert(call()).unwrap();
         assert_ne!(first, 0);
@@ -185,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_never_more_calls_than_the_limit() {
+    fn insert_fails_at_the_limit() {
         let mut calls = Calls::new();
         let ids: Vec<_> = (0..RPC_CALLS_MAX).map(|_| calls.insert(call()).unwrap()).collect();
         assert_eq!(calls.insert(call()), Err(7));
@@ -195,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_a_peer_made_up_finds_nothing() {
+    fn forged_ids_match_no_call() {
         let mut calls = Calls::<u32>::new();
         calls.insert(call()).unwrap();
         for id in [0, 1, 0xfff, 0x1001, u64::MAX, 2 << SLOT_BITS] {

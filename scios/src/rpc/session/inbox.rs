@@ -1,5 +1,4 @@
-//! What came from one peer and can't be acted on yet: the message whose fragments are still coming, and messages of an
-//! epoch that this node has not reached.
+//! Receive buffers: fragment reassembly, and messages deferred until this node reaches their epoch.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -11,7 +10,7 @@ use crate::rpc::error::Violation;
 use crate::rpc::frame::{Flags, FrameType, Header};
 use crate::{Epoch, Nanos};
 
-/// A peer's frames are in order and its long messages follow one another, so one is put together at a time.
+/// Reassembles one message at a time. Frames arrive in order, and fragmented messages never interleave.
 #[derive(Debug, Default)]
 pub(super) struct Reassembly {
     partial: Option<Partial>,
@@ -25,7 +24,7 @@ struct Partial {
 }
 
 impl Reassembly {
-    /// The payload of a whole message, as soon as there is one.
+    /// Adds a frame and returns the payload if the message is now complete.
     pub(super) fn add<'a>(
         &mut self,
         header: &Header,
@@ -34,7 +33,7 @@ impl Reassembly {
         match (header.flags.has(Flags::CONTINUED), header.flags.has(Flags::MORE)) {
             (false, false) => Ok(Some(Cow::Borrowed(payload))),
             (false, true) => self.begin(header, payload).map(|()| None),
-            (true, more) => self.go_on(header, payload, more),
+            (true, more) => self.append(header, payload, more),
         }
     }
 
@@ -54,13 +53,13 @@ impl Reassembly {
         Ok(())
     }
 
-    fn go_on<'a>(
+    fn append<'a>(
         &mut self,
         header: &Header,
         payload: &[u8],
         more: bool,
     ) -> Result<Option<Cow<'a, [u8]>>, Violation> {
-        // What doesn't go on with the message that was begun is left over from a connection that was lost.
+        // A fragment that does not match the current message is left over from a lost connection.
         let Some(mut partial) = self.partial.take_if(|partial| {
             (partial.header.frame_type, partial.header.id) == (header.frame_type, header.id)
         }) else {
@@ -89,30 +88,30 @@ impl Reassembly {
 }
 
 #[derive(Debug)]
-pub(super) struct HeldMessage {
+pub(super) struct DeferredMessage {
     pub header: Header,
     pub payload: Vec<u8>,
-    /// A request's deadline counts from here.
+    /// The arrival time, from which a request's timeout is measured.
     pub arrived: Nanos,
 }
 
-impl HeldMessage {
-    fn refuse_at(&self) -> Nanos {
+impl DeferredMessage {
+    fn expires_at(&self) -> Nanos {
         self.arrived + Duration::from_millis(RPC_HELD_MS_MAX)
     }
 }
 
-/// Messages of newer epochs, in the order in which they came. Whatever fenced message comes behind one waits as well.
+/// Messages of future epochs, in arrival order. Later fenced messages queue behind them to preserve order.
 #[derive(Debug, Default)]
-pub(super) struct Held {
-    messages: VecDeque<HeldMessage>,
+pub(super) struct DeferredQueue {
+    messages: VecDeque<DeferredMessage>,
     bytes: usize,
-    /// A thread is delivering from here, so whatever else comes has to go behind.
+    /// A thread is draining the queue, so new messages must be appended rather than overtake it.
     pub(super) releasing: bool,
 }
 
-impl Held {
-    pub(super) fn must_wait(&self, header: &Header, epoch: Epoch) -> bool {
+impl DeferredQueue {
+    pub(super) fn must_defer(&self, header: &Header, epoch: Epoch) -> bool {
         match header.frame_type {
             FrameType::Error | FrameType::Cancel => false,
             FrameType::Reply if !header.fenced() => false,
@@ -121,29 +120,30 @@ impl Held {
         }
     }
 
-    /// Gives the time until which it is kept, or nothing when there is no room.
+    /// Queues a message and returns its expiry time, or `None` if the queue is full.
     pub(super) fn push(&mut self, now: Nanos, header: Header, payload: &[u8]) -> Option<Nanos> {
         let bytes = self.bytes + payload.len();
         if bytes > RPC_HELD_BYTES_MAX || self.messages.len() >= RPC_HELD_MESSAGES_MAX {
             return None;
         }
         self.bytes = bytes;
-        let message = HeldMessage { header, payload: payload.to_vec(), arrived: now };
-        let refuse_at = message.refuse_at();
+        let message = DeferredMessage { header, payload: payload.to_vec(), arrived: now };
+        let expires_at = message.expires_at();
         self.messages.push_back(message);
-        Some(refuse_at)
+        Some(expires_at)
     }
 
     pub(super) fn is_ready(&self, epoch: Epoch) -> bool {
         self.first_ready(epoch).is_some()
     }
 
-    pub(super) fn pop_ready(&mut self, epoch: Epoch) -> Option<HeldMessage> {
+    pub(super) fn pop_ready(&mut self, epoch: Epoch) -> Option<DeferredMessage> {
         self.first_ready(epoch).and_then(|at| self.remove(at))
     }
 
-    /// Unfenced messages, which are here because somebody was delivering, pass those of later epochs: they may be what
-    /// brings the epoch.
+    /// Finds the first deliverable message. Unfenced messages, which are queued only during a drain, may
+    /// overtake those of future epochs, because they may carry the view change that the others are waiting
+    /// for.
     fn first_ready(&self, epoch: Epoch) -> Option<usize> {
         match self.messages.front() {
             Some(first) if first.header.epoch <= epoch || !first.header.fenced() => Some(0),
@@ -151,26 +151,26 @@ impl Held {
         }
     }
 
-    /// A message that has waited for too long.
-    pub(super) fn pop_expired(&mut self, now: Nanos) -> Option<HeldMessage> {
-        let expired = !self.releasing && self.messages.front().is_some_and(|m| m.refuse_at() <= now);
+    /// Removes the oldest message if it has expired.
+    pub(super) fn pop_expired(&mut self, now: Nanos) -> Option<DeferredMessage> {
+        let expired = !self.releasing && self.messages.front().is_some_and(|m| m.expires_at() <= now);
         if expired { self.remove(0) } else { None }
     }
 
-    fn remove(&mut self, at: usize) -> Option<HeldMessage> {
+    fn remove(&mut self, at: usize) -> Option<DeferredMessage> {
         let message = self.messages.remove(at)?;
         self.bytes -= message.payload.len();
         Some(message)
     }
 
-    pub(super) fn alarm(&self) -> Nanos {
-        self.messages.front().map_or(Nanos::MAX, HeldMessage::refuse_at)
+    pub(super) fn next_timeout(&self) -> Nanos {
+        self.messages.front().map_or(Nanos::MAX, DeferredMessage::expires_at)
     }
 
-    /// Forgets a request that its caller has given up. True if it was here.
+    /// Removes a cancelled request and returns whether it was queued.
     pub(super) fn cancel(&mut self, id: u64) -> bool {
-        let is_it = |m: &HeldMessage| m.header.frame_type == FrameType::Request && m.header.id == id;
-        let at = self.messages.iter().position(is_it);
+        let is_target = |m: &DeferredMessage| m.header.frame_type == FrameType::Request && m.header.id == id;
+        let at = self.messages.iter().position(is_target);
         at.and_then(|at| self.remove(at)).is_some()
     }
 

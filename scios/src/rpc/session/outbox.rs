@@ -1,5 +1,5 @@
-//! What waits to be sent to one peer: frames for which the fabric had no room, the fragments of long messages, and the small
-//! frames that a session sends by itself. One thread at a time sends from it, without holding the session.
+//! The per-peer send queue. It holds frames delayed by backpressure, fragments, and control frames (errors
+//! and cancels). One thread at a time drains it, releasing the session lock for each send.
 //!
 //! ```text
 //!            start_sending                 queue empty
@@ -16,18 +16,18 @@ use crate::limits::{RPC_CONTROL_BYTES_MAX, RPC_OUTBOX_BYTES_MAX};
 use crate::memory::RegionSlice;
 use crate::rpc::frame::{FRAME_PAYLOAD_BYTES_MAX, Flags, Header};
 
-/// A frame that was copied because it could not be sent at once.
+/// A copy of a frame that could not be sent directly.
 #[derive(Debug)]
 pub struct QueuedFrame {
     pub bytes: Vec<u8>,
-    /// The call whose request has left completely when this frame has.
+    /// The call id, if this is the last frame of a request.
     pub(super) completes: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Idle,
-    /// A thread is sending. `writable` came since it took its last frame.
+    /// A thread is sending. `writable` is set if the fabric became writable after it dequeued its frame.
     Sending {
         writable: bool,
     },
@@ -46,7 +46,7 @@ impl Outbox {
         Self { state: State::Idle, frames: VecDeque::new(), bytes: 0 }
     }
 
-    /// Nothing is before a message that would be sent now.
+    /// Returns whether a message can be sent directly without overtaking another.
     pub(super) fn is_idle(&self) -> bool {
         self.state == State::Idle && self.frames.is_empty()
     }
@@ -59,7 +59,7 @@ impl Outbox {
         self.bytes.saturating_add(bytes) <= RPC_OUTBOX_BYTES_MAX
     }
 
-    /// Copies a message, cut into as many frames as it takes. The caller has checked `has_room`.
+    /// Queues a copy of a message, fragmenting it if necessary. The caller must check `has_room` first.
     pub(super) fn push(&mut self, header: Header, payload: &[u8], body: &[RegionSlice], call: Option<u64>) {
         let mut gathered = Vec::new();
         let whole = if body.is_empty() {
@@ -88,7 +88,8 @@ impl Outbox {
         }
     }
 
-    /// For the small frames that a session sends by itself. A peer that provokes them and doesn't read them gets no more.
+    /// Queues an error or cancel frame. Drops it above the limit, so that a peer that provokes errors without
+    /// reading them cannot exhaust memory.
     pub(super) fn push_control(&mut self, header: Header, payload: &[u8]) {
         if self.bytes <= RPC_OUTBOX_BYTES_MAX + RPC_CONTROL_BYTES_MAX {
             self.push_frame(header, &[], payload, None);
@@ -105,7 +106,7 @@ impl Outbox {
         self.frames.push_back(QueuedFrame { bytes, completes });
     }
 
-    /// The first frame to send, for the one thread that sends until `next` gives nothing.
+    /// Dequeues the first frame and makes the caller the only sender until `next` returns `None`.
     pub(super) fn start(&mut self) -> Option<QueuedFrame> {
         if self.state != State::Idle || self.frames.is_empty() {
             return None;
@@ -114,7 +115,7 @@ impl Outbox {
         self.frames.pop_front()
     }
 
-    /// The next frame after one that was sent.
+    /// Accounts for a sent frame and dequeues the next one.
     pub(super) fn next(&mut self, sent: &QueuedFrame) -> Option<QueuedFrame> {
         self.bytes = self.bytes.saturating_sub(sent.bytes.len());
         let frame = self.frames.pop_front();
@@ -122,8 +123,8 @@ impl Outbox {
         frame
     }
 
-    /// Takes back a frame for which there was no room. Gives it out again if there is room by now.
-    pub(super) fn refused(&mut self, frame: QueuedFrame) -> Option<QueuedFrame> {
+    /// Requeues a frame after `SendError::Full`, or returns it for a retry if the fabric is writable again.
+    pub(super) fn requeue(&mut self, frame: QueuedFrame) -> Option<QueuedFrame> {
         if self.state == (State::Sending { writable: true }) {
             self.state = State::Sending { writable: false };
             return Some(frame);
@@ -140,7 +141,7 @@ impl Outbox {
         };
     }
 
-    /// The peer is gone, and with it all that waits. A thread that is sending notices by itself.
+    /// Discards all frames after a disconnect. An active sender finds the queue empty and stops.
     pub(super) fn clear(&mut self) {
         self.frames.clear();
         self.bytes = 0;
@@ -148,7 +149,7 @@ impl Outbox {
     }
 }
 
-/// Head and body as one run of bytes.
+/// Copies the head and body into a contiguous buffer.
 pub(super) fn gather(head: &[u8], body: &[RegionSlice]) -> Vec<u8> {
     let mut bytes = Vec::new();
     gather_into(&mut bytes, head, body);
@@ -182,7 +183,7 @@ mod tests {
         epoch: Epoch(0),
     };
 
-    fn two() -> Outbox {
+    fn with_two_frames() -> Outbox {
         let mut outbox = Outbox::new();
         outbox.push(HEADER, b"a", &[], None);
         outbox.push(HEADER, b"b", &[], None);
@@ -191,7 +192,7 @@ mod tests {
 
     #[test]
     fn one_thread_sends_at_a_time_and_in_order() {
-        let mut outbox = two();
+        let mut outbox = with_two_frames();
         assert!(!outbox.is_idle());
         let first = outbox.start().unwrap();
         assert!(outbox.start().is_none());
@@ -203,25 +204,25 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_frame_is_first_again_once_there_is_room() {
-        let mut outbox = two();
+    fn requeued_frame_is_sent_first_when_writable() {
+        let mut outbox = with_two_frames();
         let first = outbox.start().unwrap();
-        assert!(outbox.refused(first).is_none());
+        assert!(outbox.requeue(first).is_none());
         assert!(outbox.start().is_none());
         outbox.writable();
         assert!(outbox.start().unwrap().bytes.ends_with(b"a"));
     }
 
     #[test]
-    fn room_that_came_while_a_frame_was_being_refused_is_not_missed() {
-        let mut outbox = two();
+    fn writable_event_during_a_failed_send_is_not_lost() {
+        let mut outbox = with_two_frames();
         let first = outbox.start().unwrap();
         outbox.writable();
-        assert!(outbox.refused(first).unwrap().bytes.ends_with(b"a"));
+        assert!(outbox.requeue(first).unwrap().bytes.ends_with(b"a"));
     }
 
     #[test]
-    fn a_message_leaves_in_one_frame_exactly_up_to_the_limit() {
+    fn fragmentation_starts_just_above_the_frame_limit() {
         for (extra, frames) in [(0, 1), (1, 2)] {
             let mut outbox = Outbox::new();
             outbox.push(HEADER, &vec![0; FRAME_PAYLOAD_BYTES_MAX + extra], &[], Some(5));

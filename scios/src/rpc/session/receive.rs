@@ -1,18 +1,18 @@
-//! The receiving half of a session: what a frame of the peer leads to.
+//! The receive path of a session.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 use super::calls::{Call, CallState};
 use super::served::{Admission, ServedRequest};
-use super::{Incoming, RETRY, Received, Session};
+use super::{Incoming, RETRY_INTERVAL, Received, Session};
 use crate::Nanos;
 use crate::rpc::error::{CallError, Refusal, Violation};
 use crate::rpc::frame::{ErrorCode, FrameType, Header};
 
 impl<C> Session<C> {
-    /// Takes one frame of the peer. What the peer could have meant wrongly ends in an answer to it, what no peer
-    /// would send in a [`Violation`]. For most frames the time makes no difference, so the clock isn't read for them.
+    /// Processes one frame. Recoverable problems queue an error frame; input that no correct peer would send
+    /// returns a [`Violation`]. `now` is a closure because most frames do not need a clock read.
     pub fn receive<'a>(
         &mut self,
         now: impl Fn() -> Nanos,
@@ -23,54 +23,54 @@ impl<C> Session<C> {
             return Ok(Received::Nothing);
         }
         let Some(payload) = self.reassembly.add(&header, payload)? else { return Ok(Received::Nothing) };
-        if self.held.must_wait(&header, self.epoch) {
-            return Ok(self.hold(now(), header, &payload));
+        if self.deferred.must_defer(&header, self.epoch) {
+            return Ok(self.defer(now(), header, &payload));
         }
         self.accept(&now, None, &header, payload)
     }
 
-    /// Becomes the one that delivers the messages whose epoch has come. False when there are none, or somebody does
-    /// so already.
+    /// Claims the delivery of deferred messages. Returns false if none is ready or another thread has the
+    /// claim.
     pub fn start_release(&mut self) -> bool {
-        if self.held.releasing || !self.held.is_ready(self.epoch) {
+        if self.deferred.releasing || !self.deferred.is_ready(self.epoch) {
             return false;
         }
-        self.held.releasing = true;
+        self.deferred.releasing = true;
         true
     }
 
-    /// The next of them; nothing when that was all.
+    /// Returns the next deferred message that is ready. Returning `None` ends the claim.
     pub fn next_released(&mut self, now: Nanos) -> Option<Result<Received<'static, C>, Violation>> {
-        let message = self.held.pop_ready(self.epoch);
-        self.held.releasing = message.is_some();
+        let message = self.deferred.pop_ready(self.epoch);
+        self.deferred.releasing = message.is_some();
         let message = message?;
-        let over = message.header.frame_type == FrameType::Request
+        let expired = message.header.frame_type == FrameType::Request
             && deadline(message.arrived, &message.header) <= now;
-        if over {
+        if expired {
             return Some(Ok(Received::Nothing));
         }
         Some(self.accept(&|| now, Some(message.arrived), &message.header, Cow::Owned(message.payload)))
     }
 
-    fn hold(&mut self, now: Nanos, header: Header, payload: &[u8]) -> Received<'static, C> {
-        match self.held.push(now, header, payload) {
+    fn defer(&mut self, now: Nanos, header: Header, payload: &[u8]) -> Received<'static, C> {
+        match self.deferred.push(now, header, payload) {
             Some(until) => {
-                self.alarm = self.alarm.min(until);
+                self.next_timeout = self.next_timeout.min(until);
                 Received::Nothing
             }
-            None => self.not_held(&header),
+            None => self.reject_deferred(&header),
         }
     }
 
-    /// A message whose epoch didn't come in time, or for which there is no room until then.
-    pub(super) fn not_held(&mut self, header: &Header) -> Received<'static, C> {
+    /// Rejects a message that was deferred for too long or does not fit in the queue.
+    pub(super) fn reject_deferred(&mut self, header: &Header) -> Received<'static, C> {
         if header.frame_type != FrameType::Reply {
-            let code = if header.fenced() { ErrorCode::NotYet } else { ErrorCode::Busy };
-            self.tell_error(header.frame_type, header.id, header.kind, code, "");
+            let code = if header.fenced() { ErrorCode::FutureEpoch } else { ErrorCode::Busy };
+            self.queue_error(header.frame_type, header.id, header.kind, code, "");
             return Received::Nothing;
         }
-        let text = format!("the answer is of {}, this node is at {}", header.epoch, self.epoch);
-        self.complete(header.id, |_| Err(CallError::AnswerLost(text)))
+        let text = format!("the reply is from {}, but this node is at {}", header.epoch, self.epoch);
+        self.complete(header.id, |_| Err(CallError::ReplyLost(text)))
     }
 
     fn accept<'a>(
@@ -85,18 +85,18 @@ impl<C> Session<C> {
             |payload| Incoming { kind: header.kind, fenced: header.fenced(), epoch: header.epoch, payload };
         Ok(match header.frame_type {
             FrameType::Request | FrameType::OneWay if stale => {
-                self.tell_error(header.frame_type, header.id, header.kind, ErrorCode::StaleEpoch, "");
+                self.queue_error(header.frame_type, header.id, header.kind, ErrorCode::StaleEpoch, "");
                 Received::Nothing
             }
             FrameType::Request => self.admit(arrived.unwrap_or_else(now), header, message(payload)),
             FrameType::OneWay => Received::OneWay(message(payload)),
             FrameType::Reply if stale => {
-                let error = CallError::StaleEpoch { theirs: header.epoch, may_have_run: true };
+                let error = CallError::StaleEpoch { peer_epoch: header.epoch, may_have_run: true };
                 self.complete(header.id, |_| Err(error))
             }
             FrameType::Reply => self.complete(header.id, |_| Ok(message(payload))),
             FrameType::Error => self.error(now(), header, &payload)?,
-            FrameType::Cancel => self.unwanted(header.id),
+            FrameType::Cancel => self.on_cancel(header.id),
         })
     }
 
@@ -104,24 +104,24 @@ impl<C> Session<C> {
         let request = ServedRequest { kind: header.kind, deadline: deadline(arrived, header) };
         match self.served.admit(header.id, request) {
             Admission::New => {
-                self.alarm = self.alarm.min(request.deadline);
+                self.next_timeout = self.next_timeout.min(request.deadline);
                 Received::Request { id: header.id, message }
             }
             Admission::Duplicate => Received::Nothing,
             Admission::Full => {
-                self.tell_error(FrameType::Request, header.id, header.kind, ErrorCode::Busy, "");
+                self.queue_error(FrameType::Request, header.id, header.kind, ErrorCode::Busy, "");
                 Received::Nothing
             }
         }
     }
 
-    fn unwanted(&mut self, id: u64) -> Received<'static, C> {
-        if self.held.cancel(id) {
+    fn on_cancel(&mut self, id: u64) -> Received<'static, C> {
+        if self.deferred.cancel(id) {
             return Received::Nothing;
         }
         self.served
             .remove(id)
-            .map_or(Received::Nothing, |request| Received::Unwanted { id, kind: request.kind })
+            .map_or(Received::Nothing, |request| Received::Cancelled { id, kind: request.kind })
     }
 
     fn error(
@@ -131,42 +131,44 @@ impl<C> Session<C> {
         payload: &[u8],
     ) -> Result<Received<'static, C>, Violation> {
         let (code, text) = ErrorCode::from_payload(payload)?;
-        let (kind, theirs) = (header.kind, header.epoch);
+        let (kind, peer_epoch) = (header.kind, header.epoch);
         if header.flags.has(crate::rpc::frame::Flags::ABOUT_ONE_WAY) {
-            return Ok(Received::OneWayRefused { kind, theirs, code });
+            return Ok(Received::OneWayRefused { kind, peer_epoch, code });
         }
-        if code == ErrorCode::NotYet {
-            self.wait_for_peer(now, header.id);
+        if code == ErrorCode::FutureEpoch {
+            self.schedule_retry(now, header.id);
             return Ok(Received::Nothing);
         }
         Ok(self.complete(header.id, |call| {
-            let may_have_run = call.ran_before;
+            let may_have_run = call.transmitted_earlier;
             let refused = |why| CallError::Refused { why, may_have_run };
             Err(match code {
-                ErrorCode::StaleEpoch | ErrorCode::NotYet => CallError::StaleEpoch { theirs, may_have_run },
+                ErrorCode::StaleEpoch | ErrorCode::FutureEpoch => {
+                    CallError::StaleEpoch { peer_epoch, may_have_run }
+                }
                 ErrorCode::Busy => refused(Refusal::Busy),
                 ErrorCode::UnknownKind => refused(Refusal::UnknownKind { kind }),
                 ErrorCode::Malformed => refused(Refusal::Malformed(text.to_owned())),
                 ErrorCode::Failed => CallError::Failed(text.to_owned()),
-                ErrorCode::AnswerLost => CallError::AnswerLost(text.to_owned()),
+                ErrorCode::ReplyLost => CallError::ReplyLost(text.to_owned()),
             })
         }))
     }
 
-    /// The peer has not reached the call's epoch and didn't run it: it is sent again a little later. Every call that can
-    /// be refused in this way is fenced, so its bytes were kept.
-    fn wait_for_peer(&mut self, now: Nanos, id: u64) {
+    /// Schedules a retry of a call whose epoch the peer has not reached. Only fenced calls are rejected for
+    /// that reason, and they always retain a copy of the request.
+    fn schedule_retry(&mut self, now: Nanos, id: u64) {
         if let Some(call) = self.calls.get_mut(id)
             && call.spec.fenced
             && call.state == CallState::Sent
         {
-            call.state = CallState::Waiting { retry_at: now + RETRY };
-            call.reached = false;
-            self.alarm = self.alarm.min(call.alarm());
+            call.state = CallState::Waiting { retry_at: now + RETRY_INTERVAL };
+            call.transmitted = false;
+            self.next_timeout = self.next_timeout.min(call.next_timeout());
         }
     }
 
-    /// Ends a call, if it isn't over already: then its deadline came first.
+    /// Completes a call, unless it has already timed out or been cancelled.
     pub(super) fn complete<'a>(
         &mut self,
         id: u64,
@@ -178,7 +180,7 @@ impl<C> Session<C> {
     }
 }
 
-/// Until when the caller of a request waits for its answer.
+/// Converts a request's relative timeout to a deadline on the local clock.
 fn deadline(arrived: Nanos, request: &Header) -> Nanos {
     arrived + Duration::from_micros(u64::from(request.deadline_us))
 }

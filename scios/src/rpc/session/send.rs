@@ -1,10 +1,10 @@
-//! The sending half of a session: calls, answers, one-way messages, and the queue of what can't leave at once.
+//! The send path of a session: requests, replies, one-way messages and control frames.
 
 use std::time::Duration;
 
 use super::calls::{Call, CallSpec, CallState};
 use super::outbox::QueuedFrame;
-use super::{Outgoing, RETRY, Rejected, Session, Unsent};
+use super::{Outgoing, RETRY_INTERVAL, Rejected, Session, Unsent};
 use crate::Nanos;
 use crate::limits::{GATHER_SLICES_MAX, RPC_DEADLINE_MAX_MS, RPC_MESSAGE_BYTES_MAX};
 use crate::memory::RegionSlice;
@@ -14,8 +14,8 @@ use crate::rpc::frame::{ErrorCode, FRAME_PAYLOAD_BYTES_MAX, Flags, FrameType, He
 use crate::verbs::SendError;
 
 impl<C> Session<C> {
-    /// Begins a call: its id, and what to do with the message. While the peer is down, an idempotent call waits for it
-    /// and any other is rejected.
+    /// Starts a call and returns its id and how to send it. While the peer is disconnected, idempotent calls
+    /// wait for a reconnect and other calls are rejected.
     pub fn call(
         &mut self,
         now: Nanos,
@@ -24,17 +24,17 @@ impl<C> Session<C> {
         body: &[RegionSlice],
         token: C,
     ) -> Result<(u64, Outgoing), Rejected<C>> {
-        let may_be_sent_again = spec.idempotent || spec.fenced;
-        let way = match self.way_out(message, body) {
-            Ok(_) if may_be_sent_again && !self.calls.can_keep(frame_bytes(message.frame(), body)) => {
+        let may_retransmit = spec.idempotent || spec.fenced;
+        let outgoing = match self.choose_send_path(message, body) {
+            Ok(_) if may_retransmit && !self.calls.can_retain(frame_bytes(message.frame(), body)) => {
                 Err(CallError::TooManyCalls)
             }
             Ok(_) if !self.up && !spec.idempotent => Err(CallError::PeerLost { may_have_run: false }),
             Ok(_) if !self.up => Ok(None),
-            way => way.map(Some),
+            outgoing => outgoing.map(Some),
         };
-        let way = match way {
-            Ok(way) => way,
+        let outgoing = match outgoing {
+            Ok(outgoing) => outgoing,
             Err(error) => return Err(Rejected { token, error }),
         };
         let wait = spec.deadline.clamp(Duration::from_micros(1), Duration::from_millis(RPC_DEADLINE_MAX_MS));
@@ -42,12 +42,13 @@ impl<C> Session<C> {
             token,
             spec: *spec,
             deadline: now + wait,
-            state: way.map_or(CallState::Waiting { retry_at: now + RETRY }, |_| CallState::Sent),
-            reached: way == Some(Outgoing::Direct),
-            ran_before: false,
-            kept: Vec::new(),
+            state: outgoing
+                .map_or(CallState::Waiting { retry_at: now + RETRY_INTERVAL }, |_| CallState::Sent),
+            transmitted: outgoing == Some(Outgoing::Direct),
+            transmitted_earlier: false,
+            retained: Vec::new(),
         };
-        self.alarm = self.alarm.min(call.alarm());
+        self.next_timeout = self.next_timeout.min(call.next_timeout());
         let id = match self.calls.insert(call) {
             Ok(id) => id,
             Err(token) => return Err(Rejected { token, error: CallError::TooManyCalls }),
@@ -61,24 +62,24 @@ impl<C> Session<C> {
             epoch: self.epoch,
         };
         message.set_header(header);
-        if may_be_sent_again {
-            self.calls.keep(id, message.frame(), body);
+        if may_retransmit {
+            self.calls.retain_request(id, message.frame(), body);
         }
-        if way == Some(Outgoing::Queued) {
+        if outgoing == Some(Outgoing::Queued) {
             self.outbox.push(header, message.payload(), body, Some(id));
         }
-        Ok((id, way.unwrap_or(Outgoing::Queued)))
+        Ok((id, outgoing.unwrap_or(Outgoing::Queued)))
     }
 
-    /// Gives up a call and tells the peer. Nothing if it is over already.
+    /// Cancels a call and notifies the peer. Returns `None` if the call has already completed.
     pub fn cancel(&mut self, id: u64) -> Option<Rejected<C>> {
         let call = self.calls.remove(id)?;
         let error = CallError::Cancelled { may_have_run: call.may_have_run() };
-        self.tell_unwanted(id, &call);
+        self.queue_cancel(id, &call);
         Some(Rejected { token: call.token, error })
     }
 
-    /// Sends a message that isn't answered.
+    /// Sends a one-way message.
     pub fn one_way(
         &mut self,
         kind: u16,
@@ -89,20 +90,20 @@ impl<C> Session<C> {
         if !self.up {
             return Err(CallError::PeerLost { may_have_run: false });
         }
-        let way = self.way_out(message, body)?;
+        let outgoing = self.choose_send_path(message, body)?;
         self.one_ways += 1;
         let (frame_type, flags) = (FrameType::OneWay, Flags::fenced(fenced));
-        self.depart(
-            way,
+        self.prepare_frame(
+            outgoing,
             Header { frame_type, flags, kind, deadline_us: 0, id: self.one_ways, epoch: self.epoch },
             message,
             body,
         );
-        Ok(way)
+        Ok(outgoing)
     }
 
-    /// Answers a request. Nothing needs to be done with the message if nobody waits for it any more. An answer that can't be
-    /// sent becomes an error at the caller, and is reported here too.
+    /// Replies to a request. If the caller is no longer waiting, discards the reply and returns `Queued`. If
+    /// the reply cannot be sent, fails the remote call and returns the error.
     pub fn reply(
         &mut self,
         id: u64,
@@ -115,42 +116,43 @@ impl<C> Session<C> {
         if !self.up {
             return Ok(Outgoing::Queued);
         }
-        let way = match self.way_out(message, body) {
-            Ok(way) => way,
+        let outgoing = match self.choose_send_path(message, body) {
+            Ok(outgoing) => outgoing,
             Err(error) => {
-                self.tell_error(
+                self.queue_error(
                     FrameType::Request,
                     id,
                     request.kind,
-                    ErrorCode::AnswerLost,
+                    ErrorCode::ReplyLost,
                     &error.to_string(),
                 );
                 return Err(error);
             }
         };
         let (frame_type, flags) = (FrameType::Reply, Flags::fenced(fenced));
-        self.depart(
-            way,
+        self.prepare_frame(
+            outgoing,
             Header { frame_type, flags, kind, deadline_us: 0, id, epoch: self.epoch },
             message,
             body,
         );
-        Ok(way)
+        Ok(outgoing)
     }
 
-    /// Answers a request with an error.
+    /// Replies to a request with an error.
     pub fn refuse(&mut self, id: u64, code: ErrorCode, text: &str) {
         if let Some(request) = self.served.remove(id) {
-            self.tell_error(FrameType::Request, id, request.kind, code, text);
+            self.queue_error(FrameType::Request, id, request.kind, code, text);
         }
     }
 
-    /// Whether somebody still waits for the answer to a request.
+    /// Returns whether the caller is still waiting for a reply to request `id`.
+    // RENAME: is_pending
     pub fn is_wanted(&self, id: u64) -> bool {
         self.served.is_wanted(id)
     }
 
-    /// A message that left as `Direct` was not taken by the fabric.
+    /// Handles the fabric's failure to send a `Direct` message.
     pub fn not_sent(
         &mut self,
         now: Nanos,
@@ -161,7 +163,7 @@ impl<C> Session<C> {
         let Ok((header, payload)) = Header::split(message.frame()) else { return Unsent::Handled };
         let call = if header.frame_type == FrameType::Request { Some(header.id) } else { None };
         if let Some(call) = call.and_then(|id| self.calls.get_mut(id)) {
-            call.reached = false;
+            call.transmitted = false;
         }
         let error = match why {
             SendError::Full if self.up && self.outbox.has_room(frame_bytes(payload, body)) => {
@@ -177,8 +179,8 @@ impl<C> Session<C> {
             FrameType::Request => self.request_not_sent(now, header.id, error),
             FrameType::OneWay => Unsent::Lost(error),
             _ => {
-                let code = ErrorCode::AnswerLost;
-                self.tell_error(FrameType::Request, header.id, header.kind, code, &error.to_string());
+                let code = ErrorCode::ReplyLost;
+                self.queue_error(FrameType::Request, header.id, header.kind, code, &error.to_string());
                 Unsent::Handled
             }
         }
@@ -187,8 +189,8 @@ impl<C> Session<C> {
     fn request_not_sent(&mut self, now: Nanos, id: u64, error: CallError) -> Unsent<C> {
         let Some(call) = self.calls.get_mut(id) else { return Unsent::Handled };
         if call.spec.idempotent && matches!(error, CallError::PeerLost { .. }) {
-            call.state = CallState::Waiting { retry_at: now + RETRY };
-            self.alarm = self.alarm.min(call.alarm());
+            call.state = CallState::Waiting { retry_at: now + RETRY_INTERVAL };
+            self.next_timeout = self.next_timeout.min(call.next_timeout());
             return Unsent::Handled;
         }
         match self.calls.remove(id) {
@@ -197,36 +199,36 @@ impl<C> Session<C> {
         }
     }
 
-    /// Becomes the one that sends what is queued. Nothing when there is nothing, no room, or somebody does so already.
+    /// Claims the send queue and returns its first frame, or `None` if it is empty, blocked or claimed.
     pub fn start_sending(&mut self) -> Option<QueuedFrame> {
         self.outbox.start()
     }
 
-    /// Whether `start_sending` would give something.
+    /// Returns whether `start_sending` would return a frame.
     pub fn has_frames(&self) -> bool {
         self.outbox.has_work()
     }
 
-    /// What became of a queued frame; gives the next one.
+    /// Records the result of sending a queued frame and returns the next frame to send.
     pub fn sent(&mut self, frame: QueuedFrame, result: Result<(), SendError>) -> Option<QueuedFrame> {
         if result == Err(SendError::Full) {
-            return self.outbox.refused(frame);
+            return self.outbox.requeue(frame);
         }
         if result.is_ok()
             && let Some(call) = frame.completes.and_then(|id| self.calls.get_mut(id))
         {
-            call.reached = true;
+            call.transmitted = true;
         }
         self.outbox.next(&frame)
     }
 
-    /// The fabric has room again.
+    /// Unblocks the send queue after the fabric has become writable.
     pub fn writable(&mut self) {
         self.outbox.writable();
     }
 
-    /// How a message can leave now.
-    fn way_out(&self, message: &Writer, body: &[RegionSlice]) -> Result<Outgoing, CallError> {
+    /// Validates a message and decides whether to send it directly or queue it.
+    fn choose_send_path(&self, message: &Writer, body: &[RegionSlice]) -> Result<Outgoing, CallError> {
         let bytes = frame_bytes(message.finish()?, body);
         if bytes > RPC_MESSAGE_BYTES_MAX {
             return Err(CallError::TooLong { bytes });
@@ -237,15 +239,21 @@ impl<C> Session<C> {
         if self.outbox.has_room(bytes) { Ok(Outgoing::Queued) } else { Err(CallError::Full) }
     }
 
-    fn depart(&mut self, way: Outgoing, header: Header, message: &mut Writer, body: &[RegionSlice]) {
+    fn prepare_frame(
+        &mut self,
+        outgoing: Outgoing,
+        header: Header,
+        message: &mut Writer,
+        body: &[RegionSlice],
+    ) {
         message.set_header(header);
-        if way == Outgoing::Queued {
+        if outgoing == Outgoing::Queued {
             self.outbox.push(header, message.payload(), body, None);
         }
     }
 
-    /// Tells the peer that its request or one-way message came to nothing.
-    pub(super) fn tell_error(&mut self, about: FrameType, id: u64, kind: u16, code: ErrorCode, text: &str) {
+    /// Queues an error frame for one of the peer's requests or one-way messages.
+    pub(super) fn queue_error(&mut self, about: FrameType, id: u64, kind: u16, code: ErrorCode, text: &str) {
         if !self.up {
             return;
         }
@@ -255,8 +263,8 @@ impl<C> Session<C> {
         self.outbox.push_control(header, &code.to_payload(text));
     }
 
-    /// Tells the peer that a call is given up, if the peer may know of it.
-    pub(super) fn tell_unwanted(&mut self, id: u64, call: &Call<C>) {
+    /// Queues a cancel frame if the peer may have received the request.
+    pub(super) fn queue_cancel(&mut self, id: u64, call: &Call<C>) {
         if !self.up || call.state != CallState::Sent {
             return;
         }

@@ -1,5 +1,5 @@
-//! The requests of one peer that have been delivered and not been answered. They outlive a lost connection: a
-//! request that is sent again then finds the one that is still running, and is not run twice at the same time.
+//! Incoming requests that await a reply. Entries survive a reconnect, so a retransmitted request never runs
+//! concurrently with the original.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::limits::RPC_SERVED_MAX;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ServedRequest {
     pub kind: u16,
-    /// The caller doesn't wait any longer than this, so nobody needs to answer it.
+    /// When the caller times out and the entry can be dropped.
     pub deadline: Nanos,
 }
 
@@ -21,7 +21,7 @@ pub(super) struct Served {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     New,
-    /// It is being served already; its answer will do for both.
+    /// The request is already in progress, and its reply also serves the retransmission.
     Duplicate,
     Full,
 }
@@ -39,6 +39,7 @@ impl Served {
         Admission::New
     }
 
+    // RENAME: is_pending
     pub(super) fn is_wanted(&self, id: u64) -> bool {
         self.requests.contains_key(&id)
     }
@@ -48,14 +49,14 @@ impl Served {
     }
 
     pub(super) fn take_expired(&mut self, now: Nanos) -> Vec<(u64, ServedRequest)> {
-        let is_over = |request: &ServedRequest| request.deadline <= now;
+        let is_expired = |request: &ServedRequest| request.deadline <= now;
         let expired: Vec<_> =
-            self.requests.iter().filter(|(_, r)| is_over(r)).map(|(id, r)| (*id, *r)).collect();
-        self.requests.retain(|_, request| !is_over(request));
+            self.requests.iter().filter(|(_, r)| is_expired(r)).map(|(id, r)| (*id, *r)).collect();
+        self.requests.retain(|_, request| !is_expired(request));
         expired
     }
 
-    pub(super) fn alarm(&self) -> Nanos {
+    pub(super) fn next_timeout(&self) -> Nanos {
         self.requests.values().map(|request| request.deadline).min().unwrap_or(Nanos::MAX)
     }
 

@@ -1,4 +1,4 @@
-//! Two sessions that talk to each other in virtual time.
+//! Tests of two connected sessions in virtual time.
 
 mod backpressure;
 mod calls;

@@ -1,106 +1,107 @@
-//! What happens to a session without a frame: time passes, the peer comes and goes, the view changes.
+//! Session handling of timeouts, connection changes and epoch changes.
 
 use super::calls::CallState;
-use super::{RETRY, Received, Session};
+use super::{RETRY_INTERVAL, Received, Session};
 use crate::rpc::error::CallError;
 use crate::rpc::frame::{HEADER_BYTES, Header};
 use crate::{Epoch, Nanos};
 
 impl<C> Session<C> {
-    /// When `tick` has something to do, at the earliest.
-    pub fn alarm(&self) -> Nanos {
-        self.alarm
+    /// Returns the earliest time at which `tick` may have work.
+    pub fn next_timeout(&self) -> Nanos {
+        self.next_timeout
     }
 
-    /// Ends what has come to its deadline and sends again what has waited long enough. Costs as much as there
-    /// is under way, so it does nothing before the alarm.
+    /// Expires deadlines and retransmits calls that are due. This scans all pending entries, so it returns
+    /// early before `next_timeout`.
     pub fn tick(&mut self, now: Nanos, out: &mut Vec<Received<'static, C>>) {
-        if now < self.alarm {
+        if now < self.next_timeout {
             return;
         }
         self.expire_calls(now, out);
         for (id, request) in self.served.take_expired(now) {
-            out.push(Received::Unwanted { id, kind: request.kind });
+            out.push(Received::Cancelled { id, kind: request.kind });
         }
-        while let Some(message) = self.held.pop_expired(now) {
-            out.push(self.not_held(&message.header));
+        while let Some(message) = self.deferred.pop_expired(now) {
+            out.push(self.reject_deferred(&message.header));
         }
         for id in
             self.calls.ids(|call| matches!(call.state, CallState::Waiting { retry_at } if retry_at <= now))
         {
-            self.send_again(now, id);
+            self.retransmit(now, id);
         }
-        let calls = self.calls.iter().map(|(_, call)| call.alarm()).min().unwrap_or(Nanos::MAX);
-        self.alarm = calls.min(self.served.alarm()).min(self.held.alarm());
+        let calls = self.calls.iter().map(|(_, call)| call.next_timeout()).min().unwrap_or(Nanos::MAX);
+        self.next_timeout = calls.min(self.served.next_timeout()).min(self.deferred.next_timeout());
     }
 
     fn expire_calls(&mut self, now: Nanos, out: &mut Vec<Received<'static, C>>) {
         for id in self.calls.ids(|call| call.deadline <= now) {
             let Some(call) = self.calls.remove(id) else { continue };
-            self.tell_unwanted(id, &call);
+            self.queue_cancel(id, &call);
             let result = Err(CallError::TimedOut { may_have_run: call.may_have_run() });
             out.push(Received::Completed { token: call.token, result });
         }
     }
 
-    /// The peer is connected: what waited for it is sent.
+    /// Marks the peer as connected and sends the waiting calls.
     pub fn up(&mut self, now: Nanos) {
         self.up = true;
         for id in self.calls.ids(|call| call.state != CallState::Sent) {
-            self.send_again(now, id);
+            self.retransmit(now, id);
         }
     }
 
-    /// The connection is lost. Idempotent calls wait for the peer to come back, and so do calls that it has not run;
-    /// all others end.
+    /// Handles a lost connection. Idempotent calls and calls already awaiting a retry wait for a reconnect;
+    /// all others fail.
     pub fn down(&mut self, now: Nanos, out: &mut Vec<Received<'static, C>>) {
         self.up = false;
         self.outbox.clear();
         self.reassembly.clear();
-        self.held.clear();
+        self.deferred.clear();
         for id in self.calls.ids(|call| call.state == CallState::Sent) {
             let Some(call) = self.calls.get_mut(id) else { continue };
-            call.ran_before = call.may_have_run();
-            call.reached = false;
+            call.transmitted_earlier = call.may_have_run();
+            call.transmitted = false;
             if call.spec.idempotent {
-                call.state = CallState::Waiting { retry_at: now + RETRY };
-                self.alarm = self.alarm.min(call.alarm());
+                call.state = CallState::Waiting { retry_at: now + RETRY_INTERVAL };
+                self.next_timeout = self.next_timeout.min(call.next_timeout());
                 continue;
             }
-            out.push(self.complete(id, |call| Err(CallError::PeerLost { may_have_run: call.ran_before })));
+            out.push(
+                self.complete(id, |call| Err(CallError::PeerLost { may_have_run: call.transmitted_earlier })),
+            );
         }
     }
 
-    /// The peer will not come back, or this node stops: every call ends with the error that `why` makes of whether it
-    /// may have been run.
+    /// Fails all calls when the peer is removed or this node stops. `why` maps `may_have_run` to the error.
     pub fn abandon(&mut self, why: impl Fn(bool) -> CallError, out: &mut Vec<Received<'static, C>>) {
         self.up = false;
         self.outbox.clear();
         self.reassembly.clear();
-        self.held.clear();
+        self.deferred.clear();
         for id in self.calls.ids(|_| true) {
             out.push(self.complete(id, |call| Err(why(call.may_have_run()))));
         }
     }
 
-    /// This node has a new view. Messages that waited for it are ready for `start_release`. Views only go forward.
+    /// Advances the epoch, which may make deferred messages ready for `start_release`. Ignores older epochs.
     pub fn set_epoch(&mut self, epoch: Epoch) {
         self.epoch = self.epoch.max(epoch);
-        if self.held.is_ready(self.epoch) {
-            self.alarm = Nanos::ZERO;
+        if self.deferred.is_ready(self.epoch) {
+            self.next_timeout = Nanos::ZERO;
         }
     }
 
-    /// Nothing is under way, here or there, so nobody would notice that the session begins anew.
+    /// Returns whether the session is disconnected and has nothing pending in either direction.
     pub fn is_unused(&self) -> bool {
         !self.up && self.calls.len() == 0 && self.served.len() == 0
     }
 
-    fn send_again(&mut self, now: Nanos, id: u64) {
+    fn retransmit(&mut self, now: Nanos, id: u64) {
         let Some(call) = self.calls.get_mut(id) else { return };
-        call.state = CallState::Waiting { retry_at: now + RETRY };
-        self.alarm = self.alarm.min(call.alarm());
-        let Some((header, payload)) = call.kept.split_first_chunk::<HEADER_BYTES>() else { return };
+        call.state = CallState::Waiting { retry_at: now + RETRY_INTERVAL };
+        self.next_timeout = self.next_timeout.min(call.next_timeout());
+        let Some((header, payload)) = call.retained.split_first_chunk::<HEADER_BYTES>() else { return };
         if !self.up || !self.outbox.has_room(payload.len()) {
             return;
         }

@@ -1,136 +1,141 @@
-//! How calls begin, are answered and end.
+//! Tests of the call lifecycle on the simulated fabric.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::nodes::{Add, Drop, Fail, FencedNews, Fetch, Nobody, Nodes, Page, Park, ParkOnce, SOON, Sum};
+use super::nodes::{
+    Add, Drop, Fail, FencedNotice, Fetch, Nodes, Page, Park, ParkOnce, Sum, TIMEOUT, Unregistered,
+};
 use crate::rpc::error::{CallError, Refusal};
 use crate::{Epoch, NodeId};
 
 #[test]
-fn a_typed_call_gets_a_typed_answer() {
+fn typed_call_returns_typed_reply() {
     let nodes = Nodes::new();
-    let (_, end) = nodes.call(Add(41), SOON);
-    assert_eq!(nodes.ended(&end), Ok(Sum(42)));
+    let (_, slot) = nodes.call(Add(41), TIMEOUT);
+    assert_eq!(nodes.outcome(&slot), Ok(Sum(42)));
 }
 
 #[test]
-fn a_request_may_be_answered_later() {
+fn service_can_reply_later() {
     let nodes = Nodes::new();
-    let (_, end) = nodes.call(Park(0), SOON);
-    nodes.until(|n| !n.b.seen.parked.lock().is_empty());
-    let responder = nodes.b.seen.parked.lock().pop().unwrap();
+    let (_, slot) = nodes.call(Park(0), TIMEOUT);
+    nodes.run_until(|n| !n.b.recorder.parked.lock().is_empty());
+    let responder = nodes.b.recorder.parked.lock().pop().unwrap();
     assert!(responder.is_wanted());
     responder.reply(&Sum(7), &[]).unwrap();
-    assert_eq!(nodes.ended(&end), Ok(Sum(7)));
+    assert_eq!(nodes.outcome(&slot), Ok(Sum(7)));
 }
 
 #[test]
-fn a_completion_may_call_again_from_within() {
+fn callback_can_start_another_call() {
     let nodes = Nodes::new();
     let result = Arc::new(Mutex::new(None));
-    let (rpc, peer, end) = (nodes.a.rpc.clone(), nodes.b.id, result.clone());
-    nodes.a.rpc.call(nodes.b.id, &Add(1), &[], SOON, move |first| {
+    let (rpc, peer, slot) = (nodes.a.rpc.clone(), nodes.b.id, result.clone());
+    nodes.a.rpc.call(nodes.b.id, &Add(1), &[], TIMEOUT, move |first| {
         let next = Add(first.unwrap().message.0);
-        rpc.call(peer, &next, &[], SOON, move |second| {
-            *end.lock() = Some(second.map(|answer| answer.message));
+        rpc.call(peer, &next, &[], TIMEOUT, move |second| {
+            *slot.lock() = Some(second.map(|response| response.message));
         });
     });
-    assert_eq!(nodes.ended(&result), Ok(Sum(3)));
+    assert_eq!(nodes.outcome(&result), Ok(Sum(3)));
 }
 
 #[test]
-fn a_call_to_nobody_ends_at_once() {
+fn call_to_unknown_peer_fails_immediately() {
     let nodes = Nodes::new();
-    let stranger = NodeId::new(99).unwrap();
-    let end = Arc::new(Mutex::new(None));
-    let seen = end.clone();
-    nodes.a.rpc.call(stranger, &Add(1), &[], SOON, move |result| *seen.lock() = Some(result.map(drop)));
-    assert_eq!(end.lock().take(), Some(Err(CallError::PeerLost { may_have_run: false })));
+    let unknown = NodeId::new(99).unwrap();
+    let slot = Arc::new(Mutex::new(None));
+    let output = slot.clone();
+    nodes.a.rpc.call(unknown, &Add(1), &[], TIMEOUT, move |result| *output.lock() = Some(result.map(drop)));
+    assert_eq!(slot.lock().take(), Some(Err(CallError::PeerLost { may_have_run: false })));
 }
 
 #[test]
-fn a_call_that_is_not_answered_ends_at_its_deadline_on_both_sides() {
+fn call_without_reply_times_out_on_both_sides() {
     let nodes = Nodes::new();
-    let (_, end) = nodes.call(ParkOnce(0), SOON);
-    assert_eq!(nodes.ended(&end), Err(CallError::TimedOut { may_have_run: true }));
-    nodes.until(|n| n.b.seen.has("unwanted 405"));
-    let responder = nodes.b.seen.parked.lock().pop().unwrap();
+    let (_, slot) = nodes.call(ParkOnce(0), TIMEOUT);
+    assert_eq!(nodes.outcome(&slot), Err(CallError::TimedOut { may_have_run: true }));
+    nodes.run_until(|n| n.b.recorder.has("cancelled 405"));
+    let responder = nodes.b.recorder.parked.lock().pop().unwrap();
     assert!(!responder.is_wanted());
     assert_eq!(responder.reply(&Sum(1), &[]), Ok(()));
 }
 
 #[test]
-fn a_cancelled_call_ends_at_once_and_its_service_is_told() {
+fn cancel_completes_immediately_and_notifies_the_service() {
     let nodes = Nodes::new();
-    let (id, end) = nodes.call(ParkOnce(0), SOON);
-    nodes.until(|n| n.b.seen.has("parked 405"));
+    let (id, slot) = nodes.call(ParkOnce(0), TIMEOUT);
+    nodes.run_until(|n| n.b.recorder.has("parked 405"));
     nodes.a.rpc.cancel(id);
-    assert_eq!(end.lock().take(), Some(Err(CallError::Cancelled { may_have_run: true })));
+    assert_eq!(slot.lock().take(), Some(Err(CallError::Cancelled { may_have_run: true })));
     let before = nodes.net.now();
-    nodes.until(|n| n.b.seen.has("unwanted 405"));
-    assert!(nodes.net.now().since(before) < SOON / 2);
+    nodes.run_until(|n| n.b.recorder.has("cancelled 405"));
+    assert!(nodes.net.now().since(before) < TIMEOUT / 2);
 }
 
 #[test]
 fn refusals_and_failures_reach_the_caller() {
     let nodes = Nodes::new();
-    let (_, end) = nodes.call(Nobody(0), SOON);
+    let (_, slot) = nodes.call(Unregistered(0), TIMEOUT);
     let why = Refusal::UnknownKind { kind: 900 };
-    assert_eq!(nodes.ended(&end), Err(CallError::Refused { why, may_have_run: false }));
-    let (_, end) = nodes.call(Fail(0), SOON);
-    assert_eq!(nodes.ended(&end), Err(CallError::Failed("no such thing".into())));
-    let (_, end) = nodes.call(Drop(0), SOON);
-    assert_eq!(nodes.ended(&end), Err(CallError::AnswerLost("the handler gave no answer".into())));
+    assert_eq!(nodes.outcome(&slot), Err(CallError::Refused { why, may_have_run: false }));
+    let (_, slot) = nodes.call(Fail(0), TIMEOUT);
+    assert_eq!(nodes.outcome(&slot), Err(CallError::Failed("no such thing".into())));
+    let (_, slot) = nodes.call(Drop(0), TIMEOUT);
+    assert_eq!(nodes.outcome(&slot), Err(CallError::ReplyLost("the handler did not reply".into())));
 }
 
 #[test]
-fn an_older_view_is_refused_and_a_newer_one_is_waited_for() {
+fn stale_epoch_is_rejected_and_future_epoch_is_deferred() {
     let nodes = Nodes::new();
     nodes.b.rpc.set_epoch(Epoch(3));
-    let (_, end) = nodes.call(Fetch(1), SOON);
-    assert_eq!(nodes.ended(&end), Err(CallError::StaleEpoch { theirs: Epoch(3), may_have_run: false }));
-    nodes.a.rpc.one_way(nodes.b.id, &FencedNews(1), &[]).unwrap();
-    nodes.until(|n| n.a.seen.has("411 refused: StaleEpoch at epoch 3"));
+    let (_, slot) = nodes.call(Fetch(1), TIMEOUT);
+    assert_eq!(
+        nodes.outcome(&slot),
+        Err(CallError::StaleEpoch { peer_epoch: Epoch(3), may_have_run: false })
+    );
+    nodes.a.rpc.one_way(nodes.b.id, &FencedNotice(1), &[]).unwrap();
+    nodes.run_until(|n| n.a.recorder.has("411 refused: StaleEpoch at epoch 3"));
 
     nodes.a.rpc.set_epoch(Epoch(4));
-    nodes.a.rpc.one_way(nodes.b.id, &FencedNews(2), &[]).unwrap();
-    let (_, end) = nodes.call(Fetch(1), SOON);
-    nodes.net.run_for(SOON / 2);
-    assert_eq!((nodes.b.seen.take(), end.lock().take()), (vec![], None));
+    nodes.a.rpc.one_way(nodes.b.id, &FencedNotice(2), &[]).unwrap();
+    let (_, slot) = nodes.call(Fetch(1), TIMEOUT);
+    nodes.net.run_for(TIMEOUT / 2);
+    assert_eq!((nodes.b.recorder.take(), slot.lock().take()), (vec![], None));
     nodes.b.rpc.set_epoch(Epoch(4));
-    assert_eq!(nodes.ended(&end), Ok(Page(1)));
-    assert_eq!(nodes.b.seen.take(), ["fenced news 2", "fetch with 0 bytes"]);
+    assert_eq!(nodes.outcome(&slot), Ok(Page(1)));
+    assert_eq!(nodes.b.recorder.take(), ["fenced notice 2", "fetch with 0 bytes"]);
 }
 
 #[test]
-fn a_waiting_call_gives_its_answer_to_its_thread() {
+fn blocking_call_returns_the_reply() {
     let nodes = Nodes::new();
     let (rpc, peer) = (nodes.a.rpc.clone(), nodes.b.id);
     let done = Arc::new(AtomicBool::new(false));
     let finished = done.clone();
     let caller = std::thread::spawn(move || {
-        let answer = rpc.call_wait(peer, &Add(41), &[], SOON);
+        let response = rpc.call_wait(peer, &Add(41), &[], TIMEOUT);
         finished.store(true, Ordering::Release);
-        answer
+        response
     });
-    // Simulated time runs only as far as it is driven, so the call can't miss its deadline before it has begun.
+    // The deadline is relative to the start of the call, so advancing virtual time before then is harmless.
     while !done.load(Ordering::Acquire) {
         let before = nodes.net.now();
-        nodes.net.run_until(before + SOON / 500, |_| done.load(Ordering::Acquire));
+        nodes.net.run_until(before + TIMEOUT / 500, |_| done.load(Ordering::Acquire));
         std::thread::yield_now();
     }
     assert_eq!(caller.join().unwrap(), Ok(Sum(42)));
 }
 
 #[test]
-fn a_node_that_stops_ends_its_calls() {
+fn stop_fails_pending_calls() {
     let nodes = Nodes::new();
-    let (_, end) = nodes.call(Park(0), SOON);
+    let (_, slot) = nodes.call(Park(0), TIMEOUT);
     nodes.a.rpc.stop();
-    assert_eq!(end.lock().take(), Some(Err(CallError::Stopped { may_have_run: true })));
-    let (_, end) = nodes.call(Park(0), SOON);
-    assert_eq!(end.lock().take(), Some(Err(CallError::PeerLost { may_have_run: false })));
+    assert_eq!(slot.lock().take(), Some(Err(CallError::Stopped { may_have_run: true })));
+    let (_, slot) = nodes.call(Park(0), TIMEOUT);
+    assert_eq!(slot.lock().take(), Some(Err(CallError::PeerLost { may_have_run: false })));
 }

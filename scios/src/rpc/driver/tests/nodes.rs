@@ -1,4 +1,4 @@
-//! Two connected nodes, a service that does what its requests say, and what has been seen.
+//! Test fixture: two connected nodes with a service that records events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,29 +50,29 @@ message!(Park, 404, fenced: false, body: 0, reply: Sum, idempotent: true);
 message!(ParkOnce, 405, fenced: false, body: 0, reply: Sum, idempotent: false);
 message!(Drop, 406, fenced: false, body: 0, reply: Sum, idempotent: false);
 message!(Fail, 407, fenced: false, body: 0, reply: Sum, idempotent: false);
-message!(Nobody, 900, fenced: false, body: 0, reply: Sum, idempotent: false);
-message!(News, 410, fenced: false, body: 66_000);
-message!(FencedNews, 411, fenced: true, body: 0);
+message!(Unregistered, 900, fenced: false, body: 0, reply: Sum, idempotent: false);
+message!(Notice, 410, fenced: false, body: 66_000);
+message!(FencedNotice, 411, fenced: true, body: 0);
 
-pub(super) const SOON: Duration = Duration::from_millis(500);
+pub(super) const TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Node {
     pub id: NodeId,
     pub fabric: Arc<dyn Fabric>,
     pub rpc: Arc<Rpc>,
-    pub seen: Arc<Seen>,
+    pub recorder: Arc<Recorder>,
 }
 
-/// The service and listener of one node.
+/// A service and listener that logs events as strings.
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct Recorder {
     pub lines: Mutex<Vec<String>>,
     pub parked: Mutex<Vec<Responder>>,
     pub page: Mutex<Option<RegionSlice>>,
 }
 
-impl Seen {
-    fn note(&self, line: String) {
+impl Recorder {
+    fn record(&self, line: String) {
         self.lines.lock().push(line);
     }
 
@@ -85,7 +85,7 @@ impl Seen {
     }
 }
 
-impl Service for Seen {
+impl Service for Recorder {
     fn request(&self, _: NodeId, message: Incoming<'_>, responder: Responder) {
         match message.kind {
             Add::KIND => match message.decode::<Add>() {
@@ -94,51 +94,51 @@ impl Service for Seen {
             },
             Fetch::KIND => {
                 let (fetch, body) = message.decode_with_body::<Fetch>().unwrap();
-                self.note(format!("fetch with {} bytes", body.len()));
+                self.record(format!("fetch with {} bytes", body.len()));
                 let page = self.page.lock().clone();
                 responder.reply(&Page(fetch.0), page.as_slice()).unwrap();
             }
             Drop::KIND => drop(responder),
             Fail::KIND => responder.fail("no such thing"),
             _ => {
-                self.note(format!("parked {}", message.kind));
+                self.record(format!("parked {}", message.kind));
                 self.parked.lock().push(responder);
             }
         }
     }
 
     fn one_way(&self, _: NodeId, message: Incoming<'_>) {
-        if message.kind == News::KIND {
-            let (news, body) = message.decode_with_body::<News>().unwrap();
-            self.note(format!("news {} with {} bytes", news.0, body.len()));
+        if message.kind == Notice::KIND {
+            let (notice, body) = message.decode_with_body::<Notice>().unwrap();
+            self.record(format!("notice {} with {} bytes", notice.0, body.len()));
         } else {
-            self.note(format!("fenced news {}", message.decode::<FencedNews>().unwrap().0));
+            self.record(format!("fenced notice {}", message.decode::<FencedNotice>().unwrap().0));
         }
     }
 
-    fn unwanted(&self, _: NodeId, kind: u16, _: u64) {
-        self.note(format!("unwanted {kind}"));
+    fn cancelled(&self, _: NodeId, kind: u16, _: u64) {
+        self.record(format!("cancelled {kind}"));
     }
 }
 
-impl Listener for Seen {
+impl Listener for Recorder {
     fn up(&self, peer: NodeId, _: &str) {
-        self.note(format!("up {}", peer.get()));
+        self.record(format!("up {}", peer.get()));
     }
 
     fn down(&self, peer: NodeId, reason: &DownReason) {
-        self.note(format!("down {}: {reason}", peer.get()));
+        self.record(format!("down {}: {reason}", peer.get()));
     }
 
-    fn one_way_refused(&self, _: NodeId, kind: u16, theirs: Epoch, code: ErrorCode) {
-        self.note(format!("{kind} refused: {code:?} at {theirs}"));
+    fn one_way_refused(&self, _: NodeId, kind: u16, peer_epoch: Epoch, code: ErrorCode) {
+        self.record(format!("{kind} refused: {code:?} at {peer_epoch}"));
     }
 }
 
-/// Two nodes that are connected; `a` and `b` in the tests.
+/// Two connected nodes on the simulated fabric.
 pub(super) struct Nodes {
     pub net: SimNet,
-    /// Of `a`.
+    /// The metrics of node `a`.
     pub registry: Arc<Registry>,
     pub a: Node,
     pub b: Node,
@@ -156,34 +156,34 @@ impl Nodes {
 
     pub(super) fn connect(&self) {
         self.a.fabric.connect(&self.b.fabric.address()).unwrap();
-        self.until(|n| n.a.seen.has("up 2") && n.b.seen.has("up 1"));
-        self.a.seen.take();
-        self.b.seen.take();
+        self.run_until(|n| n.a.recorder.has("up 2") && n.b.recorder.has("up 1"));
+        self.a.recorder.take();
+        self.b.recorder.take();
     }
 
-    pub(super) fn until(&self, done: impl Fn(&Self) -> bool) {
+    pub(super) fn run_until(&self, done: impl Fn(&Self) -> bool) {
         let deadline = self.net.now() + Duration::from_secs(60);
-        assert!(self.net.run_until(deadline, |_| done(self)), "it never happened");
+        assert!(self.net.run_until(deadline, |_| done(self)), "timed out waiting for the condition");
     }
 
-    /// A call of `a` at `b`; its end appears in the result.
-    pub(super) fn call<R: Request>(&self, request: R, deadline: Duration) -> (CallId, Ended<R::Reply>)
+    /// Starts a call from `a` to `b` and returns the slot that receives its result.
+    pub(super) fn call<R: Request>(&self, request: R, deadline: Duration) -> (CallId, ResultSlot<R::Reply>)
     where
         R::Reply: Send + 'static,
     {
-        let ended: Ended<R::Reply> = Arc::default();
-        let end = Arc::clone(&ended);
+        let outcome: ResultSlot<R::Reply> = Arc::default();
+        let slot = Arc::clone(&outcome);
         let id = self.a.rpc.call(self.b.id, &request, &[], deadline, move |result| {
-            let before = end.lock().replace(result.map(|answer| answer.message));
-            assert!(before.is_none(), "a call ended twice");
+            let before = slot.lock().replace(result.map(|response| response.message));
+            assert!(before.is_none(), "call completed twice");
         });
-        (id, ended)
+        (id, outcome)
     }
 
-    /// Runs until a call has ended.
-    pub(super) fn ended<M>(&self, ended: &Ended<M>) -> Result<M, CallError> {
-        self.until(|_| ended.lock().is_some());
-        ended.lock().take().unwrap()
+    /// Runs the simulation until the call completes.
+    pub(super) fn outcome<M>(&self, outcome: &ResultSlot<M>) -> Result<M, CallError> {
+        self.run_until(|_| outcome.lock().is_some());
+        outcome.lock().take().unwrap()
     }
 }
 
@@ -194,19 +194,19 @@ impl std::ops::Drop for Nodes {
     }
 }
 
-pub(super) type Ended<M> = Arc<Mutex<Option<Result<M, CallError>>>>;
+pub(super) type ResultSlot<M> = Arc<Mutex<Option<Result<M, CallError>>>>;
 
 fn node(net: &SimNet, id: u64, registry: &Registry) -> Node {
     let id = NodeId::new(id).unwrap();
     let fabric: Arc<dyn Fabric> = net.add_node(FabricConfig::new(id));
-    let (rpc, seen) = (Rpc::with_metrics(Arc::clone(&fabric), registry), Arc::new(Seen::default()));
-    rpc.serve(400..=499, seen.clone());
-    rpc.listen(seen.clone());
+    let (rpc, recorder) = (Rpc::with_metrics(Arc::clone(&fabric), registry), Arc::new(Recorder::default()));
+    rpc.serve(400..=499, recorder.clone());
+    rpc.listen(recorder.clone());
     rpc.start().unwrap();
-    Node { id, fabric, rpc, seen }
+    Node { id, fabric, rpc, recorder }
 }
 
-/// Memory with a pattern in it.
+/// Allocates a region filled with a test pattern.
 pub(super) fn slice(bytes: usize) -> RegionSlice {
     let slice = Region::new("test", bytes as u64).unwrap().whole();
     let pattern: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();

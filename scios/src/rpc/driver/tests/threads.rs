@@ -1,5 +1,5 @@
-//! Many threads that call each other over a fabric with real threads and a queue that is nearly always full: what
-//! simulated time can't show are two threads in the same place.
+//! Stress tests for races that the single-threaded simulator cannot produce. They use real threads and a
+//! fabric whose queue is nearly always full.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-use super::nodes::{Add, Fetch, News, Page, Seen, Sum, slice};
+use super::nodes::{Add, Fetch, Notice, Page, Recorder, Sum, slice};
 use crate::memory::{Region, RegionId, RegionSlice};
 use crate::rpc::{CallError, Rpc};
 use crate::verbs::{Event, Fabric, FabricError, Handler, OpId, Operation, RemoteKey, Rights, SendError};
@@ -18,13 +18,13 @@ use crate::{Epoch, Nanos, NodeId};
 const QUEUE_FRAMES: usize = 3;
 const CALLERS: u64 = 4;
 const CALLS: u64 = 150;
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The queue towards one node.
+/// A node's receive queue.
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<Vec<u8>>,
-    wants_room: bool,
+    sender_blocked: bool,
 }
 
 #[derive(Default)]
@@ -38,7 +38,7 @@ struct Channel {
     peer: NodeId,
     inbox: Arc<Inbox>,
     outbox: Arc<Inbox>,
-    /// Set by the peer's receiver when half of what this node sent has drained.
+    /// Set by the peer's receive thread when its queue has drained to half its capacity.
     writable: Arc<AtomicBool>,
     peer_writable: Arc<AtomicBool>,
     stopping: AtomicBool,
@@ -55,7 +55,7 @@ impl Channel {
                     self.inbox.changed.wait_for(&mut queue, Duration::from_millis(1));
                 }
                 let frame = queue.frames.pop_front();
-                if queue.frames.len() <= QUEUE_FRAMES / 2 && std::mem::take(&mut queue.wants_room) {
+                if queue.frames.len() <= QUEUE_FRAMES / 2 && std::mem::take(&mut queue.sender_blocked) {
                     self.peer_writable.store(true, Ordering::Release);
                 }
                 frame
@@ -76,7 +76,7 @@ impl Fabric for Arc<Channel> {
     fn send(&self, _: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
         let mut queue = self.outbox.queue.lock();
         if queue.frames.len() >= QUEUE_FRAMES {
-            queue.wants_room = true;
+            queue.sender_blocked = true;
             return Err(SendError::Full);
         }
         let mut bytes = head.to_vec();
@@ -113,7 +113,7 @@ impl Fabric for Arc<Channel> {
         Ok(())
     }
     fn disconnect(&self, peer: NodeId) {
-        panic!("{peer} was accused of breaking the protocol");
+        panic!("unexpected protocol violation by {peer}");
     }
     fn register(&self, _: &Arc<Region>) -> Result<(), FabricError> {
         Ok(())
@@ -147,39 +147,39 @@ fn channels() -> [Arc<Channel>; 2] {
     })
 }
 
-fn started(channel: &Arc<Channel>, page: usize) -> (Arc<Rpc>, Arc<Seen>) {
-    let (rpc, seen) = (Rpc::new(Arc::new(Arc::clone(channel))), Arc::new(Seen::default()));
-    *seen.page.lock() = Some(slice(page));
-    rpc.serve(400..=499, seen.clone());
-    rpc.listen(seen.clone());
+fn started(channel: &Arc<Channel>, page: usize) -> (Arc<Rpc>, Arc<Recorder>) {
+    let (rpc, recorder) = (Rpc::new(Arc::new(Arc::clone(channel))), Arc::new(Recorder::default()));
+    *recorder.page.lock() = Some(slice(page));
+    rpc.serve(400..=499, recorder.clone());
+    rpc.listen(recorder.clone());
     rpc.start().unwrap();
-    (rpc, seen)
+    (rpc, recorder)
 }
 
-/// One caller: short and long calls, and one-way messages of its own numbers.
+/// Sends small calls, fragmented calls and one-way messages, all tagged with the caller's number.
 fn caller(rpc: &Rpc, peer: NodeId, number: u64, page: usize) {
     for call in 0..CALLS {
         let value = number << 32 | call;
-        assert_eq!(rpc.call_wait(peer, &Add(value), &[], LONG), Ok(Sum(value + 1)));
-        match rpc.one_way(peer, &News(value), &[]) {
+        assert_eq!(rpc.call_wait(peer, &Add(value), &[], LONG_TIMEOUT), Ok(Sum(value + 1)));
+        match rpc.one_way(peer, &Notice(value), &[]) {
             Ok(()) | Err(CallError::Full) => {}
             Err(other) => panic!("{other}"),
         }
         if call % 10 == number {
-            let take = |answer: crate::rpc::Answer<'_, Page>| (answer.message, answer.body.len());
-            let answer = rpc.call_wait_with(peer, &Fetch(value), &[slice(page)], LONG, take);
-            assert_eq!(answer, Ok((Page(value), page)));
+            let take = |response: crate::rpc::Response<'_, Page>| (response.message, response.body.len());
+            let response = rpc.call_wait_with(peer, &Fetch(value), &[slice(page)], LONG_TIMEOUT, take);
+            assert_eq!(response, Ok((Page(value), page)));
         }
     }
 }
 
 #[test]
-fn threads_that_share_a_full_connection_lose_nothing_and_keep_their_order() {
+fn concurrent_senders_lose_and_reorder_nothing_under_backpressure() {
     let page = 150_000;
     let channels = channels();
     let nodes = channels.each_ref().map(|channel| started(channel, page));
-    for (_, seen) in &nodes {
-        while seen.lines.lock().is_empty() {
+    for (_, recorder) in &nodes {
+        while recorder.lines.lock().is_empty() {
             std::thread::yield_now();
         }
     }
@@ -190,14 +190,14 @@ fn threads_that_share_a_full_connection_lose_nothing_and_keep_their_order() {
             }
         }
     });
-    for (rpc, seen) in &nodes {
-        // Every caller's last one-way message was sent before its last answer was asked for, or is still queued.
+    for (rpc, recorder) in &nodes {
+        // A completed call follows every one-way message except a caller's last, which may still be queued.
         let peer = rpc.fabric().id().get() ^ 3;
         let load = rpc.load(NodeId::new(peer).unwrap()).unwrap();
         assert_eq!((load.up, load.calls), (true, 0));
-        let news: Vec<u64> = seen.lines.lock().iter().filter_map(|line| news_number(line)).collect();
+        let notices: Vec<u64> = recorder.lines.lock().iter().filter_map(|line| notice_number(line)).collect();
         for number in 0..CALLERS {
-            let of_caller: Vec<u64> = news.iter().copied().filter(|value| value >> 32 == number).collect();
+            let of_caller: Vec<u64> = notices.iter().copied().filter(|value| value >> 32 == number).collect();
             assert!(of_caller.is_sorted_by(|a, b| a < b), "caller {number}: {of_caller:?}");
             assert!(of_caller.len() as u64 >= CALLS - 1, "caller {number}: {}", of_caller.len());
         }
@@ -207,17 +207,17 @@ fn threads_that_share_a_full_connection_lose_nothing_and_keep_their_order() {
     }
 }
 
-fn news_number(line: &str) -> Option<u64> {
-    line.strip_prefix("news ")?.split(' ').next()?.parse().ok()
+fn notice_number(line: &str) -> Option<u64> {
+    line.strip_prefix("notice ")?.split(' ').next()?.parse().ok()
 }
 
 #[test]
-fn a_peer_that_comes_while_the_view_changes_has_the_new_one() {
+fn peer_added_during_an_epoch_change_gets_the_new_epoch() {
     let [channel, _] = channels();
-    let (rpc, known, over) = (Rpc::new(Arc::new(channel)), AtomicU64::new(0), AtomicBool::new(false));
+    let (rpc, known, done) = (Rpc::new(Arc::new(channel)), AtomicU64::new(0), AtomicBool::new(false));
     let behind = std::thread::scope(|scope| {
         scope.spawn(|| {
-            for view in (1..).take_while(|_| !over.load(Ordering::Acquire)) {
+            for view in (1..).take_while(|_| !done.load(Ordering::Acquire)) {
                 rpc.set_epoch(Epoch(view));
                 known.store(view, Ordering::Release);
             }
@@ -231,8 +231,8 @@ fn a_peer_that_comes_while_the_view_changes_has_the_new_one() {
             is_behind
         };
         let behind = (1..=200_000).filter(is_behind).count();
-        over.store(true, Ordering::Release);
+        done.store(true, Ordering::Release);
         behind
     });
-    assert_eq!(behind, 0, "peers with an older view than this node had");
+    assert_eq!(behind, 0, "sessions missed an epoch change");
 }

@@ -1,8 +1,8 @@
-//! A call from its beginning to every end that it can have.
+//! Tests of every way in which a call can complete.
 
 use std::time::Duration;
 
-use super::pair::{A, B, IDEMPOTENT, PLAIN, Pair, Seen, done, failed};
+use super::pair::{A, B, Event, IDEMPOTENT, PLAIN, Pair, done, failed};
 use crate::limits::{RPC_CALLS_MAX, RPC_KEPT_BYTES_MAX, RPC_MESSAGE_BYTES_MAX, RPC_SERVED_MAX};
 use crate::rpc::codec::Writer;
 use crate::rpc::error::{CallError, Refusal};
@@ -13,42 +13,42 @@ use crate::{Epoch, Nanos};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn a_call_ends_with_its_answer() {
+fn call_completes_with_its_reply() {
     let mut pair = Pair::new();
     pair.call(A, &PLAIN, b"question", 7);
     pair.run();
     let id = pair.take_request(B);
     pair.reply(B, id, false, b"answer");
     pair.run();
-    assert_eq!(pair.take_seen(A), done(7, b"answer"));
-    pair.pass(2 * SECOND);
-    assert_eq!(pair.take_seen(A), []);
-    assert_eq!(pair.take_seen(B), []);
+    assert_eq!(pair.take_events(A), done(7, b"answer"));
+    pair.advance(2 * SECOND);
+    assert_eq!(pair.take_events(A), []);
+    assert_eq!(pair.take_events(B), []);
 }
 
 #[test]
-fn answers_may_come_in_any_order() {
+fn replies_can_arrive_out_of_order() {
     let mut pair = Pair::new();
     pair.call(A, &PLAIN, b"1", 1);
     pair.call(A, &PLAIN, b"2", 2);
     pair.run();
-    let seen = pair.take_seen(B);
-    let [Seen::Request { id: first, .. }, Seen::Request { id: second, .. }] = seen[..] else { panic!() };
+    let seen = pair.take_events(B);
+    let [Event::Request { id: first, .. }, Event::Request { id: second, .. }] = seen[..] else { panic!() };
     pair.reply(B, second, false, b"two");
     pair.reply(B, first, false, b"one");
     pair.run();
-    assert_eq!(pair.take_seen(A), [done(2, b"two"), done(1, b"one")].concat());
+    assert_eq!(pair.take_events(A), [done(2, b"two"), done(1, b"one")].concat());
 }
 
 #[test]
-fn a_call_ends_at_its_deadline_and_the_peer_is_told() {
+fn timeout_fails_the_call_and_notifies_the_peer() {
     let mut pair = Pair::new();
     pair.call(A, &PLAIN, b"question", 7);
     pair.run();
     let id = pair.take_request(B);
-    pair.pass(Duration::from_millis(999));
-    assert_eq!(pair.take_seen(A), []);
-    // B's own copy of the deadline is not waited for: the cancel comes first.
+    pair.advance(Duration::from_millis(999));
+    assert_eq!(pair.take_events(A), []);
+    // Tick only A, so that B learns of the timeout from the cancel frame rather than its own timer.
     pair.now = pair.now + Duration::from_millis(1);
     let mut out = Vec::new();
     pair.sides[A].session.tick(pair.now, &mut out);
@@ -56,80 +56,80 @@ fn a_call_ends_at_its_deadline_and_the_peer_is_told() {
     assert_eq!(out, [Received::Completed { token: 7, result: timed_out }]);
     pair.cancel(A, 0);
     pair.run();
-    assert_eq!(pair.take_seen(B), [Seen::Unwanted { id }]);
+    assert_eq!(pair.take_events(B), [Event::Cancelled { id }]);
     assert!(!pair.sides[B].session.is_wanted(id));
 }
 
 #[test]
-fn a_late_answer_changes_nothing() {
+fn late_reply_is_ignored() {
     let mut pair = Pair::new();
     pair.call(A, &PLAIN, b"question", 7);
     pair.run();
     let id = pair.take_request(B);
     pair.reply(B, id, false, b"late");
-    pair.pass(2 * SECOND);
-    assert_eq!(pair.take_seen(A), failed(7, CallError::TimedOut { may_have_run: true }));
+    pair.advance(2 * SECOND);
+    assert_eq!(pair.take_events(A), failed(7, CallError::TimedOut { may_have_run: true }));
     pair.run();
-    assert_eq!(pair.take_seen(A), []);
+    assert_eq!(pair.take_events(A), []);
 }
 
 #[test]
-fn a_cancelled_call_ends_at_once_and_the_peer_is_told() {
+fn cancel_completes_immediately_and_notifies_the_peer() {
     let mut pair = Pair::new();
     let call = pair.call(A, &PLAIN, b"question", 7);
     pair.run();
     let id = pair.take_request(B);
     pair.cancel(A, call);
     pair.cancel(A, call);
-    assert_eq!(pair.take_seen(A), failed(7, CallError::Cancelled { may_have_run: true }));
+    assert_eq!(pair.take_events(A), failed(7, CallError::Cancelled { may_have_run: true }));
     pair.run();
-    assert_eq!(pair.take_seen(B), [Seen::Unwanted { id }]);
-    pair.reply(B, id, false, b"nobody asks");
+    assert_eq!(pair.take_events(B), [Event::Cancelled { id }]);
+    pair.reply(B, id, false, b"discarded");
     assert!(pair.sides[B].pipe.is_empty());
 }
 
 #[test]
-fn a_lost_connection_ends_what_is_not_idempotent_and_says_that_it_may_have_run() {
+fn connection_loss_fails_non_idempotent_calls() {
     let mut pair = Pair::new();
     pair.call(A, &PLAIN, b"question", 7);
     pair.disconnect();
-    assert_eq!(pair.take_seen(A), failed(7, CallError::PeerLost { may_have_run: true }));
+    assert_eq!(pair.take_events(A), failed(7, CallError::PeerLost { may_have_run: true }));
     pair.call(A, &PLAIN, b"question", 8);
-    assert_eq!(pair.take_seen(A), failed(8, CallError::PeerLost { may_have_run: false }));
+    assert_eq!(pair.take_events(A), failed(8, CallError::PeerLost { may_have_run: false }));
 }
 
 #[test]
-fn an_idempotent_call_is_sent_again_when_the_peer_is_back() {
+fn idempotent_call_is_retransmitted_after_reconnect() {
     let mut pair = Pair::new();
     pair.call(A, &IDEMPOTENT, b"question", 7);
     pair.disconnect();
     pair.call(A, &IDEMPOTENT, b"another", 8);
-    pair.pass(SECOND / 2);
-    assert_eq!(pair.take_seen(A), []);
+    pair.advance(SECOND / 2);
+    assert_eq!(pair.take_events(A), []);
     pair.connect();
     pair.run();
-    let seen = pair.take_seen(B);
-    let [Seen::Request { id: first, .. }, Seen::Request { id: second, .. }] = seen[..] else { panic!() };
+    let seen = pair.take_events(B);
+    let [Event::Request { id: first, .. }, Event::Request { id: second, .. }] = seen[..] else { panic!() };
     pair.reply(B, first, false, b"answer");
     pair.reply(B, second, false, b"other");
     pair.run();
-    assert_eq!(pair.take_seen(A), [done(7, b"answer"), done(8, b"other")].concat());
+    assert_eq!(pair.take_events(A), [done(7, b"answer"), done(8, b"other")].concat());
 }
 
 #[test]
-fn an_idempotent_call_ends_at_its_deadline_if_the_peer_stays_away() {
+fn idempotent_call_times_out_without_a_reconnect() {
     let mut pair = Pair::new();
     pair.call(A, &IDEMPOTENT, b"question", 7);
     pair.disconnect();
     pair.call(A, &IDEMPOTENT, b"question", 8);
-    pair.pass(SECOND);
+    pair.advance(SECOND);
     let sent = failed(7, CallError::TimedOut { may_have_run: true });
     let unsent = failed(8, CallError::TimedOut { may_have_run: false });
-    assert_eq!(pair.take_seen(A), [sent, unsent].concat());
+    assert_eq!(pair.take_events(A), [sent, unsent].concat());
 }
 
 #[test]
-fn a_request_that_is_still_running_is_not_run_again_by_a_retry() {
+fn retransmission_of_a_pending_request_is_deduplicated() {
     let mut pair = Pair::new();
     pair.call(A, &IDEMPOTENT, b"question", 7);
     pair.run();
@@ -137,14 +137,14 @@ fn a_request_that_is_still_running_is_not_run_again_by_a_retry() {
     pair.disconnect();
     pair.connect();
     pair.run();
-    assert_eq!(pair.take_seen(B), []);
+    assert_eq!(pair.take_events(B), []);
     pair.reply(B, id, false, b"answer");
     pair.run();
-    assert_eq!(pair.take_seen(A), done(7, b"answer"));
+    assert_eq!(pair.take_events(A), done(7, b"answer"));
 }
 
 #[test]
-fn an_answer_that_was_lost_with_its_connection_is_given_again() {
+fn idempotent_request_is_executed_again_if_its_reply_is_lost() {
     let mut pair = Pair::new();
     pair.call(A, &IDEMPOTENT, b"question", 7);
     pair.run();
@@ -157,18 +157,18 @@ fn an_answer_that_was_lost_with_its_connection_is_given_again() {
     assert_eq!(again, id);
     pair.reply(B, again, false, b"answer");
     pair.run();
-    assert_eq!(pair.take_seen(A), done(7, b"answer"));
+    assert_eq!(pair.take_events(A), done(7, b"answer"));
 }
 
 #[test]
-fn every_refusal_of_the_peer_reaches_the_caller() {
+fn error_codes_map_to_call_errors() {
     let refused = |why| CallError::Refused { why, may_have_run: false };
     let cases = [
         (ErrorCode::Busy, refused(Refusal::Busy)),
         (ErrorCode::UnknownKind, refused(Refusal::UnknownKind { kind: PLAIN.kind })),
         (ErrorCode::Malformed, refused(Refusal::Malformed("why".into()))),
         (ErrorCode::Failed, CallError::Failed("why".into())),
-        (ErrorCode::AnswerLost, CallError::AnswerLost("why".into())),
+        (ErrorCode::ReplyLost, CallError::ReplyLost("why".into())),
     ];
     for (code, error) in cases {
         let mut pair = Pair::new();
@@ -178,26 +178,26 @@ fn every_refusal_of_the_peer_reaches_the_caller() {
         pair.sides[B].session.refuse(id, code, "why");
         pair.cancel(B, 0);
         pair.run();
-        assert_eq!(pair.take_seen(A), failed(7, error));
+        assert_eq!(pair.take_events(A), failed(7, error));
     }
 }
 
 #[test]
-fn no_more_calls_are_under_way_than_the_limit() {
+fn calls_in_flight_are_bounded() {
     let mut pair = Pair::new();
     for token in 0..RPC_CALLS_MAX {
         pair.call(A, &PLAIN, b"", token as u32);
     }
-    assert_eq!(pair.take_seen(A), []);
+    assert_eq!(pair.take_events(A), []);
     pair.call(A, &PLAIN, b"", 9999);
-    assert_eq!(pair.take_seen(A), failed(9999, CallError::TooManyCalls));
-    pair.pass(SECOND);
-    assert_eq!(pair.take_seen(A).len(), RPC_CALLS_MAX);
+    assert_eq!(pair.take_events(A), failed(9999, CallError::TooManyCalls));
+    pair.advance(SECOND);
+    assert_eq!(pair.take_events(A).len(), RPC_CALLS_MAX);
     assert_eq!(pair.sides[A].session.calls_in_flight(), 0);
 }
 
 #[test]
-fn the_copies_of_requests_that_may_be_sent_again_are_bounded() {
+fn retransmission_buffers_are_bounded() {
     let mut pair = Pair::new();
     pair.disconnect();
     let long = vec![0; RPC_MESSAGE_BYTES_MAX];
@@ -206,16 +206,16 @@ fn the_copies_of_requests_that_may_be_sent_again_are_bounded() {
         for token in 0..fit {
             pair.call(A, &IDEMPOTENT, &long, token as u32);
         }
-        assert_eq!(pair.take_seen(A), []);
+        assert_eq!(pair.take_events(A), []);
         pair.call(A, &IDEMPOTENT, &long, 99);
-        assert_eq!(pair.take_seen(A), failed(99, CallError::TooManyCalls));
-        pair.pass(SECOND);
-        assert_eq!(pair.take_seen(A).len(), fit);
+        assert_eq!(pair.take_events(A), failed(99, CallError::TooManyCalls));
+        pair.advance(SECOND);
+        assert_eq!(pair.take_events(A).len(), fit);
     }
 }
 
 #[test]
-fn no_more_requests_of_a_peer_are_served_than_the_limit() {
+fn pending_incoming_requests_are_bounded() {
     let mut session = Session::<u32>::new(Epoch(1));
     session.up(Nanos(1));
     let request = |id| {
@@ -235,11 +235,11 @@ fn no_more_requests_of_a_peer_are_served_than_the_limit() {
 }
 
 #[test]
-fn a_message_that_is_too_long_is_refused_where_it_is_made() {
+fn sender_rejects_oversized_messages() {
     let mut pair = Pair::new();
     let bytes = RPC_MESSAGE_BYTES_MAX + 1;
     pair.call(A, &PLAIN, &vec![0; bytes], 7);
-    assert_eq!(pair.take_seen(A), failed(7, CallError::TooLong { bytes }));
+    assert_eq!(pair.take_events(A), failed(7, CallError::TooLong { bytes }));
     let mut message = Writer::new();
     message.text("name", "long", 3);
     let error = pair.sides[A].session.one_way(300, false, &mut message, &[]).unwrap_err();
@@ -247,7 +247,7 @@ fn a_message_that_is_too_long_is_refused_where_it_is_made() {
 }
 
 #[test]
-fn an_abandoned_peer_ends_every_call() {
+fn abandon_fails_all_calls() {
     let mut pair = Pair::new();
     pair.call(A, &IDEMPOTENT, b"", 7);
     pair.disconnect();
@@ -262,12 +262,12 @@ fn an_abandoned_peer_ends_every_call() {
 }
 
 #[test]
-fn a_deadline_of_nothing_or_of_ages_is_brought_into_its_range() {
+fn deadlines_are_clamped() {
     let mut pair = Pair::new();
     pair.call(A, &CallSpec { deadline: Duration::ZERO, ..PLAIN }, b"", 7);
     pair.call(A, &CallSpec { deadline: Duration::MAX, ..PLAIN }, b"", 8);
     pair.run();
-    assert_eq!(pair.take_seen(B).len(), 2);
-    pair.pass(Duration::from_millis(10));
-    assert_eq!(pair.take_seen(A), failed(7, CallError::TimedOut { may_have_run: true }));
+    assert_eq!(pair.take_events(B).len(), 2);
+    pair.advance(Duration::from_millis(10));
+    assert_eq!(pair.take_events(A), failed(7, CallError::TimedOut { may_have_run: true }));
 }

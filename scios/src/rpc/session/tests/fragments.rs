@@ -1,6 +1,6 @@
-//! Messages that are longer than a frame, and fragments that make no sense.
+//! Tests of fragmentation and reassembly.
 
-use super::pair::{A, B, IDEMPOTENT, PLAIN, Pair, Seen, done};
+use super::pair::{A, B, Event, IDEMPOTENT, PLAIN, Pair, done};
 use crate::limits::{MESSAGE_BYTES_MAX, RPC_MESSAGE_BYTES_MAX};
 use crate::rpc::error::Violation;
 use crate::rpc::frame::{FRAME_PAYLOAD_BYTES_MAX, Flags, FrameType, Header};
@@ -12,34 +12,34 @@ fn pattern(bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn messages_of_every_length_arrive_whole() {
+fn messages_of_boundary_lengths_are_reassembled() {
     let max = FRAME_PAYLOAD_BYTES_MAX;
     for bytes in [0, 1, max - 1, max, max + 1, 2 * max - 4, 2 * max - 3, RPC_MESSAGE_BYTES_MAX] {
-        let (question, answer) = (pattern(bytes), pattern(bytes / 2 + 1));
+        let (request, response) = (pattern(bytes), pattern(bytes / 2 + 1));
         let mut pair = Pair::new();
-        pair.call(A, &PLAIN, &question, 7);
+        pair.call(A, &PLAIN, &request, 7);
         assert!(pair.sides[A].pipe.iter().all(|frame| frame.len() <= MESSAGE_BYTES_MAX));
         pair.run();
-        let seen = pair.take_seen(B);
-        let [Seen::Request { id, payload, .. }] = &seen[..] else { panic!("{bytes} bytes: {seen:?}") };
-        assert!(*payload == question);
-        pair.reply(B, *id, false, &answer);
+        let seen = pair.take_events(B);
+        let [Event::Request { id, payload, .. }] = &seen[..] else { panic!("{bytes} bytes: {seen:?}") };
+        assert!(*payload == request);
+        pair.reply(B, *id, false, &response);
         pair.run();
-        assert_eq!(pair.take_seen(A), done(7, &answer));
+        assert_eq!(pair.take_events(A), done(7, &response));
     }
 }
 
 #[test]
-fn a_long_message_that_was_cut_off_is_sent_whole_again() {
+fn interrupted_message_is_retransmitted_from_the_start() {
     let mut pair = Pair::new();
-    let question = pattern(3 * FRAME_PAYLOAD_BYTES_MAX);
-    pair.call(A, &IDEMPOTENT, &question, 7);
+    let request = pattern(3 * FRAME_PAYLOAD_BYTES_MAX);
+    pair.call(A, &IDEMPOTENT, &request, 7);
     assert!(pair.deliver(B));
     pair.disconnect();
     pair.connect();
     pair.run();
-    let seen = pair.take_seen(B);
-    assert!(matches!(&seen[..], [Seen::Request { payload, .. }] if *payload == question));
+    let seen = pair.take_events(B);
+    assert!(matches!(&seen[..], [Event::Request { payload, .. }] if *payload == request));
 }
 
 fn frame(flags: u8, id: u64, payload: &[u8]) -> Vec<u8> {
@@ -61,7 +61,7 @@ fn session() -> Session<u32> {
 }
 
 #[test]
-fn a_message_that_claims_too_much_takes_no_memory() {
+fn oversized_total_length_is_rejected_before_allocating() {
     let claim = (RPC_MESSAGE_BYTES_MAX as u32 + 1).to_le_bytes();
     let first = frame(Flags::MORE, 1, &[&claim[..], b"x"].concat());
     let refused = session().receive(|| Nanos(1), &first).unwrap_err();
@@ -69,14 +69,14 @@ fn a_message_that_claims_too_much_takes_no_memory() {
 }
 
 #[test]
-fn fragments_that_dont_add_up_are_refused() {
+fn inconsistent_fragment_lengths_are_rejected() {
     let begin = frame(Flags::MORE, 1, &[5, 0, 0, 0, b'a', b'b']);
     let more = Flags::CONTINUED | Flags::MORE;
     let wrong = [
-        frame(Flags::CONTINUED, 1, b"cd"),   // ends too early
-        frame(Flags::CONTINUED, 1, b"cdef"), // is too long
-        frame(more, 1, b"cde"),              // is complete and claims not to be
-        frame(more, 1, b""),                 // brings nothing
+        frame(Flags::CONTINUED, 1, b"cd"),   // too short
+        frame(Flags::CONTINUED, 1, b"cdef"), // too long
+        frame(more, 1, b"cde"),              // complete, but MORE is set
+        frame(more, 1, b""),                 // empty
     ];
     for frame in wrong {
         let mut session = session();
@@ -89,7 +89,7 @@ fn fragments_that_dont_add_up_are_refused() {
 }
 
 #[test]
-fn a_fragment_of_nothing_that_was_begun_is_left_over_and_ignored() {
+fn stray_fragment_is_ignored() {
     let mut session = session();
     let stray = frame(Flags::CONTINUED, 9, b"left over");
     assert_eq!(session.receive(|| Nanos(1), &stray), Ok(Received::Nothing));

@@ -1,10 +1,10 @@
-//! The frames that sessions really send, byte by byte as `WIRE.md` has them.
+//! Checks the frames that sessions send against the layouts in `WIRE.md`.
 
 use super::pair::{A, B, FENCED, PLAIN, Pair};
 use crate::Epoch;
 use crate::limits::MESSAGE_BYTES_MAX;
 
-/// type, flags; kind; deadline; id; epoch.
+/// Builds a header from raw bytes. `head` holds the type and the flags.
 fn header(head: [u8; 2], kind: [u8; 2], deadline: [u8; 4], id: [u8; 2], epoch: u8) -> Vec<u8> {
     let id = [&id[..], &[0; 6]].concat();
     [&head[..], &kind, &deadline, &id, &[epoch], &[0; 7]].concat()
@@ -16,7 +16,7 @@ const NONE: [u8; 4] = [0; 4];
 const FIRST_ID: [u8; 2] = [0x00, 0x10];
 
 #[test]
-fn a_request_its_reply_and_its_cancel() {
+fn request_reply_and_cancel_match_golden_bytes() {
     let mut pair = Pair::new();
     let call = pair.call(A, &FENCED, b"?", 7);
     let request = [header([1, 4], KIND_300, SECOND_US, FIRST_ID, 1), b"?".to_vec()].concat();
@@ -31,19 +31,19 @@ fn a_request_its_reply_and_its_cancel() {
 }
 
 #[test]
-fn a_one_way_message_and_its_refusal() {
+fn one_way_and_error_match_golden_bytes() {
     let mut pair = Pair::new();
     pair.sides[B].session.set_epoch(Epoch(3));
     pair.one_way(A, true, b"news").unwrap();
-    let news = [header([2, 4], [0x2d, 0x01], NONE, [1, 0], 1), b"news".to_vec()].concat();
-    assert_eq!(pair.sides[A].pipe[0], news);
+    let one_way = [header([2, 4], [0x2d, 0x01], NONE, [1, 0], 1), b"news".to_vec()].concat();
+    assert_eq!(pair.sides[A].pipe[0], one_way);
     pair.deliver(B);
     let refusal = [header([4, 8], [0x2d, 0x01], NONE, [1, 0], 3), vec![1, 0, 0, 0, 0]].concat();
     assert_eq!(pair.sides[B].pipe[0], refusal);
 }
 
 #[test]
-fn a_long_message() {
+fn fragments_match_golden_bytes() {
     let mut pair = Pair::new();
     pair.call(A, &PLAIN, &[9; 140_000], 7);
     let frames = &pair.sides[A].pipe;

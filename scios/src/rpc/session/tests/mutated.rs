@@ -1,12 +1,10 @@
-//! Frames that were good once, with wrong bytes in them.
+//! Seeded mutation fuzzing of the receive path.
 
-use super::seeded::Chance;
+use super::seeded::Rng;
 use crate::Epoch;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::rpc::frame::{ErrorCode, Flags, FrameType, Header};
-use crate::rpc::hostile::{Victim, feed_all};
-
-const FRAMES: usize = 200_000;
+use crate::rpc::hostile::{Harness, feed_all};
 
 fn frame(frame_type: FrameType, flags: u8, id: u64, epoch: u64, payload: &[u8]) -> Vec<u8> {
     let deadline_us = if frame_type == FrameType::Request { 20_000 } else { 0 };
@@ -14,7 +12,7 @@ fn frame(frame_type: FrameType, flags: u8, id: u64, epoch: u64, payload: &[u8]) 
     [&header.to_bytes()[..], payload].concat()
 }
 
-/// One of each thing that a session understands.
+/// Returns valid frames of every type.
 fn corpus() -> Vec<Vec<u8>> {
     let begin = [&200_000u32.to_le_bytes()[..], &[7; 1000]].concat();
     let fenced = Flags::FENCED;
@@ -33,60 +31,61 @@ fn corpus() -> Vec<Vec<u8>> {
         frame(FrameType::Cancel, 0, 5, 2, b""),
         frame(FrameType::Cancel, 0, 8, 2, b""),
     ];
-    for code in [ErrorCode::StaleEpoch, ErrorCode::NotYet, ErrorCode::Busy, ErrorCode::Failed] {
+    for code in [ErrorCode::StaleEpoch, ErrorCode::FutureEpoch, ErrorCode::Busy, ErrorCode::Failed] {
         frames.push(frame(FrameType::Error, 0, 0x1000, 2, &code.to_payload("why")));
         frames.push(frame(FrameType::Error, Flags::ABOUT_ONE_WAY, 1, 2, &code.to_payload("")));
     }
     frames
 }
 
-fn mutate(chance: &mut Chance, frame: &mut Vec<u8>) {
-    for _ in 0..chance.below(4) {
-        // Most of what is decided is decided by the first bytes.
-        let near = frame.len().min(if chance.flip() { 30 } else { usize::MAX });
+fn mutate(rng: &mut Rng, frame: &mut Vec<u8>) {
+    for _ in 0..rng.below(4) {
+        // Bias mutations towards the header, which selects most code paths.
+        let near = frame.len().min(if rng.flip() { 30 } else { usize::MAX });
         if near == 0 {
             return;
         }
-        let at = chance.below(near as u64) as usize;
-        match chance.below(4) {
-            0 => frame[at] = chance.below(256) as u8,
-            1 => frame[at] ^= 1 << chance.below(8),
+        let at = rng.below(near as u64) as usize;
+        match rng.below(4) {
+            0 => frame[at] = rng.below(256) as u8,
+            1 => frame[at] ^= 1 << rng.below(8),
             2 => frame.truncate(at),
-            _ => frame.insert(at, chance.below(256) as u8),
+            _ => frame.insert(at, rng.below(256) as u8),
         }
     }
 }
 
 #[test]
-fn mutated_frames_never_panic_and_never_break_a_bound() {
+fn mutated_frames_cause_no_panic_and_exceed_no_limit() {
+    let frames = crate::sample_size(50_000, 200_000);
     let corpus = corpus();
-    let mut chance = Chance::new(1);
-    let mut victim = Victim::new();
+    let mut rng = Rng::new(1);
+    let mut harness = Harness::new();
     let mut refused = 0;
-    for _ in 0..FRAMES {
-        let mut frame = corpus[chance.below(corpus.len() as u64) as usize].clone();
-        mutate(&mut chance, &mut frame);
-        refused += usize::from(!victim.feed(&frame));
-        assert!(victim.is_bounded());
+    for _ in 0..frames {
+        let mut frame = corpus[rng.below(corpus.len() as u64) as usize].clone();
+        mutate(&mut rng, &mut frame);
+        refused += usize::from(!harness.feed(&frame));
+        assert!(harness.is_bounded());
     }
-    assert!((FRAMES / 10..FRAMES * 9 / 10).contains(&refused), "{refused} of {FRAMES} were refused");
+    assert!((frames / 10..frames * 9 / 10).contains(&refused), "{refused} of {frames} were rejected");
 }
 
 #[test]
-fn a_peer_that_provokes_answers_and_reads_none_stays_within_its_bounds() {
-    let mut victim = Victim::new();
+fn unread_error_frames_use_bounded_memory() {
+    let mut harness = Harness::new();
     let stale = frame(FrameType::OneWay, Flags::FENCED, 1, 1, b"");
     for _ in 0..250_000 {
-        victim.feed(&stale);
+        harness.feed(&stale);
     }
-    assert!(victim.is_bounded());
+    assert!(harness.is_bounded());
 }
 
 #[test]
-fn the_entry_for_fuzzers_takes_anything() {
-    let mut chance = Chance::new(2);
+fn fuzz_entry_point_accepts_arbitrary_input() {
+    let mut rng = Rng::new(2);
     for length in 0..2_000 {
-        let bytes: Vec<u8> = (0..length).map(|_| chance.below(256) as u8).collect();
+        let bytes: Vec<u8> = (0..length).map(|_| rng.below(256) as u8).collect();
         feed_all(&bytes);
     }
     for frame in corpus() {

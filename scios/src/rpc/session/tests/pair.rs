@@ -1,4 +1,4 @@
-//! Two sessions, the pipes between them, and a clock that only moves when it is told to. Plays the part of the driver.
+//! A test driver that connects two sessions through in-memory queues and a virtual clock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,24 +19,24 @@ pub(super) const PLAIN: CallSpec =
 pub(super) const IDEMPOTENT: CallSpec = CallSpec { idempotent: true, ..PLAIN };
 pub(super) const FENCED: CallSpec = CallSpec { fenced: true, ..PLAIN };
 
-/// What a session told its driver.
+/// An owned copy of a session event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum Event {
     Request { id: u64, epoch: Epoch, fenced: bool, payload: Vec<u8> },
     OneWay { epoch: Epoch, fenced: bool, payload: Vec<u8> },
     Done { token: u32, result: Result<Vec<u8>, CallError> },
-    Unwanted { id: u64 },
-    OneWayRefused { code: ErrorCode, theirs: Epoch },
+    Cancelled { id: u64 },
+    OneWayRefused { code: ErrorCode, peer_epoch: Epoch },
 }
 
 #[derive(Debug)]
 pub(super) struct Side {
     pub session: Session<u32>,
-    /// Frames on their way to the other side.
+    /// Frames in flight to the other side.
     pub pipe: VecDeque<Vec<u8>>,
-    pub seen: Vec<Seen>,
-    /// How many frames the pipe takes before it is full.
-    pub room: usize,
+    pub seen: Vec<Event>,
+    /// The number of sends that succeed before the pipe reports `Full`.
+    pub credits: usize,
 }
 
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Pair {
             session: Session::new(Epoch(1)),
             pipe: VecDeque::new(),
             seen: Vec::new(),
-            room: usize::MAX,
+            credits: usize::MAX,
         };
         let mut pair = Self { now: Nanos(1_000_000_000), sides: [side(), side()], connected: false };
         pair.connect();
@@ -63,18 +63,18 @@ impl Pair {
         self.connected = true;
         for side in [A, B] {
             self.sides[side].session.up(self.now);
-            self.pump(side);
+            self.flush(side);
         }
     }
 
-    /// What was on its way is lost.
+    /// Closes the connection and drops all frames in flight.
     pub(super) fn disconnect(&mut self) {
         self.connected = false;
         for side in [A, B] {
             self.sides[side].pipe.clear();
             let mut out = Vec::new();
             self.sides[side].session.down(self.now, &mut out);
-            self.note(side, out);
+            self.record(side, out);
         }
     }
 
@@ -86,12 +86,12 @@ impl Pair {
                 id
             }
             Ok((id, Outgoing::Queued)) => {
-                self.pump(from);
+                self.flush(from);
                 id
             }
             Err(rejected) => {
                 let (token, result) = (rejected.token, Err(rejected.error));
-                self.sides[from].seen.push(Seen::Done { token, result });
+                self.sides[from].seen.push(Event::Done { token, result });
                 0
             }
         }
@@ -101,7 +101,7 @@ impl Pair {
         let mut message = written(payload);
         match self.sides[from].session.one_way(301, fenced, &mut message, &[])? {
             Outgoing::Direct => self.send(from, &message),
-            Outgoing::Queued => self.pump(from),
+            Outgoing::Queued => self.flush(from),
         }
         Ok(())
     }
@@ -110,86 +110,86 @@ impl Pair {
         let mut message = written(payload);
         match self.sides[from].session.reply(id, 302, fenced, &mut message, &[]) {
             Ok(Outgoing::Direct) => self.send(from, &message),
-            _ => self.pump(from),
+            _ => self.flush(from),
         }
     }
 
     pub(super) fn cancel(&mut self, from: usize, id: u64) {
         if let Some(ended) = self.sides[from].session.cancel(id) {
-            self.sides[from].seen.push(Seen::Done { token: ended.token, result: Err(ended.error) });
+            self.sides[from].seen.push(Event::Done { token: ended.token, result: Err(ended.error) });
         }
-        self.pump(from);
+        self.flush(from);
     }
 
-    /// Lets one frame arrive. False if there is none.
+    /// Delivers one frame. Returns false if none is in flight.
     pub(super) fn deliver(&mut self, to: usize) -> bool {
         let Some(frame) = self.sides[1 - to].pipe.pop_front() else { return false };
         let now = self.now;
         let received = self.sides[to].session.receive(|| now, &frame).unwrap();
-        self.note(to, [received]);
+        self.record(to, [received]);
         self.release(to);
         true
     }
 
-    /// Lets everything arrive that is on its way.
+    /// Delivers frames until both pipes are empty.
     pub(super) fn run(&mut self) {
         while self.deliver(A) | self.deliver(B) {}
     }
 
-    /// Moves the clock on, tick by tick.
-    pub(super) fn pass(&mut self, time: Duration) {
+    /// Advances the clock one tick at a time.
+    pub(super) fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
             self.now = (self.now + Duration::from_millis(TICK_MS)).min(end);
             for side in [A, B] {
                 let mut out = Vec::new();
                 self.sides[side].session.tick(self.now, &mut out);
-                self.note(side, out);
+                self.record(side, out);
                 self.release(side);
             }
         }
     }
 
-    pub(super) fn make_room(&mut self, side: usize, frames: usize) {
-        self.sides[side].room = frames;
+    pub(super) fn set_credits(&mut self, side: usize, frames: usize) {
+        self.sides[side].credits = frames;
         self.sides[side].session.writable();
-        self.pump(side);
+        self.flush(side);
     }
 
-    pub(super) fn take_seen(&mut self, side: usize) -> Vec<Seen> {
+    pub(super) fn take_events(&mut self, side: usize) -> Vec<Event> {
         std::mem::take(&mut self.sides[side].seen)
     }
 
-    /// The only thing that a side has seen, a request; its id.
+    /// Asserts that the only recorded event is a request, and returns its id.
     pub(super) fn take_request(&mut self, side: usize) -> u64 {
-        match &self.take_seen(side)[..] {
-            [Seen::Request { id, .. }] => *id,
-            other => panic!("one request was expected, not {other:?}"),
+        match &self.take_events(side)[..] {
+            [Event::Request { id, .. }] => *id,
+            other => panic!("expected one request, got {other:?}"),
         }
     }
 
     fn release(&mut self, side: usize) {
         if self.sides[side].session.start_release() {
             while let Some(received) = self.sides[side].session.next_released(self.now) {
-                self.note(side, [received.unwrap()]);
+                self.record(side, [received.unwrap()]);
             }
         }
-        self.pump(side);
+        self.flush(side);
     }
 
     fn send(&mut self, from: usize, message: &Writer) {
         if let Err(why) = self.put(from, message.frame().to_vec()) {
             match self.sides[from].session.not_sent(self.now, message, &[], why) {
-                Unsent::Handled => self.pump(from),
+                Unsent::Handled => self.flush(from),
                 Unsent::Completed { token, error } => {
-                    self.sides[from].seen.push(Seen::Done { token, result: Err(error) })
+                    self.sides[from].seen.push(Event::Done { token, result: Err(error) })
                 }
                 Unsent::Lost(error) => panic!("a one-way message was lost: {error}"),
             }
         }
     }
 
-    fn pump(&mut self, from: usize) {
+    fn flush(&mut self, from: usize) {
         let mut next = self.sides[from].session.start_sending();
         while let Some(frame) = next {
             let result = self.put(from, frame.bytes.clone());
@@ -202,44 +202,44 @@ impl Pair {
         if !self.connected {
             return Err(SendError::NotConnected(NodeId::new(1).unwrap()));
         }
-        if side.room == 0 {
+        if side.credits == 0 {
             return Err(SendError::Full);
         }
-        side.room -= 1;
+        side.credits -= 1;
         side.pipe.push_back(frame);
         Ok(())
     }
 
-    fn note<'a>(&mut self, side: usize, received: impl IntoIterator<Item = Received<'a, u32>>) {
+    fn record<'a>(&mut self, side: usize, received: impl IntoIterator<Item = Received<'a, u32>>) {
         for one in received {
             let seen = match one {
                 Received::Nothing => continue,
                 Received::Request { id, message } => {
                     let (epoch, fenced, payload) = (message.epoch, message.fenced, message.payload.to_vec());
-                    Seen::Request { id, epoch, fenced, payload }
+                    Event::Request { id, epoch, fenced, payload }
                 }
                 Received::OneWay(message) => {
                     let (epoch, fenced, payload) = (message.epoch, message.fenced, message.payload.to_vec());
-                    Seen::OneWay { epoch, fenced, payload }
+                    Event::OneWay { epoch, fenced, payload }
                 }
                 Received::Completed { token, result } => {
-                    Seen::Done { token, result: result.map(|message| message.payload.to_vec()) }
+                    Event::Done { token, result: result.map(|message| message.payload.to_vec()) }
                 }
-                Received::Unwanted { id, .. } => Seen::Unwanted { id },
-                Received::OneWayRefused { code, theirs, .. } => Seen::OneWayRefused { code, theirs },
+                Received::Cancelled { id, .. } => Event::Cancelled { id },
+                Received::OneWayRefused { code, peer_epoch, .. } => Event::OneWayRefused { code, peer_epoch },
             };
             self.sides[side].seen.push(seen);
         }
-        self.pump(side);
+        self.flush(side);
     }
 }
 
-pub(super) fn done(token: u32, payload: &[u8]) -> Vec<Seen> {
-    vec![Seen::Done { token, result: Ok(payload.to_vec()) }]
+pub(super) fn done(token: u32, payload: &[u8]) -> Vec<Event> {
+    vec![Event::Done { token, result: Ok(payload.to_vec()) }]
 }
 
-pub(super) fn failed(token: u32, error: CallError) -> Vec<Seen> {
-    vec![Seen::Done { token, result: Err(error) }]
+pub(super) fn failed(token: u32, error: CallError) -> Vec<Event> {
+    vec![Event::Done { token, result: Err(error) }]
 }
 
 fn written(payload: &[u8]) -> Writer {

@@ -1,9 +1,9 @@
-//! Two sessions under everything that can happen to them, many times over. `SCIFS_SEED=n` repeats one run.
+//! Randomized simulation of two sessions with fault injection. `SCIFS_SEED=n` reproduces one run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::pair::{A, B, Pair, Seen};
+use super::pair::{A, B, Event, Pair};
 use crate::Epoch;
 use crate::rpc::frame::FRAME_PAYLOAD_BYTES_MAX;
 use crate::rpc::session::CallSpec;
@@ -11,10 +11,10 @@ use crate::rpc::session::CallSpec;
 const SEEDS: u64 = 1_000;
 const STEPS: usize = 300;
 
-/// splitmix64.
-pub(super) struct Chance(u64);
+/// The SplitMix64 pseudorandom number generator.
+pub(super) struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -32,122 +32,125 @@ impl Chance {
     }
 }
 
-struct Asked {
+struct CallRecord {
     spec: CallSpec,
     id: u64,
     runs: u32,
-    ended: bool,
+    completed: bool,
 }
 
-/// One run, and what is known about it that no session knows.
+/// One simulation run, with the global state needed to check invariants.
 struct Run {
     pair: Pair,
-    chance: Chance,
+    rng: Rng,
     epochs: [Epoch; 2],
-    asked: BTreeMap<u32, Asked>,
+    calls: BTreeMap<u32, CallRecord>,
     next: u32,
     /// Requests that each side is serving: id → token.
     serving: [BTreeMap<u64, u32>; 2],
-    /// The last one-way message that each side got, unfenced and fenced.
+    /// The sequence number of the last unfenced and fenced one-way message that each side received.
     last: [[u32; 2]; 2],
-    /// How often each end of a call was seen.
-    ends: BTreeMap<String, u64>,
+    /// The number of calls per outcome.
+    outcomes: BTreeMap<String, u64>,
 }
 
 #[test]
-fn whatever_happens_each_call_ends_once_and_truthfully() {
+fn every_call_completes_once_with_an_accurate_result() {
     if let Ok(seed) = std::env::var("SCIFS_SEED") {
-        Run::new(seed.parse().unwrap()).go();
+        Run::new(seed.parse().unwrap()).run();
         return;
     }
-    let mut ends = BTreeMap::new();
+    let mut outcomes = BTreeMap::new();
     for seed in 0..SEEDS {
-        let result = std::panic::catch_unwind(|| Run::new(seed).go());
+        let result = std::panic::catch_unwind(|| Run::new(seed).run());
         let Ok(seen) = result else {
             panic!("SCIFS_SEED={seed} cargo test -p scios --lib rpc::session::tests::seeded")
         };
-        for (end, count) in seen {
-            *ends.entry(end).or_insert(0) += count;
+        for (outcome, count) in seen {
+            *outcomes.entry(outcome).or_insert(0) += count;
         }
     }
-    // A test in which nothing goes wrong proves nothing.
-    for end in ["Ok", "Ran twice", "TimedOut", "PeerLost", "Cancelled", "StaleEpoch"] {
-        assert!(ends.get(end).is_some_and(|count| *count > 100), "{end} was hardly seen: {ends:?}");
+    // Check that the simulation exercised every outcome.
+    for outcome in ["Ok", "Ran twice", "TimedOut", "PeerLost", "Cancelled", "StaleEpoch"] {
+        assert!(
+            outcomes.get(outcome).is_some_and(|count| *count > 100),
+            "too few {outcome} outcomes: {outcomes:?}"
+        );
     }
 }
 
 impl Run {
     fn new(seed: u64) -> Self {
         let (epochs, last) = ([Epoch(1); 2], [[0; 2]; 2]);
-        let (serving, asked) = Default::default();
-        let ends = BTreeMap::new();
-        Self { pair: Pair::new(), chance: Chance::new(seed), epochs, asked, next: 1, serving, last, ends }
+        let (serving, calls) = Default::default();
+        let outcomes = BTreeMap::new();
+        Self { pair: Pair::new(), rng: Rng::new(seed), epochs, calls, next: 1, serving, last, outcomes }
     }
 
-    fn go(mut self) -> BTreeMap<String, u64> {
+    fn run(mut self) -> BTreeMap<String, u64> {
         for _ in 0..STEPS {
             self.step();
             self.check();
         }
         self.settle();
-        self.ends
+        self.outcomes
     }
 
     fn step(&mut self) {
-        let side = self.chance.below(2) as usize;
-        match self.chance.below(1000) {
+        let side = self.rng.below(2) as usize;
+        match self.rng.below(1000) {
             0..150 => self.call(side),
-            150..250 => self.tell(side),
+            150..250 => self.one_way(side),
             250..650 => drop(self.pair.deliver(side)),
-            650..850 => self.answer(side),
+            650..850 => self.reply(side),
             850..870 => self.cancel(side),
-            870..920 => self.pair.pass(Duration::from_millis(1 + self.chance.below(60))),
+            870..920 => self.pair.advance(Duration::from_millis(1 + self.rng.below(60))),
             920..935 => self.new_view(side),
             935..943 => self.pair.disconnect(),
             943..975 => self.pair.connect(),
-            975..983 => self.pair.sides[side].room = self.chance.below(3) as usize,
-            _ => self.pair.make_room(side, usize::MAX),
+            975..983 => self.pair.sides[side].credits = self.rng.below(3) as usize,
+            _ => self.pair.set_credits(side, usize::MAX),
         }
     }
 
     fn payload(&mut self, token: u32) -> Vec<u8> {
-        let extra = if self.chance.below(40) == 0 { 2 * FRAME_PAYLOAD_BYTES_MAX } else { 100 };
-        let mut bytes = vec![0; 4 + self.chance.below(extra as u64) as usize];
+        let extra = if self.rng.below(40) == 0 { 2 * FRAME_PAYLOAD_BYTES_MAX } else { 100 };
+        let mut bytes = vec![0; 4 + self.rng.below(extra as u64) as usize];
         bytes[..4].copy_from_slice(&token.to_le_bytes());
         bytes
     }
 
     fn call(&mut self, side: usize) {
-        let (fenced, idempotent) = (self.chance.flip(), self.chance.flip());
-        let deadline = Duration::from_millis(1 + self.chance.below(400));
+        let (fenced, idempotent) = (self.rng.flip(), self.rng.flip());
+        let deadline = Duration::from_millis(1 + self.rng.below(400));
         let spec = CallSpec { kind: 300, fenced, idempotent, deadline };
         let token = self.next * 2 + side as u32;
         self.next += 1;
         let payload = self.payload(token);
-        self.asked.insert(token, Asked { spec, id: 0, runs: 0, ended: false });
+        self.calls.insert(token, CallRecord { spec, id: 0, runs: 0, completed: false });
         let id = self.pair.call(side, &spec, &payload, token);
-        self.asked.get_mut(&token).unwrap().id = id;
+        self.calls.get_mut(&token).unwrap().id = id;
     }
 
-    fn tell(&mut self, side: usize) {
-        let (fenced, number) = (self.chance.flip(), self.next);
+    fn one_way(&mut self, side: usize) {
+        let (fenced, number) = (self.rng.flip(), self.next);
         self.next += 1;
         let payload = self.payload(number);
-        // It may be refused: lost messages are allowed, but not messages out of order or twice.
+        // One-way messages may be lost, but never reordered or duplicated.
         let _ = self.pair.one_way(side, fenced, &payload);
     }
 
-    fn answer(&mut self, side: usize) {
+    fn reply(&mut self, side: usize) {
         let Some((id, token)) = self.serving[side].pop_first() else { return };
         let payload = self.payload(token);
-        let fenced = self.chance.below(4) == 0;
+        let fenced = self.rng.below(4) == 0;
         self.pair.reply(side, id, fenced, &payload);
     }
 
     fn cancel(&mut self, side: usize) {
-        let mine = |token: &u32| (*token % 2) as usize == side;
-        let Some(asked) = self.asked.iter().rfind(|(token, _)| mine(token)) else { return };
-        let id = asked.1.id;
+        let is_local = |token: &u32| (*token % 2) as usize == side;
+        let Some(call) = self.calls.iter().rfind(|(token, _)| is_local(token)) else { return };
+        let id = call.1.id;
         self.pair.cancel(side, id);
     }
 
@@ -161,61 +164,62 @@ impl Run {
 
     fn check(&mut self) {
         for side in [A, B] {
-            for seen in self.pair.take_seen(side) {
-                self.judge(side, seen);
+            for seen in self.pair.take_events(side) {
+                self.check_event(side, seen);
             }
         }
     }
 
-    fn judge(&mut self, side: usize, seen: Seen) {
+    fn check_event(&mut self, side: usize, seen: Event) {
         match seen {
-            Seen::Request { id, epoch, fenced, payload } => {
+            Event::Request { id, epoch, fenced, payload } => {
                 assert!(!fenced || epoch == self.epochs[side], "a fenced request ran in another epoch");
                 let token = token_of(&payload);
-                let asked = self.asked.get_mut(&token).unwrap();
-                asked.runs += 1;
-                if asked.runs == 2 {
-                    *self.ends.entry("Ran twice".into()).or_default() += 1;
+                let call = self.calls.get_mut(&token).unwrap();
+                call.runs += 1;
+                if call.runs == 2 {
+                    *self.outcomes.entry("Ran twice".into()).or_default() += 1;
                 }
-                assert!(asked.runs == 1 || asked.spec.idempotent, "{token} ran {} times", asked.runs);
+                assert!(call.runs == 1 || call.spec.idempotent, "{token} ran {} times", call.runs);
                 let running = self.serving[side].insert(id, token);
                 assert_eq!(running, None, "{token} ran twice at the same time");
             }
-            Seen::OneWay { epoch, fenced, payload } => {
-                assert!(!fenced || epoch == self.epochs[side], "a fenced message passed in another epoch");
+            Event::OneWay { epoch, fenced, payload } => {
+                assert!(!fenced || epoch == self.epochs[side], "fenced message delivered in the wrong epoch");
                 let number = token_of(&payload);
                 let last = &mut self.last[side][usize::from(fenced)];
                 assert!(number > *last, "message {number} came after {last}");
                 *last = number;
             }
-            Seen::Done { token, result } => {
-                let asked = self.asked.get_mut(&token).unwrap();
-                assert!(!asked.ended, "{token} ended twice");
-                asked.ended = true;
+            Event::Done { token, result } => {
+                let call = self.calls.get_mut(&token).unwrap();
+                assert!(!call.completed, "{token} completed twice");
+                call.completed = true;
                 let name = match &result {
                     Ok(_) => "Ok".into(),
                     Err(error) => format!("{error:?}").split([' ', '(']).next().unwrap().to_owned(),
                 };
-                *self.ends.entry(name).or_default() += 1;
+                *self.outcomes.entry(name).or_default() += 1;
                 match result {
-                    Ok(payload) => assert!(token_of(&payload) == token && asked.runs > 0, "{token}"),
-                    Err(error) if !error.may_have_run() => assert_eq!(asked.runs, 0, "{token}: {error}"),
+                    Ok(payload) => assert!(token_of(&payload) == token && call.runs > 0, "{token}"),
+                    Err(error) if !error.may_have_run() => assert_eq!(call.runs, 0, "{token}: {error}"),
                     Err(_) => {}
                 }
             }
-            Seen::Unwanted { id } => drop(self.serving[side].remove(&id)),
-            Seen::OneWayRefused { .. } => {}
+            Event::Cancelled { id } => drop(self.serving[side].remove(&id)),
+            Event::OneWayRefused { .. } => {}
         }
     }
 
-    /// Whatever the state, everything ends in bounded time.
+    /// Advances past all deadlines and asserts that nothing is still pending.
     fn settle(&mut self) {
         for _ in 0..2 {
-            self.pair.pass(Duration::from_secs(1));
+            self.pair.advance(Duration::from_secs(1));
             self.check();
         }
-        let open: BTreeSet<_> = self.asked.iter().filter(|(_, asked)| !asked.ended).map(|(t, _)| t).collect();
-        assert!(open.is_empty(), "calls {open:?} never ended");
+        let open: BTreeSet<_> =
+            self.calls.iter().filter(|(_, call)| !call.completed).map(|(t, _)| t).collect();
+        assert!(open.is_empty(), "calls {open:?} never completed");
         for side in [A, B] {
             assert_eq!(self.pair.sides[side].session.calls_in_flight(), 0);
             assert_eq!(self.pair.sides[side].session.requests_served(), 0);

@@ -283,7 +283,7 @@ fn tampering_closes_an_encrypted_connection() {
     node.expect(Recorded::Up(peer.id()));
     peer.fabric.send(node.id(), &[7; 4000], &[]).unwrap();
     let Recorded::Down(_, DownReason::Protocol(reason)) = node.next() else { panic!("not noticed") };
-    assert!(reason.contains("did not open"), "{reason}");
+    assert!(reason.contains("failed authentication"), "{reason}");
     assert!(matches!(peer.next(), Recorded::Down(..)));
     proxy_thread.join().unwrap();
 }
