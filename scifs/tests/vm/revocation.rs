@@ -59,11 +59,12 @@ fn failed_write_protection_falls_back_to_unmapping() {
 #[test]
 fn mixing_both_paths_with_mapping_changes_does_not_deadlock() {
     let cluster = Cluster::new(2);
+    let rounds = scios::sample_size(800, 4000);
     let mut both = [attached_process(&cluster, 0), attached_process(&cluster, 1)];
     for (index, program) in both.iter_mut().enumerate() {
-        program.begin(&format!("mix file {index} 4000"));
+        program.begin(&format!("mix file {index} {rounds}"));
     }
     for program in &mut both {
-        assert_eq!(program.answer(PATIENCE), value(4000));
+        assert_eq!(program.answer(PATIENCE), value(rounds));
     }
 }

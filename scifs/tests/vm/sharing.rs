@@ -224,22 +224,22 @@ fn system_calls_fault_pages_in_and_fail_with_efault_beyond_eof() {
     assert_eq!(b.ask("child read_into file 6"), value("errno 14"));
 }
 
-/// Touches more pages than the default `vm.max_map_count` of 65,530.
+/// The full run touches more pages than the default `vm.max_map_count` of 65,530.
 #[test]
 fn scattered_pages_do_not_split_the_vma() {
-    const PAGES: usize = 100_000;
+    let total: usize = scios::sample_size(10_000, 100_000);
     let cluster = Cluster::with(1, "memory=600M");
-    let mut a = attached_process(&cluster, 0, 3 * PAGES);
+    let mut a = attached_process(&cluster, 0, 3 * total);
     let before: usize = a.get("mappings").parse().unwrap();
     // Use batches so that no command times out on a loaded machine.
     for part in 0..10 {
-        let (first, pages) = (part * 3 * PAGES / 10, PAGES / 10);
+        let (first, pages) = (part * 3 * total / 10, total / 10);
         assert_eq!(a.ask(&format!("touch file {first} 3 {pages}")), value(pages));
     }
     let after: usize = a.get("mappings").parse().unwrap();
     assert!(after <= before + 2, "{before} mappings, then {after}");
     for part in 0..10 {
-        let (first, pages) = (part * 3 * PAGES / 10, PAGES / 10);
+        let (first, pages) = (part * 3 * total / 10, total / 10);
         assert_eq!(a.ask(&format!("sum file {first} 3 {pages}")), value(pages * (pages + 1) / 2));
     }
 }
@@ -268,5 +268,6 @@ fn concurrent_munmap_and_mmap_keep_the_process_attached() {
     let cluster = Cluster::new(2);
     let mut program = with_file(&cluster, 0, 1);
     program.get(&format!("open remote {} r", cluster.path(1, "file").display()));
-    assert_eq!(program.ask("race_remap file remote 1500"), value(1500));
+    let rounds = scios::sample_size(300, 1500);
+    assert_eq!(program.ask(&format!("race_remap file remote {rounds}")), value(rounds));
 }
