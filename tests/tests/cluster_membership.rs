@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use scifs_tests::cluster::{Setup, World};
 use scios::NodeId;
-use scios::cluster::{Ended, JoinError, ProposeError, Quorum, Refusal, Standing};
+use scios::cluster::{Ended, JoinError, ProposeError, Quorum, Rejection, Standing};
 use scios::verbs::Fabric;
 use scios::verbs::sim::SimConfig;
 
@@ -120,7 +120,7 @@ fn a_second_node_of_one_name_is_refused_with_a_sentence_that_says_so() {
     let twin = world.add_named("node-1", join);
     assert!(world.run(LONG, |w| w.node(twin).end().is_some()).unwrap());
     let Some(Ended::JoinFailed(why)) = world.node(twin).end() else { panic!("{world:?}") };
-    assert!(matches!(&why, JoinError::Refused(Refusal::NameTaken { .. })), "{why:?}");
+    assert!(matches!(&why, JoinError::Rejected(Rejection::NameTaken { .. })), "{why:?}");
     assert!(why.to_string().contains("two nodes of one name"), "{why}");
 }
 

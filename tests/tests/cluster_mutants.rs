@@ -25,7 +25,7 @@ fn a_new_leader_that_does_not_wait_is_caught() {
 
 #[test]
 fn a_member_that_reads_longer_than_its_leader_leads_is_caught() {
-    assert_eq!(caught(3, |t| t.reading_percent = 1000), "reads_are_fresh");
+    assert_eq!(caught(3, |t| t.read_lease_percent = 1000), "reads_are_fresh");
 }
 
 /// Two leaders at once show in what they do, or in what one of them would read.
@@ -33,11 +33,11 @@ const TWO_LEADERS: [&str; 2] = ["no_split_brain", "reads_are_fresh"];
 
 #[test]
 fn an_authority_that_outlives_the_promises_behind_it_is_caught() {
-    assert!(TWO_LEADERS.contains(&caught(3, |t| t.authority = t.promise * 20)));
+    assert!(TWO_LEADERS.contains(&caught(3, |t| t.leader_lease = t.promise * 20)));
 }
 
 #[test]
 fn voters_that_promise_nothing_are_caught() {
-    let without = |t: &mut Timing| (t.promise, t.authority) = (Duration::ZERO, t.failure);
+    let without = |t: &mut Timing| (t.promise, t.leader_lease) = (Duration::ZERO, t.failure);
     assert!(TWO_LEADERS.contains(&caught(5, without)));
 }

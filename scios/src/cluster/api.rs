@@ -1,38 +1,36 @@
-//! What goes into a [`Cluster`](super::Cluster) and what comes out of it.
+//! Configuration, inputs and effects of a [`Cluster`](super::Cluster).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
 
-use super::command::{Outcome, Refusal};
-use super::proposals::ProposeError;
+use super::message::ClusterMessage;
+use super::state::{Outcome, Rejection, View};
 use super::timing::Timing;
-use super::view::View;
-use super::wire::ClusterMessage;
 use crate::verbs::ConnectError;
 use crate::{Nanos, NodeId};
 
-/// One node, as it wants to take part.
+/// The membership settings of one node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This run of it: never used before, never used again.
+    /// Identifies this incarnation of the node. Never reused.
     pub id: NodeId,
     pub name: String,
-    /// Where it listens, as others reach it.
+    /// The address at which peers reach the node.
     pub address: String,
-    /// Bytes that it donates.
+    /// Donated memory in bytes.
     pub memory: u64,
-    /// Members of the cluster to join; none founds a new cluster.
+    /// Seed addresses of the cluster to join. If empty, the node bootstraps a new cluster.
     pub join: Vec<String>,
-    /// If none of them is found, it founds one nevertheless.
-    pub may_found: bool,
-    /// How many vote, 1, 3 or 5. The founder's value counts for the whole cluster.
+    /// Bootstrap a new cluster if no seed turns out to be a member of one.
+    pub may_bootstrap: bool,
+    /// Maximum number of voters: 1, 3 or 5. The first node's value applies to the whole cluster.
     pub voters_max: u8,
     pub timing: Timing,
     pub join_timeout: Duration,
     pub leave_timeout: Duration,
-    /// For everything that is left to chance.
+    /// Seeds the randomized election timeouts.
     pub seed: u64,
 }
 
@@ -45,7 +43,7 @@ impl Config {
             address: address.into(),
             memory: 0,
             join: Vec::new(),
-            may_found: false,
+            may_bootstrap: false,
             voters_max: 3,
             timing,
             join_timeout: timing.failure * 5,
@@ -55,14 +53,14 @@ impl Config {
     }
 }
 
-/// What happens to a node.
+/// An event that drives the state machine.
 #[derive(Debug)]
 pub enum Input {
-    /// It begins. `cluster` is a random number, the cluster's name if this node founds one.
+    /// Starts the node. `cluster` is a random number that becomes the cluster ID if the node bootstraps.
     Start {
         cluster: u64,
     },
-    /// Time has passed; due at least once in every `Timing::tick`.
+    /// Advances timers. Must arrive at least once per `Timing::tick`.
     Tick,
     Up {
         peer: NodeId,
@@ -75,45 +73,45 @@ pub enum Input {
         reason: ConnectError,
     },
     /// A message to this peer could not be sent.
-    Unsent {
+    SendFailed {
         peer: NodeId,
     },
     Message {
         from: NodeId,
         message: ClusterMessage,
     },
-    /// A command for the machine. It ends in exactly one `Decided` with the same token, chosen by the caller.
+    /// Proposes a state machine command. Yields exactly one `Decided` with the caller's token.
     Propose {
         token: u64,
         command: Vec<u8>,
         timeout: Duration,
     },
-    /// It would like to read from its own replica, if that may be.
-    AskToRead,
-    /// What this node has to give, for others to know.
+    /// Requests a read lease, which allows reads from the local replica.
+    RequestReadLease,
+    /// Sets the free memory and load that this node reports.
     Announce {
         free: u64,
         load: u32,
     },
-    /// Messages between this node and another member were lost though both live, after a view with so many departures.
-    Break {
+    /// Messages to or from a live member were lost while `View::departures` had this value.
+    MessageLoss {
         departures_seen: u64,
     },
-    /// The layers above want to talk to this member, from now on.
-    Reach {
+    /// Keeps a connection to this member open for the upper layers.
+    KeepConnected {
         peer: NodeId,
     },
-    /// It wants to leave. When the departures were so many, it had handed over what it held.
+    /// Starts a graceful leave. See `Member::handed_over_at`.
     Leave {
         handed_over_at: Option<u64>,
     },
-    /// What it holds as a member can't be trusted any more, so it must not go on as this member.
-    GiveUp {
+    /// Ends the membership immediately, because the node's state can no longer be trusted.
+    Abandon {
         why: String,
     },
 }
 
-/// What is to be done.
+/// An action for the driver to perform.
 #[derive(Debug)]
 pub enum Effect {
     Send {
@@ -123,58 +121,80 @@ pub enum Effect {
     Connect {
         address: String,
     },
-    /// This node is a member. Views follow, and a lease, before it may act.
+    /// The node was admitted. It may serve only after it has also received a view and a lease.
     Joined {
         cluster: u64,
         number: u32,
     },
-    JoinFailed(JoinError),
-    /// The members are these from now on; messages of older epochs are to be refused.
+    /// A new view is in force. Fenced messages from older epochs must be rejected.
     View(Arc<View>),
-    /// This node may act for the cluster until then, on its own clock, and must look at the clock before it acts.
+    /// The node may serve until this local time. It must check the clock before every operation.
     Lease {
         until: Nanos,
     },
     Standing(Standing),
-    /// A command has come to its end.
+    /// A proposal completed or failed.
     Decided {
         token: u64,
         outcome: Result<Outcome, ProposeError>,
     },
-    /// This node is no member any more, as it wished. Not orderly: the others will find out by themselves.
-    Left {
-        orderly: bool,
-    },
-    /// This node is no member any more. It may join again, under a new `NodeId`.
-    Expelled {
-        why: String,
-    },
-}
+    /// The membership is over. Rejoining requires a new `NodeId`.
+    Ended(Ended),
+    }
 
-/// Whether a node may act for the cluster.
+/// How a membership ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: Termination
+    pub enum Ended {
+    JoinFailed(JoinError),
+    /// The node left on request. If not `orderly`, the other members have to detect its absence.
+    Left { orderly: bool },
+    /// The node was declared dead or abandoned its membership.
+    Expelled { why: String },
+    }
+
+/// A node's membership state, which determines whether it may serve requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Standing {
-    /// Not a member yet, or without its first lease.
+    /// Not yet admitted, or waiting for the first lease.
     Joining,
-    /// It holds a lease.
+    /// Holds a valid lease.
     Serving,
-    /// Its lease has run out: no leader could renew it. It must not act; it may come back.
+    /// The lease expired because no leader renewed it. The node must not serve until it is renewed.
     Isolated,
-    /// It serves nobody any more and waits to be let go.
+    /// Has stopped serving and is waiting to be removed.
     Leaving,
     Left,
     Expelled,
 }
 
-/// Why a node did not become a member.
+/// Why a node failed to join.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum JoinError {
-    #[error("the cluster refuses this node: {0}")]
-    Refused(#[from] Refusal),
-    #[error("this node is a member of another cluster already; end it and start it again to join this one")]
+    #[error("the cluster rejected this node: {0}")]
+    Rejected(#[from] Rejection),
+    #[error("this node already belongs to another cluster; restart it to join this one")]
     OtherCluster,
     #[error("cannot join: {0}")]
     Connect(ConnectError),
     #[error("did not become a member within {waited_ms} ms: {why}")]
     TimedOut { waited_ms: u64, why: String },
+}
+
+/// Why a proposal returned no outcome.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum ProposeError {
+    #[error(
+        "no quorum: the command was not committed within {waited_ms} ms ({detail}); it may still take \
+         effect if a majority of the voters returns"
+    )]
+    NoQuorum { waited_ms: u64, detail: String },
+    #[error("the command timed out after {waited_ms} ms; it may still take effect, so check before retrying")]
+    TimedOut { waited_ms: u64 },
+    #[error("this node already has {max} commands in flight; wait for one to complete")]
+    TooMany { max: usize },
+    #[error("a command of {bytes} bytes exceeds the limit of {max}")]
+    TooLong { bytes: usize, max: usize },
+    #[error("this node is not a cluster member")]
+    NotMember,
 }

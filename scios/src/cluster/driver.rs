@@ -1,92 +1,81 @@
-//! Binds [`Cluster`] to a node's RPC endpoint: events go in on the thread that received them, effects come out on it.
+//! Runs a [`Cluster`] on a node's RPC endpoint. Events are handled on the thread that received them.
 //!
-//! One lock guards the state machine and is held only while it thinks. Effects queue up in the order in which they
-//! were decided and are performed by one thread at a time, whichever comes first; others leave theirs to it. So
-//! watchers see views in order, and may call back.
+//! The state machine's lock is held only while it processes an input. Effects are queued in order and
+//! performed outside that lock by one thread at a time. Watchers therefore see views in order and may call
+//! back into the driver.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 
-use super::api::{Config, Effect, Input, JoinError, Standing};
-use super::command::Outcome;
-use super::core::Cluster;
-use super::proposals::ProposeError;
-use super::state::Machine;
+use super::api::{Config, Effect, Ended, Input, ProposeError, Standing};
+use super::engine::Cluster;
+use super::message::ClusterMessage;
+use super::state::{Machine, Outcome, View};
 use super::status::Status;
-use super::view::View;
-use super::wire::ClusterMessage;
 use crate::rpc::codec::Message;
 use crate::rpc::{Incoming, Listener, Responder, Rpc, Service};
 use crate::verbs::{ConnectError, DownReason, FabricError};
 use crate::{Nanos, NodeId};
 
-/// Who is told what becomes of the membership. Called by the receiving threads, in order; it must not wait.
+/// Observes membership changes. Called in order on receive threads, so it must not block.
 pub trait Watcher: Send + Sync + 'static {
-    /// The members are these from now on. Messages carry the new epoch already.
-    fn view(&self, _view: &Arc<View>) {}
-    fn standing(&self, _standing: Standing) {}
-    /// The last that is heard: this node is no member any more, and needs a new `NodeId` to become one again.
-    fn ended(&self, _end: &Ended) {}
+    /// Reports a new view. Outgoing messages already carry its epoch.
+    fn on_view(&self, _view: &Arc<View>) {}
+    fn on_standing(&self, _standing: Standing) {}
+    /// Reports the end of the membership. Rejoining requires a new `NodeId`.
+    fn on_ended(&self, _end: &Ended) {}
 }
 
-/// How a membership ends.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
-    JoinFailed(JoinError),
-    Left { orderly: bool },
-    Expelled { why: String },
-}
-
-/// What a command ends in.
+/// The result of a proposal.
 pub type Decision = Result<Outcome, ProposeError>;
-type Done = Box<dyn FnOnce(Decision) + Send>;
+type Completion = Box<dyn FnOnce(Decision) + Send>;
 
-/// What is asked so often that it can't wait for the state machine's lock. Written under it after each input, before
-/// anything that follows from the input leaves this node.
+/// Lock-free copies of frequently read state. Updated under the state machine's lock after each input, before
+/// any of that input's effects is performed.
 #[derive(Debug, Default)]
-struct Picture {
-    /// 0 for none.
+struct Published {
+    /// Zero if no leader is known.
     leader: AtomicU64,
     applied: AtomicU64,
-    reads_until: AtomicU64,
-    /// Somebody wanted to know whether this node is up to date.
-    reads: AtomicBool,
+    local_reads_until: AtomicU64,
+    /// Set by `is_up_to_date` to make the next tick request a read lease.
+    read_requested: AtomicBool,
 }
 
-impl Picture {
-    fn take<M: Machine>(&self, cluster: &Cluster<M>) {
+impl Published {
+    fn update<M: Machine>(&self, cluster: &Cluster<M>) {
         self.leader.store(cluster.leader().map_or(0, NodeId::get), Ordering::Release);
         self.applied.store(cluster.applied(), Ordering::Release);
-        self.reads_until.store(cluster.reads_until().0, Ordering::Release);
+        self.local_reads_until.store(cluster.local_reads_until().0, Ordering::Release);
     }
 }
 
-/// Who still reads then asks for more time: longer than from one tick to the one after the next.
-const ASK_BEFORE_END: Duration = Duration::from_millis(60);
+/// A read lease in use is renewed this long before it expires. Must exceed two fabric ticks.
+const READ_LEASE_RENEWAL_MARGIN: Duration = Duration::from_millis(60);
 
-/// One node's membership at work.
+/// A thread-safe handle to a node's running membership.
 pub struct ClusterNode<M: Machine> {
     me: Weak<Self>,
     rpc: Arc<Rpc>,
     cluster: Mutex<Cluster<M>>,
-    /// What was decided and is not done yet.
+    /// Effects that have not been performed yet.
     effects: Mutex<VecDeque<Effect>>,
     performing: Mutex<()>,
     lease_until: AtomicU64,
-    picture: Picture,
+    published: Published,
     view: RwLock<Arc<View>>,
-    waiting: Mutex<(u64, BTreeMap<u64, Done>)>,
+    /// The last proposal token issued, and the completions of proposals in flight.
+    completions: Mutex<(u64, BTreeMap<u64, Completion>)>,
     watcher: Arc<dyn Watcher>,
 }
 
 impl<M: Machine> ClusterNode<M> {
-    /// Registers with the endpoint; call [`Self::start`] once that has been started.
+    /// Registers with the endpoint. Call [`Self::start`] after starting the endpoint.
     pub fn new(rpc: &Arc<Rpc>, config: Config, machine: M, watcher: Arc<dyn Watcher>) -> Arc<Self> {
         let cluster = Cluster::new(config, machine);
         let node = Arc::new_cyclic(|me| Self {
@@ -97,8 +86,8 @@ impl<M: Machine> ClusterNode<M> {
             effects: Mutex::default(),
             performing: Mutex::default(),
             lease_until: AtomicU64::new(0),
-            picture: Picture::default(),
-            waiting: Mutex::default(),
+            published: Published::default(),
+            completions: Mutex::default(),
             watcher,
         });
         rpc.serve(ClusterMessage::KIND..=ClusterMessage::KIND, Arc::clone(&node) as Arc<dyn Service>);
@@ -106,17 +95,18 @@ impl<M: Machine> ClusterNode<M> {
         node
     }
 
-    /// Founds a cluster (which gets this random number as its name), or begins to join one.
+    /// Starts joining, or bootstraps a new cluster with the random ID `cluster`.
     pub fn start(&self, cluster: u64) {
         self.feed(Input::Start { cluster });
     }
 
-    /// Whether this node may act for the cluster at this very moment. Whoever acts must ask first, each time.
+    /// Returns whether the node's lease is valid now. Check this before every operation that needs it.
+    // RENAME: has_lease
     pub fn may_act(&self) -> bool {
         self.rpc.fabric().now().0 < self.lease_until.load(Ordering::Acquire)
     }
 
-    /// Until when it may, on the fabric's clock.
+    /// Returns the lease's expiry time on the fabric's clock.
     pub fn lease_until(&self) -> Nanos {
         Nanos(self.lease_until.load(Ordering::Acquire))
     }
@@ -130,109 +120,115 @@ impl<M: Machine> ClusterNode<M> {
         cluster.status(self.rpc.fabric().now())
     }
 
-    /// Looks at the state machine and its replicated machine, as they are on this node now.
-    pub fn with<T>(&self, look: impl FnOnce(&Cluster<M>) -> T) -> T {
-        look(&self.cluster.lock())
+    /// Calls `inspect` with the membership state locked.
+    pub fn with<T>(&self, inspect: impl FnOnce(&Cluster<M>) -> T) -> T {
+        inspect(&self.cluster.lock())
     }
 
-    /// Looks at the replicated machine alone.
-    pub fn machine<T>(&self, look: impl FnOnce(&M) -> T) -> T {
-        self.with(|cluster| look(cluster.machine()))
+    /// Calls `inspect` with the local replica of the upper layers' state machine locked.
+    pub fn machine<T>(&self, inspect: impl FnOnce(&M) -> T) -> T {
+        self.with(|cluster| inspect(cluster.machine()))
     }
 
-    /// Who leads, as far as this node knows: whom to ask.
+    /// Returns the last known leader.
     pub fn leader(&self) -> Option<NodeId> {
-        NodeId::new(self.picture.leader.load(Ordering::Acquire))
+        NodeId::new(self.published.leader.load(Ordering::Acquire))
     }
 
-    /// Whether what is read from this node's machine from now on is up to date: it has seen every command that had
-    /// ended anywhere in the cluster before this call. First ask, then read. `LEASES.md`, "Reading at the leader".
+    /// Returns whether the local replica reflects every command that completed anywhere before this call.
+    /// Call it *before* reading; see "Leader reads" in `LEASES.md`.
     ///
-    /// Whoever asks often, and is told no, is told yes soon if that can be.
+    /// On a follower this also triggers a read lease request, so later calls may succeed.
     pub fn is_up_to_date(&self) -> bool {
-        if !self.picture.reads.load(Ordering::Relaxed) {
-            self.picture.reads.store(true, Ordering::Relaxed);
+        if !self.published.read_requested.load(Ordering::Relaxed) {
+            self.published.read_requested.store(true, Ordering::Relaxed);
         }
-        self.rpc.fabric().now().0 < self.picture.reads_until.load(Ordering::Acquire)
+        self.rpc.fabric().now().0 < self.published.local_reads_until.load(Ordering::Acquire)
     }
 
-    /// The index of the last log entry that this node's machine has seen.
+    /// Returns the index of the last applied log entry.
     pub fn applied(&self) -> u64 {
-        self.picture.applied.load(Ordering::Acquire)
+        self.published.applied.load(Ordering::Acquire)
     }
 
-    /// Has a command applied by every replica. `done` runs once, on some receiving thread or, if the command can't even
-    /// begin, on this one.
+    /// Proposes a command. `done` runs exactly once, on a receive thread or on the calling thread.
     pub fn propose(&self, command: Vec<u8>, timeout: Duration, done: impl FnOnce(Decision) + Send + 'static) {
         let token = {
-            let mut waiting = self.waiting.lock();
-            waiting.0 += 1;
-            let token = waiting.0;
-            waiting.1.insert(token, Box::new(done));
+            let mut completions = self.completions.lock();
+            completions.0 += 1;
+            let token = completions.0;
+            completions.1.insert(token, Box::new(done));
             token
         };
         self.feed(Input::Propose { token, command, timeout });
     }
 
-    /// As `propose`, and waits for the end of it. Not from a receiving thread.
+    /// Proposes a command and blocks for its result. Must not be called on a receive thread.
     pub fn propose_and_wait(&self, command: Vec<u8>, timeout: Duration) -> Decision {
-        let (tell, told) = mpsc::sync_channel(1);
+        let (sender, receiver) = crossbeam_channel::bounded(1);
         self.propose(command, timeout, move |decision| {
-            // Nobody listens any more when the waiter has given up.
-            let _ = tell.try_send(decision);
+            // The receiver is gone if the caller timed out.
+            let _ = sender.try_send(decision);
         });
         let waited_ms = timeout.as_millis() as u64;
-        told.recv_timeout(timeout * 2).unwrap_or(Err(ProposeError::TimedOut { waited_ms }))
+        receiver.recv_timeout(timeout * 2).unwrap_or(Err(ProposeError::TimedOut { waited_ms }))
     }
 
-    /// Says what this node has to give, for others to know.
+    /// Sets the free memory and load that this node reports to the cluster.
     pub fn announce(&self, free: u64, load: u32) {
         self.feed(Input::Announce { free, load });
     }
 
-    /// Says that messages between this node and another member were lost though both live, in the time of a view with so
-    /// many departures. A view with more of them follows, once for all who report it, as soon as there is a quorum.
+    /// Reports that messages to or from a live member were lost while `View::departures` was
+    /// `departures_seen`. Given a quorum, the counter is incremented once, however many members report it.
+    // RENAME: report_message_loss
     pub fn report_break(&self, departures_seen: u64) {
-        self.feed(Input::Break { departures_seen });
+        self.feed(Input::MessageLoss { departures_seen });
     }
 
-    /// Keeps a connection to a member from now on, as long as both are members. True when it is up; otherwise
-    /// `Listener::up` of the endpoint tells when it is. By itself, the cluster connects members to voters and to the leader only.
+    /// Keeps a connection to `member` open while both nodes are members. By default, members connect only to
+    /// the voters and the leader.
+    ///
+    /// Returns whether the connection is already up. If not, the endpoint's listeners are notified later.
+    // RENAME: keep_connected
     pub fn reach(&self, member: NodeId) -> bool {
         let up = self.with(|cluster| cluster.is_connected(member));
-        self.feed(Input::Reach { peer: member });
+        self.feed(Input::KeepConnected { peer: member });
         up
     }
 
-    /// Begins to leave. `Watcher::ended` follows. What this node held is with others if the departures are still as many as when it was
-    /// handed over; without that number, or with other departures since, it leaves as if it had died.
+    /// Starts a graceful leave, which ends with [`Watcher::on_ended`].
+    ///
+    /// `handed_over_at` is the value of `View::departures` when the node finished handing over its data. If
+    /// it is `None` or outdated at removal, the other members recover as they would from a crash.
     pub fn leave(&self, handed_over_at: Option<u64>) {
         self.feed(Input::Leave { handed_over_at });
     }
 
-    /// Ends this membership at once, since what the node holds as this member can't be trusted. `Watcher::ended` follows with
-    /// [`Ended::Expelled`], upon which a [`Node`](crate::node::Node) begins another one.
+    /// Ends the membership immediately, because the node's state can no longer be trusted. The watcher gets
+    /// [`Termination::Expelled`], which makes a [`Node`](crate::node::Node) rejoin.
+    // RENAME: abandon
     pub fn give_up(&self, why: &str) {
-        self.feed(Input::GiveUp { why: why.into() });
+    self.feed(Input::Abandon { why: why.into() });
     }
 
     fn feed(&self, input: Input) {
         {
             let mut cluster = self.cluster.lock();
-            // Under the lock, so that the state machine sees a time that never goes back.
+            // Read the clock under the lock, so that the state machine sees monotonic time.
             let effects = cluster.handle(self.rpc.fabric().now(), input);
-            self.picture.take(&cluster);
+            self.published.update(&cluster);
             self.effects.lock().extend(effects);
         }
         while let Some(performing) = self.performing.try_lock() {
             loop {
-                // A statement of its own: the queue must not stay locked while the effect is performed.
+                // A separate statement, so that the queue is unlocked while the effect runs.
                 let next = self.effects.lock().pop_front();
                 let Some(effect) = next else { break };
                 self.perform(effect);
             }
             drop(performing);
-            // Somebody may have added an effect after the last look and before the lock was free.
+            // Another thread may have queued an effect between the last pop and the unlock.
             if self.effects.lock().is_empty() {
                 break;
             }
@@ -243,52 +239,51 @@ impl<M: Machine> ClusterNode<M> {
         match effect {
             Effect::Send { to, message } => {
                 if let Err(why) = self.rpc.one_way(to, &message, &[]) {
-                    tracing::debug!(peer = %to, "cluster message not sent: {why}");
-                    self.feed(Input::Unsent { peer: to });
+                    tracing::debug!(peer = %to, "failed to send cluster message: {why}");
+                    self.feed(Input::SendFailed { peer: to });
                 }
             }
             Effect::Connect { address } => self.connect(&address),
-            Effect::Joined { cluster, number } => tracing::info!(cluster, number, "member"),
-            Effect::View(view) => self.take_view(view),
+            Effect::Joined { cluster, number } => tracing::info!(cluster, number, "joined the cluster"),
+            Effect::View(view) => self.install_view(view),
             Effect::Lease { until } => self.lease_until.store(until.0, Ordering::Release),
-            Effect::Standing(standing) => self.watcher.standing(standing),
+            Effect::Standing(standing) => self.watcher.on_standing(standing),
             Effect::Decided { token, outcome } => {
-                let done = self.waiting.lock().1.remove(&token);
+                let done = self.completions.lock().1.remove(&token);
                 if let Some(done) = done {
                     done(outcome);
                 }
             }
-            Effect::JoinFailed(why) => self.watcher.ended(&Ended::JoinFailed(why)),
-            Effect::Left { orderly } => self.watcher.ended(&Ended::Left { orderly }),
-            Effect::Expelled { why } => self.watcher.ended(&Ended::Expelled { why }),
+            Effect::Ended(end) => self.watcher.on_ended(&end),
         }
     }
 
     fn connect(&self, address: &str) {
-        let (me, named) = (Weak::clone(&self.me), address.to_owned());
+        let (me, target) = (Weak::clone(&self.me), address.to_owned());
         self.rpc.dial(address, move |why| {
             let what = match why {
                 FabricError::Stopped => return,
                 other => other.to_string(),
             };
-            let reason = ConnectError::Fabric { address: named.clone(), fabric: "this fabric", what };
+            let reason = ConnectError::Fabric { address: target.clone(), fabric: "this fabric", what };
             if let Some(node) = me.upgrade() {
-                node.feed(Input::ConnectFailed { address: named, reason });
+                node.feed(Input::ConnectFailed { address: target, reason });
             }
         });
     }
 
-    fn take_view(&self, view: Arc<View>) {
+    fn install_view(&self, view: Arc<View>) {
         self.rpc.set_epoch(view.epoch);
         let before = std::mem::replace(&mut *self.view.write(), Arc::clone(&view));
         let gone: Vec<NodeId> = before.members().map(|m| m.id).filter(|id| !view.contains(*id)).collect();
         for id in gone {
             self.forget_if_gone(id);
         }
-        self.watcher.view(&view);
+        self.watcher.on_view(&view);
     }
 
-    /// Ends what waits for a node that was removed. While it is still connected, it can be told that it was.
+    /// Drops a non-member's session and fails its pending calls. A connected peer keeps its session, so that
+    /// it can be notified of its removal.
     fn forget_if_gone(&self, peer: NodeId) {
         if !self.view().contains(peer) && !self.with(|c| c.is_connected(peer)) {
             self.rpc.forget(peer);
@@ -304,7 +299,7 @@ impl<M: Machine> Service for ClusterNode<M> {
     fn one_way(&self, peer: NodeId, message: Incoming<'_>) {
         match message.decode::<ClusterMessage>() {
             Ok(message) => self.feed(Input::Message { from: peer, message }),
-            Err(why) => tracing::warn!(%peer, "refused a cluster message: {why}"),
+            Err(why) => tracing::warn!(%peer, "dropped malformed cluster message: {why}"),
         }
     }
 }
@@ -325,9 +320,9 @@ impl<M: Machine> Listener for ClusterNode<M> {
 
     fn tick(&self, now: Nanos) {
         self.feed(Input::Tick);
-        let until = Nanos(self.picture.reads_until.load(Ordering::Acquire));
-        if self.picture.reads.swap(false, Ordering::Relaxed) && until < now + ASK_BEFORE_END {
-            self.feed(Input::AskToRead);
+        let until = Nanos(self.published.local_reads_until.load(Ordering::Acquire));
+        if self.published.read_requested.swap(false, Ordering::Relaxed) && until < now + READ_LEASE_RENEWAL_MARGIN {
+            self.feed(Input::RequestReadLease);
         }
     }
 }

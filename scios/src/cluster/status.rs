@@ -1,127 +1,83 @@
-//! What a node can say about itself and its cluster at any time, also without a quorum.
+//! A node's local status report, and the leader and quorum tracking behind it. Available without a quorum.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::api::Standing;
-use super::core::Cluster;
-use super::leading::places;
-use super::state::Machine;
-use super::view::View;
-use super::wire::Announcement;
+use super::context::Context;
+use super::lease::{LeaderLease, MemberLease};
+use super::message::Announcement;
+use super::raft::RaftNode;
+use super::state::View;
 use crate::{Nanos, NodeId};
 
-/// One node's picture of the cluster.
+/// The cluster as one node sees it.
 #[derive(Clone, Debug)]
 pub struct Status {
-    pub id: NodeId,
-    pub standing: Standing,
-    pub view: Arc<View>,
-    pub leader: Option<NodeId>,
-    pub term: u64,
-    /// The index of the last command that this node has applied.
-    pub applied: u64,
-    pub voters: Vec<NodeId>,
-    /// While the voters change: those of before, who still have to agree.
-    pub voters_outgoing: Vec<NodeId>,
-    /// This node leads, and the voters are changing (or may be).
-    pub voters_changing: bool,
-    /// As many vote as the members call for, and this node knows it: when all members say so, the cluster survives what it can
-    /// survive. A voter that dies before is missed by the others for ever if they still need it to decide.
-    pub voters_settled: bool,
-    /// How long this node may act without hearing more.
-    pub lease_left: Duration,
-    pub quorum: Quorum,
-    /// Free memory and load of the members, as far as this node has heard.
-    pub announcements: Vec<Announcement>,
+pub id: NodeId, pub standing: Standing, pub view: Arc<View>, pub leader: Option<NodeId>, pub term: u64,
+/// The index of the last applied log entry.
+pub applied: u64, pub voters: Vec<NodeId>,
+/// The previous voters during joint consensus, a majority of which is also required.
+pub voters_outgoing: Vec<NodeId>,
+/// This node is the leader, and a configuration change may be in progress.
+pub voters_changing: bool,
+/// The voter set has its target size and is not changing. The cluster has its full fault tolerance only when all members report this; losing a voter earlier can lose the quorum permanently.
+pub voters_settled: bool,
+/// The remaining time of the member lease.
+pub lease_left: Duration, pub quorum: Quorum,
+/// The last known free memory and load of each member.
+pub announcements: Vec<Announcement>,
 }
 
-/// Whether the cluster can decide anything, as far as this node can tell.
+/// Whether the cluster can commit commands, as far as this node can tell.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Quorum {
-    Reached,
-    /// No leader that a majority stands by was heard of for this long.
-    Lost {
-        since: Duration,
-        detail: String,
-    },
+pub enum Quorum { Reached,
+/// No leader with a quorum has been reachable for the duration `since`.
+Lost { since: Duration, detail: String } }
+
+impl fmt::Display for Quorum {
+fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+match self {
+Self::Reached => f.write_str("quorum"),
+Self::Lost { since, detail } => write!(f, "no quorum for {} ms: {detail}", since.as_millis()),
+}
+}
 }
 
-impl std::fmt::Display for Quorum {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Reached => f.write_str("quorum"),
-            Self::Lost { since, detail } => write!(f, "no quorum for {} ms: {detail}", since.as_millis()),
-        }
-    }
+/// Detects leader changes and loss of quorum.
+#[derive(Debug, Default)]
+pub(super) struct LeaderMonitor { term_and_leader: (u64, Option<NodeId>), quorum_lost_at: Option<Nanos> }
+
+impl LeaderMonitor {
+/// Returns whether the term or the leader has changed since the last call.
+pub(super) fn poll_change(&mut self, raft: &RaftNode) -> bool {
+let current = (raft.term(), raft.leader());
+std::mem::replace(&mut self.term_and_leader, current) != current
 }
 
-impl<M: Machine> Cluster<M> {
-    pub fn status(&self, now: Nanos) -> Status {
-        let view = self.state.view().clone();
-        let consensus = self.consensus.as_ref();
-        Status {
-            id: self.config.id,
-            standing: self.standing(now),
-            leader: self.leader(),
-            term: consensus.map_or(0, |c| c.term()),
-            applied: self.applied(),
-            voters: consensus.map(|c| self.ids(&c.conf().voters)).unwrap_or_default(),
-            voters_outgoing: consensus.map(|c| self.ids(&c.conf().voters_outgoing)).unwrap_or_default(),
-            voters_changing: consensus.is_some_and(|c| c.leads() && c.is_unsettled()),
-            voters_settled: self.voters_settled(),
-            lease_left: self.lease.until().since(now),
-            quorum: match self.leaderless_since {
-                None => Quorum::Reached,
-                Some(since) => Quorum::Lost { since: now.since(since), detail: self.quorum_detail() },
-            },
-            announcements: view.members().filter_map(|m| self.announcements.of(m.id)).collect(),
-            view,
-        }
-    }
+pub(super) fn update_quorum(&mut self, now: Nanos, raft: &RaftNode, lease: &MemberLease, leader_lease: &LeaderLease) {
+let reached = if raft.is_leader() { leader_lease.is_valid(now, raft.term()) } else {
+raft.leader().is_some() && (!lease.was_granted() || lease.is_valid(now)) };
+self.quorum_lost_at = if reached { None } else { self.quorum_lost_at.or(Some(now)) };
+}
 
-    fn voters_settled(&self) -> bool {
-        let view = self.state.view();
-        let staying = view.members().filter(|m| !m.leaving).count();
-        self.consensus.as_ref().is_some_and(|c| {
-            let unsettled = c.is_joint() || c.leads() && c.is_changing();
-            !unsettled && c.conf().voters.len() == places(staying, view.voters_max)
-        })
-    }
+pub(super) fn quorum(&self, now: Nanos, cx: &Context, raft: Option<&RaftNode>, view: &View) -> Quorum {
+let Some(lost_at) = self.quorum_lost_at else { return Quorum::Reached };
+let detail = match raft {
+None => "this node is not a member".into(),
+Some(raft) if raft.is_joint() => format!("{}; a voter change is in progress, and in the outgoing set {}",
+describe_voters(cx, view, raft.voters()), describe_voters(cx, view, raft.outgoing_voters())),
+Some(raft) => describe_voters(cx, view, raft.voters()),
+};
+Quorum::Lost { since: now.since(lost_at), detail }
+}
+}
 
-    /// Which voters this node can reach, in words. While they change, those of before have to agree as well.
-    pub(super) fn quorum_detail(&self) -> String {
-        let Some(consensus) = &self.consensus else { return "this node is not a member".into() };
-        let conf = consensus.conf();
-        let now = self.reached_of(&conf.voters);
-        if conf.voters_outgoing.is_empty() {
-            return now;
-        }
-        format!(
-            "{now}; they were about to change, so of those before too: {}",
-            self.reached_of(&conf.voters_outgoing)
-        )
-    }
-
-    fn reached_of(&self, voters: &[u64]) -> String {
-        let voters = self.ids(voters);
-        let reached = |id: &NodeId| *id == self.config.id || self.up.contains(id);
-        let missing: Vec<String> =
-            voters.iter().filter(|id| !reached(id)).map(|id| self.name_of(*id)).collect();
-        format!(
-            "{} of {} voters are connected{}{}",
-            voters.len() - missing.len(),
-            voters.len(),
-            if missing.is_empty() { "" } else { ", missing: " },
-            missing.join(", ")
-        )
-    }
-
-    fn name_of(&self, id: NodeId) -> String {
-        self.state.view().member(id).map_or_else(|| id.to_string(), |m| format!("{} ({})", m.name, m.address))
-    }
-
-    fn ids(&self, raw: &[u64]) -> Vec<NodeId> {
-        raw.iter().filter_map(|id| NodeId::new(*id)).collect()
-    }
+fn describe_voters(cx: &Context, view: &View, voters: impl Iterator<Item = NodeId>) -> String {
+let (up, down): (Vec<_>, Vec<_>) = voters.partition(|id| *id == cx.id() || cx.is_connected(*id));
+let summary = format!("{} of {} voters are connected", up.len(), up.len() + down.len());
+let name = |id| view.member(id).map_or_else(|| id.to_string(), |m| format!("{} ({})", m.name, m.address));
+let missing: Vec<_> = down.into_iter().map(name).collect();
+if missing.is_empty() { summary } else { format!("{summary}, missing: {}", missing.join(", ")) }
 }

@@ -70,7 +70,7 @@ impl NodeConfig {
     }
 
     /// Whether a node at this address founds the cluster if it finds none.
-    pub(super) fn may_found(&self, address: &str) -> bool {
+    pub(super) fn may_bootstrap(&self, address: &str) -> bool {
         self.join.len() > 1 && self.join.first().is_some_and(|first| own_address::is_same(first, address))
     }
 

@@ -59,7 +59,7 @@ impl Life {
             memory: config.memory_bytes,
             join: config.join.clone(),
             // Later on there is one, if maybe out of reach.
-            may_found: number == 0 && config.may_found(&fabric.address()),
+            may_bootstrap: number == 0 && config.may_bootstrap(&fabric.address()),
             voters_max: config.voters_max,
             join_timeout: timing.failure * 5,
             leave_timeout: timing.failure * 3,

@@ -1,0 +1,11 @@
+//! Membership changes: this node's lifecycle, admission of other nodes, voter selection and connections.
+
+mod dialer;
+mod join;
+mod lifecycle;
+mod reconcile;
+
+pub(super) use self::dialer::Dialer;
+pub(super) use self::join::{Transition, on_join_request};
+pub(super) use self::lifecycle::Lifecycle;
+pub(super) use self::reconcile::{ReconcileHandler, ReconcileSchedule, voter_count};

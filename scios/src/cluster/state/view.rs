@@ -1,0 +1,107 @@
+//! The membership view: the list of members in one epoch.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX};
+use crate::rpc::codec::Bounded;
+use crate::{Epoch, NodeId};
+
+/// The replicated record of one cluster member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// Identifies this incarnation of the node.
+    pub id: NodeId,
+    /// The user-visible member number. Assigned sequentially and never reused.
+    pub number: u32,
+    #[serde(with = "Bounded::<NODE_NAME_BYTES_MAX>")]
+    pub name: String,
+    /// Listen address, as `HOST:PORT`.
+    #[serde(with = "Bounded::<ADDRESS_BYTES_MAX>")]
+    pub address: String,
+    /// Donated memory in bytes.
+    pub memory: u64,
+    /// The member has asked to leave and accepts no new work.
+    pub leaving: bool,
+    /// `View::departures` when the member finished handing its data over to the others. The handover stays
+    /// valid only until that counter changes.
+    pub handed_over_at: Option<u64>,
+    /// `View::departures` when the member joined.
+    pub joined: u64,
+}
+
+/// The members of one epoch. All nodes agree on the view of a given epoch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct View {
+    /// The cluster ID, chosen at random by the first node.
+    pub cluster: u64,
+    pub epoch: Epoch,
+    /// Counts events that may have lost messages between members: removals and reported message losses. A
+    /// member observes every value since it joined, unless it has to catch up from a snapshot.
+    pub departures: u64,
+    /// The number of the member that caused the latest departure, if it left after a valid handover.
+    pub handed_over: Option<u32>,
+    /// Maximum number of voters: 1, 3 or 5.
+    pub voters_max: u8,
+    members: BTreeMap<u32, Member>,
+    numbers: BTreeMap<NodeId, u32>,
+}
+
+impl View {
+    pub(super) fn new(cluster: u64, voters_max: u8) -> Self {
+        Self {
+            cluster,
+            epoch: Epoch(0),
+            departures: 0,
+            handed_over: None,
+            voters_max,
+            members: BTreeMap::new(),
+            numbers: BTreeMap::new(),
+        }
+    }
+
+    /// Iterates over the members in join order.
+    pub fn members(&self) -> impl Iterator<Item = &Member> {
+        self.members.values()
+    }
+
+    pub fn len(&self) -> usize {
+        self.members.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    pub fn contains(&self, id: NodeId) -> bool {
+        self.numbers.contains_key(&id)
+    }
+
+    pub fn member(&self, id: NodeId) -> Option<&Member> {
+        self.members.get(self.numbers.get(&id)?)
+    }
+
+    // RENAME: member_by_number
+    pub fn numbered(&self, number: u32) -> Option<&Member> {
+        self.members.get(&number)
+    }
+
+    // RENAME: member_by_name
+    pub fn named(&self, name: &str) -> Option<&Member> {
+        self.members().find(|m| m.name == name)
+    }
+
+    pub(super) fn insert(&mut self, member: Member) {
+        self.numbers.insert(member.id, member.number);
+        self.members.insert(member.number, member);
+    }
+
+    pub(super) fn remove(&mut self, id: NodeId) -> Option<Member> {
+        self.members.remove(&self.numbers.remove(&id)?)
+    }
+
+    pub(super) fn member_mut(&mut self, id: NodeId) -> Option<&mut Member> {
+        self.members.get_mut(self.numbers.get(&id)?)
+    }
+}
