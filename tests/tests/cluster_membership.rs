@@ -1,4 +1,4 @@
-//! Membership by example, in virtual time: founding, joining, refusals, death, leaving, and life without a quorum.
+//! Membership scenarios in virtual time: bootstrap, joining, rejection, crashes, leaving and quorum loss.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn world(setup: Setup) -> World {
     World::new(7, SimConfig { tick_ms: 10, ..SimConfig::default() }, setup)
 }
 
-/// A world with so many members, all voters in place.
+/// Returns a converged cluster with a settled voter set.
 fn cluster_of(nodes: usize) -> World {
     formed(world(Setup::default()), nodes)
 }
@@ -33,7 +33,7 @@ fn standing(world: &World, id: NodeId) -> Standing {
 }
 
 #[test]
-fn one_node_is_a_cluster_of_one_and_serves_at_once() {
+fn single_node_cluster_serves_immediately() {
     let mut world = world(Setup::default());
     let id = world.add();
     let started = world.net.now();
@@ -44,7 +44,7 @@ fn one_node_is_a_cluster_of_one_and_serves_at_once() {
 }
 
 #[test]
-fn the_first_three_vote_and_five_when_configured() {
+fn voter_count_follows_cluster_size_and_configured_maximum() {
     for (voters_max, nodes, expected) in [(3, 2, 1), (3, 6, 3), (5, 4, 3), (5, 7, 5)] {
         let mut world = world(Setup { voters_max, ..Setup::default() });
         let ids: Vec<_> = (0..nodes).map(|_| world.add()).collect();
@@ -55,9 +55,10 @@ fn the_first_three_vote_and_five_when_configured() {
     }
 }
 
-/// The renewal that it sent on waking was lost with a connection that the others had given up, and the next came too late.
+/// The first renewal after a pause can be lost on a connection that the peer has already closed. It must be
+/// retried as soon as the node reconnects.
 #[test]
-fn who_stands_still_for_less_than_the_failure_timeout_stays_a_member() {
+fn pause_shorter_than_the_failure_timeout_does_not_expel_a_member() {
     let mut world = cluster_of(5);
     for round in 0..45 {
         let id = world.nodes[4].id;
@@ -71,11 +72,11 @@ fn who_stands_still_for_less_than_the_failure_timeout_stays_a_member() {
     }
 }
 
-/// While the voters change, those of before have to agree too. A founder that was killed as soon as all others served, which is
-/// a little earlier than that, took the cluster with it.
+/// Members start serving before joint consensus ends, while the founder is still the only outgoing voter.
+/// `voters_settled` must not be reported until the cluster can survive the founder's crash.
 #[test]
-fn the_founder_may_die_as_soon_as_all_say_that_the_voters_are_settled() {
-    for seed in 0..50 {
+fn cluster_survives_a_founder_crash_once_voters_are_settled() {
+    for seed in 0..scios::sample_size(20, 50) {
         let mut world = World::new(seed, SimConfig { tick_ms: 10, ..SimConfig::default() }, Setup::default());
         let founder = world.add();
         (0..2).for_each(|_| {
@@ -86,14 +87,14 @@ fn the_founder_may_die_as_soon_as_all_say_that_the_voters_are_settled() {
         };
         assert!(world.run(LONG, settled).unwrap(), "{world:?}");
         world.crash(founder);
-        let went_on = world.run(LONG, |w| w.is_converged() && !w.nodes[1].cluster.view().contains(founder));
-        assert!(went_on.unwrap(), "seed {seed}: {world:?}");
+        let recovered = world.run(LONG, |w| w.is_converged() && !w.nodes[1].cluster.view().contains(founder));
+        assert!(recovered.unwrap(), "seed {seed}: {world:?}");
     }
 }
 
-/// A leader that leaves has another member vote instead. That one had died a moment before, and so had a voter: nobody could decide any more.
+/// A leaving leader must not promote a crashed learner: with one voter also down, that loses the quorum.
 #[test]
-fn a_leader_leaves_while_a_voter_and_the_next_one_are_silent() {
+fn leader_can_leave_while_a_voter_and_its_replacement_are_down() {
     for moment in 0..20 {
         let config = SimConfig { tick_ms: 10, crash_resets: false, ..SimConfig::default() };
         let mut world = formed(World::new(7, config, Setup::default()), 7);
@@ -108,24 +109,24 @@ fn a_leader_leaves_while_a_voter_and_the_next_one_are_silent() {
         world.crash(next);
         world.run(Duration::from_millis(50), |_| false).unwrap();
         world.node(leader).cluster.leave(None);
-        let went_on = world.run(LONG, |w| w.node(leader).end().is_some() && w.is_converged());
-        assert!(went_on.unwrap(), "{moment}: {world:?}");
+        let recovered = world.run(LONG, |w| w.node(leader).end().is_some() && w.is_converged());
+        assert!(recovered.unwrap(), "{moment}: {world:?}");
     }
 }
 
 #[test]
-fn a_second_node_of_one_name_is_refused_with_a_sentence_that_says_so() {
+fn duplicate_name_is_rejected_with_a_clear_error() {
     let mut world = cluster_of(2);
     let join = vec![world.nodes[1].fabric.address()];
-    let twin = world.add_named("node-1", join);
-    assert!(world.run(LONG, |w| w.node(twin).end().is_some()).unwrap());
-    let Some(Ended::JoinFailed(why)) = world.node(twin).end() else { panic!("{world:?}") };
+    let duplicate = world.add_named("node-1", join);
+    assert!(world.run(LONG, |w| w.node(duplicate).end().is_some()).unwrap());
+    let Some(Ended::JoinFailed(why)) = world.node(duplicate).end() else { panic!("{world:?}") };
     assert!(matches!(&why, JoinError::Rejected(Rejection::NameTaken { .. })), "{why:?}");
-    assert!(why.to_string().contains("two nodes of one name"), "{why}");
+    assert!(why.to_string().contains("duplicate node name"), "{why}");
 }
 
 #[test]
-fn a_node_that_runs_anew_at_its_address_is_taken_in_once_its_old_lease_has_ended() {
+fn restarted_node_is_admitted_after_its_old_lease_expires() {
     let mut world = cluster_of(3);
     world.crash(world.nodes[2].id);
     world.restart(2);
@@ -137,8 +138,8 @@ fn a_node_that_runs_anew_at_its_address_is_taken_in_once_its_old_lease_has_ended
 }
 
 #[test]
-fn joining_what_is_no_member_ends_in_a_sentence_that_says_what_it_is() {
-    let mut world = world(Setup { patience: Duration::from_secs(5), ..Setup::default() });
+fn joining_through_a_non_member_fails_with_a_specific_error() {
+    let mut world = world(Setup { timeout: Duration::from_secs(5), ..Setup::default() });
     let stranger = world.net.add_stranger();
     let misled = world.add_named("misled", vec![stranger]);
     let lost = world.add_named("lost", vec!["sim-99:7000".into()]);
@@ -161,9 +162,9 @@ fn joining_what_is_no_member_ends_in_a_sentence_that_says_what_it_is() {
     }
 }
 
-/// What the one had the other waited for, until somebody mended the network.
+/// Otherwise each would wait for the other's pages until the network is repaired.
 #[test]
-fn of_two_members_that_lose_each_other_the_younger_goes() {
+fn partial_partition_expels_the_newer_member() {
     let mut world = cluster_of(4);
     let ids: Vec<_> = world.nodes.iter().map(|node| node.id).collect();
     let leader = world.nodes.iter().position(|node| node.cluster.status().leader == Some(node.id)).unwrap();
@@ -172,7 +173,7 @@ fn of_two_members_that_lose_each_other_the_younger_goes() {
     let (older, younger) = (others[0], others[2]);
     world.nodes[older].cluster.reach(ids[younger]);
     world.run(Duration::from_secs(1), |_| false).unwrap();
-    // A short cut does no harm.
+    // A brief partition expels neither.
     world.net.partition(&[ids[older]], &[ids[younger]]);
     world.run(world.setup.timing.failure * 3 / 4, |_| false).unwrap();
     world.net.heal();
@@ -186,7 +187,7 @@ fn of_two_members_that_lose_each_other_the_younger_goes() {
 }
 
 #[test]
-fn a_dead_member_is_removed_within_the_failure_timeout_and_a_little() {
+fn crashed_member_is_removed_in_bounded_time() {
     let mut world = cluster_of(5);
     for victim in [4, 1, 0] {
         let id = world.nodes[victim].id;
@@ -194,63 +195,63 @@ fn a_dead_member_is_removed_within_the_failure_timeout_and_a_little() {
         let crashed = world.net.now();
         assert!(world.run(LONG, World::is_converged).unwrap(), "{world:?}");
         let took = world.net.now().since(crashed);
-        // Once for the silence, and at most once more where the leader died and its successor has to wait.
+        // One failure timeout for detection, plus the successor's grace period if the leader crashed.
         assert!(took <= world.setup.timing.failure * 5 / 2, "member {victim} took {took:?}");
     }
 }
 
 #[test]
-fn nobody_loses_its_lease_when_the_leader_dies() {
+fn member_leases_survive_a_leader_crash() {
     let mut world = cluster_of(5);
     world.run(Duration::from_secs(1), |_| false).unwrap();
     let leader = world.leader().unwrap();
     world.crash(leader);
     let others: Vec<_> = world.nodes.iter().map(|n| n.id).filter(|id| *id != leader).collect();
-    let anybody_isolated = |w: &World| others.iter().any(|id| !w.node(*id).cluster.may_act());
-    assert!(!world.run(Duration::from_secs(10), anybody_isolated).unwrap(), "{world:?}");
+    let any_isolated = |w: &World| others.iter().any(|id| !w.node(*id).cluster.may_act());
+    assert!(!world.run(Duration::from_secs(10), any_isolated).unwrap(), "{world:?}");
     assert!(world.is_converged(), "{world:?}");
 }
 
 #[test]
-fn without_a_majority_the_rest_stops_acting_says_why_and_leaves_nobody_waiting() {
+fn quorum_loss_stops_serving_and_fails_pending_commands() {
     let mut world = cluster_of(3);
     let last = world.nodes[2].id;
     world.crash(world.nodes[0].id);
     world.crash(world.nodes[1].id);
     world.node(last).propose(1, Duration::from_secs(4));
     assert!(world.run(LONG, |w| !w.node(last).cluster.may_act()).unwrap());
-    assert!(world.run(LONG, |w| w.calls()[0].ended.is_some()).unwrap(), "a command waits for ever");
+    assert!(world.run(LONG, |w| w.calls()[0].ended.is_some()).unwrap(), "the command never completed");
     let why = world.calls()[0].ended.clone().unwrap().1.unwrap_err();
     assert!(matches!(&why, ProposeError::NoQuorum { .. }), "{why:?}");
     assert!(why.to_string().contains("1 of 3 voters are connected"), "{why}");
     let status = world.node(last).cluster.status();
     assert_eq!(status.standing, Standing::Isolated);
     assert!(matches!(status.quorum, Quorum::Lost { .. }), "{}", status.quorum);
-    assert_eq!(status.view.len(), 3, "it still tells whom it knew");
+    assert_eq!(status.view.len(), 3, "the last view must remain available");
 }
 
 #[test]
-fn a_node_that_stood_still_for_long_acts_no_more_and_learns_that_it_was_removed() {
+fn long_pause_expires_the_lease_and_expels_the_node() {
     let mut world = cluster_of(3);
     let id = world.nodes[1].id;
     world.net.pause(id);
     assert!(world.run(LONG, |w| !w.nodes[0].cluster.view().contains(id)).unwrap());
     world.net.resume(id);
-    assert!(!world.node(id).cluster.may_act(), "its lease has ended while it stood still");
+    assert!(!world.node(id).cluster.may_act(), "the lease must expire during the pause");
     assert!(world.run(LONG, |w| matches!(w.node(id).end(), Some(Ended::Expelled { .. }))).unwrap());
     world.restart(1);
     assert!(world.run(LONG, World::is_converged).unwrap(), "{world:?}");
 }
 
 #[test]
-fn members_leave_in_order_the_leader_too_down_to_the_last() {
+fn successive_leaders_leave_gracefully_down_to_the_last_member() {
     let mut world = cluster_of(4);
     for left in (1..=4).rev() {
         assert!(world.run(LONG, |w| w.leader().is_some()).unwrap());
         let leader = world.leader().unwrap();
         let began = world.net.now();
         world.node(leader).cluster.leave(None);
-        assert!(!world.node(leader).cluster.may_act(), "who leaves acts no more");
+        assert!(!world.node(leader).cluster.may_act(), "a leaving node must release its lease");
         assert!(world.run(LONG, |w| w.node(leader).end().is_some()).unwrap(), "{left}: {world:?}");
         assert_eq!(world.node(leader).end(), Some(Ended::Left { orderly: true }));
         let took = world.net.now().since(began);
@@ -260,16 +261,18 @@ fn members_leave_in_order_the_leader_too_down_to_the_last() {
 }
 
 #[test]
-fn what_members_announce_is_known_to_all() {
+fn announcements_reach_every_member() {
     let mut world = cluster_of(5);
     for (at, node) in world.nodes.iter().enumerate() {
         node.cluster.announce(1000 + at as u64, at as u32);
     }
     let known = |w: &World| {
         w.nodes.iter().all(|n| {
-            let said = n.cluster.status().announcements;
+            let announcements = n.cluster.status().announcements;
             w.nodes.iter().enumerate().all(|(at, m)| {
-                said.iter().any(|a| a.member == m.id && a.free == 1000 + at as u64 && a.load == at as u32)
+                announcements
+                    .iter()
+                    .any(|a| a.member == m.id && a.free == 1000 + at as u64 && a.load == at as u32)
             })
         })
     };
@@ -277,7 +280,7 @@ fn what_members_announce_is_known_to_all() {
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn simulation_is_deterministic() {
     let digest = || {
         let mut world = cluster_of(3);
         world.crash(world.nodes[1].id);
@@ -288,7 +291,7 @@ fn one_seed_is_one_run() {
     assert_eq!(digest(), digest());
 }
 
-/// Proposes commands of one member, one after the other, for a second; says how often these members could read meanwhile.
+/// Proposes 200 commands in sequence. Returns how often each reader could read locally between them.
 fn reads_while_proposing(world: &mut World, proposer: NodeId, readers: [NodeId; 2]) -> [usize; 2] {
     let mut reads = [0; 2];
     for command in 0..200 {
@@ -302,20 +305,20 @@ fn reads_while_proposing(world: &mut World, proposer: NodeId, readers: [NodeId; 
     reads
 }
 
-/// Whether others could read what was changed too early is what an invariant looks at in each step.
+/// The `reads_are_fresh` invariant checks at every step that these reads are not stale.
 #[test]
-fn who_alone_changes_something_reads_its_own_replica_meanwhile_and_others_ask_the_leader() {
+fn only_the_sole_proposer_keeps_its_read_lease() {
     let mut world = cluster_of(3);
     let leader = world.leader().unwrap();
     let others: Vec<_> = world.nodes.iter().map(|n| n.id).filter(|id| *id != leader).collect();
     let [own, other] = reads_while_proposing(&mut world, others[0], [others[0], others[1]]);
-    assert!(own > 150 && other < 10, "of 200 times {own} and {other}");
+    assert!(own > 150 && other < 10, "local reads out of 200: {own} and {other}");
     let [first, second] = reads_while_proposing(&mut world, leader, [others[0], others[1]]);
-    assert!(first < 10 && second < 10, "of 200 times {first} and {second}");
+    assert!(first < 10 && second < 10, "local reads out of 200: {first} and {second}");
 }
 
 #[test]
-fn a_command_that_was_given_up_may_still_be_applied_so_its_proposer_does_not_read_past_it() {
+fn timed_out_command_blocks_local_reads_until_it_is_superseded() {
     let slow = SimConfig { delay_min_us: 30_000, delay_max_us: 30_000, tick_ms: 10, ..SimConfig::default() };
     let mut world = formed(World::new(7, slow, Setup::default()), 2);
     let leader = world.leader().unwrap();
@@ -327,16 +330,16 @@ fn a_command_that_was_given_up_may_still_be_applied_so_its_proposer_does_not_rea
     let applied = |w: &World| w.node(member).cluster.with(|c| c.machine().commands() == [1]);
     assert!(
         !applied(&world) && world.run(LONG, applied).unwrap(),
-        "an invariant looks who could read meanwhile"
+        "the command must be applied after it timed out"
     );
     world.node(member).propose(2, LONG);
-    assert!(world.run(LONG, reads).unwrap(), "nothing can come of the first one any more");
+    assert!(world.run(LONG, reads).unwrap(), "reads must resume after a later command");
 }
 
 #[test]
-fn a_state_of_megabytes_reaches_a_new_member_in_parts() {
+fn large_snapshot_reaches_new_members_in_chunks() {
     let words = 3 << 17;
-    let mut world = world(Setup { ballast: words, ..Setup::default() });
+    let mut world = world(Setup { snapshot_padding: words, ..Setup::default() });
     let first = world.add();
     assert!(world.run(LONG, World::is_converged).unwrap());
     world.node(first).propose(1, Duration::from_secs(1));
@@ -349,54 +352,54 @@ fn a_state_of_megabytes_reaches_a_new_member_in_parts() {
 }
 
 #[test]
-fn a_member_that_gets_twenty_megabytes_over_a_slow_network_joins_however_long_it_takes_and_acts_only_then() {
-    // A state of 20 MB at 10 MB/s, and no more than one second of patience for joining.
-    let patience = Duration::from_secs(1);
+fn slow_snapshot_extends_the_join_timeout_and_delays_serving() {
+    // A 20 MB snapshot at 10 MB/s, with a join timeout of one second.
+    let timeout = Duration::from_secs(1);
     let slow = SimConfig { tick_ms: 10, bytes_per_us: 10, ..SimConfig::default() };
-    let setup = Setup { ballast: 20_000_000 / 8, patience, ..Setup::default() };
+    let setup = Setup { snapshot_padding: 20_000_000 / 8, timeout, ..Setup::default() };
     let mut world = World::new(7, slow, setup);
     let first = world.add();
     assert!(world.run(LONG, World::is_converged).unwrap());
-    let (began, term) = (world.net.now(), world.node(first).cluster.with(|c| c.leading()));
+    let (began, term) = (world.net.now(), world.node(first).cluster.with(|c| c.leader_term()));
     let late = world.add();
-    let knows = |w: &World| !w.node(late).cluster.with(|c| c.machine().commands().is_empty());
-    // More commands meanwhile than the log keeps otherwise: they must not make the snapshot worthless.
+    let has_state = |w: &World| !w.node(late).cluster.with(|c| c.machine().commands().is_empty());
+    // Propose more entries than the log normally retains. Compaction must not invalidate the snapshot.
     for burst in 0..150 {
         (1..=40).for_each(|n| world.node(first).propose(burst * 40 + n, Duration::from_secs(1)));
         world.run(Duration::from_millis(10), |_| false).unwrap();
     }
-    assert!(!knows(&world), "it takes longer");
-    let serves_blindly = |w: &World| w.node(late).cluster.may_act() && !knows(w);
-    let mut blind = false;
+    assert!(!has_state(&world), "the snapshot arrived too early for this test");
+    let serves_without_state = |w: &World| w.node(late).cluster.may_act() && !has_state(w);
+    let mut served_early = false;
     let joined = |w: &World| {
-        blind |= serves_blindly(w);
+        served_early |= serves_without_state(w);
         w.is_converged()
     };
     assert!(world.run(LONG, joined).unwrap(), "{world:?}");
-    assert!(!blind, "it acted without the state");
+    assert!(!served_early, "the node served before it had the state");
     let took = world.net.now().since(began);
-    assert!(knows(&world) && took > 2 * patience && took < 3 * patience, "once is enough: {took:?}");
+    assert!(has_state(&world) && took > 2 * timeout && took < 3 * timeout, "expected one transfer: {took:?}");
     world.run(Duration::from_secs(1), |_| false).unwrap();
     assert_eq!(world.node(late).cluster.with(|c| c.machine().commands().len()), 6000);
-    assert_eq!(world.node(late).cluster.view().departures, 0, "nobody was given up meanwhile");
-    assert_eq!(world.node(first).cluster.with(|c| c.leading()), term, "no election");
+    assert_eq!(world.node(late).cluster.view().departures, 0, "a member was removed");
+    assert_eq!(world.node(first).cluster.with(|c| c.leader_term()), term, "unexpected election");
 }
 
 #[test]
-fn members_that_do_not_vote_are_connected_once_one_reaches_for_the_other_and_again_after_a_cut() {
+fn learners_connect_on_demand_and_reconnect_after_a_disconnect() {
     let mut world = cluster_of(5);
     let voters = world.nodes[0].cluster.status().voters;
     let others: Vec<_> = world.nodes.iter().map(|n| n.id).filter(|id| !voters.contains(id)).collect();
-    let [one, other] = others[..] else { panic!("two of five don't vote: {others:?}") };
+    let [one, other] = others[..] else { panic!("expected two learners: {others:?}") };
     let connected = |w: &World| w.node(one).cluster.with(|c| c.is_connected(other));
-    // They joined through each other; after that nothing needs the connection.
+    // They connected while joining, but the cluster itself no longer needs the connection.
     world.node(one).fabric.disconnect(other);
     world.run(Duration::from_secs(5), |_| false).unwrap();
-    assert!(!connected(&world), "nobody needs it");
+    assert!(!connected(&world), "an unneeded connection was reopened");
     assert!(!world.node(one).cluster.reach(other));
     assert!(world.run(Duration::from_millis(100), connected).unwrap());
     assert!(world.node(one).cluster.reach(other));
     world.node(one).fabric.disconnect(other);
     assert!(world.run(LONG, |w| !connected(w)).unwrap());
-    assert!(world.run(Duration::from_secs(1), connected).unwrap(), "it is kept up");
+    assert!(world.run(Duration::from_secs(1), connected).unwrap(), "the nodes did not reconnect");
 }

@@ -140,18 +140,22 @@ pub enum Effect {
     },
     /// The membership is over. Rejoining requires a new `NodeId`.
     Ended(Ended),
-    }
+}
 
 /// How a membership ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 // RENAME: Termination
-    pub enum Ended {
+pub enum Ended {
     JoinFailed(JoinError),
     /// The node left on request. If not `orderly`, the other members have to detect its absence.
-    Left { orderly: bool },
+    Left {
+        orderly: bool,
+    },
     /// The node was declared dead or abandoned its membership.
-    Expelled { why: String },
-    }
+    Expelled {
+        why: String,
+    },
+}
 
 /// A node's membership state, which determines whether it may serve requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

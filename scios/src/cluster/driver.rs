@@ -209,7 +209,7 @@ impl<M: Machine> ClusterNode<M> {
     /// [`Termination::Expelled`], which makes a [`Node`](crate::node::Node) rejoin.
     // RENAME: abandon
     pub fn give_up(&self, why: &str) {
-    self.feed(Input::Abandon { why: why.into() });
+        self.feed(Input::Abandon { why: why.into() });
     }
 
     fn feed(&self, input: Input) {
@@ -321,7 +321,9 @@ impl<M: Machine> Listener for ClusterNode<M> {
     fn tick(&self, now: Nanos) {
         self.feed(Input::Tick);
         let until = Nanos(self.published.local_reads_until.load(Ordering::Acquire));
-        if self.published.read_requested.swap(false, Ordering::Relaxed) && until < now + READ_LEASE_RENEWAL_MARGIN {
+        if self.published.read_requested.swap(false, Ordering::Relaxed)
+            && until < now + READ_LEASE_RENEWAL_MARGIN
+        {
             self.feed(Input::RequestReadLease);
         }
     }

@@ -1,7 +1,9 @@
 //! Cluster membership, leases and a Raft-replicated state machine for the upper layers.
 //!
-//! [`Cluster`] is sans-IO: [`Cluster::handle`] takes the time and an [`Input`] and returns [`Effect`]s. It uses no socket, clock, thread or RNG, so the simulator runs the production code. A driver must:
-//! - deliver [`Input::Start`] once, [`Input::Tick`] at least every [`Timing::tick`], and every fabric event, one at a time and with monotonic timestamps;
+//! [`Cluster`] is sans-IO: [`Cluster::handle`] takes the time and an [`Input`] and returns [`Effect`]s. It
+//! uses no socket, clock, thread or RNG, so the simulator runs the production code. A driver must:
+//! - deliver [`Input::Start`] once, [`Input::Tick`] at least every [`Timing::tick`], and every fabric event,
+//!   one at a time and with monotonic timestamps;
 //! - perform the effects in order;
 //! - drop the node after [`Effect::Ended`]. Rejoining requires a new [`NodeId`](crate::NodeId).
 //!

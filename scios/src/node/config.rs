@@ -1,10 +1,10 @@
-//! What a node is started with.
+//! Node configuration, and opening the configured fabric.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{NodeError, own_address};
+use super::{NodeError, address};
 use crate::NodeId;
 use crate::auth::Secret;
 use crate::limits::NODE_NAME_BYTES_MAX;
@@ -19,7 +19,7 @@ pub enum FabricKind {
 }
 
 impl FabricKind {
-    /// As users write it.
+    /// Returns the corresponding value of the `fabric=` option.
     pub fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -28,21 +28,23 @@ impl FabricKind {
     }
 }
 
-/// One node's settings, as `scifs` reads them from options and the configuration file.
+/// A node's settings, from the command line and the configuration file.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     pub name: String,
-    /// Where peers reach it. `None`: where the members that it joins can, at the usual port or any other when that is taken.
+    /// The listen address. `None` picks a local address that the seeds can reach, and falls back to an
+    /// ephemeral port if the default is in use.
     pub listen: Option<String>,
-    /// Members of the cluster to join; none founds a cluster. So does the first of several, if that is this node and no other answers.
+    /// Seed addresses. If empty, the node bootstraps a new cluster. It also does so if it is itself the first
+    /// of several seeds and finds no existing cluster.
     pub join: Vec<String>,
     pub fabric: FabricKind,
     pub memory_bytes: u64,
     pub secret: Option<Secret>,
     pub spin_us: u64,
-    /// How long a silent member is taken for alive.
+    /// A member is declared dead after this much silence.
     pub failure_timeout: Duration,
-    /// How many members vote, once there are enough: 1, 3 or 5.
+    /// Maximum number of voters: 1, 3 or 5.
     pub voters_max: u8,
 }
 
@@ -52,7 +54,7 @@ impl NodeConfig {
             return Err(NodeError::Name { name: self.name.clone(), max: NODE_NAME_BYTES_MAX });
         }
         if self.name.chars().any(char::is_control) {
-            return Err(NodeError::NameText(self.name.clone()));
+            return Err(NodeError::NameControlCharacters(self.name.clone()));
         }
         Ok(())
     }
@@ -62,16 +64,16 @@ impl NodeConfig {
         if let Some(listen) = &self.listen {
             return self.open_at(id, listen);
         }
-        let usual = own_address::towards(&self.join);
-        self.open_at(id, &usual.to_string()).or_else(|error| match error {
-            FabricError::Listen { .. } => self.open_at(id, &SocketAddr::new(usual.ip(), 0).to_string()),
+        let default = address::default_listen_address(&self.join);
+        self.open_at(id, &default.to_string()).or_else(|error| match error {
+            FabricError::Listen { .. } => self.open_at(id, &SocketAddr::new(default.ip(), 0).to_string()),
             other => Err(other),
         })
     }
 
-    /// Whether a node at this address founds the cluster if it finds none.
+    /// Returns whether a node at `address` should bootstrap a cluster if it finds none.
     pub(super) fn may_bootstrap(&self, address: &str) -> bool {
-        self.join.len() > 1 && self.join.first().is_some_and(|first| own_address::is_same(first, address))
+        self.join.len() > 1 && self.join.first().is_some_and(|first| address::is_same(first, address))
     }
 
     fn open_at(&self, id: NodeId, listen: &str) -> Result<Arc<dyn Fabric>, FabricError> {
@@ -79,7 +81,7 @@ impl NodeConfig {
             listen: listen.into(),
             secret: self.secret.clone(),
             spin_us: self.spin_us,
-            // Connections are given up before members are, so that a lost one is made anew in time.
+            // Connections time out before members do, which leaves time to reconnect.
             liveness_timeout_ms: (self.failure_timeout.as_millis() as u64 / 2).max(1),
             ..FabricConfig::new(id)
         };

@@ -1,32 +1,31 @@
-//! One node at work: its fabric, its RPC endpoint, its memory and its membership, put together and kept going.
+//! A running node: its fabric, RPC endpoint, memory and cluster membership.
 //!
-//! A [`Node`] outlives what it is made of: a membership that the cluster has ended (the node was silent for too long and
-//! was declared dead) is taken down as a whole and a new one begins, with a new [`NodeId`], at the same address. Everything
-//! that belongs to one membership is a [`Life`].
+//! A [`Node`] can outlive its membership. If the cluster expels it, a supervisor thread tears down the
+//! current [`Incarnation`] and rejoins at the same address with a new [`NodeId`](crate::NodeId).
 
+mod address;
 mod config;
-mod life;
-mod own_address;
+mod hooks;
+mod incarnation;
 mod ping;
 mod status;
-mod upper;
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::{Mutex, RwLock};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 pub use config::{FabricKind, NodeConfig};
-pub use life::Life;
+pub use hooks::{AnyCluster, LifeParts, NoUpper, Upper};
+pub use incarnation::Life;
 pub use ping::{PING_KINDS, RoundTrips};
 pub use status::{MemberStatus, NodeStatus};
-pub use upper::{AnyCluster, LifeParts, NoUpper, Upper};
 
-use life::Ground;
+use incarnation::Resources;
 
 use crate::cluster::{Ended, JoinError};
 use crate::limits::{DESCRIPTORS_MAX, REJOIN_PAUSE_MAX_MS, RESTLESS_LIFE_MS, RESTLESS_PAUSE_MAX_MS};
@@ -42,74 +41,75 @@ pub enum NodeError {
     Memory(#[from] MemoryError),
     #[error(transparent)]
     Join(#[from] JoinError),
-    #[error("a name has 1 to {max} bytes, and {name:?} has {}; choose another name=", name.len())]
+    #[error("a node name must have 1 to {max} bytes, but {name:?} has {}; choose another name=", name.len())]
     Name { name: String, max: usize },
-    #[error("a name is one line of text, and {0:?} is not; choose another name=")]
-    NameText(String),
-    #[error("the kernel gave no random bytes: {0}")]
+    #[error("the node name {0:?} contains control characters; choose another name=")]
+    NameControlCharacters(String),
+    #[error("getrandom failed: {0}")]
     Random(std::io::Error),
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
-    #[error("this node was let go before it became a member: {0}")]
+    #[error("the membership ended before this node finished joining: {0}")]
     Ended(String),
 }
 
-/// A running node. Dropped, it vanishes without a word, as if it had crashed; [`Node::leave`] is the orderly way.
+/// A running node. To its peers, dropping it looks like a crash; use [`Node::leave`] for a graceful exit.
 #[derive(Debug)]
 pub struct Node {
     shared: Arc<Shared>,
-    keeper: Mutex<Option<JoinHandle<()>>>,
+    supervisor: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// What the keeper and the users of a node see.
+/// State shared between the `Node` handle and the supervisor thread.
 #[derive(Debug)]
 struct Shared {
     config: NodeConfig,
-    ground: Ground,
-    life: RwLock<Arc<Life>>,
-    to_keeper: Sender<Notice>,
+    resources: Resources,
+    incarnation: RwLock<Arc<Life>>,
+    to_supervisor: Sender<SupervisorEvent>,
 }
 
-/// What the keeper is told. `life` tells news of the present membership from late news of an earlier one.
+/// A message to the supervisor. The incarnation number identifies stale events.
 #[derive(Debug)]
-enum Notice {
-    Ended { life: u64, how: Ended },
+enum SupervisorEvent {
+    Ended { incarnation: u64, reason: Ended },
     Stop,
 }
 
 impl Node {
-    /// Starts the node and waits until it is a member: of the cluster it joins or, without `join`, of its own.
-    /// `upper` is what runs on top of it.
-    pub fn start(config: NodeConfig, upper: Arc<dyn Upper>) -> Result<Self, NodeError> {
+    /// Starts a node and blocks until it has joined or bootstrapped a cluster.
+    pub fn start(config: NodeConfig, hooks: Arc<dyn Upper>) -> Result<Self, NodeError> {
         config.check()?;
         raise_descriptor_limit();
         let memory = Memory::new(config.memory_bytes)?;
         let registry = Registry::new();
         memory.show(&registry);
-        let (to_keeper, notices) = channel();
-        let ground = Ground { memory, registry, upper };
-        let life = Life::begin(&config, &ground, 0, to_keeper.clone())?;
-        if let Err(error) = life.wait_until_member() {
-            life.end();
+        let (to_supervisor, events) = unbounded();
+        let resources = Resources { memory, registry, hooks };
+        let incarnation = Life::launch(&config, &resources, 0, to_supervisor.clone())?;
+        if let Err(error) = incarnation.wait_until_member() {
+            incarnation.end();
             return Err(error);
         }
-        let config = NodeConfig { listen: Some(life.address()), ..config };
-        let shared = Arc::new(Shared { config, ground, life: RwLock::new(life), to_keeper });
-        let keeper = keep_in_thread(&shared, notices)?;
-        Ok(Self { shared, keeper: Mutex::new(Some(keeper)) })
+        let config = NodeConfig { listen: Some(incarnation.address()), ..config };
+        let shared =
+            Arc::new(Shared { config, resources, incarnation: RwLock::new(incarnation), to_supervisor });
+        let supervisor = spawn_supervisor(&shared, events)?;
+        Ok(Self { shared, supervisor: Mutex::new(Some(supervisor)) })
     }
 
-    /// The membership as it is now. It changes when the cluster has ended the one before.
+    /// Returns the current incarnation, which changes whenever the node rejoins.
+    // RENAME: incarnation
     pub fn life(&self) -> Arc<Life> {
-        Arc::clone(&self.shared.life.read())
+        Arc::clone(&self.shared.incarnation.read())
     }
 
     pub fn memory(&self) -> &Arc<Memory> {
-        &self.shared.ground.memory
+        &self.shared.resources.memory
     }
 
     pub fn registry(&self) -> &Arc<Registry> {
-        &self.shared.ground.registry
+        &self.shared.resources.registry
     }
 
     pub fn config(&self) -> &NodeConfig {
@@ -117,25 +117,25 @@ impl Node {
     }
 
     pub fn status(&self) -> NodeStatus {
-        status::of(&self.shared.config, &self.life(), &self.shared.ground.memory)
+        status::collect(&self.shared.config, &self.life(), &self.shared.resources.memory)
     }
 
-    /// Leaves the cluster in an orderly way and stops. False when nobody could be told in time.
+    /// Leaves the cluster gracefully and stops. Returns false if the removal was not confirmed in time.
     pub fn leave(&self) -> bool {
-        let handed_over_at = self.shared.ground.upper.before_leave();
-        let life = self.life();
-        let orderly = life.leave_and_wait(handed_over_at);
+        let handed_over_at = self.shared.resources.hooks.before_leave();
+        let incarnation = self.life();
+        let orderly = incarnation.leave_and_wait(handed_over_at);
         self.stop();
         orderly
     }
 
     fn stop(&self) {
-        // The keeper is gone already when this is the second call.
-        let _ = self.shared.to_keeper.send(Notice::Stop);
-        if let Some(keeper) = self.keeper.lock().take()
-            && keeper.join().is_err()
+        // On a second call the supervisor has already exited.
+        let _ = self.shared.to_supervisor.send(SupervisorEvent::Stop);
+        if let Some(supervisor) = self.supervisor.lock().take()
+            && supervisor.join().is_err()
         {
-            tracing::error!("the node's keeper had panicked");
+            tracing::error!("the supervisor thread panicked");
         }
         self.life().end();
     }
@@ -147,11 +147,12 @@ impl Drop for Node {
     }
 }
 
-/// Every segment and every connection takes a descriptor, and the usual limit of 1,024 is there for programs that use `select`.
+/// Raises `RLIMIT_NOFILE`. Each segment and connection uses a descriptor, and the default of 1,024 exists
+/// only for the sake of `select`.
 fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
     let all = Rlimit { current: Some(DESCRIPTORS_MAX), maximum: Some(DESCRIPTORS_MAX) };
-    // Root may have more than it was given.
+    // A privileged process can raise the hard limit too.
     if limit.maximum.is_some_and(|maximum| maximum < DESCRIPTORS_MAX)
         && setrlimit(Resource::Nofile, all).is_ok()
     {
@@ -165,70 +166,76 @@ fn raise_descriptor_limit() {
     }
 }
 
-fn keep_in_thread(shared: &Arc<Shared>, notices: Receiver<Notice>) -> Result<JoinHandle<()>, NodeError> {
+fn spawn_supervisor(
+    shared: &Arc<Shared>,
+    events: Receiver<SupervisorEvent>,
+) -> Result<JoinHandle<()>, NodeError> {
     let shared = Arc::clone(shared);
     std::thread::Builder::new()
-        .name("keeper".into())
-        .spawn(move || keep(&shared, &notices))
+        .name("supervisor".into())
+        .spawn(move || supervise(&shared, &events))
         .map_err(NodeError::Thread)
 }
 
-/// Begins a new membership whenever the cluster has ended the present one, until the node is stopped or has left.
-fn keep(shared: &Shared, notices: &Receiver<Notice>) {
-    let mut restless_ms = 0;
-    while let Ok(notice) = notices.recv() {
-        match notice {
-            Notice::Stop => return,
-            Notice::Ended { how: Ended::Left { .. }, .. } => {}
-            Notice::Ended { life, how } => {
-                let ended = Arc::clone(&shared.life.read());
-                if ended.number() != life {
+/// Rejoins after each expulsion until the node is stopped. Backs off while incarnations are short-lived.
+fn supervise(shared: &Shared, events: &Receiver<SupervisorEvent>) {
+    let mut backoff_ms = 0;
+    while let Ok(event) = events.recv() {
+        match event {
+            SupervisorEvent::Stop => return,
+            SupervisorEvent::Ended { reason: Ended::Left { .. }, .. } => {}
+            SupervisorEvent::Ended { incarnation, reason } => {
+                let ended = Arc::clone(&shared.incarnation.read());
+                if ended.number() != incarnation {
                     continue;
                 }
-                tracing::warn!(?how, "the cluster has ended this node's membership; joining again");
+                tracing::warn!(?reason, "membership ended; rejoining the cluster");
                 ended.end();
                 if ended.age() >= Duration::from_millis(RESTLESS_LIFE_MS) {
-                    restless_ms = 0;
+                    backoff_ms = 0;
                 }
-                if !pause(notices, restless_ms) || !rejoin(shared, &ended, notices) {
+                if !pause(events, backoff_ms) || !rejoin(shared, &ended, events) {
                     return;
                 }
-                restless_ms = (restless_ms * 2).clamp(1_000, RESTLESS_PAUSE_MAX_MS);
+                backoff_ms = (backoff_ms * 2).clamp(1_000, RESTLESS_PAUSE_MAX_MS);
             }
         }
     }
 }
 
-/// False when the node is told to stop meanwhile.
-fn pause(notices: &Receiver<Notice>, ms: u64) -> bool {
+/// Sleeps for `ms`. Returns false if a stop request interrupts the sleep.
+fn pause(events: &Receiver<SupervisorEvent>, ms: u64) -> bool {
     let end = Instant::now() + Duration::from_millis(ms);
-    // News of lives that never became the present one are of no use.
-    while let Ok(notice) = notices.recv_timeout(end.saturating_duration_since(Instant::now())) {
-        if let Notice::Stop = notice {
+    // Other events come from failed join attempts and can be ignored.
+    while let Ok(event) = events.recv_deadline(end) {
+        if let SupervisorEvent::Stop = event {
             return false;
         }
     }
     true
 }
 
-/// Tries again, with growing pauses, until the node is a member or is told to stop (then false).
-fn rejoin(shared: &Shared, ended: &Life, notices: &Receiver<Notice>) -> bool {
+/// Retries joining with exponential backoff. Returns false if the node is stopped first.
+fn rejoin(shared: &Shared, ended: &Life, events: &Receiver<SupervisorEvent>) -> bool {
     let mut config = shared.config.clone();
-    config.join = ended.others();
+    config.join = ended.peer_addresses();
     config.join.extend(shared.config.join.iter().cloned());
     let mut pause_ms = REJOIN_PAUSE_MAX_MS / 16;
     for number in ended.number() + 1.. {
-        let begun = Life::begin(&config, &shared.ground, number, shared.to_keeper.clone());
-        match begun
-            .and_then(|life| life.wait_until_member().map(|()| Arc::clone(&life)).inspect_err(|_| life.end()))
-        {
-            Ok(life) => {
-                *shared.life.write() = life;
+        let started = Life::launch(&config, &shared.resources, number, shared.to_supervisor.clone());
+        match started.and_then(|incarnation| {
+            incarnation
+                .wait_until_member()
+                .map(|()| Arc::clone(&incarnation))
+                .inspect_err(|_| incarnation.end())
+        }) {
+            Ok(incarnation) => {
+                *shared.incarnation.write() = incarnation;
                 return true;
             }
-            Err(error) => tracing::warn!(%error, "could not join again; trying once more"),
+            Err(error) => tracing::warn!(%error, "failed to rejoin; retrying"),
         }
-        if !pause(notices, pause_ms) {
+        if !pause(events, pause_ms) {
             return false;
         }
         pause_ms = (pause_ms * 2).min(REJOIN_PAUSE_MAX_MS);

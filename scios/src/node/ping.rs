@@ -1,12 +1,12 @@
-//! Round trips between members, measured where they happen: the answer to one ping sends the next from the receiving
-//! thread, so no wake-up of a waiting thread is measured with them.
+//! Measures RPC round-trip times between members. Each reply sends the next ping directly from the receive
+//! thread, so the samples exclude the wake-up of the waiting thread.
 
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
+use crossbeam_channel::{Sender, bounded};
 use parking_lot::{Condvar, Mutex};
 
 use super::Life;
@@ -20,7 +20,7 @@ use crate::{Nanos, NodeId};
 
 pub const PING_KINDS: RangeInclusive<u16> = Ping::KIND..=Pong::KIND;
 
-/// Asks for an answer of so many bytes, at most a page.
+/// Requests a reply with a body of `bytes` bytes, at most one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ping {
     bytes: u32,
@@ -55,7 +55,7 @@ impl Request for Ping {
     const IDEMPOTENT: bool = true;
 }
 
-/// The medians of some round trips to one member.
+/// Median round-trip times to one member, for an empty reply and for a page.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct RoundTrips {
     pub member: String,
@@ -64,7 +64,7 @@ pub struct RoundTrips {
     pub error: Option<String>,
 }
 
-/// Answers pings, and sends them.
+/// The ping server and client.
 pub struct Pinger {
     page: Arc<Region>,
     up: Mutex<HashSet<NodeId>>,
@@ -72,8 +72,8 @@ pub struct Pinger {
 }
 
 const ROUNDS: usize = 200;
-/// Of the whole series of rounds to one member.
-const DEADLINE: Duration = Duration::from_secs(5);
+/// The timeout for connecting and for each ping.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Pinger {
     pub(super) fn serve(rpc: &Rpc) -> Result<Arc<Self>, MemoryError> {
@@ -84,15 +84,20 @@ impl Pinger {
         Ok(pinger)
     }
 
-    /// Measures round trips to every other member, one after the other. Waits: not for receiving threads.
-    pub fn ping_all(&self, life: &Life) -> Vec<RoundTrips> {
-        let (view, own) = (life.cluster().view(), life.id());
-        view.members().filter(|member| member.id != own).map(|member| self.ping(life, member)).collect()
+    /// Pings every other member in turn. Blocks, so it must not run on a receive thread.
+    pub fn ping_all(&self, incarnation: &Life) -> Vec<RoundTrips> {
+        let (view, own) = (incarnation.cluster().view(), incarnation.id());
+        view.members()
+            .filter(|member| member.id != own)
+            .map(|member| self.ping(incarnation, member))
+            .collect()
     }
 
-    fn ping(&self, life: &Life, member: &Member) -> RoundTrips {
+    fn ping(&self, incarnation: &Life, member: &Member) -> RoundTrips {
         let name = member.name.clone();
-        let series = |bytes| self.reach(life, member).and_then(|()| median_us(life.rpc(), member.id, bytes));
+        let series = |bytes| {
+            self.connect(incarnation, member).and_then(|()| median_us(incarnation.rpc(), member.id, bytes))
+        };
         match (series(0), series(PAGE_BYTES as u32)) {
             (Ok(empty_us), Ok(page_us)) => RoundTrips { member: name, empty_us, page_us, error: None },
             (Err(error), _) | (_, Err(error)) => {
@@ -101,15 +106,17 @@ impl Pinger {
         }
     }
 
-    /// Connects to a member, if nobody has yet.
-    fn reach(&self, life: &Life, member: &Member) -> Result<(), String> {
+    /// Waits for a connection to `member`, dialing it if necessary.
+    fn connect(&self, incarnation: &Life, member: &Member) -> Result<(), String> {
         let mut up = self.up.lock();
         if !up.contains(&member.id) {
-            life.rpc().dial(&member.address, |error| tracing::debug!(%error, "cannot connect to a member"));
+            incarnation
+                .rpc()
+                .dial(&member.address, |error| tracing::debug!(%error, "cannot connect to a member"));
         }
         let missing = |up: &mut HashSet<NodeId>| !up.contains(&member.id);
-        if self.changed.wait_while_for(&mut up, missing, DEADLINE).timed_out() {
-            return Err(format!("cannot connect to {} within {} s", member.address, DEADLINE.as_secs()));
+        if self.changed.wait_while_for(&mut up, missing, TIMEOUT).timed_out() {
+            return Err(format!("cannot connect to {} within {} s", member.address, TIMEOUT.as_secs()));
         }
         Ok(())
     }
@@ -126,12 +133,12 @@ impl Service for Pinger {
             Err(error) => return responder.malformed(&error.to_string()),
         };
         if let Err(error) = answered {
-            tracing::debug!(%peer, %error, "a ping was not answered");
+            tracing::debug!(%peer, %error, "failed to reply to a ping");
         }
     }
 
     fn one_way(&self, peer: NodeId, _message: Incoming<'_>) {
-        tracing::warn!(%peer, "a ping that wants no answer");
+        tracing::warn!(%peer, "ignored a one-way ping");
     }
 }
 
@@ -153,43 +160,44 @@ impl std::fmt::Debug for Pinger {
 }
 
 fn median_us(rpc: &Arc<Rpc>, peer: NodeId, bytes: u32) -> Result<f64, String> {
-    let (tell, told) = sync_channel(1);
-    let series = Series { rpc: Arc::clone(rpc), peer, bytes, began: Nanos::ZERO, samples: Vec::new(), tell };
-    series.go_on();
-    // Each round has a deadline of its own, so the chain ends; the end is dropped only when the node stops.
+    let (sender, receiver) = bounded(1);
+    let series =
+        Series { rpc: Arc::clone(rpc), peer, bytes, sent_at: Nanos::ZERO, samples: Vec::new(), sender };
+    series.send_next();
+    // Every ping has a timeout, so the series terminates. The sender is dropped early only on shutdown.
     let mut samples =
-        told.recv().map_err(|_| "this node is stopping".to_owned())?.map_err(|e| e.to_string())?;
+        receiver.recv().map_err(|_| "this node is stopping".to_owned())?.map_err(|e| e.to_string())?;
     samples.sort_unstable();
     let median = samples.get(samples.len() / 2).copied().unwrap_or_default();
     Ok(median as f64 / 1000.0)
 }
 
-/// Pings under way: what is left is carried from answer to answer.
+/// A series of pings in progress, passed from each completion to the next.
 struct Series {
     rpc: Arc<Rpc>,
     peer: NodeId,
     bytes: u32,
-    began: Nanos,
+    sent_at: Nanos,
     samples: Vec<u64>,
-    tell: SyncSender<Result<Vec<u64>, CallError>>,
+    sender: Sender<Result<Vec<u64>, CallError>>,
 }
 
 impl Series {
-    fn go_on(mut self) {
+    fn send_next(mut self) {
         if self.samples.len() == ROUNDS {
-            // Nobody listens any more when the asker is gone.
-            let _ = self.tell.send(Ok(self.samples));
+            // Sending fails only if the caller is gone.
+            let _ = self.sender.send(Ok(self.samples));
             return;
         }
         let (rpc, peer, ping) = (Arc::clone(&self.rpc), self.peer, Ping { bytes: self.bytes });
-        self.began = Nanos::monotonic();
-        rpc.call(peer, &ping, &[], DEADLINE, move |answer| match answer {
+        self.sent_at = Nanos::monotonic();
+        rpc.call(peer, &ping, &[], TIMEOUT, move |answer| match answer {
             Ok(_) => {
-                self.samples.push(Nanos::monotonic().0.saturating_sub(self.began.0));
-                self.go_on();
+                self.samples.push(Nanos::monotonic().0.saturating_sub(self.sent_at.0));
+                self.send_next();
             }
             Err(error) => {
-                let _ = self.tell.send(Err(error));
+                let _ = self.sender.send(Err(error));
             }
         });
     }
@@ -200,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ping_is_four_bytes_and_a_pong_is_its_body() {
+    fn ping_and_pong_match_their_golden_bytes() {
         let mut writer = Writer::new();
         Ping { bytes: 4096 }.encode(&mut writer);
         Pong.encode(&mut writer);

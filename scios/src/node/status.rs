@@ -1,4 +1,4 @@
-//! What a node says about itself, for people and for machines.
+//! The node status reported by `scifs status`.
 
 use serde::Serialize;
 
@@ -7,7 +7,7 @@ use super::config::NodeConfig;
 use crate::cluster::Quorum;
 use crate::memory::{Memory, MemoryStatus};
 
-/// One node's picture of itself and its cluster. Field names are part of the interface (`scifs status --json`).
+/// A node's state and its view of the cluster. The field names are the stable keys of `--json` output.
 #[derive(Clone, Debug, Serialize)]
 pub struct NodeStatus {
     pub name: String,
@@ -20,9 +20,9 @@ pub struct NodeStatus {
     pub cluster: String,
     pub epoch: u64,
     pub standing: String,
-    /// `null` while decisions can be made, otherwise why they can't.
+    /// Describes the loss of quorum, or `null` if there is a quorum.
     pub no_quorum: Option<String>,
-    /// This node knows of as many voters as the members call for. When all say so, the death of one is survived.
+    /// See [`Status::voters_settled`](crate::cluster::Status::voters_settled).
     pub voters_settled: bool,
     pub lease_left_ms: u64,
     pub members: Vec<MemberStatus>,
@@ -37,15 +37,15 @@ pub struct MemberStatus {
     pub id: String,
     pub address: String,
     pub memory_bytes: u64,
-    /// As the member announced it last; unknown until this node has heard of it.
+    /// The member's last report, or `null` if none has reached this node.
     pub free_bytes: Option<u64>,
     pub load_per_mille: Option<u32>,
     pub votes: bool,
     pub leads: bool,
 }
 
-pub(super) fn of(config: &NodeConfig, life: &Life, memory: &Memory) -> NodeStatus {
-    let cluster = life.cluster().status();
+pub(super) fn collect(config: &NodeConfig, incarnation: &Life, memory: &Memory) -> NodeStatus {
+    let cluster = incarnation.cluster().status();
     let memory = memory.status();
     let announced = |id| cluster.announcements.iter().find(|a| a.member == id);
     let members = cluster.view.members().map(|member| MemberStatus {
@@ -63,7 +63,7 @@ pub(super) fn of(config: &NodeConfig, life: &Life, memory: &Memory) -> NodeStatu
         name: config.name.clone(),
         id: cluster.id.to_string(),
         number: cluster.view.member(cluster.id).map(|member| member.number),
-        address: life.address(),
+        address: incarnation.address(),
         fabric: config.fabric.name(),
         secret: config.secret.is_some(),
         cluster: format!("{:016x}", cluster.view.cluster),

@@ -1,85 +1,82 @@
-//! What happens to a cluster, drawn from the seed: partitions, one-way cuts, crashes, restarts, pauses, bad clocks,
-//! nodes that come and go, and commands in the midst of it.
+//! Seeded fault injection: partitions, crashes, restarts, pauses, clock drift, joins and leaves, interleaved
+//! with commands.
 //!
-//! One thing never happens: that more voters are lost for good than a quorum survives. Nothing can bring back what
-//! only they knew.
+//! A majority of the voters is never crashed. The log is in memory, so the cluster could not recover.
 
 use std::time::Duration;
 
 use scios::NodeId;
 use scios::verbs::Fabric;
 
-use super::run::Failure;
+use super::world::Failure;
 use super::{SimNode, World};
-use crate::invariants::Seen;
+use crate::invariants::Event;
 
-/// The course of one run.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct FaultPlan {
     pub nodes: usize,
-    /// How long faults go on.
-    pub trouble: Duration,
-    /// A fault comes every so often, on average.
-    pub every: Duration,
-    /// More hosts than this never take part.
+    /// How long faults are injected.
+    pub fault_duration: Duration,
+    /// The mean time between faults.
+    pub fault_interval: Duration,
+    /// The maximum number of hosts, including those added during the run.
     pub nodes_max: usize,
 }
 
-/// Bounds on virtual time; generous, since each stands for "in bounded time".
-const FORMING: u32 = 15;
-const HEALING: u32 = 20;
+// Generous liveness bounds, in multiples of the failure timeout.
+const FORMATION_TIMEOUTS: u32 = 15;
+const RECOVERY_TIMEOUTS: u32 = 20;
 
 impl World {
-    /// Forms a cluster, troubles it, heals everything, and waits until it is one again.
-    pub fn play(&mut self, plan: &Plan) -> Result<(), Failure> {
+    /// Forms a cluster, injects faults, heals them all and checks that the cluster converges.
+    pub fn simulate(&mut self, plan: &FaultPlan) -> Result<(), Failure> {
         let failure = self.setup.timing.failure;
         for _ in 0..plan.nodes {
             self.add();
         }
-        if !self.run(failure * FORMING, |world| world.is_converged() && world.has_all_voters())? {
-            return Err(self.failed("forms", "the nodes did not become one cluster"));
+        if !self.run(failure * FORMATION_TIMEOUTS, |world| world.is_converged() && world.has_all_voters())? {
+            return Err(self.failed("forms", "the nodes did not form a cluster"));
         }
-        let end = self.net.now() + plan.trouble;
+        let end = self.net.now() + plan.fault_duration;
         while self.net.now() < end {
             self.fault(plan);
-            let pause = self.chance.between(0, 2 * plan.every.as_micros() as u64);
+            let pause = self.rng.between(0, 2 * plan.fault_interval.as_micros() as u64);
             self.run(Duration::from_micros(pause), |_| false)?;
             self.restart_ended();
         }
-        self.note(|| "all is healed".into());
+        self.trace(|| "healing all faults".into());
         self.heal();
-        let deadline = self.net.now() + failure * HEALING;
+        let deadline = self.net.now() + failure * RECOVERY_TIMEOUTS;
         while self.net.now() < deadline && !self.is_converged() {
             self.step()?;
             self.restart_ended();
         }
         if !self.is_converged() {
-            return Err(
-                self.failed("converges_after_heal", "no single view of the live nodes in bounded time")
-            );
+            return Err(self.failed("converges_after_heal", "the live nodes did not agree on a view in time"));
         }
-        // Whoever waits for a command has been answered by then.
+        // Let every outstanding command complete or time out.
         self.run(COMMAND_TIMEOUT * 2, |_| false)?;
-        self.look(&Seen::End)
+        self.check(&Event::End)
     }
 
     fn failed(&self, invariant: &'static str, what: &str) -> Failure {
         Failure { invariant, at: self.net.now(), what: format!("{what}:\n{}", self.describe()) }
     }
 
-    fn fault(&mut self, plan: &Plan) {
-        match self.chance.between(0, 100) {
-            0..16 => self.split(),
-            16..26 => self.cut_one_way(),
+    fn fault(&mut self, plan: &FaultPlan) {
+        match self.rng.between(0, 100) {
+            0..16 => self.partition(),
+            16..26 => self.partition_one_way(),
             26..42 => self.net.heal(),
             42..54 => self.crash_one(),
             54..62 => self.restart_crashed(),
             62..70 => self.pause_one(),
             70..78 => self.resume_one(),
-            78..82 => self.bend_a_clock(),
+            78..82 => self.drift_clock(),
             82..85 => self.leave_one(),
-            85 => self.reach_out(),
-            86 => self.report_a_break(),
+            85 => self.pin_connection(),
+            86 => self.inject_message_loss(),
             87..90 if self.nodes.len() < plan.nodes_max => {
                 self.add();
             }
@@ -89,135 +86,135 @@ impl World {
 
     fn heal(&mut self) {
         self.net.heal();
-        for at in 0..self.nodes.len() {
-            if self.nodes[at].paused {
-                self.resume(at);
+        for host in 0..self.nodes.len() {
+            if self.nodes[host].paused {
+                self.resume(host);
             }
-            if self.nodes[at].crashed {
-                self.restart(at);
+            if self.nodes[host].crashed {
+                self.restart(host);
             }
         }
     }
 
-    /// Two groups that don't hear each other.
-    fn split(&mut self) {
-        let sides = self.chance.draw();
+    /// Partitions the nodes into two random groups.
+    fn partition(&mut self) {
+        let sides = self.rng.next_u64();
         let ids = |side: u64| -> Vec<NodeId> {
             let here = self.nodes.iter().enumerate().filter(|(i, _)| (sides >> (i % 64)) & 1 == side);
             here.map(|(_, n)| n.id).collect()
         };
         let (some, others) = (ids(0), ids(1));
-        self.note(|| format!("cut between {some:?} and {others:?}"));
+        self.trace(|| format!("partition between {some:?} and {others:?}"));
         self.net.partition(&some, &others);
     }
 
-    fn cut_one_way(&mut self) {
+    fn partition_one_way(&mut self) {
         let (from, to) = (self.pick(), self.pick());
         let (from, to) = (self.nodes[from].id, self.nodes[to].id);
-        self.note(|| format!("nothing gets from {from} to {to}"));
+        self.trace(|| format!("one-way partition from {from} to {to}"));
         self.net.partition_one_way(&[from], &[to]);
     }
 
     fn pick(&mut self) -> usize {
-        self.chance.between(0, self.nodes.len() as u64) as usize
+        self.rng.between(0, self.nodes.len() as u64) as usize
     }
 
     fn crash_one(&mut self) {
-        let at = self.pick();
-        if self.nodes[at].crashed || !self.can_lose(at) {
+        let host = self.pick();
+        if self.nodes[host].crashed || !self.can_lose(host) {
             return;
         }
-        self.crash(self.nodes[at].id);
-        if self.chance.one_in(3) {
-            self.restart(at);
+        self.crash(self.nodes[host].id);
+        if self.rng.one_in(3) {
+            self.restart(host);
         }
     }
 
-    /// Whether every configuration that any node goes by, this one too, keeps its quorum without it. Nobody can say so
-    /// while the voters are changing, or where nobody leads.
-    fn can_lose(&self, at: usize) -> bool {
+    /// Returns whether every live node's configuration keeps a quorum without this node. Conservatively false
+    /// while the voters are changing or there is no leader.
+    fn can_lose(&self, host: usize) -> bool {
         let left =
-            |id: &NodeId| self.nodes.iter().enumerate().any(|(i, n)| n.id == *id && i != at && n.is_live());
+            |id: &NodeId| self.nodes.iter().enumerate().any(|(i, n)| n.id == *id && i != host && n.is_live());
         let quorum = |voters: &[NodeId]| voters.iter().filter(|id| left(id)).count() > voters.len() / 2;
-        let leader = |n: &&SimNode| n.is_live() && n.cluster.with(|c| c.has_authority(n.fabric.now()));
+        let leader = |n: &&SimNode| n.is_live() && n.cluster.with(|c| c.has_leader_lease(n.fabric.now()));
         self.nodes.iter().any(|n| leader(&n))
             && self.nodes.iter().filter(|n| n.is_live()).all(|n| {
                 let status = n.cluster.status();
                 let known = status.voters.is_empty() || quorum(&status.voters);
                 known && status.voters_outgoing.is_empty() && !status.voters_changing
             })
-            && self.last_crash.is_none_or(|at| self.net.now() > at + CRASHES_APART)
+            && self.last_crash.is_none_or(|at| self.net.now() > at + CRASH_INTERVAL_MIN)
     }
 
     fn restart_crashed(&mut self) {
-        if let Some(at) = self.nodes.iter().position(|n| n.crashed) {
-            self.restart(at);
+        if let Some(host) = self.nodes.iter().position(|n| n.crashed) {
+            self.restart(host);
         }
     }
 
-    /// A node that was removed comes back, as its operator would have it. One that left stays away.
+    /// Restarts expelled nodes, as the supervisor would. Nodes that left voluntarily stay down.
     fn restart_ended(&mut self) {
-        for at in 0..self.nodes.len() {
-            let node = &self.nodes[at];
+        for host in 0..self.nodes.len() {
+            let node = &self.nodes[host];
             if !node.crashed && !node.leaving && node.end().is_some() {
-                self.restart(at);
+                self.restart(host);
             }
         }
     }
 
     fn pause_one(&mut self) {
-        let at = self.pick();
-        if self.nodes[at].crashed {
+        let host = self.pick();
+        if self.nodes[host].crashed {
             return;
         }
-        let id = self.nodes[at].id;
-        self.note(|| format!("{id} stops"));
+        let id = self.nodes[host].id;
+        self.trace(|| format!("{id} pauses"));
         self.net.pause(id);
-        self.nodes[at].paused = true;
+        self.nodes[host].paused = true;
     }
 
     fn resume_one(&mut self) {
-        if let Some(at) = self.nodes.iter().position(|n| n.paused) {
-            self.resume(at);
+        if let Some(host) = self.nodes.iter().position(|n| n.paused) {
+            self.resume(host);
         }
     }
 
-    fn resume(&mut self, at: usize) {
-        let id = self.nodes[at].id;
-        self.note(|| format!("{id} goes on"));
+    fn resume(&mut self, host: usize) {
+        let id = self.nodes[host].id;
+        self.trace(|| format!("{id} resumes"));
         self.net.resume(id);
-        self.nodes[at].paused = false;
+        self.nodes[host].paused = false;
     }
 
-    /// As bad as clocks may be.
-    fn bend_a_clock(&mut self) {
-        let at = self.pick();
-        let ppm = self.chance.between(0, 200_001) as i64 - 100_000;
-        self.net.set_drift(self.nodes[at].id, ppm);
+    /// Sets a node's clock drift to a random value within the tolerated ±10 %.
+    fn drift_clock(&mut self) {
+        let host = self.pick();
+        let ppm = self.rng.between(0, 200_001) as i64 - 100_000;
+        self.net.set_drift(self.nodes[host].id, ppm);
     }
 
     fn leave_one(&mut self) {
-        let at = self.pick();
-        let staying = self.nodes.iter().filter(|n| n.may_act() && !n.leaving).count();
-        let node = &self.nodes[at];
+        let host = self.pick();
+        let staying = self.nodes.iter().filter(|n| n.has_lease() && !n.leaving).count();
+        let node = &self.nodes[host];
         if !node.is_live() || node.paused || node.leaving || staying < 4 || !node.cluster.may_act() {
             return;
         }
-        self.note(|| format!("{} leaves", self.nodes[at].id));
-        self.nodes[at].leaving = true;
-        self.nodes[at].cluster.leave(None);
+        self.trace(|| format!("{} leaves", self.nodes[host].id));
+        self.nodes[host].leaving = true;
+        self.nodes[host].cluster.leave(None);
     }
 
-    /// Somebody noticed that messages were lost, perhaps in the time of an earlier view.
-    fn report_a_break(&mut self) {
-        let at = self.pick();
-        let departures = self.nodes[at].cluster.view().departures;
-        let late = self.chance.between(0, 2).min(departures);
-        self.nodes[at].cluster.report_break(departures - late);
+    /// Reports a message loss, possibly with a stale departure count.
+    fn inject_message_loss(&mut self) {
+        let host = self.pick();
+        let departures = self.nodes[host].cluster.view().departures;
+        let late = self.rng.between(0, 2).min(departures);
+        self.nodes[host].cluster.report_break(departures - late);
     }
 
-    /// The layers above have something to say to another member, from now on.
-    fn reach_out(&mut self) {
+    /// Makes one member keep a connection to another, as the upper layers do.
+    fn pin_connection(&mut self) {
         let (from, to) = (self.pick(), self.pick());
         let to = self.nodes[to].id;
         if self.nodes[from].is_live() && !self.nodes[from].paused {
@@ -226,15 +223,15 @@ impl World {
     }
 
     fn command(&mut self) {
-        let at = self.pick();
-        if self.nodes[at].is_live() && !self.nodes[at].paused {
-            self.nodes[at].propose(self.next_command, COMMAND_TIMEOUT);
+        let host = self.pick();
+        if self.nodes[host].is_live() && !self.nodes[host].paused {
+            self.nodes[host].propose(self.next_command, COMMAND_TIMEOUT);
             self.next_command += 1;
         }
     }
 }
 
-/// A leader has noticed one loss when the next one comes.
-const CRASHES_APART: Duration = Duration::from_millis(500);
+/// Gives the leader time to notice one crash before the next.
+const CRASH_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_millis(1500);

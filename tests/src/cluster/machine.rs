@@ -1,14 +1,13 @@
-//! The replicated machine of the simulated clusters: a list of commands, each answered with its place in it.
+//! The state machine of simulated clusters: an append-only list that returns each command's position.
 //!
-//! It is small enough to see everything: whether a command was applied twice, whether two replicas differ at some
-//! index, whether answers respect the order of time.
+//! This exposes duplicate application, diverging replicas and non-linearizable results.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use scios::cluster::Machine;
 
-/// What replicas have said they were after each index, over all nodes of a run.
+/// The state digest after each log index, shared by all replicas in a run.
 #[derive(Clone, Debug, Default)]
 pub struct Histories(Arc<Mutex<Shared>>);
 
@@ -19,7 +18,7 @@ struct Shared {
 }
 
 impl Histories {
-    /// The first disagreement between two replicas, if there was one.
+    /// Returns the first divergence between two replicas, if any.
     pub fn conflict(&self) -> Option<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).conflict.clone()
     }
@@ -28,27 +27,26 @@ impl Histories {
         let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = *shared.after.entry(index).or_insert(digest);
         if known != digest && shared.conflict.is_none() {
-            shared.conflict =
-                Some(format!("after index {index} one replica is {known:x}, another {digest:x}"));
+            shared.conflict = Some(format!("replicas diverge at index {index}: {known:x} and {digest:x}"));
         }
     }
 }
 
 /// One replica.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct CommandList {
     commands: Vec<u64>,
     histories: Histories,
-    /// Words of nothing that make the snapshot long.
-    ballast: usize,
+    /// The number of zero `u64`s appended to each snapshot to enlarge it.
+    snapshot_padding: usize,
 }
 
-impl Places {
-    pub fn new(histories: Histories, ballast: usize) -> Self {
-        Self { commands: Vec::new(), histories, ballast }
+impl CommandList {
+    pub fn new(histories: Histories, snapshot_padding: usize) -> Self {
+        Self { commands: Vec::new(), histories, snapshot_padding }
     }
 
-    /// Every command that was applied, in order.
+    /// Returns the applied commands in order.
     pub fn commands(&self) -> &[u64] {
         &self.commands
     }
@@ -59,7 +57,7 @@ impl Places {
     }
 }
 
-impl Machine for Places {
+impl Machine for CommandList {
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
         let command = command.try_into().map_or(0, u64::from_le_bytes);
         self.commands.push(command);
@@ -68,13 +66,13 @@ impl Machine for Places {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        let nothing = std::iter::repeat_n(&0, self.ballast);
-        self.commands.iter().chain(nothing).flat_map(|c| c.to_le_bytes()).collect()
+        let padding = std::iter::repeat_n(&0, self.snapshot_padding);
+        self.commands.iter().chain(padding).flat_map(|c| c.to_le_bytes()).collect()
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         if !snapshot.len().is_multiple_of(8) {
-            return Err(format!("{} bytes are not a list of commands", snapshot.len()));
+            return Err(format!("snapshot length {} is not a multiple of 8", snapshot.len()));
         }
         let command = |bytes: &[u8]| bytes.try_into().map_or(0, u64::from_le_bytes);
         self.commands = snapshot.chunks_exact(8).map(command).filter(|c| *c != 0).collect();

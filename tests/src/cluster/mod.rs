@@ -1,28 +1,28 @@
-//! Simulated clusters: real membership over real sessions on the simulated fabric, in virtual time, with faults drawn
-//! from a seed and every invariant looked at after every single event.
+//! Deterministic cluster simulation. Runs the production membership and RPC code on the simulated fabric in
+//! virtual time, injects seeded faults, and checks every invariant after every event.
 
 mod faults;
 mod machine;
 mod node;
-mod run;
 mod seeds;
+mod world;
 
-pub use faults::Plan;
-pub use machine::{Histories, Places};
-pub use node::{Call, Journal, Setup, SimNode, ViewSeen};
-pub use run::{Failure, World};
-pub use seeds::{Scenario, first_failure, reproduce, run_seeds};
+pub use faults::FaultPlan;
+pub use machine::{CommandList, Histories};
+pub use node::{Call, InstalledView, Journal, Setup, SimNode};
+pub use seeds::{Scenario, first_failure, requested_seed, run_seeds};
+pub use world::{Failure, World};
 
-/// A sequence that a seed decides (splitmix64).
+/// A seeded SplitMix64 generator.
 #[derive(Clone, Debug)]
-pub struct Chance(u64);
+pub struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    pub fn draw(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -30,12 +30,12 @@ impl Chance {
         z ^ (z >> 31)
     }
 
-    /// In `from..to`.
+    /// Returns a number in `from..to`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
-        from + self.draw() % (to - from).max(1)
+        from + self.next_u64() % (to - from).max(1)
     }
 
     pub fn one_in(&mut self, n: u64) -> bool {
-        self.draw().is_multiple_of(n)
+        self.next_u64().is_multiple_of(n)
     }
 }

@@ -1,4 +1,4 @@
-//! One node of a simulated cluster: the real membership, the real sessions, a simulated fabric.
+//! A simulated node: production membership and RPC sessions on a simulated fabric.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,26 +10,26 @@ use scios::rpc::Rpc;
 use scios::verbs::sim::SimFabric;
 use scios::verbs::{Fabric, FabricConfig};
 
-use super::machine::{Histories, Places};
+use super::machine::{CommandList, Histories};
 
-/// Locks, also after a panic of another test's thread: the first panic is the one to report.
+/// Locks a mutex and ignores poisoning, so that only the original panic is reported.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A view, and the node that has come to it.
-pub type ViewSeen = (NodeId, Arc<View>);
+/// A node and a view that it installed.
+pub type InstalledView = (NodeId, Arc<View>);
 
-/// What nodes of one run have seen, in the order in which they saw it.
+/// The events that the nodes of a run observed, in order.
 #[derive(Clone, Debug, Default)]
 pub struct Journal {
-    pub(crate) views: Arc<Mutex<Vec<ViewSeen>>>,
+    pub(crate) views: Arc<Mutex<Vec<InstalledView>>>,
     pub histories: Histories,
     pub(crate) calls: Arc<Mutex<Vec<Call>>>,
-    moment: Arc<AtomicU64>,
+    clock: Arc<AtomicU64>,
 }
 
-/// One command, from its call to its end. The moments are places in the order of all calls and ends of the run.
+/// One proposal. `called` and `ended` carry logical timestamps that are ordered across the whole run.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub node: NodeId,
@@ -46,30 +46,35 @@ struct Recorder {
 }
 
 impl Watcher for Recorder {
-    fn view(&self, view: &Arc<View>) {
+    fn on_view(&self, view: &Arc<View>) {
         lock(&self.journal.views).push((self.id, Arc::clone(view)));
     }
 
-    fn ended(&self, end: &Ended) {
+    fn on_ended(&self, end: &Ended) {
         *lock(&self.ended) = Some(end.clone());
     }
 }
 
-/// How nodes of a run are set up.
+/// Settings shared by all nodes of a run.
 #[derive(Clone, Debug)]
 pub struct Setup {
     pub timing: Timing,
     pub voters_max: u8,
-    /// How long a node tries to join, or waits to be let go.
-    pub patience: Duration,
-    /// See [`Places::new`].
-    pub ballast: usize,
+    /// The timeout for joining and for leaving.
+    pub timeout: Duration,
+    /// The number of `u64`s of padding in each snapshot.
+    pub snapshot_padding: usize,
 }
 
 impl Default for Setup {
     fn default() -> Self {
-        // Giving up is another matter than being refused; it has tests of its own.
-        Self { timing: Timing::default(), voters_max: 3, patience: Duration::from_secs(600), ballast: 0 }
+        // The timeout is effectively infinite; join timeouts have their own tests.
+        Self {
+            timing: Timing::default(),
+            voters_max: 3,
+            timeout: Duration::from_secs(600),
+            snapshot_padding: 0,
+        }
     }
 }
 
@@ -78,18 +83,18 @@ pub struct SimNode {
     pub id: NodeId,
     pub name: String,
     pub fabric: Arc<SimFabric>,
-    pub cluster: Arc<ClusterNode<Places>>,
+    pub cluster: Arc<ClusterNode<CommandList>>,
     rpc: Arc<Rpc>,
     journal: Journal,
     ended: Arc<Mutex<Option<Ended>>>,
     pub crashed: bool,
     pub paused: bool,
-    /// Its leaving was begun.
+    /// The node was asked to leave.
     pub leaving: bool,
 }
 
 impl SimNode {
-    /// Starts a node on a fabric that was just made for it.
+    /// Starts a node on a fresh fabric.
     pub fn start(
         fabric: Arc<SimFabric>,
         name: String,
@@ -105,67 +110,67 @@ impl SimNode {
             join,
             voters_max: setup.voters_max,
             timing: setup.timing,
-            join_timeout: setup.patience,
-            leave_timeout: setup.patience,
+            join_timeout: setup.timeout,
+            leave_timeout: setup.timeout,
             seed: random,
             ..Config::new(id, &name, &fabric.address())
         };
         let ended = Arc::new(Mutex::new(None));
         let recorder = Recorder { id, journal: journal.clone(), ended: Arc::clone(&ended) };
-        let machine = Places::new(journal.histories.clone(), setup.ballast);
+        let machine = CommandList::new(journal.histories.clone(), setup.snapshot_padding);
         let cluster = ClusterNode::new(&rpc, config, machine, Arc::new(recorder));
-        rpc.start().expect("a simulated fabric starts");
+        rpc.start().expect("failed to start the simulated fabric");
         cluster.start(random | 1);
         let journal = journal.clone();
         let (crashed, paused, leaving) = (false, false, false);
         Self { id, name, fabric, cluster, rpc, journal, ended, crashed, paused, leaving }
     }
 
-    /// Connections are given up before members are, as those of real nodes.
+    /// Configures connections to time out before members do, as in production.
     pub fn fabric_config(id: NodeId, setup: &Setup) -> FabricConfig {
         let liveness_timeout_ms = setup.timing.failure.as_millis() as u64 / 2;
         FabricConfig { liveness_timeout_ms, ..FabricConfig::new(id) }
     }
 
-    /// Why it is no member any more, if so.
+    /// Returns how the membership ended, if it has.
     pub fn end(&self) -> Option<Ended> {
         lock(&self.ended).clone()
     }
 
-    /// Running, and a member or on its way to be one.
+    /// Returns whether the node is running and either joining or a member.
     pub fn is_live(&self) -> bool {
         !self.crashed && self.end().is_none()
     }
 
-    /// Whether it believes at this moment that it may act.
-    pub fn may_act(&self) -> bool {
+    /// Returns whether the node believes that its lease is valid.
+    pub fn has_lease(&self) -> bool {
         self.is_live() && self.cluster.may_act()
     }
 
-    /// Proposes a command. Its end is written into the journal.
+    /// Proposes a command and records its result in the journal.
     pub fn propose(&self, command: u64, timeout: Duration) {
         let journal = self.journal.clone();
-        let at = {
+        let index = {
             let mut calls = lock(&journal.calls);
-            let called = journal.moment.fetch_add(1, Ordering::Relaxed);
+            let called = journal.clock.fetch_add(1, Ordering::Relaxed);
             calls.push(Call { node: self.id, command, called, ended: None });
             calls.len() - 1
         };
         self.cluster.propose(command.to_le_bytes().to_vec(), timeout, move |decision| {
-            let answer = decision.and_then(|outcome| match outcome {
+            let result = decision.and_then(|outcome| match outcome {
                 Outcome::Value(bytes) => Ok(bytes.try_into().map_or(0, u64::from_le_bytes)),
-                // Refused: it had been removed before its command got its turn.
+                // Rejected: the node was removed before the command was applied.
                 _ => Err(ProposeError::NotMember),
             });
-            let moment = journal.moment.fetch_add(1, Ordering::Relaxed);
-            if let Some(call) = lock(&journal.calls).get_mut(at) {
-                call.ended = Some((moment, answer));
+            let clock = journal.clock.fetch_add(1, Ordering::Relaxed);
+            if let Some(call) = lock(&journal.calls).get_mut(index) {
+                call.ended = Some((clock, result));
             }
         });
     }
 
-    /// Lets go of what holds the node in a circle.
-    pub fn dismantle(&self) {
+    /// Stops the endpoint, which breaks the node's reference cycles.
+    pub fn stop(&self) {
         self.rpc.stop();
     }
 }

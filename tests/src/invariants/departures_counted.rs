@@ -1,5 +1,5 @@
-//! Whoever counts departures to tell old messages from new ones misses none: each removal is one, a reported break is one,
-//! and nothing else is. A member joined when the views before it say so.
+//! `View::departures` counts exactly the removals and reported message losses, and `Member::joined` is its
+//! value at admission. The upper layers rely on this counter to fence stale messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use scios::Epoch;
 use scios::cluster::View;
 
-use super::{Invariant, Seen};
+use super::{Event, Invariant};
 use crate::cluster::World;
 
 #[derive(Debug, Default)]
@@ -20,26 +20,26 @@ impl Invariant for DeparturesCounted {
         "departures_counted"
     }
 
-    fn look(&mut self, _world: &World, seen: &Seen<'_>) -> Result<(), String> {
-        let Seen::View { view, .. } = seen else { return Ok(()) };
+    fn check(&mut self, _world: &World, event: &Event<'_>) -> Result<(), String> {
+        let Event::View { view, .. } = event else { return Ok(()) };
         if self.views.insert(view.epoch, Arc::clone(view)).is_some() {
             return Ok(());
         }
-        let beside = |epoch: u64| self.views.get(&Epoch(epoch));
-        let before = beside(view.epoch.0 - 1).map_or(Ok(()), |before| follows(before, view));
-        before.and(beside(view.epoch.0 + 1).map_or(Ok(()), |after| follows(view, after)))
+        let view_at = |epoch: u64| self.views.get(&Epoch(epoch));
+        let before = view_at(view.epoch.0 - 1).map_or(Ok(()), |before| check_transition(before, view));
+        before.and(view_at(view.epoch.0 + 1).map_or(Ok(()), |after| check_transition(view, after)))
     }
 }
 
-fn follows(before: &View, after: &View) -> Result<(), String> {
-    let gone = before.members().filter(|m| !after.contains(m.id)).count() as u64;
-    let mut came = after.members().filter(|m| !before.contains(m.id));
+fn check_transition(before: &View, after: &View) -> Result<(), String> {
+    let removed = before.members().filter(|m| !after.contains(m.id)).count() as u64;
+    let mut added = after.members().filter(|m| !before.contains(m.id));
     let counted = after.departures - before.departures;
-    let broken = counted == 1 && before.members().eq(after.members());
-    if counted != gone && !broken {
-        return Err(format!("{gone} departed and {counted} were counted between {before:?} and {after:?}"));
+    let message_loss = counted == 1 && before.members().eq(after.members());
+    if counted != removed && !message_loss {
+        return Err(format!("{removed} removals were counted as {counted} between {before:?} and {after:?}"));
     }
-    match came.find(|m| m.joined != before.departures) {
+    match added.find(|m| m.joined != before.departures) {
         Some(member) => Err(format!("{member:?} joined after {} departures", before.departures)),
         None => Ok(()),
     }

@@ -1,9 +1,9 @@
-//! What must hold in a simulated cluster at any time, one invariant a file. Each says what it protects.
+//! The safety and liveness invariants of simulated clusters, one per file.
 
-mod answers_in_order;
-mod commands_end;
+mod commands_complete;
 mod departures_counted;
 mod lease_ends_before_death;
+mod linearizable;
 mod no_split_brain;
 mod numbers_unique;
 mod one_leader_per_term;
@@ -19,25 +19,25 @@ use scios::cluster::View;
 
 use crate::cluster::World;
 
-/// What an invariant is shown.
+/// The event after which invariants are checked.
 #[derive(Debug)]
-pub enum Seen<'a> {
-    /// A node has come to a view, at this very moment.
+pub enum Event<'a> {
+    /// A node has just installed a view.
     View { node: NodeId, view: &'a Arc<View> },
-    /// Something has happened somewhere.
+    /// The simulator processed one event.
     Step,
-    /// The run is over, and all is well again.
+    /// The run has finished, with all faults healed.
     End,
 }
 
 pub trait Invariant: Debug {
     fn name(&self) -> &'static str;
 
-    /// Says what is wrong, if something is.
-    fn look(&mut self, world: &World, seen: &Seen<'_>) -> Result<(), String>;
+    /// Returns a description of the violation, if there is one.
+    fn check(&mut self, world: &World, event: &Event<'_>) -> Result<(), String>;
 }
 
-/// A fresh one of each.
+/// Creates a fresh checker for each invariant.
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(one_view_per_epoch::OneViewPerEpoch::default()),
@@ -48,7 +48,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(departures_counted::DeparturesCounted::default()),
         Box::new(reads_are_fresh::ReadsAreFresh),
         Box::new(replicas_agree::ReplicasAgree),
-        Box::new(commands_end::CommandsEnd),
-        Box::new(answers_in_order::AnswersInOrder),
+        Box::new(commands_complete::CommandsComplete),
+        Box::new(linearizable::Linearizable),
     ]
 }

@@ -1,8 +1,8 @@
-//! At any moment at most one node believes, with a quorum behind it, that it leads. It alone grants leases.
+//! At most one node holds the leader lease at any time, so only one node grants member leases.
 
 use scios::verbs::Fabric;
 
-use super::{Invariant, Seen};
+use super::{Event, Invariant};
 use crate::cluster::World;
 
 #[derive(Debug)]
@@ -13,13 +13,13 @@ impl Invariant for NoSplitBrain {
         "no_split_brain"
     }
 
-    fn look(&mut self, world: &World, _seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, world: &World, _event: &Event<'_>) -> Result<(), String> {
         let leads = |n: &&crate::cluster::SimNode| {
-            !n.crashed && n.cluster.with(|c| c.leading().is_some() && c.has_authority(n.fabric.now()))
+            !n.crashed && n.cluster.with(|c| c.leader_term().is_some() && c.has_leader_lease(n.fabric.now()))
         };
         let leaders: Vec<_> = world.nodes.iter().filter(leads).map(|n| n.id).collect();
         if leaders.len() > 1 {
-            return Err(format!("{leaders:?} all have authority\n{}", world.describe()));
+            return Err(format!("{leaders:?} all hold the leader lease\n{}", world.describe()));
         }
         Ok(())
     }

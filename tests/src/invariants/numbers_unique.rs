@@ -1,10 +1,10 @@
-//! A member's number is its own for ever: people write it into scripts and logs.
+//! Member numbers never change and are never reused, because scripts and logs refer to them.
 
 use std::collections::BTreeMap;
 
 use scios::NodeId;
 
-use super::{Invariant, Seen};
+use super::{Event, Invariant};
 use crate::cluster::World;
 
 #[derive(Debug, Default)]
@@ -18,14 +18,14 @@ impl Invariant for NumbersUnique {
         "numbers_unique"
     }
 
-    fn look(&mut self, _world: &World, seen: &Seen<'_>) -> Result<(), String> {
-        let Seen::View { view, .. } = seen else { return Ok(()) };
+    fn check(&mut self, _world: &World, event: &Event<'_>) -> Result<(), String> {
+        let Event::View { view, .. } = event else { return Ok(()) };
         for member in view.members() {
             let owner = *self.owners.entry(member.number).or_insert(member.id);
             let number = *self.numbers.entry(member.id).or_insert(member.number);
             if owner != member.id || number != member.number {
                 return Err(format!(
-                    "number {} was {owner}'s, now {}'s ({number})",
+                    "number {} belongs to {owner}, but is now used by {} (originally {number})",
                     member.number, member.id
                 ));
             }

@@ -1,10 +1,10 @@
-//! A term of the consensus has one leader, so its log has one writer.
+//! Raft's election safety: each term has at most one leader.
 
 use std::collections::BTreeMap;
 
 use scios::NodeId;
 
-use super::{Invariant, Seen};
+use super::{Event, Invariant};
 use crate::cluster::World;
 
 #[derive(Debug, Default)]
@@ -17,9 +17,9 @@ impl Invariant for OneLeaderPerTerm {
         "one_leader_per_term"
     }
 
-    fn look(&mut self, world: &World, _seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, world: &World, _event: &Event<'_>) -> Result<(), String> {
         for node in world.nodes.iter().filter(|n| !n.crashed) {
-            let Some(term) = node.cluster.with(|c| c.leading()) else { continue };
+            let Some(term) = node.cluster.with(|c| c.leader_term()) else { continue };
             let leader = *self.leaders.entry(term).or_insert(node.id);
             if leader != node.id {
                 return Err(format!("term {term} has two leaders: {leader} and {}", node.id));

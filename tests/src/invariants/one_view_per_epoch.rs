@@ -1,4 +1,4 @@
-//! An epoch names one list of members. Whoever checks a message by its epoch relies on that.
+//! All nodes agree on the view of each epoch, and a node's epoch only increases. Fencing relies on this.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use scios::cluster::View;
 use scios::{Epoch, NodeId};
 
-use super::{Invariant, Seen};
+use super::{Event, Invariant};
 use crate::cluster::World;
 
 #[derive(Debug, Default)]
@@ -20,8 +20,8 @@ impl Invariant for OneViewPerEpoch {
         "one_view_per_epoch"
     }
 
-    fn look(&mut self, _world: &World, seen: &Seen<'_>) -> Result<(), String> {
-        let Seen::View { node, view } = seen else { return Ok(()) };
+    fn check(&mut self, _world: &World, event: &Event<'_>) -> Result<(), String> {
+        let Event::View { node, view } = event else { return Ok(()) };
         let known = self.views.entry(view.epoch).or_insert_with(|| Arc::clone(view));
         if *known != **view {
             return Err(format!("epoch {} has two views: {known:?} and, at {node}, {view:?}", view.epoch));

@@ -1,6 +1,6 @@
-//! Who says so answers from its own replica: nobody has seen a command applied that it hasn't.
+//! A node that allows local reads has applied every command that any other node has applied.
 
-use super::{Invariant, Seen};
+use super::{Event, Invariant};
 use crate::cluster::{SimNode, World};
 
 #[derive(Debug)]
@@ -11,14 +11,14 @@ impl Invariant for ReadsAreFresh {
         "reads_are_fresh"
     }
 
-    fn look(&mut self, world: &World, _seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, world: &World, _event: &Event<'_>) -> Result<(), String> {
         let commands = |node: &SimNode| node.cluster.machine(|machine| machine.commands().len());
         let newest = world.nodes.iter().filter(|n| !n.crashed).map(commands).max().unwrap_or(0);
         for reader in world.nodes.iter().filter(|n| !n.crashed && n.cluster.is_up_to_date()) {
             let applied = commands(reader);
             if applied < newest {
                 return Err(format!(
-                    "{} would answer after {applied} commands, and somebody has seen {newest}\n{}",
+                    "{} allows reads after {applied} commands, but another node has applied {newest}\n{}",
                     reader.id,
                     world.describe()
                 ));

@@ -1,8 +1,8 @@
-//! Replicas that have applied the same number of entries are the same, and a command is applied once.
+//! Replicas are identical at the same log index, and no command is applied twice.
 
 use std::collections::BTreeSet;
 
-use super::{Invariant, Seen};
+use super::{Event, Invariant};
 use crate::cluster::World;
 
 #[derive(Debug)]
@@ -13,17 +13,17 @@ impl Invariant for ReplicasAgree {
         "replicas_agree"
     }
 
-    fn look(&mut self, world: &World, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, world: &World, event: &Event<'_>) -> Result<(), String> {
         if let Some(conflict) = world.journal.histories.conflict() {
             return Err(conflict);
         }
-        if !matches!(seen, Seen::End) {
+        if !matches!(event, Event::End) {
             return Ok(());
         }
         for node in world.nodes.iter().filter(|n| n.is_live()) {
             let commands = node.cluster.with(|c| c.machine().commands().to_vec());
-            let different: BTreeSet<_> = commands.iter().collect();
-            if different.len() != commands.len() {
+            let distinct: BTreeSet<_> = commands.iter().collect();
+            if distinct.len() != commands.len() {
                 return Err(format!("{} applied a command twice: {commands:?}", node.id));
             }
         }

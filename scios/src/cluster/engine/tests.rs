@@ -40,7 +40,10 @@ fn request_join(
     let (name, address) = (format!("node-{from}"), format!("h:{from}"));
     let failure_ms = timing.failure.as_millis() as u64;
     let payload = Payload::Join(JoinRequest { name, address, memory: 1, failure_ms });
-    cluster.handle(now, Input::Message { from: id(from), message: ClusterMessage { cluster: cluster_id, payload } })
+    cluster.handle(
+        now,
+        Input::Message { from: id(from), message: ClusterMessage { cluster: cluster_id, payload } },
+    )
 }
 
 /// Such a node's lease could outlast the failure timeout of the other members.
@@ -104,9 +107,14 @@ fn node_admitted_before_start_joins_only_once() {
 fn foreign_messages_and_forged_proposals_are_ignored() {
     let (mut cluster, now) = leader();
     join(&mut cluster, now, 2, 0);
-    let forged = Entry { proposer: id(1), sequence: 1, low_watermark: 1, command: Command::Leave { handed_over_at: None } }
-        .encode()
-        .unwrap();
+    let forged = Entry {
+        proposer: id(1),
+        sequence: 1,
+        low_watermark: 1,
+        command: Command::Leave { handed_over_at: None },
+    }
+    .encode()
+    .unwrap();
     let payload = Payload::Propose { entry: forged };
     for name in [77, 78] {
         let message = ClusterMessage { cluster: name, payload: payload.clone() };
@@ -132,8 +140,13 @@ fn full_cluster_rejects_joins_and_renews_every_lease() {
     let started = Instant::now();
     let mut granted = 0;
     for n in 2..=members {
-        let payload =
-            Payload::Renew(RenewRequest { sent_at: Nanos(5), free: n, load: 0, cursor: Cursor::default(), unreachable: Vec::new() });
+        let payload = Payload::Renew(RenewRequest {
+            sent_at: Nanos(5),
+            free: n,
+            load: 0,
+            cursor: Cursor::default(),
+            unreachable: Vec::new(),
+        });
         let message = ClusterMessage { cluster: 77, payload };
         let sent = sent_payloads(cluster.handle(now, Input::Message { from: id(n), message }));
         granted += sent.iter().filter(|t| matches!(t, Payload::Granted { .. })).count() as u64;
@@ -188,7 +201,10 @@ fn abandoning_the_membership_ends_it_immediately_and_permanently() {
     let (mut cluster, now) = leader();
     join(&mut cluster, now, 2, 0);
     let effects = cluster.handle(now, Input::Abandon { why: "a view was skipped".into() });
-    let expected = |e: &Effect| matches!(e, Effect::Ended(Ended::Expelled { why }) if why.contains("a view was skipped"));
+    let expected = |e: &Effect| match e {
+        Effect::Ended(Ended::Expelled { why }) => why.contains("a view was skipped"),
+        _ => false,
+    };
     assert_eq!(effects.iter().filter(|e| expected(e)).count(), 1, "{effects:?}");
     assert!(effects.iter().any(|e| matches!(e, Effect::Lease { until: Nanos::ZERO })));
     assert_eq!((cluster.standing(now), cluster.leader()), (Standing::Expelled, None));

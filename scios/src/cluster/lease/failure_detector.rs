@@ -10,89 +10,112 @@ use crate::{Nanos, NodeId};
 
 #[derive(Debug, Default)]
 pub(crate) struct FailureDetector {
-last_seen: BTreeMap<NodeId, Nanos>,
-/// `last_seen`, ordered by time.
-by_age: BTreeSet<(Nanos, NodeId)>,
-/// Members whose removal is in the log but not yet applied.
-removing: BTreeSet<NodeId>,
-partitions: PartitionReports,
-/// The member that is being ignored to resolve a partial partition.
-victim: Option<NodeId>,
-/// No member times out before this.
-grace_until: Nanos,
+    last_seen: BTreeMap<NodeId, Nanos>,
+    /// `last_seen`, ordered by time.
+    by_age: BTreeSet<(Nanos, NodeId)>,
+    /// Members whose removal is in the log but not yet applied.
+    removing: BTreeSet<NodeId>,
+    partitions: PartitionReports,
+    /// The member that is being ignored to resolve a partial partition.
+    victim: Option<NodeId>,
+    /// No member times out before this.
+    grace_until: Nanos,
 }
 
 impl FailureDetector {
-/// Creates the detector of a newly elected leader.
-pub(crate) fn for_new_leader(cx: &Context, view: &View) -> Self {
-let mut detector = Self { grace_until: cx.now() + cx.timing().leader_wait, ..Self::default() };
-// Members start out as silent, so only the grace period protects them until they make contact.
-for member in view.members().filter(|member| member.id != cx.id()) {
-detector.on_message(cx.now() - cx.timing().failure, member.id);
-}
-detector
-}
+    /// Creates the detector of a newly elected leader.
+    pub(crate) fn for_new_leader(cx: &Context, view: &View) -> Self {
+        let mut detector = Self { grace_until: cx.now() + cx.timing().leader_wait, ..Self::default() };
+        // Members start out as silent, so only the grace period protects them until they make contact.
+        for member in view.members().filter(|member| member.id != cx.id()) {
+            detector.on_message(cx.now() - cx.timing().failure, member.id);
+        }
+        detector
+    }
 
-pub(crate) fn on_message(&mut self, now: Nanos, from: NodeId) {
-if self.ignores(from) { return; }
-if let Some(previous) = self.last_seen.insert(from, now) { self.by_age.remove(&(previous, from)); }
-self.by_age.insert((now, from));
-}
+    pub(crate) fn on_message(&mut self, now: Nanos, from: NodeId) {
+        if self.ignores(from) {
+            return;
+        }
+        if let Some(previous) = self.last_seen.insert(from, now) {
+            self.by_age.remove(&(previous, from));
+        }
+        self.by_age.insert((now, from));
+    }
 
-/// Starts tracking new members and stops tracking removed ones. Returns the latter.
-pub(crate) fn on_view(&mut self, cx: &Context, view: &View) -> Vec<NodeId> {
-for member in view.members() {
-if member.id != cx.id() && !self.last_seen.contains_key(&member.id) { self.on_message(cx.now(), member.id); }
-}
-self.partitions.retain_members(view);
-let removed: Vec<_> = self.last_seen.keys().copied().filter(|id| !view.contains(*id)).collect();
-for id in &removed {
-if let Some(seen) = self.last_seen.remove(id) { self.by_age.remove(&(seen, *id)); }
-self.removing.remove(id);
-}
-removed
-}
+    /// Starts tracking new members and stops tracking removed ones. Returns the latter.
+    pub(crate) fn on_view(&mut self, cx: &Context, view: &View) -> Vec<NodeId> {
+        for member in view.members() {
+            if member.id != cx.id() && !self.last_seen.contains_key(&member.id) {
+                self.on_message(cx.now(), member.id);
+            }
+        }
+        self.partitions.retain_members(view);
+        let removed: Vec<_> = self.last_seen.keys().copied().filter(|id| !view.contains(*id)).collect();
+        for id in &removed {
+            if let Some(seen) = self.last_seen.remove(id) {
+                self.by_age.remove(&(seen, *id));
+            }
+            self.removing.remove(id);
+        }
+        removed
+    }
 
-/// Restarts the grace period after a stall of this node, during which it could not receive anything.
-pub(crate) fn on_local_stall(&mut self, cx: &Context) {
-self.grace_until = self.grace_until.max(cx.now() + cx.timing().failure);
-}
+    /// Restarts the grace period after a stall of this node, during which it could not receive anything.
+    pub(crate) fn on_local_stall(&mut self, cx: &Context) {
+        self.grace_until = self.grace_until.max(cx.now() + cx.timing().failure);
+    }
 
-pub(super) fn on_unreachable_report(&mut self, from: NodeId, unreachable: Vec<NodeId>) { self.partitions.update(from, unreachable); }
+    pub(super) fn on_unreachable_report(&mut self, from: NodeId, unreachable: Vec<NodeId>) {
+        self.partitions.update(from, unreachable);
+    }
 
-/// Re-evaluates which member, if any, must be removed because of a partial partition.
-pub(crate) fn resolve_partitions(&mut self, cx: &Context, view: &View) {
-// The current victim only appears silent because it is being ignored.
-let is_alive = |id| self.victim == Some(id) || self.recently_seen(cx, id);
-let victim = self.partitions.choose_victim(view, is_alive);
-if std::mem::replace(&mut self.victim, victim) != victim && let Some(member) = victim.and_then(|id| view.member(id)) {
-tracing::warn!(name = member.name, address = member.address,
-"expelling a member that is partitioned from others; check its address and any firewall");
-}
-}
+    /// Re-evaluates which member, if any, must be removed because of a partial partition.
+    pub(crate) fn resolve_partitions(&mut self, cx: &Context, view: &View) {
+        // The current victim only appears silent because it is being ignored.
+        let is_alive = |id| self.victim == Some(id) || self.recently_seen(cx, id);
+        let victim = self.partitions.choose_victim(view, is_alive);
+        if std::mem::replace(&mut self.victim, victim) != victim
+            && let Some(member) = victim.and_then(|id| view.member(id))
+        {
+            tracing::warn!(
+                name = member.name,
+                address = member.address,
+                "expelling a member that is partitioned from others; check its address and any firewall"
+            );
+        }
+    }
 
-/// Returns the members that have timed out and are not already being removed.
-pub(crate) fn timed_out(&self, cx: &Context) -> Vec<NodeId> {
-let silent = self.by_age.iter().map(|(_, id)| *id).take_while(|id| self.has_timed_out(cx, *id));
-silent.filter(|id| !self.is_removing(*id)).collect()
-}
+    /// Returns the members that have timed out and are not already being removed.
+    pub(crate) fn timed_out(&self, cx: &Context) -> Vec<NodeId> {
+        let silent = self.by_age.iter().map(|(_, id)| *id).take_while(|id| self.has_timed_out(cx, *id));
+        silent.filter(|id| !self.is_removing(*id)).collect()
+    }
 
-pub(crate) fn has_timed_out(&self, cx: &Context, id: NodeId) -> bool {
-cx.now() >= self.grace_until && self.silence(cx, id).is_some_and(|time| time >= cx.timing().failure)
-}
+    pub(crate) fn has_timed_out(&self, cx: &Context, id: NodeId) -> bool {
+        cx.now() >= self.grace_until && self.silence(cx, id).is_some_and(|time| time >= cx.timing().failure)
+    }
 
-pub(crate) fn recently_seen(&self, cx: &Context, id: NodeId) -> bool {
-self.silence(cx, id).is_some_and(|time| time < cx.timing().failure / 2)
-}
+    pub(crate) fn recently_seen(&self, cx: &Context, id: NodeId) -> bool {
+        self.silence(cx, id).is_some_and(|time| time < cx.timing().failure / 2)
+    }
 
-/// Returns the time since the member's last message.
-pub(crate) fn silence(&self, cx: &Context, id: NodeId) -> Option<Duration> { self.last_seen.get(&id).map(|seen| cx.now().since(*seen)) }
+    /// Returns the time since the member's last message.
+    pub(crate) fn silence(&self, cx: &Context, id: NodeId) -> Option<Duration> {
+        self.last_seen.get(&id).map(|seen| cx.now().since(*seen))
+    }
 
-/// Records that the member's removal is in the log. It must not be granted another lease.
-pub(crate) fn mark_removing(&mut self, id: NodeId) { self.removing.insert(id); }
+    /// Records that the member's removal is in the log. It must not be granted another lease.
+    pub(crate) fn mark_removing(&mut self, id: NodeId) {
+        self.removing.insert(id);
+    }
 
-pub(crate) fn is_removing(&self, id: NodeId) -> bool { self.removing.contains(&id) }
+    pub(crate) fn is_removing(&self, id: NodeId) -> bool {
+        self.removing.contains(&id)
+    }
 
-/// Returns whether the member's messages neither count as liveness nor renew its lease.
-pub(super) fn ignores(&self, id: NodeId) -> bool { self.is_removing(id) || self.victim == Some(id) }
+    /// Returns whether the member's messages neither count as liveness nor renew its lease.
+    pub(super) fn ignores(&self, id: NodeId) -> bool {
+        self.is_removing(id) || self.victim == Some(id)
+    }
 }

@@ -16,100 +16,136 @@ use crate::cluster::replication::{Origin, Proposals};
 use crate::cluster::state::{Command, View};
 
 #[derive(Debug)]
-enum Phase { Joining(Joiner), Member, Leaving { deadline: Nanos }, Ended(Standing) }
+enum Phase {
+    Joining(Joiner),
+    Member,
+    Leaving { deadline: Nanos },
+    Ended(Standing),
+}
 
 #[derive(Debug)]
-pub(crate) struct Lifecycle { phase: Phase,
-/// Joining fails unless the node has been admitted and granted a lease by this time.
-join_deadline: Nanos, reported: Option<Standing> }
+pub(crate) struct Lifecycle {
+    phase: Phase,
+    /// Joining fails unless the node has been admitted and granted a lease by this time.
+    join_deadline: Nanos,
+    reported: Option<Standing>,
+}
 
 impl Lifecycle {
-pub(crate) fn new() -> Self { Self { phase: Phase::Joining(Joiner::default()), join_deadline: Nanos::MAX, reported: None } }
+    pub(crate) fn new() -> Self {
+        Self { phase: Phase::Joining(Joiner::default()), join_deadline: Nanos::MAX, reported: None }
+    }
 
-/// Returns the join protocol's state if the node has not been admitted yet.
-pub(crate) fn joiner(&mut self) -> Option<&mut Joiner> {
-if let Phase::Joining(joiner) = &mut self.phase { Some(joiner) } else { None }
-}
+    /// Returns the join protocol's state if the node has not been admitted yet.
+    pub(crate) fn joiner(&mut self) -> Option<&mut Joiner> {
+        if let Phase::Joining(joiner) = &mut self.phase { Some(joiner) } else { None }
+    }
 
-pub(crate) fn has_ended(&self) -> bool { matches!(self.phase, Phase::Ended(_)) }
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(self.phase, Phase::Ended(_))
+    }
 
-pub(crate) fn standing(&self, now: Nanos, lease: &MemberLease) -> Standing {
-match self.phase {
-Phase::Member if lease.is_valid(now) => Standing::Serving,
-Phase::Member if lease.was_granted() => Standing::Isolated,
-Phase::Member | Phase::Joining(_) => Standing::Joining,
-Phase::Leaving { .. } => Standing::Leaving,
-Phase::Ended(standing) => standing,
-}
-}
+    pub(crate) fn standing(&self, now: Nanos, lease: &MemberLease) -> Standing {
+        match self.phase {
+            Phase::Member if lease.is_valid(now) => Standing::Serving,
+            Phase::Member if lease.was_granted() => Standing::Isolated,
+            Phase::Member | Phase::Joining(_) => Standing::Joining,
+            Phase::Leaving { .. } => Standing::Leaving,
+            Phase::Ended(standing) => standing,
+        }
+    }
 
-/// Emits the node's standing if it has changed.
-pub(crate) fn report_standing(&mut self, cx: &mut Context, lease: &MemberLease) {
-let standing = self.standing(cx.now(), lease);
-if self.reported.replace(standing) != Some(standing) { cx.emit(Effect::Standing(standing)); }
-}
+    /// Emits the node's standing if it has changed.
+    pub(crate) fn report_standing(&mut self, cx: &mut Context, lease: &MemberLease) {
+        let standing = self.standing(cx.now(), lease);
+        if self.reported.replace(standing) != Some(standing) {
+            cx.emit(Effect::Standing(standing));
+        }
+    }
 
-/// Starts the join timers. Returns false if the node is already admitted, which is possible because the endpoint delivers messages before `Input::Start`.
-pub(crate) fn start_joining(&mut self, cx: &Context, fallback_cluster: u64) -> bool {
-self.join_deadline = cx.now() + cx.config().join_timeout;
-let Some(joiner) = self.joiner() else { return false };
-if cx.config().may_bootstrap { joiner.schedule_bootstrap(cx, fallback_cluster); }
-true
-}
+    /// Starts the join timers. Returns false if the node is already admitted, which is possible because the
+    /// endpoint delivers messages before `Input::Start`.
+    pub(crate) fn start_joining(&mut self, cx: &Context, fallback_cluster: u64) -> bool {
+        self.join_deadline = cx.now() + cx.config().join_timeout;
+        let Some(joiner) = self.joiner() else { return false };
+        if cx.config().may_bootstrap {
+            joiner.schedule_bootstrap(cx, fallback_cluster);
+        }
+        true
+    }
 
-/// Restarts the join timeout, so that a slow snapshot transfer can take as long as it makes progress.
-pub(crate) fn on_snapshot_progress(&mut self, cx: &Context) { self.join_deadline = self.join_deadline.max(cx.now() + cx.config().join_timeout); }
+    /// Restarts the join timeout, so that a slow snapshot transfer can take as long as it makes progress.
+    pub(crate) fn on_snapshot_progress(&mut self, cx: &Context) {
+        self.join_deadline = self.join_deadline.max(cx.now() + cx.config().join_timeout);
+    }
 
-pub(crate) fn on_admitted(&mut self) { self.phase = Phase::Member; }
+    pub(crate) fn on_admitted(&mut self) {
+        self.phase = Phase::Member;
+    }
 
-pub(crate) fn tick(&mut self, cx: &mut Context, dialer: &mut Dialer, lease: &MemberLease) -> Option<Transition> {
-match &mut self.phase {
-Phase::Joining(joiner) => joiner.tick(cx, dialer, self.join_deadline),
-Phase::Member if !lease.was_granted() && cx.now() >= self.join_deadline => {
-Some(join::timed_out(cx, "this node was admitted, but the leader stopped responding".into()))
-}
-Phase::Leaving { deadline } if cx.now() >= *deadline => Some(Transition::End(Ended::Left { orderly: false })),
-_ => None,
-}
-}
+    pub(crate) fn tick(
+        &mut self,
+        cx: &mut Context,
+        dialer: &mut Dialer,
+        lease: &MemberLease,
+    ) -> Option<Transition> {
+        match &mut self.phase {
+            Phase::Joining(joiner) => joiner.tick(cx, dialer, self.join_deadline),
+            Phase::Member if !lease.was_granted() && cx.now() >= self.join_deadline => {
+                Some(join::timed_out(cx, "this node was admitted, but the leader stopped responding".into()))
+            }
+            Phase::Leaving { deadline } if cx.now() >= *deadline => {
+                Some(Transition::End(Ended::Left { orderly: false }))
+            }
+            _ => None,
+        }
+    }
 
-/// Starts a graceful leave. It completes immediately if there is no other member to notify.
-pub(crate) fn leave(&mut self, cx: &mut Context, view: &View, lease: &mut MemberLease, proposals: &mut Proposals, handed_over_at: Option<u64>) -> Option<Transition> {
-match self.phase {
-Phase::Member if view.len() > 1 => {
-let timeout = cx.config().leave_timeout;
-lease.release(cx);
-proposals.submit(cx, Origin::Leave, Command::Leave { handed_over_at }, timeout);
-self.phase = Phase::Leaving { deadline: cx.now() + timeout };
-None
-}
-Phase::Member | Phase::Joining(_) => Some(Transition::End(Ended::Left { orderly: true })),
-Phase::Leaving { .. } | Phase::Ended(_) => None,
-}
-}
+    /// Starts a graceful leave. It completes immediately if there is no other member to notify.
+    pub(crate) fn leave(
+        &mut self,
+        cx: &mut Context,
+        view: &View,
+        lease: &mut MemberLease,
+        proposals: &mut Proposals,
+        handed_over_at: Option<u64>,
+    ) -> Option<Transition> {
+        match self.phase {
+            Phase::Member if view.len() > 1 => {
+                let timeout = cx.config().leave_timeout;
+                lease.release(cx);
+                proposals.submit(cx, Origin::Leave, Command::Leave { handed_over_at }, timeout);
+                self.phase = Phase::Leaving { deadline: cx.now() + timeout };
+                None
+            }
+            Phase::Member | Phase::Joining(_) => Some(Transition::End(Ended::Left { orderly: true })),
+            Phase::Leaving { .. } | Phase::Ended(_) => None,
+        }
+    }
 
-/// Ends the membership without notifying peers, which see a crash. A leaving node just finishes leaving.
-pub(crate) fn abandon(&self, reason: &str) -> Option<Transition> {
-let why = format!("this node abandoned its membership: {reason}; it must rejoin as a new node");
-matches!(self.phase, Phase::Member | Phase::Joining(_)).then_some(Transition::End(Ended::Expelled { why }))
-}
+    /// Ends the membership without notifying peers, which see a crash. A leaving node just finishes leaving.
+    pub(crate) fn abandon(&self, reason: &str) -> Option<Transition> {
+        let why = format!("this node abandoned its membership: {reason}; it must rejoin as a new node");
+        matches!(self.phase, Phase::Member | Phase::Joining(_))
+            .then_some(Transition::End(Ended::Expelled { why }))
+    }
 
-/// Returns how the membership ends, given that the cluster has removed this node.
-pub(crate) fn removal_outcome(&self) -> Ended {
-match self.phase {
-Phase::Leaving { .. } => Ended::Left { orderly: true },
-_ => Self::expulsion("it did not respond within the failure timeout"),
-}
-}
+    /// Returns how the membership ends, given that the cluster has removed this node.
+    pub(crate) fn removal_outcome(&self) -> Ended {
+        match self.phase {
+            Phase::Leaving { .. } => Ended::Left { orderly: true },
+            _ => Self::expulsion("it did not respond within the failure timeout"),
+        }
+    }
 
-pub(crate) fn expulsion(reason: &str) -> Ended {
-let why = format!("this node was removed from the cluster: {reason}; it must rejoin as a new node");
-Ended::Expelled { why }
-}
+    pub(crate) fn expulsion(reason: &str) -> Ended {
+        let why = format!("this node was removed from the cluster: {reason}; it must rejoin as a new node");
+        Ended::Expelled { why }
+    }
 
-pub(crate) fn end(&mut self, cx: &mut Context, end: Ended) {
-let left = matches!(end, Ended::Left { .. });
-self.phase = Phase::Ended(if left { Standing::Left } else { Standing::Expelled });
-cx.emit(Effect::Ended(end));
-}
+    pub(crate) fn end(&mut self, cx: &mut Context, end: Ended) {
+        let left = matches!(end, Ended::Left { .. });
+        self.phase = Phase::Ended(if left { Standing::Left } else { Standing::Expelled });
+        cx.emit(Effect::Ended(end));
+    }
 }

@@ -8,144 +8,148 @@ use crate::cluster::raft::Change;
 use crate::cluster::state::{Cause, Command, Entry, NoMachine, State};
 use crate::rpc::codec::decode;
 
-fn id(raw: u64) -> NodeId { NodeId::new(raw).unwrap() }
+fn id(raw: u64) -> NodeId {
+    NodeId::new(raw).unwrap()
+}
 
 fn encode(payload: Payload) -> Vec<u8> {
-let mut writer = Writer::new();
-ClusterMessage { cluster: 9, payload }.encode(&mut writer);
-writer.finish().unwrap().to_vec()
+    let mut writer = Writer::new();
+    ClusterMessage { cluster: 9, payload }.encode(&mut writer);
+    writer.finish().unwrap().to_vec()
 }
 
 fn join(name: &str, address: &str) -> Payload {
-Payload::Join(JoinRequest { name: name.into(), address: address.into(), memory: 4, failure_ms: 300 })
+    Payload::Join(JoinRequest { name: name.into(), address: address.into(), memory: 4, failure_ms: 300 })
 }
 
 fn raft_append() -> Payload {
-let mut m = eraftpb::Message::default();
-m.set_msg_type(MessageType::MsgAppend);
-(m.term, m.log_term, m.index, m.commit) = (3, 2, 7, 6);
-m.entries.push(eraftpb::Entry { term: 3, index: 8, data: vec![0xaa, 0xbb].into(), ..Default::default() });
-Payload::Raft(Box::new(m))
+    let mut m = eraftpb::Message::default();
+    m.set_msg_type(MessageType::MsgAppend);
+    (m.term, m.log_term, m.index, m.commit) = (3, 2, 7, 6);
+    m.entries.push(eraftpb::Entry { term: 3, index: 8, data: vec![0xaa, 0xbb].into(), ..Default::default() });
+    Payload::Raft(Box::new(m))
 }
 
 fn raft_snapshot() -> Payload {
-let mut m = eraftpb::Message::default();
-m.set_msg_type(MessageType::MsgSnapshot);
-m.mut_snapshot().data = vec![0xaa].into();
-let meta = m.mut_snapshot().mut_metadata();
-(meta.index, meta.term) = (7, 3);
-let conf = meta.mut_conf_state();
-[conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next] = [4, 5, 6, 8].map(|id| vec![id]);
-Payload::Raft(Box::new(m))
+    let mut m = eraftpb::Message::default();
+    m.set_msg_type(MessageType::MsgSnapshot);
+    m.mut_snapshot().data = vec![0xaa].into();
+    let meta = m.mut_snapshot().mut_metadata();
+    (meta.index, meta.term) = (7, 3);
+    let conf = meta.mut_conf_state();
+    [conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next] = [4, 5, 6, 8].map(|id| vec![id]);
+    Payload::Raft(Box::new(m))
 }
 
 /// Returns an example of each payload with its encoding.
 fn examples() -> Vec<(Payload, &'static [u8])> {
-let (sent_at, cursor) = (Nanos(5), Cursor { term: 1, version: 2 });
-let announcements = vec![Announcement { member: id(5), free: 6, load: 7 }];
-let contact = Contact { id: id(5), address: "h".into() };
-let accepted = JoinReply::Accepted { number: 2, contacts: vec![contact.clone()] };
-let renew = RenewRequest { sent_at, free: 6, load: 7, cursor, unreachable: vec![id(8)] };
-vec![
-(join("a", "h"), &[0, 1, b'a', 1, b'h', 4, 0xac, 2]),
-(Payload::JoinReply(accepted), &[1, 0, 2, 1, 5, 1, b'h']),
-(Payload::JoinReply(JoinReply::Retry(RetryReason::Busy)), &[1, 1, 2]),
-(Payload::JoinReply(JoinReply::Rejected(Rejection::Stale)), &[1, 2, 4]),
-(Payload::JoinReply(JoinReply::OtherCluster), &[1, 3]),
-(Payload::Propose { entry: vec![1, 2] }, &[2, 2, 1, 2]),
-(Payload::Renew(renew), &[3, 5, 6, 7, 1, 2, 1, 8]),
-(Payload::Granted(LeaseGrant { sent_at, cursor, announcements }), &[4, 5, 1, 2, 1, 5, 6, 7]),
-(Payload::NotLeader { leader: Some(contact) }, &[5, 1, 5, 1, b'h']),
-(Payload::Expelled { epoch: Epoch(4) }, &[6, 4]),
-(raft_append(), &[7, 0, 3, 2, 7, 6, 0, 0, 0, 0, 1, 0, 3, 8, 2, 0xaa, 0xbb, 0, 0]),
-(raft_snapshot(), &[7, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 7, 3, 1, 4, 1, 5, 1, 6, 1, 8, 0, 1, 0xaa]),
-(Payload::Confirm { term: 3, sent_at }, &[8, 3, 5]),
-(Payload::ConfirmAck { term: 3, sent_at }, &[9, 3, 5]),
-(Payload::SnapshotChunk { offset: 3, bytes: vec![1] }, &[10, 3, 1, 1]),
-(Payload::SnapshotAck { bytes: 4 }, &[11, 4]),
-(Payload::ReadLeaseRequest { sent_at }, &[12, 5]),
-(Payload::ReadLeaseGrant { sent_at, index: 6, duration_ns: 7 }, &[13, 5, 6, 7]),
-(Payload::ReadLeaseRevoke, &[14]),
-(Payload::ReadLeaseRevokeAck, &[15]),
-]
+    let (sent_at, cursor) = (Nanos(5), Cursor { term: 1, version: 2 });
+    let announcements = vec![Announcement { member: id(5), free: 6, load: 7 }];
+    let contact = Contact { id: id(5), address: "h".into() };
+    let accepted = JoinReply::Accepted { number: 2, contacts: vec![contact.clone()] };
+    let renew = RenewRequest { sent_at, free: 6, load: 7, cursor, unreachable: vec![id(8)] };
+    vec![
+        (join("a", "h"), &[0, 1, b'a', 1, b'h', 4, 0xac, 2]),
+        (Payload::JoinReply(accepted), &[1, 0, 2, 1, 5, 1, b'h']),
+        (Payload::JoinReply(JoinReply::Retry(RetryReason::Busy)), &[1, 1, 2]),
+        (Payload::JoinReply(JoinReply::Rejected(Rejection::Stale)), &[1, 2, 4]),
+        (Payload::JoinReply(JoinReply::OtherCluster), &[1, 3]),
+        (Payload::Propose { entry: vec![1, 2] }, &[2, 2, 1, 2]),
+        (Payload::Renew(renew), &[3, 5, 6, 7, 1, 2, 1, 8]),
+        (Payload::Granted(LeaseGrant { sent_at, cursor, announcements }), &[4, 5, 1, 2, 1, 5, 6, 7]),
+        (Payload::NotLeader { leader: Some(contact) }, &[5, 1, 5, 1, b'h']),
+        (Payload::Expelled { epoch: Epoch(4) }, &[6, 4]),
+        (raft_append(), &[7, 0, 3, 2, 7, 6, 0, 0, 0, 0, 1, 0, 3, 8, 2, 0xaa, 0xbb, 0, 0]),
+        (raft_snapshot(), &[7, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 7, 3, 1, 4, 1, 5, 1, 6, 1, 8, 0, 1, 0xaa]),
+        (Payload::Confirm { term: 3, sent_at }, &[8, 3, 5]),
+        (Payload::ConfirmAck { term: 3, sent_at }, &[9, 3, 5]),
+        (Payload::SnapshotChunk { offset: 3, bytes: vec![1] }, &[10, 3, 1, 1]),
+        (Payload::SnapshotAck { bytes: 4 }, &[11, 4]),
+        (Payload::ReadLeaseRequest { sent_at }, &[12, 5]),
+        (Payload::ReadLeaseGrant { sent_at, index: 6, duration_ns: 7 }, &[13, 5, 6, 7]),
+        (Payload::ReadLeaseRevoke, &[14]),
+        (Payload::ReadLeaseRevokeAck, &[15]),
+    ]
 }
 
 /// Asserts that every truncation of `valid` is rejected and that corrupting a byte never panics.
 fn corrupt(valid: &[u8], decodes: impl Fn(&[u8]) -> bool) {
-for offset in 0..valid.len() {
-assert!(!decodes(&valid[..offset]));
-for value in [0, 1, 0x7f, 0x80, 0xff] {
-let mut corrupted = valid.to_vec();
-corrupted[offset] = value;
-decodes(&corrupted);
-}
-}
+    for offset in 0..valid.len() {
+        assert!(!decodes(&valid[..offset]));
+        for value in [0, 1, 0x7f, 0x80, 0xff] {
+            let mut corrupted = valid.to_vec();
+            corrupted[offset] = value;
+            decodes(&corrupted);
+        }
+    }
 }
 
 #[test]
 fn messages_match_their_golden_bytes_and_round_trip() {
-for (payload, golden) in examples() {
-let bytes = encode(payload.clone());
-assert_eq!(bytes, [&[9], golden].concat(), "{payload:?}");
-assert_eq!(decode::<ClusterMessage>(&bytes).unwrap().payload, payload);
-}
+    for (payload, golden) in examples() {
+        let bytes = encode(payload.clone());
+        assert_eq!(bytes, [&[9], golden].concat(), "{payload:?}");
+        assert_eq!(decode::<ClusterMessage>(&bytes).unwrap().payload, payload);
+    }
 }
 
 #[test]
 fn truncated_messages_are_rejected_and_corrupted_ones_never_panic() {
-for (payload, _) in examples() { corrupt(&encode(payload), |bytes| decode::<ClusterMessage>(bytes).is_ok()); }
+    for (payload, _) in examples() {
+        corrupt(&encode(payload), |bytes| decode::<ClusterMessage>(bytes).is_ok());
+    }
 }
 
 #[test]
 fn control_characters_and_zero_node_ids_are_rejected() {
-for bytes in [encode(join("a\n", "h")), encode(join("a", "h\n")), vec![9, 5, 1, 0, 1, b'h']] {
-assert!(decode::<ClusterMessage>(&bytes).is_err(), "{bytes:?}");
-}
+    for bytes in [encode(join("a\n", "h")), encode(join("a", "h\n")), vec![9, 5, 1, 0, 1, b'h']] {
+        assert!(decode::<ClusterMessage>(&bytes).is_err(), "{bytes:?}");
+    }
 }
 
 #[test]
 fn sender_and_receiver_enforce_the_entry_size_limit() {
-for (length, valid) in [(ENTRY_BYTES_MAX, true), (ENTRY_BYTES_MAX + 1, false)] {
-let entry = vec![0u8; length];
-let unchecked = to_bytes(&(9u8, 2u8, &entry)).unwrap();
-assert_eq!(decode::<ClusterMessage>(&unchecked).is_ok(), valid);
-assert_eq!(to_bytes(&Payload::Propose { entry }).is_ok(), valid);
-}
+    for (length, valid) in [(ENTRY_BYTES_MAX, true), (ENTRY_BYTES_MAX + 1, false)] {
+        let entry = vec![0u8; length];
+        let unchecked = to_bytes(&(9u8, 2u8, &entry)).unwrap();
+        assert_eq!(decode::<ClusterMessage>(&unchecked).is_ok(), valid);
+        assert_eq!(to_bytes(&Payload::Propose { entry }).is_ok(), valid);
+    }
 }
 
 #[test]
 fn log_entries_match_their_golden_bytes() {
-let add = Command::Add { id: id(5), name: "a".into(), address: "h".into(), memory: 6 };
-for (command, golden) in [
-(add, &[0, 5, 1, b'a', 1, b'h', 6][..]),
-(Command::Leave { handed_over_at: Some(5) }, &[1, 1, 5]),
-(Command::Remove { id: id(5), cause: Cause::Left }, &[2, 5, 1]),
-(Command::Machine(vec![5]), &[3, 1, 5]),
-(Command::MessageLoss { departures_seen: 5 }, &[4, 5]),
-] {
-let entry = Entry { proposer: id(1), sequence: 3, low_watermark: 2, command };
-let bytes = entry.encode().unwrap();
-assert_eq!(bytes, [&[1, 3, 2], golden].concat());
-assert_eq!(Entry::decode(&bytes).unwrap(), entry);
-corrupt(&bytes, |bytes| Entry::decode(bytes).is_ok());
-}
-let changes = vec![Change::AddVoter(id(5)), Change::AddLearner(id(6)), Change::Remove(id(7))];
-assert_eq!(to_bytes(&changes).unwrap(), [3, 0, 5, 1, 6, 2, 7]);
+    let add = Command::Add { id: id(5), name: "a".into(), address: "h".into(), memory: 6 };
+    for (command, golden) in [
+        (add, &[0, 5, 1, b'a', 1, b'h', 6][..]),
+        (Command::Leave { handed_over_at: Some(5) }, &[1, 1, 5]),
+        (Command::Remove { id: id(5), cause: Cause::Left }, &[2, 5, 1]),
+        (Command::Machine(vec![5]), &[3, 1, 5]),
+        (Command::MessageLoss { departures_seen: 5 }, &[4, 5]),
+    ] {
+        let entry = Entry { proposer: id(1), sequence: 3, low_watermark: 2, command };
+        let bytes = entry.encode().unwrap();
+        assert_eq!(bytes, [&[1, 3, 2], golden].concat());
+        assert_eq!(Entry::decode(&bytes).unwrap(), entry);
+        corrupt(&bytes, |bytes| Entry::decode(bytes).is_ok());
+    }
+    let changes = vec![Change::AddVoter(id(5)), Change::AddLearner(id(6)), Change::Remove(id(7))];
+    assert_eq!(to_bytes(&changes).unwrap(), [3, 0, 5, 1, 6, 2, 7]);
 }
 
 #[test]
 fn snapshots_round_trip_and_inconsistent_ones_are_rejected() {
-let header = [9, 4, 1, 0, 3, 2];
-let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0];
-let (removed, sessions, machine) = ([1, 8], [1, 5, 1, 1, 1, 2], [0]);
-let golden = [&header[..], &members, &removed, &sessions, &machine].concat();
-let (state, _) = State::decode(&golden).unwrap();
-assert!(state.view().contains(id(5)) && state.was_removed(id(8)) && state.outcome(id(5), 1).is_some());
-assert_eq!(state.snapshot(&NoMachine).unwrap(), golden);
-corrupt(&golden, |bytes| State::decode(bytes).is_ok());
-for (field, offset) in [("voters_max", 4), ("number", 8), ("joined", 16)] {
-let mut invalid = golden.clone();
-invalid[offset] = 2;
-assert!(matches!(State::decode(&invalid), Err(DecodeError::Invalid { .. })), "{field}");
-}
+    let header = [9, 4, 1, 0, 3, 2];
+    let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0];
+    let (removed, sessions, machine) = ([1, 8], [1, 5, 1, 1, 1, 2], [0]);
+    let golden = [&header[..], &members, &removed, &sessions, &machine].concat();
+    let (state, _) = State::decode(&golden).unwrap();
+    assert!(state.view().contains(id(5)) && state.was_removed(id(8)) && state.outcome(id(5), 1).is_some());
+    assert_eq!(state.snapshot(&NoMachine).unwrap(), golden);
+    corrupt(&golden, |bytes| State::decode(bytes).is_ok());
+    for (field, offset) in [("voters_max", 4), ("number", 8), ("joined", 16)] {
+        let mut invalid = golden.clone();
+        invalid[offset] = 2;
+        assert!(matches!(State::decode(&invalid), Err(DecodeError::Invalid { .. })), "{field}");
+    }
 }

@@ -172,7 +172,8 @@ impl Storage for Log {
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         let meta = self.snapshot.get_metadata();
         let conf = meta.get_conf_state();
-        let includes_target = [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&to));
+        let includes_target =
+            [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&to));
         if includes_target && meta.index >= request_index && meta.index >= self.base.0 {
             return Ok(self.snapshot.clone());
         }

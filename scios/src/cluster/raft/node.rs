@@ -14,10 +14,10 @@ use raft::{Config, ProgressState, RawNode, StateRole};
 use thiserror::Error;
 
 use super::conf_change::{self, Change};
-use super::validate::{self, InvalidMessage};
 use super::log::Log;
-use crate::cluster::timing::{ELECTION_TICKS, HEARTBEAT_TICKS};
+use super::validate::{self, InvalidMessage};
 use crate::NodeId;
+use crate::cluster::timing::{ELECTION_TICKS, HEARTBEAT_TICKS};
 use crate::limits::{
     APPEND_BYTES_MAX, APPENDS_IN_FLIGHT_MAX, LOG_ENTRIES_KEPT, LOG_ENTRIES_MAX, LOG_PATIENCE,
     LOG_STATE_BYTES_PER_ENTRY, UNCOMMITTED_BYTES_MAX,
@@ -115,12 +115,12 @@ impl RaftNode {
 
     /// Returns the voters; during joint consensus, those of the incoming configuration.
     pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> {
-    self.conf().voters.iter().copied().filter_map(NodeId::new)
+        self.conf().voters.iter().copied().filter_map(NodeId::new)
     }
 
     /// Returns the voters of the outgoing configuration. Empty except during joint consensus.
     pub(crate) fn outgoing_voters(&self) -> impl Iterator<Item = NodeId> {
-    self.conf().voters_outgoing.iter().copied().filter_map(NodeId::new)
+        self.conf().voters_outgoing.iter().copied().filter_map(NodeId::new)
     }
 
     /// Returns whether `id` votes in the incoming or the outgoing configuration.
@@ -287,7 +287,7 @@ impl RaftNode {
     }
 
     fn apply_conf_change(&mut self, context: &[u8]) -> Result<(), FatalError> {
-    let change = conf_change::to_raft(&conf_change::decode(context).map_err(fatal)?, self.conf());
+        let change = conf_change::to_raft(&conf_change::decode(context).map_err(fatal)?, self.conf());
         let conf = self.node.apply_conf_change(&change).map_err(fatal)?;
         self.node.mut_store().set_conf(conf);
         // raft-rs does not step down a leader that lost its vote, but later asserts that leaders vote.
@@ -318,7 +318,8 @@ impl RaftNode {
     pub(crate) fn needs_compaction(&self, connected: &BTreeSet<NodeId>) -> bool {
         let log = self.node.store();
         let threshold = self.compaction_threshold();
-        log.len() > threshold && self.compaction_index(connected) + LOG_ENTRIES_KEPT >= log.base() + threshold as u64
+        log.len() > threshold
+            && self.compaction_index(connected) + LOG_ENTRIES_KEPT >= log.base() + threshold as u64
     }
 
     /// Returns the log length that triggers compaction. It grows with the cost of taking a snapshot.
@@ -339,14 +340,20 @@ impl RaftNode {
             .prs()
             .iter()
             .filter(|(id, _)| NodeId::new(**id).is_some_and(|id| connected.contains(&id)));
-        let replicated = prs.map(|(_, pr)| pr.matched.max(pr.pending_snapshot)).filter(|replicated| *replicated > 0);
+        let replicated =
+            prs.map(|(_, pr)| pr.matched.max(pr.pending_snapshot)).filter(|replicated| *replicated > 0);
         replicated.min().map_or(index, |replicated| index.min(replicated))
     }
 
     /// Stores `data` as the snapshot at the applied index, and compacts the log if that is due.
-    pub(crate) fn store_snapshot(&mut self, data: Vec<u8>, connected: &BTreeSet<NodeId>) -> Result<(), FatalError> {
+    pub(crate) fn store_snapshot(
+        &mut self,
+        data: Vec<u8>,
+        connected: &BTreeSet<NodeId>,
+    ) -> Result<(), FatalError> {
         let (applied, wanted) = (self.applied(), self.snapshot_wanted());
-        let (compact, compaction_index) = (self.needs_compaction(connected), self.compaction_index(connected));
+        let (compact, compaction_index) =
+            (self.needs_compaction(connected), self.compaction_index(connected));
         let log = self.node.mut_store();
         log.set_snapshot(applied, data);
         if compact {

@@ -14,8 +14,8 @@ use crate::limits::{SNAPSHOT_PART_BYTES_MAX, SNAPSHOT_PARTS_IN_FLIGHT_MAX, STATE
 /// A Raft message or snapshot chunk that is ready to send.
 #[derive(Debug)]
 pub(crate) enum Outgoing {
-Raft(Box<Message>),
-Chunk { offset: u64, bytes: Vec<u8> },
+    Raft(Box<Message>),
+    Chunk { offset: u64, bytes: Vec<u8> },
 }
 
 /// Outgoing snapshot transfers, by receiver.

@@ -92,7 +92,10 @@ fn check_conf(me: u64, conf: &ConfState) -> Result<(), InvalidMessage> {
     require(next.is_subset(&outgoing) && next.is_disjoint(&voters), "next learner is not being demoted")?;
     require(next.is_disjoint(&learners), "next learner is already a learner")?;
     require(!conf.auto_leave, "auto-leave is not supported")?;
-    require([&voters, &learners, &outgoing].iter().any(|s| s.contains(&me)), "configuration omits the receiver")
+    require(
+        [&voters, &learners, &outgoing].iter().any(|s| s.contains(&me)),
+        "configuration omits the receiver",
+    )
 }
 
 #[cfg(test)]

@@ -4,27 +4,36 @@ use std::any::Any;
 
 use super::view::View;
 
-/// A replicated state machine, such as the namespace. Every replica applies the same commands in the same order, so implementations must be deterministic.
+/// A replicated state machine, such as the namespace. Every replica applies the same commands in the same
+/// order, so implementations must be deterministic.
 // RENAME: StateMachine
 pub trait Machine: Any + Send {
-/// Applies a command and returns a result of at most `RESULT_BYTES_MAX` bytes.
-fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8>;
+    /// Applies a command and returns a result of at most `RESULT_BYTES_MAX` bytes.
+    fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8>;
 
-/// Handles a view change. Called at the same log position on every replica.
-fn members_changed(&mut self, _index: u64, _view: &View) {}
+    /// Handles a view change. Called at the same log position on every replica.
+    fn members_changed(&mut self, _index: u64, _view: &View) {}
 
-/// Serializes the whole state.
-fn snapshot(&self) -> Vec<u8>;
+    /// Serializes the whole state.
+    fn snapshot(&self) -> Vec<u8>;
 
-/// Replaces the state with a snapshot. On error, the state must be unchanged.
-fn restore(&mut self, snapshot: &[u8]) -> Result<(), String>;
+    /// Replaces the state with a snapshot. On error, the state must be unchanged.
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String>;
 }
 
 impl<M: Machine + ?Sized> Machine for Box<M> {
-fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> { (**self).apply(index, command) }
-fn members_changed(&mut self, index: u64, view: &View) { (**self).members_changed(index, view); }
-fn snapshot(&self) -> Vec<u8> { (**self).snapshot() }
-fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> { (**self).restore(snapshot) }
+    fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
+        (**self).apply(index, command)
+    }
+    fn members_changed(&mut self, index: u64, view: &View) {
+        (**self).members_changed(index, view);
+    }
+    fn snapshot(&self) -> Vec<u8> {
+        (**self).snapshot()
+    }
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        (**self).restore(snapshot)
+    }
 }
 
 /// An empty state machine, for nodes that replicate only the membership.
@@ -33,7 +42,13 @@ fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> { (**self).restore(
 pub struct NoMachine;
 
 impl Machine for NoMachine {
-fn apply(&mut self, _index: u64, _command: &[u8]) -> Vec<u8> { Vec::new() }
-fn snapshot(&self) -> Vec<u8> { Vec::new() }
-fn restore(&mut self, _snapshot: &[u8]) -> Result<(), String> { Ok(()) }
+    fn apply(&mut self, _index: u64, _command: &[u8]) -> Vec<u8> {
+        Vec::new()
+    }
+    fn snapshot(&self) -> Vec<u8> {
+        Vec::new()
+    }
+    fn restore(&mut self, _snapshot: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
 }

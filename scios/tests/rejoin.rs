@@ -1,4 +1,4 @@
-//! A node that gives its membership up begins another one by itself, as a new member of the same cluster.
+//! Tests that a node rejoins automatically after it abandons its membership.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use scios::cluster::{Ended, Machine, NoMachine, Standing, View};
 use scios::node::{AnyCluster, FabricKind, LifeParts, NoUpper, Node, NodeConfig, Upper};
 
-/// Longer than anything takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Generous enough for a heavily loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn start(name: &str, join: Vec<String>, upper: Arc<dyn Upper>) -> Node {
+fn start(name: &str, join: Vec<String>, hooks: Arc<dyn Upper>) -> Node {
     let config = NodeConfig {
         name: name.into(),
         listen: Some("127.0.0.1:0".into()),
@@ -21,42 +21,42 @@ fn start(name: &str, join: Vec<String>, upper: Arc<dyn Upper>) -> Node {
         failure_timeout: Duration::from_secs(4),
         voters_max: 3,
     };
-    Node::start(config, upper).unwrap()
+    Node::start(config, hooks).unwrap()
 }
 
-/// Notes why memberships ended.
+/// Records how each incarnation ended.
 #[derive(Default)]
-struct Ends(std::sync::Mutex<Vec<Ended>>);
+struct EndRecorder(std::sync::Mutex<Vec<Ended>>);
 
-impl Upper for Ends {
-    fn begin(&self, _life: &LifeParts<'_>) -> Box<dyn Machine> {
+impl Upper for EndRecorder {
+    fn begin(&self, _incarnation: &LifeParts<'_>) -> Box<dyn Machine> {
         Box::new(NoMachine)
     }
     fn cluster(&self, _number: u64, _cluster: &Arc<AnyCluster>) {}
     fn view(&self, _number: u64, _view: &Arc<View>) {}
     fn standing(&self, _number: u64, _standing: Standing) {}
-    fn ended(&self, _number: u64, how: &Ended) {
-        self.0.lock().unwrap().push(how.clone());
+    fn ended(&self, _number: u64, reason: &Ended) {
+        self.0.lock().unwrap().push(reason.clone());
     }
 }
 
 #[test]
-fn a_node_that_gives_its_membership_up_becomes_a_new_member_of_the_same_cluster() {
+fn node_rejoins_as_a_new_member_after_abandoning_its_membership() {
     let founder = start("founder", Vec::new(), Arc::new(NoUpper));
-    let ends = Arc::new(Ends::default());
+    let ends = Arc::new(EndRecorder::default());
     let node = start("node", vec![founder.life().address()], Arc::clone(&ends) as Arc<dyn Upper>);
     let before = node.life();
     let cluster = before.cluster().view().cluster;
-    before.cluster().give_up("its test wants it");
-    let deadline = Instant::now() + PATIENCE;
+    before.cluster().give_up("test request");
+    let deadline = Instant::now() + TIMEOUT;
     while node.life().id() == before.id() {
-        assert!(Instant::now() < deadline, "no new membership: {:?}", ends.0.lock().unwrap());
+        assert!(Instant::now() < deadline, "the node did not rejoin: {:?}", ends.0.lock().unwrap());
         std::thread::yield_now();
     }
     let after = node.life();
     assert_eq!(after.cluster().view().cluster, cluster);
     assert!(after.cluster().view().members().all(|member| member.id != before.id()));
     let ends = ends.0.lock().unwrap();
-    let expelled = |end: &Ended| matches!(end, Ended::Expelled { why } if why.contains("its test wants it"));
+    let expelled = |end: &Ended| matches!(end, Ended::Expelled { why } if why.contains("test request"));
     assert!(ends.first().is_some_and(expelled), "{ends:?}");
 }

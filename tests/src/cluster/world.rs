@@ -1,4 +1,4 @@
-//! One run of one simulated cluster.
+//! The simulated world: the network, the nodes, and the step loop that checks invariants.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use scios::verbs::sim::{SimConfig, SimNet};
 use scios::{Nanos, NodeId};
 
 use super::node::lock;
-use super::{Call, Chance, Journal, Setup, SimNode, ViewSeen};
-use crate::invariants::{Invariant, Seen, all};
+use super::{Call, InstalledView, Journal, Rng, Setup, SimNode};
+use crate::invariants::{Event, Invariant, all};
 
-/// An invariant that did not hold.
+/// An invariant violation.
 #[derive(Clone, Debug)]
 pub struct Failure {
     pub invariant: &'static str,
@@ -22,17 +22,17 @@ pub struct Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invariant `{}` broken at {}: {}", self.invariant, self.at, self.what)
+        write!(f, "invariant `{}` violated at {}: {}", self.invariant, self.at, self.what)
     }
 }
 
-/// A cluster and everything that is known about it.
+/// The complete state of one simulation run.
 pub struct World {
     pub net: SimNet,
     pub setup: Setup,
     pub journal: Journal,
-    pub chance: Chance,
-    /// Every place where a node runs or ran, with its present run.
+    pub rng: Rng,
+    /// The latest incarnation on each host.
     pub nodes: Vec<SimNode>,
     pub next_command: u64,
     pub last_crash: Option<Nanos>,
@@ -46,7 +46,7 @@ impl World {
             net: SimNet::new(seed, config),
             setup,
             journal: Journal::default(),
-            chance: Chance::new(seed ^ 0x5c1f5),
+            rng: Rng::new(seed ^ 0x5c1f5),
             nodes: Vec::new(),
             next_command: 1,
             last_crash: None,
@@ -57,71 +57,71 @@ impl World {
 
     fn fresh_id(&mut self) -> NodeId {
         loop {
-            if let Some(id) = NodeId::new(self.chance.draw()) {
+            if let Some(id) = NodeId::new(self.rng.next_u64()) {
                 return id;
             }
         }
     }
 
-    /// A node on a new host. The first founds the cluster, the others join through any of the hosts there are.
+    /// Starts a node on a new host. The first bootstraps; later ones use all other hosts as seeds.
     pub fn add(&mut self) -> NodeId {
-        self.add_named(&format!("node-{}", self.nodes.len() + 1), self.addresses_but(None))
+        self.add_named(&format!("node-{}", self.nodes.len() + 1), self.addresses_except(None))
     }
 
-    /// A node of this name that joins through these addresses, or founds a cluster if there are none.
+    /// Starts a node with the given name and seeds. Without seeds, it bootstraps a cluster.
     pub fn add_named(&mut self, name: &str, join: Vec<String>) -> NodeId {
         let id = self.fresh_id();
         let fabric = self.net.add_node(SimNode::fabric_config(id, &self.setup));
         let name = name.to_owned();
-        let random = self.chance.draw();
+        let random = self.rng.next_u64();
         let node = SimNode::start(fabric, name, join, &self.setup, &self.journal, random);
-        self.note(|| format!("{id} starts as {}", node.name));
+        self.trace(|| format!("{id} starts as {}", node.name));
         self.nodes.push(node);
         id
     }
 
-    /// The node at this place runs anew, as after a crash: another id, the same name and address.
-    pub fn restart(&mut self, at: usize) {
+    /// Restarts the node on a host, with a new ID but the same name and address.
+    pub fn restart(&mut self, host: usize) {
         let id = self.fresh_id();
-        let (old, name) = (self.nodes[at].id, self.nodes[at].name.clone());
-        self.nodes[at].dismantle();
+        let (old, name) = (self.nodes[host].id, self.nodes[host].name.clone());
+        self.nodes[host].stop();
         let fabric = self.net.restart(old, SimNode::fabric_config(id, &self.setup));
-        let join = self.addresses_but(Some(at));
-        let random = self.chance.draw();
-        self.note(|| format!("{old} ({name}) restarts as {id}"));
-        self.nodes[at] = SimNode::start(fabric, name, join, &self.setup, &self.journal, random);
+        let join = self.addresses_except(Some(host));
+        let random = self.rng.next_u64();
+        self.trace(|| format!("{old} ({name}) restarts as {id}"));
+        self.nodes[host] = SimNode::start(fabric, name, join, &self.setup, &self.journal, random);
     }
 
-    fn addresses_but(&self, at: Option<usize>) -> Vec<String> {
-        let others = self.nodes.iter().enumerate().filter(|(i, n)| Some(*i) != at && !n.leaving);
+    fn addresses_except(&self, host: Option<usize>) -> Vec<String> {
+        let others = self.nodes.iter().enumerate().filter(|(i, n)| Some(*i) != host && !n.leaving);
         others.map(|(_, n)| n.fabric.address()).collect()
     }
 
-    /// Says what is done, when asked for by SCIFS_VERBOSE.
-    pub fn note(&self, what: impl FnOnce() -> String) {
+    /// Prints a trace line if `SCIFS_VERBOSE` is set.
+    pub fn trace(&self, what: impl FnOnce() -> String) {
         if self.verbose {
             eprintln!("[{}] {}", self.net.now(), what());
         }
     }
 
-    /// Lets one thing happen and looks at every invariant. False if nothing can happen any more.
+    /// Processes one event and checks all invariants. Returns false if no event was pending.
     pub fn step(&mut self) -> Result<bool, Failure> {
         let moved = self.net.step();
-        let views: Vec<ViewSeen> = std::mem::take(&mut *lock(&self.journal.views));
+        let views: Vec<InstalledView> = std::mem::take(&mut *lock(&self.journal.views));
         for (node, view) in &views {
-            self.note(|| {
+            self.trace(|| {
                 let names: Vec<_> = view.members().map(|m| format!("{}#{}", m.name, m.number)).collect();
                 format!("{node} sees epoch {}: {}", view.epoch, names.join(" "))
             });
-            self.look(&Seen::View { node: *node, view })?;
+            self.check(&Event::View { node: *node, view })?;
         }
-        self.look(&Seen::Step)?;
+        self.check(&Event::Step)?;
         Ok(moved)
     }
 
-    pub fn look(&mut self, seen: &Seen<'_>) -> Result<(), Failure> {
+    pub fn check(&mut self, event: &Event<'_>) -> Result<(), Failure> {
         let mut invariants = std::mem::take(&mut self.invariants);
-        let broken = invariants.iter_mut().find_map(|i| Some((i.name(), i.look(self, seen).err()?)));
+        let broken = invariants.iter_mut().find_map(|i| Some((i.name(), i.check(self, event).err()?)));
         self.invariants = invariants;
         match broken {
             None => Ok(()),
@@ -129,7 +129,7 @@ impl World {
         }
     }
 
-    /// Steps until `done` or for `time`; says whether it was `done`.
+    /// Steps until `done` holds or `time` has elapsed. Returns whether `done` holds.
     pub fn run(&mut self, time: Duration, mut done: impl FnMut(&Self) -> bool) -> Result<bool, Failure> {
         let deadline = self.net.now() + time;
         while self.net.now() < deadline {
@@ -137,41 +137,40 @@ impl World {
                 return Ok(true);
             }
             if !self.step()? {
-                // Everybody stands still: only time passes.
+                // All nodes are paused or down, so skip to the deadline.
                 self.net.run_for(Duration::from_nanos(deadline.0 - self.net.now().0));
             }
         }
         Ok(done(self))
     }
 
-    /// The node that runs with this id.
     pub fn node(&self, id: NodeId) -> &SimNode {
-        self.nodes.iter().find(|n| n.id == id).expect("a node of this world")
+        self.nodes.iter().find(|n| n.id == id).expect("unknown node ID")
     }
 
-    /// The node that leads, with a quorum behind it.
+    /// Returns the node that holds the leader lease.
     pub fn leader(&self) -> Option<NodeId> {
-        let leads = |n: &&SimNode| n.is_live() && n.cluster.with(|c| c.has_authority(n.fabric.now()));
+        let leads = |n: &&SimNode| n.is_live() && n.cluster.with(|c| c.has_leader_lease(n.fabric.now()));
         self.nodes.iter().find(leads).map(|n| n.id)
     }
 
-    /// As a kill of the process.
+    /// Kills a node, like SIGKILL.
     pub fn crash(&mut self, id: NodeId) {
-        self.note(|| format!("{id} crashes"));
+        self.trace(|| format!("{id} crashes"));
         self.net.crash(id);
         self.last_crash = Some(self.net.now());
         if let Some(node) = self.nodes.iter_mut().find(|n| n.id == id) {
-            node.dismantle();
+            node.stop();
             (node.crashed, node.paused) = (true, false);
         }
     }
 
-    /// Every command that was called so far.
+    /// Returns all proposals made so far.
     pub fn calls(&self) -> Vec<Call> {
         lock(&self.journal.calls).clone()
     }
 
-    /// Every live node serves, and all agree that exactly the live nodes are the members.
+    /// Returns whether all live nodes are serving and agree on a view of exactly those nodes.
     pub fn is_converged(&self) -> bool {
         let live: Vec<&SimNode> = self.nodes.iter().filter(|n| n.is_live()).collect();
         let Some(first) = live.first() else { return false };
@@ -182,25 +181,26 @@ impl World {
             && live.iter().all(|n| n.cluster.with(|c| c.standing(n.fabric.now())) == Standing::Serving)
     }
 
-    /// Whether as many nodes vote as should, and all know it.
+    /// Returns whether every live node reports that the voter set is settled.
     pub fn has_all_voters(&self) -> bool {
         self.nodes.iter().filter(|n| n.is_live()).all(|n| n.cluster.status().voters_settled)
     }
 
-    /// What every node says of itself, for a failure's report.
+    /// Formats the status of every node for a failure report.
     pub fn describe(&self) -> String {
         let line = |n: &SimNode| {
             let s = n.cluster.status();
             let what = if n.crashed { "crashed".into() } else { format!("{:?}", s.standing) };
-            let who = |id: Option<NodeId>| id.map_or_else(|| "nobody".into(), |id| id.to_string());
+            let format_id = |id: Option<NodeId>| id.map_or_else(|| "none".into(), |id| id.to_string());
             format!(
-                "  {} {}: {what}, epoch {}, {} members, term {}, leader {}, voters {:?}/{:?}, applied {}, {}{}{}\n",
+                "  {} {}: {what}, epoch {}, {} members, term {}, leader {}, voters {:?}/{:?}, \
+                 applied {}, {}{}{}\n",
                 n.id,
                 n.name,
                 s.view.epoch,
                 s.view.len(),
                 s.term,
-                who(s.leader),
+                format_id(s.leader),
                 s.voters,
                 s.voters_outgoing,
                 s.applied,
@@ -215,7 +215,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        self.nodes.iter().for_each(SimNode::dismantle);
+        self.nodes.iter().for_each(SimNode::stop);
     }
 }
 

@@ -1,16 +1,16 @@
-//! One membership: a fabric, an endpoint and a place in the cluster, that begin and end together.
+//! One incarnation of a node: a fabric, an RPC endpoint and a cluster membership with a common lifetime.
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::Sender;
 use parking_lot::{Condvar, Mutex};
 
 use super::config::NodeConfig;
+use super::hooks::{AnyCluster, LifeParts, Upper};
 use super::ping::Pinger;
-use super::upper::{AnyCluster, LifeParts, Upper};
-use super::{NodeError, Notice};
+use super::{NodeError, SupervisorEvent};
 use crate::Nanos;
 use crate::NodeId;
 use crate::cluster::{ClusterNode, Config, Ended, Standing, Timing, View, Watcher};
@@ -19,46 +19,48 @@ use crate::metrics::{Gauge, Registry};
 use crate::rpc::{Listener, Rpc};
 use crate::verbs::Fabric;
 
+/// Everything that belongs to one [`NodeId`]. A node that rejoins the cluster gets a new incarnation.
+// RENAME: Incarnation
 pub struct Life {
     number: u64,
-    begun: Instant,
+    started: Instant,
     rpc: Arc<Rpc>,
     cluster: Arc<AnyCluster>,
-    progress: Arc<Progress>,
+    observer: Arc<Observer>,
     pinger: Arc<Pinger>,
 }
 
-/// What all memberships of a node stand on.
-pub(super) struct Ground {
+/// Resources shared by all incarnations of a node.
+pub(super) struct Resources {
     pub(super) memory: Arc<Memory>,
     pub(super) registry: Arc<Registry>,
-    pub(super) upper: Arc<dyn Upper>,
+    pub(super) hooks: Arc<dyn Upper>,
 }
 
-impl fmt::Debug for Ground {
+impl fmt::Debug for Resources {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ground").field("memory", &self.memory).finish_non_exhaustive()
+        f.debug_struct("Resources").field("memory", &self.memory).finish_non_exhaustive()
     }
 }
 
 impl Life {
-    /// Begins to become a member; `wait_until_member` tells how that ends.
-    pub(super) fn begin(
+    /// Opens the fabric and starts joining. Use `wait_until_member` to get the result.
+    pub(super) fn launch(
         config: &NodeConfig,
-        ground: &Ground,
+        resources: &Resources,
         number: u64,
-        to_keeper: Sender<Notice>,
+        to_supervisor: Sender<SupervisorEvent>,
     ) -> Result<Arc<Self>, NodeError> {
-        let Ground { memory, registry, upper } = ground;
+        let Resources { memory, registry, hooks } = resources;
         let id = NodeId::random().map_err(NodeError::Random)?;
         let fabric = config.open_fabric(id)?;
         let rpc = Rpc::with_metrics(Arc::clone(&fabric), registry);
-        let progress = Progress::new(number, to_keeper, ground);
+        let observer = Observer::new(number, to_supervisor, resources);
         let timing = Timing::new(config.failure_timeout);
         let membership = Config {
             memory: config.memory_bytes,
             join: config.join.clone(),
-            // Later on there is one, if maybe out of reach.
+            // Never bootstrap when rejoining: the cluster exists, even if it is unreachable.
             may_bootstrap: number == 0 && config.may_bootstrap(&fabric.address()),
             voters_max: config.voters_max,
             join_timeout: timing.failure * 5,
@@ -66,13 +68,13 @@ impl Life {
             timing,
             ..Config::new(id, &config.name, &fabric.address())
         };
-        let watcher = Arc::clone(&progress) as Arc<dyn Watcher>;
-        let machine = upper.begin(&LifeParts { number, id, rpc: &rpc, memory, registry });
+        let watcher = Arc::clone(&observer) as Arc<dyn Watcher>;
+        let machine = hooks.begin(&LifeParts { number, id, rpc: &rpc, memory, registry });
         let cluster = ClusterNode::new(&rpc, membership, machine, watcher);
-        upper.cluster(number, &cluster);
-        let life = Self::start(&rpc, &cluster, memory, number, progress);
-        // What was put together holds itself, and the port: the next life would find it taken.
-        life.inspect_err(|_| rpc.stop())
+        hooks.cluster(number, &cluster);
+        let incarnation = Self::start(&rpc, &cluster, memory, number, observer);
+        // Without a stop, reference cycles would keep the port bound and block the next incarnation.
+        incarnation.inspect_err(|_| rpc.stop())
     }
 
     fn start(
@@ -80,7 +82,7 @@ impl Life {
         cluster: &Arc<AnyCluster>,
         memory: &Arc<Memory>,
         number: u64,
-        progress: Arc<Progress>,
+        observer: Arc<Observer>,
     ) -> Result<Arc<Self>, NodeError> {
         let pinger = Pinger::serve(rpc)?;
         rpc.listen(Arc::new(Announcer {
@@ -91,7 +93,7 @@ impl Life {
         rpc.start()?;
         cluster.start(NodeId::random().map_err(NodeError::Random)?.get());
         let (rpc, cluster) = (Arc::clone(rpc), Arc::clone(cluster));
-        Ok(Arc::new(Self { number, begun: Instant::now(), rpc, cluster, progress, pinger }))
+        Ok(Arc::new(Self { number, started: Instant::now(), rpc, cluster, observer, pinger }))
     }
 
     pub(super) fn number(&self) -> u64 {
@@ -99,7 +101,7 @@ impl Life {
     }
 
     pub(super) fn age(&self) -> Duration {
-        self.begun.elapsed()
+        self.started.elapsed()
     }
 
     pub fn id(&self) -> NodeId {
@@ -126,15 +128,15 @@ impl Life {
         &self.pinger
     }
 
-    /// The addresses of the other members, as last seen.
-    pub(super) fn others(&self) -> Vec<String> {
+    /// Returns the addresses of the other members in the last known view.
+    pub(super) fn peer_addresses(&self) -> Vec<String> {
         let (view, id) = (self.cluster.view(), self.id());
         view.members().filter(|member| member.id != id).map(|member| member.address.clone()).collect()
     }
 
-    /// Ends when this node is a member that may act, or has failed to become one. The cluster bounds the time.
+    /// Blocks until the node holds a lease or joining has failed. The join timeout bounds the wait.
     pub(super) fn wait_until_member(&self) -> Result<(), NodeError> {
-        match self.progress.wait(|state| state.ended.is_some() || state.standing == Standing::Serving) {
+        match self.observer.wait(|state| state.ended.is_some() || state.standing == Standing::Serving) {
             None => Ok(()),
             Some(Ended::JoinFailed(error)) => Err(error.into()),
             Some(Ended::Left { .. }) => Err(NodeError::Ended("it left".into())),
@@ -142,10 +144,10 @@ impl Life {
         }
     }
 
-    /// True when the others know that this node has gone.
+    /// Leaves the cluster. Returns whether the cluster confirmed the removal.
     pub(super) fn leave_and_wait(&self, handed_over_at: Option<u64>) -> bool {
         self.cluster.leave(handed_over_at);
-        matches!(self.progress.wait(|state| state.ended.is_some()), Some(Ended::Left { orderly: true }))
+        matches!(self.observer.wait(|state| state.ended.is_some()), Some(Ended::Left { orderly: true }))
     }
 
     pub(super) fn end(&self) {
@@ -155,15 +157,18 @@ impl Life {
 
 impl fmt::Debug for Life {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Life").field("number", &self.number).field("id", &self.id()).finish_non_exhaustive()
+        f.debug_struct("Life")
+            .field("Incarnation", &self.number)
+            .field("id", &self.id())
+            .finish_non_exhaustive()
     }
 }
 
-/// What has become of the membership so far, and who waits for more.
-struct Progress {
+/// Forwards membership events to the hooks, the metrics, the supervisor and any waiting thread.
+struct Observer {
     number: u64,
-    upper: Arc<dyn Upper>,
-    to_keeper: Mutex<Sender<Notice>>,
+    hooks: Arc<dyn Upper>,
+    to_supervisor: Sender<SupervisorEvent>,
     state: Mutex<State>,
     changed: Condvar,
     members: Gauge,
@@ -176,25 +181,21 @@ struct State {
     ended: Option<Ended>,
 }
 
-impl Progress {
-    fn new(number: u64, to_keeper: Sender<Notice>, ground: &Ground) -> Arc<Self> {
-        let registry = &ground.registry;
+impl Observer {
+    fn new(number: u64, to_supervisor: Sender<SupervisorEvent>, resources: &Resources) -> Arc<Self> {
+        let registry = &resources.registry;
         Arc::new(Self {
             number,
-            upper: Arc::clone(&ground.upper),
-            to_keeper: Mutex::new(to_keeper),
+            hooks: Arc::clone(&resources.hooks),
+            to_supervisor,
             state: Mutex::new(State { standing: Standing::Joining, ended: None }),
             changed: Condvar::new(),
-            members: registry.gauge(
-                "scifs_members_count",
-                "Members of the cluster as this node sees it",
-                &[],
-            ),
-            epoch: registry.gauge("scifs_view_count", "The number of this node's view", &[]),
+            members: registry.gauge("scifs_members_count", "Number of members in this node's view", &[]),
+            epoch: registry.gauge("scifs_view_count", "Epoch of this node's view", &[]),
         })
     }
 
-    /// Waits for a condition that the cluster's own deadlines make true.
+    /// Blocks until `done` holds. The cluster's own timeouts must guarantee that it eventually does.
     fn wait(&self, done: impl Fn(&State) -> bool) -> Option<Ended> {
         let mut state = self.state.lock();
         self.changed.wait_while(&mut state, |state| !done(state));
@@ -202,40 +203,41 @@ impl Progress {
     }
 }
 
-impl Watcher for Progress {
-    fn view(&self, view: &Arc<View>) {
+impl Watcher for Observer {
+    fn on_view(&self, view: &Arc<View>) {
         self.members.set(view.len() as i64);
         self.epoch.set(view.epoch.0 as i64);
         let names: Vec<_> = view.members().map(|member| member.name.as_str()).collect();
-        tracing::info!(epoch = view.epoch.0, members = names.join(" "), "view");
-        self.upper.view(self.number, view);
+        tracing::info!(epoch = view.epoch.0, members = names.join(" "), "view changed");
+        self.hooks.view(self.number, view);
     }
 
-    fn standing(&self, standing: Standing) {
-        tracing::info!(?standing, "standing");
-        // Before who waits for it: what a serving node offers is there when `Node::start` returns.
-        self.upper.standing(self.number, standing);
+    fn on_standing(&self, standing: Standing) {
+        tracing::info!(?standing, "membership state changed");
+        // Run the hook before waking waiters, so that the upper layers are ready when `Node::start` returns.
+        self.hooks.standing(self.number, standing);
         self.state.lock().standing = standing;
         self.changed.notify_all();
     }
 
-    fn ended(&self, end: &Ended) {
-        self.upper.ended(self.number, end);
+    fn on_ended(&self, end: &Ended) {
+        self.hooks.ended(self.number, end);
         self.state.lock().ended = Some(end.clone());
         self.changed.notify_all();
-        // Without a keeper the node is being started or stopped, and whoever does that waits for the state.
-        let _ = self.to_keeper.lock().send(Notice::Ended { life: self.number, how: end.clone() });
+        // There is no supervisor during startup and shutdown; the caller then waits on `state` instead.
+        let _ =
+            self.to_supervisor.send(SupervisorEvent::Ended { incarnation: self.number, reason: end.clone() });
     }
 }
 
-/// Tells the cluster now and then how much memory is free and how busy the machine is.
+/// Periodically reports this node's free memory and load to the cluster.
 struct Announcer {
     cluster: Arc<AnyCluster>,
     memory: Arc<Memory>,
     due: Mutex<Nanos>,
 }
 
-const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Listener for Announcer {
     fn tick(&self, now: Nanos) {
@@ -244,16 +246,16 @@ impl Listener for Announcer {
             if now < *due {
                 return;
             }
-            *due = now + ANNOUNCE_EVERY;
+            *due = now + ANNOUNCE_INTERVAL;
         }
         self.cluster.announce(self.memory.available_bytes(), load_per_mille());
     }
 }
 
-/// The machine's load over the last minute, in thousandths of its processors.
+/// Returns the one-minute load average per CPU, in thousandths.
 fn load_per_mille() -> u32 {
     let load = rustix::system::sysinfo().loads[0];
-    let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
-    // The kernel counts load in 65536ths.
-    u32::try_from(load * 1000 / 65_536 / processors).unwrap_or(u32::MAX)
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
+    // sysinfo(2) reports loads in fixed point with 16 fractional bits.
+    u32::try_from(load * 1000 / 65_536 / cpus).unwrap_or(u32::MAX)
 }

@@ -1,0 +1,83 @@
+//! Callbacks through which the upper layers follow a node's incarnations.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::NodeId;
+use crate::cluster::{ClusterNode, Ended, Machine, NoMachine, Standing, View};
+use crate::memory::Memory;
+use crate::metrics::Registry;
+use crate::rpc::Rpc;
+
+/// A cluster handle whose state machine is supplied by the upper layers.
+pub type AnyCluster = ClusterNode<Box<dyn Machine>>;
+
+/// The resources of an incarnation that is being set up.
+// RENAME: IncarnationContext
+pub struct LifeParts<'a> {
+    /// The incarnation number, from 0. Callbacks carry it so that stale ones can be recognized.
+    pub number: u64,
+    pub id: NodeId,
+    /// Not started yet, so no message arrives before all services are registered.
+    pub rpc: &'a Arc<Rpc>,
+    pub memory: &'a Arc<Memory>,
+    pub registry: &'a Arc<Registry>,
+}
+
+impl fmt::Debug for LifeParts<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("IncarnationContext")
+            .field("number", &self.number)
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Implemented by the layers above a [`Node`](super::Node).
+///
+/// For each incarnation the order is `on_start`, `on_cluster`, any number of `on_view` and `on_standing`,
+/// then `on_ended`. Only `before_leave` may block, because the others can run on receive threads.
+// RENAME: MembershipHooks
+pub trait Upper: Send + Sync + 'static {
+    /// Registers RPC services and listeners for a new incarnation, and returns its state machine.
+    // RENAME: on_start
+    fn begin(&self, incarnation: &LifeParts<'_>) -> Box<dyn Machine>;
+
+    /// Provides the incarnation's cluster handle, before any message can arrive.
+    // RENAME: on_cluster
+    fn cluster(&self, number: u64, cluster: &Arc<AnyCluster>);
+
+    /// Reports a new view. Views arrive in order and without gaps, except after a snapshot.
+    // RENAME: on_view
+    fn view(&self, number: u64, view: &Arc<View>);
+
+    /// Reports a change of the node's membership state.
+    // RENAME: on_standing
+    fn standing(&self, number: u64, standing: Standing);
+
+    /// Reports the end of the incarnation. Its outstanding requests will never be answered.
+    // RENAME: on_ended
+    fn ended(&self, number: u64, reason: &Ended);
+
+    /// Hands this node's data over to other members before it leaves. May block for a bounded time.
+    ///
+    /// Returns the value of `View::departures` when the handover finished, or `None` if it is incomplete.
+    fn before_leave(&self) -> Option<u64> {
+        None
+    }
+}
+
+/// Hooks that do nothing, for a node without upper layers.
+#[derive(Clone, Copy, Debug, Default)]
+// RENAME: NoHooks
+pub struct NoUpper;
+
+impl Upper for NoUpper {
+    fn begin(&self, _incarnation: &LifeParts<'_>) -> Box<dyn Machine> {
+        Box::new(NoMachine)
+    }
+    fn cluster(&self, _number: u64, _cluster: &Arc<AnyCluster>) {}
+    fn view(&self, _number: u64, _view: &Arc<View>) {}
+    fn standing(&self, _number: u64, _standing: Standing) {}
+    fn ended(&self, _number: u64, _how: &Ended) {}
+}
