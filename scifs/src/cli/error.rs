@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::daemon::MountFailed;
+use crate::daemon::StartError;
 use crate::daemon::control::ControlError;
 use crate::daemon::metrics_http::MetricsError;
 use crate::exit::Exit;
@@ -37,7 +37,7 @@ pub(super) enum CliError {
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
-    Mount(#[from] MountFailed),
+    Mount(#[from] StartError),
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error(transparent)]
@@ -123,12 +123,12 @@ fn node_exit(error: &NodeError) -> Exit {
     }
 }
 
-fn mount_exit(error: &MountFailed) -> Exit {
+fn mount_exit(error: &StartError) -> Exit {
     match error {
-        MountFailed::Node(error) => node_exit(error),
-        MountFailed::Lazy
-        | MountFailed::Mount(MountError::MountPoint { .. } | MountError::NotAFolder { .. }) => Exit::Usage,
-        MountFailed::Mount(
+        StartError::Node(error) => node_exit(error),
+        StartError::Lazy
+        | StartError::Mount(MountError::MountPoint { .. } | MountError::NotAFolder { .. }) => Exit::Usage,
+        StartError::Mount(
             MountError::Refused { .. } | MountError::HelperRefused { .. } | MountError::Unmount { .. },
         ) => Exit::Failed,
         _ => Exit::System,

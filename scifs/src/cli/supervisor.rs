@@ -13,7 +13,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
 use super::CliError;
-use crate::daemon::Left;
+use crate::daemon::LeaveOutcome;
 use crate::daemon::control::{self, Server};
 use crate::daemon::metrics_http::MetricsServer;
 use crate::exit::Exit;
@@ -34,14 +34,14 @@ pub(super) enum StopReason {
     Signal,
     Unmounted,
     /// A `leave` request on the control socket. The outcome is sent back on this channel.
-    LeaveRequested(Sender<Left>),
+    LeaveRequested(Sender<LeaveOutcome>),
 }
 
 /// How long one request for the leave outcome may block the single control thread.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Clients waiting for the leave outcome. `None` once the node has left.
-type LeaveWaiters = Arc<Mutex<Option<Vec<Sender<Left>>>>>;
+type LeaveWaiters = Arc<Mutex<Option<Vec<Sender<LeaveOutcome>>>>>;
 
 /// Set once the node is ready. The reference is weak so that the main thread controls the node's lifetime.
 type NodeSlot = Arc<OnceLock<Weak<dyn RunningNode>>>;
@@ -125,7 +125,7 @@ impl Supervisor {
     }
 
     /// Reports the leave outcome to waiting clients and stops all services.
-    pub(super) fn shutdown(self, reason: StopReason, outcome: Left) -> Result<(), CliError> {
+    pub(super) fn shutdown(self, reason: StopReason, outcome: LeaveOutcome) -> Result<(), CliError> {
         let requester = if let StopReason::LeaveRequested(client) = reason { Some(client) } else { None };
         for client in requester.into_iter().chain(self.leave_waiters.lock().take().unwrap_or_default()) {
             // The client may have timed out.
@@ -137,7 +137,7 @@ impl Supervisor {
         if self.signal_thread.join().is_err() {
             tracing::error!("the signal thread panicked");
         }
-        CliError::check_leave(outcome == Left::Untold, outcome == Left::WithPages)
+        CliError::check_leave(outcome == LeaveOutcome::TimedOut, outcome == LeaveOutcome::LostPages)
     }
 }
 
@@ -178,7 +178,7 @@ fn request_handler(
             }
             // Waits for a leave triggered elsewhere. The wait is bounded because the node may stay after all,
             // and other clients need the control thread.
-            "how it left" => {
+            "leave-outcome" => {
                 drop(running);
                 let (sender, receiver) = unbounded();
                 leave_waiters.lock().as_mut()?.push(sender);
@@ -189,8 +189,8 @@ fn request_handler(
     })
 }
 
-fn outcome_json(outcome: Left) -> Value {
-    json!({ "orderly": outcome != Left::Untold, "lost": outcome == Left::WithPages })
+fn outcome_json(outcome: LeaveOutcome) -> Value {
+    json!({ "orderly": outcome != LeaveOutcome::TimedOut, "lost": outcome == LeaveOutcome::LostPages })
 }
 
 fn status_json(running: &dyn RunningNode) -> Value {

@@ -80,7 +80,7 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
 fn has_lost_pages(node: &str) -> bool {
     let start_time = Instant::now();
     while start_time.elapsed() < LEAVE_TIMEOUT {
-        match control::request(node, "how it left") {
+        match control::request(node, "leave-outcome") {
             Ok(response) if response["left"] == false => {}
             response => return response.is_ok_and(|response| response["lost"] == true),
         }

@@ -1,4 +1,5 @@
-//! A node without a mount: it donates memory, votes, and keeps pages for others.
+//! A cluster member that donates memory, stores pages for other nodes and may vote. A mount is built on top
+//! of one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,63 +7,63 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use scios::node::{Node, NodeConfig};
 
-use super::MountFailed;
-use super::upper::Above;
+use super::StartError;
+use super::hooks::DaemonHooks;
 use crate::fuse::{FilesConfig, FilesStatus, MountSetting, Session};
 use crate::namespace::{Consistency, Founding, Time};
 
-/// Threads for each kind of waiting that requests do.
-const LANE_THREADS: usize = 8;
+/// Threads in each worker pool for blocking FUSE requests.
+const POOL_THREADS: usize = 8;
 
-/// A request about names is given up after this many failure timeouts: enough for a new leader to be found.
-const PATIENCE: u32 = 5;
+/// The request timeout as a multiple of the failure timeout. Long enough to elect a new leader.
+const REQUEST_TIMEOUT_FACTOR: u32 = 5;
 
-/// The mode of the root directory of a new cluster: as /tmp, since every user of the mount may put files there.
+/// The root directory of a new cluster is world-writable and sticky, like `/tmp`.
 const ROOT_MODE: u32 = 0o1777;
 
-/// How a node has left its cluster.
+/// The outcome of leaving the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Left {
-    Orderly,
-    /// Nobody could be told in time.
-    Untold,
-    /// The others had no room for something that only this node held.
-    WithPages,
+pub enum LeaveOutcome {
+    Graceful,
+    /// The cluster did not acknowledge the departure in time.
+    TimedOut,
+    /// Some pages held only by this node could not be handed over.
+    LostPages,
 }
 
-/// A member of the cluster, able to serve a mount. Dropped, it vanishes as if it had crashed.
+/// A running cluster member. Dropping it without calling [`Self::leave`] looks like a crash to its peers.
 #[derive(Debug)]
 pub struct Donor {
     node: Arc<Node>,
-    above: Arc<Above>,
+    hooks: Arc<DaemonHooks>,
     left: AtomicBool,
 }
 
 impl Donor {
-    pub fn start(config: NodeConfig) -> Result<Self, MountFailed> {
+    pub fn start(config: NodeConfig) -> Result<Self, StartError> {
         Self::start_with(config, Consistency::Strict, 0)
     }
 
-    /// `workers` will serve the mount.
+    /// Starts a node that will serve a mount with `workers` FUSE threads.
     pub(super) fn start_with(
         config: NodeConfig,
         consistency: Consistency,
         workers: usize,
-    ) -> Result<Self, MountFailed> {
+    ) -> Result<Self, StartError> {
         let founding = Founding {
             uid: rustix::process::getuid().as_raw(),
             gid: rustix::process::getgid().as_raw(),
             mode: ROOT_MODE,
             now: now(),
         };
-        let files = FilesConfig { consistency, threads: LANE_THREADS, workers };
-        let above = Above::new(founding, config.failure_timeout * PATIENCE, files);
-        let upper = Arc::clone(&above);
-        let node = Arc::new(Node::start(config, upper)?);
-        let donor = Self { node, above, left: AtomicBool::new(false) };
-        match donor.above.failed() {
+        let files = FilesConfig { consistency, threads: POOL_THREADS, workers };
+        let hooks = DaemonHooks::new(founding, config.failure_timeout * REQUEST_TIMEOUT_FACTOR, files);
+        let node_hooks = Arc::clone(&hooks);
+        let node = Arc::new(Node::start(config, node_hooks)?);
+        let donor = Self { node, hooks, left: AtomicBool::new(false) };
+        match donor.hooks.startup_error() {
             None => Ok(donor),
-            Some(why) => Err(MountFailed::Parts(why)),
+            Some(reason) => Err(StartError::Services(reason)),
         }
     }
 
@@ -70,34 +71,35 @@ impl Donor {
         &self.node
     }
 
-    /// Hands over what this node holds and leaves the cluster.
-    pub fn leave(&self) -> Left {
-        if let Some(service) = self.above.service() {
+    /// Hands this node's pages over to other members and leaves the cluster.
+    pub fn leave(&self) -> LeaveOutcome {
+        if let Some(service) = self.hooks.service() {
             service.end();
         }
         self.left.store(true, Ordering::Release);
         match self.node.leave() {
-            _ if self.above.has_lost_pages() => Left::WithPages,
-            true => Left::Orderly,
-            false => Left::Untold,
+            _ if self.hooks.has_lost_pages() => LeaveOutcome::LostPages,
+            true => LeaveOutcome::Graceful,
+            false => LeaveOutcome::TimedOut,
         }
     }
 
     /// Mounts the file system and starts serving it.
-    pub(super) fn mount(&self, mountpoint: &Path, setting: &MountSetting) -> Result<Session, MountFailed> {
-        let service = self.above.service().ok_or_else(|| MountFailed::Parts("service not started".into()))?;
+    pub(super) fn mount(&self, mountpoint: &Path, setting: &MountSetting) -> Result<Session, StartError> {
+        let service =
+            self.hooks.service().ok_or_else(|| StartError::Services("service not started".into()))?;
         Ok(service.mount(mountpoint, setting, self.node.registry())?)
     }
 
     pub(super) fn files_status(&self) -> FilesStatus {
-        self.above.service().map(crate::fuse::FilesService::status).unwrap_or_default()
+        self.hooks.service().map(crate::fuse::FilesService::status).unwrap_or_default()
     }
 }
 
 impl Drop for Donor {
     fn drop(&mut self) {
         if !self.left.load(Ordering::Acquire)
-            && let Some(service) = self.above.service()
+            && let Some(service) = self.hooks.service()
         {
             service.end();
         }

@@ -1,12 +1,13 @@
-//! A node with everything that SciFS puts on top of it: as a [`Donor`] without a mount, as a [`Mount`] with one.
+//! Assembles the SciFS services into a running node: a [`Mount`], or a [`Donor`] if nothing is mounted.
 
+mod cluster_link;
 pub mod control;
 mod donor;
-mod life;
+mod hooks;
+mod incarnation;
 pub mod metrics_http;
 pub mod notify;
-mod post;
-mod upper;
+mod transport;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,33 +19,33 @@ use thiserror::Error;
 use crate::fuse::{FilesStatus, MountError, MountSetting, Session};
 use crate::namespace::Consistency;
 
-pub use donor::{Donor, Left};
+pub use donor::{Donor, LeaveOutcome};
 
-/// What a mount is made of.
+/// The configuration of a mounted node.
 #[derive(Clone, Debug)]
 pub struct MountConfig {
     pub node: NodeConfig,
     pub mountpoint: PathBuf,
     pub setting: MountSetting,
-    /// Threads that read the kernel's requests; 0 for as many as are usually right.
+    /// The number of FUSE worker threads, or 0 for the default.
     pub workers: usize,
-    /// Of new files.
+    /// The consistency model of new files.
     pub consistency: Consistency,
 }
 
 #[derive(Debug, Error)]
-pub enum MountFailed {
+pub enum StartError {
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
     Mount(#[from] MountError),
-    #[error("consistency=lazy is not there yet; use strict, or leave the option out")]
+    #[error("consistency=lazy is not implemented yet; use strict or omit the option")]
     Lazy,
-    #[error("cannot set up the node's files: {0}")]
-    Parts(String),
+    #[error("cannot start the file system services: {0}")]
+    Services(String),
 }
 
-/// How a mount is used. Field names are part of the interface (`scifs status --json`).
+/// Mount statistics. Field names are part of `scifs status --json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct MountStatus {
     pub mountpoint: PathBuf,
@@ -54,7 +55,8 @@ pub struct MountStatus {
 
 const WORKERS_DEFAULT: usize = 4;
 
-/// A node whose cluster's files are mounted on a folder. Dropped, it unmounts and vanishes as if it had crashed.
+/// A node with a mounted file system. Dropping it unmounts, and looks like a crash to its peers unless it has
+/// left first.
 #[derive(Debug)]
 pub struct Mount {
     mountpoint: PathBuf,
@@ -63,10 +65,10 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Becomes a member and mounts. The mount serves when this returns.
-    pub fn start(config: MountConfig) -> Result<Self, MountFailed> {
+    /// Joins or creates the cluster and mounts. The file system is ready when this returns.
+    pub fn start(config: MountConfig) -> Result<Self, StartError> {
         if config.consistency == Consistency::Lazy {
-            return Err(MountFailed::Lazy);
+            return Err(StartError::Lazy);
         }
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
         let donor = Donor::start_with(config.node, config.consistency, workers)?;
@@ -82,18 +84,18 @@ impl Mount {
         &self.mountpoint
     }
 
-    /// Waits until the mount is gone, whoever unmounted it.
+    /// Blocks until the file system is unmounted, by this process or another.
     pub fn wait(&self) {
         self.session.wait();
     }
 
-    /// Takes the mount away, also while it is in use; [`Self::wait`] returns then.
+    /// Detaches the mount, even if it is in use.
     pub fn unmount(&self) -> Result<(), MountError> {
         self.session.unmount()
     }
 
-    /// After [`Self::wait`]: hands over what this node holds and leaves the cluster.
-    pub fn leave(&self) -> Left {
+    /// Hands this node's pages over and leaves the cluster. Call this after [`Self::wait`].
+    pub fn leave(&self) -> LeaveOutcome {
         self.donor.leave()
     }
 

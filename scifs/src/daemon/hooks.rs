@@ -1,0 +1,179 @@
+//! Handles membership events: creates the services of each incarnation and points the mount at the current
+//! one.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use scios::cluster::{Ended, Machine, NoMachine, Standing, View};
+use scios::memory::Memory;
+use scios::node::{AnyCluster, LifeParts, Upper};
+
+use super::incarnation::IncarnationServices;
+use crate::fuse::{FilesConfig, FilesService};
+use crate::namespace::Founding;
+use crate::pager::{Files, Programs};
+use crate::vm::{Attaching, Vm};
+
+/// Services that are created with the first incarnation and shared by all later ones.
+struct SharedServices {
+    files: Arc<Files>,
+    service: Arc<FilesService>,
+    vm: Arc<Vm>,
+}
+
+pub(super) struct DaemonHooks {
+    founding: Founding,
+    /// The timeout for namespace and pager requests.
+    timeout: Duration,
+    config: FilesConfig,
+    shared: OnceLock<SharedServices>,
+    incarnations: Mutex<BTreeMap<u64, Arc<IncarnationServices>>>,
+    /// Finished incarnations whose pages have not been freed yet.
+    ended: Mutex<Vec<Arc<IncarnationServices>>>,
+    /// The error from the last failed attempt to start an incarnation's services.
+    startup_error: Mutex<Option<String>>,
+    /// Set if the handover before leaving was incomplete.
+    lost_pages: AtomicBool,
+}
+
+impl DaemonHooks {
+    pub(super) fn new(founding: Founding, timeout: Duration, config: FilesConfig) -> Arc<Self> {
+        let (shared, incarnations) = (OnceLock::new(), Mutex::default());
+        let (ended, startup_error) = (Mutex::default(), Mutex::default());
+        let lost_pages = AtomicBool::new(false);
+        Arc::new(Self { founding, timeout, config, shared, incarnations, ended, startup_error, lost_pages })
+    }
+
+    pub(super) fn service(&self) -> Option<&FilesService> {
+        self.shared.get().map(|shared| &*shared.service)
+    }
+
+    pub(super) fn startup_error(&self) -> Option<String> {
+        self.startup_error.lock().clone()
+    }
+
+    pub(super) fn has_lost_pages(&self) -> bool {
+        self.lost_pages.load(Ordering::Acquire)
+    }
+
+    fn shared(&self, memory: &Arc<Memory>) -> Result<&SharedServices, String> {
+        if let Some(shared) = self.shared.get() {
+            return Ok(shared);
+        }
+        let files = Files::new(memory);
+        let service = FilesService::start(self.config, Arc::clone(&files))
+            .map_err(|error| format!("cannot start a thread: {error}"))?;
+        let vm = Vm::start(service.for_programs()).map_err(|error| error.to_string())?;
+        service.set_attaching(Arc::clone(&vm) as Arc<dyn Attaching>);
+        let service = Arc::new(service);
+        Ok(self.shared.get_or_init(|| SharedServices { files, service, vm }))
+    }
+
+    fn start_incarnation(&self, parts: &LifeParts<'_>) -> Result<Arc<IncarnationServices>, String> {
+        let shared = self.shared(parts.memory)?;
+        self.free_ended();
+        let cache = shared.service.cache();
+        let watch = shared.service.watch(parts.number);
+        let programs = Arc::clone(&shared.vm) as Arc<dyn Programs>;
+        shared.vm.show(parts.registry);
+        let poll_hook: Weak<Vm> = Arc::downgrade(&shared.vm);
+        parts.rpc.fabric().look_after(poll_hook);
+        IncarnationServices::new(
+            parts,
+            &shared.files,
+            (cache, programs),
+            watch,
+            (&self.founding, self.timeout),
+        )
+        .map(Arc::new)
+        .map_err(|error| error.to_string())
+    }
+
+    fn incarnation(&self, number: u64) -> Option<Arc<IncarnationServices>> {
+        self.incarnations.lock().get(&number).map(Arc::clone)
+    }
+
+    /// Frees the pages of finished incarnations. Blocks on page cache invalidation.
+    fn free_ended(&self) {
+        let ended = std::mem::take(&mut *self.ended.lock());
+        ended.iter().for_each(|incarnation| incarnation.pager().wipe());
+    }
+}
+
+impl fmt::Debug for DaemonHooks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let incarnations: Vec<_> = self.incarnations.lock().keys().copied().collect();
+        f.debug_struct("DaemonHooks").field("incarnations", &incarnations).finish_non_exhaustive()
+    }
+}
+
+impl Upper for DaemonHooks {
+    fn begin(&self, parts: &LifeParts<'_>) -> Box<dyn Machine> {
+        match self.start_incarnation(parts) {
+            Ok(incarnation) => {
+                let machine = incarnation.machine();
+                self.incarnations.lock().insert(parts.number, incarnation);
+                machine
+            }
+            Err(reason) => {
+                tracing::error!(reason, "cannot start the file system services");
+                *self.startup_error.lock() = Some(reason);
+                Box::new(NoMachine)
+            }
+        }
+    }
+
+    fn cluster(&self, number: u64, cluster: &Arc<AnyCluster>) {
+        let (Some(incarnation), Some(service)) = (self.incarnation(number), self.service()) else { return };
+        service.begin(number, incarnation.set_cluster(cluster));
+    }
+
+    fn view(&self, number: u64, view: &Arc<View>) {
+        if let Some(incarnation) = self.incarnation(number) {
+            incarnation.on_view(view);
+        }
+    }
+
+    fn standing(&self, number: u64, standing: Standing) {
+        let (Some(incarnation), Some(service)) = (self.incarnation(number), self.service()) else { return };
+        if standing == Standing::Serving {
+            incarnation.pager().serve();
+            service.serve(number);
+        } else {
+            // New requests are still accepted. They block until the lease is renewed or the incarnation ends.
+            incarnation.pager().isolate();
+        }
+    }
+
+    fn before_leave(&self) -> Option<u64> {
+        let incarnation =
+            self.incarnations.lock().last_key_value().map(|(_, incarnation)| Arc::clone(incarnation))?;
+        let has_majority = incarnation.wait_to_leave();
+        if incarnation.is_last() || !has_majority {
+            // Neither case is reported as data loss: the last node takes the cluster down with it, and
+            // without a quorum the leave times out instead.
+            return None;
+        }
+        let handed_over = incarnation.hand_over();
+        self.lost_pages.store(handed_over.is_none(), Ordering::Release);
+        handed_over
+    }
+
+    fn ended(&self, number: u64, reason: &Ended) {
+        tracing::info!(number, ?reason, "incarnation ended");
+        if let Some(service) = self.service() {
+            service.end_life(number);
+        }
+        if let Some(incarnation) = self.incarnations.lock().remove(&number) {
+            let locked = incarnation.shutdown();
+            if let Some(service) = self.service() {
+                service.lose_locks(&locked);
+            }
+            self.ended.lock().push(incarnation);
+        }
+    }
+}

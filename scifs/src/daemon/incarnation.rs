@@ -1,0 +1,186 @@
+//! The services of one incarnation: namespace client, pager, locks and futexes.
+//!
+//! An incarnation lasts from joining the cluster until leaving or being expelled. A node that rejoins starts
+//! a new one with fresh state.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use scios::cluster::{Machine, View};
+use scios::memory::{Memory, MemoryError};
+use scios::metrics::Registry;
+use scios::node::{AnyCluster, LifeParts};
+use scios::rpc::Service;
+
+use super::cluster_link::{ClusterLink, EPOCH_FIRST};
+use super::transport::{FUTEX_KINDS, LOCK_KINDS, PeerTransport};
+use crate::coherence::{self, Epoch, MemberNo};
+use crate::fuse::{Present, Turn};
+use crate::namespace::{Founding, NamesClient, Watch};
+use crate::pager::{Files, KernelCache, Membership, NodeMember, NodeView, Pages, PagesConfig, Programs};
+use crate::sync::futex::Waits;
+use crate::sync::locks::Locks;
+
+/// The services of one incarnation. Created before its RPC endpoint starts.
+pub(super) struct IncarnationServices {
+    namespace: Arc<NamesClient>,
+    pager: Arc<Pages>,
+    memory: Arc<Memory>,
+    link: Arc<ClusterLink>,
+    lock_transport: Arc<PeerTransport<Locks>>,
+    futex_transport: Arc<PeerTransport<Waits>>,
+    registry: Arc<Registry>,
+    me: scios::NodeId,
+    handles: OnceLock<Arc<Present>>,
+    /// Serializes departures cluster-wide. Held until this node has left.
+    leave_guard: OnceLock<Turn>,
+}
+
+impl IncarnationServices {
+    /// Creates the services and registers them with the RPC endpoint.
+    pub(super) fn new(
+        parts: &LifeParts<'_>,
+        files: &Arc<Files>,
+        (cache, programs): (Arc<dyn KernelCache>, Arc<dyn Programs>),
+        watch: Arc<dyn Watch>,
+        (founding, timeout): (&Founding, Duration),
+    ) -> Result<Self, MemoryError> {
+        let link = Arc::new(ClusterLink::new(parts.rpc));
+        let membership = Arc::clone(&link) as Arc<dyn Membership>;
+        let config = PagesConfig::new(parts.rpc, files, cache, membership);
+        let pager = Pages::new(PagesConfig { programs, patience: timeout, ..config })?;
+        pager.show(parts.registry);
+        let namespace = NamesClient::new(parts.rpc, founding, timeout, watch);
+        let (lock_transport, futex_transport) =
+            (PeerTransport::new(&pager, &link), PeerTransport::new(&pager, &link));
+        parts.rpc.serve(LOCK_KINDS, Arc::clone(&lock_transport) as Arc<dyn Service>);
+        parts.rpc.serve(FUTEX_KINDS, Arc::clone(&futex_transport) as Arc<dyn Service>);
+        Ok(Self {
+            namespace,
+            pager,
+            memory: Arc::clone(parts.memory),
+            link,
+            lock_transport,
+            futex_transport,
+            registry: Arc::clone(parts.registry),
+            me: parts.id,
+            handles: OnceLock::new(),
+            leave_guard: OnceLock::new(),
+        })
+    }
+
+    pub(super) fn machine(&self) -> Box<dyn Machine> {
+        self.namespace.machine()
+    }
+
+    /// Connects the services to the cluster and returns the handles that the FUSE layer uses.
+    pub(super) fn set_cluster(&self, cluster: &Arc<AnyCluster>) -> Arc<Present> {
+        self.namespace.set_cluster(cluster);
+        self.link.set_cluster(cluster);
+        let handles = || Present {
+            names: Arc::clone(&self.namespace),
+            pages: Arc::clone(&self.pager),
+            locks: OnceLock::new(),
+            waits: OnceLock::new(),
+            cluster: Arc::clone(cluster),
+            memory: Arc::clone(&self.memory),
+        };
+        Arc::clone(self.handles.get_or_init(|| Arc::new(handles())))
+    }
+
+    /// Applies a new membership view. The first view that includes this node starts the lock and futex
+    /// services, which need its member number.
+    pub(super) fn on_view(&self, view: &View) {
+        for member in view.members() {
+            self.pager.free_memory().begin(member.number, member.memory);
+        }
+        let view = node_view(view);
+        self.pager.view(&view);
+        let Some(me) = view.members.iter().find(|member| member.node == self.me) else { return };
+        let Some(handles) = self.handles.get() else { return };
+        let me = MemberNo(me.number);
+        match handles.locks.get() {
+            Some(locks) => locks.view(engine_view(&view)),
+            None => self.start_locks(handles, me, &view),
+        }
+        match handles.waits.get() {
+            Some(waits) => waits.view(engine_view(&view)),
+            None => self.start_futexes(handles, me, &view),
+        }
+        self.lock_transport.deliver_deferred();
+        self.futex_transport.deliver_deferred();
+    }
+
+    fn start_locks(&self, handles: &Present, me: MemberNo, view: &NodeView) {
+        let transport = Arc::clone(&self.lock_transport);
+        let locks = handles.locks.get_or_init(|| Locks::new(me, engine_view(view), transport));
+        self.lock_transport.set(locks);
+    }
+
+    fn start_futexes(&self, handles: &Present, me: MemberNo, view: &NodeView) {
+        let transport = Arc::clone(&self.futex_transport);
+        let waits =
+            handles.waits.get_or_init(|| Waits::new(me, engine_view(view), transport, &self.registry));
+        self.futex_transport.set(waits);
+    }
+
+    pub(super) fn pager(&self) -> &Arc<Pages> {
+        &self.pager
+    }
+
+    /// Returns whether this node is the only member.
+    pub(super) fn is_last(&self) -> bool {
+        self.handles.get().is_some_and(|handles| handles.cluster.view().len() == 1)
+    }
+
+    /// Waits until no other node is leaving. Returns `false` if there is no quorum to hand pages over to.
+    pub(super) fn wait_to_leave(&self) -> bool {
+        let Some(handles) = self.handles.get() else { return false };
+        if let Some(guard) = handles.wait_to_leave() {
+            self.leave_guard.get_or_init(|| guard);
+        }
+        handles.cluster.may_act()
+    }
+
+    /// Hands all pages over to other members. Returns the cluster's departure count at completion, or `None`
+    /// if the handover was incomplete.
+    pub(super) fn hand_over(&self) -> Option<u64> {
+        let handles = self.handles.get()?;
+        self.pager.hand_over(|inode| handles.catch_up(inode))?.checked_sub(EPOCH_FIRST)
+    }
+
+    /// Fails all pending operations. Returns the inodes on which local processes held locks.
+    pub(super) fn shutdown(&self) -> BTreeSet<u64> {
+        self.pager.end();
+        self.namespace.end();
+        let locks = self.handles.get().and_then(|handles| handles.locks.get());
+        let locked = locks.map(|locks| locks.end()).unwrap_or_default();
+        if let Some(waits) = self.handles.get().and_then(|handles| handles.waits.get()) {
+            waits.end();
+        }
+        locked
+    }
+}
+
+/// The member number of the node that created the cluster.
+const FOUNDER: u32 = 1;
+
+fn node_view(view: &View) -> NodeView {
+    let members = view.members().map(|member| NodeMember {
+        number: member.number,
+        node: member.id,
+        address: member.address.clone(),
+        joined: if member.number == FOUNDER { 0 } else { member.joined + EPOCH_FIRST },
+    });
+    let members = members.collect();
+    NodeView { departures: view.departures + EPOCH_FIRST, members, handed_over: view.handed_over }
+}
+
+fn engine_view(view: &NodeView) -> coherence::View {
+    let member =
+        |member: &NodeMember| coherence::Member { no: MemberNo(member.number), joined: Epoch(member.joined) };
+    let mut members: Vec<_> = view.members.iter().map(member).collect();
+    members.sort_by_key(|member| member.no);
+    coherence::View { epoch: Epoch(view.departures), members, handed_over: view.handed_over.map(MemberNo) }
+}
