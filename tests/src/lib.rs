@@ -2,6 +2,7 @@
 
 pub mod cluster;
 pub mod conformance;
+pub mod futex;
 pub mod hammer;
 pub mod hostile;
 pub mod invariants;
@@ -12,4 +13,4 @@ pub mod mutations;
 pub mod posix;
 pub mod scattered;
 pub mod shared;
-pub mod waiting;
+pub mod sync_sim;

@@ -1,45 +1,25 @@
-//! The lock engine in simulated clusters of 2 to 6 nodes: random delays, interrupts, deaths, newcomers, broken connections.
+//! Runs the lock protocol in simulated clusters with delays, interrupts, crashes and broken connections.
 //!
-//! `SCIFS_SEED=n` runs one seed, `SCIFS_SEEDS=n` that many.
+//! `SCIFS_SEED=n` runs only seed n, and `SCIFS_SEEDS=n` runs n seeds.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use scifs::sync::locks::Mutation;
+use scifs_tests::locks::sim::run;
+use scifs_tests::sync_sim::{assert_mutations_caught, run_seeds};
 
-use scifs_tests::locks::sim::{Summary, run};
-
-const SEEDS: u64 = 3_000;
-
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
+#[test]
+fn locks_are_exclusive_and_fair_and_all_requests_complete() {
+    run_seeds(|seed| run(seed, None), &["deadlocks", "interrupted"]);
 }
 
 #[test]
-fn locks_exclude_in_order_and_every_request_ends() {
-    if let Some(seed) = number("SCIFS_SEED") {
-        println!("{:?}", run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
-        return;
-    }
-    let seeds = number("SCIFS_SEEDS").unwrap_or(SEEDS);
-    let next = AtomicU64::new(0);
-    let total = Mutex::new(Summary::default());
-    std::thread::scope(|scope| {
-        for _ in 0..2 {
-            scope.spawn(|| {
-                while let Some(seed) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed < seeds) {
-                    let summary = run(seed, None).unwrap_or_else(|violation| {
-                        panic!(
-                            "seed {seed}: {violation}\nagain: SCIFS_SEED={seed} cargo test -p scifs-tests --test locks_simulation"
-                        )
-                    });
-                    total.lock().expect("no panic holds it").add(summary);
-                }
-            });
-        }
-    });
-    let total = total.into_inner().expect("no panic holds it");
-    println!("{seeds} seeds: {total:?}");
-    assert!(
-        total.deaths as u64 > seeds / 10 && total.breaks > 0 && total.deadlocks > 0 && total.interrupted > 0,
-        "nothing happened: {total:?}"
-    );
+fn every_mutation_is_caught() {
+    let hints = [
+        (Mutation::DontDefer, 2834),
+        (Mutation::ReorderLocalOps, 1559),
+        (Mutation::RaceDowngrade, 193),
+        (Mutation::UseHalfRebuilt, 1895),
+        (Mutation::AbortAfterOnePass, 417),
+        (Mutation::DontWaitForVictim, 654),
+    ];
+    assert_mutations_caught(&Mutation::ALL, &hints, run);
 }

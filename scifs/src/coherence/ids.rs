@@ -40,7 +40,7 @@ pub struct ExtentId {
 pub struct MapperId(pub u32);
 
 /// The driver's identifier for a request. Opaque to the engine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Token(pub u64);
 
 /// An access mode. `Write` includes `Read`.

@@ -1,13 +1,9 @@
-//! What those parts of a node have in common that speak with the same part of every other member (locks, waiting): the fence that keeps
-//! messages of different epochs apart, the way messages are sent, and the requests of programs that wait.
+//! Cluster-wide synchronization for applications: file [`locks`], and [`futex`] words and barriers.
+//!
+//! Each is a message protocol that runs on the engine and driver in [`common`].
 
-mod fence;
+pub mod common;
 pub mod futex;
 pub mod locks;
-mod post;
-mod waiting;
 
-pub use fence::EARLY_MESSAGES_MAX;
-pub(crate) use fence::{Fence, Passage};
-pub use post::Post;
-pub(crate) use waiting::Waiting;
+pub use common::Post;

@@ -1,6 +1,6 @@
-//! The production lock engine in a simulator. Nothing of the protocol is written a second time here.
+//! Simulation of the production lock protocol, built on [`crate::sync_sim`].
 
-pub mod oracle;
+mod oracle;
 pub mod sim;
 mod thread;
-pub mod violation;
+mod violation;

@@ -1,4 +1,5 @@
-//! What must be true, judged from outside: from what programs were told, and from all tables of the cluster at once.
+//! Checks mutual exclusion, fairness and deadlock reports, using the results that processes received and a
+//! global view of all lock tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,85 +8,101 @@ use scifs::sync::locks::{Kind, Owner, Range, Ranges, Space, Table, Waiter, Waite
 
 use super::violation::Violation;
 
-/// What programs hold, as far as they can know.
 #[derive(Debug, Default)]
-pub struct Oracle {
+pub(super) struct Oracle {
+    /// The locks that processes believe they hold.
     held: BTreeMap<(u64, Owner), Ranges>,
-    /// Parts of it that their owner is giving up just now: nothing is promised of them.
-    leaving: BTreeMap<(WaiterId, u64, Owner), (Range, Option<Kind>)>,
-    /// The step at which a request was first seen waiting, and at which an owner came for what it holds.
+    /// Downgrades in progress. Their owners can no longer rely on the stronger lock.
+    downgrading: BTreeMap<(WaiterId, u64, Owner), (Range, Option<Kind>)>,
+    /// The step at which each request was first seen in a queue.
     queued: BTreeMap<(Epoch, WaiterId), usize>,
-    came: BTreeMap<(Epoch, u64, Owner), usize>,
-    /// Whose last request for a file wasn't to wait.
-    tries: BTreeSet<(u64, Owner)>,
-    /// The steps at which a request was last seen waiting, and last seen in a circle.
-    waited: BTreeMap<WaiterId, usize>,
-    circled: BTreeMap<WaiterId, usize>,
+    /// The step at which each owner's current request or lock reached the table.
+    arrived_at: BTreeMap<(Epoch, u64, Owner), usize>,
+    /// Owners whose latest request for a file was non-blocking.
+    non_blocking: BTreeSet<(u64, Owner)>,
+    /// The step at which each request was last seen in a queue.
+    last_queued: BTreeMap<WaiterId, usize>,
+    /// The step at which each request was last seen in a wait-for cycle.
+    last_in_cycle: BTreeMap<WaiterId, usize>,
 }
 
-/// All tables of an epoch, also those on their way.
-pub type Tables<'a> = BTreeMap<Epoch, Vec<(u64, &'a Table)>>;
+/// All lock tables by epoch, including those being transferred.
+pub(super) type Tables<'a> = BTreeMap<Epoch, Vec<(u64, &'a Table)>>;
 
 impl Oracle {
-    pub fn asks(&mut self, inode: u64, owner: Owner, wait: bool) {
+    pub(super) fn on_request(&mut self, inode: u64, owner: Owner, wait: bool) {
         if wait {
-            self.tries.remove(&(inode, owner));
+            self.non_blocking.remove(&(inode, owner));
         } else {
-            self.tries.insert((inode, owner));
+            self.non_blocking.insert((inode, owner));
         }
     }
 
-    /// From now on the owner can't rely on more than `to` of the range.
-    pub fn gives_up(&mut self, by: WaiterId, inode: u64, owner: Owner, range: Range, to: Option<Kind>) {
-        self.leaving.insert((by, inode, owner), (range, to));
+    /// Records that the owner can no longer rely on more than `to` within `range`.
+    pub(super) fn on_downgrade(
+        &mut self,
+        request_id: WaiterId,
+        inode: u64,
+        owner: Owner,
+        range: Range,
+        to: Option<Kind>,
+    ) {
+        self.downgrading.insert((request_id, inode, owner), (range, to));
         if to.is_none() {
-            self.lower(inode, owner, range, to);
+            self.downgrade(inode, owner, range, to);
         }
     }
 
-    /// A request ended; `now` is what the owner holds of the range if it was granted.
-    pub fn ended(&mut self, by: WaiterId, inode: u64, owner: Owner, range: Range, now: Option<Option<Kind>>) {
-        self.leaving.remove(&(by, inode, owner));
-        let Some(now) = now else { return };
-        self.lower(inode, owner, range, now);
-        if let Some(kind) = now {
-            self.held.entry((inode, owner)).or_default().raise(range, kind);
+    /// Records a completed request. If it succeeded, `new_kind` is the owner's resulting lock on `range`.
+    pub(super) fn on_complete(
+        &mut self,
+        request_id: WaiterId,
+        inode: u64,
+        owner: Owner,
+        range: Range,
+        new_kind: Option<Option<Kind>>,
+    ) {
+        self.downgrading.remove(&(request_id, inode, owner));
+        let Some(new_kind) = new_kind else { return };
+        self.downgrade(inode, owner, range, new_kind);
+        if let Some(kind) = new_kind {
+            self.held.entry((inode, owner)).or_default().upgrade(range, kind);
         }
     }
 
-    fn lower(&mut self, inode: u64, owner: Owner, range: Range, to: Option<Kind>) {
+    fn downgrade(&mut self, inode: u64, owner: Owner, range: Range, to: Option<Kind>) {
         if let Some(ranges) = self.held.get_mut(&(inode, owner)) {
-            ranges.lower(range, to);
+            ranges.downgrade(range, to);
             if ranges.is_empty() {
                 self.held.remove(&(inode, owner));
             }
         }
     }
 
-    pub fn died(&mut self, node: scifs::coherence::MemberNo) {
+    pub(super) fn on_crash(&mut self, node: scifs::coherence::MemberNo) {
         self.held.retain(|(_, owner), _| owner.node != node);
-        self.leaving.retain(|(_, _, owner), _| owner.node != node);
-        self.waited.retain(|id, _| id.node != node);
-        self.circled.retain(|id, _| id.node != node);
+        self.downgrading.retain(|(_, _, owner), _| owner.node != node);
+        self.last_queued.retain(|id, _| id.node != node);
+        self.last_in_cycle.retain(|id, _| id.node != node);
     }
 
-    fn surely(&self) -> BTreeMap<(u64, Owner), Ranges> {
+    fn guaranteed_locks(&self) -> BTreeMap<(u64, Owner), Ranges> {
         let mut held = self.held.clone();
-        for ((_, inode, owner), (range, to)) in &self.leaving {
+        for ((_, inode, owner), (range, to)) in &self.downgrading {
             if let Some(ranges) = held.get_mut(&(*inode, *owner)) {
-                ranges.lower(*range, *to);
+                ranges.downgrade(*range, *to);
             }
         }
         held
     }
 
-    pub fn check_exclusion(&self) -> Result<(), Violation> {
-        let held = self.surely();
+    pub(super) fn check_exclusion(&self) -> Result<(), Violation> {
+        let held = self.guaranteed_locks();
         for ((inode, owner), ranges) in &held {
             let later = held.range((*inode, *owner)..).skip(1).take_while(|((i, _), _)| i == inode);
             for ((_, other), others) in later.filter(|((_, o), _)| o.local.space == owner.local.space) {
-                let both = ranges.iter().find(|(range, kind)| others.conflict(*range, *kind).is_some());
-                if let Some((range, _)) = both {
+                let overlap = ranges.iter().find(|(range, kind)| others.conflict(*range, *kind).is_some());
+                if let Some((range, _)) = overlap {
                     return Err(Violation::Exclusion(*owner, *other, *inode, range));
                 }
             }
@@ -93,20 +110,20 @@ impl Oracle {
         Ok(())
     }
 
-    /// Looks at all tables after a step.
-    pub fn observe(&mut self, step: usize, tables: &Tables<'_>) -> Result<(), Violation> {
+    /// Checks fairness and records wait-for cycles after a step.
+    pub(super) fn observe(&mut self, step: usize, tables: &Tables<'_>) -> Result<(), Violation> {
         for (epoch, tables) in tables {
             for (inode, table) in tables {
                 self.observe_order(step, *epoch, *inode, table)?;
             }
-            for id in circling(tables, None) {
-                self.circled.insert(id, step);
+            for id in waiters_in_cycles(tables, None) {
+                self.last_in_cycle.insert(id, step);
             }
         }
         Ok(())
     }
 
-    /// Of two requests of `flock` that can't both be granted, the one that waited first is granted first.
+    /// Checks that conflicting `flock` requests are granted in FIFO order.
     fn observe_order(
         &mut self,
         step: usize,
@@ -120,21 +137,21 @@ impl Oracle {
             .filter_map(|(owner, ranges)| Some((owner, ranges.iter().next()?.1)))
             .collect();
         let waiters: BTreeSet<Owner> = table.waiters().map(|w| w.owner()).collect();
-        self.came.retain(|(e, i, owner), _| {
+        self.arrived_at.retain(|(e, i, owner), _| {
             (*e, *i) != (epoch, inode) || holders.contains_key(owner) || waiters.contains(owner)
         });
         for waiter in table.waiters() {
-            self.waited.insert(waiter.id(), step);
+            self.last_queued.insert(waiter.id(), step);
             let queued = *self.queued.entry((epoch, waiter.id())).or_insert(step);
-            self.came.insert((epoch, inode, waiter.owner()), queued);
+            self.arrived_at.insert((epoch, inode, waiter.owner()), queued);
         }
         for (owner, kind) in holders {
-            // Who doesn't wait is refused only for a lock, not for somebody who waits for one.
-            let came = if self.tries.contains(&(inode, owner)) { 0 } else { step };
-            let came = *self.came.entry((epoch, inode, owner)).or_insert(came);
+            // A non-blocking request fails only on held locks, so it may overtake waiters.
+            let arrived_at = if self.non_blocking.contains(&(inode, owner)) { 0 } else { step };
+            let arrived_at = *self.arrived_at.entry((epoch, inode, owner)).or_insert(arrived_at);
             let others = table.waiters().filter(|w| flock(&w.owner()) && w.owner() != owner);
             for waiter in others.filter(|w| w.acquire.kind.conflicts(kind)) {
-                if self.queued.get(&(epoch, waiter.id())).is_some_and(|queued| *queued < came) {
+                if self.queued.get(&(epoch, waiter.id())).is_some_and(|queued| *queued < arrived_at) {
                     return Err(Violation::Overtaken(waiter.owner(), owner, inode));
                 }
             }
@@ -142,9 +159,10 @@ impl Oracle {
         Ok(())
     }
 
-    /// A request was refused for a deadlock. If it came and went within one step, nobody saw it waiting: then there has to be a
-    /// circle with it put back.
-    pub fn deadlock(
+    /// Checks that an `EDEADLK` was justified. With `strict`, the cycle must have lasted until the request
+    /// was aborted. A request that blocked and failed within one step was never observed, so it is added to
+    /// the current tables to look for the cycle.
+    pub(super) fn check_deadlock(
         &self,
         inode: u64,
         waiter: Waiter,
@@ -152,26 +170,27 @@ impl Oracle {
         tables: &Tables<'_>,
     ) -> Result<(), Violation> {
         let id = waiter.id();
-        let circled = self.circled.get(&id);
-        match self.waited.get(&id) {
+        let last_in_cycle = self.last_in_cycle.get(&id);
+        match self.last_queued.get(&id) {
             None => {
-                let circles = |tables: &Vec<_>| circling(tables, Some((inode, waiter))).contains(&id);
-                tables.values().any(circles).then_some(()).ok_or(Violation::NoDeadlock(id))
+                let has_cycle =
+                    |tables: &Vec<_>| waiters_in_cycles(tables, Some((inode, waiter))).contains(&id);
+                tables.values().any(has_cycle).then_some(()).ok_or(Violation::FalseDeadlock(id))
             }
-            Some(_) if circled.is_none() => Err(Violation::NoDeadlock(id)),
-            waited if strict && waited != circled => Err(Violation::BrokenDeadlock(id)),
+            Some(_) if last_in_cycle.is_none() => Err(Violation::FalseDeadlock(id)),
+            last_queued if strict && last_queued != last_in_cycle => Err(Violation::StaleDeadlock(id)),
             Some(_) => Ok(()),
         }
     }
 }
 
-/// Requests whose owner waits, over others, for itself.
-fn circling(tables: &[(u64, &Table)], coming: Option<(u64, Waiter)>) -> Vec<WaiterId> {
+/// Returns the requests that are part of a wait-for cycle, treating `extra` as queued too.
+fn waiters_in_cycles(tables: &[(u64, &Table)], extra: Option<(u64, Waiter)>) -> Vec<WaiterId> {
     let mut edges: BTreeMap<Owner, BTreeSet<Owner>> = BTreeMap::new();
     let mut waiting = Vec::new();
     for (inode, table) in tables {
-        let coming = coming.iter().filter(|(file, _)| file == inode).map(|(_, waiter)| waiter);
-        let waiters = table.waiters().chain(coming);
+        let extra = extra.iter().filter(|(file, _)| file == inode).map(|(_, waiter)| waiter);
+        let waiters = table.waiters().chain(extra);
         for waiter in waiters.filter(|w| w.acquire.owner.space == Space::Posix) {
             let blockers: BTreeSet<Owner> = (table.held())
                 .filter(|(owner, _)| *owner != waiter.owner() && owner.local.space == Space::Posix)

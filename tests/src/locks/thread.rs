@@ -1,4 +1,4 @@
-//! One thread of a program: it locks and unlocks at random, and in the end unlocks everything.
+//! A simulated application thread that issues random lock requests and finally releases all its locks.
 
 use scifs::sync::locks::{Input, Kind, LocalOwner, Range, Request, Space, Token};
 
@@ -8,17 +8,17 @@ use crate::model::random::Random;
 pub(super) struct Thread {
     pub(super) owner: LocalOwner,
     files: Vec<u64>,
-    left: u32,
+    remaining: u32,
     released: usize,
-    pub(super) current: Option<(Token, Doing)>,
+    pub(super) current: Option<(Token, Call)>,
 }
 
-/// What a thread is waiting for the end of.
+/// A lock call in progress.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Doing {
+pub(super) struct Call {
     pub(super) inode: u64,
     pub(super) range: Range,
-    /// `None` for unlocking; nothing at all for a test.
+    /// `None` unlocks.
     pub(super) kind: Option<Kind>,
     pub(super) test: bool,
     pub(super) wait: bool,
@@ -28,18 +28,18 @@ pub(super) const BYTES: u64 = 8;
 
 impl Thread {
     pub(super) fn new(owner: LocalOwner, files: Vec<u64>, operations: u32) -> Self {
-        Self { owner, files, left: operations, released: 0, current: None }
+        Self { owner, files, remaining: operations, released: 0, current: None }
     }
 
-    /// The next request; `None` when all is done.
-    pub(super) fn next(&mut self, random: &mut Random, token: Token) -> Option<(Input, Doing)> {
-        if self.left == 0 {
+    /// Generates the next request, or returns `None` when the thread has finished.
+    pub(super) fn next(&mut self, random: &mut Random, token: Token) -> Option<(Input, Call)> {
+        if self.remaining == 0 {
             let inode = *self.files.get(self.released)?;
             self.released += 1;
-            let doing = Doing { inode, range: Range::ALL, kind: None, test: false, wait: false };
-            return Some((Input::ReleaseOwner { inode, owner: self.owner, token }, doing));
+            let call = Call { inode, range: Range::ALL, kind: None, test: false, wait: false };
+            return Some((Input::ReleaseOwner { inode, owner: self.owner, token }, call));
         }
-        self.left -= 1;
+        self.remaining -= 1;
         let flock = self.owner.space == Space::Flock;
         let inode = *random.pick(&self.files);
         let (a, b) = (random.between(0, BYTES), random.between(0, BYTES));
@@ -55,6 +55,6 @@ impl Thread {
         let request = Request { space: self.owner.space, owner: self.owner.id, pid: 1, range, kind, wait };
         let input =
             if test { Input::Test { inode, request, token } } else { Input::Set { inode, request, token } };
-        Some((input, Doing { inode, range, kind, test, wait }))
+        Some((input, Call { inode, range, kind, test, wait }))
     }
 }

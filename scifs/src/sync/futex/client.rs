@@ -1,189 +1,200 @@
-//! What a node's programs want: their requests, until each has ended. `pending.rs` shows the steps.
+//! The client role: tracks the requests of local processes until they complete. `pending.rs` has the state
+//! diagram.
 
-use super::engine::{SyncEngine, Turn, mutant};
-use super::ids::{BarrierName, Key, Rank, Round, Token};
-use super::input::{Effect, Ended, Looked, Refusal, Violation};
+use super::delivery::ReleasedRound;
+use super::ids::{BarrierName, Key, Round, Ticket, Token};
+use super::input::{Looked, WaitError, WaitResult};
 use super::limits::PARTIES_MAX;
-use super::message::{Ask, Body, How};
-use super::pending::{Pending, Step};
-use super::rounds::Opened;
+use super::message::{Body, QueueOp, WakeCause};
+use super::pending::{Pending, Phase};
+use super::protocol::{Context, FutexProtocol};
 use crate::coherence::MemberNo;
+use crate::sync::common::{Violation, mutant};
 
-impl SyncEngine {
-    pub(super) fn arrive(&mut self, turn: &mut Turn, name: BarrierName, parties: u32, token: Token) {
+impl FutexProtocol {
+    pub(super) fn arrive(&mut self, cx: &mut Context, name: BarrierName, parties: u32, token: Token) {
         if parties == 0 || parties > PARTIES_MAX {
-            return turn.ended(token, Err(Refusal::Disagree));
+            return cx.complete(token, Err(WaitError::InvalidParties));
         }
-        self.join(turn, Key::Barrier(name), parties, token);
+        self.start_wait(cx, Key::Barrier(name), parties, token);
     }
 
-    pub(super) fn join(&mut self, turn: &mut Turn, key: Key, parties: u32, token: Token) {
-        self.pending.insert(token, Pending { parties, ..Pending::new(key, Step::Joining) });
-        self.ask(turn, key, Ask::Join { token, parties });
+    pub(super) fn start_wait(&mut self, cx: &mut Context, key: Key, parties: u32, token: Token) {
+        self.pending.insert(token, Pending { parties, ..Pending::new(key, Phase::Enqueuing) });
+        cx.submit(key, QueueOp::Enqueue { token, parties });
     }
 
-    pub(super) fn notify(&mut self, turn: &mut Turn, key: Key, count: u32, token: Token) {
-        self.pending.insert(token, Pending { count, ..Pending::new(key, Step::Notifying) });
-        self.ask(turn, key, Ask::Notify { token, count, again: false });
+    pub(super) fn notify(&mut self, cx: &mut Context, key: Key, count: u32, token: Token) {
+        self.pending.insert(token, Pending { count, ..Pending::new(key, Phase::Notifying) });
+        cx.submit(key, QueueOp::Notify { token, count, retry: false });
     }
 
-    pub(super) fn withdraw(&mut self, turn: &mut Turn, token: Token, why: Refusal) {
+    pub(super) fn cancel(&mut self, cx: &mut Context, token: Token, reason: WaitError) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
-        match pending.step {
-            // These end by themselves.
-            Step::Notifying | Step::Settling | Step::Leaving { .. } => {}
-            // Whoever is late still learns first whether the word has another value.
-            Step::Joining | Step::Looking { .. } if why == Refusal::TimedOut && pending.is_word() => {
-                pending.late = true;
+        match pending.phase {
+            // These complete without further action.
+            Phase::Notifying | Phase::AwaitingAcks | Phase::Dequeuing { .. } => {}
+            // Check the futex word first: `EAGAIN` takes precedence over `ETIMEDOUT`.
+            Phase::Enqueuing | Phase::Checking { .. }
+                if reason == WaitError::TimedOut && pending.is_futex() =>
+            {
+                pending.timed_out = true;
             }
-            _ => self.leave(turn, token, why),
+            _ => self.request_dequeue(cx, token, reason),
         }
     }
 
-    fn leave(&mut self, turn: &mut Turn, token: Token, why: Refusal) {
+    fn request_dequeue(&mut self, cx: &mut Context, token: Token, reason: WaitError) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
-        pending.step = Step::Leaving { why };
+        pending.phase = Phase::Dequeuing { reason };
         let key = pending.key;
-        if mutant!(self, LeaveWithoutAsking) {
-            return self.finish(turn, token, Err(why));
+        if mutant!(self, SkipDequeue) {
+            return self.finish(cx, token, Err(reason));
         }
-        self.ask(turn, key, Ask::Leave { token });
+        cx.submit(key, QueueOp::Dequeue { token });
     }
 
-    fn finish(&mut self, turn: &mut Turn, token: Token, how: Ended) {
+    fn finish(&mut self, cx: &mut Context, token: Token, result: WaitResult) {
         if self.pending.remove(&token).is_some() {
-            turn.ended(token, how);
+            cx.complete(token, result);
         }
     }
 
-    /// Ends what can't be in a queue of the new epoch: nobody will answer that it left.
-    pub(super) fn finish_left(&mut self, turn: &mut Turn) {
-        let left = |(token, pending): (&Token, &Pending)| match pending.step {
-            Step::Leaving { why } if pending.is_word() => Some((*token, why)),
+    /// Completes the futex waits that were being dequeued when the epoch changed. The new queues do not
+    /// contain them, so no `Dequeued` will arrive.
+    pub(super) fn finish_dequeuing(&mut self, cx: &mut Context) {
+        let dequeuing = |(token, pending): (&Token, &Pending)| match pending.phase {
+            Phase::Dequeuing { reason } if pending.is_futex() => Some((*token, reason)),
             _ => None,
         };
-        for (token, why) in self.pending.iter().filter_map(left).collect::<Vec<_>>() {
-            self.finish(turn, token, Err(why));
+        for (token, reason) in self.pending.iter().filter_map(dequeuing).collect::<Vec<_>>() {
+            self.finish(cx, token, Err(reason));
         }
     }
 
-    pub(super) fn on_joined(&mut self, turn: &mut Turn, from: MemberNo, token: Token, rank: Rank) {
-        let look = self.looks + 1;
+    pub(super) fn on_enqueued(&mut self, cx: &mut Context, from: MemberNo, token: Token, ticket: Ticket) {
+        let check = self.checks + 1;
         let Some(pending) = self.pending.get_mut(&token) else {
-            return turn.distrust(from, Violation::Unasked);
+            return cx.report_violation(from, Violation::UnsolicitedReply);
         };
-        pending.rank = Some(rank);
-        match pending.step {
-            Step::Joining | Step::Waiting if pending.is_word() => {
-                pending.step = Step::Looking { look };
-                self.looks = look;
-                turn.effects.push(Effect::Look { token, look });
+        pending.ticket = Some(ticket);
+        match pending.phase {
+            Phase::Enqueuing | Phase::Waiting if pending.is_futex() => {
+                pending.phase = Phase::Checking { check };
+                self.checks = check;
+                cx.upcall(token, check);
             }
-            Step::Joining => pending.step = Step::Waiting,
+            Phase::Enqueuing => pending.phase = Phase::Waiting,
             _ => {}
         }
     }
 
-    pub(super) fn looked(&mut self, turn: &mut Turn, token: Token, look: u64, found: Looked) {
+    pub(super) fn on_checked(&mut self, cx: &mut Context, token: Token, check: u64, result: Looked) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
-        if pending.step != (Step::Looking { look }) && !mutant!(self, TrustOldLook) {
+        if pending.phase != (Phase::Checking { check }) && !mutant!(self, AcceptStaleCheck) {
             return;
         }
-        match found {
-            Looked::AsExpected if pending.late => self.leave(turn, token, Refusal::TimedOut),
+        match result {
+            Looked::AsExpected if pending.timed_out => self.request_dequeue(cx, token, WaitError::TimedOut),
             Looked::AsExpected => {
-                pending.step = Step::Waiting;
+                pending.phase = Phase::Waiting;
                 let key = pending.key;
-                self.ask(turn, key, Ask::Stay { token });
+                cx.submit(key, QueueOp::Sleep { token });
             }
-            Looked::Other => self.leave(turn, token, Refusal::Changed),
-            Looked::Failed => self.leave(turn, token, Refusal::Unreadable),
+            Looked::Other => self.request_dequeue(cx, token, WaitError::ValueChanged),
+            Looked::Failed => self.request_dequeue(cx, token, WaitError::Unreadable),
         }
     }
 
-    pub(super) fn on_asleep(&mut self, turn: &mut Turn, from: MemberNo, token: Token) {
+    pub(super) fn on_sleep_ack(&mut self, cx: &mut Context, from: MemberNo, token: Token) {
         match self.pending.get_mut(&token) {
             Some(pending) => pending.asleep = true,
-            None => turn.distrust(from, Violation::Unasked),
+            None => cx.report_violation(from, Violation::UnsolicitedReply),
         }
     }
 
-    pub(super) fn on_out(&mut self, turn: &mut Turn, from: MemberNo, token: Token, why: Option<Refusal>) {
-        let step = self.pending.get(&token).map(|pending| pending.step);
-        match (step, why) {
-            (Some(Step::Leaving { why }), _) => self.finish(turn, token, Err(why)),
-            (Some(_), Some(why)) => self.finish(turn, token, Err(why)),
-            _ => turn.distrust(from, Violation::Unasked),
+    pub(super) fn on_dequeued(
+        &mut self,
+        cx: &mut Context,
+        from: MemberNo,
+        token: Token,
+        reason: Option<WaitError>,
+    ) {
+        let phase = self.pending.get(&token).map(|pending| pending.phase);
+        match (phase, reason) {
+            (Some(Phase::Dequeuing { reason }), _) => self.finish(cx, token, Err(reason)),
+            (Some(_), Some(reason)) => self.finish(cx, token, Err(reason)),
+            _ => cx.report_violation(from, Violation::UnsolicitedReply),
         }
     }
 
     pub(super) fn on_wake(
         &mut self,
-        turn: &mut Turn,
+        cx: &mut Context,
         from: MemberNo,
         tokens: &[Token],
-        how: How,
-        confirm: Option<u64>,
+        cause: WakeCause,
+        ack: Option<u64>,
     ) {
-        if tokens.iter().any(|token| !self.pending.get(token).is_some_and(Pending::waits)) {
-            return turn.distrust(from, Violation::Unasked);
+        if tokens.iter().any(|token| !self.pending.get(token).is_some_and(Pending::is_waiting)) {
+            return cx.report_violation(from, Violation::UnsolicitedReply);
         }
         for token in tokens {
-            let how = if how == How::Notified { Ok(0) } else { Err(Refusal::Changed) };
-            self.finish(turn, *token, how);
+            let result = if cause == WakeCause::Notified { Ok(0) } else { Err(WaitError::ValueChanged) };
+            self.finish(cx, *token, result);
         }
-        self.confirm(turn, from, confirm);
+        self.ack(cx, from, ack);
     }
 
-    /// Also of a round of which some parties here have been let out before: they aren't let out twice.
-    pub(super) fn on_open(
+    /// Releases the local parties of a round. Idempotent, because recovery may repeat a release.
+    pub(super) fn on_release(
         &mut self,
-        turn: &mut Turn,
+        cx: &mut Context,
         from: MemberNo,
         (key, round): (Key, Round),
         leader: super::WaiterId,
-        confirm: Option<u64>,
+        ack: Option<u64>,
     ) {
-        let parties = self.opening.remove(&(key, round)).unwrap_or_default();
-        let me = self.me;
+        let parties = self.partial_releases.remove(&(key, round)).unwrap_or_default();
+        let me = cx.me();
         for party in parties.iter().filter(|party| party.node == me) {
-            self.finish(turn, party.token, Ok(u32::from(*party == leader)));
+            self.finish(cx, party.token, Ok(u32::from(*party == leader)));
         }
         if parties.iter().any(|party| party.node != me) {
-            self.opened.insert((key, round), Opened { leader, parties });
+            self.released.insert((key, round), ReleasedRound { leader, parties });
         }
-        self.confirm(turn, from, confirm);
+        self.ack(cx, from, ack);
     }
 
-    fn confirm(&self, turn: &mut Turn, keeper: MemberNo, confirm: Option<u64>) {
-        if let Some(decision) = confirm {
-            self.send(turn, keeper, Body::Heard { decision });
+    fn ack(&self, cx: &mut Context, queue_owner: MemberNo, ack: Option<u64>) {
+        if let Some(decision) = ack {
+            cx.send(queue_owner, Body::Ack { decision });
         }
     }
 
-    pub(super) fn on_notified(
+    pub(super) fn on_notify_reply(
         &mut self,
-        turn: &mut Turn,
+        cx: &mut Context,
         from: MemberNo,
         token: Token,
         woken: u32,
-        settled: bool,
+        acked: bool,
     ) {
-        let Some(pending) = self.pending.get_mut(&token).filter(|pending| !pending.waits()) else {
-            return turn.distrust(from, Violation::Unasked);
+        let Some(pending) = self.pending.get_mut(&token).filter(|pending| !pending.is_waiting()) else {
+            return cx.report_violation(from, Violation::UnsolicitedReply);
         };
-        let first = pending.step == Step::Notifying;
-        pending.step = Step::Settling;
-        if settled || mutant!(self, DontSettle) {
+        let first = pending.phase == Phase::Notifying;
+        pending.phase = Phase::AwaitingAcks;
+        if acked || mutant!(self, ForgetUnackedNotify) {
             self.pending.remove(&token);
         }
         if first {
-            turn.ended(token, Ok(woken));
+            cx.complete(token, Ok(woken));
         }
     }
 
-    pub(super) fn on_notify_settled(&mut self, token: Token) {
-        if self.pending.get(&token).is_some_and(|pending| pending.step == Step::Settling) {
+    pub(super) fn on_notify_acked(&mut self, token: Token) {
+        if self.pending.get(&token).is_some_and(|pending| pending.phase == Phase::AwaitingAcks) {
             self.pending.remove(&token);
         }
     }

@@ -1,4 +1,4 @@
-//! When requests are over at the latest. One thread of a membership sleeps until the next is due.
+//! The deadlines of pending requests, ordered by expiry for the timer thread.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -6,26 +6,26 @@ use std::time::{Duration, Instant};
 use super::ids::Token;
 
 #[derive(Debug, Default)]
-pub(super) struct Deadlines {
-    in_order: BTreeSet<(Instant, Token)>,
+pub(crate) struct Deadlines {
+    by_expiry: BTreeSet<(Instant, Token)>,
 }
 
 impl Deadlines {
-    /// True when it is the first that is due.
-    pub(super) fn set(&mut self, at: Instant, token: Token) -> bool {
-        self.in_order.insert((at, token));
-        self.in_order.first() == Some(&(at, token))
+    /// Adds a deadline and returns whether it is now the earliest.
+    pub(super) fn insert(&mut self, at: Instant, token: Token) -> bool {
+        self.by_expiry.insert((at, token));
+        self.by_expiry.first() == Some(&(at, token))
     }
 
-    pub(super) fn forget(&mut self, at: Instant, token: Token) {
-        self.in_order.remove(&(at, token));
+    pub(super) fn remove(&mut self, at: Instant, token: Token) {
+        self.by_expiry.remove(&(at, token));
     }
 
-    /// One that is due, or how long until the next is.
-    pub(super) fn next(&mut self, now: Instant) -> Result<Token, Option<Duration>> {
-        match self.in_order.first().copied() {
+    /// Removes and returns an expired request. Otherwise returns the time until the next deadline, if any.
+    pub(super) fn pop_expired(&mut self, now: Instant) -> Result<Token, Option<Duration>> {
+        match self.by_expiry.first().copied() {
             Some((at, token)) if at <= now => {
-                self.in_order.pop_first();
+                self.by_expiry.pop_first();
                 Ok(token)
             }
             Some((at, _)) => Err(Some(at - now)),
@@ -39,16 +39,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_due_comes_in_order_and_what_was_forgotten_never() {
+    fn deadlines_expire_in_order_unless_removed() {
         let (mut deadlines, now) = (Deadlines::default(), Instant::now());
         let after = |ms| now + Duration::from_millis(ms);
-        assert!(deadlines.set(after(20), Token(1)));
-        assert!(deadlines.set(after(10), Token(2)));
-        assert!(!deadlines.set(after(15), Token(3)));
-        assert_eq!(deadlines.next(now), Err(Some(Duration::from_millis(10))));
-        deadlines.forget(after(15), Token(3));
-        assert_eq!(deadlines.next(after(30)), Ok(Token(2)));
-        assert_eq!(deadlines.next(after(30)), Ok(Token(1)));
-        assert_eq!(deadlines.next(after(30)), Err(None));
+        assert!(deadlines.insert(after(20), Token(1)));
+        assert!(deadlines.insert(after(10), Token(2)));
+        assert!(!deadlines.insert(after(15), Token(3)));
+        assert_eq!(deadlines.pop_expired(now), Err(Some(Duration::from_millis(10))));
+        deadlines.remove(after(15), Token(3));
+        assert_eq!(deadlines.pop_expired(after(30)), Ok(Token(2)));
+        assert_eq!(deadlines.pop_expired(after(30)), Ok(Token(1)));
+        assert_eq!(deadlines.pop_expired(after(30)), Err(None));
     }
 }

@@ -1,105 +1,87 @@
-//! The waiting of one membership of this node: the engine behind a mutex, its messages sent while that is held (so that they keep
-//! their order); what ends is told, and words are looked at, after it is released.
+//! The thread-safe futex and barrier API that the FUSE layer calls, and its timer thread.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, MutexGuard};
 use rustix::io::Errno;
 use scios::metrics::Registry;
 
 use super::deadlines::Deadlines;
-use super::engine::SyncEngine;
 use super::ids::{BarrierName, Token, Word};
-use super::input::{Effect, Ended, Input, Looked, Refusal, Violation};
+use super::input::{Input, Looked, WaitError};
 use super::message::Message;
 use super::metrics::Metrics;
+use super::protocol::FutexProtocol;
 use crate::coherence::{MemberNo, View};
-use crate::sync::{Post, Waiting};
+use crate::sync::common::{Driver, Event, Frontend, Post, Request};
 
-/// Reads the word, coherently, and tells on any thread what it found. Must not wait.
+/// Reads a futex word coherently, compares it with the expected value and passes the result to the callback,
+/// on any thread. Must not block.
+// RENAME: ValueChecker
 pub type Looking = dyn Fn(Box<dyn FnOnce(Looked) + Send>) + Send + Sync;
 
-type Done = Box<dyn FnOnce(Result<u32, Errno>) + Send>;
+/// The futex and barrier service of one incarnation of a node. It shuts down when dropped.
+///
+/// Each `done` callback is called exactly once, on any thread, possibly before the method returns. `unique`
+/// is the FUSE request ID, used to interrupt a wait.
+#[derive(Debug)]
+// RENAME: Futexes
+pub struct Waits {
+    driver: Arc<Driver<FutexProtocol>>,
+    metrics: Arc<Metrics>,
+    /// Wakes the timer thread for a new earliest deadline and on shutdown.
+    timer_wakeup: Arc<Condvar>,
+}
 
-/// A program's request.
-struct Request {
-    done: Done,
-    kind: Kind,
+#[derive(Clone, Default)]
+pub(crate) struct WaitData {
+    /// Set for futex waits only.
+    checker: Option<Arc<Looking>>,
     deadline: Option<Instant>,
 }
 
-enum Kind {
-    Wait(Arc<Looking>),
-    Notify,
-    Arrive,
-}
-
-/// Dropped, it ends.
-pub struct Waits(Arc<Shared>);
-
-struct Shared {
-    post: Arc<dyn Post<Message>>,
-    metrics: Metrics,
-    state: Mutex<State>,
-    /// The next deadline is another one.
-    changed: Condvar,
-}
-
-struct State {
-    engine: SyncEngine,
-    waiting: Waiting<Request>,
-    deadlines: Deadlines,
-}
-
-/// What is done when the mutex is free again.
-enum After {
-    Ended(Request, Result<u32, Errno>),
-    Look(Arc<Looking>, Token, u64),
-    Distrust(MemberNo, Violation),
-    Rejoin,
-}
-
 impl Waits {
-    pub fn new(me: MemberNo, view: View, post: Arc<dyn Post<Message>>, registry: &Registry) -> Arc<Self> {
-        let (engine, effects) = SyncEngine::new(me, view);
-        let state = State { engine, waiting: Waiting::default(), deadlines: Deadlines::default() };
-        let metrics = Metrics::of(registry);
-        let shared = Arc::new(Shared { post, metrics, state: Mutex::new(state), changed: Condvar::new() });
-        let after = shared.state.lock().perform(effects, &*shared.post);
-        shared.finish(after);
-        let clock = Arc::clone(&shared);
-        let thread = std::thread::Builder::new().name("sync-timers".into()).spawn(move || clock.keep_time());
-        if let Err(error) = thread {
-            tracing::error!(%error, "cannot start the timers' thread; nobody's wait will time out");
+    pub fn new(
+        me: MemberNo,
+        view: View,
+        transport: Arc<dyn Post<Message>>,
+        registry: &Registry,
+    ) -> Arc<Self> {
+        let driver = Driver::new(me, view, transport);
+        let timer_wakeup = Arc::new(Condvar::new());
+        let spawned = std::thread::Builder::new().name("sync-timers".into()).spawn({
+            let (driver, wakeup) = (Arc::clone(&driver), Arc::clone(&timer_wakeup));
+            move || run_timers(&driver, &wakeup)
+        });
+        if let Err(error) = spawned {
+            tracing::error!(%error, "failed to start the futex timer thread; waits will not time out");
         }
-        Arc::new(Self(shared))
+        Arc::new(Self { driver, metrics: Arc::new(Metrics::new(registry)), timer_wakeup })
     }
 
-    /// Waits until somebody notifies, if `look` finds the word as it should be. `done` is called exactly once, maybe before this
-    /// returns, on any thread; as for all of these.
+    /// Waits for a notification, provided that `checker` finds the expected value in the futex word.
     pub fn wait(
         &self,
         word: Word,
-        look: Arc<Looking>,
+        checker: Arc<Looking>,
         timeout: Option<Duration>,
         unique: u64,
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
     ) {
-        self.0.metrics.waits.increment();
-        let request = Request::new(Kind::Wait(look), timeout, done);
-        self.0.start(request, Some(unique), |token| Input::Wait { word, token });
+        self.metrics.waits.increment();
+        self.start_wait(Some(checker), timeout, unique, done, |token| Input::Wait { word, token });
     }
 
-    /// Wakes `count` of those who wait, at most; gives how many.
+    /// Wakes up to `count` waiters and reports how many were woken.
     pub fn notify(&self, word: Word, count: u32, done: impl FnOnce(Result<u32, Errno>) + Send + 'static) {
-        self.0.metrics.notified.increment();
-        let request = Request::new(Kind::Notify, None, done);
-        self.0.start(request, None, |token| Input::Notify { word, count, token });
+        self.metrics.notified.increment();
+        let request = Request { done: Box::new(done), unique: None, data: WaitData::default() };
+        self.driver
+            .with_lock(|locked| locked.start(request, |_, token| Input::Notify { word, count, token }));
     }
 
-    /// Waits until `parties` do so; gives 1 to one of them.
+    /// Waits at a barrier until `parties` waiters have arrived. One of them gets 1 and the others get 0.
     pub fn arrive(
         &self,
         name: BarrierName,
@@ -108,36 +90,65 @@ impl Waits {
         unique: u64,
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
     ) {
-        self.0.metrics.arrivals.increment();
-        let request = Request::new(Kind::Arrive, timeout, done);
-        self.0.start(request, Some(unique), |token| Input::Arrive { name, parties, token });
+        self.metrics.arrivals.increment();
+        self.start_wait(None, timeout, unique, done, |token| Input::Arrive { name, parties, token });
     }
 
-    /// Ends a waiting request in `EINTR`, unless it is woken just then. False if there is none of that number.
+    /// Fails a wait with `EINTR`, unless a wake-up wins the race. Returns whether it was pending.
     pub fn interrupt(&self, unique: u64) -> bool {
-        let Some(token) = self.0.state.lock().waiting.by_unique(unique) else { return false };
-        self.0.feed(Input::Withdraw { token, why: Refusal::Interrupted });
-        true
+        self.driver.interrupt(unique, |token| Input::Cancel { token, reason: WaitError::Interrupted })
     }
 
-    /// Requests that wait for others.
+    /// Returns the number of pending futex and barrier waits.
     pub fn waiting(&self) -> u64 {
-        u64::try_from(self.0.metrics.waiting.get()).unwrap_or_default()
+        u64::try_from(self.metrics.waiting.get()).unwrap_or_default()
     }
 
+    // RENAME: on_view
     pub fn view(&self, view: View) {
-        self.0.feed(Input::View(view));
+        self.driver.handle(Event::View(view));
     }
 
+    // RENAME: on_message
     pub fn message(&self, from: MemberNo, message: Message) {
-        self.0.feed(Input::Message { from, message });
+        self.driver.handle(Event::Message { from, message });
     }
 
-    /// The membership is over: whatever waits, and whatever is asked from now on, ends in `EIO`.
+    /// Fails all pending and future requests with `EIO` and stops the timer thread.
+    // RENAME: shutdown
     pub fn end(&self) {
-        let waiting = self.0.state.lock().waiting.end_all();
-        self.0.changed.notify_all();
-        self.0.finish(waiting.into_iter().map(|request| After::Ended(request, Err(Errno::IO))).collect());
+        self.driver.shutdown();
+        self.timer_wakeup.notify_all();
+    }
+
+    fn start_wait(
+        &self,
+        checker: Option<Arc<Looking>>,
+        timeout: Option<Duration>,
+        unique: u64,
+        done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
+        input: impl FnOnce(Token) -> Input,
+    ) {
+        // A timeout that overflows the clock is infinite.
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let (metrics, is_futex) = (Arc::clone(&self.metrics), checker.is_some());
+        metrics.waiting.add(1);
+        let done = Box::new(move |result: Result<u32, Errno>| {
+            metrics.waiting.add(-1);
+            if is_futex && result.is_ok() {
+                metrics.woken.increment();
+            }
+            done(result);
+        });
+        let request = Request { done, unique: Some(unique), data: WaitData { checker, deadline } };
+        self.driver.with_lock(|locked| {
+            locked.start(request, |deadlines, token| {
+                if deadline.is_some_and(|at| deadlines.insert(at, token)) {
+                    self.timer_wakeup.notify_one();
+                }
+                input(token)
+            });
+        });
     }
 }
 
@@ -147,140 +158,47 @@ impl Drop for Waits {
     }
 }
 
-impl Request {
-    fn new(
-        kind: Kind,
-        timeout: Option<Duration>,
-        done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
-    ) -> Self {
-        // A time that no clock reaches is none.
-        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        Self { done: Box::new(done), kind, deadline }
-    }
-
-    fn waits(&self) -> bool {
-        !matches!(self.kind, Kind::Notify)
-    }
-}
-
-impl Shared {
-    fn start(self: &Arc<Self>, request: Request, unique: Option<u64>, input: impl FnOnce(Token) -> Input) {
-        let (waits, deadline) = (request.waits(), request.deadline);
-        if waits {
-            self.metrics.waiting.add(1);
-        }
-        let mut state = self.state.lock();
-        let token = match state.waiting.begin(request, unique) {
-            Ok(token) => token,
-            Err(request) => {
-                drop(state);
-                return self.finish(vec![After::Ended(request, Err(Errno::IO))]);
+/// Cancels expired waits until shutdown.
+fn run_timers(driver: &Arc<Driver<FutexProtocol>>, wakeup: &Condvar) {
+    let mut state = driver.state();
+    while !state.is_shut_down() {
+        match state.extra.pop_expired(Instant::now()) {
+            Ok(token) => MutexGuard::unlocked(&mut state, || {
+                driver.handle(Event::Local(Input::Cancel { token, reason: WaitError::TimedOut }));
+            }),
+            Err(Some(remaining)) => {
+                wakeup.wait_for(&mut state, remaining);
             }
-        };
-        if deadline.is_some_and(|at| state.deadlines.set(at, token)) {
-            self.changed.notify_one();
-        }
-        let effects = state.engine.handle(input(token));
-        let after = state.perform(effects, &*self.post);
-        drop(state);
-        self.finish(after);
-    }
-
-    fn feed(self: &Arc<Self>, input: Input) {
-        let mut state = self.state.lock();
-        if state.waiting.has_ended() {
-            return;
-        }
-        let effects = state.engine.handle(input);
-        let after = state.perform(effects, &*self.post);
-        drop(state);
-        self.finish(after);
-    }
-
-    fn finish(self: &Arc<Self>, after: Vec<After>) {
-        for after in after {
-            match after {
-                After::Ended(request, result) => {
-                    if request.waits() {
-                        self.metrics.waiting.add(-1);
-                    }
-                    if matches!(request.kind, Kind::Wait(_)) && result.is_ok() {
-                        self.metrics.woken.increment();
-                    }
-                    (request.done)(result);
-                }
-                After::Look(looking, token, look) => {
-                    let shared = Arc::clone(self);
-                    looking(Box::new(move |found| shared.feed(Input::Looked { token, look, found })));
-                }
-                After::Distrust(peer, why) => self.post.distrust(peer, &why),
-                After::Rejoin => self.post.rejoin(),
-            }
-        }
-    }
-
-    /// Until the membership ends.
-    fn keep_time(self: &Arc<Self>) {
-        let mut state = self.state.lock();
-        while !state.waiting.has_ended() {
-            match state.deadlines.next(Instant::now()) {
-                Ok(token) => {
-                    let why = Refusal::TimedOut;
-                    parking_lot::MutexGuard::unlocked(&mut state, || {
-                        self.feed(Input::Withdraw { token, why })
-                    });
-                }
-                Err(Some(left)) => {
-                    self.changed.wait_for(&mut state, left);
-                }
-                Err(None) => self.changed.wait(&mut state),
-            }
+            Err(None) => wakeup.wait(&mut state),
         }
     }
 }
 
-impl State {
-    fn perform(&mut self, effects: Vec<Effect>, post: &dyn Post<Message>) -> Vec<After> {
-        let mut after = Vec::new();
-        for effect in effects {
-            match effect {
-                Effect::Send { to, message } => post.send(to, &message),
-                Effect::Look { token, look } => {
-                    if let Some(Request { kind: Kind::Wait(looking), .. }) = self.waiting.get(token) {
-                        after.push(After::Look(Arc::clone(looking), token, look));
-                    }
-                }
-                Effect::Ended { token, how } => after.extend(self.ended(token, how)),
-                Effect::Distrust { peer, why } => after.push(After::Distrust(peer, why)),
-                Effect::Rejoin => after.push(After::Rejoin),
-            }
+impl Frontend for FutexProtocol {
+    type Extra = Deadlines;
+    type RequestData = WaitData;
+
+    fn errno(error: WaitError) -> Errno {
+        match error {
+            WaitError::ValueChanged => Errno::AGAIN,
+            WaitError::TimedOut => Errno::TIMEDOUT,
+            WaitError::Interrupted => Errno::INTR,
+            WaitError::Unreadable => Errno::IO,
+            WaitError::InvalidParties => Errno::INVAL,
+            WaitError::TooManyWaiters => Errno::NOMEM,
         }
-        after
     }
 
-    fn ended(&mut self, token: Token, how: Ended) -> Option<After> {
-        let request = self.waiting.end(token)?;
-        if let Some(at) = request.deadline {
-            self.deadlines.forget(at, token);
+    fn on_complete(deadlines: &mut Deadlines, token: Token, data: &WaitData) {
+        if let Some(at) = data.deadline {
+            deadlines.remove(at, token);
         }
-        Some(After::Ended(request, how.map_err(errno)))
     }
-}
 
-fn errno(why: Refusal) -> Errno {
-    match why {
-        Refusal::Changed => Errno::AGAIN,
-        Refusal::TimedOut => Errno::TIMEDOUT,
-        Refusal::Interrupted => Errno::INTR,
-        Refusal::Unreadable => Errno::IO,
-        Refusal::Disagree => Errno::INVAL,
-        Refusal::TooMany => Errno::NOMEM,
-    }
-}
-
-impl fmt::Debug for Waits {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Waits").finish_non_exhaustive()
+    fn upcall(driver: &Arc<Driver<Self>>, token: Token, data: WaitData, check: u64) {
+        let Some(checker) = data.checker else { return };
+        let driver = Arc::clone(driver);
+        checker(Box::new(move |result| driver.handle(Event::Local(Input::Checked { token, check, result }))));
     }
 }
 

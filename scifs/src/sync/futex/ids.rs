@@ -1,64 +1,87 @@
-//! The names that waiting uses.
+//! Identifiers of futex words, barriers, queue positions and barrier rounds.
 
 use std::fmt;
 
+use scios::rpc::codec::Bounded;
+use serde::{Deserialize, Serialize};
+
 use super::limits::NAME_BYTES_MAX;
 use crate::coherence::{Epoch, MemberNo};
+use crate::sync::common::mix;
 
 pub use crate::coherence::Token;
-pub use crate::sync::locks::WaiterId;
+pub use crate::sync::common::WaiterId;
 
-/// Where somebody waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// Identifies a wait queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Key {
     Word(Word),
     Barrier(BarrierName),
 }
 
-/// A word in a file, aligned to its width.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// The location of a futex word in a file. The offset is aligned to the word's width.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+// RENAME: FutexWord
 pub struct Word {
     pub inode: u64,
     pub offset: u64,
 }
 
-/// Filled up with zeros; not only zeros.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// A non-empty barrier name, padded with zeros.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(into = "UnpaddedName", try_from = "UnpaddedName")]
 pub struct BarrierName([u8; NAME_BYTES_MAX]);
 
-/// A place in a queue, given by the keeper of that time and kept for as long as one waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Rank {
+/// The wire format of a [`BarrierName`].
+#[derive(Serialize, Deserialize)]
+struct UnpaddedName(#[serde(with = "Bounded::<NAME_BYTES_MAX>")] Vec<u8>);
+
+/// A waiter's position in the FIFO order. The queue owner assigns it once, and it survives epoch changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Ticket {
     pub epoch: Epoch,
     pub number: u64,
 }
 
-/// One opening of a barrier, different from all others of that barrier.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// Uniquely identifies one release of a barrier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Round {
     pub epoch: Epoch,
     pub number: u64,
 }
 
 impl BarrierName {
-    /// Nothing for a name that is empty.
-    pub fn new(bytes: [u8; NAME_BYTES_MAX]) -> Option<Self> {
-        (bytes.first() != Some(&0)).then_some(Self(bytes))
-    }
-
+    /// Returns `None` if the name is empty or too long.
+    // RENAME: new
     pub fn of_text(text: &str) -> Option<Self> {
-        let mut bytes = [0; NAME_BYTES_MAX];
-        bytes.get_mut(..text.len())?.copy_from_slice(text.as_bytes());
-        Self::new(bytes)
+        Self::from_bytes(text.as_bytes())
     }
 
-    pub fn bytes(&self) -> &[u8; NAME_BYTES_MAX] {
-        &self.0
+    fn from_bytes(name: &[u8]) -> Option<Self> {
+        let mut padded = [0; NAME_BYTES_MAX];
+        padded.get_mut(..name.len())?.copy_from_slice(name);
+        (padded.first() != Some(&0)).then_some(Self(padded))
+    }
+}
+
+impl From<BarrierName> for UnpaddedName {
+    fn from(BarrierName(padded): BarrierName) -> Self {
+        let len = padded.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        Self(padded.into_iter().take(len).collect())
+    }
+}
+
+impl TryFrom<UnpaddedName> for BarrierName {
+    type Error = &'static str;
+
+    fn try_from(name: UnpaddedName) -> Result<Self, Self::Error> {
+        Self::from_bytes(&name.0).ok_or("empty barrier name")
     }
 }
 
 impl Key {
-    /// Spreads keys over keepers. The same on every node and in every version: it is part of the protocol.
+    /// Returns the hash that selects the queue owner. All nodes must agree on it, so it is part of the
+    /// protocol.
     pub(super) fn hash(&self) -> u64 {
         match self {
             Self::Word(Word { inode, offset }) => mix(mix(0x776f_7264, *inode), *offset),
@@ -71,15 +94,6 @@ impl Key {
     }
 }
 
-fn mix(so_far: u64, word: u64) -> u64 {
-    let mut h = so_far.rotate_left(23) ^ word;
-    for shift in [30, 27, 31] {
-        h ^= h >> shift;
-        h = h.wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    }
-    h ^ (h >> 29)
-}
-
 impl fmt::Debug for BarrierName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.0.split(|byte| *byte == 0).next().unwrap_or_default();
@@ -87,7 +101,7 @@ impl fmt::Debug for BarrierName {
     }
 }
 
-/// The members that these waiters are on, each once.
-pub(super) fn nodes<'a>(of: impl IntoIterator<Item = &'a WaiterId>) -> std::collections::BTreeSet<MemberNo> {
-    of.into_iter().map(|waiter| waiter.node).collect()
+/// Returns the set of nodes that host `waiters`.
+pub(super) fn nodes(waiters: &[WaiterId]) -> std::collections::BTreeSet<MemberNo> {
+    waiters.iter().map(|waiter| waiter.node).collect()
 }

@@ -1,113 +1,54 @@
-//! What goes into the engine and what comes out.
+//! Local inputs of the futex protocol and their results.
 
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::ids::{BarrierName, Token, Word};
-use super::message::Message;
-use crate::coherence::{MemberNo, View};
 
-/// Tokens of a node ascend and are never used twice. Each of the first three ends in exactly one `Ended` with its token.
+/// An input from this node. `Wait`, `Notify` and `Arrive` each complete exactly once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// Wait until somebody notifies, if the word is as the program expects: the driver is asked to look.
-    Wait {
-        word: Word,
-        token: Token,
-    },
-    /// Wake those who have waited longest, `count` at most.
-    Notify {
-        word: Word,
-        count: u32,
-        token: Token,
-    },
-    /// Wait until so many do so.
-    Arrive {
-        name: BarrierName,
-        parties: u32,
-        token: Token,
-    },
-    /// What an `Effect::Look` has found.
-    Looked {
-        token: Token,
-        look: u64,
-        found: Looked,
-    },
-    /// Nobody waits for that any more. It still ends: as `why` says, unless it is woken just then.
-    Withdraw {
-        token: Token,
-        why: Refusal,
-    },
-    Message {
-        from: MemberNo,
-        message: Message,
-    },
-    /// The membership changed.
-    View(View),
+    /// Sleeps until notified, provided that the futex word has the expected value. The driver checks the
+    /// value when it receives an upcall.
+    Wait { word: Word, token: Token },
+    /// Wakes up to `count` waiters in FIFO order.
+    Notify { word: Word, count: u32, token: Token },
+    /// Waits at a barrier until `parties` waiters have arrived.
+    Arrive { name: BarrierName, parties: u32, token: Token },
+    /// Delivers the result of the value check that an upcall requested.
+    Checked { token: Token, check: u64, result: Looked },
+    /// Cancels a wait. It fails with `reason` unless a wake-up wins the race.
+    Cancel { token: Token, reason: WaitError },
 }
 
+/// The result of comparing a futex word with its expected value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+// RENAME: CheckResult
 pub enum Looked {
+    // RENAME: Match
     AsExpected,
+    // RENAME: Mismatch
     Other,
-    /// The word can't be had.
+    /// The futex word could not be read.
     Failed,
 }
 
-/// What the driver does, in this order.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Effect {
-    Send {
-        to: MemberNo,
-        message: Message,
-    },
-    /// Read the word now, coherently, and say what it is (`Input::Looked` with the same numbers). Not an older value than
-    /// the one at this moment.
-    Look {
-        token: Token,
-        look: u64,
-    },
-    Ended {
-        token: Token,
-        how: Ended,
-    },
-    /// The peer broke the protocol: log it and close its connection. Nothing was changed by its message.
-    Distrust {
-        peer: MemberNo,
-        why: Violation,
-    },
-    /// A view was skipped, so what this node knows can't be trusted: leave, and join again as a new member.
-    Rejoin,
-}
+/// The result of a request. On success, a wait returns 0, a notification returns the number of woken waiters,
+/// and a barrier returns 1 to the round's leader and 0 to the other parties.
+pub type WaitResult = Result<u32, WaitError>;
 
-/// How a request ended: for a wait 0, for a notification how many it woke, for a barrier 1 for one of the parties and else 0.
-pub type Ended = Result<u32, Refusal>;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Error)]
-pub enum Refusal {
-    #[error("the word has another value: read it again")]
-    Changed,
-    #[error("nobody came in time")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Error, Serialize, Deserialize)]
+pub enum WaitError {
+    #[error("the futex word does not have the expected value")]
+    ValueChanged,
+    #[error("the wait timed out")]
     TimedOut,
     #[error("the wait was interrupted")]
     Interrupted,
-    #[error("the word cannot be read")]
+    #[error("failed to read the futex word")]
     Unreadable,
-    #[error("the others at this barrier wait for another number of parties, or it is zero or too large")]
-    Disagree,
-    #[error("too many wait for this word: try again later")]
-    TooMany,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
-pub enum Violation {
-    #[error("it sent something that only makes sense at the queue's keeper, which this node isn't")]
-    NotKeeper,
-    #[error("it answered a question that nobody asked")]
-    Unasked,
-    #[error("it opened a barrier for more parties than there may be")]
-    TooMany,
-    #[error("it asked for the same thing twice")]
-    Twice,
-    #[error("it sent more messages of a coming epoch than fit")]
-    TooEarly,
+    #[error("the barrier's party count is zero, too large, or differs from that of the other waiters")]
+    InvalidParties,
+    #[error("the wait queue is full; try again later")]
+    TooManyWaiters,
 }

@@ -1,16 +1,16 @@
-//! What a test or a status report may see of the engine.
+//! Read-only access to the protocol state, for the simulator.
 
-use super::engine::SyncEngine;
 use super::ids::{Key, Token};
+use super::protocol::FutexProtocol;
 use super::queue::Queue;
 
-impl SyncEngine {
-    /// The queues that this node keeps.
+impl FutexProtocol {
+    /// Returns the wait queues that this node owns.
     pub fn queues(&self) -> impl Iterator<Item = (&Key, &Queue)> {
         self.queues.iter()
     }
 
-    /// Requests of this node's programs that whoever notifies from now on wakes.
+    /// Returns the local waiters that have received `SleepAck`.
     pub fn asleep(&self) -> impl Iterator<Item = (Key, Token)> {
         self.pending
             .iter()
@@ -18,16 +18,16 @@ impl SyncEngine {
             .map(|(token, pending)| (pending.key, *token))
     }
 
-    /// How many requests of this node's programs are under way, also those that only others have to hear of.
+    /// Counts the pending local requests, including completed notifications that still await `NotifyAcked`.
     pub fn requests(&self) -> usize {
         self.pending.len()
     }
 
-    /// Whether nothing is under way that only another member's message can end.
-    pub fn is_settled(&self) -> bool {
+    /// Returns whether no recovery, barrier release or ack is outstanding.
+    pub fn is_quiescent(&self) -> bool {
         self.recovery.is_none()
-            && self.opening.is_empty()
-            && self.opened.is_empty()
-            && self.unsettled.is_empty()
+            && self.partial_releases.is_empty()
+            && self.released.is_empty()
+            && self.unacked.is_empty()
     }
 }

@@ -1,16 +1,18 @@
-//! Every bound of waiting, by name.
+//! Limits of the futex protocol.
 
-/// Bytes of a barrier's name.
+/// Maximum length of a barrier name.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Requests that may wait for one word, of all nodes. More are refused with `ENOMEM`.
+/// Maximum number of waiters per futex word, cluster-wide. Further waits fail with `ENOMEM`.
 pub const WAITERS_MAX: usize = 1 << 16;
 
-/// Parties of one barrier. More are refused with `EINVAL`.
+/// Maximum party count of a barrier. Larger counts fail with `EINVAL`.
 pub const PARTIES_MAX: u32 = 1 << 14;
 
-/// Items of a list in one message: it stays far below `RPC_MESSAGE_BYTES_MAX`. Longer lists travel in several.
+/// Maximum list length in one message, which keeps it well below `RPC_MESSAGE_BYTES_MAX`. Longer lists are
+/// split across messages.
 pub const LIST_ITEMS_MAX: usize = 512;
 
-/// How often a waiter looks at its word because somebody notified just then. After that it is told to see for itself (`EAGAIN`).
-pub const LOOKS_MAX: u8 = 4;
+/// Maximum number of value checks for a wait that keeps racing with notifications. It then fails with
+/// `EAGAIN`.
+pub const CHECKS_MAX: u8 = 4;

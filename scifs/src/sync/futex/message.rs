@@ -1,86 +1,108 @@
-//! What members say to each other about waiting. Plain data; `codec.rs` makes bytes of it, `WIRE.md` shows them.
+//! Messages of the futex protocol. The order of variants and fields defines the wire format (`../WIRE.md`).
 
-use super::ids::{Key, Rank, Round, Token, WaiterId};
-use super::input::Refusal;
-use crate::coherence::Epoch;
+use scios::rpc::codec::Bounded;
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Message {
-    /// The sender's epoch. Messages of older ones are dropped.
-    pub epoch: Epoch,
-    pub body: Body,
+use super::ids::{Key, Round, Ticket, Token, WaiterId};
+use super::input::WaitError;
+use super::limits::LIST_ITEMS_MAX;
+use crate::sync::common::{Envelope, MessageBody};
+
+pub type Message = Envelope<Body>;
+
+impl MessageBody for Body {
+    const KIND: u16 = 304;
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// `Request`, `Ack` and `Report` go from a client to the queue owner; all others go the opposite way.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Body {
-    /// To the key's keeper.
-    Ask { key: Key, ask: Ask },
-    /// You are in the queue. For a word: look at it now, and not at what you have seen before.
-    Joined { token: Token, rank: Rank },
-    /// The answer to `Stay`, if nobody has notified since you joined: whoever notifies from now on wakes you.
-    Asleep { token: Token },
-    /// You are not in the queue any more. `None` answers a `Leave`.
-    Out { token: Token, why: Option<Refusal> },
-    /// These waiters for a word are woken.
-    Wake { tokens: Vec<Token>, how: How, confirm: Option<u64> },
-    /// A barrier opens for these parties, of all nodes. Several messages if they are many; it opens with the last.
-    Open {
+    /// Requests an operation on the queue of `key`.
+    Request { key: Key, op: QueueOp },
+    /// The waiter is in the queue. A futex waiter must now check the value; earlier checks do not count.
+    Enqueued { token: Token, ticket: Ticket },
+    /// Acknowledges `Sleep`: no notification raced with the check, and later ones can wake the waiter.
+    SleepAck { token: Token },
+    /// The waiter is not in the queue. `reason` is `None` in the reply to `Dequeue`.
+    Dequeued { token: Token, reason: Option<WaitError> },
+    /// Wakes futex waiters.
+    Wake {
+        #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
+        tokens: Vec<Token>,
+        cause: WakeCause,
+        ack: Option<u64>,
+    },
+    /// Releases a barrier round and lists its parties on all nodes. A long list is split across messages, and
+    /// the release takes effect with the last one.
+    Release {
         key: Key,
         round: Round,
         leader: WaiterId,
+        #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
         parties: Vec<WaiterId>,
-        confirm: Option<u64>,
+        ack: Option<u64>,
         last: bool,
     },
-    /// The answer where `confirm` asked for it, with its number.
-    Heard { decision: u64 },
-    /// The answer to `Notify`. `settled`: all those who were woken know it.
-    Notified { token: Token, woken: u32, settled: bool },
-    /// All those who were woken by it know it.
-    NotifySettled { token: Token },
-    /// All parties of the round know that it opened.
-    RoundSettled { key: Key, round: Round },
-    /// After a change of epoch, to every member: who waits here in queues that you keep now, and which barriers opened here of
-    /// which others may not know.
-    Report { waiting: Vec<WaitingReport>, opened: Vec<OpenedReport>, last: bool },
+    /// Acknowledges a `Wake` or `Release` whose `ack` field was `Some(decision)`.
+    Ack { decision: u64 },
+    /// Replies to `Notify`. Unless `acked` is set, `NotifyAcked` follows.
+    NotifyReply { token: Token, woken: u32, acked: bool },
+    /// All wake-ups caused by the notification have been delivered.
+    NotifyAcked { token: Token },
+    /// The release has been delivered to all parties of the round.
+    ReleaseAcked { key: Key, round: Round },
+    /// Sent to every member after an epoch change. Lists the sender's waiters and unacknowledged barrier
+    /// releases for the queues that the receiver now owns.
+    Report {
+        #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
+        waiting: Vec<WaiterReport>,
+        #[serde(with = "Bounded::<1>")]
+        released: Vec<ReleaseReport>,
+        last: bool,
+    },
 }
 
-/// What a node asks of a queue's keeper.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Ask {
-    /// `parties` of a barrier; 0 for a word.
-    Join { token: Token, parties: u32 },
-    /// The word was as expected when I looked, after you said that I'm in the queue.
-    Stay { token: Token },
-    /// Take me out. Answered by `Out`, unless I am woken already.
-    Leave { token: Token },
-    /// `again`: it was sent to an earlier keeper and nobody knows what came of it.
-    Notify { token: Token, count: u32, again: bool },
+/// An operation on a wait queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum QueueOp {
+    /// Adds a waiter. `parties` is the barrier's party count, or 0 for a futex word.
+    Enqueue { token: Token, parties: u32 },
+    /// Reports that the check made after `Enqueued` found the expected value.
+    Sleep { token: Token },
+    /// Removes a waiter. The reply is `Dequeued`, unless the waiter has already been woken.
+    Dequeue { token: Token },
+    /// Wakes up to `count` waiters. `retry` means that it was also sent in an earlier epoch, with an unknown
+    /// outcome.
+    Notify { token: Token, count: u32, retry: bool },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum How {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum WakeCause {
     Notified,
-    /// Maybe somebody was to wake you: see for yourself.
-    Unsure,
+    /// A notification may have been lost, so the process must check the futex word itself.
+    Spurious,
 }
 
-/// One who waits at a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct WaitingReport {
+/// A waiter, as reported during recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct WaiterReport {
     pub key: Key,
     pub token: Token,
     pub parties: u32,
-    pub rank: Option<Rank>,
-    /// An earlier keeper has said so.
+    pub ticket: Option<Ticket>,
+    /// Whether the waiter received `SleepAck` in an earlier epoch.
     pub asleep: bool,
 }
 
-/// A round that a member has let its programs out of, or a part of its parties.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct OpenedReport {
+/// A barrier round that the sender has released locally. `parties` may be one chunk of a longer list.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReleaseReport {
     pub key: Key,
     pub round: Round,
     pub leader: WaiterId,
+    #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
     pub parties: Vec<WaiterId>,
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,4 +1,4 @@
-//! What waiting counts.
+//! Futex and barrier metrics.
 
 use scios::metrics::{Counter, Gauge, Registry};
 
@@ -12,21 +12,18 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    pub(super) fn of(registry: &Registry) -> Self {
+    pub(super) fn new(registry: &Registry) -> Self {
         let counter = |name, help| registry.counter(name, help, &[]);
         Self {
             waiting: registry.gauge(
                 "scifs_waiting_count",
-                "Programs of this node that wait for a word or at a barrier.",
+                "Local threads currently waiting on a futex word or barrier.",
                 &[],
             ),
-            waits: counter("scifs_waits_total", "Times that a program of this node waited for a word."),
-            woken: counter("scifs_waits_woken_total", "Waits for a word that a notification ended."),
-            notified: counter("scifs_notifications_total", "Times that a program of this node notified."),
-            arrivals: counter(
-                "scifs_barrier_arrivals_total",
-                "Times that a program of this node came to a barrier.",
-            ),
+            waits: counter("scifs_waits_total", "Futex waits by local processes."),
+            woken: counter("scifs_waits_woken_total", "Futex waits ended by a notification."),
+            notified: counter("scifs_notifications_total", "Futex notifications by local processes."),
+            arrivals: counter("scifs_barrier_arrivals_total", "Barrier arrivals by local processes."),
         }
     }
 }

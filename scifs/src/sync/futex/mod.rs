@@ -1,34 +1,32 @@
-//! Programs that wait for each other across nodes: for a word of a file until somebody notifies (a futex), and for all parties of a
-//! barrier. `PROTOCOL.md` tells how, and why it is correct.
+//! Cluster-wide futexes and barriers. `PROTOCOL.md` describes the protocol and argues its correctness.
 //!
-//! Pure: everything but `driver.rs` and `deadlines.rs`. Read in this order: [`SyncEngine`] (the contract), [`Input`] and [`Effect`],
-//! `client.rs` (what programs want), `queue.rs` and `keeper.rs` (who waits, who is woken), `rounds.rs` (decisions that must reach
-//! everybody or nobody), `recovery.rs` (after a death).
+//! Everything except the driver and its deadlines and metrics is free of I/O. Suggested reading order:
+//! [`Input`], `protocol.rs` (state and dispatch), `client.rs` (local requests), `queue.rs` and `owner.rs`
+//! (wait queues), `delivery.rs` (all-or-nothing wake-ups), `recovery.rs` (epoch changes).
 
 mod client;
-mod codec;
 mod deadlines;
+mod delivery;
 mod driver;
-mod engine;
 mod ids;
 mod input;
 mod inspect;
-mod keeper;
 pub mod limits;
 mod message;
 mod metrics;
 #[cfg(feature = "mutations")]
 mod mutation;
+mod owner;
 mod pending;
+mod protocol;
 mod queue;
 mod recovery;
-mod rounds;
 
 pub use driver::{Looking, Waits};
-pub use engine::SyncEngine;
-pub use ids::{BarrierName, Key, Rank, Round, Token, WaiterId, Word};
-pub use input::{Effect, Ended, Input, Looked, Refusal, Violation};
-pub use message::{Ask, Body, How, Message, OpenedReport, WaitingReport};
+pub use ids::{BarrierName, Key, Round, Ticket, Token, WaiterId, Word};
+pub use input::{Input, Looked, WaitError, WaitResult};
+pub use message::{Body, Message, QueueOp, ReleaseReport, WaiterReport, WakeCause};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
-pub use queue::{Queue, State};
+pub use protocol::FutexProtocol;
+pub use queue::{Queue, WaiterState};

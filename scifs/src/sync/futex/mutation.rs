@@ -1,48 +1,48 @@
-//! Faults that can be built into the protocol, to see that the simulator finds every one of them. Exists only with the
-//! feature `mutations`, which only tests switch on.
+//! Deliberate protocol bugs that the simulator must detect. Compiled only with the test-only `mutations`
+//! feature.
 
-/// Each breaks one rule on which the argument in `PROTOCOL.md` rests.
+/// Each mutation violates one rule that the correctness argument in `PROTOCOL.md` relies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
-    /// Messages of an old epoch are taken for new.
+    /// Processes messages from earlier epochs.
     AcceptOldEpoch,
-    /// A notification is spent on somebody who may see the new value by itself.
-    WakeUnsure,
-    /// Who looked before somebody notified sleeps on.
+    /// Spends a notification on a waiter that is still checking the value.
+    WakeWhileChecking,
+    /// Lets a waiter sleep although a notification raced with its check.
     SleepThroughNotify,
-    /// What was seen before joining a queue counts.
-    TrustOldLook,
-    /// Who withdraws doesn't wait for the keeper's word.
-    LeaveWithoutAsking,
-    /// A node forgets what it has notified before all who were woken know it.
-    DontSettle,
-    /// A notification that was maybe done is done as if it had not been.
-    TrustRepeatedNotify,
-    /// A keeper keeps its queue in a new epoch.
+    /// Accepts a value check that predates the latest `Enqueued`.
+    AcceptStaleCheck,
+    /// Completes a cancelled wait without telling the queue owner.
+    SkipDequeue,
+    /// Forgets a notification before its wake-ups are acknowledged.
+    ForgetUnackedNotify,
+    /// Treats a retried notification as a new one.
+    IgnoreRetryFlag,
+    /// Keeps the wait queues across an epoch change.
     KeepQueues,
-    /// A keeper begins before every survivor has reported.
+    /// Serves requests before all members have reported.
     ServeBeforeReports,
-    /// Nobody tells the next keeper which barriers have opened.
-    HideOpened,
-    /// Those who slept in the old epoch count as awake in the new one.
-    ForgetWhoSleeps,
-    /// Those who waited in the old epoch aren't reported in the new one.
-    DontAskAgain,
+    /// Omits released barrier rounds from recovery reports.
+    OmitReleases,
+    /// Reports sleeping waiters as still checking.
+    OmitSleepState,
+    /// Omits waiters from recovery reports.
+    OmitWaiters,
 }
 
 impl Mutation {
     pub const ALL: [Self; 12] = [
         Self::AcceptOldEpoch,
-        Self::WakeUnsure,
+        Self::WakeWhileChecking,
         Self::SleepThroughNotify,
-        Self::TrustOldLook,
-        Self::LeaveWithoutAsking,
-        Self::DontSettle,
-        Self::TrustRepeatedNotify,
+        Self::AcceptStaleCheck,
+        Self::SkipDequeue,
+        Self::ForgetUnackedNotify,
+        Self::IgnoreRetryFlag,
         Self::KeepQueues,
         Self::ServeBeforeReports,
-        Self::HideOpened,
-        Self::ForgetWhoSleeps,
-        Self::DontAskAgain,
+        Self::OmitReleases,
+        Self::OmitSleepState,
+        Self::OmitWaiters,
     ];
 }

@@ -1,55 +1,56 @@
-//! A local request on its way.
+//! The state of a pending local request.
 //!
 //! ```text
-//!  word      Joining ──joined──▶ Looking ──as expected──▶ Waiting ──woken──▶ ended
-//!               │                 │  ▲ another value         │ │
-//!               │                 │  └──look again───────────┘ │
-//!               └──────withdrawn──┴──────▶ Leaving ◀───────────┘   (woken on the way: ended as woken)
+//!  futex     Enqueuing ──Enqueued──▶ Checking ──match──▶ Waiting ──Wake──▶ complete
+//!                │                     │  ▲                │ │
+//!                │  mismatch or cancel │  └────Enqueued────┘ │ cancel
+//!                └───────cancel────────┴────▶ Dequeuing ◀────┘   (a racing Wake still succeeds)
 //!
-//!  barrier   Joining ──joined──▶ Waiting ──opened──▶ ended
+//!  barrier   Enqueuing ──Enqueued──▶ Waiting ──Release──▶ complete
 //!
-//!  notify    Notifying ──notified──▶ ended ──▶ (Settling: kept until all who were woken know it)
+//!  notify    Notifying ──NotifyReply──▶ complete, but kept as AwaitingAcks until NotifyAcked
 //! ```
 
-use super::ids::{Key, Rank};
-use super::input::Refusal;
+use super::ids::{Key, Ticket};
+use super::input::WaitError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pending {
     pub(super) key: Key,
-    /// Of a barrier.
+    /// The party count, for barriers.
     pub(super) parties: u32,
-    /// Of a notification.
+    /// The maximum number of waiters to wake, for notifications.
     pub(super) count: u32,
-    pub(super) step: Step,
-    pub(super) rank: Option<Rank>,
-    /// A keeper has said so: whoever notifies wakes it, also while it looks once more after a change of epoch.
+    pub(super) phase: Phase,
+    pub(super) ticket: Option<Ticket>,
+    /// `SleepAck` was received. The waiter stays eligible for wake-ups while it rechecks the value after an
+    /// epoch change.
     pub(super) asleep: bool,
-    /// Its time was over before it had looked at the word: it leaves after that.
-    pub(super) late: bool,
+    /// The timeout expired before the value check finished. The waiter is dequeued after the check.
+    pub(super) timed_out: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Step {
-    Joining,
-    Looking { look: u64 },
+pub(super) enum Phase {
+    Enqueuing,
+    Checking { check: u64 },
     Waiting,
-    Leaving { why: Refusal },
+    Dequeuing { reason: WaitError },
     Notifying,
-    Settling,
+    AwaitingAcks,
 }
 
 impl Pending {
-    pub(super) fn new(key: Key, step: Step) -> Self {
-        Self { key, parties: 0, count: 0, step, rank: None, asleep: false, late: false }
+    pub(super) fn new(key: Key, phase: Phase) -> Self {
+        Self { key, parties: 0, count: 0, phase, ticket: None, asleep: false, timed_out: false }
     }
 
-    pub(super) fn is_word(&self) -> bool {
+    pub(super) fn is_futex(&self) -> bool {
         matches!(self.key, Key::Word(_))
     }
 
-    /// Whether it is, or is about to be, in a queue.
-    pub(super) fn waits(&self) -> bool {
-        !matches!(self.step, Step::Notifying | Step::Settling)
+    /// Returns whether the request is a wait rather than a notification.
+    pub(super) fn is_waiting(&self) -> bool {
+        !matches!(self.phase, Phase::Notifying | Phase::AwaitingAcks)
     }
 }

@@ -1,33 +1,33 @@
-//! Who waits for one word or at one barrier, in order. Only its keeper has it.
+//! The FIFO wait queue of one futex word or barrier. It exists only on the queue owner.
 
 use std::collections::BTreeMap;
 
-use super::ids::{Rank, WaiterId};
-use super::limits::LOOKS_MAX;
+use super::ids::{Ticket, WaiterId};
+use super::limits::CHECKS_MAX;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Queue {
-    /// Of a barrier: what those who wait have agreed on.
+    /// The party count that a barrier's current waiters agree on.
     pub(super) parties: u32,
-    waiting: BTreeMap<(Rank, WaiterId), State>,
-    ranks: BTreeMap<WaiterId, Rank>,
+    waiting: BTreeMap<(Ticket, WaiterId), WaiterState>,
+    tickets: BTreeMap<WaiterId, Ticket>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum State {
-    /// It hasn't said yet that the word is as it expects, so it can't be woken. `notified`: somebody notified meanwhile, so
-    /// it has to look again.
-    Unsure { looks: u8, notified: bool },
-    /// It waits, and whoever notifies wakes it.
+pub enum WaiterState {
+    /// The waiter is checking the futex word and cannot be woken yet. `notified` records a racing
+    /// notification, which forces another check.
+    Checking { checks: u8, notified: bool },
+    /// The waiter is eligible for wake-ups.
     Asleep,
 }
 
-/// What becomes of one who found the word as expected.
+/// The outcome of a `Sleep` operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stayed {
+pub(super) enum SleepOutcome {
     Asleep,
-    LookAgain(Rank),
-    Out,
+    Recheck(Ticket),
+    Dequeued,
     Unknown,
 }
 
@@ -40,52 +40,52 @@ impl Queue {
         self.waiting.is_empty()
     }
 
-    pub fn waiters(&self) -> impl Iterator<Item = (Rank, WaiterId, State)> {
-        self.waiting.iter().map(|((rank, id), state)| (*rank, *id, *state))
+    pub fn waiters(&self) -> impl Iterator<Item = (Ticket, WaiterId, WaiterState)> {
+        self.waiting.iter().map(|((ticket, id), state)| (*ticket, *id, *state))
     }
 
-    pub(super) fn has(&self, id: WaiterId) -> bool {
-        self.ranks.contains_key(&id)
+    pub(super) fn contains(&self, id: WaiterId) -> bool {
+        self.tickets.contains_key(&id)
     }
 
-    pub(super) fn insert(&mut self, rank: Rank, id: WaiterId, state: State) {
-        self.ranks.insert(id, rank);
-        self.waiting.insert((rank, id), state);
+    pub(super) fn insert(&mut self, ticket: Ticket, id: WaiterId, state: WaiterState) {
+        self.tickets.insert(id, ticket);
+        self.waiting.insert((ticket, id), state);
     }
 
     pub(super) fn remove(&mut self, id: WaiterId) -> bool {
-        self.ranks.remove(&id).is_some_and(|rank| self.waiting.remove(&(rank, id)).is_some())
+        self.tickets.remove(&id).is_some_and(|ticket| self.waiting.remove(&(ticket, id)).is_some())
     }
 
-    pub(super) fn stay(&mut self, id: WaiterId, deaf: bool) -> Stayed {
-        let Some(rank) = self.ranks.get(&id).copied() else { return Stayed::Unknown };
-        let Some(state) = self.waiting.get_mut(&(rank, id)) else { return Stayed::Unknown };
+    pub(super) fn sleep(&mut self, id: WaiterId, ignore_race: bool) -> SleepOutcome {
+        let Some(ticket) = self.tickets.get(&id).copied() else { return SleepOutcome::Unknown };
+        let Some(state) = self.waiting.get_mut(&(ticket, id)) else { return SleepOutcome::Unknown };
         match *state {
-            State::Unsure { looks, notified: true } if !deaf => {
-                if looks >= LOOKS_MAX {
+            WaiterState::Checking { checks, notified: true } if !ignore_race => {
+                if checks >= CHECKS_MAX {
                     self.remove(id);
-                    return Stayed::Out;
+                    return SleepOutcome::Dequeued;
                 }
-                *state = State::Unsure { looks: looks + 1, notified: false };
-                Stayed::LookAgain(rank)
+                *state = WaiterState::Checking { checks: checks + 1, notified: false };
+                SleepOutcome::Recheck(ticket)
             }
             _ => {
-                *state = State::Asleep;
-                Stayed::Asleep
+                *state = WaiterState::Asleep;
+                SleepOutcome::Asleep
             }
         }
     }
 
-    /// Takes out those who sleep longest, `count` at most; the others will look again before they sleep.
-    pub(super) fn wake(&mut self, count: u32, eager: bool) -> Vec<WaiterId> {
-        let sleeps = |state: &State| *state == State::Asleep || eager;
+    /// Dequeues up to `count` sleeping waiters in FIFO order, and marks those still checking for a recheck.
+    pub(super) fn wake(&mut self, count: u32, wake_checking: bool) -> Vec<WaiterId> {
+        let sleeps = |state: &WaiterState| *state == WaiterState::Asleep || wake_checking;
         let sleeping = self.waiting.iter().filter(|(_, state)| sleeps(state)).map(|((_, id), _)| *id);
         let woken: Vec<_> = sleeping.take(count as usize).collect();
         for id in &woken {
             self.remove(*id);
         }
         for state in self.waiting.values_mut() {
-            if let State::Unsure { notified, .. } = state {
+            if let WaiterState::Checking { notified, .. } = state {
                 *notified = true;
             }
         }
@@ -93,7 +93,7 @@ impl Queue {
     }
 
     pub(super) fn take_all(&mut self) -> Vec<WaiterId> {
-        self.ranks.clear();
+        self.tickets.clear();
         std::mem::take(&mut self.waiting).into_keys().map(|(_, id)| id).collect()
     }
 }
@@ -110,17 +110,17 @@ mod tests {
     fn queue(tokens: u64) -> Queue {
         let mut queue = Queue::default();
         for token in 0..tokens {
-            let rank = Rank { epoch: Epoch(1), number: token };
-            queue.insert(rank, id(token), State::Unsure { looks: 1, notified: false });
+            let ticket = Ticket { epoch: Epoch(1), number: token };
+            queue.insert(ticket, id(token), WaiterState::Checking { checks: 1, notified: false });
         }
         queue
     }
 
     #[test]
-    fn only_those_who_sleep_are_woken_and_who_sleeps_longest_first() {
+    fn only_sleeping_waiters_are_woken_in_fifo_order() {
         let mut queue = queue(4);
         for token in [3, 1, 2] {
-            assert_eq!(queue.stay(id(token), false), Stayed::Asleep);
+            assert_eq!(queue.sleep(id(token), false), SleepOutcome::Asleep);
         }
         assert_eq!(queue.wake(2, false), [id(1), id(2)]);
         assert_eq!(queue.wake(9, false), [id(3)]);
@@ -128,15 +128,15 @@ mod tests {
     }
 
     #[test]
-    fn who_was_notified_before_it_slept_looks_again_and_not_for_ever() {
+    fn racing_notifications_force_a_bounded_number_of_rechecks() {
         let mut queue = queue(1);
-        let rank = Rank { epoch: Epoch(1), number: 0 };
-        for _ in 1..LOOKS_MAX {
+        let ticket = Ticket { epoch: Epoch(1), number: 0 };
+        for _ in 1..CHECKS_MAX {
             assert!(queue.wake(1, false).is_empty());
-            assert_eq!(queue.stay(id(0), false), Stayed::LookAgain(rank));
+            assert_eq!(queue.sleep(id(0), false), SleepOutcome::Recheck(ticket));
         }
         queue.wake(1, false);
-        assert_eq!(queue.stay(id(0), false), Stayed::Out);
-        assert_eq!(queue.stay(id(0), false), Stayed::Unknown);
+        assert_eq!(queue.sleep(id(0), false), SleepOutcome::Dequeued);
+        assert_eq!(queue.sleep(id(0), false), SleepOutcome::Unknown);
     }
 }

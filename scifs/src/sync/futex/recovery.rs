@@ -1,198 +1,188 @@
-//! After a death: a new epoch. All queues are forgotten. Everybody reports to each keeper who waits there, and which barriers
-//! opened of which others may not know; a keeper answers when all members have reported.
+//! Recovery after an epoch change. Every node discards its queues and reports its waiters and unacknowledged
+//! barrier releases to the new queue owners. An owner defers requests until all members have reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::engine::{SyncEngine, Turn, mutant};
 use super::ids::{Key, Round, Token, WaiterId};
-use super::input::{Effect, Violation};
 use super::limits::LIST_ITEMS_MAX;
-use super::message::{Ask, Body, OpenedReport, WaitingReport};
-use super::pending::Step;
-use crate::coherence::{MemberNo, Registrars, View};
+use super::message::{Body, QueueOp, ReleaseReport, WaiterReport};
+use super::pending::Phase;
+use super::protocol::{Context, FutexProtocol};
+use crate::coherence::MemberNo;
+use crate::sync::common::{Violation, mutant};
 
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
     awaiting: BTreeSet<MemberNo>,
-    waiting: Vec<(MemberNo, WaitingReport)>,
-    opened: BTreeMap<(Key, Round), Gathered>,
-    pub(super) asks: Vec<(MemberNo, Key, Ask)>,
+    waiting: Vec<(MemberNo, WaiterReport)>,
+    released: BTreeMap<(Key, Round), MergedRound>,
+    pub(super) ops: Vec<(MemberNo, Key, QueueOp)>,
 }
 
-/// A round that opened, from all reports of it.
+/// A released barrier round, merged from all reports of it.
 #[derive(Debug)]
-struct Gathered {
+struct MergedRound {
     leader: WaiterId,
     parties: BTreeSet<WaiterId>,
     reporters: BTreeSet<MemberNo>,
 }
 
-impl SyncEngine {
-    pub(super) fn change_view(&mut self, turn: &mut Turn, view: View) {
-        let before = self.epoch();
-        if view.epoch == before {
-            // Somebody joined, where nobody waits yet.
-            self.view = view.into();
-            return;
-        }
-        if view.epoch.0 != before.0 + 1 {
-            return turn.effects.push(Effect::Rejoin);
-        }
-        self.keepers = Registrars::new(&view);
-        self.view = view.into();
+impl FutexProtocol {
+    pub(super) fn start_recovery(&mut self, cx: &mut Context) {
         if !mutant!(self, KeepQueues) {
             self.queues.clear();
         }
-        self.unsettled.clear();
-        self.opening.clear();
-        self.forget_the_dead();
-        let awaiting = self.view.members.iter().map(|member| member.no).collect();
+        self.unacked.clear();
+        self.partial_releases.clear();
+        self.remove_dead_parties(cx);
+        let awaiting = cx.members().collect();
         self.recovery = Some(Box::new(Recovery { awaiting, ..Recovery::default() }));
-        self.finish_left(turn);
-        self.report_all(turn);
-        self.ask_again(turn);
-        self.receive_early(turn);
+        self.finish_dequeuing(cx);
+        self.send_reports(cx);
+        self.resend_pending(cx);
         if mutant!(self, ServeBeforeReports) {
-            self.finish_recovery(turn);
+            self.finish_recovery(cx);
         }
     }
 
-    /// A number may be given again: whoever gets it was no party of a round of before.
-    fn forget_the_dead(&mut self) {
-        let (view, me) = (&self.view, self.me);
-        self.opened.retain(|_, opened| {
-            opened.parties.retain(|party| view.members.iter().any(|member| member.no == party.node));
-            opened.parties.iter().any(|party| party.node != me)
+    /// Removes the parties on dead nodes from the recorded releases, because a new node may reuse a dead
+    /// node's member number.
+    fn remove_dead_parties(&mut self, cx: &Context) {
+        let me = cx.me();
+        self.released.retain(|_, released| {
+            released.parties.retain(|party| cx.members().any(|member| member == party.node));
+            released.parties.iter().any(|party| party.node != me)
         });
     }
 
-    /// Tells each keeper what concerns it; those whom nothing concerns learn that.
-    pub(super) fn report_all(&mut self, turn: &mut Turn) {
-        let mut reports: BTreeMap<MemberNo, (Vec<WaitingReport>, Vec<OpenedReport>)> =
-            self.view.members.iter().map(|member| (member.no, Default::default())).collect();
+    /// Sends every member the state of the queues it owns, or an empty report if there is none.
+    pub(super) fn send_reports(&mut self, cx: &mut Context) {
+        let mut reports: BTreeMap<MemberNo, (Vec<WaiterReport>, Vec<ReleaseReport>)> =
+            cx.members().map(|member| (member, Default::default())).collect();
         for report in self.waiting_reports() {
-            reports.entry(self.keeper(&report.key)).or_default().0.push(report);
+            reports.entry(cx.queue_owner(&report.key)).or_default().0.push(report);
         }
-        if !mutant!(self, HideOpened) {
-            for ((key, round), opened) in &self.opened {
-                for parties in opened.parties.chunks(LIST_ITEMS_MAX) {
-                    let (key, round, leader) = (*key, *round, opened.leader);
-                    let report = OpenedReport { key, round, leader, parties: parties.to_vec() };
-                    reports.entry(self.keeper(&key)).or_default().1.push(report);
+        if !mutant!(self, OmitReleases) {
+            for ((key, round), released) in &self.released {
+                for parties in released.parties.chunks(LIST_ITEMS_MAX) {
+                    let (key, round, leader) = (*key, *round, released.leader);
+                    let report = ReleaseReport { key, round, leader, parties: parties.to_vec() };
+                    reports.entry(cx.queue_owner(&key)).or_default().1.push(report);
                 }
             }
         }
-        for (to, (waiting, opened)) in reports {
-            for piece in waiting.chunks(LIST_ITEMS_MAX) {
-                self.send(
-                    turn,
-                    to,
-                    Body::Report { waiting: piece.to_vec(), opened: Vec::new(), last: false },
-                );
+        for (to, (waiting, released)) in reports {
+            for chunk in waiting.chunks(LIST_ITEMS_MAX) {
+                cx.send(to, Body::Report { waiting: chunk.to_vec(), released: Vec::new(), last: false });
             }
-            for piece in opened {
-                self.send(turn, to, Body::Report { waiting: Vec::new(), opened: vec![piece], last: false });
+            for chunk in released {
+                cx.send(to, Body::Report { waiting: Vec::new(), released: vec![chunk], last: false });
             }
-            self.send(turn, to, Body::Report { waiting: Vec::new(), opened: Vec::new(), last: true });
+            cx.send(to, Body::Report { waiting: Vec::new(), released: Vec::new(), last: true });
         }
     }
 
-    fn waiting_reports(&self) -> Vec<WaitingReport> {
-        let forget = mutant!(self, DontAskAgain);
-        let waiting = self.pending.iter().filter(|(_, pending)| pending.waits() && !forget);
-        let report = |(token, pending): (&Token, &super::pending::Pending)| WaitingReport {
+    fn waiting_reports(&self) -> Vec<WaiterReport> {
+        let omit = mutant!(self, OmitWaiters);
+        let waiting = self.pending.iter().filter(|(_, pending)| pending.is_waiting() && !omit);
+        let report = |(token, pending): (&Token, &super::pending::Pending)| WaiterReport {
             key: pending.key,
             token: *token,
             parties: pending.parties,
-            rank: pending.rank,
-            asleep: pending.asleep && !mutant!(self, ForgetWhoSleeps),
+            ticket: pending.ticket,
+            asleep: pending.asleep && !mutant!(self, OmitSleepState),
         };
         waiting.map(report).collect()
     }
 
-    /// No answer of the old epoch will come. Who waits was reported; what came of a notification, nobody knows.
-    fn ask_again(&mut self, turn: &mut Turn) {
-        let mut asks = Vec::new();
+    /// Resends the operations whose replies were lost with the previous epoch. The report already re-enqueues
+    /// the waiters.
+    fn resend_pending(&mut self, cx: &mut Context) {
+        let mut ops = Vec::new();
         for (token, pending) in &mut self.pending {
             let token = *token;
-            match pending.step {
-                Step::Joining | Step::Looking { .. } | Step::Waiting => pending.step = Step::Joining,
-                Step::Leaving { .. } => asks.push((pending.key, Ask::Leave { token })),
-                Step::Notifying | Step::Settling => {
-                    asks.push((pending.key, Ask::Notify { token, count: pending.count, again: true }));
+            match pending.phase {
+                Phase::Enqueuing | Phase::Checking { .. } | Phase::Waiting => {
+                    pending.phase = Phase::Enqueuing
+                }
+                Phase::Dequeuing { .. } => ops.push((pending.key, QueueOp::Dequeue { token })),
+                Phase::Notifying | Phase::AwaitingAcks => {
+                    ops.push((pending.key, QueueOp::Notify { token, count: pending.count, retry: true }));
                 }
             }
         }
-        for (key, ask) in asks {
-            self.ask(turn, key, ask);
+        for (key, op) in ops {
+            cx.submit(key, op);
         }
     }
 
     pub(super) fn on_report(
         &mut self,
-        turn: &mut Turn,
+        cx: &mut Context,
         from: MemberNo,
-        waiting: Vec<WaitingReport>,
-        opened: Vec<OpenedReport>,
+        waiting: Vec<WaiterReport>,
+        released: Vec<ReleaseReport>,
         last: bool,
     ) {
-        let mine = |key: &Key| self.keeper(key) == self.me;
-        if !waiting.iter().all(|report| mine(&report.key)) || !opened.iter().all(|report| mine(&report.key)) {
-            return turn.distrust(from, Violation::NotKeeper);
+        let owned = |key: &Key| cx.queue_owner(key) == cx.me();
+        if !waiting.iter().all(|report| owned(&report.key))
+            || !released.iter().all(|report| owned(&report.key))
+        {
+            return cx.report_violation(from, Violation::Misrouted);
         }
         let Some(recovery) = &mut self.recovery else { return };
         recovery.waiting.extend(waiting.into_iter().map(|report| (from, report)));
-        for OpenedReport { key, round, leader, parties } in opened {
-            let gathered = recovery.opened.entry((key, round)).or_insert_with(|| Gathered {
+        for ReleaseReport { key, round, leader, parties } in released {
+            let merged = recovery.released.entry((key, round)).or_insert_with(|| MergedRound {
                 leader,
                 parties: BTreeSet::new(),
                 reporters: BTreeSet::new(),
             });
-            gathered.parties.extend(parties);
-            gathered.reporters.insert(from);
+            merged.parties.extend(parties);
+            merged.reporters.insert(from);
         }
         if last {
             recovery.awaiting.remove(&from);
             if recovery.awaiting.is_empty() {
-                self.finish_recovery(turn);
+                self.finish_recovery(cx);
             }
         }
     }
 
-    fn finish_recovery(&mut self, turn: &mut Turn) {
+    fn finish_recovery(&mut self, cx: &mut Context) {
         let Some(mut recovery) = self.recovery.take() else { return };
-        for (round, gathered) in std::mem::take(&mut recovery.opened) {
-            self.open_again(turn, round, gathered, &mut recovery.waiting);
+        for (round, merged) in std::mem::take(&mut recovery.released) {
+            self.repeat_release(cx, round, merged, &mut recovery.waiting);
         }
-        // Whom no keeper has given a rank comes after the others.
+        // Waiters without a ticket go last.
         recovery
             .waiting
-            .sort_by_key(|(node, report)| (report.rank.is_none(), report.rank, *node, report.token));
-        for (node, WaitingReport { key, token, parties, rank, asleep }) in recovery.waiting {
-            self.take_in(turn, key, WaiterId { node, token }, parties, rank, asleep);
+            .sort_by_key(|(node, report)| (report.ticket.is_none(), report.ticket, *node, report.token));
+        for (node, WaiterReport { key, token, parties, ticket, asleep }) in recovery.waiting {
+            self.enqueue(cx, key, WaiterId { node, token }, parties, ticket, asleep);
         }
-        for (from, key, ask) in recovery.asks {
-            self.on_ask(turn, from, key, ask);
+        for (from, key, op) in recovery.ops {
+            self.on_request(cx, from, key, op);
         }
     }
 
-    /// Somebody was let out of that round, so everybody is who was in it.
-    fn open_again(
+    /// Repeats the release of a round for its remaining parties: once one party has passed, all must.
+    fn repeat_release(
         &mut self,
-        turn: &mut Turn,
+        cx: &mut Context,
         (key, round): (Key, Round),
-        gathered: Gathered,
-        waiting: &mut Vec<(MemberNo, WaitingReport)>,
+        merged: MergedRound,
+        waiting: &mut Vec<(MemberNo, WaiterReport)>,
     ) {
-        let Gathered { leader, parties, reporters } = gathered;
-        let (inside, outside): (Vec<_>, Vec<_>) =
+        let MergedRound { leader, parties, reporters } = merged;
+        let (in_round, others): (Vec<_>, Vec<_>) =
             std::mem::take(waiting).into_iter().partition(|(node, report)| {
                 report.key == key && parties.contains(&WaiterId { node: *node, token: report.token })
             });
-        *waiting = outside;
-        let shut: BTreeSet<_> = inside.iter().map(|(node, _)| *node).collect();
-        let known: BTreeSet<_> = reporters.union(&shut).copied().collect();
+        *waiting = others;
+        let blocked_nodes: BTreeSet<_> = in_round.iter().map(|(node, _)| *node).collect();
+        let recording_nodes: BTreeSet<_> = reporters.union(&blocked_nodes).copied().collect();
         let parties: Vec<_> = parties.into_iter().collect();
-        self.open_for(turn, (key, round), leader, &parties, &shut, &known);
+        self.send_release(cx, (key, round), leader, &parties, &blocked_nodes, &recording_nodes);
     }
 }

@@ -1,174 +1,185 @@
-//! The detector: one node of the cluster that looks for deadlocks of POSIX locks, one search at a time.
+//! Deadlock detection for POSIX locks. One node of the cluster runs all searches, one at a time.
 //!
-//! A search begins when a request begins to wait whose owner somebody may be waiting for. It asks owner by owner what it
-//! waits for and collects the answers as edges. They are from different moments, so if they lead back to the
-//! owner, all of it is asked again: an edge that both runs saw existed all the time between the first run's end and the second's
-//! beginning. A circle of such edges existed at one moment, so it is a deadlock and the request is refused; and a real
-//! deadlock doesn't go away, so it is seen by both runs of whatever request closed it.
+//! A search starts when a request blocks and others may be waiting for its owner. The detector builds the
+//! wait-for graph by querying one owner after another. The replies are not a consistent snapshot, so if they
+//! contain a cycle it makes a second pass. An edge seen in both passes existed throughout the interval
+//! between them, so a cycle of such edges is a real deadlock, and the request is aborted. Conversely, a real
+//! deadlock persists, so both passes for the request that closed the cycle see it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::engine::{LockEngine, Turn, mutant};
 use super::ids::Owner;
-use super::message::{Ask, Body, Edge, Seek, Why};
+use super::message::{Body, DeadlockCheck, Edge, TableOp, WaitReason};
+use super::protocol::{Context, LockProtocol};
+use crate::sync::common::mutant;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Detector {
-    seeks: VecDeque<Seek>,
+    queue: VecDeque<DeadlockCheck>,
     search: Option<Box<Search>>,
-    /// The number of the last run.
-    runs: u64,
+    /// The number of the latest pass. Messages carry it in their `search` field.
+    last_pass: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Search {
-    seek: Seek,
-    run: u64,
-    /// What the first run saw, in the second.
+    check: DeadlockCheck,
+    pass: u64,
+    /// The edges of the first pass, set during the second.
     first: Option<BTreeSet<Edge>>,
     edges: BTreeSet<Edge>,
-    asked: BTreeSet<Owner>,
-    /// Owners whose nodes haven't said for how many requests they wait.
+    queried: BTreeSet<Owner>,
+    /// The number of outstanding `WaitCount` replies.
     unanswered: usize,
-    /// Lists of edges that are to come, and that have come.
-    lists_due: u64,
-    lists: u64,
-    /// A request was told to overtake others, and hasn't yet.
-    jumping: bool,
+    /// The number of edge lists announced by `WaitCount` replies so far.
+    lists_expected: u64,
+    lists_received: u64,
+    /// A `Bypass` is outstanding.
+    bypassing: bool,
 }
 
 impl Search {
     fn owner(&self) -> Owner {
-        Owner { node: self.seek.waiter.node, local: self.seek.owner }
+        Owner { node: self.check.waiter.node, local: self.check.owner }
     }
 }
 
-impl LockEngine {
-    pub(super) fn on_seek(&mut self, turn: &mut Turn, seek: Seek) {
-        self.detector.seeks.push_back(seek);
+impl LockProtocol {
+    pub(super) fn on_deadlock_check(&mut self, cx: &mut Context, check: DeadlockCheck) {
+        self.detector.queue.push_back(check);
         if self.detector.search.is_none() {
-            self.next_search(turn);
+            self.next_search(cx);
         }
     }
 
-    fn next_search(&mut self, turn: &mut Turn) {
+    fn next_search(&mut self, cx: &mut Context) {
         self.detector.search = None;
-        if let Some(seek) = self.detector.seeks.pop_front() {
-            self.begin_run(turn, seek, None);
+        if let Some(check) = self.detector.queue.pop_front() {
+            self.begin_pass(cx, check, None);
         }
     }
 
-    fn begin_run(&mut self, turn: &mut Turn, seek: Seek, first: Option<BTreeSet<Edge>>) {
-        self.detector.runs += 1;
-        let run = self.detector.runs;
-        let Seek { waiter, owner } = seek;
-        let asked = BTreeSet::from([Owner { node: waiter.node, local: owner }]);
+    fn begin_pass(&mut self, cx: &mut Context, check: DeadlockCheck, first: Option<BTreeSet<Edge>>) {
+        self.detector.last_pass += 1;
+        let pass = self.detector.last_pass;
+        let DeadlockCheck { waiter, owner } = check;
+        let queried = BTreeSet::from([Owner { node: waiter.node, local: owner }]);
         let edges = BTreeSet::new();
-        let search =
-            Search { seek, run, first, edges, asked, unanswered: 1, lists_due: 0, lists: 0, jumping: false };
+        let search = Search {
+            check,
+            pass,
+            first,
+            edges,
+            queried,
+            unanswered: 1,
+            lists_expected: 0,
+            lists_received: 0,
+            bypassing: false,
+        };
         self.detector.search = Some(Box::new(search));
-        let what = Body::WhatWaits { search: run, owner, only: Some(waiter.token) };
-        self.send(turn, waiter.node, what);
+        let query = Body::QueryWaits { search: pass, owner, only: Some(waiter.token) };
+        cx.send(waiter.node, query);
     }
 
-    /// Answers to a run that is over are of no interest.
-    fn run(&mut self, run: u64) -> Option<&mut Search> {
-        self.detector.search.as_deref_mut().filter(|search| search.run == run)
+    /// Returns the current search, or `None` if `pass` is stale.
+    fn search_for(&mut self, pass: u64) -> Option<&mut Search> {
+        self.detector.search.as_deref_mut().filter(|search| search.pass == pass)
     }
 
-    pub(super) fn on_waits(&mut self, turn: &mut Turn, run: u64, requests: u32) {
-        let Some(search) = self.run(run) else { return };
+    pub(super) fn on_wait_count(&mut self, cx: &mut Context, pass: u64, requests: u32) {
+        let Some(search) = self.search_for(pass) else { return };
         search.unanswered = search.unanswered.saturating_sub(1);
-        search.lists_due += u64::from(requests);
-        self.end_run(turn);
+        search.lists_expected += u64::from(requests);
+        self.finish_pass(cx);
     }
 
-    pub(super) fn on_edges(&mut self, turn: &mut Turn, run: u64, edges: Vec<Edge>, last: bool) {
-        let Some(search) = self.run(run) else { return };
-        let mut ask = Vec::new();
+    pub(super) fn on_edges(&mut self, cx: &mut Context, pass: u64, edges: Vec<Edge>, last: bool) {
+        let Some(search) = self.search_for(pass) else { return };
+        let mut new_owners = Vec::new();
         for edge in edges {
             search.edges.insert(edge);
-            if search.asked.insert(edge.to) {
+            if search.queried.insert(edge.to) {
                 search.unanswered += 1;
-                ask.push(edge.to);
+                new_owners.push(edge.to);
             }
         }
-        search.lists += u64::from(last);
-        for Owner { node, local } in ask {
-            self.send(turn, node, Body::WhatWaits { search: run, owner: local, only: None });
+        search.lists_received += u64::from(last);
+        for Owner { node, local } in new_owners {
+            cx.send(node, Body::QueryWaits { search: pass, owner: local, only: None });
         }
-        self.end_run(turn);
+        self.finish_pass(cx);
     }
 
-    fn end_run(&mut self, turn: &mut Turn) {
-        let hasty = mutant!(self, DoomAfterOneRun);
-        let Some(search) = self.detector.search.take_if(|s| s.unanswered == 0 && s.lists == s.lists_due)
+    fn finish_pass(&mut self, cx: &mut Context) {
+        let single_pass = mutant!(self, AbortAfterOnePass);
+        let Some(search) =
+            self.detector.search.take_if(|s| s.unanswered == 0 && s.lists_received == s.lists_expected)
         else {
             return;
         };
-        let Search { seek, ref edges, .. } = *search;
+        let Search { check, ref edges, .. } = *search;
         let owner = search.owner();
         match &search.first {
-            None if !edges.iter().any(|edge| edge.to == owner) => self.next_search(turn),
-            None if !hasty => self.begin_run(turn, seek, Some(search.edges)),
+            None if !edges.iter().any(|edge| edge.to == owner) => self.next_search(cx),
+            None if !single_pass => self.begin_pass(cx, check, Some(search.edges)),
             first => {
                 let first = first.as_ref().unwrap_or(edges);
-                let both: Vec<_> = edges.intersection(first).copied().collect();
-                self.judge(turn, *search, &both);
+                let stable_edges: Vec<_> = edges.intersection(first).copied().collect();
+                self.resolve(cx, *search, &stable_edges);
             }
         }
     }
 
-    fn judge(&mut self, turn: &mut Turn, search: Search, edges: &[Edge]) {
-        let (owner, seek) = (search.owner(), search.seek);
-        let held = |edge: &&Edge| matches!(edge.why, Why::Holds { .. });
-        if circle(owner, edges.iter().filter(held)).is_some() {
-            let hurry = mutant!(self, DontWaitForTheDoomed);
-            let token = seek.waiter.token;
-            self.send(turn, seek.waiter.node, Body::Doomed { search: search.run, token });
-            // The next search begins when this request has ended, so that it sees the circle broken.
+    fn resolve(&mut self, cx: &mut Context, search: Search, edges: &[Edge]) {
+        let (owner, check) = (search.owner(), search.check);
+        let held = |edge: &&Edge| matches!(edge.reason, WaitReason::Holds { .. });
+        if find_cycle(owner, edges.iter().filter(held)).is_some() {
+            let skip_wait = mutant!(self, DontWaitForVictim);
+            let token = check.waiter.token;
+            cx.send(check.waiter.node, Body::Abort { search: search.pass, token });
+            // Hold back the next search until the victim has failed, so that it does not see the same cycle.
             self.detector.search = Some(Box::new(search));
-            if hurry {
-                self.next_search(turn);
+            if skip_wait {
+                self.next_search(cx);
             }
             return;
         }
-        let circle = circle(owner, edges.iter()).unwrap_or_default();
-        match circle.iter().find(|edge| !held(edge)) {
-            // Only the queue's order makes it wait for ever: that isn't worth more than the request.
+        let cycle = find_cycle(owner, edges.iter()).unwrap_or_default();
+        match cycle.iter().find(|edge| !held(edge)) {
+            // The cycle exists only because of FIFO ordering. Give up fairness rather than fail the request.
             Some(Edge { inode, waiter, .. }) => {
-                let jump = Ask::Jump { search: search.run, waiter: *waiter };
-                self.send(turn, self.registrar(*inode), Body::Ask { inode: *inode, ask: jump });
-                self.detector.search = Some(Box::new(Search { jumping: true, ..search }));
+                let bypass = TableOp::Bypass { search: search.pass, waiter: *waiter };
+                cx.send(cx.registrar(*inode), Body::Request { inode: *inode, op: bypass });
+                self.detector.search = Some(Box::new(Search { bypassing: true, ..search }));
             }
-            None => self.next_search(turn),
+            None => self.next_search(cx),
         }
     }
 
-    pub(super) fn on_over(&mut self, turn: &mut Turn, run: u64) {
-        match self.run(run).map(|search| (search.jumping, search.seek)) {
-            // Without the queue's order, is there a deadlock still?
-            Some((true, seek)) => self.begin_run(turn, seek, None),
-            Some((false, _)) => self.next_search(turn),
+    pub(super) fn on_resolved(&mut self, cx: &mut Context, pass: u64) {
+        match self.search_for(pass).map(|search| (search.bypassing, search.check)) {
+            // Search again: another cycle may remain after the bypass.
+            Some((true, check)) => self.begin_pass(cx, check, None),
+            Some((false, _)) => self.next_search(cx),
             None => {}
         }
     }
 }
 
-/// A way along `edges` from `owner` back to it.
-fn circle<'a>(owner: Owner, edges: impl Iterator<Item = &'a Edge>) -> Option<Vec<Edge>> {
+/// Finds a cycle through `owner` by breadth-first search.
+fn find_cycle<'a>(owner: Owner, edges: impl Iterator<Item = &'a Edge>) -> Option<Vec<Edge>> {
     let mut from: BTreeMap<Owner, Vec<Edge>> = BTreeMap::new();
     edges.for_each(|edge| from.entry(edge.from).or_default().push(*edge));
-    let mut came_by: BTreeMap<Owner, Edge> = BTreeMap::new();
+    let mut incoming: BTreeMap<Owner, Edge> = BTreeMap::new();
     let mut next = VecDeque::from([owner]);
     while let Some(at) = next.pop_front() {
         for edge in from.get(&at).into_iter().flatten() {
-            if came_by.contains_key(&edge.to) {
+            if incoming.contains_key(&edge.to) {
                 continue;
             }
-            came_by.insert(edge.to, *edge);
+            incoming.insert(edge.to, *edge);
             if edge.to == owner {
-                return Some(way_back(owner, &came_by));
+                return Some(trace_cycle(owner, &incoming));
             }
             next.push_back(edge.to);
         }
@@ -176,15 +187,15 @@ fn circle<'a>(owner: Owner, edges: impl Iterator<Item = &'a Edge>) -> Option<Vec
     None
 }
 
-fn way_back(owner: Owner, came_by: &BTreeMap<Owner, Edge>) -> Vec<Edge> {
-    let mut way = Vec::new();
+fn trace_cycle(owner: Owner, incoming: &BTreeMap<Owner, Edge>) -> Vec<Edge> {
+    let mut path = Vec::new();
     let mut at = owner;
-    while let Some(edge) = came_by.get(&at) {
-        way.push(*edge);
+    while let Some(edge) = incoming.get(&at) {
+        path.push(*edge);
         at = edge.from;
         if at == owner {
             break;
         }
     }
-    way
+    path
 }

@@ -1,52 +1,60 @@
-//! The names that the locks use.
+//! Basic types of the lock protocol: lock kinds, byte ranges and owners.
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::coherence::MemberNo;
+use crate::sync::common::mix;
 
 pub use crate::coherence::Token;
+pub use crate::sync::common::WaiterId;
 
-/// Locks of the two spaces never meet, as on Linux.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// The lock space, one per locking API. As on Linux, locks in different spaces never conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+// RENAME: LockSpace
 pub enum Space {
-    /// `fcntl`: byte ranges, owned by a process, or by an open file (OFD): FUSE doesn't tell which.
+    /// `fcntl` record locks, owned by a process or an open file description (OFD). FUSE does not distinguish
+    /// the two.
     Posix,
-    /// `flock`: whole files, owned by an open file.
+    /// Whole-file `flock` locks, owned by an open file description.
     Flock,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Kind {
     Read,
     Write,
 }
 
-/// Bytes of a file, both ends included. To the end of the file is `u64::MAX` or what the kernel takes for it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// An inclusive byte range. A lock up to EOF ends at `u64::MAX` or the kernel's `OFFSET_MAX`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "(u64, u64)")]
 pub struct Range {
     pub start: u64,
     pub end: u64,
 }
 
-/// Who holds or wants locks, as its node knows it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// A lock owner, unique within its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LocalOwner {
     pub space: Space,
     pub id: u64,
 }
 
-/// Who holds or wants locks, in the cluster. Ordered by node first, so that a node's owners are neighbours.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// A lock owner, unique within the cluster. Sorts by node first, so that a node's owners are contiguous.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Owner {
     pub node: MemberNo,
     pub local: LocalOwner,
 }
 
-/// A request that waits, in the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WaiterId {
-    pub node: MemberNo,
-    pub token: Token,
+impl TryFrom<(u64, u64)> for Range {
+    type Error = &'static str;
+
+    fn try_from((start, end): (u64, u64)) -> Result<Self, Self::Error> {
+        (start <= end).then_some(Self { start, end }).ok_or("lock range ends before it starts")
+    }
 }
 
 impl Range {
@@ -67,14 +75,10 @@ impl Kind {
     }
 }
 
-/// Spreads files over registrars. The same on every node and in every version: it is part of the protocol.
+/// Returns the hash that selects a file's registrar. All nodes must agree on it, so it is part of the
+/// protocol.
 pub(super) fn hash(inode: u64) -> u64 {
-    let mut h = inode.rotate_left(23) ^ 0x6c6f_636b_735f_6f66;
-    for shift in [30, 27, 31] {
-        h ^= h >> shift;
-        h = h.wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    }
-    h ^ (h >> 29)
+    mix(inode, 0x6c6f_636b_735f_6f66)
 }
 
 impl fmt::Debug for Range {

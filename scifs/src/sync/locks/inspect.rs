@@ -1,28 +1,28 @@
-//! What a test or a status report may see of the engine.
+//! Read-only access to the protocol state, for the driver and the simulator.
 
 use std::collections::BTreeSet;
 
-use super::engine::LockEngine;
+use super::protocol::LockProtocol;
 use super::table::Table;
 
-impl LockEngine {
-    /// The tables that this node manages.
+impl LockProtocol {
+    /// Returns the lock tables that this node manages, with their inodes.
     pub fn tables(&self) -> impl Iterator<Item = (u64, &Table)> {
         self.tables.iter().map(|(inode, managed)| (*inode, &managed.table))
     }
 
-    /// Files in which this node's programs hold locks.
+    /// Returns the inodes on which local processes hold locks.
     pub fn locked_files(&self) -> BTreeSet<u64> {
-        self.holdings.report().map(|held| held.inode).collect()
+        self.local_locks.report().map(|held| held.inode).collect()
     }
 
-    /// How many requests of this node's programs haven't ended.
+    /// Counts the pending local requests.
     pub fn requests(&self) -> usize {
         self.pending.len()
     }
 
-    /// Whether nothing is under way that only another member's message can end.
-    pub fn is_settled(&self) -> bool {
-        self.recovery.is_none() && self.gone.is_empty() && self.early_asks.is_empty()
+    /// Returns whether no recovery or table transfer is outstanding.
+    pub fn is_quiescent(&self) -> bool {
+        self.recovery.is_none() && self.forwarding.is_empty() && self.early_ops.is_empty()
     }
 }

@@ -1,14 +1,18 @@
-//! Every bound of the locks, by name.
+//! Limits of the lock protocol.
 
-/// Requests that may wait for one file, of all nodes. More are refused with `ENOLCK`.
+/// Maximum number of blocked requests per file, cluster-wide. Further requests fail with `ENOLCK`.
 pub const WAITERS_MAX: usize = 1 << 16;
 
-/// Locks and waiters of a table that may move to another node: one message, and cheap enough to move at each hand-over. A
-/// larger table stays where it is and grants from there.
-pub const MOVING_ITEMS_MAX: usize = 256;
+/// Maximum number of locks plus waiters in a table that may migrate. Such a table fits in one message and is
+/// cheap to transfer on every handoff. Larger tables stay with their manager.
+pub const TRANSFER_ITEMS_MAX: usize = 256;
 
-/// Empty tables that a node keeps so that locking again is local. The oldest goes back to its registrar.
+/// Maximum number of empty tables that a node caches to keep relocking local. Beyond that, the oldest is
+/// returned to its registrar.
 pub const IDLE_TABLES_MAX: usize = 1 << 16;
 
-/// Locks in one message of a report, edges in one message to the detector: both stay far below `RPC_MESSAGE_BYTES_MAX`.
+/// Largest table clock value accepted from a peer. The headroom prevents overflow.
+pub const CLOCK_MAX: u64 = (1 << 62) - 1;
+
+/// Maximum list length in a `Report` or `Edges` message, which keeps it well below `RPC_MESSAGE_BYTES_MAX`.
 pub const LIST_ITEMS_MAX: usize = 1024;

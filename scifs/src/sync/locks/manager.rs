@@ -1,254 +1,270 @@
-//! The manager of a file's lock table: grants, and gives the table to whom it grants when it holds nothing itself. So the table
-//! is with the holder, who locks again without a message and hands over with one.
+//! The manager role: executes operations on a file's lock table and migrates the table.
+//!
+//! A manager that holds no lock on the file sends the table along with its next grant. The table thus follows
+//! the lock holder: relocking needs no message, and a handoff needs one.
 
-use super::engine::{LockEngine, Turn, mutant};
 use super::ids::{Token, WaiterId};
-use super::input::Violation;
 use super::limits::{IDLE_TABLES_MAX, LIST_ITEMS_MAX};
-use super::message::{Ask, Body, Seek, TableParts, Verdict};
+use super::message::{Body, DeadlockCheck, OpResult, TableOp, TableSnapshot};
+use super::protocol::{Context, LockProtocol};
 use super::table::{Outcome, Table};
 use crate::coherence::MemberNo;
-use crate::sync::EARLY_MESSAGES_MAX;
+use crate::sync::common::{EARLY_MESSAGES_MAX, Violation, mutant};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Managed {
+pub(super) struct ManagedTable {
     pub(super) table: Table,
-    /// Who gave it, until the registrar has confirmed. Requests that the registrar sends here wait until those have come
-    /// that it sent to the giver; and the table doesn't move on.
-    pub(super) unconfirmed: Option<MemberNo>,
-    pub(super) deferred: Vec<Early>,
-    /// Its place among the idle ones.
+    /// The previous manager, until `TransferAck` arrives. Meanwhile the table does not migrate again, and
+    /// operations that come directly from the registrar are deferred so that they cannot overtake those still
+    /// routed through the previous manager.
+    pub(super) previous_manager: Option<MemberNo>,
+    pub(super) deferred: Vec<DeferredOp>,
+    /// The table's key in `LockProtocol::idle`, if it is listed there.
     idle: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Early {
-    pub(super) by: MemberNo,
-    pub(super) ask: Ask,
+pub(super) struct DeferredOp {
+    pub(super) requester: MemberNo,
+    pub(super) op: TableOp,
 }
 
-impl LockEngine {
-    pub(super) fn on_forward(&mut self, turn: &mut Turn, from: MemberNo, inode: u64, by: MemberNo, ask: Ask) {
+impl LockProtocol {
+    pub(super) fn on_forward(
+        &mut self,
+        cx: &mut Context,
+        from: MemberNo,
+        inode: u64,
+        requester: MemberNo,
+        op: TableOp,
+    ) {
         if let Some(managed) = self.tables.get_mut(&inode) {
-            let behind = managed.unconfirmed.is_some_and(|giver| giver != from) && !mutant!(self, DontDefer);
-            if behind {
-                managed.deferred.push(Early { by, ask });
+            let must_defer = managed.previous_manager.is_some_and(|previous| previous != from)
+                && !mutant!(self, DontDefer);
+            if must_defer {
+                managed.deferred.push(DeferredOp { requester, op });
             } else {
-                self.execute(turn, by, inode, ask);
+                self.execute(cx, requester, inode, op);
             }
-        } else if let Some(to) = self.gone.get(&inode) {
+        } else if let Some(to) = self.forwarding.get(&inode) {
             if !mutant!(self, LoseStragglers) {
-                self.send(turn, *to, Body::Forward { inode, by, ask });
+                cx.send(*to, Body::Forward { inode, requester, op });
             }
-        } else if self.registrar(inode) == self.me && !self.managers.contains_key(&inode) {
-            self.tables.insert(inode, Managed::default());
-            self.execute(turn, by, inode, ask);
-        } else if self.early_asks.len() >= EARLY_MESSAGES_MAX {
-            turn.distrust(from, Violation::NotMoving);
+        } else if cx.registrar(inode) == cx.me() && !self.managers.contains_key(&inode) {
+            self.tables.insert(inode, ManagedTable::default());
+            self.execute(cx, requester, inode, op);
+        } else if self.early_ops.len() >= EARLY_MESSAGES_MAX {
+            cx.report_violation(from, Violation::UnexpectedTransfer);
         } else {
-            self.early_asks.entry(inode).or_default().push(Early { by, ask });
+            self.early_ops.entry(inode).or_default().push(DeferredOp { requester, op });
         }
     }
 
-    /// Does what a node asks of a table that is here.
-    pub(super) fn execute(&mut self, turn: &mut Turn, by: MemberNo, inode: u64, ask: Ask) {
-        let (me, detector) = (self.me, self.detector_no());
-        if by == me
-            && let Some(token) = ask.answered()
+    /// Executes an operation on a local table.
+    pub(super) fn execute(&mut self, cx: &mut Context, requester: MemberNo, inode: u64, op: TableOp) {
+        let (me, detector) = (cx.me(), cx.detector_node());
+        if requester == me
+            && let Some(token) = op.reply_token()
         {
-            self.arrived(token);
+            self.mark_delivered(token);
         }
         let unfair = mutant!(self, Overtake);
-        let deaf = mutant!(self, IgnoreCancel);
-        let Some(Managed { table, .. }) = self.tables.get_mut(&inode) else { return };
-        let answer = |token, verdict| (by, Body::Answer { token, verdict });
-        let (says, grants) = match ask {
-            Ask::Acquire(acquire) => {
-                let id = WaiterId { node: by, token: acquire.token };
-                match table.acquire(by, acquire, unfair) {
+        let ignore_cancel = mutant!(self, IgnoreCancel);
+        let Some(ManagedTable { table, .. }) = self.tables.get_mut(&inode) else { return };
+        let reply = |token, result| (requester, Body::Reply { token, result });
+        let (message, grants) = match op {
+            TableOp::Acquire(acquire) => {
+                let id = WaiterId { node: requester, token: acquire.token };
+                match table.acquire(requester, acquire, unfair) {
                     Outcome::Granted => {
-                        let owner = super::Owner { node: by, local: acquire.owner };
-                        (None, std::iter::once(id).chain(table.grant_beside(owner)).collect())
+                        let owner = super::Owner { node: requester, local: acquire.owner };
+                        (None, std::iter::once(id).chain(table.rescan_for(owner)).collect())
                     }
-                    Outcome::Refused(why) => (Some(answer(acquire.token, Verdict::Refused(why))), Vec::new()),
-                    Outcome::Waits => {
-                        let seek = Body::Seek(Seek { waiter: id, owner: acquire.owner });
-                        (acquire.seek.then_some((detector, seek)), Vec::new())
+                    Outcome::Failed(reason) => {
+                        (Some(reply(acquire.token, OpResult::Failed(reason))), Vec::new())
+                    }
+                    Outcome::Queued => {
+                        let deadlock_check =
+                            Body::DeadlockCheck(DeadlockCheck { waiter: id, owner: acquire.owner });
+                        (acquire.deadlock_check.then_some((detector, deadlock_check)), Vec::new())
                     }
                 }
             }
-            Ask::Lower { owner, range, to, token } => {
-                let grants = table.lower(super::Owner { node: by, local: owner }, range, to);
-                (Some(answer(token, Verdict::Done)), grants)
+            TableOp::Downgrade { owner, range, to, token } => {
+                let grants = table.downgrade(super::Owner { node: requester, local: owner }, range, to);
+                (Some(reply(token, OpResult::Done)), grants)
             }
-            Ask::Cancel { .. } if deaf => (None, Vec::new()),
-            Ask::Cancel { token } => match table.cancel(WaiterId { node: by, token }) {
-                Some(grants) => (Some(answer(token, Verdict::Cancelled)), grants),
+            TableOp::Cancel { .. } if ignore_cancel => (None, Vec::new()),
+            TableOp::Cancel { token } => match table.cancel(WaiterId { node: requester, token }) {
+                Some(grants) => (Some(reply(token, OpResult::Cancelled)), grants),
                 None => (None, Vec::new()),
             },
-            Ask::Test { owner, range, kind, token } => {
-                let conflict = table.test(super::Owner { node: by, local: owner }, range, kind);
-                (Some(answer(token, Verdict::Tested(conflict))), Vec::new())
+            TableOp::Test { owner, range, kind, token } => {
+                let conflict = table.test(super::Owner { node: requester, local: owner }, range, kind);
+                (Some(reply(token, OpResult::Tested(conflict))), Vec::new())
             }
-            Ask::Sync { token } => (Some(answer(token, Verdict::Done)), Vec::new()),
-            Ask::Jump { search, waiter } => (Some((detector, Body::Over { search })), table.jump(waiter)),
-            Ask::Edges { search, token } => {
-                return self.send_edges(turn, inode, search, WaiterId { node: by, token });
+            TableOp::Sync { token } => (Some(reply(token, OpResult::Done)), Vec::new()),
+            TableOp::Bypass { search, waiter } => {
+                (Some((detector, Body::Resolved { search })), table.bypass(waiter))
+            }
+            TableOp::Edges { search, token } => {
+                return self.send_edges(cx, inode, search, WaiterId { node: requester, token });
             }
         };
-        if let Some((to, body)) = says {
-            let silent = matches!(body, Body::Seek(_)) && mutant!(self, DontSeek);
+        if let Some((to, body)) = message {
+            let silent = matches!(body, Body::DeadlockCheck(_)) && mutant!(self, SkipDeadlockCheck);
             if !silent {
-                self.send(turn, to, body);
+                cx.send(to, body);
             }
         }
-        self.settle(turn, inode, &grants);
+        self.finish_op(cx, inode, &grants);
     }
 
-    fn send_edges(&mut self, turn: &mut Turn, inode: u64, search: u64, waiter: WaiterId) {
-        let Some(Managed { table, .. }) = self.tables.get(&inode) else { return };
+    fn send_edges(&mut self, cx: &mut Context, inode: u64, search: u64, waiter: WaiterId) {
+        let Some(ManagedTable { table, .. }) = self.tables.get(&inode) else { return };
         let mut edges = table.edges(inode, waiter);
         loop {
             let rest = edges.split_off(edges.len().min(LIST_ITEMS_MAX));
             let last = rest.is_empty();
-            self.send(turn, self.detector_no(), Body::Edges { search, edges, last });
+            cx.send(cx.detector_node(), Body::Edges { search, edges, last });
             if last {
-                return self.settle(turn, inode, &[]);
+                return self.finish_op(cx, inode, &[]);
             }
             edges = rest;
         }
     }
 
-    /// Tells who was granted something, and moves or forgets the table if that is due.
-    fn settle(&mut self, turn: &mut Turn, inode: u64, grants: &[WaiterId]) {
-        let eager = mutant!(self, MoveUnconfirmed);
+    /// Announces `grants`, then migrates, caches or drops the table as appropriate.
+    fn finish_op(&mut self, cx: &mut Context, inode: u64, grants: &[WaiterId]) {
+        let skip_ack = mutant!(self, TransferBeforeAck);
         let Some(managed) = self.tables.get(&inode) else { return };
-        let movable = !managed.table.holds(self.me)
-            && (managed.unconfirmed.is_none() || eager)
-            && managed.table.may_move();
+        let movable = !managed.table.holds(cx.me())
+            && (managed.previous_manager.is_none() || skip_ack)
+            && managed.table.is_transferable();
         if let (Some(first), true) = (grants.first(), movable) {
-            return self.move_table(turn, inode, first.node, grants);
+            return self.transfer_table(cx, inode, first.node, grants);
         }
         for WaiterId { node, token } in grants {
-            self.send(turn, *node, Body::Answer { token: *token, verdict: Verdict::Granted });
+            cx.send(*node, Body::Reply { token: *token, result: OpResult::Granted });
         }
-        self.keep_or_forget(turn, inode);
+        self.update_idle(cx, inode);
     }
 
-    fn move_table(&mut self, turn: &mut Turn, inode: u64, to: MemberNo, grants: &[WaiterId]) {
+    fn transfer_table(&mut self, cx: &mut Context, inode: u64, to: MemberNo, grants: &[WaiterId]) {
         let Some(managed) = self.tables.remove(&inode) else { return };
         self.idle.remove(&managed.idle.unwrap_or(0));
-        let mut parts = managed.table.to_parts();
-        self.spoil(&mut parts, to);
-        self.gone.insert(inode, to);
-        let (theirs, others): (Vec<&WaiterId>, Vec<&WaiterId>) =
+        let mut snapshot = managed.table.snapshot();
+        self.apply_mutations(&mut snapshot, to);
+        self.forwarding.insert(inode, to);
+        let (piggybacked, others): (Vec<&WaiterId>, Vec<&WaiterId>) =
             grants.iter().partition(|granted| granted.node == to);
-        let granted: Vec<Token> = theirs.iter().map(|granted| granted.token).collect();
-        self.send(turn, to, Body::Table { inode, parts, granted });
+        let granted: Vec<Token> = piggybacked.iter().map(|granted| granted.token).collect();
+        cx.send(to, Body::Transfer { inode, snapshot, granted });
         for WaiterId { node, token } in others {
-            self.send(turn, *node, Body::Answer { token: *token, verdict: Verdict::Granted });
+            cx.send(*node, Body::Reply { token: *token, result: OpResult::Granted });
         }
-        self.send(turn, self.registrar(inode), Body::Moved { inode, to });
-        for Early { by, ask } in managed.deferred {
-            self.send(turn, to, Body::Forward { inode, by, ask });
-        }
-    }
-
-    fn spoil(&self, parts: &mut TableParts, to: MemberNo) {
-        if mutant!(self, MoveWithoutWaiters) {
-            parts.waiting.clear();
-        }
-        if mutant!(self, MoveWithoutHolders) {
-            parts.held.retain(|held| held.owner.node == to);
+        cx.send(cx.registrar(inode), Body::Transferred { inode, to });
+        for DeferredOp { requester, op } in managed.deferred {
+            cx.send(to, Body::Forward { inode, requester, op });
         }
     }
 
-    /// An empty table is forgotten by its registrar, and kept by others so that locking again is local.
-    fn keep_or_forget(&mut self, turn: &mut Turn, inode: u64) {
-        let registrar = self.registrar(inode) == self.me;
+    fn apply_mutations(&self, snapshot: &mut TableSnapshot, to: MemberNo) {
+        if mutant!(self, TransferWithoutWaiters) {
+            snapshot.waiting.clear();
+        }
+        if mutant!(self, TransferWithoutHolders) {
+            snapshot.held.retain(|held| held.owner.node == to);
+        }
+    }
+
+    /// Updates the idle list. The registrar drops an empty table; other nodes cache it to keep relocking
+    /// local.
+    fn update_idle(&mut self, cx: &mut Context, inode: u64) {
+        let registrar = cx.registrar(inode) == cx.me();
         let Some(managed) = self.tables.get_mut(&inode) else { return };
         let empty = managed.table.is_empty();
-        if empty && registrar && managed.unconfirmed.is_none() {
+        if empty && registrar && managed.previous_manager.is_none() {
             self.tables.remove(&inode);
         } else if empty && !registrar && managed.idle.is_none() {
             self.idle_clock += 1;
             managed.idle = Some(self.idle_clock);
             self.idle.insert(self.idle_clock, inode);
-            self.bound_idle(turn);
-        } else if !empty && let Some(place) = managed.idle.take() {
-            self.idle.remove(&place);
+            self.evict_idle(cx);
+        } else if !empty && let Some(position) = managed.idle.take() {
+            self.idle.remove(&position);
         }
     }
 
-    fn bound_idle(&mut self, turn: &mut Turn) {
+    fn evict_idle(&mut self, cx: &mut Context) {
         if self.idle.len() > IDLE_TABLES_MAX
             && let Some((_, inode)) = self.idle.pop_first()
         {
             if let Some(managed) = self.tables.get_mut(&inode) {
                 managed.idle = None;
             }
-            self.recall(turn, inode);
+            self.recall(cx, inode);
         }
     }
 
-    /// Gives an empty table back. One that is still being confirmed stays until it is used again.
-    pub(super) fn recall(&mut self, turn: &mut Turn, inode: u64) {
-        let registrar = self.registrar(inode);
-        let idle = |managed: &Managed| managed.table.is_empty() && managed.unconfirmed.is_none();
-        if registrar != self.me && self.tables.get(&inode).is_some_and(idle) {
-            self.move_table(turn, inode, registrar, &[]);
+    /// Returns an empty table to its registrar, unless its last transfer is still unacknowledged.
+    pub(super) fn recall(&mut self, cx: &mut Context, inode: u64) {
+        let registrar = cx.registrar(inode);
+        let idle = |managed: &ManagedTable| managed.table.is_empty() && managed.previous_manager.is_none();
+        if registrar != cx.me() && self.tables.get(&inode).is_some_and(idle) {
+            self.transfer_table(cx, inode, registrar, &[]);
         }
     }
 
-    pub(super) fn on_table(
+    pub(super) fn on_transfer(
         &mut self,
-        turn: &mut Turn,
+        cx: &mut Context,
         from: MemberNo,
         inode: u64,
-        parts: &TableParts,
+        snapshot: &TableSnapshot,
         granted: Vec<Token>,
     ) {
-        if self.tables.contains_key(&inode) || self.gone.contains_key(&inode) || from == self.me {
-            return turn.distrust(from, Violation::NotMoving);
+        if self.tables.contains_key(&inode) || self.forwarding.contains_key(&inode) || from == cx.me() {
+            return cx.report_violation(from, Violation::UnexpectedTransfer);
         }
-        let table = Table::from_parts(parts);
-        let mine = table.waiters().filter(|w| w.node == self.me).map(|w| w.acquire.token);
-        for token in mine.collect::<Vec<_>>() {
-            self.arrived(token);
+        let table = Table::from_snapshot(snapshot);
+        let local_tokens = table.waiters().filter(|w| w.node == cx.me()).map(|w| w.acquire.token);
+        for token in local_tokens.collect::<Vec<_>>() {
+            self.mark_delivered(token);
         }
-        let deferred = self.early_asks.remove(&inode).unwrap_or_default();
-        self.tables.insert(inode, Managed { table, unconfirmed: Some(from), deferred, idle: None });
+        let deferred = self.early_ops.remove(&inode).unwrap_or_default();
+        self.tables.insert(inode, ManagedTable { table, previous_manager: Some(from), deferred, idle: None });
         for token in granted {
-            self.on_answer(turn, from, token, Verdict::Granted);
+            self.on_reply(cx, from, token, OpResult::Granted);
         }
-        self.settle(turn, inode, &[]);
+        self.finish_op(cx, inode, &[]);
     }
 
-    pub(super) fn on_confirm(&mut self, turn: &mut Turn, from: MemberNo, inode: u64) {
-        if let Some(to) = self.gone.remove(&inode) {
-            return self.send(turn, to, Body::Confirm { inode });
+    pub(super) fn on_transfer_ack(&mut self, cx: &mut Context, from: MemberNo, inode: u64) {
+        if let Some(to) = self.forwarding.remove(&inode) {
+            return cx.send(to, Body::TransferAck { inode });
         }
         match self.tables.get_mut(&inode) {
-            Some(managed) if managed.unconfirmed == Some(from) => managed.unconfirmed = None,
-            _ => return turn.distrust(from, Violation::NotMoving),
+            Some(managed) if managed.previous_manager == Some(from) => managed.previous_manager = None,
+            _ => return cx.report_violation(from, Violation::UnexpectedTransfer),
         }
         let deferred =
             self.tables.get_mut(&inode).map(|m| std::mem::take(&mut m.deferred)).unwrap_or_default();
-        for Early { by, ask } in deferred {
-            // The table may move on while these are done: then they go after it.
-            self.on_forward(turn, self.me, inode, by, ask);
+        for DeferredOp { requester, op } in deferred {
+            // An operation may migrate the table again, in which case the remaining ones are forwarded.
+            self.on_forward(cx, cx.me(), inode, requester, op);
         }
-        self.settle(turn, inode, &[]);
+        self.finish_op(cx, inode, &[]);
     }
 }
 
-impl Ask {
-    /// The token of a request that has exactly one answer.
-    fn answered(&self) -> Option<Token> {
+impl TableOp {
+    /// Returns the token of an operation that gets exactly one reply.
+    fn reply_token(&self) -> Option<Token> {
         match self {
             Self::Acquire(acquire) => Some(acquire.token),
-            Self::Lower { token, .. } | Self::Test { token, .. } | Self::Sync { token } => Some(*token),
-            Self::Cancel { .. } | Self::Edges { .. } | Self::Jump { .. } => None,
+            Self::Downgrade { token, .. } | Self::Test { token, .. } | Self::Sync { token } => Some(*token),
+            Self::Cancel { .. } | Self::Edges { .. } | Self::Bypass { .. } => None,
         }
     }
 }

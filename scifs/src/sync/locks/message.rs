@@ -1,149 +1,176 @@
-//! What members say to each other about locks. Plain data; `codec.rs` makes bytes of it.
+//! Messages of the lock protocol. The order of variants and fields defines the wire format (`../WIRE.md`).
+
+use scios::rpc::codec::Bounded;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::ids::{Kind, LocalOwner, Owner, Range, Token, WaiterId};
-use super::input::{Conflict, Refusal};
+use super::input::{Conflict, LockError};
+use super::limits::{CLOCK_MAX, LIST_ITEMS_MAX, TRANSFER_ITEMS_MAX};
 use crate::coherence::{Epoch, MemberNo};
+use crate::sync::common::{Envelope, MessageBody};
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Message {
-    /// The sender's epoch. Messages of older ones are dropped.
-    pub epoch: Epoch,
-    pub body: Body,
+pub type Message = Envelope<Body>;
+
+impl MessageBody for Body {
+    const KIND: u16 = 288;
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Body {
-    // A request finds the table.
-    /// To the file's registrar.
-    Ask { inode: u64, ask: Ask },
-    /// The registrar to the manager; a manager to whom it has just given the table.
-    Forward { inode: u64, by: MemberNo, ask: Ask },
-    /// The manager to who asked.
-    Answer { token: Token, verdict: Verdict },
+    // Routing.
+    /// Requester to registrar.
+    Request { inode: u64, op: TableOp },
+    /// Registrar to manager, or previous manager to new manager.
+    Forward { inode: u64, requester: MemberNo, op: TableOp },
+    /// Manager to requester.
+    Reply { token: Token, result: OpResult },
 
-    // A table changes hands.
-    /// The manager to the next one, which is granted `granted` by it.
-    Table { inode: u64, parts: TableParts, granted: Vec<Token> },
-    /// The old manager to the registrar.
-    Moved { inode: u64, to: MemberNo },
-    /// The registrar to the old manager, and that one to the new: nothing comes the old way any more.
-    Confirm { inode: u64 },
+    // Table migration.
+    /// Manager to new manager. Also grants the receiver's requests listed in `granted`.
+    Transfer {
+        inode: u64,
+        snapshot: TableSnapshot,
+        #[serde(with = "Bounded::<TRANSFER_ITEMS_MAX>")]
+        granted: Vec<Token>,
+    },
+    /// Previous manager to registrar.
+    Transferred { inode: u64, to: MemberNo },
+    /// Registrar to previous manager, which relays it to the new one. It is the last message on the old
+    /// route.
+    TransferAck { inode: u64 },
 
-    // Looking for deadlocks.
-    /// To the detector: this request waits. Is that a deadlock?
-    Seek(Seek),
-    /// The detector to an owner's node: what does it wait for? (Only for this request, if one is named.)
-    WhatWaits { search: u64, owner: LocalOwner, only: Option<Token> },
-    /// The answer: as many lists of edges will come.
-    Waits { search: u64, requests: u32 },
-    /// A manager to the detector: whom this request waits for.
-    Edges { search: u64, edges: Vec<Edge>, last: bool },
-    /// The detector to the request's node: refuse it.
-    Doomed { search: u64, token: Token },
-    /// The answer to `Doomed` and `Jump`: it is done.
-    Over { search: u64 },
+    // Deadlock detection.
+    /// To the detector: starts a search from a blocked request.
+    DeadlockCheck(DeadlockCheck),
+    /// Detector to an owner's node: queries the owner's blocked requests, or just the request `only`.
+    QueryWaits { search: u64, owner: LocalOwner, only: Option<Token> },
+    /// Replies to `QueryWaits` with the number of edge lists that the managers will send.
+    WaitCount { search: u64, requests: u32 },
+    /// Manager to detector: the wait-for edges of one request, possibly split across messages.
+    Edges {
+        search: u64,
+        #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
+        edges: Vec<Edge>,
+        last: bool,
+    },
+    /// Detector to requester: fails the request with `EDEADLK`.
+    Abort { search: u64, token: Token },
+    /// To the detector: an `Abort` or `Bypass` has taken effect.
+    Resolved { search: u64 },
 
-    // After a change of epoch.
-    /// To a registrar: what my programs hold.
-    Report { held: Vec<HeldReport>, last: bool },
+    // Recovery.
+    /// To each registrar after an epoch change: the locks that the sender's processes hold.
+    Report {
+        #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
+        held: Vec<HeldReport>,
+        last: bool,
+    },
 }
 
-/// What a node asks of a table.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Ask {
-    /// Raise the range to at least `kind`. Never takes anything away.
+/// An operation on a lock table.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum TableOp {
+    /// Upgrades the range to at least `kind`. Never weakens an existing lock.
     Acquire(Acquire),
-    /// Lower the range to at most `to`. Always succeeds.
-    Lower { owner: LocalOwner, range: Range, to: Option<Kind>, token: Token },
-    /// Take the waiting request out.
+    /// Downgrades the range to at most `to`; `None` unlocks it. Always succeeds.
+    Downgrade { owner: LocalOwner, range: Range, to: Option<Kind>, token: Token },
+    /// Removes a blocked request from the queue.
     Cancel { token: Token },
-    /// Which lock stands in the way?
+    /// Looks for a conflicting lock.
     Test { owner: LocalOwner, range: Range, kind: Kind, token: Token },
-    /// Only answer, when everything before has been done.
+    /// Does nothing. The reply shows that all earlier operations have been executed.
     Sync { token: Token },
-    /// Tell the detector whom this request waits for.
+    /// Sends the request's wait-for edges to the detector.
     Edges { search: u64, token: Token },
-    /// Let this request overtake those which wait before it, or it would never end. Answered to the detector with `Over`.
-    Jump { search: u64, waiter: WaiterId },
+    /// Exempts a request from FIFO order to break a cycle, then sends `Resolved` to the detector.
+    Bypass { search: u64, waiter: WaiterId },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Acquire {
     pub owner: LocalOwner,
     pub pid: u32,
     pub range: Range,
     pub kind: Kind,
     pub wait: bool,
-    /// Somebody may be waiting for the owner: if it has to wait, look for a deadlock.
-    pub seek: bool,
-    /// The epoch in which it was first asked: the oldest go first after a change of epoch.
+    /// Whether to check for a deadlock if the request blocks. Set if others may be waiting for the owner.
+    pub deadlock_check: bool,
+    /// The epoch in which the request was first sent. Recovery serves older requests first.
     pub since: Epoch,
     pub token: Token,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum OpResult {
     Granted,
-    Refused(Refusal),
-    /// A `Lower` or a `Sync` is done.
+    Failed(LockError),
+    /// A `Downgrade` or `Sync` was executed.
     Done,
-    /// A `Cancel` came before the grant.
+    /// A `Cancel` arrived before the request could be granted.
     Cancelled,
     Tested(Option<Conflict>),
 }
 
-/// A lock table as it travels.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct TableParts {
+/// The serializable form of a lock table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TableSnapshot {
+    #[serde(deserialize_with = "clock_value")]
     pub clock: u64,
-    pub held: Vec<HeldPart>,
-    /// In the order in which they wait.
-    pub waiting: Vec<WaitingPart>,
+    #[serde(with = "Bounded::<TRANSFER_ITEMS_MAX>")]
+    pub held: Vec<HeldEntry>,
+    /// In queue order.
+    #[serde(with = "Bounded::<TRANSFER_ITEMS_MAX>")]
+    pub waiting: Vec<WaiterEntry>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct HeldPart {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct HeldEntry {
     pub owner: Owner,
     pub pid: u32,
+    #[serde(deserialize_with = "clock_value")]
     pub since: u64,
     pub range: Range,
     pub kind: Kind,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct WaitingPart {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct WaiterEntry {
     pub node: MemberNo,
-    pub place: u64,
-    pub jumps: bool,
+    #[serde(deserialize_with = "clock_value")]
+    pub position: u64,
+    pub bypass_queue: bool,
     pub acquire: Acquire,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Seek {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DeadlockCheck {
     pub waiter: WaiterId,
     pub owner: LocalOwner,
 }
 
-/// `from` waits for `to`. Two equal edges seen one after the other are one edge that existed all the time between.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// An edge of the wait-for graph: `from` waits for `to`. If two observations yield equal edges, the edge
+/// existed throughout the interval between them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Edge {
     pub inode: u64,
     pub waiter: WaiterId,
     pub from: Owner,
     pub to: Owner,
-    pub why: Why,
+    pub reason: WaitReason,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Why {
-    /// `to` holds a lock, and hasn't given anything of this file up since that moment of the table's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum WaitReason {
+    /// `to` holds a conflicting lock and has not downgraded any lock on the file since this table clock
+    /// value.
     Holds { since: u64 },
-    /// `to` waits before it, at that place of the queue.
-    WaitsBefore { place: u64 },
+    /// `to` has a conflicting request at this earlier queue position.
+    QueuedAhead { position: u64 },
 }
 
-/// A piece of what a member's program holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// A held lock, as reported during recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HeldReport {
     pub inode: u64,
     pub owner: LocalOwner,
@@ -151,3 +178,14 @@ pub struct HeldReport {
     pub range: Range,
     pub kind: Kind,
 }
+
+/// Deserializes a table clock value and rejects one that could overflow.
+fn clock_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    match u64::deserialize(deserializer)? {
+        value @ ..=CLOCK_MAX => Ok(value),
+        _ => Err(D::Error::custom("lock table clock out of range")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

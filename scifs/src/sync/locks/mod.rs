@@ -1,38 +1,39 @@
-//! Locks of files across nodes: `flock`, POSIX and OFD record locks. `PROTOCOL.md` tells how, and why it is correct.
+//! Cluster-wide file locks: `flock`, POSIX and OFD record locks. `PROTOCOL.md` describes the protocol and
+//! argues its correctness.
 //!
-//! Pure: everything but `driver.rs`. Read in this order: [`LockEngine`] (the contract), [`Input`] and [`Effect`], `table.rs` (who is
-//! granted what), `pending.rs` and `client.rs` (what programs want), `route.rs` and `manager.rs` (where the table is),
-//! `detector.rs` (deadlocks), `recovery.rs` (after a death).
+//! Everything except `driver.rs` is free of I/O. Suggested reading order: [`Input`], `protocol.rs` (state and
+//! dispatch), `table.rs` (granting), `pending.rs` and `client.rs` (local requests), `route.rs` and
+//! `manager.rs` (locating and migrating tables), `detector.rs` (deadlocks), `recovery.rs` (epoch changes).
 
 mod client;
-mod codec;
 mod detector;
 mod driver;
-mod engine;
 mod handles;
-mod holdings;
 mod ids;
 mod input;
 mod inspect;
 pub mod limits;
+mod local_locks;
 mod manager;
 mod message;
 #[cfg(feature = "mutations")]
 mod mutation;
 mod pending;
+mod protocol;
 mod ranges;
 mod recovery;
 mod route;
 mod table;
 
 pub use driver::{LockRequest, Locks};
-pub use engine::LockEngine;
 pub use ids::{Kind, LocalOwner, Owner, Range, Space, Token, WaiterId};
-pub use input::{Conflict, Effect, Input, Refusal, Request, Violation};
+pub use input::{Conflict, Input, LockError, Request};
 pub use message::{
-    Acquire, Ask, Body, Edge, HeldPart, HeldReport, Message, Seek, TableParts, Verdict, WaitingPart, Why,
+    Acquire, Body, DeadlockCheck, Edge, HeldEntry, HeldReport, Message, OpResult, TableOp, TableSnapshot,
+    WaitReason, WaiterEntry,
 };
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
+pub use protocol::LockProtocol;
 pub use ranges::Ranges;
 pub use table::{Table, Waiter};

@@ -1,66 +1,66 @@
-//! Faults that can be built into the protocol, to see that the simulator finds every one of them. Exists only with the
-//! feature `mutations`, which only tests switch on.
+//! Deliberate protocol bugs that the simulator must detect. Compiled only with the test-only `mutations`
+//! feature.
 
-/// Each breaks one rule on which the argument in `PROTOCOL.md` rests.
+/// Each mutation violates one rule that the correctness argument in `PROTOCOL.md` relies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
-    /// Messages of an old epoch are taken for new.
+    /// Processes messages from earlier epochs.
     AcceptOldEpoch,
-    /// A table moves on before its last move is confirmed.
-    MoveUnconfirmed,
-    /// The new manager doesn't wait for what the registrar sent to the old one.
+    /// Migrates a table again before its last transfer is acknowledged.
+    TransferBeforeAck,
+    /// Lets operations overtake those still routed through the previous manager.
     DontDefer,
-    /// What comes to the old manager after the table left is dropped.
+    /// Drops operations that reach the previous manager after a transfer.
     LoseStragglers,
-    /// The table's waiters stay behind.
-    MoveWithoutWaiters,
-    /// The table's other holders stay behind.
-    MoveWithoutHolders,
-    /// A node that has the table asks itself, though an earlier request of its own is still under way.
-    OvertakeMyself,
-    /// An unlock crosses a lock of the same owner that is under way.
-    CrossUnlock,
-    /// A request overtakes earlier ones that wait.
+    /// Omits the waiters from a transferred table.
+    TransferWithoutWaiters,
+    /// Omits the locks of third nodes from a transferred table.
+    TransferWithoutHolders,
+    /// Uses a local table while an earlier local operation is still in flight.
+    ReorderLocalOps,
+    /// Sends a downgrade while an overlapping acquire of the same owner is in flight.
+    RaceDowngrade,
+    /// Ignores the FIFO order.
     Overtake,
-    /// Nobody listens to interrupts.
+    /// Ignores `Cancel` operations.
     IgnoreCancel,
-    /// A node holds what it has unlocked until the answer comes.
+    /// Keeps an unlocked range in the client's record until the reply arrives.
     HoldUntilAnswered,
-    /// A survivor doesn't report one of its locks.
-    HideOneLock,
-    /// A registrar begins before every survivor has reported.
+    /// Omits one lock from a recovery report.
+    OmitOneLock,
+    /// Serves requests before all members have reported.
     ServeBeforeReports,
-    /// A registrar asks its own tables before every survivor has reported.
+    /// Uses a local table that recovery is still rebuilding.
     UseHalfRebuilt,
-    /// What was asked in the old epoch isn't asked again in the new one.
-    DontAskAgain,
-    /// Nobody looks for deadlocks.
-    DontSeek,
-    /// What one run saw is taken for a deadlock.
-    DoomAfterOneRun,
-    /// The next search begins before the refused request has ended.
-    DontWaitForTheDoomed,
+    /// Does not resend pending operations after an epoch change.
+    SkipResend,
+    /// Does not check for a deadlock when a request blocks.
+    SkipDeadlockCheck,
+    /// Aborts a request after a single detector pass.
+    AbortAfterOnePass,
+    /// Starts the next search before the aborted request has failed.
+    DontWaitForVictim,
 }
 
 impl Mutation {
     pub const ALL: [Self; 18] = [
         Self::AcceptOldEpoch,
-        Self::MoveUnconfirmed,
+        Self::TransferBeforeAck,
         Self::DontDefer,
         Self::LoseStragglers,
-        Self::MoveWithoutWaiters,
-        Self::MoveWithoutHolders,
-        Self::OvertakeMyself,
-        Self::CrossUnlock,
+        Self::TransferWithoutWaiters,
+        Self::TransferWithoutHolders,
+        Self::ReorderLocalOps,
+        Self::RaceDowngrade,
         Self::Overtake,
         Self::IgnoreCancel,
         Self::HoldUntilAnswered,
-        Self::HideOneLock,
+        Self::OmitOneLock,
         Self::ServeBeforeReports,
         Self::UseHalfRebuilt,
-        Self::DontAskAgain,
-        Self::DontSeek,
-        Self::DoomAfterOneRun,
-        Self::DontWaitForTheDoomed,
+        Self::SkipResend,
+        Self::SkipDeadlockCheck,
+        Self::AbortAfterOnePass,
+        Self::DontWaitForVictim,
     ];
 }

@@ -1,18 +1,19 @@
-//! A local request on its way. What a program asks for is at most one step up and one step down:
+//! The state of a pending local request. Each request takes at most one acquire and one downgrade.
 //!
 //! ```text
-//!  lock        Acquiring ──granted──▶ (a write lock that becomes a read lock: Lowering) ──▶ done
-//!                 │  ▲
-//!       cancelled │  │ the owner's own unlock has left
-//!                 ▼  │
-//!               Paused                        interrupted or doomed ──▶ refused
+//!  lock     Acquiring ──granted──▶ (Downgrading, if a write lock becomes a read lock) ──▶ complete
+//!              │  ▲
+//!    cancelled │  │ the owner's downgrade has been sent
+//!              ▼  │
+//!            Paused                interrupted or aborted ──▶ failed
 //!
-//!  unlock      HeldUp ──no request of the same owner is out there──▶ Lowering ──done──▶ done
-//!                                                                       └─ (flock that upgrades) ──▶ Acquiring
+//!  unlock   Deferred ──no overlapping acquire in flight──▶ Downgrading ──▶ complete
+//!                                                               └─ (flock conversion) ──▶ Acquiring
 //! ```
 //!
-//! An owner's unlock never crosses a lock of the same owner and range that is under way (two threads of a process): nobody
-//! could tell which came first. The lock is called back, the unlock sent, the lock asked for again.
+//! Two threads of a process can lock and unlock overlapping ranges concurrently. If both operations were in
+//! flight, the client could not tell in which order they took effect. It therefore cancels the acquire, sends
+//! the downgrade, and then resends the acquire.
 
 use super::ids::{Kind, LocalOwner, Range};
 use crate::coherence::Epoch;
@@ -23,32 +24,32 @@ pub(super) struct Pending {
     pub(super) owner: LocalOwner,
     pub(super) pid: u32,
     pub(super) range: Range,
-    /// What the program wants to hold in the end.
+    /// The requested lock kind; `None` unlocks.
     pub(super) kind: Option<Kind>,
     pub(super) wait: bool,
     pub(super) since: Epoch,
-    pub(super) step: Step,
-    /// It went to the registrar, and no table here has seen it.
+    pub(super) phase: Phase,
+    /// The operation was sent to the registrar and has neither been answered nor reached a local table.
     pub(super) routed: bool,
-    /// A `Cancel` is under way.
+    /// A `Cancel` is in flight.
     pub(super) cancelled: bool,
     pub(super) interrupted: bool,
-    /// The detector's search that found a deadlock.
-    pub(super) doomed: Option<u64>,
+    /// The deadlock search that chose this request as its victim.
+    pub(super) aborted_by: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Step {
+pub(super) enum Phase {
     Acquiring,
     Paused,
-    HeldUp { to: Option<Kind>, then_acquire: bool },
-    Lowering { then_acquire: bool },
+    Deferred { to: Option<Kind>, then_acquire: bool },
+    Downgrading { then_acquire: bool },
     Testing { kind: Kind },
 }
 
 impl Pending {
-    /// Whether it waits in a queue or may be about to.
-    pub(super) fn waits(&self) -> bool {
-        self.step == Step::Acquiring && self.wait && !self.cancelled
+    /// Returns whether the request is, or may soon be, blocked in a table's queue.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.phase == Phase::Acquiring && self.wait && !self.cancelled
     }
 }

@@ -1,11 +1,11 @@
-//! What one owner holds of one file: disjoint ranges, each for reading or writing, neighbours of one kind joined. A step costs
-//! the logarithm of the ranges, plus those that it changes.
+//! The ranges that one owner has locked in one file. Ranges are disjoint, and adjacent ranges of the same
+//! kind are merged. An update costs O(log n) per range it touches.
 
 use std::collections::BTreeMap;
 
 use super::ids::{Kind, Range};
 
-/// Ranges by their start.
+/// Maps the start of each range to its inclusive end and lock kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ranges(BTreeMap<u64, (u64, Kind)>);
 
@@ -22,102 +22,102 @@ impl Ranges {
         self.0.iter().map(|(start, (end, kind))| (Range { start: *start, end: *end }, *kind))
     }
 
-    /// The pieces that overlap `range`, whole, ascending.
+    /// Returns the unclipped ranges that overlap `range`, in ascending order.
     pub fn overlapping(&self, range: Range) -> impl Iterator<Item = (Range, Kind)> + '_ {
         let before = self.0.range(..range.start).next_back().filter(|(_, (end, _))| *end >= range.start);
         let from = before.map_or(range.start, |(start, _)| *start);
         self.0.range(from..=range.end).map(|(start, (end, kind))| (Range { start: *start, end: *end }, *kind))
     }
 
-    /// The first piece that a lock of `kind` on `range` by another owner would conflict with.
+    /// Returns the first range that conflicts with another owner's lock of `kind` on `range`.
     pub fn conflict(&self, range: Range, kind: Kind) -> Option<(Range, Kind)> {
         self.overlapping(range).find(|(_, held)| held.conflicts(kind))
     }
 
-    /// Whether all of `range` is held as at least `kind`.
+    /// Returns whether all of `range` is locked at least as strongly as `kind`.
     pub fn covers(&self, range: Range, kind: Kind) -> bool {
         let mut next = Some(range.start);
-        for (piece, held) in self.overlapping(range) {
-            if held < kind || next.is_none_or(|next| piece.start > next) {
+        for (entry, held) in self.overlapping(range) {
+            if held < kind || next.is_none_or(|next| entry.start > next) {
                 return false;
             }
-            next = piece.end.checked_add(1);
-            if piece.end >= range.end {
+            next = entry.end.checked_add(1);
+            if entry.end >= range.end {
                 return true;
             }
         }
         false
     }
 
-    /// Whether something in `range` is held as more than `kind`.
+    /// Returns whether any part of `range` is locked more strongly than `kind`.
     pub fn exceeds(&self, range: Range, kind: Option<Kind>) -> bool {
         self.overlapping(range).any(|(_, held)| Some(held) > kind)
     }
 
-    /// At least `kind` everywhere in `range`.
-    pub fn raise(&mut self, range: Range, kind: Kind) {
+    /// Upgrades all of `range` to at least `kind`.
+    pub fn upgrade(&mut self, range: Range, kind: Kind) {
         let mut next = Some(range.start);
-        for (piece, held) in self.cut(range) {
+        for (entry, held) in self.extract(range) {
             if let Some(gap) = next
-                && gap < piece.start
+                && gap < entry.start
             {
-                self.put(Range { start: gap, end: piece.start - 1 }, kind);
+                self.insert_merging(Range { start: gap, end: entry.start - 1 }, kind);
             }
-            self.put(piece, held.max(kind));
-            next = piece.end.checked_add(1);
+            self.insert_merging(entry, held.max(kind));
+            next = entry.end.checked_add(1);
         }
         if let Some(start) = next
             && start <= range.end
         {
-            self.put(Range { start, end: range.end }, kind);
+            self.insert_merging(Range { start, end: range.end }, kind);
         }
-        self.join_right(range);
+        self.merge_right(range);
     }
 
-    /// At most `kind` everywhere in `range`.
-    pub fn lower(&mut self, range: Range, kind: Option<Kind>) {
-        for (piece, held) in self.cut(range) {
+    /// Downgrades all of `range` to at most `kind`; `None` unlocks it.
+    pub fn downgrade(&mut self, range: Range, kind: Option<Kind>) {
+        for (entry, held) in self.extract(range) {
             if let Some(left) = kind.map(|kind| kind.min(held)) {
-                self.put(piece, left);
+                self.insert_merging(entry, left);
             }
         }
-        self.join_right(range);
+        self.merge_right(range);
     }
 
-    /// Takes out what overlaps `range` and gives the parts inside of it; parts outside stay.
-    fn cut(&mut self, range: Range) -> Vec<(Range, Kind)> {
-        let pieces: Vec<_> = self.overlapping(range).collect();
-        for (piece, kind) in &pieces {
-            self.0.remove(&piece.start);
-            if piece.start < range.start {
-                self.0.insert(piece.start, (range.start - 1, *kind));
+    /// Removes and returns the locked parts of `range`, splitting entries that cross its boundaries.
+    fn extract(&mut self, range: Range) -> Vec<(Range, Kind)> {
+        let entries: Vec<_> = self.overlapping(range).collect();
+        for (entry, kind) in &entries {
+            self.0.remove(&entry.start);
+            if entry.start < range.start {
+                self.0.insert(entry.start, (range.start - 1, *kind));
             }
-            if piece.end > range.end {
-                self.0.insert(range.end + 1, (piece.end, *kind));
+            if entry.end > range.end {
+                self.0.insert(range.end + 1, (entry.end, *kind));
             }
         }
         let inside =
-            |piece: Range| Range { start: piece.start.max(range.start), end: piece.end.min(range.end) };
-        pieces.into_iter().map(|(piece, kind)| (inside(piece), kind)).collect()
+            |entry: Range| Range { start: entry.start.max(range.start), end: entry.end.min(range.end) };
+        entries.into_iter().map(|(entry, kind)| (inside(entry), kind)).collect()
     }
 
-    /// Adds a piece to the right of all others inside the range being changed.
-    fn put(&mut self, piece: Range, kind: Kind) {
-        if let Some((_, (end, left))) = self.0.range_mut(..piece.start).next_back()
+    /// Inserts a range and merges it with its left neighbour. Callers insert in ascending order.
+    fn insert_merging(&mut self, entry: Range, kind: Kind) {
+        if let Some((_, (end, left))) = self.0.range_mut(..entry.start).next_back()
             && *left == kind
-            && end.checked_add(1) == Some(piece.start)
+            && end.checked_add(1) == Some(entry.start)
         {
-            *end = piece.end;
+            *end = entry.end;
         } else {
-            self.0.insert(piece.start, (piece.end, kind));
+            self.0.insert(entry.start, (entry.end, kind));
         }
     }
 
-    /// Joins what lies on both sides of the end of `range`.
-    fn join_right(&mut self, range: Range) {
+    /// Merges the entries on both sides of the end of `range`, if possible.
+    fn merge_right(&mut self, range: Range) {
         let Some(right) = range.end.checked_add(1) else { return };
         if let Some((end, kind)) = self.0.remove(&right) {
-            self.put(Range { start: right, end }, kind);
+            self.insert_merging(Range { start: right, end }, kind);
         }
     }
 }
@@ -128,19 +128,19 @@ mod tests {
 
     const BYTES: u64 = 24;
 
-    /// Ten times slower and obviously right.
+    /// The reference model: one lock kind per byte.
     type Model = [Option<Kind>; BYTES as usize];
 
-    fn pieces(model: &Model) -> Vec<(Range, Kind)> {
-        let mut pieces: Vec<(Range, Kind)> = Vec::new();
+    fn entries(model: &Model) -> Vec<(Range, Kind)> {
+        let mut entries: Vec<(Range, Kind)> = Vec::new();
         for (at, kind) in (0..).zip(model) {
-            match (kind, pieces.last_mut()) {
+            match (kind, entries.last_mut()) {
                 (Some(kind), Some((last, held))) if held == kind && last.end + 1 == at => last.end = at,
-                (Some(kind), _) => pieces.push((Range { start: at, end: at }, *kind)),
+                (Some(kind), _) => entries.push((Range { start: at, end: at }, *kind)),
                 (None, _) => {}
             }
         }
-        pieces
+        entries
     }
 
     fn random(state: &mut u64, below: u64) -> u64 {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_do_what_a_table_of_bytes_does() {
+    fn ranges_match_a_per_byte_model() {
         for seed in 0..400 {
             let mut state = seed;
             let (mut ranges, mut model) = (Ranges::default(), [None; BYTES as usize]);
@@ -160,33 +160,33 @@ mod tests {
                 let bytes = &mut model[range.start as usize..=range.end as usize];
                 if let (Some(want), true) = (kind, random(&mut state, 2) == 0) {
                     assert_eq!(ranges.covers(range, want), bytes.iter().all(|held| *held >= kind), "{seed}");
-                    ranges.raise(range, want);
+                    ranges.upgrade(range, want);
                     bytes.iter_mut().for_each(|byte| *byte = (*byte).max(kind));
                 } else {
                     assert_eq!(ranges.exceeds(range, kind), bytes.iter().any(|held| *held > kind), "{seed}");
-                    ranges.lower(range, kind);
+                    ranges.downgrade(range, kind);
                     bytes.iter_mut().for_each(|byte| *byte = (*byte).min(kind));
                 }
-                assert_eq!(ranges.iter().collect::<Vec<_>>(), pieces(&model), "seed {seed}");
+                assert_eq!(ranges.iter().collect::<Vec<_>>(), entries(&model), "seed {seed}");
                 let conflict =
-                    pieces(&model).into_iter().find(|(r, k)| r.overlaps(range) && k.conflicts(Kind::Read));
+                    entries(&model).into_iter().find(|(r, k)| r.overlaps(range) && k.conflicts(Kind::Read));
                 assert_eq!(ranges.conflict(range, Kind::Read), conflict, "seed {seed}");
             }
         }
     }
 
     #[test]
-    fn ranges_reach_to_both_ends_of_the_file() {
+    fn extreme_offsets_do_not_overflow() {
         let mut ranges = Ranges::default();
-        ranges.raise(Range::ALL, Kind::Write);
+        ranges.upgrade(Range::ALL, Kind::Write);
         assert!(ranges.covers(Range::ALL, Kind::Write));
-        ranges.lower(Range { start: u64::MAX, end: u64::MAX }, Some(Kind::Read));
-        ranges.lower(Range { start: 0, end: 0 }, None);
+        ranges.downgrade(Range { start: u64::MAX, end: u64::MAX }, Some(Kind::Read));
+        ranges.downgrade(Range { start: 0, end: 0 }, None);
         let held: Vec<_> = ranges.iter().map(|(r, k)| (r.start, r.end, k)).collect();
         assert_eq!(held, [(1, u64::MAX - 1, Kind::Write), (u64::MAX, u64::MAX, Kind::Read)]);
-        ranges.raise(Range { start: u64::MAX - 1, end: u64::MAX }, Kind::Write);
+        ranges.upgrade(Range { start: u64::MAX - 1, end: u64::MAX }, Kind::Write);
         assert_eq!(ranges.len(), 1);
-        ranges.lower(Range::ALL, None);
+        ranges.downgrade(Range::ALL, None);
         assert!(ranges.is_empty());
     }
 }

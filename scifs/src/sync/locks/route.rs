@@ -1,44 +1,47 @@
-//! How a request finds its table: node → registrar → manager, in order. A node that has the table asks itself, unless one of
-//! its requests for that file may still be under way and would be overtaken.
+//! Routes operations to a file's lock table in FIFO order: requester → registrar → manager.
+//!
+//! A node that manages the table executes its own operations directly, unless that could overtake one of its
+//! earlier operations on the file.
 
-use super::engine::{LockEngine, Turn, mutant};
 use super::ids::Token;
-use super::input::Violation;
-use super::message::{Ask, Body};
+use super::message::{Body, TableOp};
+use super::protocol::{Context, LockProtocol};
 use crate::coherence::MemberNo;
+use crate::sync::common::{Violation, mutant};
 
-impl LockEngine {
-    pub(super) fn ask(&mut self, turn: &mut Turn, inode: u64, ask: Ask) {
-        if self.may_ask_itself(inode) {
-            self.execute(turn, self.me, inode, ask);
+impl LockProtocol {
+    pub(super) fn submit(&mut self, cx: &mut Context, inode: u64, op: TableOp) {
+        if self.can_execute_locally(inode) {
+            self.execute(cx, cx.me(), inode, op);
         } else {
-            self.send(turn, self.registrar(inode), Body::Ask { inode, ask });
+            cx.send(cx.registrar(inode), Body::Request { inode, op });
         }
     }
 
-    fn may_ask_itself(&self, inode: u64) -> bool {
-        // A table that is being rebuilt isn't one yet.
+    fn can_execute_locally(&self, inode: u64) -> bool {
+        // Tables are incomplete during recovery.
         let rebuilt = self.recovery.is_none() || mutant!(self, UseHalfRebuilt);
         self.tables.contains_key(&inode)
             && rebuilt
-            && (!self.routed.contains_key(&inode) || mutant!(self, OvertakeMyself))
+            && (!self.routed.contains_key(&inode) || mutant!(self, ReorderLocalOps))
     }
 
-    /// For what is answered: remembers that it is under way.
-    pub(super) fn ask_counted(&mut self, turn: &mut Turn, token: Token, ask: Ask) {
+    /// Submits an operation that expects a reply, and counts it as in flight if it goes through the
+    /// registrar.
+    pub(super) fn submit_tracked(&mut self, cx: &mut Context, token: Token, op: TableOp) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
         let inode = pending.inode;
-        if !self.may_ask_itself(inode) {
+        if !self.can_execute_locally(inode) {
             if let Some(pending) = self.pending.get_mut(&token) {
                 pending.routed = true;
             }
             *self.routed.entry(inode).or_default() += 1;
         }
-        self.ask(turn, inode, ask);
+        self.submit(cx, inode, op);
     }
 
-    /// A request isn't under way any more: it was answered, or a table here has seen it.
-    pub(super) fn arrived(&mut self, token: Token) {
+    /// Stops counting an operation as in flight, because it was answered or has reached a local table.
+    pub(super) fn mark_delivered(&mut self, token: Token) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
         if std::mem::replace(&mut pending.routed, false)
             && let Some(count) = self.routed.get_mut(&pending.inode)
@@ -50,26 +53,26 @@ impl LockEngine {
         }
     }
 
-    pub(super) fn on_ask(&mut self, turn: &mut Turn, from: MemberNo, inode: u64, ask: Ask) {
-        if self.registrar(inode) != self.me {
-            return turn.distrust(from, Violation::NotRegistrar);
+    pub(super) fn on_request(&mut self, cx: &mut Context, from: MemberNo, inode: u64, op: TableOp) {
+        if cx.registrar(inode) != cx.me() {
+            return cx.report_violation(from, Violation::Misrouted);
         }
         if let Some(recovery) = &mut self.recovery {
-            return recovery.asks.push((from, inode, ask));
+            return recovery.ops.push((from, inode, op));
         }
-        let manager = self.managers.get(&inode).copied().unwrap_or(self.me);
-        self.send(turn, manager, Body::Forward { inode, by: from, ask });
+        let manager = self.managers.get(&inode).copied().unwrap_or(cx.me());
+        cx.send(manager, Body::Forward { inode, requester: from, op });
     }
 
-    pub(super) fn on_moved(&mut self, turn: &mut Turn, from: MemberNo, inode: u64, to: MemberNo) {
-        if self.registrar(inode) != self.me || self.managers.get(&inode).copied().unwrap_or(self.me) != from {
-            return turn.distrust(from, Violation::NotMoving);
+    pub(super) fn on_transferred(&mut self, cx: &mut Context, from: MemberNo, inode: u64, to: MemberNo) {
+        if cx.registrar(inode) != cx.me() || self.managers.get(&inode).copied().unwrap_or(cx.me()) != from {
+            return cx.report_violation(from, Violation::UnexpectedTransfer);
         }
-        if to == self.me {
+        if to == cx.me() {
             self.managers.remove(&inode);
         } else {
             self.managers.insert(inode, to);
         }
-        self.send(turn, from, Body::Confirm { inode });
+        cx.send(from, Body::TransferAck { inode });
     }
 }

@@ -1,33 +1,35 @@
-//! The lock table of one file: who holds what, and who waits, first come first served. Only the file's manager has it.
+//! The lock table of one file: its granted locks and a FIFO queue of blocked requests. It exists only on the
+//! file's manager.
 //!
-//! A request is granted when no other owner's lock stands in the way and, if it may wait, no earlier waiter does. A waiter
-//! whom a lock of the same owner keeps waiting doesn't count: to queue behind it would be to wait for oneself.
+//! A request is granted if it conflicts with no other owner's lock and, if it is blocking, with no earlier
+//! waiter. Waiters that are blocked by the requester's own locks are ignored, because queueing behind them
+//! would deadlock.
 
 use std::collections::BTreeMap;
 
 use super::ids::{Kind, LocalOwner, Owner, Range, Space, WaiterId};
-use super::input::{Conflict, Refusal};
-use super::limits::{MOVING_ITEMS_MAX, WAITERS_MAX};
-use super::message::{Acquire, Edge, HeldPart, TableParts, WaitingPart, Why};
+use super::input::{Conflict, LockError};
+use super::limits::{TRANSFER_ITEMS_MAX, WAITERS_MAX};
+use super::message::{Acquire, Edge, HeldEntry, TableSnapshot, WaitReason, WaiterEntry};
 use super::ranges::Ranges;
 use crate::coherence::MemberNo;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Table {
-    /// Counts what happened, so that two looks at the table can be told apart.
+    /// A logical clock that lets the deadlock detector notice changes between two observations.
     clock: u64,
     held: BTreeMap<Owner, Held>,
-    /// How many pieces all owners hold.
-    pieces: usize,
-    /// By place: the moment of the clock at which they came.
+    /// The total number of locked ranges.
+    range_count: usize,
+    /// Blocked requests by queue position, which is the clock value at their arrival.
     waiting: BTreeMap<u64, Waiter>,
-    places: BTreeMap<WaiterId, u64>,
+    positions: BTreeMap<WaiterId, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Held {
     pid: u32,
-    /// When the owner last gave something up or held nothing.
+    /// The clock value at the owner's latest downgrade, or else at its first grant.
     since: u64,
     ranges: Ranges,
 }
@@ -36,16 +38,16 @@ struct Held {
 pub struct Waiter {
     pub node: MemberNo,
     pub acquire: Acquire,
-    /// It needn't wait for earlier waiters.
-    pub jumps: bool,
+    /// The request is exempt from FIFO order.
+    pub bypass_queue: bool,
 }
 
-/// What became of a request.
+/// The immediate outcome of an `Acquire`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Granted,
-    Waits,
-    Refused(Refusal),
+    Queued,
+    Failed(LockError),
 }
 
 impl Waiter {
@@ -70,9 +72,9 @@ impl Table {
         self.held.is_empty() && self.waiting.is_empty()
     }
 
-    /// Whether it fits into a message that moves it.
-    pub(super) fn may_move(&self) -> bool {
-        self.pieces + self.waiting.len() <= MOVING_ITEMS_MAX
+    /// Returns whether the table is small enough to migrate.
+    pub(super) fn is_transferable(&self) -> bool {
+        self.range_count + self.waiting.len() <= TRANSFER_ITEMS_MAX
     }
 
     pub(super) fn holds(&self, node: MemberNo) -> bool {
@@ -84,151 +86,159 @@ impl Table {
         self.waiting.values()
     }
 
-    /// What everybody holds.
+    /// Returns the locked ranges of each owner.
     pub fn held(&self) -> impl Iterator<Item = (Owner, &Ranges)> {
         self.held.iter().map(|(owner, held)| (*owner, &held.ranges))
     }
 
     pub(super) fn acquire(&mut self, node: MemberNo, acquire: Acquire, unfair: bool) -> Outcome {
-        let waiter = Waiter { node, acquire, jumps: !acquire.wait || unfair };
-        if self.is_free(&waiter, u64::MAX) {
-            self.raise(waiter.owner(), acquire.pid, acquire.range, acquire.kind);
+        let waiter = Waiter { node, acquire, bypass_queue: !acquire.wait || unfair };
+        if self.is_grantable(&waiter, u64::MAX) {
+            self.upgrade(waiter.owner(), acquire.pid, acquire.range, acquire.kind);
             Outcome::Granted
         } else if !acquire.wait {
-            Outcome::Refused(Refusal::WouldBlock)
-        } else if self.waiting.len() >= WAITERS_MAX || self.places.contains_key(&waiter.id()) {
-            Outcome::Refused(Refusal::TooMany)
+            Outcome::Failed(LockError::WouldBlock)
+        } else if self.waiting.len() >= WAITERS_MAX || self.positions.contains_key(&waiter.id()) {
+            Outcome::Failed(LockError::TooManyWaiters)
         } else {
             self.clock += 1;
-            self.places.insert(waiter.id(), self.clock);
+            self.positions.insert(waiter.id(), self.clock);
             self.waiting.insert(self.clock, waiter);
-            Outcome::Waits
+            Outcome::Queued
         }
     }
 
-    pub(super) fn raise(&mut self, owner: Owner, pid: u32, range: Range, kind: Kind) {
+    pub(super) fn upgrade(&mut self, owner: Owner, pid: u32, range: Range, kind: Kind) {
         self.clock += 1;
         let since = self.clock;
         let held = self.held.entry(owner).or_insert_with(|| Held { pid, since, ranges: Ranges::default() });
-        self.pieces -= held.ranges.len();
-        held.ranges.raise(range, kind);
-        self.pieces += held.ranges.len();
+        self.range_count -= held.ranges.len();
+        held.ranges.upgrade(range, kind);
+        self.range_count += held.ranges.len();
     }
 
-    /// Lowers, and grants what that lets through.
-    pub(super) fn lower(&mut self, owner: Owner, range: Range, to: Option<Kind>) -> Vec<WaiterId> {
+    /// Downgrades a range and returns the waiters granted as a result.
+    pub(super) fn downgrade(&mut self, owner: Owner, range: Range, to: Option<Kind>) -> Vec<WaiterId> {
         let Some(held) = self.held.get_mut(&owner) else { return Vec::new() };
         self.clock += 1;
         held.since = self.clock;
-        self.pieces -= held.ranges.len();
-        held.ranges.lower(range, to);
-        self.pieces += held.ranges.len();
+        self.range_count -= held.ranges.len();
+        held.ranges.downgrade(range, to);
+        self.range_count += held.ranges.len();
         if held.ranges.is_empty() {
             self.held.remove(&owner);
         }
         self.grant(range)
     }
 
-    /// Takes a waiter out, and grants what waited behind it. `None` if it doesn't wait.
+    /// Removes a waiter and returns the waiters granted as a result, or `None` if it was not queued.
     pub(super) fn cancel(&mut self, id: WaiterId) -> Option<Vec<WaiterId>> {
         let waiter = self.remove(id)?;
         Some(self.grant(waiter.acquire.range))
     }
 
     fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
-        self.waiting.remove(&self.places.remove(&id)?)
+        self.waiting.remove(&self.positions.remove(&id)?)
     }
 
-    /// Lets a waiter overtake those before it.
-    pub(super) fn jump(&mut self, id: WaiterId) -> Vec<WaiterId> {
-        let Some(waiter) = self.places.get(&id).and_then(|place| self.waiting.get_mut(place)) else {
+    /// Exempts a waiter from FIFO order and returns the waiters granted as a result.
+    pub(super) fn bypass(&mut self, id: WaiterId) -> Vec<WaiterId> {
+        let Some(waiter) = self.positions.get(&id).and_then(|position| self.waiting.get_mut(position)) else {
             return Vec::new();
         };
-        waiter.jumps = true;
+        waiter.bypass_queue = true;
         let range = waiter.acquire.range;
         self.grant(range)
     }
 
-    /// An owner has got something. Whom that keeps waiting doesn't stand in the way of its other requests any more.
-    pub(super) fn grant_beside(&mut self, owner: Owner) -> Vec<WaiterId> {
+    /// Rescans the queue after a grant to `owner`. Its other requests no longer have to queue behind the
+    /// waiters that the new lock blocks.
+    pub(super) fn rescan_for(&mut self, owner: Owner) -> Vec<WaiterId> {
         let waits = self.waiting.values().any(|waiter| waiter.owner() == owner);
         if waits { self.grant(Range::ALL) } else { Vec::new() }
     }
 
-    /// Grants waiters, oldest first, after something in `range` was given up. Only those that overlap it can have become
-    /// free; and one that is granted stands in nobody's way who wasn't in its way before, but for its owner's other requests.
+    /// Grants waiters in FIFO order after part of `range` was released. Only overlapping waiters can have
+    /// become grantable, and a grant can in turn unblock only requests of the same owner.
     pub(super) fn grant(&mut self, range: Range) -> Vec<WaiterId> {
         let granted = self.grant_once(range);
         let mut ids: Vec<_> = granted.iter().map(Waiter::id).collect();
         for waiter in granted {
-            ids.extend(self.grant_beside(waiter.owner()));
+            ids.extend(self.rescan_for(waiter.owner()));
         }
         ids
     }
 
     fn grant_once(&mut self, range: Range) -> Vec<Waiter> {
         let mut granted = Vec::new();
-        // A write lock of all of the range: with many waiters this saves most of a hand-over's cost.
-        let mut stopped_by: Option<Owner> = None;
+        // Once a write lock covers all of `range`, other owners need no conflict check. With a long queue,
+        // this saves most of the cost of a handoff.
+        let mut covering_writer: Option<Owner> = None;
         let mut next = 0;
-        while let Some((place, waiter)) = self.waiting.range(next..).next() {
-            let (place, waiter) = (*place, *waiter);
-            next = place + 1;
-            let stopped = stopped_by
-                .is_some_and(|by| by != waiter.owner() && by.local.space == waiter.acquire.owner.space);
-            if stopped || !waiter.acquire.range.overlaps(range) || !self.is_free(&waiter, place) {
+        while let Some((position, waiter)) = self.waiting.range(next..).next() {
+            let (position, waiter) = (*position, *waiter);
+            next = position + 1;
+            let excluded = covering_writer.is_some_and(|writer| {
+                writer != waiter.owner() && writer.local.space == waiter.acquire.owner.space
+            });
+            if excluded || !waiter.acquire.range.overlaps(range) || !self.is_grantable(&waiter, position) {
                 continue;
             }
             self.remove(waiter.id());
             let Acquire { pid, range: wanted, kind, .. } = waiter.acquire;
-            self.raise(waiter.owner(), pid, wanted, kind);
+            self.upgrade(waiter.owner(), pid, wanted, kind);
             granted.push(waiter);
             if kind == Kind::Write && wanted.covers(range) {
-                stopped_by = Some(waiter.owner());
+                covering_writer = Some(waiter.owner());
             }
         }
         granted
     }
 
-    fn is_free(&self, waiter: &Waiter, place: u64) -> bool {
+    fn is_grantable(&self, waiter: &Waiter, position: u64) -> bool {
         self.blockers(waiter).next().is_none()
-            && (waiter.jumps || self.before(waiter, place).next().is_none())
+            && (waiter.bypass_queue || self.waiters_ahead(waiter, position).next().is_none())
     }
 
-    /// Owners whose locks stand in the way.
+    /// Returns the owners whose locks conflict with `waiter`.
     fn blockers(&self, waiter: &Waiter) -> impl Iterator<Item = (Owner, &Held)> {
-        let (acquire, me) = (waiter.acquire, waiter.owner());
+        let (acquire, requester) = (waiter.acquire, waiter.owner());
         self.held.iter().map(|(owner, held)| (*owner, held)).filter(move |(owner, held)| {
-            *owner != me
-                && owner.local.space == me.local.space
+            *owner != requester
+                && owner.local.space == requester.local.space
                 && held.ranges.conflict(acquire.range, acquire.kind).is_some()
         })
     }
 
-    /// Waiters at earlier places that stand in the way.
-    fn before(&self, waiter: &Waiter, place: u64) -> impl Iterator<Item = (u64, &Waiter)> {
-        let (acquire, me) = (waiter.acquire, waiter.owner());
-        let mine = self.held.get(&me);
-        self.waiting.range(..place).map(|(place, earlier)| (*place, earlier)).filter(move |(_, earlier)| {
-            let Acquire { range, kind, .. } = earlier.acquire;
-            earlier.conflicts(&acquire, me) && mine.is_none_or(|m| m.ranges.conflict(range, kind).is_none())
-        })
+    /// Returns the conflicting waiters ahead of `position` that `waiter` has to queue behind.
+    fn waiters_ahead(&self, waiter: &Waiter, position: u64) -> impl Iterator<Item = (u64, &Waiter)> {
+        let (acquire, requester) = (waiter.acquire, waiter.owner());
+        let own_locks = self.held.get(&requester);
+        self.waiting.range(..position).map(|(position, earlier)| (*position, earlier)).filter(
+            move |(_, earlier)| {
+                let Acquire { range, kind, .. } = earlier.acquire;
+                earlier.conflicts(&acquire, requester)
+                    && own_locks.is_none_or(|m| m.ranges.conflict(range, kind).is_none())
+            },
+        )
     }
 
-    /// Whom a waiter waits for.
+    /// Returns the wait-for edges of a waiter.
     pub(super) fn edges(&self, inode: u64, id: WaiterId) -> Vec<Edge> {
-        let Some((place, waiter)) = self.places.get(&id).and_then(|p| Some((*p, self.waiting.get(p)?)))
+        let Some((position, waiter)) = self.positions.get(&id).and_then(|p| Some((*p, self.waiting.get(p)?)))
         else {
             return Vec::new();
         };
-        let edge = |to, why| Edge { inode, waiter: id, from: waiter.owner(), to, why };
+        let edge = |to, reason| Edge { inode, waiter: id, from: waiter.owner(), to, reason };
         let holders =
-            self.blockers(waiter).map(|(owner, held)| edge(owner, Why::Holds { since: held.since }));
-        let before = self.before(waiter, place).filter(|_| !waiter.jumps);
-        holders.chain(before.map(|(place, w)| edge(w.owner(), Why::WaitsBefore { place }))).collect()
+            self.blockers(waiter).map(|(owner, held)| edge(owner, WaitReason::Holds { since: held.since }));
+        let waiters_ahead = self.waiters_ahead(waiter, position).filter(|_| !waiter.bypass_queue);
+        holders
+            .chain(waiters_ahead.map(|(position, w)| edge(w.owner(), WaitReason::QueuedAhead { position })))
+            .collect()
     }
 
-    /// The first lock that stands in the way.
+    /// Returns the conflicting lock with the lowest start offset.
     pub(super) fn test(&self, owner: Owner, range: Range, kind: Kind) -> Option<Conflict> {
         let others = self.held.iter().filter(|(o, _)| **o != owner && o.local.space == owner.local.space);
         let conflicts = others.filter_map(|(other, held)| {
@@ -238,10 +248,10 @@ impl Table {
         conflicts.min_by_key(|conflict| conflict.range.start)
     }
 
-    pub(super) fn to_parts(&self) -> TableParts {
+    pub(super) fn snapshot(&self) -> TableSnapshot {
         let held = self.held.iter().flat_map(|(owner, held)| {
             let Held { pid, since, ranges } = held;
-            ranges.iter().map(|(range, kind)| HeldPart {
+            ranges.iter().map(|(range, kind)| HeldEntry {
                 owner: *owner,
                 pid: *pid,
                 since: *since,
@@ -249,27 +259,27 @@ impl Table {
                 kind,
             })
         });
-        let waiting = self.waiting.iter().map(|(place, waiter)| {
-            let Waiter { node, acquire, jumps } = *waiter;
-            WaitingPart { node, place: *place, jumps, acquire }
+        let waiting = self.waiting.iter().map(|(position, waiter)| {
+            let Waiter { node, acquire, bypass_queue } = *waiter;
+            WaiterEntry { node, position: *position, bypass_queue, acquire }
         });
-        TableParts { clock: self.clock, held: held.collect(), waiting: waiting.collect() }
+        TableSnapshot { clock: self.clock, held: held.collect(), waiting: waiting.collect() }
     }
 
-    pub fn from_parts(parts: &TableParts) -> Self {
+    pub fn from_snapshot(snapshot: &TableSnapshot) -> Self {
         let mut table = Self::default();
-        for HeldPart { owner, pid, since, range, kind } in &parts.held {
-            table.raise(*owner, *pid, *range, *kind);
+        for HeldEntry { owner, pid, since, range, kind } in &snapshot.held {
+            table.upgrade(*owner, *pid, *range, *kind);
             if let Some(held) = table.held.get_mut(owner) {
                 held.since = *since;
             }
         }
-        for WaitingPart { node, place, jumps, acquire } in &parts.waiting {
-            let waiter = Waiter { node: *node, acquire: *acquire, jumps: *jumps };
-            table.places.insert(waiter.id(), *place);
-            table.waiting.insert(*place, waiter);
+        for WaiterEntry { node, position, bypass_queue, acquire } in &snapshot.waiting {
+            let waiter = Waiter { node: *node, acquire: *acquire, bypass_queue: *bypass_queue };
+            table.positions.insert(waiter.id(), *position);
+            table.waiting.insert(*position, waiter);
         }
-        table.clock = parts.clock;
+        table.clock = snapshot.clock;
         table
     }
 }

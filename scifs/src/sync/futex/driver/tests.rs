@@ -1,114 +1,68 @@
-//! Nodes joined by a queue of messages, driven through what the mount calls.
+//! Tests of the futex API on several in-process nodes.
 
-use std::collections::VecDeque;
-use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::coherence::{Epoch, Member};
+use crate::sync::common::testing::{Network, Slot, completion, view};
 
-type Queue = Arc<Mutex<VecDeque<(MemberNo, MemberNo, Message)>>>;
-
-struct Wire {
-    me: MemberNo,
-    queue: Queue,
-}
-
-impl Post<Message> for Wire {
-    fn send(&self, to: MemberNo, message: &Message) {
-        self.queue.lock().push_back((self.me, to, message.clone()));
-    }
-    fn distrust(&self, peer: MemberNo, why: &dyn Display) {
-        panic!("{peer:?}: {why}");
-    }
-    fn rejoin(&self) {
-        panic!("views out of order");
-    }
-}
+const WORD: Word = Word { inode: 5, offset: 8 };
 
 struct Cluster {
-    nodes: Vec<Arc<Waits>>,
-    queue: Queue,
+    network: Network<Waits, Message>,
     word: Arc<AtomicU64>,
     registry: Arc<Registry>,
 }
 
-type Result_ = Arc<Mutex<Option<Result<u32, Errno>>>>;
-
-const WORD: Word = Word { inode: 5, offset: 8 };
-
-fn view(epoch: u64, nodes: &[u32]) -> View {
-    let member = |no: &u32| Member { no: MemberNo(*no), joined: Epoch(0) };
-    View { epoch: Epoch(epoch), members: nodes.iter().map(member).collect(), handed_over: None }
-}
-
 impl Cluster {
     fn new(nodes: u32) -> Self {
-        let (queue, registry) = (Queue::default(), Registry::new());
-        let all: Vec<_> = (0..nodes).collect();
-        let node = |no: &u32| {
-            let post = Arc::new(Wire { me: MemberNo(*no), queue: Arc::clone(&queue) });
-            Waits::new(MemberNo(*no), view(1, &all), post, &registry)
-        };
-        let nodes = all.iter().map(node).collect();
-        let cluster = Self { nodes, queue, word: Arc::default(), registry };
-        cluster.deliver();
-        cluster
+        let registry = Registry::new();
+        let network = Network::new(
+            nodes,
+            |me, view, transport| Waits::new(me, view, transport, &registry),
+            Waits::message,
+        );
+        Self { network, word: Arc::default(), registry }
     }
 
-    fn deliver(&self) {
-        loop {
-            let Some((from, to, message)) = self.queue.lock().pop_front() else { return };
-            self.nodes[to.0 as usize].message(from, message);
-        }
-    }
-
-    fn told() -> (Result_, impl FnOnce(Result<u32, Errno>) + Send + 'static) {
-        let result = Result_::default();
-        let told = Arc::clone(&result);
-        (result, move |ended| assert_eq!(told.lock().replace(ended), None))
-    }
-
-    /// Waits as long as the word is 0.
-    fn wait(&self, node: usize, unique: u64, timeout: Option<Duration>) -> Result_ {
-        let (result, done) = Self::told();
+    /// Starts a wait that expects the value 0.
+    fn wait(&self, node: usize, unique: u64, timeout: Option<Duration>) -> Slot<u32> {
+        let (result, done) = completion();
         let word = Arc::clone(&self.word);
-        let look: Arc<Looking> = Arc::new(move |tell| {
-            let found = if word.load(Ordering::SeqCst) == 0 { Looked::AsExpected } else { Looked::Other };
-            tell(found);
+        let checker: Arc<Looking> = Arc::new(move |reply| {
+            reply(if word.load(Ordering::SeqCst) == 0 { Looked::AsExpected } else { Looked::Other });
         });
-        self.nodes[node].wait(WORD, look, timeout, unique, done);
-        self.deliver();
+        self.network.nodes[node].wait(WORD, checker, timeout, unique, done);
+        self.network.deliver();
         result
     }
 
     fn notify(&self, node: usize, count: u32) -> u32 {
-        let (result, done) = Self::told();
-        self.nodes[node].notify(WORD, count, done);
-        self.deliver();
+        let (result, done) = completion();
+        self.network.nodes[node].notify(WORD, count, done);
+        self.network.deliver();
         result.lock().take().unwrap().unwrap()
     }
 
-    fn arrive(&self, node: usize, unique: u64, parties: u32) -> Result_ {
-        let (result, done) = Self::told();
-        self.nodes[node].arrive(BarrierName::of_text("b").unwrap(), parties, None, unique, done);
-        self.deliver();
+    fn arrive(&self, node: usize, unique: u64, parties: u32) -> Slot<u32> {
+        let (result, done) = completion();
+        self.network.nodes[node].arrive(BarrierName::of_text("b").unwrap(), parties, None, unique, done);
+        self.network.deliver();
         result
     }
 }
 
 #[test]
-fn who_waits_longest_is_woken_first_whatever_the_node() {
+fn waiters_are_woken_in_fifo_order_across_nodes() {
     let cluster = Cluster::new(3);
     let waits: Vec<_> = (0..6).map(|n| cluster.wait(n % 3, n as u64, None)).collect();
     assert_eq!(cluster.notify(1, 2), 2);
-    let ended = || waits.iter().map(|wait| *wait.lock()).collect::<Vec<_>>();
+    let results = || waits.iter().map(|wait| *wait.lock()).collect::<Vec<_>>();
     let woken = Some(Ok(0));
-    assert_eq!(ended(), [woken, woken, None, None, None, None]);
-    assert!(cluster.nodes[2].interrupt(2) && !cluster.nodes[2].interrupt(9));
-    cluster.deliver();
+    assert_eq!(results(), [woken, woken, None, None, None, None]);
+    assert!(cluster.network.nodes[2].interrupt(2) && !cluster.network.nodes[2].interrupt(9));
+    cluster.network.deliver();
     assert_eq!(cluster.notify(2, 1), 1);
-    assert_eq!(ended(), [woken, woken, Some(Err(Errno::INTR)), woken, None, None]);
+    assert_eq!(results(), [woken, woken, Some(Err(Errno::INTR)), woken, None, None]);
     cluster.word.store(1, Ordering::SeqCst);
     assert_eq!(*cluster.wait(0, 10, None).lock(), Some(Err(Errno::AGAIN)));
     assert_eq!(cluster.notify(0, u32::MAX), 2);
@@ -116,31 +70,31 @@ fn who_waits_longest_is_woken_first_whatever_the_node() {
 }
 
 #[test]
-fn a_wait_ends_when_its_time_is_over_and_others_with_the_membership() {
+fn waits_fail_on_timeout_and_on_shutdown() {
     let cluster = Cluster::new(2);
     let other = cluster.wait(1, 1, Some(Duration::from_secs(600)));
     let short = cluster.wait(0, 2, Some(Duration::from_millis(5)));
     let deadline = Instant::now() + Duration::from_secs(20);
     while short.lock().is_none() {
         assert!(Instant::now() < deadline);
-        cluster.deliver();
+        cluster.network.deliver();
         std::thread::yield_now();
     }
     assert_eq!((*short.lock(), *other.lock()), (Some(Err(Errno::TIMEDOUT)), None));
     let waiting = cluster.registry.gauge("scifs_waiting_count", "", &[]);
     assert_eq!(waiting.get(), 1);
-    cluster.nodes[1].end();
+    cluster.network.nodes[1].end();
     assert_eq!((*other.lock(), waiting.get()), (Some(Err(Errno::IO)), 0));
     assert_eq!(*cluster.wait(1, 3, None).lock(), Some(Err(Errno::IO)));
 }
 
 #[test]
-fn a_barrier_opens_for_all_again_and_again_and_one_gets_the_one() {
+fn barrier_is_reusable_and_has_one_leader_per_round() {
     let cluster = Cluster::new(3);
     for round in 0..3 {
         let first: Vec<_> = (0..3).map(|node| cluster.arrive(node, node as u64, 4)).collect();
         assert!(first.iter().all(|party| party.lock().is_none()));
-        assert_eq!(*cluster.arrive(1, 8, 5).lock(), Some(Err(Errno::INVAL)), "it wants five");
+        assert_eq!(*cluster.arrive(1, 8, 5).lock(), Some(Err(Errno::INVAL)), "mismatched party count");
         let last = cluster.arrive(round, 9, 4);
         assert_eq!(*last.lock(), Some(Ok(1)));
         assert!(first.iter().all(|party| *party.lock() == Some(Ok(0))), "round {round}");
@@ -152,19 +106,19 @@ fn a_barrier_opens_for_all_again_and_again_and_one_gets_the_one() {
 }
 
 #[test]
-fn after_a_death_the_others_wait_on_and_the_parties_of_the_dead_are_missing() {
+fn node_failure_removes_only_that_nodes_waiters() {
     let cluster = Cluster::new(3);
     let waits: Vec<_> = (0..2).map(|node| cluster.wait(node, 1, None)).collect();
     let parties: Vec<_> = (0..3).map(|node| cluster.arrive(node, 2, 4)).collect();
     for node in 0..2 {
-        cluster.nodes[node].view(view(2, &[0, 1]));
+        cluster.network.nodes[node].view(view(2, 2));
     }
-    cluster.queue.lock().retain(|(_, to, _)| to.0 != 2);
-    cluster.deliver();
+    cluster.network.queue.lock().retain(|(_, to, _)| to.0 != 2);
+    cluster.network.deliver();
     assert_eq!(cluster.notify(1, 5), 2);
     assert!(waits.iter().all(|wait| *wait.lock() == Some(Ok(0))));
     cluster.arrive(0, 3, 4);
-    assert!(parties.iter().all(|party| party.lock().is_none()), "three of four");
+    assert!(parties.iter().all(|party| party.lock().is_none()), "only three of four parties have arrived");
     assert_eq!(*cluster.arrive(1, 4, 4).lock(), Some(Ok(1)));
     assert!(parties[..2].iter().all(|party| *party.lock() == Some(Ok(0))));
 }

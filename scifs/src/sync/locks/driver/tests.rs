@@ -1,66 +1,20 @@
-//! Nodes joined by a queue of messages, driven through what the file surface calls.
+//! Tests of the lock API on several in-process nodes.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
-
 use super::*;
-use crate::coherence::{Epoch, Member};
+use crate::sync::common::testing::{Network, Slot, completion};
 
-type Queue = Arc<Mutex<VecDeque<(MemberNo, MemberNo, Message)>>>;
-
-struct Wire {
-    me: MemberNo,
-    queue: Queue,
-}
-
-impl Post<Message> for Wire {
-    fn send(&self, to: MemberNo, message: &Message) {
-        self.queue.lock().push_back((self.me, to, message.clone()));
-    }
-    fn distrust(&self, peer: MemberNo, why: &dyn fmt::Display) {
-        panic!("{peer:?}: {why}");
-    }
-    fn rejoin(&self) {
-        panic!("views out of order");
-    }
-}
-
-struct Cluster {
-    nodes: Vec<Arc<Locks>>,
-    queue: Queue,
-}
+type Cluster = Network<Locks, Message>;
 
 impl Cluster {
-    fn new(nodes: u32) -> Self {
-        let queue = Queue::default();
-        let members: Vec<_> = (0..nodes).map(|no| Member { no: MemberNo(no), joined: Epoch(0) }).collect();
-        let view = View { epoch: Epoch(1), members, handed_over: None };
-        let node = |no| {
-            let post = Arc::new(Wire { me: MemberNo(no), queue: Arc::clone(&queue) });
-            Locks::new(MemberNo(no), view.clone(), post)
-        };
-        let cluster = Self { nodes: (0..nodes).map(node).collect(), queue: Arc::clone(&queue) };
-        cluster.deliver();
-        cluster
+    fn start(nodes: u32) -> Self {
+        Self::new(nodes, Locks::new, Locks::message)
     }
 
-    /// Until nothing is under way; how many messages that took.
-    fn deliver(&self) -> usize {
-        let mut count = 0;
-        loop {
-            let Some((from, to, message)) = self.queue.lock().pop_front() else { return count };
-            count += 1;
-            self.nodes[to.0 as usize].message(from, message);
-        }
-    }
-
-    fn set(&self, node: usize, unique: u64, request: LockRequest) -> Arc<Mutex<Option<Result<(), Errno>>>> {
-        let result = Arc::new(Mutex::new(None));
-        let told = Arc::clone(&result);
-        self.nodes[node].set(5, request, unique, move |ended| *told.lock() = Some(ended));
+    fn set(&self, node: usize, unique: u64, request: LockRequest) -> Slot<()> {
+        let (result, done) = completion();
+        self.nodes[node].set(5, request, unique, done);
         result
     }
 }
@@ -74,8 +28,8 @@ fn posix(owner: u64, start: u64, kind: Option<Kind>) -> LockRequest {
 }
 
 #[test]
-fn the_last_holder_locks_again_without_a_message_and_hands_over_with_one() {
-    let cluster = Cluster::new(3);
+fn relocking_is_local_and_a_handoff_takes_one_message() {
+    let cluster = Cluster::start(3);
     for node in 0..3 {
         let first = cluster.set(node, 1, flock(1, Some(Kind::Write), true));
         cluster.deliver();
@@ -100,8 +54,8 @@ fn the_last_holder_locks_again_without_a_message_and_hands_over_with_one() {
 }
 
 #[test]
-fn a_waiting_request_can_be_interrupted_and_ends_with_the_membership() {
-    let cluster = Cluster::new(2);
+fn blocked_requests_fail_on_interrupt_and_on_shutdown() {
+    let cluster = Cluster::start(2);
     cluster.set(0, 1, flock(1, Some(Kind::Write), true));
     cluster.deliver();
     let waiting = cluster.set(1, 7, flock(2, Some(Kind::Read), true));
@@ -120,8 +74,8 @@ fn a_waiting_request_can_be_interrupted_and_ends_with_the_membership() {
 }
 
 #[test]
-fn who_closes_the_circle_gets_edeadlk_and_a_close_lets_the_others_go_on() {
-    let cluster = Cluster::new(3);
+fn request_closing_a_cycle_gets_edeadlk_and_close_unblocks_the_rest() {
+    let cluster = Cluster::start(3);
     for node in 0..3 {
         cluster.set(node, 1, posix(1, node as u64, Some(Kind::Write)));
         cluster.deliver();
@@ -136,9 +90,9 @@ fn who_closes_the_circle_gets_edeadlk_and_a_close_lets_the_others_go_on() {
     let results: Vec<_> = waits.iter().map(|wait| *wait.lock()).collect();
     assert_eq!(results, [None, None, Some(Err(Errno::DEADLK))]);
     let closed = Arc::new(AtomicUsize::new(0));
-    let told = Arc::clone(&closed);
+    let counter = Arc::clone(&closed);
     cluster.nodes[2].release_owner(5, Space::Posix, 1, move || {
-        told.fetch_add(1, Ordering::Relaxed);
+        counter.fetch_add(1, Ordering::Relaxed);
     });
     cluster.deliver();
     assert_eq!((closed.load(Ordering::Relaxed), *waits[1].lock(), *waits[0].lock()), (1, Some(Ok(())), None));
@@ -147,42 +101,40 @@ fn who_closes_the_circle_gets_edeadlk_and_a_close_lets_the_others_go_on() {
     assert_eq!(*waits[0].lock(), Some(Ok(())));
 }
 
-/// The kernel names open files by where they lie in memory, which the next one may get before the node has heard that the first was
-/// closed.
+/// The kernel derives an OFD lock's owner ID from the address of its `struct file`, so the ID can be reused
+/// before the daemon has processed the old file's `RELEASE`.
 #[test]
-fn an_open_file_keeps_the_lock_that_it_gets_while_the_one_that_had_its_name_is_released() {
+fn release_does_not_drop_locks_of_a_reused_owner_id() {
     const OWNER: u64 = 1;
-    const NAME: u64 = 2;
-    let cluster = Cluster::new(1);
-    let through = |owner, start, handle| LockRequest { handle, ..posix(owner, start, Some(Kind::Write)) };
-    assert_eq!(*cluster.set(0, 1, through(OWNER, 0, 100)).lock(), Some(Ok(())));
-    assert_eq!(*cluster.set(0, 2, through(NAME, 1, 100)).lock(), Some(Ok(())));
+    const REUSED_OWNER: u64 = 2;
+    let cluster = Cluster::start(1);
+    let via_handle = |owner, start, handle| LockRequest { handle, ..posix(owner, start, Some(Kind::Write)) };
+    assert_eq!(*cluster.set(0, 1, via_handle(OWNER, 0, 100)).lock(), Some(Ok(())));
+    assert_eq!(*cluster.set(0, 2, via_handle(REUSED_OWNER, 1, 100)).lock(), Some(Ok(())));
     let node = Arc::clone(&cluster.nodes[0]);
-    let second = through(NAME, 1, 200);
-    cluster.nodes[0].set(5, through(3, 0, 300), 3, move |got| {
-        assert_eq!(got, Ok(()), "the close lets it go on");
-        node.set(5, second, 4, |got| assert_eq!(got, Ok(())));
+    let second = via_handle(REUSED_OWNER, 1, 200);
+    cluster.nodes[0].set(5, via_handle(3, 0, 300), 3, move |result| {
+        assert_eq!(result, Ok(()), "the close must unblock this request");
+        node.set(5, second, 4, |result| assert_eq!(result, Ok(())));
     });
     cluster.nodes[0].release_handle(5, 100);
-    let other = LockRequest { wait: false, ..through(4, 1, 400) };
+    let other = LockRequest { wait: false, ..via_handle(4, 1, 400) };
     assert_eq!(*cluster.set(0, 5, other).lock(), Some(Err(Errno::AGAIN)));
     cluster.nodes[0].release_handle(5, 200);
     assert_eq!(*cluster.set(0, 6, other).lock(), Some(Ok(())));
 }
 
 #[test]
-fn a_test_names_the_lock_that_stands_in_the_way() {
-    let cluster = Cluster::new(2);
+fn getlk_reports_the_conflicting_lock() {
+    let cluster = Cluster::start(2);
     cluster.set(0, 1, LockRequest { pid: 42, end: 9, ..posix(1, 5, Some(Kind::Write)) });
     cluster.deliver();
-    let seen = Arc::new(Mutex::new(None));
     for (start, expected) in [(9, Some((42, 5, 9))), (10, None)] {
-        let told = Arc::clone(&seen);
-        cluster.nodes[1]
-            .test(5, &posix(1, start, Some(Kind::Read)), move |answer| *told.lock() = Some(answer));
+        let (seen, done) = completion();
+        cluster.nodes[1].test(5, &posix(1, start, Some(Kind::Read)), done);
         cluster.deliver();
-        let answer = seen.lock().take().unwrap().unwrap();
-        assert_eq!(answer.map(|c| (c.pid, c.range.start, c.range.end)), expected);
+        let reply = seen.lock().take().unwrap().unwrap();
+        assert_eq!(reply.map(|c| (c.pid, c.range.start, c.range.end)), expected);
     }
     let backwards = cluster.set(0, 9, LockRequest { end: 4, ..posix(1, 5, None) });
     assert_eq!(*backwards.lock(), Some(Err(Errno::INVAL)));

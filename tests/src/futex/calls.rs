@@ -1,16 +1,16 @@
-//! One thread of a program: it waits, notifies and meets others at random.
+//! Generates the random waits, notifications and barrier arrivals of simulated application threads.
 
 use scifs::sync::futex::{BarrierName, Word};
 
 use crate::model::random::Random;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Doing {
+pub(super) enum Call {
     Wait {
         word: Word,
         expected: u64,
     },
-    /// `written`: the value that it has stored before.
+    /// `written` is the value that the thread stored to the futex word beforehand, if any.
     Notify {
         word: Word,
         count: u32,
@@ -22,19 +22,19 @@ pub(super) enum Doing {
     },
 }
 
-/// What all threads of a run draw from.
+/// The distribution of calls in one run.
 #[derive(Debug)]
-pub(super) struct Mix {
+pub(super) struct CallMix {
     pub(super) words: Vec<Word>,
     pub(super) barriers: Vec<(BarrierName, u32)>,
     pub(super) barrier_percent: u64,
     pub(super) notify_percent: u64,
-    /// Some want another number of parties.
-    pub(super) quarrels: bool,
+    /// Whether some arrivals use the wrong party count.
+    pub(super) mismatched_parties: bool,
 }
 
-impl Mix {
-    pub(super) fn draw(random: &mut Random) -> Self {
+impl CallMix {
+    pub(super) fn generate(random: &mut Random) -> Self {
         let barrier = |n: u64| (BarrierName::of_text(&format!("b{n}")).unwrap_or_else(|| unreachable!()), n);
         let count = random.between(1, 3);
         let barriers = (0..count).map(barrier).map(|(name, _)| (name, random.between(2, 5) as u32)).collect();
@@ -43,22 +43,22 @@ impl Mix {
             barriers,
             barrier_percent: *random.pick(&[0, 30, 60, 100]),
             notify_percent: *random.pick(&[20, 40, 60]),
-            quarrels: random.percent(10),
+            mismatched_parties: random.percent(10),
         }
     }
 
-    pub(super) fn next(&self, random: &mut Random, value: impl Fn(Word) -> u64) -> Doing {
+    pub(super) fn next(&self, random: &mut Random, value: impl Fn(Word) -> u64) -> Call {
         if random.percent(self.barrier_percent) {
             let (name, parties) = *random.pick(&self.barriers);
-            let more = u32::from(self.quarrels && random.percent(20));
-            return Doing::Arrive { name, parties: parties + more };
+            let more = u32::from(self.mismatched_parties && random.percent(20));
+            return Call::Arrive { name, parties: parties + more };
         }
         let word = *random.pick(&self.words);
         if random.percent(self.notify_percent) {
             let count = *random.pick(&[1, 1, 2, u32::MAX]);
             let written = random.percent(60).then(|| value(word) + 1);
-            return Doing::Notify { word, count, written };
+            return Call::Notify { word, count, written };
         }
-        Doing::Wait { word, expected: value(word) }
+        Call::Wait { word, expected: value(word) }
     }
 }

@@ -1,0 +1,218 @@
+//! Runs an [`Engine`] behind a mutex for one incarnation of a node.
+//!
+//! Messages are queued while the mutex is held, which preserves their order. Callbacks run after it has been
+//! released, so they may re-enter the driver.
+
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use rustc_hash::FxHashMap;
+use rustix::io::Errno;
+
+use super::engine::{Effect, Engine, Event, Protocol, Violation};
+use super::message::Envelope;
+use crate::coherence::{MemberNo, Token, View};
+
+/// The driver's interface to the network and the membership layer.
+// RENAME: Transport
+pub trait Post<M>: Send + Sync {
+    /// Queues a message, preserving the order per destination. Must not block or re-enter the driver.
+    ///
+    /// `to` may be a new member that is not in the local view yet. If a message to a live member cannot be
+    /// delivered, the implementation must trigger an epoch change.
+    fn send(&self, to: MemberNo, message: &M);
+    /// Reports that `peer` violated the protocol.
+    // RENAME: report_violation
+    fn distrust(&self, peer: MemberNo, reason: &dyn fmt::Display);
+    /// Makes this node rejoin as a new member, because it missed a view.
+    fn rejoin(&self);
+}
+
+/// The protocol-specific part of the driver.
+pub(crate) trait Frontend: Protocol {
+    /// Additional state protected by the driver's mutex.
+    type Extra: Default;
+    /// Additional state of each request.
+    type RequestData: Clone;
+
+    fn errno(error: Self::Error) -> Errno;
+    /// Cleans up after the engine has completed a request. Called with the mutex held.
+    fn on_complete(_extra: &mut Self::Extra, _token: Token, _data: &Self::RequestData) {}
+    /// Performs an upcall. Called without the mutex.
+    fn upcall(driver: &Arc<Driver<Self>>, token: Token, data: Self::RequestData, upcall: Self::Upcall);
+}
+
+type Callback<T> = Box<dyn FnOnce(Result<T, Errno>) + Send>;
+type SharedTransport<B> = Arc<dyn Post<Envelope<B>>>;
+
+/// A request of a local process.
+pub(crate) struct Request<P: Frontend> {
+    pub(crate) done: Callback<P::Reply>,
+    /// The FUSE request ID, if the request can be interrupted.
+    pub(crate) unique: Option<u64>,
+    pub(crate) data: P::RequestData,
+}
+
+/// An action that must wait until the mutex is released.
+enum Deferred<P: Frontend> {
+    Complete(Request<P>, Result<P::Reply, Errno>),
+    Upcall(Token, P::RequestData, P::Upcall),
+    Violation(MemberNo, Violation),
+    Rejoin,
+}
+
+pub(crate) struct Driver<P: Frontend> {
+    transport: SharedTransport<P::Body>,
+    state: Mutex<State<P>>,
+}
+
+/// The state behind the driver's mutex.
+pub(crate) struct State<P: Frontend> {
+    pub(crate) extra: P::Extra,
+    engine: Engine<P>,
+    last_token: u64,
+    requests: FxHashMap<Token, Request<P>>,
+    by_unique: FxHashMap<u64, Token>,
+    shut_down: bool,
+}
+
+/// The driver with its mutex held; see [`Driver::with_lock`].
+pub(crate) struct Locked<'a, P: Frontend> {
+    pub(crate) state: &'a mut State<P>,
+    transport: &'a dyn Post<Envelope<P::Body>>,
+    deferred: &'a mut Vec<Deferred<P>>,
+}
+
+impl<P: Frontend> Driver<P> {
+    pub(crate) fn new(me: MemberNo, view: View, transport: SharedTransport<P::Body>) -> Arc<Self> {
+        let (engine, effects) = Engine::new(me, view);
+        let state = State {
+            extra: P::Extra::default(),
+            engine,
+            last_token: 0,
+            requests: FxHashMap::default(),
+            by_unique: FxHashMap::default(),
+            shut_down: false,
+        };
+        let driver = Arc::new(Self { transport, state: Mutex::new(state) });
+        driver.with_lock(|locked| locked.perform(effects));
+        driver
+    }
+
+    /// Runs `f` under the mutex, then releases the mutex and runs the resulting callbacks.
+    pub(crate) fn with_lock<R>(self: &Arc<Self>, f: impl FnOnce(&mut Locked<'_, P>) -> R) -> R {
+        let mut deferred = Vec::new();
+        let mut state = self.state.lock();
+        let value =
+            f(&mut Locked { state: &mut state, transport: &*self.transport, deferred: &mut deferred });
+        drop(state);
+        for action in deferred {
+            match action {
+                Deferred::Complete(request, result) => (request.done)(result),
+                Deferred::Upcall(token, data, upcall) => P::upcall(self, token, data, upcall),
+                Deferred::Violation(peer, violation) => self.transport.distrust(peer, &violation),
+                Deferred::Rejoin => self.transport.rejoin(),
+            }
+        }
+        value
+    }
+
+    /// Locks the state without running the engine.
+    pub(crate) fn state(&self) -> MutexGuard<'_, State<P>> {
+        self.state.lock()
+    }
+
+    /// Passes an event to the engine. Does nothing after shutdown.
+    pub(crate) fn handle(self: &Arc<Self>, event: Event<P>) {
+        self.with_lock(|locked| locked.handle(event));
+    }
+
+    /// Passes `input` to the engine if the FUSE request `unique` is pending, and returns whether it was.
+    pub(crate) fn interrupt(self: &Arc<Self>, unique: u64, input: impl FnOnce(Token) -> P::Input) -> bool {
+        self.with_lock(|locked| {
+            let Some(&token) = locked.state.by_unique.get(&unique) else { return false };
+            locked.handle(Event::Local(input(token)));
+            true
+        })
+    }
+
+    /// Stops the engine and fails all pending and future requests with `EIO`.
+    pub(crate) fn shutdown(self: &Arc<Self>) {
+        self.with_lock(|Locked { state, deferred, .. }| {
+            state.shut_down = true;
+            state.by_unique.clear();
+            deferred.extend(
+                state.requests.drain().map(|(_, request)| Deferred::Complete(request, Err(Errno::IO))),
+            );
+        });
+    }
+}
+
+impl<P: Frontend> State<P> {
+    pub(crate) fn protocol(&self) -> &P {
+        &self.engine.protocol
+    }
+
+    pub(crate) fn is_shut_down(&self) -> bool {
+        self.shut_down
+    }
+}
+
+impl<P: Frontend> Locked<'_, P> {
+    /// Assigns a token to `request` and passes the input built from it to the engine.
+    pub(crate) fn start(
+        &mut self,
+        request: Request<P>,
+        input: impl FnOnce(&mut P::Extra, Token) -> P::Input,
+    ) {
+        let state = &mut *self.state;
+        if state.shut_down {
+            return self.deferred.push(Deferred::Complete(request, Err(Errno::IO)));
+        }
+        state.last_token += 1;
+        let token = Token(state.last_token);
+        if let Some(unique) = request.unique {
+            state.by_unique.insert(unique, token);
+        }
+        state.requests.insert(token, request);
+        let input = input(&mut state.extra, token);
+        self.handle(Event::Local(input));
+    }
+
+    fn handle(&mut self, event: Event<P>) {
+        if !self.state.shut_down {
+            let effects = self.state.engine.handle(event);
+            self.perform(effects);
+        }
+    }
+
+    fn perform(&mut self, effects: Vec<Effect<P>>) {
+        let Self { state, transport, deferred } = self;
+        for effect in effects {
+            match effect {
+                Effect::Send { to, message } => transport.send(to, &message),
+                Effect::Complete { token, result } => {
+                    let Some(request) = state.requests.remove(&token) else { continue };
+                    if let Some(unique) = request.unique {
+                        state.by_unique.remove(&unique);
+                    }
+                    P::on_complete(&mut state.extra, token, &request.data);
+                    deferred.push(Deferred::Complete(request, result.map_err(P::errno)));
+                }
+                Effect::Upcall { token, upcall } => {
+                    let Some(request) = state.requests.get(&token) else { continue };
+                    deferred.push(Deferred::Upcall(token, request.data.clone(), upcall));
+                }
+                Effect::Violation { peer, violation } => deferred.push(Deferred::Violation(peer, violation)),
+                Effect::Rejoin => deferred.push(Deferred::Rejoin),
+            }
+        }
+    }
+}
+
+impl<P: Frontend> fmt::Debug for Driver<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Driver").finish_non_exhaustive()
+    }
+}

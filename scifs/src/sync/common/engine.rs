@@ -1,0 +1,231 @@
+//! The deterministic state machine that runs a [`Protocol`] on one node. It never blocks, reads a clock or
+//! uses randomness.
+//!
+//! # Contract
+//!
+//! - The caller queues the `Send` effects of one [`Engine::handle`] call, in order, before the next call.
+//! - Within an epoch, messages between two members arrive exactly once and in order. The membership layer
+//!   starts a new epoch when a connection between live members breaks.
+//! - Views arrive in order and without gaps.
+//! - A node's request tokens increase strictly.
+//!
+//! An invalid message from a peer yields [`Effect::Violation`] and never causes a panic.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::fmt::Debug;
+
+use thiserror::Error;
+
+use super::message::{Envelope, MessageBody};
+use crate::coherence::{Epoch, MemberNo, Registrars, Token, View};
+
+/// Maximum number of buffered messages from future epochs, across all peers.
+pub const EARLY_MESSAGES_MAX: usize = 1 << 18;
+
+/// The state and handlers of a synchronization protocol.
+pub trait Protocol: Debug + Default {
+    /// An input from this node.
+    type Input: Debug;
+    type Body: MessageBody;
+    /// The value of a successful request.
+    type Reply: Debug;
+    type Error: Debug;
+    /// Work that the driver must do on behalf of a pending request.
+    type Upcall: Debug;
+
+    /// Announces a new node to the other members, whose recovery may be waiting for its report.
+    fn on_start(&mut self, cx: &mut Context<Self>);
+    /// Handles a local input.
+    fn on_input(&mut self, cx: &mut Context<Self>, input: Self::Input);
+    /// Handles a message of the current epoch, which may come from this node itself.
+    fn on_message(&mut self, cx: &mut Context<Self>, from: MemberNo, body: Self::Body);
+    /// Starts recovery. `cx` already reflects the new view.
+    fn on_new_epoch(&mut self, cx: &mut Context<Self>);
+    /// Returns whether a test mutation has disabled epoch fencing.
+    fn accepts_stale_messages(&self) -> bool;
+}
+
+/// An input of the engine.
+#[derive(Debug)]
+pub enum Event<P: Protocol> {
+    Local(P::Input),
+    Message { from: MemberNo, message: Envelope<P::Body> },
+    View(View),
+}
+
+/// An action that the caller of the engine must perform.
+#[derive(Debug)]
+pub enum Effect<P: Protocol> {
+    /// Queue a message for another member.
+    Send { to: MemberNo, message: Envelope<P::Body> },
+    /// Deliver the result of a local request.
+    Complete { token: Token, result: Result<P::Reply, P::Error> },
+    /// Do protocol-specific work for a pending request.
+    Upcall { token: Token, upcall: P::Upcall },
+    /// Log the violation and close the connection to the peer. The offending message was discarded.
+    Violation { peer: MemberNo, violation: Violation },
+    /// Leave and rejoin as a new member. An epoch was skipped, so the local state is unreliable.
+    Rejoin,
+}
+
+/// A protocol violation by a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum Violation {
+    #[error("message concerns a file or queue that this node is not responsible for")]
+    Misrouted,
+    #[error("reply matches no pending request")]
+    UnsolicitedReply,
+    #[error("duplicate or inconsistent request")]
+    InvalidRequest,
+    #[error("unexpected state transfer or transfer ack")]
+    UnexpectedTransfer,
+    #[error("multi-part message exceeds its size limit")]
+    Oversized,
+    #[error("too many messages from a future epoch")]
+    TooManyEarlyMessages,
+}
+
+/// Gives protocol handlers the current view and collects their effects.
+#[derive(Debug)]
+pub struct Context<P: Protocol> {
+    me: MemberNo,
+    view: View,
+    registrars: Registrars,
+    effects: Vec<Effect<P>>,
+    /// Messages to this node, which are handled before [`Engine::handle`] returns.
+    loopback: VecDeque<P::Body>,
+}
+
+impl<P: Protocol> Context<P> {
+    pub(crate) fn me(&self) -> MemberNo {
+        self.me
+    }
+
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.view.epoch
+    }
+
+    pub(crate) fn members(&self) -> impl Iterator<Item = MemberNo> {
+        self.view.members.iter().map(|member| member.no)
+    }
+
+    /// Returns the member responsible for `hash`. Within an epoch, all nodes compute the same result.
+    pub(crate) fn member_for(&self, hash: u64) -> MemberNo {
+        self.registrars.of_hash(hash)
+    }
+
+    pub(crate) fn send(&mut self, to: MemberNo, body: P::Body) {
+        if to == self.me {
+            self.loopback.push_back(body);
+        } else {
+            self.effects.push(Effect::Send { to, message: Envelope { epoch: self.view.epoch, body } });
+        }
+    }
+
+    pub(crate) fn complete(&mut self, token: Token, result: Result<P::Reply, P::Error>) {
+        self.effects.push(Effect::Complete { token, result });
+    }
+
+    pub(crate) fn upcall(&mut self, token: Token, upcall: P::Upcall) {
+        self.effects.push(Effect::Upcall { token, upcall });
+    }
+
+    pub(crate) fn report_violation(&mut self, peer: MemberNo, violation: Violation) {
+        self.effects.push(Effect::Violation { peer, violation });
+    }
+}
+
+/// One node's instance of a protocol.
+#[derive(Debug)]
+pub struct Engine<P: Protocol> {
+    pub protocol: P,
+    cx: Context<P>,
+    /// Messages from epochs that this node has not reached yet.
+    early_messages: Vec<(MemberNo, Envelope<P::Body>)>,
+}
+
+impl<P: Protocol> Engine<P> {
+    /// Creates the engine of member `me`, which must be in `view`. The effects announce it to its peers.
+    pub fn new(me: MemberNo, view: View) -> (Self, Vec<Effect<P>>) {
+        let registrars = Registrars::new(&view);
+        let cx = Context { me, view, registrars, effects: Vec::new(), loopback: VecDeque::new() };
+        let mut engine = Self { protocol: P::default(), cx, early_messages: Vec::new() };
+        engine.protocol.on_start(&mut engine.cx);
+        let effects = engine.drain();
+        (engine, effects)
+    }
+
+    /// Processes one event and returns the effects to perform, in order.
+    pub fn handle(&mut self, event: Event<P>) -> Vec<Effect<P>> {
+        match event {
+            Event::Local(input) => self.protocol.on_input(&mut self.cx, input),
+            Event::Message { from, message } => self.on_message(from, message),
+            Event::View(view) => self.on_view(view),
+        }
+        self.drain()
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        self.cx.epoch()
+    }
+
+    fn drain(&mut self) -> Vec<Effect<P>> {
+        let me = self.cx.me;
+        while let Some(body) = self.cx.loopback.pop_front() {
+            self.protocol.on_message(&mut self.cx, me, body);
+        }
+        std::mem::take(&mut self.cx.effects)
+    }
+
+    fn on_message(&mut self, from: MemberNo, message: Envelope<P::Body>) {
+        match message.epoch.cmp(&self.epoch()) {
+            Ordering::Less if !self.protocol.accepts_stale_messages() => {}
+            Ordering::Less | Ordering::Equal => self.protocol.on_message(&mut self.cx, from, message.body),
+            Ordering::Greater if self.early_messages.len() >= EARLY_MESSAGES_MAX => {
+                self.cx.report_violation(from, Violation::TooManyEarlyMessages);
+            }
+            Ordering::Greater => self.early_messages.push((from, message)),
+        }
+    }
+
+    fn on_view(&mut self, view: View) {
+        if view.epoch == self.epoch() {
+            // A member joined. It has no state yet, so there is nothing to recover.
+            self.cx.view = view;
+            return;
+        }
+        if view.epoch.0 != self.epoch().0 + 1 {
+            return self.cx.effects.push(Effect::Rejoin);
+        }
+        self.cx.registrars = Registrars::new(&view);
+        self.cx.view = view;
+        self.protocol.on_new_epoch(&mut self.cx);
+        for (from, message) in std::mem::take(&mut self.early_messages) {
+            self.on_message(from, message);
+        }
+    }
+}
+
+/// Mixes `value` into a hash for [`Context::member_for`]. Changing it changes the protocols.
+pub(crate) fn mix(hash: u64, value: u64) -> u64 {
+    let mut hash = hash.rotate_left(23) ^ value;
+    for shift in [30, 27, 31] {
+        hash ^= hash >> shift;
+        hash = hash.wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    }
+    hash ^ (hash >> 29)
+}
+
+/// Tests whether a variant of the calling protocol's `Mutation` enum is active. Always `false` without the
+/// `mutations` feature.
+macro_rules! mutant {
+    ($protocol:expr, $name:ident) => {{
+        #[cfg(feature = "mutations")]
+        let is_mutant = $protocol.mutation == Some(super::Mutation::$name);
+        #[cfg(not(feature = "mutations"))]
+        let is_mutant = false;
+        is_mutant
+    }};
+}
+pub(crate) use mutant;

@@ -1,0 +1,17 @@
+//! The machinery shared by the lock and futex protocols.
+//!
+//! A [`Protocol`] supplies state and message handlers. The [`Engine`] adds views, epoch fencing and
+//! loopback, still without I/O, so that the simulator can run it. The driver connects the engine to threads,
+//! callbacks and the network.
+
+mod driver;
+mod engine;
+mod message;
+#[cfg(test)]
+pub(super) mod testing;
+
+pub use driver::Post;
+pub(super) use driver::{Driver, Frontend, Request};
+pub use engine::{Context, EARLY_MESSAGES_MAX, Effect, Engine, Event, Protocol, Violation};
+pub(super) use engine::{mix, mutant};
+pub use message::{Envelope, MessageBody, WaiterId};

@@ -1,0 +1,127 @@
+//! All-or-nothing delivery of wake-ups and barrier releases.
+//!
+//! The queue owner may crash after informing only some nodes. Other nodes therefore record each decision
+//! until all its recipients have acknowledged it, and replay it during recovery. The notifier records a
+//! notification; every node that released a party records the barrier round.
+
+use std::collections::BTreeSet;
+
+use super::ids::{Key, Round, Token, WaiterId};
+use super::limits::LIST_ITEMS_MAX;
+use super::message::{Body, WakeCause};
+use super::protocol::{Context, FutexProtocol};
+use crate::coherence::MemberNo;
+use crate::sync::common::Violation;
+
+/// A client's record of a barrier round that it has released locally.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct ReleasedRound {
+    pub(super) leader: WaiterId,
+    pub(super) parties: Vec<WaiterId>,
+}
+
+/// The queue owner's record of a decision with outstanding acks.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Unacked {
+    awaiting: BTreeSet<MemberNo>,
+    recorders: Recorders,
+}
+
+/// The nodes that record a decision and must be told when it is fully acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Recorders {
+    Notifier { node: MemberNo, token: Token },
+    Parties { nodes: BTreeSet<MemberNo>, key: Key, round: Round },
+}
+
+impl FutexProtocol {
+    /// Sends the wake-ups and returns whether no acks are needed. The notifier's node never acks, because it
+    /// receives its `Wake` before the `NotifyReply`.
+    pub(super) fn wake(
+        &mut self,
+        cx: &mut Context,
+        woken: &[WaiterId],
+        cause: WakeCause,
+        notifier: WaiterId,
+    ) -> bool {
+        let decision = self.next_sequence();
+        let mut awaiting = BTreeSet::new();
+        for (node, tokens) in Self::by_node(woken) {
+            let needs_ack = node != cx.me() && node != notifier.node;
+            if needs_ack {
+                awaiting.insert(node);
+            }
+            let chunk_count = tokens.chunks(LIST_ITEMS_MAX).count();
+            for (n, chunk) in tokens.chunks(LIST_ITEMS_MAX).enumerate() {
+                let ack = (needs_ack && n + 1 == chunk_count).then_some(decision);
+                cx.send(node, Body::Wake { tokens: chunk.to_vec(), cause, ack });
+            }
+        }
+        let acked = awaiting.is_empty();
+        if !acked {
+            let recorders = Recorders::Notifier { node: notifier.node, token: notifier.token };
+            self.unacked.insert(decision, Unacked { awaiting, recorders });
+        }
+        acked
+    }
+
+    /// Sends a barrier release to `nodes`. `recording_nodes` is the superset of `nodes` that holds a record
+    /// of the round afterwards.
+    pub(super) fn send_release(
+        &mut self,
+        cx: &mut Context,
+        (key, round): (Key, Round),
+        leader: WaiterId,
+        parties: &[WaiterId],
+        nodes: &BTreeSet<MemberNo>,
+        recording_nodes: &BTreeSet<MemberNo>,
+    ) {
+        let decision = self.next_sequence();
+        // A single node releases its parties atomically, so no acks are needed.
+        let single_node = super::ids::nodes(parties).len() < 2;
+        let awaiting: BTreeSet<_> =
+            nodes.iter().copied().filter(|node| *node != cx.me() && !single_node).collect();
+        let chunk_count = parties.chunks(LIST_ITEMS_MAX).count();
+        for node in nodes {
+            for (n, chunk) in parties.chunks(LIST_ITEMS_MAX).enumerate() {
+                let last = n + 1 == chunk_count;
+                let ack = (last && awaiting.contains(node)).then_some(decision);
+                let parties = chunk.to_vec();
+                cx.send(*node, Body::Release { key, round, leader, parties, ack, last });
+            }
+        }
+        let recorders = Recorders::Parties { nodes: recording_nodes.clone(), key, round };
+        if awaiting.is_empty() && !single_node {
+            self.on_fully_acked(cx, recorders);
+        } else if !single_node {
+            self.unacked.insert(decision, Unacked { awaiting, recorders });
+        }
+    }
+
+    pub(super) fn on_ack(&mut self, cx: &mut Context, from: MemberNo, decision: u64) {
+        let progress = self.unacked.get_mut(&decision).map(|unacked| {
+            let expected = unacked.awaiting.remove(&from);
+            (expected, unacked.awaiting.is_empty())
+        });
+        match progress {
+            Some((true, false)) => {}
+            Some((true, true)) => {
+                if let Some(Unacked { recorders, .. }) = self.unacked.remove(&decision) {
+                    self.on_fully_acked(cx, recorders);
+                }
+            }
+            _ => cx.report_violation(from, Violation::UnsolicitedReply),
+        }
+    }
+
+    fn on_fully_acked(&self, cx: &mut Context, recorders: Recorders) {
+        match recorders {
+            Recorders::Notifier { node, token } => cx.send(node, Body::NotifyAcked { token }),
+            Recorders::Parties { nodes, key, round } => {
+                for node in nodes {
+                    cx.send(node, Body::ReleaseAcked { key, round });
+                }
+            }
+        }
+    }
+}

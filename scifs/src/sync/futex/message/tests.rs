@@ -1,0 +1,94 @@
+//! Round-trip, golden, validation and fuzz tests of the wire format.
+
+use scios::rpc::codec::decode;
+
+use super::*;
+use crate::coherence::{Epoch, MemberNo};
+use crate::sync::common::testing::{
+    assert_round_trips, assert_survives_corruption, checksum, encode, rejects,
+};
+use crate::sync::futex::{BarrierName, FutexProtocol, Word};
+
+fn examples() -> Vec<Body> {
+    let barrier = Key::Barrier(BarrierName::of_text("phase").unwrap());
+    let word = Key::Word(Word { inode: 5, offset: 64 });
+    let token = Token(9);
+    let waiter = WaiterId { node: MemberNo(3), token };
+    let other = WaiterId { node: MemberNo(4), token: Token(1) };
+    let (round, ticket) = (Round { epoch: Epoch(2), number: 7 }, Ticket { epoch: Epoch(1), number: 8 });
+    let report =
+        |key, parties, ticket| WaiterReport { key, token, parties, ticket, asleep: ticket.is_some() };
+    let released = ReleaseReport { key: barrier, round, leader: other, parties: vec![waiter, other] };
+    let mut all = vec![
+        Body::Enqueued { token, ticket },
+        Body::SleepAck { token },
+        Body::Dequeued { token, reason: None },
+        Body::Wake { tokens: vec![token, Token(10)], cause: WakeCause::Notified, ack: Some(6) },
+        Body::Wake { tokens: vec![token], cause: WakeCause::Spurious, ack: None },
+        Body::Release {
+            key: barrier,
+            round,
+            leader: other,
+            parties: vec![waiter, other],
+            ack: Some(6),
+            last: true,
+        },
+        Body::Ack { decision: 6 },
+        Body::NotifyReply { token, woken: 2, acked: false },
+        Body::NotifyAcked { token },
+        Body::ReleaseAcked { key: barrier, round },
+        Body::Report { waiting: vec![report(word, 0, Some(ticket))], released: vec![released], last: true },
+        Body::Report { waiting: vec![report(barrier, 4, None)], released: Vec::new(), last: false },
+    ];
+    let ops = [
+        (barrier, QueueOp::Enqueue { token, parties: 4 }),
+        (word, QueueOp::Sleep { token }),
+        (word, QueueOp::Dequeue { token }),
+        (word, QueueOp::Notify { token, count: 1, retry: true }),
+    ];
+    all.extend(ops.map(|(key, op)| Body::Request { key, op }));
+    let errors = [
+        WaitError::ValueChanged,
+        WaitError::TimedOut,
+        WaitError::Interrupted,
+        WaitError::Unreadable,
+        WaitError::InvalidParties,
+        WaitError::TooManyWaiters,
+    ];
+    all.extend(errors.map(|reason| Body::Dequeued { token, reason: Some(reason) }));
+    all
+}
+
+#[test]
+fn messages_round_trip() {
+    assert_round_trips(examples());
+}
+
+/// Any change to these bytes requires a new `PROTOCOL_VERSION`.
+#[test]
+fn wire_format_is_stable() {
+    let key = Key::Word(Word { inode: 5, offset: 64 });
+    let op = QueueOp::Notify { token: Token(9), count: 2, retry: false };
+    assert_eq!(encode(Body::Request { key, op }), [11, 0, 0, 5, 64, 3, 9, 2, 0]);
+    assert_eq!(checksum(examples()), 0x4e3c_5c7c_5737_f1c7);
+}
+
+#[test]
+fn empty_and_overlong_barrier_names_are_rejected() {
+    for (len, valid) in [(0, false), (1, true), (64, true), (65, false)] {
+        let dequeue = [&[11, 0, 1, len][..], &vec![b'x'; len.into()], &[2, 9]].concat();
+        assert_eq!(decode::<Message>(&dequeue).is_ok(), valid, "{len} bytes");
+    }
+}
+
+#[test]
+fn list_lengths_are_bounded() {
+    let wake = |len| Body::Wake { tokens: vec![Token(9); len], cause: WakeCause::Notified, ack: None };
+    assert!(!rejects(wake(LIST_ITEMS_MAX)));
+    assert!(rejects(wake(LIST_ITEMS_MAX + 1)));
+}
+
+#[test]
+fn corrupt_messages_cause_no_panic() {
+    assert_survives_corruption::<FutexProtocol>(5, examples());
+}

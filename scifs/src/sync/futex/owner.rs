@@ -1,0 +1,124 @@
+//! The wait-queue owner role: enqueues waiters and decides which of them to wake.
+
+use super::ids::{Key, Round, Ticket, Token, WaiterId};
+use super::input::WaitError;
+use super::limits::WAITERS_MAX;
+use super::message::{Body, QueueOp, WakeCause};
+use super::protocol::{Context, FutexProtocol};
+use super::queue::{SleepOutcome, WaiterState};
+use crate::coherence::MemberNo;
+use crate::sync::common::{Violation, mutant};
+
+impl FutexProtocol {
+    pub(super) fn on_request(&mut self, cx: &mut Context, from: MemberNo, key: Key, op: QueueOp) {
+        if cx.queue_owner(&key) != cx.me() {
+            return cx.report_violation(from, Violation::Misrouted);
+        }
+        if let Some(recovery) = &mut self.recovery {
+            return recovery.ops.push((from, key, op));
+        }
+        match op {
+            QueueOp::Enqueue { token, parties } => {
+                self.enqueue(cx, key, WaiterId { node: from, token }, parties, None, false);
+            }
+            QueueOp::Sleep { token } => self.sleep(cx, key, WaiterId { node: from, token }),
+            QueueOp::Dequeue { token } => self.dequeue(cx, key, WaiterId { node: from, token }),
+            QueueOp::Notify { token, count, retry } => {
+                self.on_notify(cx, key, WaiterId { node: from, token }, count, retry);
+            }
+        }
+        self.remove_if_empty(key);
+    }
+
+    fn remove_if_empty(&mut self, key: Key) {
+        if self.queues.get(&key).is_some_and(super::Queue::is_empty) {
+            self.queues.remove(&key);
+        }
+    }
+
+    /// Enqueues a waiter. During recovery, `ticket` and `asleep` restore its state from the previous epoch.
+    pub(super) fn enqueue(
+        &mut self,
+        cx: &mut Context,
+        key: Key,
+        id: WaiterId,
+        parties: u32,
+        ticket: Option<Ticket>,
+        asleep: bool,
+    ) {
+        let barrier = matches!(key, Key::Barrier(_));
+        if barrier != (parties > 0) || self.queues.get(&key).is_some_and(|queue| queue.contains(id)) {
+            return cx.report_violation(id.node, Violation::InvalidRequest);
+        }
+        let ticket = ticket.unwrap_or_else(|| Ticket { epoch: cx.epoch(), number: self.next_sequence() });
+        let queue = self.queues.entry(key).or_default();
+        let error = match () {
+            () if queue.len() >= WAITERS_MAX => Some(WaitError::TooManyWaiters),
+            () if !queue.is_empty() && queue.parties != parties => Some(WaitError::InvalidParties),
+            () => None,
+        };
+        if let Some(reason) = error {
+            return cx.send(id.node, Body::Dequeued { token: id.token, reason: Some(reason) });
+        }
+        queue.parties = parties;
+        let checking = WaiterState::Checking { checks: 1, notified: false };
+        queue.insert(ticket, id, if barrier || asleep { WaiterState::Asleep } else { checking });
+        let full = barrier && queue.len() == parties as usize;
+        cx.send(id.node, Body::Enqueued { token: id.token, ticket });
+        if full {
+            self.release_barrier(cx, key, id);
+        }
+    }
+
+    fn sleep(&mut self, cx: &mut Context, key: Key, id: WaiterId) {
+        let ignore_race = mutant!(self, SleepThroughNotify);
+        let Some(queue) = self.queues.get_mut(&key) else { return };
+        let token = id.token;
+        match queue.sleep(id, ignore_race) {
+            SleepOutcome::Recheck(ticket) => cx.send(id.node, Body::Enqueued { token, ticket }),
+            SleepOutcome::Dequeued => {
+                cx.send(id.node, Body::Dequeued { token, reason: Some(WaitError::ValueChanged) })
+            }
+            SleepOutcome::Asleep => cx.send(id.node, Body::SleepAck { token }),
+            SleepOutcome::Unknown => {}
+        }
+    }
+
+    fn dequeue(&mut self, cx: &mut Context, key: Key, id: WaiterId) {
+        // A missing waiter has already been woken, and its `Wake` or `Release` is in flight.
+        if self.queues.get_mut(&key).is_some_and(|queue| queue.remove(id)) {
+            cx.send(id.node, Body::Dequeued { token: id.token, reason: None });
+        }
+    }
+
+    fn on_notify(&mut self, cx: &mut Context, key: Key, notifier: WaiterId, count: u32, retry: bool) {
+        let wake_checking = mutant!(self, WakeWhileChecking);
+        let retry = retry && !mutant!(self, IgnoreRetryFlag);
+        let (woken, cause) = match self.queues.get_mut(&key) {
+            None => (Vec::new(), WakeCause::Notified),
+            Some(queue) if retry => (queue.take_all(), WakeCause::Spurious),
+            Some(queue) => (queue.wake(count, wake_checking), WakeCause::Notified),
+        };
+        let number = u32::try_from(woken.len()).unwrap_or(u32::MAX).min(count);
+        let acked = self.wake(cx, &woken, cause, notifier);
+        cx.send(notifier.node, Body::NotifyReply { token: notifier.token, woken: number, acked });
+    }
+
+    /// Releases all parties that wait at a barrier. `leader` is the last one to arrive.
+    fn release_barrier(&mut self, cx: &mut Context, key: Key, leader: WaiterId) {
+        let Some(mut queue) = self.queues.remove(&key) else { return };
+        let parties = queue.take_all();
+        let round = Round { epoch: cx.epoch(), number: self.next_sequence() };
+        let nodes = super::ids::nodes(&parties);
+        self.send_release(cx, (key, round), leader, &parties, &nodes, &nodes);
+    }
+
+    /// Groups the tokens of `woken` by node, preserving their order.
+    pub(super) fn by_node(woken: &[WaiterId]) -> std::collections::BTreeMap<MemberNo, Vec<Token>> {
+        let mut nodes: std::collections::BTreeMap<MemberNo, Vec<Token>> = Default::default();
+        for id in woken {
+            nodes.entry(id.node).or_default().push(id.token);
+        }
+        nodes
+    }
+}

@@ -1,0 +1,114 @@
+//! The per-node state of the futex protocol, and the dispatch of inputs and messages to its handlers.
+
+use std::collections::BTreeMap;
+
+use super::delivery::{ReleasedRound, Unacked};
+use super::ids::{Key, Round, Token, WaiterId};
+use super::input::{Input, WaitError};
+use super::limits::PARTIES_MAX;
+use super::message::{Body, QueueOp};
+use super::pending::Pending;
+use super::queue::Queue;
+use super::recovery::Recovery;
+use crate::coherence::MemberNo;
+use crate::sync::common::{self, Protocol, Violation, mutant};
+
+pub(super) type Context = common::Context<FutexProtocol>;
+
+#[derive(Debug, Default)]
+pub struct FutexProtocol {
+    // Client state.
+    pub(super) pending: BTreeMap<Token, Pending>,
+    /// The ID of the latest value check.
+    pub(super) checks: u64,
+    /// Rounds that were released locally but may not have reached all other nodes.
+    pub(super) released: BTreeMap<(Key, Round), ReleasedRound>,
+    /// The parties received so far for each multi-part `Release`.
+    pub(super) partial_releases: BTreeMap<(Key, Round), Vec<WaiterId>>,
+
+    // Queue owner state.
+    pub(super) queues: BTreeMap<Key, Queue>,
+    /// The counter that numbers tickets, rounds and decisions.
+    sequence: u64,
+    pub(super) unacked: BTreeMap<u64, Unacked>,
+    /// Set from an epoch change until all members have reported.
+    pub(super) recovery: Option<Box<Recovery>>,
+
+    #[cfg(feature = "mutations")]
+    pub mutation: Option<super::Mutation>,
+}
+
+impl FutexProtocol {
+    pub(super) fn next_sequence(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
+    }
+}
+
+impl Protocol for FutexProtocol {
+    type Input = Input;
+    type Body = Body;
+    type Reply = u32;
+    type Error = WaitError;
+    /// The ID of a value check. The driver must start a coherent read of the futex word and report the result
+    /// in [`Input::Checked`].
+    type Upcall = u64;
+
+    fn on_start(&mut self, cx: &mut Context) {
+        self.send_reports(cx);
+    }
+
+    fn on_input(&mut self, cx: &mut Context, input: Input) {
+        match input {
+            Input::Wait { word, token } => self.start_wait(cx, Key::Word(word), 0, token),
+            Input::Notify { word, count, token } => self.notify(cx, Key::Word(word), count, token),
+            Input::Arrive { name, parties, token } => self.arrive(cx, name, parties, token),
+            Input::Checked { token, check, result } => self.on_checked(cx, token, check, result),
+            Input::Cancel { token, reason } => self.cancel(cx, token, reason),
+        }
+    }
+
+    fn on_message(&mut self, cx: &mut Context, from: MemberNo, body: Body) {
+        match body {
+            Body::Request { key, op } => self.on_request(cx, from, key, op),
+            Body::Enqueued { token, ticket } => self.on_enqueued(cx, from, token, ticket),
+            Body::SleepAck { token } => self.on_sleep_ack(cx, from, token),
+            Body::Dequeued { token, reason } => self.on_dequeued(cx, from, token, reason),
+            Body::Wake { tokens, cause, ack } => self.on_wake(cx, from, &tokens, cause, ack),
+            Body::Release { key, round, leader, parties, ack, last } => {
+                let received = self.partial_releases.entry((key, round)).or_default();
+                received.extend(parties);
+                if received.len() > PARTIES_MAX as usize {
+                    self.partial_releases.remove(&(key, round));
+                    cx.report_violation(from, Violation::Oversized);
+                } else if last {
+                    self.on_release(cx, from, (key, round), leader, ack);
+                }
+            }
+            Body::Ack { decision } => self.on_ack(cx, from, decision),
+            Body::NotifyReply { token, woken, acked } => self.on_notify_reply(cx, from, token, woken, acked),
+            Body::NotifyAcked { token } => self.on_notify_acked(token),
+            Body::ReleaseAcked { key, round } => drop(self.released.remove(&(key, round))),
+            Body::Report { waiting, released, last } => self.on_report(cx, from, waiting, released, last),
+        }
+    }
+
+    fn on_new_epoch(&mut self, cx: &mut Context) {
+        self.start_recovery(cx);
+    }
+
+    fn accepts_stale_messages(&self) -> bool {
+        mutant!(self, AcceptOldEpoch)
+    }
+}
+
+impl Context {
+    pub(super) fn queue_owner(&self, key: &Key) -> MemberNo {
+        self.member_for(key.hash())
+    }
+
+    /// Sends an operation to the owner of the queue.
+    pub(super) fn submit(&mut self, key: Key, op: QueueOp) {
+        self.send(self.queue_owner(&key), Body::Request { key, op });
+    }
+}

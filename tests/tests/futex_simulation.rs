@@ -1,0 +1,22 @@
+//! Runs the futex protocol in simulated clusters with delays, interrupts, crashes and broken connections.
+//!
+//! `SCIFS_SEED=n` runs only seed n, and `SCIFS_SEEDS=n` runs n seeds.
+
+use scifs::sync::futex::Mutation;
+use scifs_tests::futex::sim::run;
+use scifs_tests::sync_sim::{assert_mutations_caught, run_seeds};
+
+#[test]
+fn no_wakeup_is_lost_and_barriers_release_atomically() {
+    run_seeds(|seed| run(seed, None), &["woken", "passed_barrier", "interrupted"]);
+}
+
+#[test]
+fn every_mutation_is_caught() {
+    let hints = [
+        (Mutation::ForgetUnackedNotify, 2606),
+        (Mutation::IgnoreRetryFlag, 482),
+        (Mutation::OmitSleepState, 221),
+    ];
+    assert_mutations_caught(&Mutation::ALL, &hints, run);
+}
