@@ -1,4 +1,4 @@
-//! Locks between nodes, as programs get them by fcntl(2) and flock(2).
+//! fcntl(2) and flock(2) locks across nodes.
 
 use std::time::Duration;
 
@@ -7,73 +7,74 @@ use rustix::process::Signal;
 use crate::program::{Answer, EAGAIN, EDEADLK, EINTR, PATIENCE, Program, value};
 use crate::support::Cluster;
 
-/// A program on each node with the file open.
-fn programs(cluster: &Cluster, nodes: &[usize], file: &str) -> Vec<Program> {
+/// Starts a process on each of `nodes` and opens `file` in it.
+fn start_processes(cluster: &Cluster, nodes: &[usize], file: &str) -> Vec<Program> {
     let started = nodes.iter().map(|&node| {
-        let mut program = cluster.program(node);
-        program.open(file);
-        program
+        let mut process = cluster.program(node);
+        process.open(file);
+        process
     });
     started.collect()
 }
 
-/// Begins to wait for a lock; in line when this returns, since who asks later on that node is told that there is no lock for it.
-fn line_up(cluster: &Cluster, node: usize, program: &mut Program, ask: &str) {
-    program.begin_waiting(ask);
+/// Starts a blocking lock request and returns once it is queued. A node's requests are handled in order, so
+/// the reply to a later non-blocking request proves that.
+fn enqueue(cluster: &Cluster, node: usize, process: &mut Program, command: &str) {
+    process.begin_waiting(command);
     let mut later = cluster.program(node);
-    later.open(ask.split(' ').nth(1).unwrap());
-    assert_eq!(later.ask(&ask.replace(" wait", " try")), EAGAIN);
+    later.open(command.split(' ').nth(1).unwrap());
+    assert_eq!(later.ask(&command.replace(" wait", " try")), EAGAIN);
 }
 
 #[test]
-fn posix_locks_of_ranges_stand_in_each_others_way_across_nodes_and_are_shown() {
-    ranges("posix");
+fn posix_range_locks_conflict_across_nodes() {
+    check_range_locks("posix");
 }
 
 #[test]
-fn open_file_description_locks_of_ranges_stand_in_each_others_way_across_nodes_and_are_shown() {
-    ranges("ofd");
+fn ofd_range_locks_conflict_across_nodes() {
+    check_range_locks("ofd");
 }
 
-fn ranges(space: &str) {
+fn check_range_locks(space: &str) {
     let cluster = Cluster::new(2);
-    let mut both = programs(&cluster, &[0, 1], "file");
+    let mut both = start_processes(&cluster, &[0, 1], "file");
     both[0].get(&format!("lock file {space} try write 100 50"));
     assert_eq!(both[1].ask(&format!("lock file {space} try write 149 1")), EAGAIN);
     assert_eq!(both[1].ask(&format!("lock file {space} get read 0 0")), value("write 100 50"));
     both[1].get(&format!("lock file {space} try write 0 100"));
     both[1].get(&format!("lock file {space} try write 150 0"));
-    // What lies in the middle is unlocked, and only that is free.
+    // Unlocking the middle of a range frees only that part.
     both[0].get(&format!("lock file {space} try none 110 10"));
     assert_eq!(both[1].ask(&format!("lock file {space} try read 109 5")), EAGAIN);
     both[1].get(&format!("lock file {space} try read 110 10"));
     assert_eq!(both[0].ask(&format!("lock file {space} get write 105 10")), value("read 110 10"));
     both[0].get(&format!("lock file {space} try read 110 10"));
-    assert_eq!(both[0].ask(&format!("lock file {space} try write 110 10")), EAGAIN, "two share it");
+    assert_eq!(both[0].ask(&format!("lock file {space} try write 110 10")), EAGAIN, "the range is shared");
     both[1].get("close file");
-    // The locks of an open file go a moment after it was closed.
+    // OFD locks are released asynchronously after the close, so block.
     both[0].get(&format!("lock file {space} wait write 0 0"));
 }
 
-/// The kernel names the owner of such a lock by where the open file lies in memory. The next one may get that place before the node has heard
-/// that the first was closed: it lost its lock then, or nobody could unlock it ever again.
+/// The kernel derives the lock owner from the address of the `struct file`, which can be reused before the
+/// daemon has processed the close. The new file's lock must be neither dropped nor leaked.
 #[test]
-fn locks_of_files_that_are_closed_and_opened_again_at_once_let_in_one_at_a_time() {
+fn locks_stay_exclusive_across_rapid_close_and_reopen() {
     let cluster = Cluster::new(2);
     drop(cluster.open(0, "file"));
-    for how in ["flock", "ofd"] {
-        let mut programs: Vec<_> = [0, 0, 0, 1].into_iter().map(|node| cluster.program(node)).collect();
-        for (program, node) in programs.iter_mut().zip([0, 0, 0, 1]) {
-            program.begin(&format!("enter {} {how} 1500", cluster.path(node, "file").display()));
+    for api in ["flock", "ofd"] {
+        let mut processes: Vec<_> = [0, 0, 0, 1].into_iter().map(|node| cluster.program(node)).collect();
+        for (process, node) in processes.iter_mut().zip([0, 0, 0, 1]) {
+            process.begin(&format!("lock_loop {} {api} 1500", cluster.path(node, "file").display()));
         }
-        for program in &mut programs {
-            assert_eq!(program.answer(PATIENCE), value(0), "{how}");
+        for process in &mut processes {
+            assert_eq!(process.answer(PATIENCE), value(0), "{api}");
         }
     }
 }
 
 #[test]
-fn a_lock_can_be_had_as_soon_as_the_file_that_had_it_is_closed() {
+fn flock_is_available_immediately_after_close() {
     let cluster = Cluster::new(1);
     for _ in 0..500 {
         let [first, second] = [(); 2].map(|()| cluster.open(0, "file"));
@@ -84,28 +85,28 @@ fn a_lock_can_be_had_as_soon_as_the_file_that_had_it_is_closed() {
 }
 
 #[test]
-fn a_deadlock_across_two_nodes_and_two_files_is_refused_to_who_would_close_the_circle() {
+fn request_closing_a_two_file_cycle_gets_edeadlk() {
     let cluster = Cluster::new(2);
-    let mut both = programs(&cluster, &[0, 1], "a");
-    both.iter_mut().for_each(|program| program.open("b"));
+    let mut both = start_processes(&cluster, &[0, 1], "a");
+    both.iter_mut().for_each(|process| process.open("b"));
     both[0].get("lock a posix try write 0 1");
     both[1].get("lock b posix try write 0 1");
-    line_up(&cluster, 0, &mut both[0], "lock b posix wait write 0 1");
+    enqueue(&cluster, 0, &mut both[0], "lock b posix wait write 0 1");
     assert_eq!(both[1].ask("lock a posix wait write 0 1"), EDEADLK);
-    assert_eq!(both[0].answer(Duration::from_millis(100)), Answer::Nothing, "the other waits on");
+    assert_eq!(both[0].answer(Duration::from_millis(100)), Answer::Nothing, "must still be blocked");
     both[1].get("lock b posix try none 0 1");
     assert_eq!(both[0].answer(PATIENCE), value(0));
 }
 
 #[test]
-fn a_deadlock_of_three_programs_on_three_nodes_is_refused() {
+fn three_node_deadlock_is_detected() {
     let cluster = Cluster::new(3);
-    let mut all = programs(&cluster, &[0, 1, 2], "file");
-    for (program, byte) in all.iter_mut().zip(0..) {
-        program.get(&format!("lock file posix try write {byte} 1"));
+    let mut all = start_processes(&cluster, &[0, 1, 2], "file");
+    for (process, byte) in all.iter_mut().zip(0..) {
+        process.get(&format!("lock file posix try write {byte} 1"));
     }
-    line_up(&cluster, 0, &mut all[0], "lock file posix wait write 1 1");
-    line_up(&cluster, 1, &mut all[1], "lock file posix wait write 2 1");
+    enqueue(&cluster, 0, &mut all[0], "lock file posix wait write 1 1");
+    enqueue(&cluster, 1, &mut all[1], "lock file posix wait write 2 1");
     assert_eq!(all[2].ask("lock file posix wait write 0 1"), EDEADLK);
     all[2].get("lock file posix try none 2 1");
     assert_eq!(all[1].answer(PATIENCE), value(0));
@@ -114,30 +115,30 @@ fn a_deadlock_of_three_programs_on_three_nodes_is_refused() {
 }
 
 #[test]
-fn who_waits_first_is_served_first() {
+fn waiters_are_granted_in_fifo_order() {
     let cluster = Cluster::new(3);
-    for (space, order) in [("posix", "lock file posix"), ("ofd", "lock file ofd"), ("flock", "flock file")] {
+    for (space, prefix) in [("posix", "lock file posix"), ("ofd", "lock file ofd"), ("flock", "flock file")] {
         let nodes = [0, 1, 2, 1, 0, 2];
-        let mut all = programs(&cluster, &nodes, "file");
-        let (ask, free) = match space {
-            "flock" => (format!("{order} exclusive wait"), format!("{order} none wait")),
-            _ => (format!("{order} wait write 0 0"), format!("{order} try none 0 0")),
+        let mut all = start_processes(&cluster, &nodes, "file");
+        let (command, unlock) = match space {
+            "flock" => (format!("{prefix} exclusive wait"), format!("{prefix} none wait")),
+            _ => (format!("{prefix} wait write 0 0"), format!("{prefix} try none 0 0")),
         };
-        all[0].get(&ask);
-        for (program, node) in all.iter_mut().zip(nodes).skip(1) {
-            line_up(&cluster, node, program, &ask);
+        all[0].get(&command);
+        for (process, node) in all.iter_mut().zip(nodes).skip(1) {
+            enqueue(&cluster, node, process, &command);
         }
         for turn in 1..nodes.len() {
             for later in &mut all[turn..] {
                 assert_eq!(later.answer(Duration::ZERO), Answer::Nothing, "{space}, turn {turn}");
             }
-            all[turn - 1].get(&free);
+            all[turn - 1].get(&unlock);
             assert_eq!(all[turn].answer(PATIENCE), value(0), "{space}, turn {turn}");
         }
     }
 }
 
-/// How a whole file is locked, with waiting, and unlocked in each lock space.
+/// The blocking whole-file lock command and the unlock command of each locking API.
 const EXCLUSIVE: [(&str, &str); 3] = [
     ("lock file posix wait write 0 0", "lock file posix try none 0 0"),
     ("lock file ofd wait write 0 0", "lock file ofd try none 0 0"),
@@ -145,60 +146,60 @@ const EXCLUSIVE: [(&str, &str); 3] = [
 ];
 
 #[test]
-fn a_waiting_program_can_be_interrupted_and_waits_no_more() {
+fn interrupted_waiter_leaves_the_queue() {
     let cluster = Cluster::new(2);
-    for (ask, free) in EXCLUSIVE {
-        let mut all = programs(&cluster, &[0, 1, 1], "file");
-        all[0].get(ask);
-        line_up(&cluster, 1, &mut all[1], ask);
-        line_up(&cluster, 1, &mut all[2], ask);
+    for (command, unlock) in EXCLUSIVE {
+        let mut all = start_processes(&cluster, &[0, 1, 1], "file");
+        all[0].get(command);
+        enqueue(&cluster, 1, &mut all[1], command);
+        enqueue(&cluster, 1, &mut all[2], command);
         all[1].signal(Signal::INT);
-        assert_eq!(all[1].answer(PATIENCE), EINTR, "{ask}");
-        all[0].get(free);
-        assert_eq!(all[2].answer(PATIENCE), value(0), "{ask}: the next in line");
-        all[2].get(free);
-        all[0].get(ask);
+        assert_eq!(all[1].answer(PATIENCE), EINTR, "{command}");
+        all[0].get(unlock);
+        assert_eq!(all[2].answer(PATIENCE), value(0), "{command}: next waiter");
+        all[2].get(unlock);
+        all[0].get(command);
     }
 }
 
 #[test]
-fn a_waiting_program_can_be_killed_and_stands_in_nobodys_way() {
+fn killed_waiter_leaves_the_queue() {
     let cluster = Cluster::new(2);
-    for (ask, free) in EXCLUSIVE {
-        let mut all = programs(&cluster, &[0, 1, 1], "file");
-        all[0].get(ask);
-        line_up(&cluster, 1, &mut all[1], ask);
-        line_up(&cluster, 1, &mut all[2], ask);
-        assert!(all[1].kill(), "{ask}");
-        all[0].get(free);
-        assert_eq!(all[2].answer(PATIENCE), value(0), "{ask}: the next in line");
+    for (command, unlock) in EXCLUSIVE {
+        let mut all = start_processes(&cluster, &[0, 1, 1], "file");
+        all[0].get(command);
+        enqueue(&cluster, 1, &mut all[1], command);
+        enqueue(&cluster, 1, &mut all[2], command);
+        assert!(all[1].kill(), "{command}");
+        all[0].get(unlock);
+        assert_eq!(all[2].answer(PATIENCE), value(0), "{command}: next waiter");
     }
 }
 
 #[test]
-fn locks_of_a_killed_program_are_free_for_who_waits_on_another_node() {
+fn locks_of_a_killed_process_are_released() {
     let cluster = Cluster::new(2);
-    for (hold, ask) in [
+    for (hold, command) in [
         ("lock file posix try write 0 0", "lock file posix wait write 5 1"),
         ("lock file ofd try write 0 0", "lock file ofd wait read 5 1"),
         ("flock file exclusive try", "flock file shared wait"),
     ] {
-        let mut both = programs(&cluster, &[0, 1], "file");
+        let mut both = start_processes(&cluster, &[0, 1], "file");
         both[0].get(hold);
-        both[1].begin_waiting(ask);
+        both[1].begin_waiting(command);
         assert!(both[0].kill());
-        assert_eq!(both[1].answer(PATIENCE), value(0), "{ask}");
+        assert_eq!(both[1].answer(PATIENCE), value(0), "{command}");
     }
 }
 
 #[test]
-fn locks_of_a_killed_node_are_free_for_who_waits_on_the_others() {
+fn locks_of_a_killed_node_are_released() {
     let cluster = Cluster::with(3, "memory=64M,failure_timeout_ms=4000");
-    let mut all = programs(&cluster, &[0, 1, 2], "file");
+    let mut all = start_processes(&cluster, &[0, 1, 2], "file");
     all[2].get("lock file posix try write 0 10");
     all[2].get("lock file ofd try write 20 10");
     all[2].get("flock file exclusive try");
-    let mut more = programs(&cluster, &[0], "file");
+    let mut more = start_processes(&cluster, &[0], "file");
     all[0].begin_waiting("lock file posix wait write 0 1");
     all[1].begin_waiting("lock file ofd wait write 20 1");
     more[0].begin_waiting("flock file shared wait");
@@ -209,19 +210,19 @@ fn locks_of_a_killed_node_are_free_for_who_waits_on_the_others() {
 }
 
 #[test]
-fn flock_changes_between_shared_and_exclusive_as_others_let_it() {
+fn flock_converts_between_shared_and_exclusive() {
     let cluster = Cluster::new(2);
-    let mut both = programs(&cluster, &[0, 1], "file");
+    let mut both = start_processes(&cluster, &[0, 1], "file");
     both[0].get("flock file shared try");
     both[1].get("flock file shared try");
     assert_eq!(both[0].ask("flock file exclusive try"), EAGAIN);
-    // A conversion that fails has lost the lock, as flock(2) says; the other is alone now, or both still share.
+    // As flock(2) documents, the failed conversion may have dropped the shared lock.
     both[1].get("flock file none try");
     both[0].get("flock file exclusive try");
     assert_eq!(both[1].ask("flock file shared try"), EAGAIN);
     both[1].begin_waiting("flock file shared wait");
     both[0].get("flock file shared try");
-    assert_eq!(both[1].answer(PATIENCE), value(0), "down from exclusive lets sharers in");
+    assert_eq!(both[1].answer(PATIENCE), value(0), "a downgrade must admit readers");
     both[1].begin_waiting("flock file exclusive wait");
     both[0].get("flock file none try");
     assert_eq!(both[1].answer(PATIENCE), value(0));

@@ -1,14 +1,14 @@
-//! Real mounts: what programs see of files, on one node and on several.
+//! End-to-end tests of file semantics on real FUSE mounts.
 
-mod appending;
-mod cutting;
-mod full;
+mod append;
+mod futex;
 mod ioctls;
 mod locks;
-mod one;
+mod multi_node;
+mod node_failure;
+mod out_of_memory;
 mod program;
-mod several;
-mod stopped;
+mod single_node;
 mod support;
-mod unmounted;
-mod waiting;
+mod truncate;
+mod unmount;

@@ -1,6 +1,6 @@
-"""A program on one node: reads orders from its input, a line each, and answers each with "ok VALUE" or "errno NUMBER".
+"""A scripted test process: reads one command per line and replies "ok VALUE" or "errno NUMBER".
 
-Files are known by a name that `open` gives them. A signal that nobody survives shows in the exit status.
+Commands refer to a file by the name given to `open`. A fatal signal is reported through the exit status.
 """
 
 import fcntl
@@ -12,12 +12,12 @@ import struct
 import sys
 
 PAGE = 4096
-# Pages in one call: each takes some wake-ups, which take long on a busy machine.
-TOGETHER = 32
+# Pages per system call. Each call costs several wake-ups, which are slow on a loaded machine.
+BATCH_PAGES = 32
 FLOCK = "hhqqi4x"
 KINDS = {"read": fcntl.F_RDLCK, "write": fcntl.F_WRLCK, "none": fcntl.F_UNLCK}
-# Of OFD locks: F_OFD_GETLK and the two that follow it.
-COMMANDS = {
+# 36 to 38 are F_OFD_GETLK, F_OFD_SETLK and F_OFD_SETLKW.
+FCNTL_OPS = {
     "posix": {"get": fcntl.F_GETLK, "try": fcntl.F_SETLK, "wait": fcntl.F_SETLKW},
     "ofd": {"get": 36, "try": 37, "wait": 38},
 }
@@ -35,8 +35,8 @@ def pattern(page, seed):
     return hashlib.sha256(b"%d %d" % (page, seed)).digest() * (PAGE // 32)
 
 
-def open_file(name, path, how):
-    flags = {"rw": os.O_RDWR | os.O_CREAT, "r": os.O_RDONLY, "w": os.O_WRONLY}[how]
+def open_file(name, path, mode):
+    flags = {"rw": os.O_RDWR | os.O_CREAT, "r": os.O_RDONLY, "w": os.O_WRONLY}[mode]
     files[name] = os.open(path, flags, 0o644)
 
 
@@ -58,8 +58,8 @@ def store(name, page, value):
     maps[name][int(page) * PAGE:int(page) * PAGE + 8] = int(value).to_bytes(8, "little")
 
 
-def chase(name, pages):
-    """Stores into the last page whenever the file has become longer, until it has so many."""
+def follow_growth(name, pages):
+    """Stores to the last page each time the file grows, until it is `pages` long."""
     last = 0
     while last < int(pages):
         size = os.fstat(files[name]).st_size // PAGE
@@ -79,16 +79,16 @@ def pwrite(name, page, value):
 
 
 def fill(name, first, pages, seed):
-    """Writes pages until one can't be; gives their number."""
-    page, end, together = int(first), int(first) + int(pages), TOGETHER
+    """Writes a pattern and returns the number of pages written, followed by the error if there was one."""
+    page, end, batch = int(first), int(first) + int(pages), BATCH_PAGES
     while page < end:
-        data = b"".join(pattern(n, int(seed)) for n in range(page, min(page + together, end)))
+        data = b"".join(pattern(n, int(seed)) for n in range(page, min(page + batch, end)))
         try:
             written = os.pwrite(files[name], data, page * PAGE)
         except OSError as error:
-            if together == 1:
+            if batch == 1:
                 return "%d errno %d" % (page - int(first), error.errno)
-            together = 1
+            batch = 1
             continue
         if written < PAGE:
             return "%d short" % (page - int(first))
@@ -97,29 +97,29 @@ def fill(name, first, pages, seed):
 
 
 def read_all(name, first, pages):
-    """Numbers and bytes of pages."""
+    """Yields the index and contents of each page."""
     end = int(first) + int(pages)
-    for page in range(int(first), end, TOGETHER):
-        count = min(TOGETHER, end - page)
+    for page in range(int(first), end, BATCH_PAGES):
+        count = min(BATCH_PAGES, end - page)
         data = os.pread(files[name], count * PAGE, page * PAGE)
         for n in range(count):
             yield page + n, data[n * PAGE:(n + 1) * PAGE]
 
 
 def store_all(name, first, pages, seed):
-    """Stores into one page after the other; may die of it."""
+    """Stores a pattern to each page through the mapping. May raise SIGBUS."""
     for page in range(int(first), int(first) + int(pages)):
         maps[name][page * PAGE:(page + 1) * PAGE] = pattern(page, int(seed))
     return pages
 
 
 def check(name, first, pages, seed):
-    """Counts the pages that are as `fill` has written them."""
+    """Counts the pages that contain the pattern."""
     return sum(data == pattern(page, int(seed)) for page, data in read_all(name, first, pages))
 
 
-def spoil(name, at, pages):
-    """One write of many bytes that aren't zero; gives how many were taken."""
+def write_ones(name, at, pages):
+    """Writes 0xff bytes in a single call and returns the number written."""
     return os.pwrite(files[name], b"\xff" * int(pages) * PAGE, int(at))
 
 
@@ -129,68 +129,71 @@ def zeros(name, at, length):
 
 
 def check_stores(name, first, pages, seed):
-    """Counts the leading pages that are as they were stored."""
+    """Counts the leading pages that contain the pattern."""
     for page, data in read_all(name, first, pages):
         if data != pattern(page, int(seed)):
             return page - int(first)
     return pages
 
 
-def lock(name, space, how, kind, start, length):
-    """Gives the type, start and length of the lock in the way for `get`."""
+def lock(name, space, mode, kind, start, length):
+    """Performs an fcntl lock operation. `get` returns the conflicting lock's type, start and length."""
     wanted = struct.pack(FLOCK, KINDS[kind], os.SEEK_SET, int(start), int(length), 0)
-    kind, _, start, length, _ = struct.unpack(FLOCK, fcntl.fcntl(files[name], COMMANDS[space][how], wanted))
+    kind, _, start, length, _ = struct.unpack(FLOCK, fcntl.fcntl(files[name], FCNTL_OPS[space][mode], wanted))
     found = {number: name for name, number in KINDS.items()}[kind]
-    return "%s %d %d" % (found, start, length) if how == "get" else 0
+    return "%s %d %d" % (found, start, length) if mode == "get" else 0
 
 
-def flock(name, kind, how):
-    fcntl.flock(files[name], FLOCKS[kind] | (fcntl.LOCK_NB if how == "try" else 0))
+def flock(name, kind, mode):
+    fcntl.flock(files[name], FLOCKS[kind] | (fcntl.LOCK_NB if mode == "try" else 0))
 
 
-def enter(path, how, rounds):
-    """Opens a file, locks all of it, looks whether anybody else is inside, and closes it, again and again; gives how often somebody was."""
-    met = 0
+def lock_loop(path, mode, rounds):
+    """Repeatedly opens, locks and closes a file. Returns the number of mutual exclusion violations."""
+    violations = 0
     for _ in range(int(rounds)):
         file = os.open(path, os.O_RDWR)
-        if how == "flock":
+        if mode == "flock":
             fcntl.flock(file, fcntl.LOCK_EX)
         else:
-            fcntl.fcntl(file, COMMANDS[how]["wait"], struct.pack(FLOCK, fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
+            fcntl.fcntl(file, FCNTL_OPS[mode]["wait"], struct.pack(FLOCK, fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
         os.pwrite(file, os.getpid().to_bytes(8, "little"), 0)
-        met += os.pread(file, 8, 0) != os.getpid().to_bytes(8, "little")
+        violations += os.pread(file, 8, 0) != os.getpid().to_bytes(8, "little")
         os.close(file)
-    return met
+    return violations
 
 
-def save(path, rounds):
-    """As editors do: a new file gets the name of the old one."""
+def replace_loop(path, rounds):
+    """Repeatedly replaces a file by renaming a new one over it, as editors do."""
     for number in range(int(rounds)):
         with open(path + ".new", "w") as file:
             file.write("%d" % number)
         os.rename(path + ".new", path)
 
 
-def look(path, rounds):
-    """Reads a file that is always there."""
+def read_loop(path, rounds):
+    """Repeatedly opens and reads a file that must always exist."""
     for _ in range(int(rounds)):
         with open(path) as file:
             int(file.read())
 
 
 INFO = "<4I7Q"
-IOCTL = {"info": 0x8048F502, "wait": 0x4020F503, "notify": 0x4010F504, "barrier": 0x4050F505, "prefetch": 0x4018F506}
+IOCTL = {
+    "info": 0x8048F502, "wait": 0x4020F503, "notify": 0x4010F504, "barrier": 0x4050F505,
+    "prefetch": 0x4018F506,
+}
 
 
 def ioctl(name, number, data):
-    """Gives the result and what came back."""
+    """Returns the ioctl's result and its output buffer."""
     data = bytearray(data)
     return fcntl.ioctl(files[name], number, data, True), data
 
 
 def info(name):
     _, data = ioctl(name, IOCTL["info"], bytes(72))
-    names = ["version", "node", "nodes", "attached", "faults", "remote", "received", "sent", "revoked", "used", "budget"]
+    names = "version node nodes attached faults remote received sent revoked used budget".split()
     return " ".join("%s=%d" % pair for pair in zip(names, struct.unpack(INFO, data)))
 
 
@@ -214,11 +217,11 @@ def barrier(name, barrier, parties, milliseconds=None):
     return ioctl(name, IOCTL["barrier"], struct.pack("<64sIIQ", barrier.encode(), int(parties), 0, timeout))[0]
 
 
-def wait_while(name, offset, good):
-    """Gives the word as soon as it is good."""
+def wait_until(name, offset, predicate):
+    """Waits until the futex word satisfies `predicate` and returns its value."""
     while True:
         value = int.from_bytes(os.pread(files[name], 8, int(offset)), "little")
-        if good(value):
+        if predicate(value):
             return value
         try:
             wait(name, offset, value)
@@ -226,29 +229,29 @@ def wait_while(name, offset, good):
             pass
 
 
-def ring(name, offset, me, programs, rounds):
-    """Counts a word up whenever it is this program's turn, and has the others look."""
-    programs, offset = int(programs), int(offset)
+def ring(name, offset, me, processes, rounds):
+    """Increments a futex word in round-robin order with the other processes, notifying them each time."""
+    processes, offset = int(processes), int(offset)
     for _ in range(int(rounds)):
-        value = wait_while(name, offset, lambda value: value % programs == int(me))
+        value = wait_until(name, offset, lambda value: value % processes == int(me))
         os.pwrite(files[name], (value + 1).to_bytes(8, "little"), offset)
         notify(name, offset, 1 << 30)
 
 
-def phases(name, point, me, parties, rounds):
-    """Writes down each phase and meets the others after it; gives how often it was told to be the one."""
-    ones, parties = 0, int(parties)
+def phases(name, barrier_name, me, parties, rounds):
+    """Checks that a barrier keeps all parties in lockstep. Returns how often this party was the leader."""
+    times_leader, parties = 0, int(parties)
     for phase in range(1, int(rounds) + 1):
         os.pwrite(files[name], phase.to_bytes(8, "little"), int(me) * PAGE)
-        ones += barrier(name, point, parties)
+        times_leader += barrier(name, barrier_name, parties)
         for other in range(parties):
             seen = pread(name, other)
             if seen not in (phase, phase + 1):
                 return "party %s is in phase %d, party %d in %d" % (me, phase, other, seen)
-    return ones
+    return times_leader
 
 
-def unknown(name, number):
+def raw_ioctl(name, number):
     return ioctl(name, int(number, 0), bytes(16))[0]
 
 
@@ -256,25 +259,28 @@ def alarm(milliseconds):
     signal.setitimer(signal.ITIMER_REAL, int(milliseconds) / 1000)
 
 
-ORDERS = {
-    "open": open_file, "close": close_file, "map": map_file, "load": load, "store": store, "pread": pread, "pwrite": pwrite,
-    "fill": fill, "store_all": store_all, "check": check, "check_stores": check_stores, "lock": lock, "flock": flock,
-    "wait": wait, "notify": notify, "barrier": barrier, "ring": ring, "phases": phases, "spoil": spoil, "zeros": zeros,
-    "info": info, "prefetch": prefetch, "unknown": unknown, "alarm": alarm, "size": lambda name: os.fstat(files[name]).st_size,
-    "stat": lambda path: os.stat(path).st_size, "cut": lambda name, size: os.ftruncate(files[name], int(size)),
-    "enter": enter, "save": save, "look": look, "unlink": os.unlink, "list": lambda path: len(os.listdir(path)), "pid": os.getpid,
-    "chase": chase, "free": lambda path: os.statvfs(path).f_bavail * os.statvfs(path).f_frsize // PAGE,
+COMMANDS = {
+    "open": open_file, "close": close_file, "map": map_file, "load": load, "store": store, "pread": pread,
+    "pwrite": pwrite, "fill": fill, "store_all": store_all, "check": check, "check_stores": check_stores,
+    "lock": lock, "flock": flock, "wait": wait, "notify": notify, "barrier": barrier, "ring": ring,
+    "phases": phases, "write_ones": write_ones, "zeros": zeros, "info": info, "prefetch": prefetch,
+    "raw_ioctl": raw_ioctl, "alarm": alarm, "lock_loop": lock_loop, "replace_loop": replace_loop,
+    "read_loop": read_loop, "follow_growth": follow_growth, "unlink": os.unlink, "pid": os.getpid,
+    "size": lambda name: os.fstat(files[name]).st_size,
+    "stat": lambda path: os.stat(path).st_size,
+    "truncate": lambda name, size: os.ftruncate(files[name], int(size)),
+    "list": lambda path: len(os.listdir(path)),
+    "free": lambda path: os.statvfs(path).f_bavail * os.statvfs(path).f_frsize // PAGE,
 }
-
 
 
 def serve():
     signal.signal(signal.SIGALRM, interrupted)
     signal.signal(signal.SIGINT, interrupted)
     for line in sys.stdin:
-        order, *arguments = line.split()
+        command, *arguments = line.split()
         try:
-            answer = ORDERS[order](*arguments)
-            print("ok", 0 if answer is None else answer, flush=True)
+            result = COMMANDS[command](*arguments)
+            print("ok", 0 if result is None else result, flush=True)
         except OSError as error:
             print("errno", error.errno, flush=True)

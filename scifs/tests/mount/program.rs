@@ -1,33 +1,38 @@
-//! Processes that work with files of a mount, each told what to do, and waited for no longer than a test wants to wait. They are
-//! killed when a test ends, however it ends.
+//! A scripted child process that accesses a mount, so that tests can observe blocking calls and fatal
+//! signals. `program.py` implements the commands. The process is killed on drop.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Longer than anything takes on a busy machine.
+/// An upper bound for any operation, even on a heavily loaded machine.
+// RENAME: TIMEOUT
 pub(crate) const PATIENCE: Duration = Duration::from_secs(180);
 
+// RENAME: Process
 pub(crate) struct Program {
     child: Child,
-    orders: ChildStdin,
-    answers: Receiver<String>,
+    commands: ChildStdin,
+    replies: Receiver<String>,
     mountpoint: PathBuf,
 }
 
-/// What became of an order.
+/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: Reply
 pub(crate) enum Answer {
     Ok(String),
     Errno(i32),
-    /// The program died of this signal.
+    /// The process was killed by this signal.
+    // RENAME: Killed
     Died(i32),
-    /// None within the time.
+    /// No reply arrived before the timeout.
+    // RENAME: Pending
     Nothing,
 }
 
@@ -57,26 +62,29 @@ impl Program {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (orders, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
-        let (sender, answers) = channel();
+        let (commands, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+        let (sender, replies) = unbounded();
         std::thread::spawn(move || {
             let mut lines = BufReader::new(output).lines().map_while(Result::ok);
             lines.try_for_each(|line| sender.send(line))
         });
-        Self { child, orders, answers, mountpoint: mountpoint.into() }
+        Self { child, commands, replies, mountpoint: mountpoint.into() }
     }
 
-    pub(crate) fn begin(&mut self, order: &str) {
-        // One that has died is noticed by who waits for its answer.
-        let _ = writeln!(self.orders, "{order}");
+    /// Sends a command without waiting for its reply.
+    // RENAME: send
+    pub(crate) fn begin(&mut self, command: &str) {
+        // If the process has died, waiting for the reply reports that.
+        let _ = writeln!(self.commands, "{command}");
     }
 
-    pub(crate) fn answer(&mut self, within: Duration) -> Answer {
-        match self.answers.recv_timeout(within) {
+    // RENAME: recv
+    pub(crate) fn answer(&mut self, timeout: Duration) -> Answer {
+        match self.replies.recv_timeout(timeout) {
             Ok(line) => match line.split_once(' ') {
                 Some(("errno", number)) => Answer::Errno(number.parse().unwrap()),
                 Some(("ok", value)) => Answer::Ok(value.into()),
-                _ => panic!("a program said {line:?}"),
+                _ => panic!("malformed reply from the test process: {line:?}"),
             },
             Err(RecvTimeoutError::Timeout) => Answer::Nothing,
             Err(RecvTimeoutError::Disconnected) => {
@@ -85,36 +93,40 @@ impl Program {
         }
     }
 
-    pub(crate) fn ask(&mut self, order: &str) -> Answer {
-        self.begin(order);
+    /// Runs a command and returns its outcome.
+    // RENAME: try_run
+    pub(crate) fn ask(&mut self, command: &str) -> Answer {
+        self.begin(command);
         self.answer(PATIENCE)
     }
 
-    /// An order that succeeds.
-    pub(crate) fn get(&mut self, order: &str) -> String {
-        match self.ask(order) {
+    /// Runs a command that must succeed and returns its value.
+    // RENAME: run
+    pub(crate) fn get(&mut self, command: &str) -> String {
+        match self.ask(command) {
             Answer::Ok(value) => value,
-            other => panic!("{order}: {other:?}"),
+            other => panic!("{command}: {other:?}"),
         }
     }
 
-    /// Opens a file of the mount under a name, for reading and writing.
+    /// Opens or creates a file in the mount for reading and writing. Commands refer to it by `name`.
     pub(crate) fn open(&mut self, name: &str) {
         self.open_as(name, "rw");
     }
 
-    pub(crate) fn open_as(&mut self, name: &str, how: &str) {
+    pub(crate) fn open_as(&mut self, name: &str, mode: &str) {
         let path = self.mountpoint.join(name);
-        self.get(&format!("open {name} {} {how}", path.display()));
+        self.get(&format!("open {name} {} {mode}", path.display()));
     }
 
-    /// Begins an order and waits until the program waits in the kernel for the mount's answer.
-    pub(crate) fn begin_waiting(&mut self, order: &str) {
-        self.begin(order);
+    /// Sends a command and returns once the process is blocked in a FUSE request.
+    // RENAME: run_until_blocked
+    pub(crate) fn begin_waiting(&mut self, command: &str) {
+        self.begin(command);
         let deadline = Instant::now() + PATIENCE;
         let wchan = format!("/proc/{}/wchan", self.child.id());
         while !std::fs::read_to_string(&wchan).is_ok_and(|wchan| wchan.contains("request_wait")) {
-            assert!(Instant::now() < deadline, "{order} doesn't wait: {:?}", self.answer(Duration::ZERO));
+            assert!(Instant::now() < deadline, "{command} did not block: {:?}", self.answer(Duration::ZERO));
             std::thread::yield_now();
         }
     }
@@ -123,7 +135,7 @@ impl Program {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Kills it; whether it was gone in time.
+    /// Kills the process and returns whether it exited before the timeout.
     pub(crate) fn kill(&mut self) -> bool {
         let _ = self.child.kill();
         let deadline = Instant::now() + PATIENCE;
@@ -139,10 +151,10 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
-        // One that doesn't die waits for a mount that is taken away right after.
+        // A process stuck in a FUSE request exits only when the cluster is unmounted, so wait briefly.
         let _ = self.child.kill();
         let deadline = Instant::now() + Duration::from_secs(2);
-        while self.child.try_wait().is_ok_and(|end| end.is_none()) && Instant::now() < deadline {
+        while self.child.try_wait().is_ok_and(|status| status.is_none()) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(2));
         }
     }

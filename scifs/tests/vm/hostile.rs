@@ -10,7 +10,7 @@ const ESTALE: &str = "7400000000000000";
 fn attached_process(cluster: &Cluster) -> Program {
     let mut program = cluster.program(0);
     program.open("file");
-    program.get("cut file 65536");
+    program.get("truncate file 65536");
     program.get("share file 16");
     program
 }

@@ -10,7 +10,7 @@ use crate::support::Cluster;
 fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Program {
     let mut program = cluster.program(node);
     program.open("file");
-    program.get(&format!("cut file {}", pages * 4096));
+    program.get(&format!("truncate file {}", pages * 4096));
     program.get(&format!("share file {pages}"));
     program
 }
@@ -21,13 +21,13 @@ fn truncated_pages_raise_sigbus_until_the_file_grows() {
     let (mut a, mut b) = (attached_process(&cluster, 0, 16), attached_process(&cluster, 1, 16));
     a.get("store file 10 10");
     assert_eq!(b.ask("load file 10"), value(10));
-    b.get("cut file 8192");
+    b.get("truncate file 8192");
     assert_eq!(a.ask("child load file 10"), value("died 7"));
     assert_eq!(b.ask("child load file 2"), value("died 7"));
     assert_eq!(b.ask("load file 1"), value(0));
     // Poison the page in the parent through a system call, which fails with EFAULT instead of killing it.
     assert_eq!(a.ask("read_into file 10"), Answer::Errno(14));
-    b.get("cut file 65536");
+    b.get("truncate file 65536");
     assert_eq!(a.ask("load file 10"), value(0));
     a.get("store file 10 11");
     assert_eq!(b.ask("load file 10"), value(11));
@@ -127,7 +127,7 @@ fn evicted_pages_keep_their_contents() {
     const PAGES: usize = 6_000;
     let cluster = Cluster::with(2, "memory=16M");
     let mut b = attached_process(&cluster, 1, 1);
-    b.get(&format!("cut file {}", PAGES * 4096));
+    b.get(&format!("truncate file {}", PAGES * 4096));
     let mut a = attached_process(&cluster, 0, PAGES);
     assert_eq!(a.ask(&format!("touch file 0 1 {PAGES}")), value(PAGES));
     assert_eq!(a.ask(&format!("sum file 0 1 {PAGES}")), value(PAGES * (PAGES + 1) / 2));

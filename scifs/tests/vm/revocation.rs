@@ -9,7 +9,7 @@ const KILLED: Answer = Answer::Died(9);
 fn attached_process(cluster: &Cluster, node: usize) -> Program {
     let mut program = cluster.program(node);
     program.open("file");
-    program.get("cut file 65536");
+    program.get("truncate file 65536");
     program.get("share file 16");
     program
 }

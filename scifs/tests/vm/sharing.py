@@ -194,7 +194,7 @@ def child(command, *arguments):
     pid = os.fork()
     if pid == 0:
         try:
-            answer = ORDERS[command](*arguments)
+            answer = COMMANDS[command](*arguments)
         except OSError as error:
             answer = "errno %d" % error.errno
         os.write(writes, str(0 if answer is None else answer).encode())
@@ -232,7 +232,7 @@ def raw(kind, *words):
     return answer.hex() if answer else "closed"
 
 
-ORDERS.update({
+COMMANDS.update({
     "share": share, "unmap": unmap, "move": move, "enlarge": enlarge, "protect": protect, "dontneed": dontneed,
     "msync": sync_mapped, "read_into": read_into, "child": child, "touch": touch_scattered, "sum": sum_scattered,
     "race_remap": race_remap, "mix": mix, "mappings": mappings, "raw": raw, "shrink": shrink, "attach": lambda name: attach(name)[0],

@@ -10,7 +10,7 @@ fn with_file(cluster: &Cluster, node: usize, pages: usize) -> Program {
     let mut program = cluster.program(node);
     program.open("file");
     if program.get("size file") == "0" {
-        program.get(&format!("cut file {}", pages * 4096));
+        program.get(&format!("truncate file {}", pages * 4096));
     }
     program
 }

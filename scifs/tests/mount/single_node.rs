@@ -1,4 +1,4 @@
-//! One node: a cluster of its own.
+//! Basic file operations on a single-node cluster.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use crate::support::{Cluster, Map, PAGE};
 
 #[test]
-fn a_file_that_is_made_can_be_written_and_read() {
+fn file_can_be_created_written_read_and_removed() {
     let cluster = Cluster::new(1);
     let path = cluster.path(0, "file");
     fs::write(&path, b"one line\n").unwrap();
@@ -22,7 +22,7 @@ fn a_file_that_is_made_can_be_written_and_read() {
 }
 
 #[test]
-fn stores_through_a_mapping_and_reads_see_each_other() {
+fn mappings_are_coherent_with_read_and_write() {
     let cluster = Cluster::new(1);
     let file = cluster.open(0, "file");
     file.set_len(16 * PAGE as u64).unwrap();
@@ -36,22 +36,22 @@ fn stores_through_a_mapping_and_reads_see_each_other() {
     assert_eq!(memory.load(0, 3), [0; 3]);
 }
 
-/// Stores were written back after the time had been set, and moved it.
+/// The writeback of an earlier store must not overwrite an explicitly set mtime.
 #[test]
-fn a_time_that_is_set_after_a_store_stays() {
+fn mtime_set_after_a_store_is_preserved() {
     let cluster = Cluster::new(1);
     let file = cluster.open(0, "file");
     file.set_len(PAGE as u64).unwrap();
     let memory = Map::new(&file, PAGE);
     memory.store(0, b"stored");
-    let then = UNIX_EPOCH + Duration::from_secs(1000);
-    file.set_modified(then).unwrap();
+    let mtime = UNIX_EPOCH + Duration::from_secs(1000);
+    file.set_modified(mtime).unwrap();
     drop((memory, file));
-    assert_eq!(fs::metadata(cluster.path(0, "file")).unwrap().modified().unwrap(), then);
+    assert_eq!(fs::metadata(cluster.path(0, "file")).unwrap().modified().unwrap(), mtime);
 }
 
 #[test]
-fn a_long_file_is_what_was_written() {
+fn large_file_reads_back_correctly() {
     let cluster = Cluster::new(1);
     let mut file = cluster.open(0, "file");
     let bytes: Vec<u8> = (0..3_000_000_u32).map(|n| (n * 7 + n / 4096) as u8).collect();
@@ -63,7 +63,7 @@ fn a_long_file_is_what_was_written() {
 }
 
 #[test]
-fn what_is_behind_the_end_reads_as_zeros_when_a_file_grows_again() {
+fn truncated_data_reads_as_zeros_after_extension() {
     let cluster = Cluster::new(1);
     let file = cluster.open(0, "file");
     file.write_all_at(&[7; 3 * PAGE], 0).unwrap();
@@ -93,7 +93,7 @@ fn an_unlinked_open_file_lives_until_its_last_close() {
 }
 
 #[test]
-fn directories_links_and_attributes_are_kept() {
+fn directories_links_and_permissions_work() {
     let cluster = Cluster::new(1);
     let at = |name: &str| cluster.path(0, name);
     fs::create_dir_all(at("a/b")).unwrap();

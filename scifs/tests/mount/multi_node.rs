@@ -1,4 +1,4 @@
-//! Several nodes: what one does, the others see when the call has returned.
+//! Cross-node consistency: an operation is visible on all nodes as soon as it returns.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -13,7 +13,7 @@ use crate::program::{Answer, PATIENCE, value};
 use crate::support::{Cluster, Map, PAGE};
 
 #[test]
-fn names_and_bytes_of_one_node_are_there_on_the_others() {
+fn namespace_and_data_changes_are_visible_on_all_nodes() {
     let cluster = Cluster::new(3);
     fs::create_dir_all(cluster.path(0, "a/b")).unwrap();
     fs::write(cluster.path(1, "a/b/file"), b"from one").unwrap();
@@ -26,22 +26,22 @@ fn names_and_bytes_of_one_node_are_there_on_the_others() {
 }
 
 #[test]
-fn stores_of_two_nodes_to_one_page_see_each_other() {
+fn stores_to_one_page_are_coherent_across_nodes() {
     let cluster = Cluster::new(2);
     let (a, b) = (cluster.open(0, "file"), cluster.open(1, "file"));
     a.set_len(4 * PAGE as u64).unwrap();
-    let (ours, theirs) = (Map::new(&a, 4 * PAGE), Map::new(&b, 4 * PAGE));
+    let (local, remote) = (Map::new(&a, 4 * PAGE), Map::new(&b, 4 * PAGE));
     for round in 0..50_u32 {
-        ours.store(PAGE + 8, &round.to_ne_bytes());
-        assert_eq!(theirs.load(PAGE + 8, 4), round.to_ne_bytes());
-        theirs.store(PAGE + 8, &(round + 1000).to_ne_bytes());
-        assert_eq!(ours.load(PAGE + 8, 4), (round + 1000).to_ne_bytes());
+        local.store(PAGE + 8, &round.to_ne_bytes());
+        assert_eq!(remote.load(PAGE + 8, 4), round.to_ne_bytes());
+        remote.store(PAGE + 8, &(round + 1000).to_ne_bytes());
+        assert_eq!(local.load(PAGE + 8, 4), (round + 1000).to_ne_bytes());
     }
 }
 
 #[test]
-fn atomic_additions_of_three_nodes_are_all_counted() {
-    const EACH: u64 = 20_000;
+fn atomic_increments_from_three_nodes_are_not_lost() {
+    const PER_NODE: u64 = 20_000;
     let cluster = Cluster::new(3);
     let files: Vec<_> = (0..3).map(|node| cluster.open(node, "counter")).collect();
     files[0].set_len(PAGE as u64).unwrap();
@@ -49,25 +49,25 @@ fn atomic_additions_of_three_nodes_are_all_counted() {
     std::thread::scope(|scope| {
         for map in &maps {
             scope.spawn(move || {
-                for _ in 0..EACH {
+                for _ in 0..PER_NODE {
                     map.add(64, 1);
                 }
             });
         }
     });
-    assert_eq!(maps[1].add(64, 0), 3 * EACH);
+    assert_eq!(maps[1].add(64, 0), 3 * PER_NODE);
 }
 
 #[test]
-fn reads_and_writes_of_one_node_and_mappings_of_another_agree() {
+fn read_and_write_are_coherent_with_a_remote_mapping() {
     let cluster = Cluster::new(2);
     let (a, b) = (cluster.open(0, "file"), cluster.open(1, "file"));
     a.set_len(PAGE as u64).unwrap();
-    let theirs = Map::new(&b, PAGE);
+    let remote = Map::new(&b, PAGE);
     for round in 0..20_u32 {
         a.write_all_at(&round.to_ne_bytes(), 100).unwrap();
-        assert_eq!(theirs.load(100, 4), round.to_ne_bytes());
-        theirs.store(200, &round.to_ne_bytes());
+        assert_eq!(remote.load(100, 4), round.to_ne_bytes());
+        remote.store(200, &round.to_ne_bytes());
         let mut bytes = [0; 4];
         a.read_exact_at(&mut bytes, 200).unwrap();
         assert_eq!(bytes, round.to_ne_bytes());
@@ -75,23 +75,19 @@ fn reads_and_writes_of_one_node_and_mappings_of_another_agree() {
 }
 
 #[test]
-fn a_file_that_is_cut_and_grows_on_one_node_does_so_under_the_others_mappings() {
+fn truncate_and_extend_apply_to_remote_mappings() {
     let cluster = Cluster::new(2);
     let (a, b) = (cluster.open(0, "file"), cluster.open(1, "file"));
     a.set_len(4 * PAGE as u64).unwrap();
-    let (ours, theirs) = (Map::new(&a, 4 * PAGE), Map::new(&b, 4 * PAGE));
-    ours.store(100, &[1; 100]);
-    theirs.store(3 * PAGE, &[2; 100]);
+    let (local, remote) = (Map::new(&a, 4 * PAGE), Map::new(&b, 4 * PAGE));
+    local.store(100, &[1; 100]);
+    remote.store(3 * PAGE, &[2; 100]);
     a.set_len(150).unwrap();
     assert_eq!(b.metadata().unwrap().len(), 150);
     b.set_len(4 * PAGE as u64).unwrap();
-    assert_eq!(
-        ours.load(3 * PAGE, 100),
-        [0; 100],
-        "also the mapping of the node that has not grown the file"
-    );
-    assert_eq!(theirs.load(3 * PAGE, 100), [0; 100]);
-    assert_eq!(theirs.load(100, 100), [[1; 50], [0; 50]].concat());
+    assert_eq!(local.load(3 * PAGE, 100), [0; 100], "on the node that did not extend the file");
+    assert_eq!(remote.load(3 * PAGE, 100), [0; 100]);
+    assert_eq!(remote.load(100, 100), [[1; 50], [0; 50]].concat());
     a.write_all_at(b"more", 6 * PAGE as u64).unwrap();
     let longer = Map::new(&b, 7 * PAGE);
     assert_eq!(longer.load(6 * PAGE, 4), b"more");
@@ -111,7 +107,7 @@ fn an_unlinked_file_lives_while_any_node_has_it_open() {
 }
 
 #[test]
-fn lines_that_two_nodes_append_are_all_there_and_whole() {
+fn concurrent_appends_are_atomic() {
     let cluster = Cluster::new(2);
     std::thread::scope(|scope| {
         for node in 0..2 {
@@ -131,7 +127,7 @@ fn lines_that_two_nodes_append_are_all_there_and_whole() {
 }
 
 #[test]
-fn a_lock_of_one_node_is_held_against_the_others_and_passed_on() {
+fn flock_excludes_other_nodes_and_is_handed_off() {
     let cluster = Cluster::new(2);
     let (a, b) = (cluster.open(0, "file"), cluster.open(1, "file"));
     flock(&a, FlockOperation::LockExclusive).unwrap();
@@ -145,7 +141,7 @@ fn a_lock_of_one_node_is_held_against_the_others_and_passed_on() {
 }
 
 #[test]
-fn a_process_that_waits_for_a_lock_of_another_node_can_be_killed() {
+fn process_blocked_on_a_remote_lock_can_be_killed() {
     let cluster = Cluster::new(2);
     let a = cluster.open(0, "file");
     flock(&a, FlockOperation::LockExclusive).unwrap();
@@ -163,27 +159,28 @@ fn a_process_that_waits_for_a_lock_of_another_node_can_be_killed() {
 }
 
 #[test]
-fn a_node_that_is_unmounted_leaves_and_the_others_go_on() {
+fn cluster_keeps_working_after_a_node_is_unmounted() {
     let mut cluster = Cluster::new(2);
     let file = cluster.open(0, "file");
     file.set_len(PAGE as u64).unwrap();
-    let theirs = cluster.open(1, "file");
-    let mapped = Map::new(&theirs, PAGE);
+    let remote = cluster.open(1, "file");
+    let mapped = Map::new(&remote, PAGE);
     assert_eq!(mapped.load(0, 4), [0; 4]);
-    drop(theirs);
+    drop(remote);
     drop(mapped);
     assert!(cluster.unmount(1));
     fs::write(cluster.path(0, "after"), b"alone").unwrap();
     assert_eq!(fs::read(cluster.path(0, "after")).unwrap(), b"alone");
 }
 
-/// The kernel doesn't ask whether a process may open a file that it has just made, and it was taken for one.
+/// The kernel skips the permission check for a file returned by `CREATE`. An `O_CREAT` that loses the race
+/// against another node must still be checked.
 #[test]
-fn a_file_that_another_node_has_just_made_is_opened_as_its_mode_allows() {
+fn racing_create_does_not_bypass_permissions() {
     let cluster = Cluster::with(2, "allow_other");
-    let around = cluster.mountpoint(0).parent().unwrap();
-    for (folder, mode) in [(around, 0o711), (cluster.mountpoint(0), 0o777)] {
-        fs::set_permissions(folder, fs::Permissions::from_mode(mode)).unwrap();
+    let parent = cluster.mountpoint(0).parent().unwrap();
+    for (directory, mode) in [(parent, 0o711), (cluster.mountpoint(0), 0o777)] {
+        fs::set_permissions(directory, fs::Permissions::from_mode(mode)).unwrap();
     }
     let files = 500;
     let script = format!(
@@ -210,40 +207,40 @@ fn a_file_that_another_node_has_just_made_is_opened_as_its_mode_allows() {
 
 const NOBODY: u32 = 65534;
 
-/// They offered what they had to each other, until they gave up and it was lost.
+/// Departing nodes must hand their pages to the nodes that stay, not to each other.
 #[test]
-fn nodes_that_are_unmounted_at_once_lose_nothing() {
+fn simultaneous_unmounts_lose_no_data() {
     let mut cluster = Cluster::with(5, "memory=160M");
     let pages = 8000;
     for node in 0..5 {
-        let mut program = cluster.program(node);
+        let mut process = cluster.program(node);
         let file = format!("file{node}");
-        program.open(&file);
-        program.get(&format!("cut {file} {}", pages * PAGE));
-        assert_eq!(program.ask(&format!("fill {file} 0 {pages} {node}")), value(pages));
+        process.open(&file);
+        process.get(&format!("truncate {file} {}", pages * PAGE));
+        assert_eq!(process.ask(&format!("fill {file} 0 {pages} {node}")), value(pages));
     }
-    assert!(cluster.unmount_at_once(2..5));
+    assert!(cluster.unmount_together(2..5));
     for node in 0..2 {
-        let mut program = cluster.program(node);
-        for of in 0..5 {
-            let file = format!("file{of}");
-            program.open_as(&file, "r");
-            assert_eq!(program.ask(&format!("check {file} 0 {pages} {of}")), value(pages), "{file}");
+        let mut process = cluster.program(node);
+        for writer in 0..5 {
+            let file = format!("file{writer}");
+            process.open_as(&file, "r");
+            assert_eq!(process.ask(&format!("check {file} 0 {pages} {writer}")), value(pages), "{file}");
         }
     }
 }
 
-/// Two nodes append lines of one length while a third reads what is there: never a byte of a line that is missing.
+/// Two nodes append fixed-size lines while a third tails the file. It must never read unwritten bytes.
 #[test]
-fn a_reader_of_a_file_that_two_nodes_append_to_never_finds_zeros() {
+fn reader_never_sees_zeros_during_concurrent_appends() {
     const LINE: usize = 3000;
-    const EACH: usize = 100;
+    const PER_NODE: usize = 100;
     let cluster = Cluster::new(3);
     drop(cluster.open(0, "log"));
     let append = |node: usize| {
         let mut file = OpenOptions::new().append(true).open(cluster.path(node, "log")).unwrap();
         let line = vec![b'a' + node as u8; LINE];
-        for _ in 0..EACH {
+        for _ in 0..PER_NODE {
             file.write_all(&line).unwrap();
         }
     };
@@ -251,7 +248,7 @@ fn a_reader_of_a_file_that_two_nodes_append_to_never_finds_zeros() {
     std::thread::scope(|scope| {
         let writers = [0, 1].map(|node| scope.spawn(move || append(node)));
         let reader = fs::File::open(cluster.path(2, "log")).unwrap();
-        while seen.len() < 2 * EACH * LINE && !writers.iter().all(|writer| writer.is_finished()) {
+        while seen.len() < 2 * PER_NODE * LINE && !writers.iter().all(|writer| writer.is_finished()) {
             let mut bytes = vec![0; 64 * 1024];
             let count = reader.read_at(&mut bytes, seen.len() as u64).unwrap();
             seen.extend_from_slice(&bytes[..count]);
@@ -261,49 +258,52 @@ fn a_reader_of_a_file_that_two_nodes_append_to_never_finds_zeros() {
     let lines: Vec<_> = seen.chunks(LINE).collect();
     assert!(lines.iter().all(|line| line.iter().all(|byte| *byte == line[0])), "a torn line");
     let count = |byte| lines.iter().filter(|line| line[0] == byte).count();
-    assert_eq!((count(b'a'), count(b'b'), lines.len()), (EACH, EACH, 2 * EACH));
+    assert_eq!((count(b'a'), count(b'b'), lines.len()), (PER_NODE, PER_NODE, 2 * PER_NODE));
 }
 
 #[test]
-fn a_directory_that_another_node_has_moved_can_be_moved_on() {
+fn remotely_moved_directory_can_be_renamed_again() {
     let cluster = Cluster::new(2);
-    let [ours, theirs] = [0, 1].map(|node| cluster.mountpoint(node));
-    fs::create_dir_all(ours.join("a")).unwrap();
-    fs::create_dir_all(ours.join("b/in")).unwrap();
-    fs::rename(theirs.join("b"), theirs.join("a/b")).unwrap();
-    // The kernel is told a moment after the call has returned.
+    let [local, remote] = [0, 1].map(|node| cluster.mountpoint(node));
+    fs::create_dir_all(local.join("a")).unwrap();
+    fs::create_dir_all(local.join("b/in")).unwrap();
+    fs::rename(remote.join("b"), remote.join("a/b")).unwrap();
+    // The local dentry is invalidated asynchronously, after the remote rename has returned.
     let deadline = Instant::now() + PATIENCE;
     let stale = Some(rustix::io::Errno::STALE.raw_os_error());
-    while let Err(error) = fs::rename(ours.join("a/b"), ours.join("c")) {
+    while let Err(error) = fs::rename(local.join("a/b"), local.join("c")) {
         assert!(error.raw_os_error() == stale && Instant::now() < deadline, "{error}");
     }
-    assert!(theirs.join("c/in").is_dir() && !theirs.join("a/b").exists());
+    assert!(remote.join("c/in").is_dir() && !remote.join("a/b").exists());
 }
 
-/// Who had looked a name up just before it was given to another file got ESTALE.
+/// An open that races with a rename over the same name must not fail with `ESTALE`.
 #[test]
-fn a_file_that_is_saved_by_renaming_can_always_be_read() {
+fn file_replaced_by_rename_is_always_readable() {
     let cluster = Cluster::new(2);
     let paths = [0, 1].map(|node| cluster.path(node, "document"));
     fs::write(&paths[0], "0").unwrap();
-    let mut programs = [0, 0, 1].map(|node| cluster.program(node));
-    programs[0].begin(&format!("save {} 1500", paths[0].display()));
-    programs[1].begin(&format!("look {} 4000", paths[0].display()));
-    programs[2].begin(&format!("look {} 4000", paths[1].display()));
-    for program in &mut programs {
-        assert!(matches!(program.answer(PATIENCE), Answer::Ok(_)));
+    let mut processes = [0, 0, 1].map(|node| cluster.program(node));
+    processes[0].begin(&format!("replace_loop {} 1500", paths[0].display()));
+    processes[1].begin(&format!("read_loop {} 4000", paths[0].display()));
+    processes[2].begin(&format!("read_loop {} 4000", paths[1].display()));
+    for process in &mut processes {
+        assert!(matches!(process.answer(PATIENCE), Answer::Ok(_)));
     }
 }
 
 #[test]
-fn a_file_grows_by_zeros_after_the_node_that_had_its_pages_has_died() {
+fn file_extends_with_zeros_after_its_home_dies() {
     let mut cluster = Cluster::new(3);
     let names = ["truncated", "allocated", "written"];
     for name in names {
         fs::write(cluster.path(2, name), [1; 3 * PAGE]).unwrap();
     }
     cluster.kill(2);
-    assert!(fs::read(cluster.path(0, names[0])).is_err(), "until it is found dead this waits");
+    assert!(
+        fs::read(cluster.path(0, names[0])).is_err(),
+        "the read must fail once the node is declared dead"
+    );
     let [truncated, allocated, written] = names.map(|name| cluster.open(0, name));
     let size = 20 * PAGE as u64;
     truncated.set_len(size).unwrap();
@@ -311,35 +311,35 @@ fn a_file_grows_by_zeros_after_the_node_that_had_its_pages_has_died() {
     written.write_all_at(b"the end", size - 7).unwrap();
     for name in names {
         let mut page = [9; PAGE];
-        let there = fs::File::open(cluster.path(1, name)).unwrap();
-        there.read_exact_at(&mut page, 10 * PAGE as u64).unwrap();
-        assert_eq!((there.metadata().unwrap().len(), page), (size, [0; PAGE]), "{name}");
+        let reader = fs::File::open(cluster.path(1, name)).unwrap();
+        reader.read_exact_at(&mut page, 10 * PAGE as u64).unwrap();
+        assert_eq!((reader.metadata().unwrap().len(), page), (size, [0; PAGE]), "{name}");
     }
 }
 
-/// Whole pages, since the bytes of a page that the dead node had are gone.
+/// The dying node appends whole pages, because a partial last page would be lost with it.
 #[test]
-fn a_node_that_dies_while_it_appends_does_not_keep_others_from_appending() {
+fn node_dying_during_an_append_does_not_block_other_appenders() {
     let mut cluster = Cluster::new(3);
     drop(cluster.open(0, "log"));
-    let mut ours = OpenOptions::new().append(true).open(cluster.path(0, "log")).unwrap();
+    let mut local = OpenOptions::new().append(true).open(cluster.path(0, "log")).unwrap();
     let path = cluster.path(2, "log");
     let dying = std::thread::spawn(move || {
-        let mut theirs = OpenOptions::new().append(true).open(path).unwrap();
-        // Until its node is gone.
-        while theirs.write_all(&[1; PAGE]).is_ok() {}
+        let mut remote = OpenOptions::new().append(true).open(path).unwrap();
+        // Runs until the node is killed.
+        while remote.write_all(&[1; PAGE]).is_ok() {}
     });
-    while ours.metadata().unwrap().len() < 20 * PAGE as u64 {
+    while local.metadata().unwrap().len() < 20 * PAGE as u64 {
         std::thread::yield_now();
     }
     cluster.kill(2);
     dying.join().unwrap();
-    // Less than a page, of which the dead node was the home.
-    ours.write_all(b"a line\n").unwrap();
-    ours.write_all(&[2; PAGE]).unwrap();
-    let size = ours.metadata().unwrap().len();
+    // A partial write to a page whose home was the dead node.
+    local.write_all(b"a line\n").unwrap();
+    local.write_all(&[2; PAGE]).unwrap();
+    let size = local.metadata().unwrap().len();
     let mut last = [0; PAGE];
-    let there = fs::File::open(cluster.path(1, "log")).unwrap();
-    there.read_exact_at(&mut last, size - PAGE as u64).unwrap();
+    let reader = fs::File::open(cluster.path(1, "log")).unwrap();
+    reader.read_exact_at(&mut last, size - PAGE as u64).unwrap();
     assert_eq!(last, [2; PAGE]);
 }

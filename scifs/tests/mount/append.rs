@@ -1,4 +1,5 @@
-//! Files that become longer: the node that makes them so tells the others only when they ask, and none of them can tell.
+//! Growing files. The node with the size delegation publishes the new size only on demand, which must not be
+//! observable on other nodes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};
@@ -9,22 +10,22 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::support::{Cluster, Map, PAGE, open};
 
-fn appending(path: PathBuf) -> File {
+fn open_append(path: PathBuf) -> File {
     OpenOptions::new().append(true).create(true).open(path).unwrap()
 }
 
-fn bytes(seed: usize, count: usize) -> Vec<u8> {
+fn pattern(seed: usize, count: usize) -> Vec<u8> {
     (0..count).map(|at| (seed.wrapping_mul(31) + at) as u8 | 1).collect()
 }
 
 #[test]
-fn what_one_node_appends_the_others_find_whenever_they_look() {
+fn appends_are_immediately_visible_on_other_nodes() {
     let cluster = Cluster::new(3);
-    let (mut log, mut expected) = (appending(cluster.path(0, "log")), Vec::new());
+    let (mut log, mut expected) = (open_append(cluster.path(0, "log")), Vec::new());
     for round in 0..120 {
-        let more = bytes(round, 1 + round * 97 % 9000);
-        log.write_all(&more).unwrap();
-        expected.extend(more);
+        let data = pattern(round, 1 + round * 97 % 9000);
+        log.write_all(&data).unwrap();
+        expected.extend(data);
         let other = 1 + round % 2;
         match round % 12 {
             3 => assert_eq!(fs::metadata(cluster.path(other, "log")).unwrap().len(), expected.len() as u64),
@@ -35,53 +36,54 @@ fn what_one_node_appends_the_others_find_whenever_they_look() {
 }
 
 #[test]
-fn who_has_a_file_open_or_mapped_sees_it_grow_at_once() {
+fn growth_is_visible_through_existing_descriptors_and_mappings() {
     let cluster = Cluster::new(2);
-    let mut log = appending(cluster.path(0, "log"));
+    let mut log = open_append(cluster.path(0, "log"));
     for round in 0..10 {
-        log.write_all(&bytes(round, PAGE)).unwrap();
+        log.write_all(&pattern(round, PAGE)).unwrap();
     }
-    let theirs = open(&cluster.path(1, "log"));
-    let map = Map::new(&theirs, 200 * PAGE);
+    let remote = open(&cluster.path(1, "log"));
+    let map = Map::new(&remote, 200 * PAGE);
     for round in 10..150 {
-        log.write_all(&bytes(round, PAGE)).unwrap();
-        assert_eq!(map.load(round * PAGE, PAGE), bytes(round, PAGE));
+        log.write_all(&pattern(round, PAGE)).unwrap();
+        assert_eq!(map.load(round * PAGE, PAGE), pattern(round, PAGE));
         let mut last = [0; 4];
-        theirs.read_exact_at(&mut last, ((round + 1) * PAGE - 4) as u64).unwrap();
-        assert_eq!(last, bytes(round, PAGE)[PAGE - 4..]);
+        remote.read_exact_at(&mut last, ((round + 1) * PAGE - 4) as u64).unwrap();
+        assert_eq!(last, pattern(round, PAGE)[PAGE - 4..]);
     }
 }
 
 #[test]
-fn what_was_appended_is_there_after_its_node_has_left() {
+fn appended_data_survives_the_writers_unmount() {
     let mut cluster = Cluster::new(2);
     let expected = {
-        let mut log = appending(cluster.path(1, "log"));
-        (0..50).for_each(|round| log.write_all(&bytes(round, 1000)).unwrap());
-        (0..50).flat_map(|round| bytes(round, 1000)).collect::<Vec<u8>>()
+        let mut log = open_append(cluster.path(1, "log"));
+        (0..50).for_each(|round| log.write_all(&pattern(round, 1000)).unwrap());
+        (0..50).flat_map(|round| pattern(round, 1000)).collect::<Vec<u8>>()
     };
     assert!(cluster.unmount(1));
     assert!(fs::read(cluster.path(0, "log")).unwrap() == expected);
 }
 
 #[test]
-fn a_file_whose_author_dies_is_as_long_as_was_last_said_and_can_be_used() {
+fn file_keeps_its_synced_size_when_the_delegation_holder_dies() {
     let mut cluster = Cluster::with(3, "memory=64M,failure_timeout_ms=1500");
-    let mut log = appending(cluster.path(2, "log"));
-    (0..20).for_each(|round| log.write_all(&bytes(round, 1000)).unwrap());
+    let mut log = open_append(cluster.path(2, "log"));
+    (0..20).for_each(|round| log.write_all(&pattern(round, 1000)).unwrap());
     log.sync_all().unwrap();
-    (0..20).for_each(|round| log.write_all(&bytes(round, 1000)).unwrap());
+    (0..20).for_each(|round| log.write_all(&pattern(round, 1000)).unwrap());
     cluster.kill(2);
     let length = fs::metadata(cluster.path(0, "log")).unwrap().len();
     assert!((20_000..=40_000).contains(&length), "{length}");
-    let theirs = cluster.open(1, "log");
-    theirs.set_len(0).unwrap();
-    theirs.set_len(100_000).unwrap();
+    let remote = cluster.open(1, "log");
+    remote.set_len(0).unwrap();
+    remote.set_len(100_000).unwrap();
     assert!(fs::read(cluster.path(0, "log")).unwrap() == vec![0; 100_000]);
 }
 
-/// One after the other, nodes do whatever can be done to one file, and it is compared with a list of bytes.
-struct Turns<'a> {
+/// Applies random operations to one file from different nodes, one at a time, and compares the file with an
+/// in-memory model.
+struct ModelTest<'a> {
     cluster: &'a Cluster,
     nodes: usize,
     open: Vec<Option<File>>,
@@ -89,7 +91,7 @@ struct Turns<'a> {
     random: u64,
 }
 
-impl Turns<'_> {
+impl ModelTest<'_> {
     const NAME: &'static str = "file";
 
     fn random(&mut self, below: usize) -> usize {
@@ -99,12 +101,12 @@ impl Turns<'_> {
     }
 
     fn write(&mut self, file: &File, at: usize) {
-        let more = bytes(self.random(1000), 1 + self.random(6000));
-        file.write_all_at(&more, at as u64).unwrap();
-        if self.model.len() < at + more.len() {
-            self.model.resize(at + more.len(), 0);
+        let data = pattern(self.random(1000), 1 + self.random(6000));
+        file.write_all_at(&data, at as u64).unwrap();
+        if self.model.len() < at + data.len() {
+            self.model.resize(at + data.len(), 0);
         }
-        self.model[at..at + more.len()].copy_from_slice(&more);
+        self.model[at..at + data.len()].copy_from_slice(&data);
     }
 
     fn step(&mut self) {
@@ -120,7 +122,7 @@ impl Turns<'_> {
         };
         let length = self.model.len();
         match self.random(16) {
-            // Mostly the end, so that it grows.
+            // Favour appends, so that the file grows.
             0..6 => self.write(&file, length),
             6 => {
                 let at = self.random(length + 1);
@@ -163,33 +165,34 @@ impl Turns<'_> {
 }
 
 #[test]
-fn a_file_that_nodes_open_write_cut_and_close_in_turn_is_always_what_it_should_be() {
+fn random_sequential_operations_match_the_model() {
     const NODES: usize = 3;
     let cluster = Cluster::new(NODES);
     for seed in 0..8 {
-        let file = open(&cluster.path(seed as usize % NODES, Turns::NAME));
-        let mut turns =
-            Turns { cluster: &cluster, nodes: NODES, open: Vec::new(), model: Vec::new(), random: seed };
-        turns.open.resize_with(NODES, || None);
-        turns.open[seed as usize % NODES] = Some(file);
+        let file = open(&cluster.path(seed as usize % NODES, ModelTest::NAME));
+        let mut test =
+            ModelTest { cluster: &cluster, nodes: NODES, open: Vec::new(), model: Vec::new(), random: seed };
+        test.open.resize_with(NODES, || None);
+        test.open[seed as usize % NODES] = Some(file);
         for _ in 0..400 {
-            turns.step();
+            test.step();
         }
-        let path = cluster.path(0, Turns::NAME);
-        assert!(fs::read(&path).unwrap() == turns.model, "seed {seed}");
+        let path = cluster.path(0, ModelTest::NAME);
+        assert!(fs::read(&path).unwrap() == test.model, "seed {seed}");
         fs::remove_file(&path).unwrap();
     }
 }
 
-/// The kernel is told that a file is longer when others learn it, and that may take until the file has been cut again.
+/// A remote `stat` publishes the size, which also extends it in the writer's kernel. A late extension must
+/// not undo a subsequent truncate.
 #[test]
-fn who_has_cut_what_it_wrote_finds_the_new_end() {
+fn truncate_is_not_undone_by_a_late_size_extension() {
     let cluster = Cluster::new(2);
     std::thread::scope(|scope| {
         for name in ["one", "two", "three", "four", "five", "six"] {
             let mut file = cluster.open(0, name);
-            let theirs = cluster.path(1, name);
-            let work = scope.spawn(move || {
+            let remote = cluster.path(1, name);
+            let writer = scope.spawn(move || {
                 for _ in 0..600 {
                     (0..4).for_each(|n| file.write_all_at(&[1; 5000], n * 5000).unwrap());
                     file.set_len(7000).unwrap();
@@ -198,10 +201,10 @@ fn who_has_cut_what_it_wrote_finds_the_new_end() {
                 }
             });
             scope.spawn(move || {
-                while !work.is_finished() {
-                    fs::metadata(&theirs).unwrap();
+                while !writer.is_finished() {
+                    fs::metadata(&remote).unwrap();
                 }
-                work.join().unwrap();
+                writer.join().unwrap();
             });
         }
     });

@@ -1,0 +1,257 @@
+//! Behaviour when a node or the whole cluster runs out of memory.
+
+use std::fs::File;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{FallocateFlags, fallocate};
+
+use crate::program::{Answer, ENOSPC, PATIENCE, Program, SIGBUS, value};
+use crate::support::{Cluster, PAGE};
+
+/// The memory budget of one node.
+const NODE_PAGES: usize = 4096;
+const OPTIONS: &str = "memory=16M";
+
+fn start_process(cluster: &Cluster, node: usize, file: &str) -> Program {
+    let mut process = cluster.program(node);
+    process.open(file);
+    process
+}
+
+/// Sets a file's final size up front. Growing it page by page involves all nodes each time, which takes
+/// minutes on a loaded machine.
+fn set_size(process: &mut Program, file: &str, pages: usize) {
+    process.get(&format!("truncate {file} {}", pages * PAGE));
+}
+
+/// Waits until `pages` are free. A deleted file's memory is freed only after all nodes have released it.
+fn wait_for_free_pages(process: &mut Program, cluster: &Cluster, pages: u64) {
+    let deadline = Instant::now() + PATIENCE;
+    let command = format!("free {}", cluster.mountpoint(0).display());
+    loop {
+        let free: u64 = process.get(&command).parse().unwrap();
+        if free >= pages {
+            return;
+        }
+        assert!(Instant::now() < deadline, "only {free} pages are free");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn file_larger_than_one_node_spills_to_other_nodes() {
+    let cluster = Cluster::with(3, OPTIONS);
+    let pages = NODE_PAGES * 2;
+    let mut writer = start_process(&cluster, 1, "file");
+    set_size(&mut writer, "file", pages);
+    assert_eq!(writer.ask(&format!("fill file 0 {pages} 1")), value(pages));
+    for node in 0..3 {
+        let mut reader = start_process(&cluster, node, "file");
+        assert_eq!(reader.ask(&format!("check file 0 {pages} 1")), value(pages), "node {node}");
+    }
+}
+
+/// A nearly full node must stop making itself the home of new extents.
+#[test]
+fn slow_writer_spills_to_other_nodes() {
+    let cluster = Cluster::with(2, "memory=256M");
+    let mut writer = start_process(&cluster, 0, "file");
+    let (step, steps) = (1024, 92);
+    set_size(&mut writer, "file", step * steps);
+    for number in 0..steps {
+        assert_eq!(
+            writer.ask(&format!("fill file {} {step} 1", number * step)),
+            value(step),
+            "step {number}"
+        );
+        // Give the members time to advertise their free memory.
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn mapping_larger_than_one_node_spills_to_other_nodes() {
+    let cluster = Cluster::with(3, OPTIONS);
+    let pages = NODE_PAGES * 3 / 2;
+    let mut writer = start_process(&cluster, 1, "file");
+    set_size(&mut writer, "file", pages);
+    writer.get(&format!("map file {pages}"));
+    assert_eq!(writer.ask(&format!("store_all file 0 {pages} 1")), value(pages));
+    let mut reader = start_process(&cluster, 2, "file");
+    assert_eq!(reader.ask(&format!("check file 0 {pages} 1")), value(pages));
+}
+
+/// A read-only copy must be evictable even if its home is full, as long as another node has the page.
+#[test]
+fn full_cluster_is_readable_from_all_nodes() {
+    let cluster = Cluster::with(3, OPTIONS);
+    let step = 16;
+    let mut writers = [0, 1, 2].map(|node| {
+        let file = format!("file{node}");
+        let mut process = start_process(&cluster, node, &file);
+        set_size(&mut process, &file, 2 * NODE_PAGES);
+        (process, file, Some(0), 0)
+    });
+    while writers.iter().any(|(.., next, _)| next.is_some()) {
+        for (process, file, next, filled) in &mut writers {
+            let Some(at) = *next else { continue };
+            let reply = process.get(&format!("fill {file} {at} {step} 1"));
+            let pages: usize = reply.split(' ').next().unwrap().parse().unwrap();
+            *filled += pages;
+            *next = (pages == step).then_some(at + step);
+        }
+    }
+    for node in 0..3 {
+        for (_, file, _, filled) in &writers {
+            let mut reader = start_process(&cluster, node, file);
+            let read = reader.ask(&format!("check {file} 0 {filled} 1"));
+            assert_eq!(read, value(filled), "{file} on node {node}");
+        }
+    }
+}
+
+/// Creates one spare file per node, to delete once the cluster is full, and one file that is kept.
+fn prepare(cluster: &Cluster) -> [Program; 2] {
+    [0, 1].map(|node| {
+        let mut process = start_process(cluster, node, "kept");
+        set_size(&mut process, "kept", 2 * SPARE_PAGES);
+        process.get(&format!("fill kept {} {SPARE_PAGES} 1", node * SPARE_PAGES));
+        let spare = format!("spare{node}");
+        process.open(&spare);
+        set_size(&mut process, &spare, SPARE_PAGES);
+        assert_eq!(process.ask(&format!("fill {spare} 0 {SPARE_PAGES} 9")), value(SPARE_PAGES));
+        process.get(&format!("close {spare}"));
+        process
+    })
+}
+
+const SPARE_PAGES: usize = NODE_PAGES / 4;
+
+/// A free page count that is reached only after both spare files have been freed. Each node reserves a
+/// sixteenth of its memory, and one spare file plus both reserves is less than this.
+const BOTH_SPARES: u64 = (SPARE_PAGES * 2 - SPARE_PAGES / 4) as u64;
+
+/// Checks that all data is readable on both nodes of a full cluster, and that deleting files makes it
+/// writable again.
+fn check_intact_and_recovers(cluster: &Cluster, mut processes: [Program; 2], filled: usize) {
+    check_contents(&mut processes, filled);
+    for node in 0..2 {
+        processes[0].get(&format!("unlink {}", cluster.path(0, &format!("spare{node}")).display()));
+    }
+    wait_for_free_pages(&mut processes[0], cluster, BOTH_SPARES);
+    check_contents(&mut processes, filled);
+    fill_with_retry(&mut processes[1], "kept", 100, 4);
+    assert_eq!(processes[0].ask("check kept 0 100 4"), value(100));
+    let few = SPARE_PAGES / 8;
+    processes[0].open("again");
+    fill_with_retry(&mut processes[0], "again", few, 5);
+    assert_eq!(processes[0].ask(&format!("check again 0 {few} 5")), value(few));
+}
+
+/// Fills pages, retrying on `ENOSPC`: a node's view of its peers' free memory may be stale.
+fn fill_with_retry(process: &mut Program, file: &str, pages: usize, seed: usize) {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match process.get(&format!("fill {file} 0 {pages} {seed}")) {
+            reply if reply == pages.to_string() => return,
+            reply => assert!(reply.ends_with(" errno 28") && Instant::now() < deadline, "{reply}"),
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Writes from page `first` until `ENOSPC` and returns the number of pages written.
+fn fill_up(process: &mut Program, first: usize) -> usize {
+    let reply = process.get(&format!("fill filler {first} {} 2", 4 * NODE_PAGES - first));
+    let (filled, error) = reply.split_once(' ').unwrap_or_else(|| panic!("expected ENOSPC, got {reply}"));
+    assert_eq!(error, "errno 28", "after {filled} pages");
+    filled.parse().unwrap()
+}
+
+fn check_contents(processes: &mut [Program; 2], filled: usize) {
+    for (process, node) in processes.iter_mut().zip(0..) {
+        process.open_as("filler", "r");
+        assert_eq!(
+            process.ask(&format!("check kept 0 {} 1", 2 * SPARE_PAGES)),
+            value(2 * SPARE_PAGES),
+            "node {node}"
+        );
+        assert_eq!(process.ask(&format!("check filler 0 {filled} 2")), value(filled), "node {node}");
+    }
+}
+
+#[test]
+fn writes_to_a_full_cluster_fail_with_enospc_until_a_file_is_deleted() {
+    let cluster = Cluster::with(2, OPTIONS);
+    let mut processes = prepare(&cluster);
+    processes[0].open("partial");
+    processes[0].get("pwrite partial 0 7");
+    processes[0].open("filler");
+    set_size(&mut processes[0], "filler", 4 * NODE_PAGES);
+    let mut filled = fill_up(&mut processes[0], 0);
+    // Only the write's first page has memory. None of the failed write's data may appear when the file is
+    // extended later. Eviction to the other node can free memory temporarily, so refill until the write
+    // fails.
+    let failure = loop {
+        match processes[0].ask("write_ones partial 8 256") {
+            Answer::Ok(_) => processes[0].get("truncate partial 8"),
+            failure => break failure,
+        };
+        filled += fill_up(&mut processes[0], filled);
+    };
+    assert_eq!(failure, ENOSPC);
+    assert!(
+        filled + 4 * SPARE_PAGES > NODE_PAGES * 5 / 4,
+        "only {filled} pages fit, barely more than one node holds"
+    );
+    processes[0].get("close filler");
+    assert_eq!(processes[0].get("size partial"), "8");
+    processes[0].get("truncate partial 8192");
+    assert_eq!(processes[0].ask("zeros partial 8 8184"), value(8184));
+    check_intact_and_recovers(&cluster, processes, filled);
+}
+
+/// Punching a hole must not allocate memory.
+#[test]
+fn holes_can_be_punched_in_a_full_cluster() {
+    let cluster = Cluster::with(2, OPTIONS);
+    let mut processes = prepare(&cluster);
+    processes[0].open("filler");
+    set_size(&mut processes[0], "filler", 4 * NODE_PAGES);
+    fill_up(&mut processes[0], 0);
+    // An aligned hole, an unaligned one that spans pages, and one inside a single page.
+    let holes = [(PAGE, 100 * PAGE), (200 * PAGE + 7, 20 * PAGE), (300 * PAGE + 7, 70)];
+    for (node, spare) in [(0, "spare0"), (1, "spare0"), (0, "spare1"), (1, "spare1")] {
+        let file = File::options().write(true).open(cluster.path(node, spare)).unwrap();
+        for (offset, bytes) in holes {
+            let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            let punched = fallocate(&file, flags, offset as u64, bytes as u64);
+            punched.unwrap_or_else(|error| panic!("{spare} on node {node} at {offset}: {error}"));
+        }
+        processes[1 - node].open(spare);
+        for (offset, bytes) in holes {
+            let zeros = processes[1 - node].ask(&format!("zeros {spare} {offset} {bytes}"));
+            assert_eq!(zeros, value(bytes), "{spare} at {offset}");
+        }
+    }
+}
+
+#[test]
+fn stores_to_a_full_cluster_raise_sigbus_without_data_loss() {
+    let cluster = Cluster::with(2, OPTIONS);
+    let processes = prepare(&cluster);
+    let pages = 4 * NODE_PAGES;
+    let mut victim = start_process(&cluster, 1, "filler");
+    set_size(&mut victim, "filler", pages);
+    victim.get(&format!("map filler {pages}"));
+    victim.begin(&format!("store_all filler 0 {pages} 2"));
+    assert_eq!(victim.answer(PATIENCE), SIGBUS);
+    let mut reader = start_process(&cluster, 0, "filler");
+    let stored: usize = reader.get(&format!("check_stores filler 0 {pages} 2")).parse().unwrap();
+    assert!(
+        stored + 4 * SPARE_PAGES > NODE_PAGES * 5 / 4,
+        "only {stored} pages fit, barely more than one node holds"
+    );
+    drop(reader);
+    check_intact_and_recovers(&cluster, processes, stored);
+}

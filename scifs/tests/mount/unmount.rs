@@ -1,0 +1,128 @@
+//! Unmounting while the mount is in use.
+
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::Signal;
+use rustix::system::uname;
+
+use crate::program::{Answer, PATIENCE, Program, SIGBUS};
+use crate::support::Cluster;
+
+/// Starts a process on node 1 with a dirty mapping of a file whose home is node 0.
+fn start_dirty_mapper(cluster: &Cluster) -> Program {
+    let mut first = cluster.program(0);
+    first.open("file");
+    first.get("pwrite file 9 9");
+    let mut process = cluster.program(1);
+    process.open("file");
+    process.get("truncate file 65536");
+    process.get("map file 16");
+    process.get("store file 3 33");
+    process
+}
+
+fn wait_for_exit(cluster: &mut Cluster, node: usize) {
+    let deadline = Instant::now() + PATIENCE;
+    while cluster.runs(node) {
+        assert!(Instant::now() < deadline, "the daemon did not exit");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// Checks that node 0 can still read, write and lock the file that node 1 was using.
+fn check_survivor(cluster: &Cluster) {
+    let mut other = cluster.program(0);
+    other.open("file");
+    assert_eq!(other.get("pread file 9"), "9");
+    other.get("pwrite file 9 34");
+    other.get("flock file exclusive try");
+}
+
+/// Returns whether the daemon opens files of its own mount, which it does only on Linux 6.16 and later.
+fn opens_files_itself() -> bool {
+    let release = uname();
+    let mut numbers = release.release().to_str().unwrap().split('.').map_while(|part| part.parse().ok());
+    (numbers.next(), numbers.next()) >= (Some(6), Some(16))
+}
+
+/// Starts two processes that store to one page alternately until both daemons have opened the file for the
+/// writeback barrier.
+fn start_contenders(cluster: &Cluster) -> [Program; 2] {
+    let mut processes = [0, 1].map(|node| {
+        let mut process = cluster.program(node);
+        process.open("file");
+        process.get("truncate file 65536");
+        process.get("map file 16");
+        process.get("pwrite file 9 9");
+        process
+    });
+    let deadline = Instant::now() + PATIENCE;
+    let mut stored = 0;
+    while stored < 100 || opens_files_itself() && !(0..2).all(|node| cluster.has_open(node, "file")) {
+        for process in &mut processes {
+            assert_eq!(process.get("load file 3"), stored.to_string());
+            stored += 1;
+            process.get(&format!("store file 3 {stored}"));
+        }
+        assert!(Instant::now() < deadline, "the daemons never opened the file");
+    }
+    processes
+}
+
+#[test]
+fn daemons_own_descriptor_does_not_block_unmount() {
+    let mut cluster = Cluster::new(2);
+    let [_other, mut process] = start_contenders(&cluster);
+    assert_eq!(unmount(cluster.mountpoint(1), UnmountFlags::empty()), Err(Errno::BUSY), "still in use");
+    assert!(process.kill());
+    unmount(cluster.mountpoint(1), UnmountFlags::empty()).unwrap();
+    wait_for_exit(&mut cluster, 1);
+    check_survivor(&cluster);
+}
+
+#[test]
+fn killed_daemon_exits_despite_a_descriptor_on_its_own_mount() {
+    let mut cluster = Cluster::with(2, "memory=128M,failure_timeout_ms=1000");
+    let [_other, mut process] = start_contenders(&cluster);
+    cluster.kill(1);
+    assert_eq!(process.ask("store file 5 5"), SIGBUS);
+}
+
+#[test]
+fn sigterm_unmounts_and_mapped_accesses_raise_sigbus() {
+    let mut cluster = Cluster::new(2);
+    let mut process = start_dirty_mapper(&cluster);
+    let mut reader = start_dirty_mapper(&cluster);
+    // `scifs dev down` and `systemctl stop` send this signal.
+    cluster.signal(1, Signal::TERM);
+    wait_for_exit(&mut cluster, 1);
+    assert!(!matches!(reader.ask("pread file 3"), Answer::Ok(_) | Answer::Nothing));
+    assert_eq!(process.ask("store file 5 5"), SIGBUS);
+    check_survivor(&cluster);
+}
+
+#[test]
+fn lazy_unmount_keeps_serving_until_the_last_user_exits() {
+    let mut cluster = Cluster::new(2);
+    let mut process = start_dirty_mapper(&cluster);
+    unmount(cluster.mountpoint(1), UnmountFlags::DETACH).unwrap();
+    assert_eq!(process.get("load file 3"), "33");
+    process.get("store file 3 44");
+    assert_eq!(process.get("pread file 3"), "44");
+    assert!(cluster.runs(1), "still in use");
+    assert!(process.kill());
+    wait_for_exit(&mut cluster, 1);
+    check_survivor(&cluster);
+}
+
+#[test]
+fn forced_unmount_stops_the_daemon_and_mapped_accesses_raise_sigbus() {
+    let mut cluster = Cluster::new(2);
+    let mut process = start_dirty_mapper(&cluster);
+    unmount(cluster.mountpoint(1), UnmountFlags::FORCE | UnmountFlags::DETACH).unwrap();
+    wait_for_exit(&mut cluster, 1);
+    assert_eq!(process.ask("store file 5 5"), SIGBUS);
+    check_survivor(&cluster);
+}
