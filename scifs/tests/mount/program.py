@@ -156,7 +156,8 @@ def lock_loop(path, mode, rounds):
         if mode == "flock":
             fcntl.flock(file, fcntl.LOCK_EX)
         else:
-            fcntl.fcntl(file, FCNTL_OPS[mode]["wait"], struct.pack(FLOCK, fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
+            whole_file = struct.pack(FLOCK, fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
+            fcntl.fcntl(file, FCNTL_OPS[mode]["wait"], whole_file)
         os.pwrite(file, os.getpid().to_bytes(8, "little"), 0)
         violations += os.pread(file, 8, 0) != os.getpid().to_bytes(8, "little")
         os.close(file)
@@ -214,7 +215,8 @@ def notify(name, offset, count):
 
 def barrier(name, barrier, parties, milliseconds=None):
     timeout = (1 << 64) - 1 if milliseconds is None else int(milliseconds) * 1_000_000
-    return ioctl(name, IOCTL["barrier"], struct.pack("<64sIIQ", barrier.encode(), int(parties), 0, timeout))[0]
+    data = struct.pack("<64sIIQ", barrier.encode(), int(parties), 0, timeout)
+    return ioctl(name, IOCTL["barrier"], data)[0]
 
 
 def wait_until(name, offset, predicate):
