@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
-use rustix::system::uname;
 
 use crate::program::{Answer, PATIENCE, Program, SIGBUS};
 use crate::support::Cluster;
@@ -40,12 +39,8 @@ fn check_survivor(cluster: &Cluster) {
     other.get("flock file exclusive try");
 }
 
-/// Returns whether the daemon opens files of its own mount, which it does only on Linux 6.16 and later.
-fn opens_files_itself() -> bool {
-    let release = uname();
-    let mut numbers = release.release().to_str().unwrap().split('.').map_while(|part| part.parse().ok());
-    (numbers.next(), numbers.next()) >= (Some(6), Some(16))
-}
+/// Makes debug builds use the writeback barrier on every kernel.
+const FORCE_BARRIER: &[(&str, &str)] = &[("SCIFS_FORCE_WRITEBACK_BARRIER", "1")];
 
 /// Starts two processes that store to one page alternately until both daemons have opened the file for the
 /// writeback barrier.
@@ -60,7 +55,7 @@ fn start_contenders(cluster: &Cluster) -> [Program; 2] {
     });
     let deadline = Instant::now() + PATIENCE;
     let mut stored = 0;
-    while stored < 100 || opens_files_itself() && !(0..2).all(|node| cluster.has_open(node, "file")) {
+    while stored < 100 || cfg!(debug_assertions) && !(0..2).all(|node| cluster.has_open(node, "file")) {
         for process in &mut processes {
             assert_eq!(process.get("load file 3"), stored.to_string());
             stored += 1;
@@ -73,7 +68,7 @@ fn start_contenders(cluster: &Cluster) -> [Program; 2] {
 
 #[test]
 fn daemons_own_descriptor_does_not_block_unmount() {
-    let mut cluster = Cluster::new(2);
+    let mut cluster = Cluster::in_environment(2, "memory=128M", FORCE_BARRIER);
     let [_other, mut process] = start_contenders(&cluster);
     assert_eq!(unmount(cluster.mountpoint(1), UnmountFlags::empty()), Err(Errno::BUSY), "still in use");
     assert!(process.kill());
@@ -84,7 +79,7 @@ fn daemons_own_descriptor_does_not_block_unmount() {
 
 #[test]
 fn killed_daemon_exits_despite_a_descriptor_on_its_own_mount() {
-    let mut cluster = Cluster::with(2, "memory=128M,failure_timeout_ms=1000");
+    let mut cluster = Cluster::in_environment(2, "memory=128M,failure_timeout_ms=1000", FORCE_BARRIER);
     let [_other, mut process] = start_contenders(&cluster);
     cluster.kill(1);
     assert_eq!(process.ask("store file 5 5"), SIGBUS);

@@ -81,7 +81,9 @@ impl WritebackBarrier {
 
     /// Creates the barrier if this kernel needs it. Warns and returns `None` if it is unavailable.
     pub(crate) fn if_needed(kernel: Version, mountpoint: &Path) -> Option<Self> {
-        if kernel >= FIXED_IN {
+        // Lets tests exercise the barrier on newer kernels.
+        let is_forced = cfg!(debug_assertions) && std::env::var_os("SCIFS_FORCE_WRITEBACK_BARRIER").is_some();
+        if kernel >= FIXED_IN && !is_forced {
             return None;
         }
         let device = if geteuid().is_root() { device_of(CWD, mountpoint) } else { Err(Errno::PERM.into()) };
