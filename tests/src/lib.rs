@@ -1,4 +1,4 @@
-//! Tests that need more than one crate, and what they share.
+//! Simulators, checkers and fixtures for tests that span several crates.
 
 pub mod cluster;
 pub mod conformance;

@@ -1,44 +1,44 @@
-//! Mounts that are treated badly. Whatever happens to a node or a program, every other program goes on or is told so (EIO,
-//! SIGBUS) within a bounded time, and the other mounts serve.
+//! Fault injection on real mounts. When a daemon or client is stopped or killed, every other client must
+//! continue or fail (EIO, SIGBUS) within a bounded time, and the remaining mounts must stay usable.
 //!
-//! These start daemons and mount: they need root and /dev/fuse, so they run when asked for (`cargo xtask test hostile`).
+//! These tests need root and /dev/fuse, so they are ignored by default. Run `cargo xtask test hostile`.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use scifs_tests::hostile::cluster::{Cluster, Trouble, run};
-use scifs_tests::hostile::toucher::{Answer, Toucher};
-use scifs_tests::shared::surface::Surface;
+use scifs_tests::hostile::cluster::{Cluster, ClusterError, run};
+use scifs_tests::hostile::toucher::{Reply, Toucher};
+use scifs_tests::shared::map_mode::MapMode;
 
 const OPTIONS: &str = "failure_timeout_ms=4000";
-/// Everything is answered within this: the failure timeout, what it takes to agree, and a machine that is busy.
-const BOUND: Duration = Duration::from_secs(60);
-/// For a process to die that nothing keeps, on such a machine.
-const SOON: Duration = Duration::from_secs(30);
+/// Bound on any request. Covers failure detection, the membership change and a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Time allowed for a killed process to exit on a loaded machine.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-type Outcome = Result<(), Trouble>;
+type TestResult = Result<(), ClusterError>;
 
-/// Each with programs that have the mount's mapping, and with programs that share their node's memory.
-macro_rules! on_every_surface {
+/// Instantiates each test for the FUSE path and for the fast path.
+macro_rules! for_each_mode {
     ($($test:ident,)*) => {
-        on_every_surface!(@ by_file, File, $($test,)*);
-        on_every_surface!(@ by_vm, Vm, $($test,)*);
+        for_each_mode!(@ by_file, File, $($test,)*);
+        for_each_mode!(@ by_vm, Vm, $($test,)*);
     };
-    (@ $module:ident, $surface:ident, $($test:ident,)*) => {
+    (@ $module:ident, $mode:ident, $($test:ident,)*) => {
         mod $module {
             $(
                 #[test]
                 #[ignore = "mounts: cargo xtask test hostile"]
-                fn $test() -> super::Outcome {
-                    super::$test(super::Surface::$surface)
+                fn $test() -> super::TestResult {
+                    super::$test(super::MapMode::$mode)
                 }
             )*
         }
     };
 }
 
-on_every_surface! {
+for_each_mode! {
     a_program_killed_while_it_waits_for_a_page_is_gone_and_nobody_minds,
     programs_killed_while_they_hammer_a_page_do_not_stop_the_others,
     a_short_stop_of_a_node_costs_nothing_but_time,
@@ -48,211 +48,212 @@ on_every_surface! {
     an_unmount_under_open_mappings_is_refused_or_lazy_and_harms_nobody,
 }
 
-/// A cluster of three with a program on each node, all of them with the same file mapped.
-fn three(surface: Surface) -> Result<(Cluster, Vec<Toucher>), Trouble> {
-    let cluster = Cluster::up(surface, 3, OPTIONS)?;
-    let mut programs = Vec::new();
+/// Starts three nodes with one client each, all mapping the same file.
+fn three_node_cluster(mode: MapMode) -> Result<(Cluster, Vec<Toucher>), ClusterError> {
+    let cluster = Cluster::up(mode, 3, OPTIONS)?;
+    let mut clients = Vec::new();
     for node in 0..3 {
-        let mut program = cluster.program(node, "shared")?;
-        assert_eq!(program.ask("map", BOUND), Answer::Value(0), "map on node {node}");
-        programs.push(program);
+        let mut client = cluster.spawn_client(node, "shared")?;
+        assert_eq!(client.call("map", TIMEOUT), Reply::Value(0), "map on node {node}");
+        clients.push(client);
     }
-    Ok((cluster, programs))
+    Ok((cluster, clients))
 }
 
-fn value(program: &mut Toucher, order: &str) -> u64 {
-    match program.ask(order, BOUND) {
-        Answer::Value(value) => value,
-        other => panic!("{order}: {other:?}"),
+fn expect_value(client: &mut Toucher, request: &str) -> u64 {
+    match client.call(request, TIMEOUT) {
+        Reply::Value(expect_value) => expect_value,
+        other => panic!("{request}: {other:?}"),
     }
 }
 
-/// The mounts of these nodes do everything with a file that nobody has touched before.
-fn serve_again(cluster: &Cluster, nodes: &[usize], name: &str) -> Outcome {
-    let mut programs = Vec::new();
+/// Checks that mapping, reading, locking and creating new files work on the given nodes.
+fn check_mounts_usable(cluster: &Cluster, nodes: &[usize], name: &str) -> TestResult {
+    let mut clients = Vec::new();
     for &node in nodes {
-        let mut program = cluster.program(node, name)?;
-        assert_eq!(program.ask("map", BOUND), Answer::Value(0), "map {name} on node {node}");
-        programs.push(program);
+        let mut client = cluster.spawn_client(node, name)?;
+        assert_eq!(client.call("map", TIMEOUT), Reply::Value(0), "map {name} on node {node}");
+        clients.push(client);
     }
-    for (index, program) in programs.iter_mut().enumerate() {
-        value(program, &format!("store 0 {}", index + 1));
-        value(program, "lock");
-        value(program, "unlock");
-        value(program, &format!("make {name}-{index}"));
+    for (index, client) in clients.iter_mut().enumerate() {
+        expect_value(client, &format!("store 0 {}", index + 1));
+        expect_value(client, "lock");
+        expect_value(client, "unlock");
+        expect_value(client, &format!("make {name}-{index}"));
     }
-    for program in &mut programs {
-        assert_eq!(value(program, "load 0"), nodes.len() as u64);
-        assert_eq!(value(program, "pread 0"), nodes.len() as u64);
+    for client in &mut clients {
+        assert_eq!(expect_value(client, "load 0"), nodes.len() as u64);
+        assert_eq!(expect_value(client, "pread 0"), nodes.len() as u64);
     }
     Ok(())
 }
 
-fn a_program_killed_while_it_waits_for_a_page_is_gone_and_nobody_minds(surface: Surface) -> Outcome {
-    let (cluster, mut programs) = three(surface)?;
-    value(&mut programs[1], "store 5 7");
+fn a_program_killed_while_it_waits_for_a_page_is_gone_and_nobody_minds(mode: MapMode) -> TestResult {
+    let (cluster, mut clients) = three_node_cluster(mode)?;
+    expect_value(&mut clients[1], "store 5 7");
     cluster.signal(1, Signal::STOP)?;
-    // Its page is with a node that doesn't answer now.
-    programs[0].begin("load 5");
-    assert_eq!(programs[0].answer(Duration::from_millis(100)), Answer::Nothing);
-    assert!(programs[0].kill(SOON), "a program that waits for a page can't be killed");
+    // The load blocks because the page's owner is stopped.
+    clients[0].send("load 5");
+    assert_eq!(clients[0].recv(Duration::from_millis(100)), Reply::TimedOut);
+    assert!(clients[0].kill(EXIT_TIMEOUT), "a client blocked in a page fault survived SIGKILL");
     cluster.signal(1, Signal::CONT)?;
-    let seen = programs[2].ask("load 5", BOUND);
+    let seen = clients[2].call("load 5", TIMEOUT);
     assert!(
-        seen == Answer::Value(7) || seen.is_bounded_and_sane() && !matches!(seen, Answer::Value(_)),
+        seen == Reply::Value(7) || seen.is_success_or_io_failure() && !matches!(seen, Reply::Value(_)),
         "{seen:?}"
     );
-    serve_again(&cluster, &[0, 2], "after")
+    check_mounts_usable(&cluster, &[0, 2], "after")
 }
 
-fn programs_killed_while_they_hammer_a_page_do_not_stop_the_others(surface: Surface) -> Outcome {
-    let (cluster, mut programs) = three(surface)?;
-    programs[0].begin("increment 3 4000");
-    programs[1].begin("increment 3 4000");
+fn programs_killed_while_they_hammer_a_page_do_not_stop_the_others(mode: MapMode) -> TestResult {
+    let (cluster, mut clients) = three_node_cluster(mode)?;
+    clients[0].send("increment 3 4000");
+    clients[1].send("increment 3 4000");
     for _ in 0..30 {
-        let mut victim = cluster.program(2, "shared")?;
-        value(&mut victim, "map");
-        victim.begin("increment 3 10000");
-        assert_eq!(victim.answer(Duration::from_millis(30)), Answer::Nothing);
-        assert!(victim.kill(SOON), "a program that hammers a page can't be killed");
+        let mut victim = cluster.spawn_client(2, "shared")?;
+        expect_value(&mut victim, "map");
+        victim.send("increment 3 10000");
+        assert_eq!(victim.recv(Duration::from_millis(30)), Reply::TimedOut);
+        assert!(victim.kill(EXIT_TIMEOUT), "a client contending for a page survived SIGKILL");
     }
     let mut done = Vec::new();
-    for program in &mut programs[..2] {
-        match program.answer(BOUND) {
-            Answer::Value(count) => done.push(count),
+    for client in &mut clients[..2] {
+        match client.recv(TIMEOUT) {
+            Reply::Value(count) => done.push(count),
             other => panic!("{other:?}"),
         }
     }
-    assert!(value(&mut programs[2], "load 3") >= done.iter().sum());
+    assert!(expect_value(&mut clients[2], "load 3") >= done.iter().sum());
     Ok(())
 }
 
-fn a_short_stop_of_a_node_costs_nothing_but_time(surface: Surface) -> Outcome {
-    let cluster = Cluster::up(surface, 3, "failure_timeout_ms=30000")?;
-    let (mut here, mut there) = (cluster.program(0, "shared")?, cluster.program(1, "shared")?);
-    value(&mut here, "map");
-    value(&mut there, "map");
-    value(&mut there, "store 5 7");
+fn a_short_stop_of_a_node_costs_nothing_but_time(mode: MapMode) -> TestResult {
+    let cluster = Cluster::up(mode, 3, "failure_timeout_ms=30000")?;
+    let (mut requester, mut owner) = (cluster.spawn_client(0, "shared")?, cluster.spawn_client(1, "shared")?);
+    expect_value(&mut requester, "map");
+    expect_value(&mut owner, "map");
+    expect_value(&mut owner, "store 5 7");
     cluster.signal(1, Signal::STOP)?;
-    here.begin("load 5");
-    assert_eq!(here.answer(Duration::from_millis(500)), Answer::Nothing);
+    requester.send("load 5");
+    assert_eq!(requester.recv(Duration::from_millis(500)), Reply::TimedOut);
     cluster.signal(1, Signal::CONT)?;
-    assert_eq!(here.answer(BOUND), Answer::Value(7));
-    assert_eq!(value(&mut there, "load 5"), 7);
-    serve_again(&cluster, &[0, 1, 2], "after")
+    assert_eq!(requester.recv(TIMEOUT), Reply::Value(7));
+    assert_eq!(expect_value(&mut owner, "load 5"), 7);
+    check_mounts_usable(&cluster, &[0, 1, 2], "after")
 }
 
-fn a_stopped_node_is_given_up_and_comes_back(surface: Surface) -> Outcome {
-    let (cluster, mut programs) = three(surface)?;
-    value(&mut programs[2], "store 5 7");
-    value(&mut programs[2], "store 6 8");
-    value(&mut programs[2], "lock");
+fn a_stopped_node_is_given_up_and_comes_back(mode: MapMode) -> TestResult {
+    let (cluster, mut clients) = three_node_cluster(mode)?;
+    expect_value(&mut clients[2], "store 5 7");
+    expect_value(&mut clients[2], "store 6 8");
+    expect_value(&mut clients[2], "lock");
     cluster.signal(2, Signal::STOP)?;
-    survivors_are_answered(&mut programs, &[0, 1]);
-    serve_again(&cluster, &[0, 1], "during")?;
+    check_survivors_respond(&mut clients, &[0, 1]);
+    check_mounts_usable(&cluster, &[0, 1], "during")?;
     cluster.signal(2, Signal::CONT)?;
-    for order in ["load 5", "pread 6", "list"] {
-        let answer = programs[2].ask(order, BOUND);
-        assert!(answer.is_bounded_and_sane(), "{order} on the node that was stopped: {answer:?}");
-        if matches!(answer, Answer::Signal(_)) {
+    for request in ["load 5", "pread 6", "list"] {
+        let reply = clients[2].call(request, TIMEOUT);
+        assert!(reply.is_success_or_io_failure(), "{request} on the node that was stopped: {reply:?}");
+        if matches!(reply, Reply::Signal(_)) {
             break;
         }
     }
-    wait_until_served(&cluster, 2)?;
-    serve_again(&cluster, &[0, 1, 2], "after")
+    wait_for_rejoin(&cluster, 2)?;
+    check_mounts_usable(&cluster, &[0, 1, 2], "after")
 }
 
-/// A node that was expelled says EIO until it is a member again.
-fn wait_until_served(cluster: &Cluster, node: usize) -> Outcome {
-    let deadline = Instant::now() + BOUND;
+/// Waits for an expelled node to rejoin. Its mount returns EIO until then.
+fn wait_for_rejoin(cluster: &Cluster, node: usize) -> TestResult {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match cluster.program(node, "served-again")?.ask("map", BOUND) {
-            Answer::Value(0) => return Ok(()),
-            answer => assert!(answer.is_bounded_and_sane() && Instant::now() < deadline, "{answer:?}"),
+        match cluster.spawn_client(node, "served-again")?.call("map", TIMEOUT) {
+            Reply::Value(0) => return Ok(()),
+            reply => assert!(reply.is_success_or_io_failure() && Instant::now() < deadline, "{reply:?}"),
         }
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-fn the_others_go_on_when_a_node_is_killed(surface: Surface) -> Outcome {
-    a_node_is_killed(surface, 2)
+fn the_others_go_on_when_a_node_is_killed(mode: MapMode) -> TestResult {
+    check_node_kill(mode, 2)
 }
 
-fn the_others_go_on_when_the_founder_is_killed(surface: Surface) -> Outcome {
-    a_node_is_killed(surface, 0)
+fn the_others_go_on_when_the_founder_is_killed(mode: MapMode) -> TestResult {
+    check_node_kill(mode, 0)
 }
 
-fn a_node_is_killed(surface: Surface, victim: usize) -> Outcome {
-    let (cluster, mut programs) = three(surface)?;
+fn check_node_kill(mode: MapMode, victim: usize) -> TestResult {
+    let (cluster, mut clients) = three_node_cluster(mode)?;
     let others: Vec<_> = (0..3).filter(|node| *node != victim).collect();
-    value(&mut programs[victim], "store 5 7");
-    value(&mut programs[victim], "store 6 8");
-    value(&mut programs[victim], "lock");
-    // What a survivor has written and nobody else has is still there afterwards.
-    value(&mut programs[others[0]], "store 9 11");
+    expect_value(&mut clients[victim], "store 5 7");
+    expect_value(&mut clients[victim], "store 6 8");
+    expect_value(&mut clients[victim], "lock");
+    // A page whose only copy is on a surviving node must be preserved.
+    expect_value(&mut clients[others[0]], "store 9 11");
     cluster.signal(victim, Signal::KILL)?;
-    survivors_are_answered(&mut programs, &others);
-    let mut fresh = cluster.program(others[0], "shared")?;
-    value(&mut fresh, "map");
-    assert_eq!(value(&mut fresh, "load 9"), 11);
-    // What it has in its memory, or nothing: never zeros instead, least of all for what another node had.
-    let orphan = programs[victim].ask("load 9", BOUND);
-    assert!(orphan.is_bounded_and_sane() && orphan != Answer::Value(0), "of another node: {orphan:?}");
-    let orphan = programs[victim].ask("load 6", BOUND);
+    check_survivors_respond(&mut clients, &others);
+    let mut fresh = cluster.spawn_client(others[0], "shared")?;
+    expect_value(&mut fresh, "map");
+    assert_eq!(expect_value(&mut fresh, "load 9"), 11);
+    // A client of the dead node may see resident data or an error, but never zeros in place of data.
+    let orphan = clients[victim].call("load 9", TIMEOUT);
+    assert!(orphan.is_success_or_io_failure() && orphan != Reply::Value(0), "remote page: {orphan:?}");
+    let orphan = clients[victim].call("load 6", TIMEOUT);
     assert!(
-        orphan.is_bounded_and_sane() && orphan != Answer::Value(0),
-        "a program on the dead node: {orphan:?}"
+        orphan.is_success_or_io_failure() && orphan != Reply::Value(0),
+        "client of the dead node: {orphan:?}"
     );
-    let orphan = programs[victim].ask("load 7", BOUND);
-    assert!(orphan.is_bounded_and_sane(), "a program on the dead node: {orphan:?}");
-    serve_again(&cluster, &others, "after")
+    let orphan = clients[victim].call("load 7", TIMEOUT);
+    assert!(orphan.is_success_or_io_failure(), "client of the dead node: {orphan:?}");
+    check_mounts_usable(&cluster, &others, "after")
 }
 
-/// The thread that took a page waited for the kernel, and that for a thread that had been killed. So the node never ended, and its mount answered nobody.
+/// An invalidating thread blocks in the kernel until another daemon thread handles the writeback. Killing the
+/// daemon at that point must not leave it unable to exit, with its mount hung.
 #[test]
 #[ignore = "mounts: cargo xtask test hostile"]
-fn a_node_that_is_killed_while_it_takes_a_page_from_its_kernel_ends_and_so_does_its_mount() -> Outcome {
-    let (cluster, mut programs) = three(Surface::File)?;
-    programs[1..].iter_mut().for_each(|program| program.begin("increment 3 600000"));
+fn a_node_that_is_killed_while_it_takes_a_page_from_its_kernel_ends_and_so_does_its_mount() -> TestResult {
+    let (cluster, mut clients) = three_node_cluster(MapMode::File)?;
+    clients[1..].iter_mut().for_each(|client| client.send("increment 3 600000"));
     cluster.stop_in_kernel(2)?;
     cluster.signal(2, Signal::KILL)?;
     cluster
-        .wait_for_end(2)
+        .wait_for_exit(2)
         .inspect_err(|_| drop(run(Command::new("umount").arg("-f").arg(cluster.dir(2)))))?;
-    let answer = cluster.program(2, "shared")?.ask("list", BOUND);
-    assert!(matches!(answer, Answer::Errno(_)) && answer.is_bounded_and_sane(), "{answer:?}");
-    assert!(programs.iter_mut().all(|program| program.kill(SOON)), "a program can't be killed");
-    serve_again(&cluster, &[0, 1], "after")
+    let reply = cluster.spawn_client(2, "shared")?.call("list", TIMEOUT);
+    assert!(matches!(reply, Reply::Errno(_)) && reply.is_success_or_io_failure(), "{reply:?}");
+    assert!(clients.iter_mut().all(|client| client.kill(EXIT_TIMEOUT)), "a client survived SIGKILL");
+    check_mounts_usable(&cluster, &[0, 1], "after")
 }
 
-/// Pages and a lock of a node that is gone: each question is answered in time, by each survivor.
-fn survivors_are_answered(programs: &mut [Toucher], survivors: &[usize]) {
+/// Checks that each survivor's requests for a failed node's pages and lock complete or fail in time.
+fn check_survivors_respond(clients: &mut [Toucher], survivors: &[usize]) {
     for &node in survivors {
-        for order in ["pread 5", "pwrite 5 1", "lock", "unlock", "list", "load 6"] {
-            let answer = programs[node].ask(order, BOUND);
-            assert!(answer.is_bounded_and_sane(), "{order} on node {node}: {answer:?}");
-            if matches!(answer, Answer::Signal(_)) {
+        for request in ["pread 5", "pwrite 5 1", "lock", "unlock", "list", "load 6"] {
+            let reply = clients[node].call(request, TIMEOUT);
+            assert!(reply.is_success_or_io_failure(), "{request} on node {node}: {reply:?}");
+            if matches!(reply, Reply::Signal(_)) {
                 break;
             }
         }
     }
 }
 
-fn an_unmount_under_open_mappings_is_refused_or_lazy_and_harms_nobody(surface: Surface) -> Outcome {
-    let (cluster, mut programs) = three(surface)?;
-    value(&mut programs[2], "store 5 7");
+fn an_unmount_under_open_mappings_is_refused_or_lazy_and_harms_nobody(mode: MapMode) -> TestResult {
+    let (cluster, mut clients) = three_node_cluster(mode)?;
+    expect_value(&mut clients[2], "store 5 7");
     let point = cluster.dir(2).display().to_string();
-    assert!(run(Command::new("umount").arg(&point)).is_err(), "a busy mount was taken away");
-    assert_eq!(value(&mut programs[2], "load 5"), 7);
+    assert!(run(Command::new("umount").arg(&point)).is_err(), "unmounting a busy mount succeeded");
+    assert_eq!(expect_value(&mut clients[2], "load 5"), 7);
     run(Command::new("umount").args(["--lazy", &point]))?;
-    for order in ["store 5 8", "load 5", "pread 5"] {
-        let answer = programs[2].ask(order, BOUND);
-        assert!(answer.is_bounded_and_sane(), "{order} after the unmount: {answer:?}");
+    for request in ["store 5 8", "load 5", "pread 5"] {
+        let reply = clients[2].call(request, TIMEOUT);
+        assert!(reply.is_success_or_io_failure(), "{request} after the unmount: {reply:?}");
     }
-    drop(programs.pop());
-    cluster.wait_for_end(2)?;
-    // It has left in an orderly way: what only it had is with the others now.
-    let answer = programs[0].ask("load 5", BOUND);
-    assert!(matches!(answer, Answer::Value(7 | 8)), "{answer:?}");
-    serve_again(&cluster, &[0, 1], "after")
+    drop(clients.pop());
+    cluster.wait_for_exit(2)?;
+    // The node left gracefully, so it handed its pages over to the others.
+    let reply = clients[0].call("load 5", TIMEOUT);
+    assert!(matches!(reply, Reply::Value(7 | 8)), "{reply:?}");
+    check_mounts_usable(&cluster, &[0, 1], "after")
 }

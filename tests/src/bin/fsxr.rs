@@ -1,118 +1,119 @@
-//! `fsxr --dirs A B --seed 1 --seeds 20`: one file through several directories of one file system, by random steps against a
-//! model. A failure is made short and printed with what repeats it; exit code 1.
+//! `fsxr --dirs A B --seed 1 --seeds 20`: applies random operations to one file through several mounts and
+//! checks the results against a model. On failure, prints a minimized sequence and exits with status 1.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use scifs_tests::posix::play::{self, Order};
+use scifs_tests::posix::execute::{self, Request};
 use scifs_tests::posix::shrink::{Exerciser, Failure};
 use scifs_tests::posix::steps::Steps;
-use scifs_tests::shared::surface::{Surface, Surfaces};
+use scifs_tests::shared::map_mode::{MapMode, MapModes};
+use scifs_tests::shared::summary::print_summary;
 
 #[derive(Parser)]
 #[command(
-    about = "One file through several directories of one file system, against a model",
+    about = "Check random file operations across several mounts against a model",
     args_conflicts_with_subcommands = true
 )]
 struct Cli {
     #[command(subcommand)]
-    part: Option<Part>,
+    subcommand: Option<WorkerCommand>,
     #[command(flatten)]
     options: Options,
 }
 
 #[derive(Subcommand)]
-enum Part {
-    /// Plays steps for the process that started it
-    #[command(hide = true)]
-    Play {
-        #[arg(long)]
-        surface: Surface,
+enum WorkerCommand {
+    /// Run as a worker process that executes steps
+    #[command(name = "play", hide = true)]
+    Execute {
+        #[arg(long = "surface")]
+        mode: MapMode,
         progress: PathBuf,
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
     },
 }
 
 #[derive(Args)]
 struct Options {
-    /// Where the nodes have the file system
+    /// Mount points of the file system, one per node
     #[arg(long, num_args = 1..)]
     dirs: Vec<PathBuf>,
     #[command(flatten)]
-    surfaces: Surfaces,
-    /// The first seed
+    modes: MapModes,
+    /// First seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How many seeds
+    /// Number of seeds
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// Steps of each seed
+    /// Operations per seed
     #[arg(long, default_value_t = 1000)]
     ops: usize,
-    /// Only read, write and their relatives
+    /// Use system calls only, no mapped accesses
     #[arg(long)]
     no_mmap: bool,
-    /// Each directory's steps are done by a process of its own, in turns; so it is by default if there are several
+    /// Use one process per mount (the default with more than one mount)
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     processes: Option<bool>,
-    /// After how many seconds a step is said to hang
+    /// Timeout for one operation, in seconds
     #[arg(long, default_value_t = 120)]
     patience_s: u64,
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let result = match cli.part {
-        Some(Part::Play { surface, progress, folders }) => {
-            play::serve(surface, &progress, &folders).map(|()| 0)
+    let result = match cli.subcommand {
+        Some(WorkerCommand::Execute { mode, progress, dirs }) => {
+            execute::serve(mode, &progress, &dirs).map(|()| 0)
         }
         None => exercise(&cli.options),
     };
     match result {
         Ok(failed) => ExitCode::from(u8::from(failed > 0)),
-        Err(what) => {
-            eprintln!("fsxr: {what}");
+        Err(error) => {
+            eprintln!("fsxr: {error}");
             ExitCode::from(2)
         }
     }
 }
 
-fn exercise(options: &Options) -> std::io::Result<u64> {
-    let folders = options.dirs.iter().map(|dir| dir.canonicalize()).collect::<Result<Vec<_>, _>>()?;
-    if folders.is_empty() {
-        return Err(std::io::Error::other("say where the nodes have the file system: --dirs DIR DIR …"));
+fn exercise(options: &Options) -> std::io::Result<usize> {
+    let dirs = options.dirs.iter().map(|dir| dir.canonicalize()).collect::<Result<Vec<_>, _>>()?;
+    if dirs.is_empty() {
+        return Err(std::io::Error::other("no mount points given; use --dirs DIR DIR …"));
     }
-    let processes = options.processes.unwrap_or(folders.len() > 1);
+    let processes = options.processes.unwrap_or(dirs.len() > 1);
     let mut exerciser =
-        Exerciser::new(&folders, &options.surfaces, Duration::from_secs(options.patience_s), processes)?;
-    let mut failed = 0;
+        Exerciser::new(&dirs, &options.modes, Duration::from_secs(options.patience_s), processes)?;
+    let mut failed = Vec::new();
     for seed in options.seed..options.seed.saturating_add(options.seeds) {
         let (count, maps) = (options.ops, !options.no_mmap);
-        let order = Order { seed, count, maps, kept: (0..count).collect() };
-        if let Err(failure) = exerciser.play(&order)? {
-            failed += 1;
-            println!("seed {seed} FAILED  {}", failure.why);
-            let (shorter, why) = exerciser.shrink(&order, &failure)?;
-            print(options, &folders, &shorter, &why);
+        let request = Request { seed, count, maps, kept: (0..count).collect() };
+        if let Err(failure) = exerciser.execute(&request)? {
+            failed.push(format!("seed {seed}"));
+            println!("seed {seed} FAILED  {}", failure.reason);
+            let (shorter, reason) = exerciser.shrink(&request, &failure)?;
+            print(options, &dirs, &shorter, &reason);
         }
     }
-    println!("{} passed, {failed} failed", options.seeds - failed);
-    Ok(failed)
+    print_summary(options.seeds as usize - failed.len(), &failed);
+    Ok(failed.len())
 }
 
-fn print(options: &Options, folders: &[PathBuf], order: &Order, failure: &Failure) {
-    let list = Steps::new(order.seed, order.count, folders.len(), order.maps);
-    println!("  fails too, with {} steps: {}", order.kept.len(), failure.why);
-    for step in order.kept.iter().filter_map(|index| list.steps.get(*index)) {
+fn print(options: &Options, dirs: &[PathBuf], request: &Request, failure: &Failure) {
+    let list = Steps::new(request.seed, request.count, dirs.len(), request.maps);
+    println!("  minimized to {} steps: {}", request.kept.len(), failure.reason);
+    for step in request.kept.iter().filter_map(|index| list.steps.get(*index)) {
         println!("    {step}");
     }
     let no_mmap = if options.no_mmap { " --no-mmap" } else { "" };
     let processes = options.processes.map(|all| format!(" --processes={all}")).unwrap_or_default();
-    let surfaces = options.surfaces.options();
+    let modes = options.modes.options();
     println!(
-        "  again: fsxr --dirs … {surfaces} --seed {} --ops {}{no_mmap}{processes}",
-        order.seed, order.count
+        "  reproduce: fsxr --dirs … {modes} --seed {} --ops {}{no_mmap}{processes}",
+        request.seed, request.count
     );
 }

@@ -1,164 +1,174 @@
-//! `hammer --dirs A B`: processes on several directories of one file system work on one page at the same time. One line a case,
-//! the sum at the end; exit code 1 if anything was lost, anybody starved or hung.
+//! `hammer --dirs A B`: stress test in which processes on several mounts contend for the same pages. Prints
+//! one line per case and a summary. Exits with status 1 on a lost update, starvation or a hung worker.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use scifs_tests::hammer::run::{Plan, Trouble, hammer, hammer_and_kill};
+use scifs_tests::hammer::run::{Config, HammerError, hammer, hammer_and_kill};
 use scifs_tests::hammer::storm::storm;
 use scifs_tests::hammer::victim;
-use scifs_tests::hammer::work::{self, Work};
-use scifs_tests::shared::surface::{Nodes, Surface, Surfaces};
+use scifs_tests::hammer::workload::{self, Workload};
+use scifs_tests::shared::map_mode::{MapMode, MapModes, Placement};
+use scifs_tests::shared::summary::print_summary;
 use scifs_tests::shared::watchdog::Watchdog;
 
 #[derive(Parser)]
 #[command(
-    about = "Processes on several directories of one file system work on one page",
+    about = "Stress shared pages from processes on several mounts",
     args_conflicts_with_subcommands = true
 )]
 struct Cli {
     #[command(subcommand)]
-    part: Option<Part>,
+    subcommand: Option<WorkerCommand>,
     #[command(flatten)]
     options: Options,
 }
 
 #[derive(Subcommand)]
-enum Part {
-    /// Works for the process that started it
-    #[command(hide = true)]
-    Work {
-        #[arg(long)]
-        surface: Surface,
-        folders: Vec<PathBuf>,
+enum WorkerCommand {
+    /// Run as a worker process that executes a workload
+    #[command(name = "work", hide = true)]
+    Workload {
+        #[arg(long = "surface")]
+        mode: MapMode,
+        dirs: Vec<PathBuf>,
     },
-    /// Starts and kills, or lives on, for the process that started it
+    /// Run as a killer or survivor in the kill storm
     #[command(hide = true)]
     Storm {
-        #[arg(long)]
-        surface: Surface,
+        #[arg(long = "surface")]
+        mode: MapMode,
         control: PathBuf,
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
     },
-    /// Works until it is killed
-    #[command(hide = true)]
-    Stranger {
-        #[arg(long)]
-        surface: Surface,
+    /// Update the file until killed
+    #[command(name = "stranger", hide = true)]
+    ExecVictim {
+        #[arg(long = "surface")]
+        mode: MapMode,
         control: PathBuf,
-        folder: PathBuf,
+        dir: PathBuf,
         file: String,
     },
 }
 
 #[derive(Args)]
 struct Options {
-    /// Where the nodes have the file system
+    /// Mount points of the file system, one per node
     #[arg(long, num_args = 1..)]
     dirs: Vec<PathBuf>,
     #[command(flatten)]
-    surfaces: Surfaces,
-    /// Where the processes are
+    modes: MapModes,
+    /// Placement of the processes on nodes
     #[arg(long, default_value = "different")]
-    place: Nodes,
-    /// How long each case works
+    place: Placement,
+    /// Duration of each case
     #[arg(long, default_value_t = 2000)]
     milliseconds: u64,
-    /// Repeats when processes are killed
+    /// Seed for the timing of kills
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How many processes the case `storm` kills
+    /// Number of processes that the `storm` case kills
     #[arg(long, default_value_t = 200)]
     kills: u64,
-    /// Cases whose name contains this
+    /// Run only cases whose name contains this string
     #[arg(long, default_value = "")]
     only: String,
-    /// But not those whose name contains this
+    /// Skip cases whose name contains this string
     #[arg(long)]
     skip: Option<String>,
-    /// Nobody else uses this machine: each writer has to get the share that it was promised
+    /// Assume an otherwise idle machine and apply the strict fairness thresholds
     #[arg(long)]
     undisturbed: bool,
-    /// After how many seconds too many a process is said to hang
+    /// Seconds a process may overrun before it is reported as hung
     #[arg(long, default_value_t = 120)]
     patience_s: u64,
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let result = match cli.part {
-        Some(Part::Work { surface, folders }) => work::serve(surface, &folders).map(|()| 0),
-        Some(Part::Storm { surface, control, folders }) => {
-            victim::serve(surface, &control, &folders).map(|()| 0)
+    let result = match cli.subcommand {
+        Some(WorkerCommand::Workload { mode, dirs }) => workload::serve(mode, &dirs).map(|()| 0),
+        Some(WorkerCommand::Storm { mode, control, dirs }) => {
+            victim::serve(mode, &control, &dirs).map(|()| 0)
         }
-        Some(Part::Stranger { surface, control, folder, file }) => {
-            victim::stranger(surface, &control, &folder, &file).map(|()| 0)
+        Some(WorkerCommand::ExecVictim { mode, control, dir, file }) => {
+            victim::run_exec_victim(mode, &control, &dir, &file).map(|()| 0)
         }
-        None => all(&cli.options),
+        None => run_cases(&cli.options),
     };
     match result {
         Ok(failed) => ExitCode::from(u8::from(failed > 0)),
-        Err(what) => {
-            eprintln!("hammer: {what}");
+        Err(error) => {
+            eprintln!("hammer: {error}");
             ExitCode::from(2)
         }
     }
 }
 
-fn all(options: &Options) -> std::io::Result<u64> {
-    let folders = options.dirs.iter().map(|dir| dir.canonicalize()).collect::<Result<Vec<_>, _>>()?;
-    if folders.is_empty() {
-        return Err(std::io::Error::other("say where the nodes have the file system: --dirs DIR DIR …"));
+#[derive(Default)]
+struct Results {
+    passed: usize,
+    failed: Vec<String>,
+}
+
+/// Runs the selected cases and returns the number of failures.
+fn run_cases(options: &Options) -> std::io::Result<usize> {
+    let dirs = options.dirs.iter().map(|dir| dir.canonicalize()).collect::<Result<Vec<_>, _>>()?;
+    if dirs.is_empty() {
+        return Err(std::io::Error::other("no mount points given; use --dirs DIR DIR …"));
     }
-    let plan = Plan {
-        folders,
-        surfaces: options.surfaces.clone(),
+    let config = Config {
+        dirs,
+        modes: options.modes.clone(),
         place: options.place,
-        wall: Duration::from_millis(options.milliseconds),
-        patience: Duration::from_secs(options.patience_s),
+        duration: Duration::from_millis(options.milliseconds),
+        timeout: Duration::from_secs(options.patience_s),
         seed: options.seed,
         undisturbed: options.undisturbed,
     };
-    let watchdog = Watchdog::start(plan.wall + 2 * plan.patience);
-    let mut counts = [0, 0];
-    for work in Work::ALL {
-        for processes in [2, plan.folders.len().max(4)] {
+    let watchdog = Watchdog::start(config.duration + 2 * config.timeout);
+    let mut results = Results::default();
+    for work in Workload::ALL {
+        for processes in [2, config.dirs.len().max(4)] {
             let name = format!("{}-{processes}", work.name());
-            watchdog.doing(name.clone());
-            report(options, &mut counts, &name, || {
-                hammer(&plan, work, processes).map(|done| format!("{done:?}"))
+            watchdog.set_progress(name.clone());
+            run_case(options, &mut results, &name, || {
+                hammer(&config, work, processes).map(|done| format!("{done:?}"))
             });
         }
     }
-    watchdog.doing("kill");
-    report(options, &mut counts, "kill", || hammer_and_kill(&plan).map(|killed| format!("{killed} killed")));
-    report(options, &mut counts, "storm", || {
-        storm(&plan, options.kills, |what| watchdog.doing(what)).map(|done| format!("{done:?}"))
+    watchdog.set_progress("kill");
+    run_case(options, &mut results, "kill", || {
+        hammer_and_kill(&config).map(|killed| format!("{killed} killed"))
     });
-    println!("{} passed, {} failed", counts[0], counts[1]);
-    Ok(counts[1])
+    run_case(options, &mut results, "storm", || {
+        storm(&config, options.kills, |detail| watchdog.set_progress(detail)).map(|done| format!("{done:?}"))
+    });
+    print_summary(results.passed, &results.failed);
+    Ok(results.failed.len())
 }
 
-fn report(
+fn run_case(
     options: &Options,
-    counts: &mut [u64; 2],
+    results: &mut Results,
     name: &str,
-    case: impl FnOnce() -> Result<String, Trouble>,
+    case: impl FnOnce() -> Result<String, HammerError>,
 ) {
     let skipped = options.skip.as_ref().is_some_and(|skip| name.contains(skip));
     if skipped || !name.contains(&options.only) {
         return;
     }
     match case() {
-        Ok(what) => {
-            counts[0] += 1;
-            println!("{name:<12} ok      {what}");
+        Ok(detail) => {
+            results.passed += 1;
+            println!("{name:<12} ok      {detail}");
         }
-        Err(trouble) => {
-            counts[1] += 1;
-            println!("{name:<12} FAILED  {trouble}");
+        Err(error) => {
+            results.failed.push(name.to_owned());
+            println!("{name:<12} FAILED  {error}");
         }
     }
 }

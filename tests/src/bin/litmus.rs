@@ -1,5 +1,6 @@
-//! `litmus --dirs A B`: litmus tests of a memory model, each thread a process on one of the directories. One line a test, the
-//! sum at the end; exit code 1 if something forbidden was seen, a test hung or did not communicate.
+//! `litmus --dirs A B`: runs memory-model litmus tests, with each test thread as a process on one of the
+//! mounts. Prints one line per test and a summary. Exits with status 1 if a test produces a forbidden
+//! outcome, hangs, or has too few iterations in which its threads observe each other's stores.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -7,179 +8,178 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use scifs_tests::litmus::program::Program;
-use scifs_tests::litmus::run::{Plan, Runner};
+use scifs_tests::litmus::run::{Config, Runner};
 use scifs_tests::litmus::verdict::Verdict;
-use scifs_tests::litmus::{pace, play, shapes};
-use scifs_tests::shared::surface::{Nodes, Surface, Surfaces};
+use scifs_tests::litmus::{execute, latency, shapes};
+use scifs_tests::shared::map_mode::{MapMode, MapModes, Placement};
+use scifs_tests::shared::summary::print_summary;
 use serde_json::json;
 
-/// A mount that hangs this often is broken; the other tests would only wait.
+/// Abort after this many hung tests: the mount is broken, and the rest would only time out too.
 const HANGS_MAX: usize = 3;
 
 #[derive(Parser)]
-#[command(
-    about = "Litmus tests of one file system in several directories, against x86-TSO",
-    args_conflicts_with_subcommands = true
-)]
+#[command(about = "Run x86-TSO litmus tests across several mounts", args_conflicts_with_subcommands = true)]
 struct Cli {
     #[command(subcommand)]
-    part: Option<Part>,
+    subcommand: Option<WorkerCommand>,
     #[command(flatten)]
     options: Options,
 }
 
 #[derive(Subcommand)]
-enum Part {
-    /// Plays threads for the process that started it
-    #[command(hide = true)]
-    Play {
-        #[arg(long)]
-        surface: Surface,
+enum WorkerCommand {
+    /// Run as a worker process that executes test threads
+    #[command(name = "play", hide = true)]
+    Execute {
+        #[arg(long = "surface")]
+        mode: MapMode,
         control: PathBuf,
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
     },
-    /// Measures how long a page takes to move
-    #[command(hide = true)]
-    Pace {
-        #[arg(long)]
-        surface: Surface,
-        folders: Vec<PathBuf>,
+    /// Measure page migration latency
+    #[command(name = "pace", hide = true)]
+    Latency {
+        #[arg(long = "surface")]
+        mode: MapMode,
+        dirs: Vec<PathBuf>,
     },
 }
 
 #[derive(Args)]
 struct Options {
-    /// Where the nodes have the file system; one directory several times for a test of this machine alone
+    /// Mount points, one per node; repeat one directory to test only the local machine
     #[arg(long, num_args = 1..)]
     dirs: Vec<PathBuf>,
     #[command(flatten)]
-    surfaces: Surfaces,
-    /// Where a test's threads are
+    modes: MapModes,
+    /// Placement of a test's threads on nodes
     #[arg(long, default_value = "different")]
-    place: Nodes,
-    /// Of each test
+    place: Placement,
+    /// Iterations per test
     #[arg(long, default_value_t = 1000)]
     iterations: usize,
-    /// Repeats a run's pauses and placements
+    /// Seed for delays and thread placement
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Tests whose name contains this, or is this with a `=` in front
+    /// Run only tests whose name contains this string; prefix it with `=` for an exact match
     #[arg(long, default_value = "")]
     only: String,
-    /// How many µs a page takes to move from node to node, instead of measuring it: pauses follow from it
+    /// Page migration latency in µs, used to scale delays (measured by default)
     #[arg(long)]
     move_us: Option<u64>,
-    /// After how many seconds a quarter of a test is said to hang
+    /// Timeout for one round (up to a quarter of a test), in seconds
     #[arg(long, default_value_t = 120)]
     patience_s: u64,
-    /// Let threads do their accesses backwards, to see that this is noticed
+    /// Randomly reverse each thread's accesses, to verify that violations are detected
     #[arg(long)]
     sabotage: bool,
     /// Print one JSON object instead of a table
     #[arg(long)]
     json: bool,
-    /// Print the tests, and do nothing
+    /// List the tests without running them
     #[arg(long)]
     list: bool,
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let result = match cli.part {
-        Some(Part::Play { surface, control, folders }) => {
-            play::serve(surface, &control, &folders).map(|()| true).map_err(|error| error.to_string())
+    let result = match cli.subcommand {
+        Some(WorkerCommand::Execute { mode, control, dirs }) => {
+            execute::serve(mode, &control, &dirs).map(|()| true).map_err(|error| error.to_string())
         }
-        Some(Part::Pace { surface, folders }) => {
-            pace::serve(surface, &folders).map(|()| true).map_err(|error| error.to_string())
+        Some(WorkerCommand::Latency { mode, dirs }) => {
+            latency::serve(mode, &dirs).map(|()| true).map_err(|error| error.to_string())
         }
         None => litmus(&cli.options),
     };
     match result {
         Ok(passed) => ExitCode::from(u8::from(!passed)),
-        Err(what) => {
-            eprintln!("litmus: {what}");
+        Err(error) => {
+            eprintln!("litmus: {error}");
             ExitCode::from(2)
         }
     }
 }
 
 fn litmus(options: &Options) -> Result<bool, String> {
-    let tests = chosen(&options.only)?;
+    let tests = select_tests(&options.only)?;
     if options.list {
         tests.iter().for_each(|test| println!("{:<20} {test}", test.name));
         return Ok(true);
     }
     if !cfg!(target_arch = "x86_64") {
-        return Err("other processors reorder more than x86-TSO allows: run this on x86-64".into());
+        return Err("these tests require x86-64: other CPUs reorder more than x86-TSO allows".into());
     }
-    let plan = Plan {
-        folders: folders(&options.dirs)?,
-        surfaces: options.surfaces.clone(),
+    let config = Config {
+        dirs: canonical_dirs(&options.dirs)?,
+        modes: options.modes.clone(),
         place: options.place,
         iterations: options.iterations,
         seed: options.seed,
-        move_ns: options.move_us.map(|us| us.saturating_mul(1000)),
+        migration_ns: options.move_us.map(|us| us.saturating_mul(1000)),
         sabotage: options.sabotage,
-        patience: Duration::from_secs(options.patience_s),
+        timeout: Duration::from_secs(options.patience_s),
     };
-    let verdicts = run(&tests, &plan, options.json)?;
-    let failed = verdicts.iter().filter(|verdict| !verdict.passed()).count() + tests.len() - verdicts.len();
+    let verdicts = run(&tests, &config, options.json)?;
+    let mut failed: Vec<_> = verdicts
+        .iter()
+        .filter(|verdict| !verdict.passed())
+        .map(|verdict| verdict.name().to_owned())
+        .collect();
+    failed.extend(tests[verdicts.len()..].iter().map(|test| format!("{} (not run)", test.name)));
     if options.json {
         println!(
             "{}",
-            json!({ "seed": plan.seed, "surfaces": plan.surfaces.options(), "place": plan.place.option(), "tests": verdicts.iter().map(as_json).collect::<Vec<_>>() })
+            json!({ "seed": config.seed, "surfaces": config.modes.options(), "place": config.place.option(), "tests": verdicts.iter().map(as_json).collect::<Vec<_>>() })
         );
     } else {
-        println!("{} passed, {failed} failed", tests.len() - failed);
+        print_summary(tests.len() - failed.len(), &failed);
     }
-    Ok(failed == 0)
+    Ok(failed.is_empty())
 }
 
-fn chosen(only: &str) -> Result<Vec<Program>, String> {
+fn select_tests(only: &str) -> Result<Vec<Program>, String> {
     let mut tests = shapes::all();
     tests.retain(|test| match only.strip_prefix('=') {
         Some(name) => test.name == name,
         None => test.name.contains(only),
     });
-    if tests.is_empty() {
-        Err(format!("no test is called {only:?}; --list shows them all"))
-    } else {
-        Ok(tests)
-    }
+    if tests.is_empty() { Err(format!("no test matches {only:?}; see --list")) } else { Ok(tests) }
 }
 
-fn folders(dirs: &[PathBuf]) -> Result<Vec<PathBuf>, String> {
+fn canonical_dirs(dirs: &[PathBuf]) -> Result<Vec<PathBuf>, String> {
     if dirs.is_empty() {
-        return Err("say where the nodes have the file system: --dirs DIR DIR …".into());
+        return Err("no mount points given; use --dirs DIR DIR …".into());
     }
     let absolute = |dir: &PathBuf| dir.canonicalize().map_err(|error| format!("{}: {error}", dir.display()));
     dirs.iter().map(absolute).collect()
 }
 
-fn run(tests: &[Program], plan: &Plan, quiet: bool) -> Result<Vec<Verdict>, String> {
-    let told = |error: std::io::Error| format!("the run can't go on: {error}");
-    let mut runner = Runner::new(plan).map_err(told)?;
+fn run(tests: &[Program], config: &Config, quiet: bool) -> Result<Vec<Verdict>, String> {
+    let with_context = |error: std::io::Error| format!("run aborted: {error}");
+    let mut runner = Runner::new(config).map_err(with_context)?;
     let mut verdicts = Vec::new();
     let mut hangs = 0;
     if !quiet {
         println!("{:<20} iterations communicated overlapped forbidden  outcomes", "test");
     }
     for test in tests {
-        let verdict = runner.test(test).map_err(|error| format!("{}: {}", test.name, told(error)))?;
-        hangs += usize::from(verdict.complaints.len() as u64 > verdict.forbidden());
+        let verdict = runner.test(test).map_err(|error| format!("{}: {}", test.name, with_context(error)))?;
+        hangs += usize::from(verdict.failures.len() as u64 > verdict.forbidden());
         if !quiet {
-            print(&verdict, plan);
+            print(&verdict, config);
         }
         verdicts.push(verdict);
         if hangs >= HANGS_MAX {
-            eprintln!("litmus: {hangs} tests hung or lost a process; the others are not run");
+            eprintln!("litmus: {hangs} tests hung or crashed; skipping the rest");
             break;
         }
     }
     Ok(verdicts)
 }
 
-fn print(verdict: &Verdict, plan: &Plan) {
+fn print(verdict: &Verdict, config: &Config) {
     let outcomes: Vec<_> =
         verdict.histogram().into_iter().take(8).map(|(o, n, _)| format!("{n}× {o}")).collect();
     println!(
@@ -195,13 +195,13 @@ fn print(verdict: &Verdict, plan: &Plan) {
         return;
     }
     println!("{} FAILED  {}", verdict.name(), verdict.program());
-    verdict.complaints.iter().for_each(|complaint| println!("    {complaint}"));
-    if verdict.complaints.is_empty() {
-        println!("    too few iterations communicated: nothing is proven");
+    verdict.failures.iter().for_each(|failure| println!("    {failure}"));
+    if verdict.failures.is_empty() {
+        println!("    inconclusive: the threads communicated in too few iterations");
     }
-    let (name, seed, iterations) = (verdict.name(), plan.seed, plan.iterations);
-    let how = format!("{} {}", plan.surfaces.options(), plan.place.option());
-    println!("    again: litmus --dirs … {how} --only ={name} --seed {seed} --iterations {iterations}");
+    let (name, seed, iterations) = (verdict.name(), config.seed, config.iterations);
+    let flags = format!("{} {}", config.modes.options(), config.place.option());
+    println!("    reproduce: litmus --dirs … {flags} --only ={name} --seed {seed} --iterations {iterations}");
 }
 
 fn as_json(verdict: &Verdict) -> serde_json::Value {
@@ -214,7 +214,7 @@ fn as_json(verdict: &Verdict) -> serde_json::Value {
         "overlapped_percent": verdict.overlapped_percent(),
         "forbidden": verdict.forbidden(),
         "passed": verdict.passed(),
-        "complaints": verdict.complaints,
+        "complaints": verdict.failures,
         "outcomes": verdict.histogram().into_iter().map(outcome).collect::<Vec<_>>(),
     })
 }

@@ -1,30 +1,31 @@
-//! `scattered --dir A --surfaces vm --pages 1000000`: one process maps one file, touches pages of it that are far from each other, and
-//! finds in each what it stored. It must not run out of mappings, and afterwards the node's memory is free again.
+//! `scattered --dirs A --modes vm --pages 1000000`: writes and verifies non-adjacent pages of one mapped
+//! file. Checks that the VMA count stays bounded and that the node frees the memory afterwards.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use scifs_tests::scattered::{self, Plan};
-use scifs_tests::shared::surface::{Surface, Surfaces};
+use scifs_tests::scattered::{self, Config};
+use scifs_tests::shared::map_mode::{MapMode, MapModes};
+use scifs_tests::shared::summary::print_summary;
 
 #[derive(Parser)]
-#[command(about = "Touches scattered pages of one file", args_conflicts_with_subcommands = true)]
+#[command(about = "Write and verify non-adjacent pages of one file", args_conflicts_with_subcommands = true)]
 struct Cli {
     #[command(subcommand)]
-    part: Option<Part>,
+    subcommand: Option<WorkerCommand>,
     #[command(flatten)]
     options: Options,
 }
 
 #[derive(Subcommand)]
-enum Part {
-    /// Touches for the process that started it
+enum WorkerCommand {
+    /// Run as the worker process that accesses the pages
     #[command(hide = true)]
     Touch {
-        #[arg(long)]
-        surface: Surface,
+        #[arg(long = "surface")]
+        mode: MapMode,
         path: PathBuf,
         pages: u64,
         stride: u64,
@@ -33,56 +34,63 @@ enum Part {
 
 #[derive(Args)]
 struct Options {
-    /// Where a node has the file system; only the first is used
+    /// Mount points; only the first is used
     #[arg(long, num_args = 1..)]
     dirs: Vec<PathBuf>,
     #[command(flatten)]
-    surfaces: Surfaces,
-    /// Map by libscifs, whatever the surface
+    modes: MapModes,
+    /// Map through libscifs, ignoring --surfaces
     #[arg(long)]
     library: bool,
-    /// How many pages
+    /// Number of pages to access
     #[arg(long, default_value_t = 1_000_000)]
     pages: u64,
-    /// From one touched page to the next
+    /// Distance between accessed pages, in pages
     #[arg(long, default_value_t = 5)]
     stride: u64,
-    /// How long all of it may take, in seconds
+    /// Timeout in seconds
     #[arg(long, default_value_t = 300)]
     patience_s: u64,
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let result = match cli.part {
-        Some(Part::Touch { surface, path, pages, stride }) => {
-            scattered::serve(surface, &path, pages, stride).map(|()| true)
+    let result = match cli.subcommand {
+        Some(WorkerCommand::Touch { mode, path, pages, stride }) => {
+            scattered::serve(mode, &path, pages, stride).map(|()| true)
         }
         None => touch(cli.options),
     };
     match result {
         Ok(passed) => ExitCode::from(u8::from(!passed)),
-        Err(what) => {
-            eprintln!("scattered: {what}");
+        Err(error) => {
+            eprintln!("scattered: {error}");
             ExitCode::from(2)
         }
     }
 }
 
 fn touch(options: Options) -> std::io::Result<bool> {
-    let folder = options.dirs.first().ok_or_else(|| std::io::Error::other("say where: --dirs DIR"))?;
-    let plan = Plan {
-        folder: folder.canonicalize()?,
-        surfaces: options.surfaces,
+    let dir =
+        options.dirs.first().ok_or_else(|| std::io::Error::other("no mount point given; use --dirs DIR"))?;
+    let config = Config {
+        dir: dir.canonicalize()?,
+        modes: options.modes,
         library: options.library,
         pages: options.pages,
         stride: options.stride,
-        patience: Duration::from_secs(options.patience_s),
+        timeout: Duration::from_secs(options.patience_s),
     };
-    let result = scattered::run(&plan);
+    let result = scattered::run(&config);
+    let name = format!("{} pages", config.pages);
+    let mut failed = Vec::new();
     match &result {
-        Ok(done) => println!("{} pages ok      {done:?}\n1 passed, 0 failed", plan.pages),
-        Err(error) => println!("{} pages FAILED  {error}\n0 passed, 1 failed", plan.pages),
+        Ok(stats) => println!("{name} ok      {stats:?}"),
+        Err(error) => {
+            println!("{name} FAILED  {error}");
+            failed.push(name);
+        }
     }
+    print_summary(usize::from(result.is_ok()), &failed);
     Ok(result.is_ok())
 }

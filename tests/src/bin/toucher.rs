@@ -1,18 +1,19 @@
-//! `toucher SURFACE FILE`: touches a file as its input says; a program for tests of mounts that are treated badly.
+//! `toucher file|vm FILE`: accesses a file as requested on stdin. Acts as the application in fault-injection
+//! tests.
 
 use std::process::ExitCode;
 
 use clap::ValueEnum;
-use scifs_tests::shared::surface::Surface;
+use scifs_tests::shared::map_mode::MapMode;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
-    let surface = arguments.next().and_then(|name| Surface::from_str(&name, false).ok());
-    let (Some(surface), Some(path)) = (surface, arguments.next()) else {
-        eprintln!("usage: toucher file|vm FILE < orders");
+    let mode = arguments.next().and_then(|name| MapMode::from_str(&name, false).ok());
+    let (Some(mode), Some(path)) = (mode, arguments.next()) else {
+        eprintln!("usage: toucher file|vm FILE < requests");
         return ExitCode::from(2);
     };
-    match scifs_tests::hostile::toucher::serve(surface, path.as_ref()) {
+    match scifs_tests::hostile::toucher::serve(mode, path.as_ref()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("toucher: {error}");

@@ -1,4 +1,4 @@
-//! A file in all directories, the processes that have their hands on it, and those that look at it afterwards.
+//! Fixture for one stress case: the shared file, the workers, and the processes that verify the result.
 
 use std::fs::File;
 use std::io;
@@ -6,152 +6,169 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::run::{Plan, Trouble};
-use super::work::{Look, Order, PAGE, PAGES, WORKERS_MAX, Work};
+use super::run::{Config, HammerError};
+use super::workload::{LoadRequest, PAGE, PAGES, Request, WORKERS_MAX, Workload};
 use crate::shared::clock::now_ns;
+use crate::shared::map_mode::MapMode;
 use crate::shared::mapped::{Access, Mapped, Width};
-use crate::shared::surface::Surface;
-use crate::shared::team::Worker;
+use crate::shared::subprocess::Worker;
 
-/// For processes to open the file before they start.
-const LEAD: Duration = Duration::from_millis(200);
+/// Time for the workers to open the file before their common start.
+const START_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) struct Case<'a> {
-    pub(super) plan: &'a Plan,
+    pub(super) config: &'a Config,
     pub(super) file: String,
     pub(super) workers: Vec<Worker>,
-    /// One of each surface.
-    lookers: Vec<(Surface, Worker)>,
+    /// One verifying process per mapping mode.
+    verifiers: Vec<(MapMode, Worker)>,
 }
 
 impl<'a> Case<'a> {
-    pub(super) fn new(plan: &'a Plan, processes: usize) -> Result<Self, Trouble> {
+    pub(super) fn new(config: &'a Config, processes: usize) -> Result<Self, HammerError> {
         if processes > WORKERS_MAX {
-            return Err(Trouble::TooMany(processes));
+            return Err(HammerError::TooMany(processes));
         }
         let file = format!("hammer-{}-{}", std::process::id(), now_ns());
-        let mut case = Self { plan, file, workers: Vec::new(), lookers: Vec::new() };
+        let mut case = Self { config, file, workers: Vec::new(), verifiers: Vec::new() };
         let path = case.path(0);
         let create = || File::create_new(&path)?.set_len((PAGES * PAGE) as u64);
-        create().map_err(|source| Trouble::Io { doing: format!("create {}", path.display()), source })?;
+        create()
+            .map_err(|source| HammerError::Io { operation: format!("create {}", path.display()), source })?;
         for worker in 0..processes {
             let worker = case.start(worker)?;
             case.workers.push(worker);
         }
-        for surface in plan.surfaces.distinct() {
-            let looker = case.start_on(surface, "work", &[])?;
-            case.lookers.push((surface, looker));
+        for mode in config.modes.distinct() {
+            let verifier = case.start_on(mode, "work", &[])?;
+            case.verifiers.push((mode, verifier));
         }
         Ok(case)
     }
 
-    pub(super) fn start(&self, worker: usize) -> Result<Worker, Trouble> {
-        self.start_on(self.plan.surfaces.of(worker, self.nodes()), "work", &[])
+    pub(super) fn start(&self, worker: usize) -> Result<Worker, HammerError> {
+        self.start_on(self.config.modes.for_process(worker, self.nodes()), "work", &[])
     }
 
-    /// A process for one of the hidden parts of the program.
-    pub(super) fn start_on(&self, surface: Surface, part: &str, more: &[String]) -> Result<Worker, Trouble> {
-        let folders = self.plan.folders.iter().map(|folder| folder.display().to_string());
-        let arguments: Vec<_> = more.iter().cloned().chain(folders).collect();
-        let started = self.plan.surfaces.start(surface, part, &arguments);
-        started.map_err(|source| Trouble::Io { doing: "start a process".into(), source })
+    /// Spawns a worker that runs one of this executable's hidden subcommands.
+    pub(super) fn start_on(
+        &self,
+        mode: MapMode,
+        subcommand: &str,
+        extra_args: &[String],
+    ) -> Result<Worker, HammerError> {
+        let dirs = self.config.dirs.iter().map(|dir| dir.display().to_string());
+        let arguments: Vec<_> = extra_args.iter().cloned().chain(dirs).collect();
+        let started = self.config.modes.start(mode, subcommand, &arguments);
+        started.map_err(|source| HammerError::Io { operation: "start a process".into(), source })
     }
 
     pub(super) fn path(&self, node: usize) -> PathBuf {
-        self.plan.folders[node].join(&self.file)
+        self.config.dirs[node].join(&self.file)
     }
 
     pub(super) fn nodes(&self) -> usize {
-        self.plan.place.of(self.plan.folders.len())
+        self.config.place.node_count(self.config.dirs.len())
     }
 
     pub(super) fn node_of(&self, worker: usize) -> usize {
         worker % self.nodes()
     }
 
-    pub(super) fn times(&self) -> (u64, u64) {
-        let start_ns = now_ns() + LEAD.as_nanos() as u64;
-        (start_ns, start_ns + self.plan.wall.as_nanos() as u64)
+    pub(super) fn time_window(&self) -> (u64, u64) {
+        let start_ns = now_ns() + START_DELAY.as_nanos() as u64;
+        (start_ns, start_ns + self.config.duration.as_nanos() as u64)
     }
 
-    pub(super) fn order(&mut self, work: Work, worker: usize, start_ns: u64, end_ns: u64) {
+    pub(super) fn send(&mut self, work: Workload, worker: usize, start_ns: u64, end_ns: u64) {
         let (node, file) = (self.node_of(worker), self.file.clone());
-        self.workers[worker].order(&Order { work, worker, node, start_ns, end_ns, file }.line());
+        self.workers[worker].send(&Request { work, worker, node, start_ns, end_ns, file }.to_line());
     }
 
-    pub(super) fn answer(&mut self, worker: usize, end_ns: u64) -> Result<u64, Trouble> {
-        let left = Duration::from_nanos(end_ns.saturating_sub(now_ns())) + self.plan.patience;
+    pub(super) fn recv(&mut self, worker: usize, end_ns: u64) -> Result<u64, HammerError> {
+        let left = Duration::from_nanos(end_ns.saturating_sub(now_ns())) + self.config.timeout;
         let node = self.node_of(worker);
-        number(&mut self.workers[worker], left).map_err(|what| Trouble::Worker { worker, node, what })
+        recv_number(&mut self.workers[worker], left).map_err(|detail| HammerError::Worker {
+            worker,
+            node,
+            detail,
+        })
     }
 
-    /// The sum of a word of every page, as all see it.
-    pub(super) fn sum(&mut self, node: usize, at: usize) -> Result<u64, Trouble> {
-        (0..PAGES).map(|page| self.word(node, page * PAGE + at)).sum()
+    /// Sums the `u64` at offset `at` of every page, as seen from `node`.
+    pub(super) fn sum(&mut self, node: usize, at: usize) -> Result<u64, HammerError> {
+        (0..PAGES).map(|page| self.read_u64(node, page * PAGE + at)).sum()
     }
 
     pub(super) fn expect(
         &mut self,
         node: usize,
-        what: &'static str,
+        detail: &'static str,
         at: usize,
         expected: u64,
-    ) -> Result<(), Trouble> {
-        let found = self.word(node, at)?;
-        if found == expected { Ok(()) } else { Err(self.lost(node, what, found, expected)) }
+    ) -> Result<(), HammerError> {
+        let found = self.read_u64(node, at)?;
+        if found == expected { Ok(()) } else { Err(self.mismatch(node, detail, found, expected)) }
     }
 
-    pub(super) fn lost(&self, node: usize, what: &'static str, found: u64, expected: u64) -> Trouble {
-        Trouble::Lost { where_: self.path(node).display().to_string(), what, found, expected }
+    pub(super) fn mismatch(
+        &self,
+        node: usize,
+        detail: &'static str,
+        found: u64,
+        expected: u64,
+    ) -> HammerError {
+        HammerError::Mismatch { location: self.path(node).display().to_string(), detail, found, expected }
     }
 
-    /// A word as this node reads it, and as it is loaded on each surface; they must not differ.
-    pub(super) fn word(&mut self, node: usize, at: usize) -> Result<u64, Trouble> {
+    /// Reads a `u64` on `node` with pread and through every mapping mode. Fails if the values differ.
+    pub(super) fn read_u64(&mut self, node: usize, at: usize) -> Result<u64, HammerError> {
         let path = self.path(node);
-        let told = |source| Trouble::Io { doing: format!("look at {}", path.display()), source };
-        let (read, loaded) = both(&path, at).map_err(told)?;
+        let with_context = |source| HammerError::Io { operation: format!("read {}", path.display()), source };
+        let (read, loaded) = read_and_load(&path, at).map_err(with_context)?;
         if let Some(loaded) = loaded.filter(|loaded| *loaded != read) {
-            return Err(self.lost(node, "what is read", read, loaded));
+            return Err(self.mismatch(node, "the pread result", read, loaded));
         }
-        let look = Look { node, file: self.file.clone(), at }.line();
-        for (worker, (surface, looker)) in self.lookers.iter_mut().enumerate() {
-            looker.order(&look);
-            let told = |what| Trouble::Worker { worker, node, what: format!("{}: {what}", surface.name()) };
-            let seen = number(looker, self.plan.patience).map_err(told)?;
+        let load = LoadRequest { node, file: self.file.clone(), at }.to_line();
+        for (worker, (mode, verifier)) in self.verifiers.iter_mut().enumerate() {
+            verifier.send(&load);
+            let with_context =
+                |detail| HammerError::Worker { worker, node, detail: format!("{}: {detail}", mode.name()) };
+            let seen = recv_number(verifier, self.config.timeout).map_err(with_context)?;
             if seen != read {
-                return Err(self.lost(node, "what is read", read, seen));
+                return Err(self.mismatch(node, "the pread result", read, seen));
             }
         }
         Ok(read)
     }
 
-    /// Lets all processes go; the file is still there.
-    pub(super) fn disband(&mut self) {
+    /// Terminates all processes but keeps the file.
+    pub(super) fn stop_workers(&mut self) {
         self.workers.clear();
-        self.lookers.clear();
+        self.verifiers.clear();
     }
 
-    pub(super) fn end(self) -> Result<(), Trouble> {
+    pub(super) fn remove_file(self) -> Result<(), HammerError> {
         let path = self.path(0);
         std::fs::remove_file(&path)
-            .map_err(|source| Trouble::Io { doing: format!("remove {}", path.display()), source })
+            .map_err(|source| HammerError::Io { operation: format!("remove {}", path.display()), source })
     }
 }
 
-/// The next answer of a process, which is a number.
-pub(super) fn number(worker: &mut Worker, within: Duration) -> Result<u64, String> {
-    let answer = worker.answer(Instant::now() + within).map_err(|silence| silence.to_string())?;
-    answer.parse().map_err(|_| answer)
+/// Receives a worker's next reply and parses it as a number.
+pub(super) fn recv_number(worker: &mut Worker, timeout: Duration) -> Result<u64, String> {
+    let reply = worker.recv(Instant::now() + timeout).map_err(|error| error.to_string())?;
+    reply.parse().map_err(|_| reply)
 }
 
-/// What is read, and what is loaded where the kernel can map a mount's files.
-fn both(path: &Path, at: usize) -> io::Result<(u64, Option<u64>)> {
+/// Reads a `u64` with pread and, if the kernel supports it, through a shared mapping.
+fn read_and_load(path: &Path, at: usize) -> io::Result<(u64, Option<u64>)> {
     let file = File::open(path)?;
     let mut bytes = [0; 8];
     file.read_exact_at(&mut bytes, at as u64)?;
     let loaded = match Mapped::shared(&file, PAGES * PAGE, Access::Read) {
         Ok(mapped) => Some(mapped.load(at, Width::Eight)),
-        // Before Linux 6.6.
+        // Linux before 6.6 rejects shared mappings of direct-I/O FUSE files.
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => None,
         Err(error) => return Err(error),
     };

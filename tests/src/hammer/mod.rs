@@ -1,11 +1,11 @@
-//! Many processes on one page, each on its own directory, for a fixed time: nothing is lost, nobody starves, and a process that
-//! is killed in the middle of it all harms nobody.
+//! Contention stress tests. Processes on different mounts update the same pages for a fixed time. No update
+//! may be lost, no process may starve, and killing one process must not affect the others.
 //!
-//! `work` is what each process does, `case` has the processes and looks at what they left, `run` are the cases; `storm` kills
-//! processes by the thousand, `victim` is what they are.
+//! `workload` defines the workloads, `case` is the fixture, and `run` drives and checks the cases. `storm` kills
+//! processes in bulk, and `victim` is its worker side.
 
 mod case;
 pub mod run;
 pub mod storm;
 pub mod victim;
-pub mod work;
+pub mod workload;

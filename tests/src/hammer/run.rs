@@ -1,96 +1,96 @@
-//! Starts the processes of each case, and looks at what they left in the file, from every directory and through every surface.
+//! Runs the stress cases and verifies the final file contents on every mount and in every mapping mode.
 
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::case::Case;
-use super::work::{DEPTH_AT, ENTRIES_AT, SLOTS_AT, SUM_AT, Work};
+use super::workload::{DEPTH_OFFSET, ENTRIES_OFFSET, SLOTS_OFFSET, SUM_OFFSET, Workload};
 use crate::model::random::Random;
 use crate::shared::clock::wait_until;
-use crate::shared::surface::{Nodes, Surfaces};
+use crate::shared::map_mode::{MapModes, Placement};
 
-/// Of its fair share, with two writers: 40 % of all increments.
+/// Minimum percentage of its fair share that each of two writers must get (40% of all increments).
 const SHARE_OF_TWO_PERCENT_MIN: u64 = 80;
-/// With more: they also compete for processors.
+/// The minimum with more than two writers, which also compete for CPUs.
 const SHARE_OF_MANY_PERCENT_MIN: u64 = 25;
-/// Where others use the processors as well. Who isn't scheduled while it has the page does nothing with its turn, so shares say little
-/// about who gets the page; who gets less than this doesn't get it.
+/// The minimum on a loaded machine. A writer may be descheduled while its node owns the page, so the counts
+/// can only reveal outright starvation.
 const SHARE_DISTURBED_PERCENT_MIN: u64 = 5;
 const FAIR_WITHIN_ROUNDS: u32 = 4;
 
 #[derive(Clone, Debug)]
-pub struct Plan {
-    pub folders: Vec<PathBuf>,
-    pub surfaces: Surfaces,
-    pub place: Nodes,
-    pub wall: Duration,
-    pub patience: Duration,
+pub struct Config {
+    pub dirs: Vec<PathBuf>,
+    pub modes: MapModes,
+    pub place: Placement,
+    pub duration: Duration,
+    pub timeout: Duration,
     pub seed: u64,
-    /// Nobody else uses the machine: all get what they were promised. (Of that, the simulated cluster is the judge on every machine:
-    /// `tests/coherence_simulation.rs`.)
+    /// The machine is otherwise idle, so the strict fairness thresholds apply. The coherence simulation
+    /// checks fairness independently of machine load.
     pub undisturbed: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum Trouble {
-    #[error("{doing}: {source}")]
-    Io { doing: String, source: io::Error },
-    #[error("worker {worker} on node {node}: {what}")]
-    Worker { worker: usize, node: usize, what: String },
-    #[error("{where_}: {what} is {found} and should be {expected}")]
-    Lost { where_: String, what: &'static str, found: u64, expected: u64 },
-    #[error("worker {worker} got {done} of {total} turns: somebody starves it")]
+pub enum HammerError {
+    #[error("{operation}: {source}")]
+    Io { operation: String, source: io::Error },
+    #[error("worker {worker} on node {node}: {detail}")]
+    Worker { worker: usize, node: usize, detail: String },
+    #[error("{location}: {detail} is {found}, expected {expected}")]
+    Mismatch { location: String, detail: &'static str, found: u64, expected: u64 },
+    #[error("worker {worker} starved: it completed {done} of {total} operations")]
     Starved { worker: usize, done: u64, total: u64 },
-    #[error("{0} processes are more than fit on the page")]
+    #[error("too many processes for the counter slots: {0}")]
     TooMany(usize),
-    #[error("node {node} still has {what} after everybody is gone: {left}")]
-    Left { node: usize, what: &'static str, left: u64 },
+    #[error("node {node} leaked {left} {detail} after all processes exited")]
+    Leak { node: usize, detail: &'static str, left: u64 },
 }
 
-/// All processes at once until the time is over; returns what each did. Somebody who got less than a fair share may have been
-/// short of processors for a moment: who is starved by us is so in the sum of some rounds, too.
-pub fn hammer(plan: &Plan, work: Work, processes: usize) -> Result<Vec<u64>, Trouble> {
+/// Runs a workload in all processes concurrently and returns their operation counts. An unfair round may be
+/// scheduling noise, so starvation is reported only if it persists in the totals of several rounds.
+pub fn hammer(config: &Config, work: Workload, processes: usize) -> Result<Vec<u64>, HammerError> {
     let mut all = vec![0; processes];
     let mut round = 1;
     loop {
-        let done = one_round(plan, work, processes)?;
+        let done = one_round(config, work, processes)?;
         all.iter_mut().zip(done).for_each(|(all, done)| *all += done);
-        // Processes with the same memory on one machine: who gets the processor says nothing about us.
-        let moves = plan.place == Nodes::Different || plan.surfaces.turns() > 1;
-        if !moves || !matches!(work, Work::Add | Work::Slots) {
+        // If the page never migrates, fairness depends only on the kernel's scheduler.
+        let migrates = config.place == Placement::Different || config.modes.rotations() > 1;
+        if !migrates || !matches!(work, Workload::Add | Workload::Slots) {
             return Ok(all);
         }
-        match fair(&all, plan.undisturbed) {
-            Err(Trouble::Starved { .. }) if round < FAIR_WITHIN_ROUNDS => round += 1,
-            judged => return judged.map(|()| all),
+        match check_fairness(&all, config.undisturbed) {
+            Err(HammerError::Starved { .. }) if round < FAIR_WITHIN_ROUNDS => round += 1,
+            result => return result.map(|()| all),
         }
     }
 }
 
-fn one_round(plan: &Plan, work: Work, processes: usize) -> Result<Vec<u64>, Trouble> {
-    let mut case = Case::new(plan, processes)?;
-    let (start_ns, end_ns) = case.times();
+fn one_round(config: &Config, work: Workload, processes: usize) -> Result<Vec<u64>, HammerError> {
+    let mut case = Case::new(config, processes)?;
+    let (start_ns, end_ns) = case.time_window();
     for worker in 0..processes {
-        case.order(work, worker, start_ns, end_ns);
+        case.send(work, worker, start_ns, end_ns);
     }
     let mut done = Vec::new();
     for worker in 0..processes {
-        done.push(case.answer(worker, end_ns)?);
+        done.push(case.recv(worker, end_ns)?);
     }
     check(&mut case, work, &done)?;
-    case.end()?;
+    case.remove_file()?;
     Ok(done)
 }
 
-/// One process after the other is killed somewhere in its work, and a new one takes its place; the first two live on. Returns
-/// how many were killed.
-pub fn hammer_and_kill(plan: &Plan) -> Result<u64, Trouble> {
+/// Repeatedly kills and replaces workers at random times while the first two keep running. Returns the number
+/// of kills.
+pub fn hammer_and_kill(config: &Config) -> Result<u64, HammerError> {
     let processes = 4;
-    let mut case = Case::new(plan, processes)?;
-    let (start_ns, end_ns) = case.times();
-    let mut random = Random::new(plan.seed);
-    (0..processes).for_each(|worker| case.order(Work::Wander, worker, start_ns, end_ns));
+    let mut case = Case::new(config, processes)?;
+    let (start_ns, end_ns) = case.time_window();
+    let mut random = Random::new(config.seed);
+    (0..processes).for_each(|worker| case.send(Workload::Wander, worker, start_ns, end_ns));
     let (mut at_ns, mut killed) = (start_ns, 0);
     while at_ns < end_ns {
         at_ns += random.between(1_000_000, 60_000_000);
@@ -98,45 +98,46 @@ pub fn hammer_and_kill(plan: &Plan) -> Result<u64, Trouble> {
         let victim = random.between(2, processes as u64) as usize;
         case.workers[victim] = case.start(victim)?;
         killed += 1;
-        case.order(Work::Wander, victim, start_ns, end_ns);
+        case.send(Workload::Wander, victim, start_ns, end_ns);
     }
-    let survivors = case.answer(0, end_ns)? + case.answer(1, end_ns)?;
+    let survivors = case.recv(0, end_ns)? + case.recv(1, end_ns)?;
     for victim in 2..processes {
-        case.answer(victim, end_ns)?;
+        case.recv(victim, end_ns)?;
     }
-    for node in 0..plan.folders.len() {
-        let words = case.sum(node, 0)?;
-        if words < survivors {
-            return Err(case.lost(node, "the sum of all counters", words, survivors));
+    for node in 0..config.dirs.len() {
+        let total = case.sum(node, 0)?;
+        if total < survivors {
+            return Err(case.mismatch(node, "the sum of all counters", total, survivors));
         }
     }
-    case.end()?;
+    case.remove_file()?;
     Ok(killed)
 }
 
-/// What is in the file after all have ended, as every node sees it.
-fn check(case: &mut Case<'_>, work: Work, done: &[u64]) -> Result<(), Trouble> {
+/// Verifies the final file contents on every node.
+fn check(case: &mut Case<'_>, work: Workload, done: &[u64]) -> Result<(), HammerError> {
     let total = done.iter().sum();
-    for node in 0..case.plan.folders.len() {
+    for node in 0..case.config.dirs.len() {
         match work {
-            Work::Add | Work::Tickets | Work::Synced => {
+            Workload::Add | Workload::Tickets | Workload::Synced => {
                 case.expect(node, "the counter", work.total_at(), total)?
             }
-            Work::Slots => {
+            Workload::Slots => {
                 for (worker, done) in done.iter().enumerate() {
-                    case.expect(node, "a slot", SLOTS_AT + 8 * worker, *done)?;
+                    case.expect(node, "a slot", SLOTS_OFFSET + 8 * worker, *done)?;
                 }
             }
-            Work::Stack => {
-                let depth = case.word(node, DEPTH_AT)?;
-                let entries = (0..depth as usize).map(|index| case.word(node, ENTRIES_AT + 16 * index));
+            Workload::Stack => {
+                let depth = case.read_u64(node, DEPTH_OFFSET)?;
+                let entries =
+                    (0..depth as usize).map(|index| case.read_u64(node, ENTRIES_OFFSET + 16 * index));
                 let sum = entries.sum::<Result<u64, _>>()?;
-                case.expect(node, "the stack's sum", SUM_AT, sum)?;
+                case.expect(node, "the stack's sum", SUM_OFFSET, sum)?;
             }
-            Work::Wander => {
+            Workload::Wander => {
                 let sum = case.sum(node, 0)?;
                 if sum != total {
-                    return Err(case.lost(node, "the sum of all counters", sum, total));
+                    return Err(case.mismatch(node, "the sum of all counters", sum, total));
                 }
             }
         }
@@ -144,7 +145,7 @@ fn check(case: &mut Case<'_>, work: Work, done: &[u64]) -> Result<(), Trouble> {
     Ok(())
 }
 
-fn fair(done: &[u64], undisturbed: bool) -> Result<(), Trouble> {
+fn check_fairness(done: &[u64], undisturbed: bool) -> Result<(), HammerError> {
     let total: u64 = done.iter().sum();
     let percent = match done.len() {
         _ if !undisturbed => SHARE_DISTURBED_PERCENT_MIN,
@@ -154,19 +155,22 @@ fn fair(done: &[u64], undisturbed: bool) -> Result<(), Trouble> {
     let least = total * percent / 100 / done.len() as u64;
     match done.iter().position(|done| *done < least || *done == 0) {
         None => Ok(()),
-        Some(worker) => Err(Trouble::Starved { worker, done: done[worker], total }),
+        Some(worker) => Err(HammerError::Starved { worker, done: done[worker], total }),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::fair;
+    use super::check_fairness;
 
     #[test]
-    fn two_writers_share_and_many_do_not_starve() {
-        assert!(fair(&[40, 60], true).is_ok() && fair(&[39, 61], true).is_err());
-        assert!(fair(&[10, 50, 50, 50], true).is_ok() && fair(&[5, 50, 50, 50], true).is_err());
-        assert!(fair(&[31, 69], false).is_ok() && fair(&[1, 99], false).is_err());
-        assert!(fair(&[0, 0], true).is_err() && fair(&[0, 0], false).is_err());
+    fn fairness_threshold_depends_on_writers_and_load() {
+        assert!(check_fairness(&[40, 60], true).is_ok() && check_fairness(&[39, 61], true).is_err());
+        assert!(
+            check_fairness(&[10, 50, 50, 50], true).is_ok()
+                && check_fairness(&[5, 50, 50, 50], true).is_err()
+        );
+        assert!(check_fairness(&[31, 69], false).is_ok() && check_fairness(&[1, 99], false).is_err());
+        assert!(check_fairness(&[0, 0], true).is_err() && check_fairness(&[0, 0], false).is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! Mounts that are treated badly: nodes and programs of one cluster on this machine, each a process, with everything bounded.
+//! Fixtures for fault-injection tests: local daemons and client processes that can be stopped or killed.
+//! Every wait has a timeout.
 
 pub mod cluster;
 pub mod toucher;

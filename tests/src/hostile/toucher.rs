@@ -1,4 +1,5 @@
-//! A program that touches one file, an order at a time: what a user's program would do, in a process that may die of it.
+//! A scripted client that accesses one file. It runs in its own process because an access may hang or raise
+//! SIGBUS.
 
 use std::fs::File;
 use std::io;
@@ -9,121 +10,114 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::shared::clock::now_ns;
+use crate::shared::map_mode::MapMode;
 use crate::shared::mapped::{Access, Mapped, Width};
-use crate::shared::surface::Surface;
-use crate::shared::team::{self, Silence, Worker};
+use crate::shared::subprocess::{self, RecvError, Worker};
 
 pub const PAGE: u64 = 4096;
 pub const PAGES: u64 = 64;
 
-/// What became of an order.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Reply {
     Value(u64),
-    /// The error of a system call
+    /// A system call failed.
     Errno(i32),
-    /// The program was killed by this signal
+    /// The client was killed by this signal.
     Signal(i32),
-    /// No answer within the time: what must never be
-    Nothing,
+    /// No valid reply arrived before the timeout.
+    TimedOut,
 }
 
-impl Answer {
-    /// It went on, or it was told in one of the ways that a program expects of broken storage.
-    pub fn is_bounded_and_sane(&self) -> bool {
-        let errors = [libc_errno::EIO, libc_errno::ENOTCONN, libc_errno::ECONNABORTED];
+impl Reply {
+    /// Returns whether the access succeeded or failed in a way that applications expect from failed storage.
+    pub fn is_success_or_io_failure(&self) -> bool {
+        let errors = [libc::EIO, libc::ENOTCONN, libc::ECONNABORTED];
         match self {
-            Answer::Value(_) => true,
-            Answer::Errno(errno) => errors.contains(errno),
-            Answer::Signal(signal) => *signal == rustix::process::Signal::BUS.as_raw(),
-            Answer::Nothing => false,
+            Reply::Value(_) => true,
+            Reply::Errno(errno) => errors.contains(errno),
+            Reply::Signal(signal) => *signal == rustix::process::Signal::BUS.as_raw(),
+            Reply::TimedOut => false,
         }
     }
-}
-
-mod libc_errno {
-    use rustix::io::Errno;
-    pub(super) const EIO: i32 = Errno::IO.raw_os_error();
-    pub(super) const ENOTCONN: i32 = Errno::NOTCONN.raw_os_error();
-    pub(super) const ECONNABORTED: i32 = Errno::CONNABORTED.raw_os_error();
 }
 
 #[derive(Debug)]
 pub struct Toucher(Worker);
 
 impl Toucher {
-    /// `scifs` starts those that aren't to use the mount's mapping.
-    pub fn start(surface: Surface, scifs: &Path, program: &Path, file: &Path) -> io::Result<Self> {
-        let own = [surface.name().to_owned(), file.display().to_string()];
-        if surface == Surface::File {
-            return Worker::of(program, &own).map(Self);
+    /// Spawns the client, under `scifs exec` if it is to use the fast path.
+    pub fn start(mode: MapMode, scifs: &Path, program: &Path, file: &Path) -> io::Result<Self> {
+        let args = [mode.name().to_owned(), file.display().to_string()];
+        if mode == MapMode::File {
+            return Worker::spawn(program, &args).map(Self);
         }
         let exec = ["exec".to_owned(), "--".into(), program.display().to_string()];
-        Worker::of(scifs, &[&exec[..], &own].concat()).map(Self)
+        Worker::spawn(scifs, &[&exec[..], &args].concat()).map(Self)
     }
 
-    /// Gives an order without waiting for the answer.
-    pub fn begin(&mut self, order: &str) {
-        self.0.order(order);
+    /// Sends a request without waiting for the reply.
+    pub fn send(&mut self, request: &str) {
+        self.0.send(request);
     }
 
-    pub fn answer(&mut self, within: Duration) -> Answer {
-        match self.0.answer(Instant::now() + within) {
+    pub fn recv(&mut self, timeout: Duration) -> Reply {
+        match self.0.recv(Instant::now() + timeout) {
             Ok(line) => match line.split_once(' ') {
-                Some(("ok", value)) => value.parse().map_or(Answer::Nothing, Answer::Value),
-                Some(("errno", number)) => number.parse().map_or(Answer::Nothing, Answer::Errno),
-                _ => panic!("a program answered {line:?}"),
+                Some(("ok", value)) => value.parse().map_or(Reply::TimedOut, Reply::Value),
+                Some(("errno", number)) => number.parse().map_or(Reply::TimedOut, Reply::Errno),
+                _ => panic!("unexpected reply from client: {line:?}"),
             },
-            Err(Silence::Hangs) => Answer::Nothing,
-            Err(Silence::Ended(status)) => Answer::Signal(signal_in(&status)),
+            Err(RecvError::Timeout) => Reply::TimedOut,
+            Err(RecvError::Exited(status)) => Reply::Signal(parse_signal(&status)),
         }
     }
 
-    /// `map`, `load PAGE`, `store PAGE VALUE`, `pread PAGE`, `pwrite PAGE VALUE`, `increment PAGE MILLISECONDS`, `lock`, `unlock`,
-    /// `make NAME`, `list`
-    pub fn ask(&mut self, order: &str, within: Duration) -> Answer {
-        self.begin(order);
-        self.answer(within)
+    /// Sends a request and waits for the reply. Requests are `map`, `load PAGE`, `store PAGE VALUE`, `pread
+    /// PAGE`, `pwrite PAGE VALUE`, `increment PAGE MILLISECONDS`, `lock`, `unlock`, `make NAME` and `list`.
+    pub fn call(&mut self, request: &str, timeout: Duration) -> Reply {
+        self.send(request);
+        self.recv(timeout)
     }
 
-    /// `kill -9`; whether it was gone in time.
-    pub fn kill(&mut self, within: Duration) -> bool {
-        self.0.killed_by(Instant::now() + within)
+    /// Sends SIGKILL and returns whether the client exited in time.
+    pub fn kill(&mut self, timeout: Duration) -> bool {
+        self.0.kill_and_wait(Instant::now() + timeout)
     }
 }
 
-/// Of `signal: 7 (SIGBUS) (core dumped)`.
-fn signal_in(status: &str) -> i32 {
+/// Extracts the signal number from an exit status such as `signal: 7 (SIGBUS) (core dumped)`.
+fn parse_signal(status: &str) -> i32 {
     let number = status.strip_prefix("signal: ").and_then(|rest| rest.split(' ').next());
     number.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// The program's side.
-pub fn serve(surface: Surface, path: &Path) -> io::Result<()> {
-    let mut hands = Hands { surface, open: None };
-    team::serve(|line| {
-        let words: Vec<_> = line.split(' ').collect();
-        Ok(match hands.obey(path, &words) {
+/// Runs the client's request loop.
+pub fn serve(mode: MapMode, path: &Path) -> io::Result<()> {
+    let mut state = ClientState { mode, open: None };
+    subprocess::serve(|line| {
+        let tokens: Vec<_> = line.split(' ').collect();
+        Ok(match state.handle(path, &tokens) {
             Ok(value) => format!("ok {value}"),
             Err(error) => format!("errno {}", error.raw_os_error().unwrap_or(0)),
         })
     })
 }
 
-struct Hands {
-    surface: Surface,
+struct ClientState {
+    mode: MapMode,
     open: Option<(File, Mapped)>,
 }
 
-impl Hands {
-    fn obey(&mut self, path: &Path, words: &[&str]) -> io::Result<u64> {
-        match words {
+impl ClientState {
+    fn handle(&mut self, path: &Path, tokens: &[&str]) -> io::Result<u64> {
+        match tokens {
             ["map"] => self.map(path),
             ["make", name] => File::create_new(path.with_file_name(name)).map(|_| 0),
             ["list"] => Ok(std::fs::read_dir(path.parent().unwrap_or(path))?.count() as u64),
             _ => {
                 let (file, mapped) = self.open.as_ref().ok_or(io::ErrorKind::NotFound)?;
-                touch(file, mapped, words)
+                touch(file, mapped, tokens)
             }
         }
     }
@@ -133,16 +127,16 @@ impl Hands {
         if file.metadata()?.len() < PAGES * PAGE {
             file.set_len(PAGES * PAGE)?;
         }
-        let mapped = self.surface.map(&file, (PAGES * PAGE) as usize, Access::ReadWrite)?;
+        let mapped = self.mode.map(&file, (PAGES * PAGE) as usize, Access::ReadWrite)?;
         self.open = Some((file, mapped));
         Ok(0)
     }
 }
 
-fn touch(file: &File, mapped: &Mapped, words: &[&str]) -> io::Result<u64> {
+fn touch(file: &File, mapped: &Mapped, tokens: &[&str]) -> io::Result<u64> {
     let number = |word: &str| word.parse::<u64>().map_err(|_| io::Error::from(io::ErrorKind::InvalidInput));
     let at = |word: &str| number(word).map(|page| (page * PAGE) as usize);
-    match words {
+    match tokens {
         ["load", page] => Ok(mapped.load(at(page)?, Width::Eight)),
         ["store", page, value] => {
             mapped.store(at(page)?, Width::Eight, number(value)?);

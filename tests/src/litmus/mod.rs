@@ -1,13 +1,16 @@
-//! Litmus tests of directories: each thread of a test is a process that works on its own directory, and all directories are
-//! said to be one file system. Zero outcomes may be seen that x86-TSO forbids.
+//! Memory-model litmus tests across mounts. Each test thread runs as a process on one mount, and no outcome
+//! that x86-TSO forbids may occur.
 //!
-//! `program` is a test as data, `shapes` the table of them, `tso` what the memory model allows; `place` lays variables out
-//! in files, `pace` says how long threads wait for each other, `play` is a thread of a test in its process, `run` starts the processes, `verdict` judges what they saw.
+//! - `program` defines the test notation, `shapes` lists the tests, and `tso` computes their allowed
+//!   outcomes.
+//! - `layout` places variables in files, and `latency` calibrates the random delays.
+//! - `run` coordinates the workers through `control`, `execute` runs one thread, and `verdict` checks the
+//!   outcomes.
 
 pub mod control;
-pub mod pace;
-pub mod place;
-pub mod play;
+pub mod execute;
+pub mod latency;
+pub mod layout;
 pub mod program;
 pub mod run;
 pub mod shapes;

@@ -1,25 +1,26 @@
-//! A litmus test as data, written as text: threads beside each other, each a list of accesses.
+//! Representation and text notation of litmus tests. Threads are lists of accesses, separated by `|`.
 //!
 //! ```text
 //! x=1 mf a=y | y=1 mf b=x        store 1 to x, mfence, load y into register a; …
-//! x.8=1  a=x+4.4                 accesses of 8 bytes, and of 4 bytes at offset 4 (4 bytes when nothing is said)
+//! x.8=1  a=x+4.4                 an 8-byte store; a 4-byte load at offset 4 (the default width is 4)
 //! a=xchg(x,1) a=xadd(x,1) a=cas(x,0,1)     the old value goes to the register
 //! w:x=1  a=r:x                   pwrite(2) and pread(2)
 //! ```
-//! Variables are `w x y z`, registers `a` to `h`; both count over all threads. Everything is zero at first.
+//! Variables are `w x y z` and registers are `a` to `h`. Names are global to a test, and all values start at
+//! zero.
 
 use crate::shared::mapped::Width;
 
 pub const VARIABLES: [char; 4] = ['x', 'y', 'z', 'w'];
 pub const REGISTERS_MAX: usize = 8;
-/// One more than threads in any test of the table; also how many processes a run has.
+/// Maximum number of threads in a test, and the number of workers per mapping mode.
 pub const THREADS_MAX: usize = 4;
-/// Bytes of a variable; the widest access.
+/// Size of a variable, which is also the widest access.
 pub const VARIABLE_BYTES: usize = 8;
 
-/// Which bytes of which variable.
+/// A byte range within a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Place {
+pub struct Location {
     pub variable: usize,
     pub offset: usize,
     pub width: Width,
@@ -27,18 +28,18 @@ pub struct Place {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
-    Store { to: Place, value: u64 },
-    Load { from: Place, register: usize },
+    Store { to: Location, value: u64 },
+    Load { from: Location, register: usize },
     Fence,
-    Swap { at: Place, value: u64, register: usize },
-    Add { at: Place, value: u64, register: usize },
-    CompareSwap { at: Place, expected: u64, value: u64, register: usize },
-    Write { to: Place, value: u64 },
-    Read { from: Place, register: usize },
+    Swap { at: Location, value: u64, register: usize },
+    Add { at: Location, value: u64, register: usize },
+    CompareSwap { at: Location, expected: u64, value: u64, register: usize },
+    Write { to: Location, value: u64 },
+    Read { from: Location, register: usize },
 }
 
 impl Op {
-    pub fn place(&self) -> Option<Place> {
+    pub fn location(&self) -> Option<Location> {
         match *self {
             Op::Store { to, .. } | Op::Write { to, .. } => Some(to),
             Op::Load { from, .. } | Op::Read { from, .. } => Some(from),
@@ -69,14 +70,14 @@ pub struct Program {
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("`{token}` is not an access: {why}; see the notation in tests/src/litmus/program.rs")]
-pub struct NotAProgram {
+#[error("invalid access `{token}`: {reason}; see the notation in tests/src/litmus/program.rs")]
+pub struct ParseError {
     token: String,
-    why: &'static str,
+    reason: &'static str,
 }
 
 impl Program {
-    pub fn parse(name: &str, text: &str) -> Result<Self, NotAProgram> {
+    pub fn parse(name: &str, text: &str) -> Result<Self, ParseError> {
         let thread = |text: &str| text.split_whitespace().map(op).collect::<Result<Vec<_>, _>>();
         let threads = text.split('|').map(thread).collect::<Result<Vec<_>, _>>()?;
         Ok(Self { name: name.into(), threads })
@@ -87,52 +88,52 @@ impl Program {
     }
 
     pub fn variables(&self) -> usize {
-        self.ops().filter_map(Op::place).map(|place| place.variable + 1).max().unwrap_or(0)
+        self.ops().filter_map(Op::location).map(|location| location.variable + 1).max().unwrap_or(0)
     }
 
     pub fn registers(&self) -> usize {
         self.ops().filter_map(Op::register).map(|register| register + 1).max().unwrap_or(0)
     }
 
-    /// Whether it makes system calls, which may take longer than a page to move.
-    pub fn calls(&self) -> bool {
+    /// Returns whether the test uses system calls, which may be slower than a page migration.
+    pub fn uses_syscalls(&self) -> bool {
         self.ops().any(|op| matches!(op, Op::Write { .. } | Op::Read { .. }))
     }
 
-    /// Whether this thread never stores to that variable: it may then open its file for reading only.
+    /// Returns whether `thread` never writes to `variable`, and so may open its file read-only.
     pub fn only_reads(&self, thread: usize, variable: usize) -> bool {
-        let touches = |op: &&Op| op.place().is_some_and(|place| place.variable == variable);
+        let touches = |op: &&Op| op.location().is_some_and(|location| location.variable == variable);
         !self.threads[thread].iter().filter(touches).any(Op::stores)
     }
 }
 
-fn op(token: &str) -> Result<Op, NotAProgram> {
-    parse_op(token).map_err(|why| NotAProgram { token: token.into(), why })
+fn op(token: &str) -> Result<Op, ParseError> {
+    parse_op(token).map_err(|reason| ParseError { token: token.into(), reason })
 }
 
 fn parse_op(token: &str) -> Result<Op, &'static str> {
     if token == "mf" {
         return Ok(Op::Fence);
     }
-    let (left, right) = token.split_once('=').ok_or("no `=`")?;
+    let (left, right) = token.split_once('=').ok_or("missing `=`")?;
     if let Some(variable) = left.strip_prefix("w:") {
-        return Ok(Op::Write { to: place(variable)?, value: number(right)? });
+        return Ok(Op::Write { to: location(variable)?, value: number(right)? });
     }
     let Some(register) = register(left) else {
-        return Ok(Op::Store { to: place(left)?, value: number(right)? });
+        return Ok(Op::Store { to: location(left)?, value: number(right)? });
     };
     if let Some(variable) = right.strip_prefix("r:") {
-        return Ok(Op::Read { from: place(variable)?, register });
+        return Ok(Op::Read { from: location(variable)?, register });
     }
     let Some((function, arguments)) = right.split_once('(') else {
-        return Ok(Op::Load { from: place(right)?, register });
+        return Ok(Op::Load { from: location(right)?, register });
     };
-    let arguments: Vec<_> = arguments.strip_suffix(')').ok_or("no `)`")?.split(',').collect();
+    let arguments: Vec<_> = arguments.strip_suffix(')').ok_or("missing `)`")?.split(',').collect();
     match (function, arguments.as_slice()) {
-        ("xchg", [at, value]) => Ok(Op::Swap { at: place(at)?, value: number(value)?, register }),
-        ("xadd", [at, value]) => Ok(Op::Add { at: place(at)?, value: number(value)?, register }),
+        ("xchg", [at, value]) => Ok(Op::Swap { at: location(at)?, value: number(value)?, register }),
+        ("xadd", [at, value]) => Ok(Op::Add { at: location(at)?, value: number(value)?, register }),
         ("cas", [at, expected, value]) => Ok(Op::CompareSwap {
-            at: place(at)?,
+            at: location(at)?,
             expected: number(expected)?,
             value: number(value)?,
             register,
@@ -146,16 +147,16 @@ fn register(text: &str) -> Option<usize> {
     letters.find(|(_, letter)| text.len() == 1 && text.starts_with(*letter)).map(|(index, _)| index)
 }
 
-/// `x`, `x.8`, `x+4.4`
-fn place(text: &str) -> Result<Place, &'static str> {
+/// Parses a location such as `x`, `x.8` or `x+4.4`.
+fn location(text: &str) -> Result<Location, &'static str> {
     let (rest, width) = text.split_once('.').unwrap_or((text, "4"));
     let (letter, offset) = rest.split_once('+').unwrap_or((rest, "0"));
     let variable = VARIABLES.iter().position(|known| letter.chars().eq([*known]));
     let variable = variable.ok_or("no such variable")?;
-    let width = width.parse().ok().and_then(Width::of).ok_or("no such width")?;
-    let offset: usize = offset.parse().map_err(|_| "no such offset")?;
+    let width = width.parse().ok().and_then(Width::from_bytes).ok_or("invalid width")?;
+    let offset: usize = offset.parse().map_err(|_| "invalid offset")?;
     let fits = offset.is_multiple_of(width.bytes()) && offset + width.bytes() <= VARIABLE_BYTES;
-    if fits { Ok(Place { variable, offset, width }) } else { Err("outside the variable, or not aligned") }
+    if fits { Ok(Location { variable, offset, width }) } else { Err("outside the variable, or not aligned") }
 }
 
 fn number(text: &str) -> Result<u64, &'static str> {
@@ -166,7 +167,7 @@ fn number(text: &str) -> Result<u64, &'static str> {
     parsed.map_err(|_| "not a number")
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Location {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", VARIABLES[self.variable])?;
         if self.offset > 0 {
@@ -217,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_is_what_was_read() {
+    fn notation_round_trips() {
         let text = "x=0x1 mf a=y | w:y+4.4=0x2 b=r:x.8 | c=cas(z,0x0,0x1) d=xadd(w.2,0x3) e=xchg(x,0x7)";
         let program = Program::parse("all", text).unwrap();
         assert_eq!(program.to_string(), text);
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_access_is_refused() {
+    fn invalid_accesses_are_rejected() {
         for bad in
             ["x", "q=1", "x.3=1", "x+2.4=1", "x+8.1=1", "a=add(x,1)", "a=xchg(x)", "x=one", "a=cas(x,1,2"]
         {

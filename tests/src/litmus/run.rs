@@ -1,4 +1,4 @@
-//! Runs tests: starts the processes, makes the files of each round, and compares what was seen with what is allowed.
+//! The litmus coordinator: spawns workers, creates each round's files and collects the outcomes.
 
 use std::fs::File;
 use std::io;
@@ -7,99 +7,106 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::control::{Control, ROUND_MAX};
-use super::pace::Pace;
-use super::place::Layout;
-use super::play::{Order, file_path};
+use super::execute::{Request, file_path};
+use super::latency::Latency;
+use super::layout::Layout;
 use super::program::{Program, THREADS_MAX};
 use super::tso::Outcome;
 use super::verdict::Verdict;
 use crate::model::random::Random;
-use crate::shared::surface::{Nodes, Surface, Surfaces};
-use crate::shared::team::{Silence, Worker};
+use crate::shared::map_mode::{MapMode, MapModes, Placement};
+use crate::shared::subprocess::{RecvError, Worker};
 use crate::shared::watchdog::Watchdog;
 
-/// Of one test, so that a broken mount doesn't print the same sentence a thousand times.
-const COMPLAINTS_MAX: usize = 5;
+/// Maximum number of failures reported per test.
+const FAILURES_MAX: usize = 5;
 
-/// So many times as many iterations as were asked for, until threads have met often enough.
-const MORE_MAX: usize = 10;
+/// A test whose threads rarely communicate is extended up to this multiple of the requested iterations.
+const EXTENSION_FACTOR_MAX: usize = 10;
 
 #[derive(Clone, Debug)]
-pub struct Plan {
-    pub folders: Vec<PathBuf>,
-    pub surfaces: Surfaces,
-    pub place: Nodes,
+pub struct Config {
+    pub dirs: Vec<PathBuf>,
+    pub modes: MapModes,
+    pub place: Placement,
     pub iterations: usize,
     pub seed: u64,
-    /// How long a page takes to move, if it isn't to be measured.
-    pub move_ns: Option<u64>,
-    /// See `Order::sabotage`.
+    /// Page migration latency. Measured if `None`.
+    pub migration_ns: Option<u64>,
+    /// See `Request::sabotage`.
     pub sabotage: bool,
-    /// How long a round may take before its processes are said to hang.
-    pub patience: Duration,
+    /// Time after which a round is reported as hung.
+    pub timeout: Duration,
 }
 
 #[derive(Debug)]
 pub struct Runner<'a> {
-    plan: &'a Plan,
+    config: &'a Config,
     control: Control,
     control_path: PathBuf,
-    /// One a thread, of each surface.
-    workers: Vec<(Surface, Vec<Worker>)>,
+    /// For each mapping mode, one worker per thread.
+    workers: Vec<(MapMode, Vec<Worker>)>,
     watchdog: Watchdog,
-    pace: Pace,
+    latency: Latency,
     rounds: u64,
 }
 
 impl<'a> Runner<'a> {
-    pub fn new(plan: &'a Plan) -> io::Result<Self> {
+    pub fn new(config: &'a Config) -> io::Result<Self> {
         let (control, control_path) = Control::new()?;
-        let watchdog = Watchdog::start(2 * plan.patience);
-        watchdog.doing("measuring how long a page takes to move");
-        let given = plan.move_ns.map(|move_ns| Pace { move_ns, call_ns: 0 });
-        let pace = given.map_or_else(|| measured(plan), Ok)?;
-        let mut runner = Self { plan, control, control_path, workers: Vec::new(), watchdog, pace, rounds: 0 };
+        let watchdog = Watchdog::start(2 * config.timeout);
+        watchdog.set_progress("measuring page migration latency");
+        let given = config.migration_ns.map(|migration_ns| Latency { migration_ns, syscall_ns: 0 });
+        let latency = given.map_or_else(|| measure_latency(config), Ok)?;
+        let mut runner =
+            Self { config, control, control_path, workers: Vec::new(), watchdog, latency, rounds: 0 };
         runner.start_workers()?;
         Ok(runner)
     }
 
     fn start_workers(&mut self) -> io::Result<()> {
         let mut arguments = vec![self.control_path.display().to_string()];
-        arguments.extend(self.plan.folders.iter().map(|folder| folder.display().to_string()));
+        arguments.extend(self.config.dirs.iter().map(|dir| dir.display().to_string()));
         self.workers.clear();
-        for surface in self.plan.surfaces.distinct() {
-            let start = |_| self.plan.surfaces.start(surface, "play", &arguments);
-            self.workers.push((surface, (0..THREADS_MAX).map(start).collect::<io::Result<_>>()?));
+        for mode in self.config.modes.distinct() {
+            let start = |_| self.config.modes.start(mode, "play", &arguments);
+            self.workers.push((mode, (0..THREADS_MAX).map(start).collect::<io::Result<_>>()?));
         }
         Ok(())
     }
 
-    /// Of that thread in this round.
+    /// Returns the worker that runs `thread` in this round.
     fn worker(&mut self, round: &Round<'_>, thread: usize) -> io::Result<&mut Worker> {
-        let wanted = round.surfaces[thread];
+        let wanted = round.modes[thread];
         let mut workers = self.workers.iter_mut();
-        let found = workers.find(|(surface, _)| *surface == wanted).map(|(_, team)| &mut team[thread]);
-        found.ok_or_else(|| io::Error::other("no process has that surface"))
+        let found = workers.find(|(mode, _)| *mode == wanted).map(|(_, workers)| &mut workers[thread]);
+        found.ok_or_else(|| io::Error::other("no worker for this mapping mode"))
     }
 
-    /// All iterations of one test: in rounds, one for each way to lay out its variables and to give surfaces to threads, and
-    /// again until there are enough. Where others keep the processors busy, threads meet more rarely: then there are more.
+    /// Runs one test in rounds that cycle through the variable layouts and the assignments of mapping modes
+    /// to threads. Adds rounds if the threads communicated too rarely, as happens on a loaded machine.
     pub fn test(&mut self, program: &Program) -> io::Result<Verdict> {
-        let mut verdict = Verdict::new(program, self.plan.iterations as u64);
-        let mut random = Random::new(self.plan.seed ^ hash(&program.name));
-        let mut left = self.plan.iterations;
-        let rounds = Layout::ALL.len() * self.plan.surfaces.turns();
+        let mut verdict = Verdict::new(program, self.config.iterations as u64);
+        let mut random = Random::new(self.config.seed ^ hash(&program.name));
+        let mut left = self.config.iterations;
+        let rounds = Layout::ALL.len() * self.config.modes.rotations();
         let share = left.div_ceil(rounds).clamp(1, ROUND_MAX);
-        let most = (self.plan.iterations * MORE_MAX) as u64;
-        for (turn, layout) in Layout::ALL.iter().cycle().enumerate() {
-            if left == 0 && !verdict.has_met() && verdict.iterations() < most {
+        let most = (self.config.iterations * EXTENSION_FACTOR_MAX) as u64;
+        for (rotation, layout) in Layout::ALL.iter().cycle().enumerate() {
+            if left == 0 && !verdict.is_conclusive() && verdict.iterations() < most {
                 left = share;
             }
-            if left == 0 || verdict.complaints.len() >= COMPLAINTS_MAX {
+            if left == 0 || verdict.failures.len() >= FAILURES_MAX {
                 break;
             }
-            let round =
-                Round::new(program, turn / Layout::ALL.len(), *layout, share.min(left), self, &mut random);
+            let round = Round::new(
+                program,
+                rotation / Layout::ALL.len(),
+                *layout,
+                share.min(left),
+                self,
+                &mut random,
+            );
             left -= round.instances;
             self.round(&round, &mut verdict)?;
         }
@@ -108,48 +115,48 @@ impl<'a> Runner<'a> {
 
     fn round(&mut self, round: &Round<'_>, verdict: &mut Verdict) -> io::Result<()> {
         self.control.reset();
-        let test = format!("{} --seed {}: {}", round.program.name, self.plan.seed, round.describe());
-        self.watchdog.doing(format!("creating the files of {test}"));
-        let files = round.create(&self.plan.folders)?;
-        for (thread, order) in round.orders.iter().enumerate() {
-            self.worker(round, thread)?.order(&order.line());
+        let test = format!("{} --seed {}: {}", round.program.name, self.config.seed, round.describe());
+        self.watchdog.set_progress(format!("creating the files of {test}"));
+        let files = round.create(&self.config.dirs)?;
+        for (thread, request) in round.requests.iter().enumerate() {
+            self.worker(round, thread)?.send(&request.to_line());
         }
-        self.watchdog.doing(format!("running {test}"));
-        let complaint = self.wait_for(round)?;
-        self.watchdog.doing(format!("reading and removing the files of {test}"));
-        match complaint {
-            Some(complaint) => {
-                verdict.complaints.push(format!("{complaint}; {}", round.describe()));
+        self.watchdog.set_progress(format!("running {test}"));
+        let failure = self.wait_for(round)?;
+        self.watchdog.set_progress(format!("reading and removing the files of {test}"));
+        match failure {
+            Some(failure) => {
+                verdict.failures.push(format!("{failure}; {}", round.describe()));
                 self.start_workers()?;
             }
-            None => self.judge(round, &files, verdict)?,
+            None => self.record_outcomes(round, &files, verdict)?,
         }
         drop(files);
-        round.remove(&self.plan.folders)
+        round.remove(&self.config.dirs)
     }
 
-    /// What kept a thread from finishing, if anything did.
+    /// Waits for all threads of a round. Returns a description of any hangs or errors.
     fn wait_for(&mut self, round: &Round<'_>) -> io::Result<Option<String>> {
-        let deadline = Instant::now() + self.plan.patience;
-        let mut complaints = Vec::new();
-        for thread in 0..round.orders.len() {
-            // When one is gone, the others wait for it for ever.
-            let deadline = if complaints.is_empty() { deadline } else { Instant::now() };
-            let complaint = match self.worker(round, thread)?.answer(deadline) {
-                Ok(answer) if answer == "played" => continue,
-                Ok(answer) => answer,
-                Err(Silence::Hangs) if !complaints.is_empty() => continue,
-                Err(silence) => silence.to_string(),
+        let deadline = Instant::now() + self.config.timeout;
+        let mut failures = Vec::new();
+        for thread in 0..round.requests.len() {
+            // Once a thread has failed, the others block at the barrier forever.
+            let deadline = if failures.is_empty() { deadline } else { Instant::now() };
+            let failure = match self.worker(round, thread)?.recv(deadline) {
+                Ok(reply) if reply == "done" => continue,
+                Ok(reply) => reply,
+                Err(RecvError::Timeout) if !failures.is_empty() => continue,
+                Err(error) => error.to_string(),
             };
-            let (iteration, op) = self.control.was_doing(thread);
+            let (iteration, op) = self.control.progress(thread);
             let ops = &round.program.threads[thread];
             let op = ops.get(op).map_or(String::new(), |op| op.to_string());
-            complaints.push(format!("thread {thread} in iteration {iteration} at `{op}`: {complaint}"));
+            failures.push(format!("thread {thread} in iteration {iteration} at `{op}`: {failure}"));
         }
-        Ok((!complaints.is_empty()).then(|| complaints.join("; ")))
+        Ok((!failures.is_empty()).then(|| failures.join("; ")))
     }
 
-    fn judge(&self, round: &Round<'_>, files: &[File], verdict: &mut Verdict) -> io::Result<()> {
+    fn record_outcomes(&self, round: &Round<'_>, files: &[File], verdict: &mut Verdict) -> io::Result<()> {
         let contents = round.contents(files)?;
         for instance in 0..round.instances {
             let registers =
@@ -158,32 +165,32 @@ impl<'a> Runner<'a> {
                 (0..round.program.variables()).map(|index| round.value(&contents, index, instance));
             let outcome: Outcome = registers.chain(variables).collect();
             let text = verdict.describe(&outcome);
-            if !verdict.count(outcome) && verdict.complaints.len() < COMPLAINTS_MAX {
-                let where_ = round.describe();
-                verdict.complaints.push(format!("forbidden: {text} in iteration {instance}; {where_}"));
+            if !verdict.count(outcome) && verdict.failures.len() < FAILURES_MAX {
+                let location = round.describe();
+                verdict.failures.push(format!("forbidden: {text} in iteration {instance}; {location}"));
             }
         }
         Ok(())
     }
 }
 
-/// Some iterations of a test: on new files, with one layout, and each thread on one node.
+/// A batch of iterations on fresh files, with a fixed layout and thread placement.
 struct Round<'a> {
     program: &'a Program,
     layout: Layout,
     instances: usize,
     stem: String,
-    orders: Vec<Order>,
-    /// Of the threads.
-    surfaces: Vec<Surface>,
-    /// Which node makes the files and reads how they ended.
-    judge: usize,
+    requests: Vec<Request>,
+    /// Mapping mode of each thread.
+    modes: Vec<MapMode>,
+    /// The node that creates the files and reads their final contents.
+    observer: usize,
 }
 
 impl<'a> Round<'a> {
     fn new(
         program: &'a Program,
-        turn: usize,
+        rotation: usize,
         layout: Layout,
         instances: usize,
         runner: &mut Runner<'_>,
@@ -192,39 +199,39 @@ impl<'a> Round<'a> {
         runner.rounds += 1;
         let stem = format!("litmus-{}-{}", std::process::id(), runner.rounds);
         let threads = program.threads.len();
-        let nodes = match runner.plan.place {
-            Nodes::Different => spread(threads, runner.plan.folders.len(), random),
-            Nodes::Same => vec![random.between(0, runner.plan.folders.len() as u64) as usize; threads],
+        let nodes = match runner.config.place {
+            Placement::Different => spread(threads, runner.config.dirs.len(), random),
+            Placement::Same => vec![random.between(0, runner.config.dirs.len() as u64) as usize; threads],
         };
-        let surfaces = (0..threads).map(|thread| runner.plan.surfaces.at(thread + turn)).collect();
-        let delay_log2 = runner.pace.delay_log2(program.calls());
-        let sparing = random.percent(50);
+        let modes = (0..threads).map(|thread| runner.config.modes.at(thread + rotation)).collect();
+        let delay_log2 = runner.latency.delay_log2(program.uses_syscalls());
+        let prefer_read_only = random.percent(50);
         let seed = random.between(0, 1 << 40);
-        let orders = nodes.into_iter().enumerate().map(|(thread, node)| Order {
+        let requests = nodes.into_iter().enumerate().map(|(thread, node)| Request {
             test: program.name.clone(),
             thread,
             node,
             layout,
             instances,
-            sparing,
-            sabotage: runner.plan.sabotage,
+            prefer_read_only,
+            sabotage: runner.config.sabotage,
             delay_log2,
             seed,
             stem: stem.clone(),
         });
-        let orders = orders.collect();
-        let judge = random.between(0, runner.plan.folders.len() as u64) as usize;
-        Self { program, layout, instances, stem, orders, surfaces, judge }
+        let requests = requests.collect();
+        let observer = random.between(0, runner.config.dirs.len() as u64) as usize;
+        Self { program, layout, instances, stem, requests, modes, observer }
     }
 
     fn files(&self) -> usize {
         self.layout.files(self.program.variables())
     }
 
-    fn create(&self, folders: &[PathBuf]) -> io::Result<Vec<File>> {
+    fn create(&self, dirs: &[PathBuf]) -> io::Result<Vec<File>> {
         let bytes = self.layout.file_bytes(self.program.variables(), self.instances);
         let create = |index| {
-            let path = file_path(&folders[self.judge], &self.stem, index);
+            let path = file_path(&dirs[self.observer], &self.stem, index);
             let file = File::options().read(true).write(true).create_new(true).open(&path)?;
             file.set_len(bytes as u64)?;
             Ok(file)
@@ -232,9 +239,9 @@ impl<'a> Round<'a> {
         (0..self.files()).map(create).collect()
     }
 
-    fn remove(&self, folders: &[PathBuf]) -> io::Result<()> {
+    fn remove(&self, dirs: &[PathBuf]) -> io::Result<()> {
         (0..self.files())
-            .try_for_each(|index| std::fs::remove_file(file_path(&folders[self.judge], &self.stem, index)))
+            .try_for_each(|index| std::fs::remove_file(file_path(&dirs[self.observer], &self.stem, index)))
     }
 
     fn contents(&self, files: &[File]) -> io::Result<Vec<Vec<u8>>> {
@@ -253,31 +260,39 @@ impl<'a> Round<'a> {
     }
 
     fn describe(&self) -> String {
-        let where_ = |(order, surface): (&Order, &Surface)| format!("{} by {}", order.node, surface.name());
-        let nodes: Vec<_> = self.orders.iter().zip(&self.surfaces).map(where_).collect();
-        let sparing = if self.orders.iter().any(|order| order.sparing) { ", readers read-only" } else { "" };
-        format!("variables in {}, threads on nodes {}{sparing}", self.layout.name(), nodes.join(", "))
+        let location = |(request, mode): (&Request, &MapMode)| format!("{} ({})", request.node, mode.name());
+        let nodes: Vec<_> = self.requests.iter().zip(&self.modes).map(location).collect();
+        let prefer_read_only = if self.requests.iter().any(|request| request.prefer_read_only) {
+            ", readers read-only"
+        } else {
+            ""
+        };
+        format!(
+            "variables in {}, threads on nodes {}{prefer_read_only}",
+            self.layout.name(),
+            nodes.join(", ")
+        )
     }
 }
 
-/// How long things take between threads, by the slowest of the surfaces.
-fn measured(plan: &Plan) -> io::Result<Pace> {
-    let alone = plan.place == Nodes::Same && plan.surfaces.turns() == 1;
-    let nodes = if alone { 1 } else { plan.folders.len() };
-    // Twice the same, so that there are two mappings.
-    let folders = plan.folders[..nodes].iter().chain(&plan.folders[..1]);
-    let arguments: Vec<_> = folders.map(|folder| folder.display().to_string()).collect();
-    let measure = |surface| {
-        let mut worker = plan.surfaces.start(surface, "pace", &arguments)?;
-        worker.order("measure");
-        let answer = worker.answer(Instant::now() + plan.patience).map_err(io::Error::other)?;
-        Pace::parse(&answer).ok_or_else(|| io::Error::other(answer))
+/// Measures the latencies in each mapping mode and returns the worst.
+fn measure_latency(config: &Config) -> io::Result<Latency> {
+    let alone = config.place == Placement::Same && config.modes.rotations() == 1;
+    let nodes = if alone { 1 } else { config.dirs.len() };
+    // Repeat the first mount so that there are always at least two mappings.
+    let dirs = config.dirs[..nodes].iter().chain(&config.dirs[..1]);
+    let arguments: Vec<_> = dirs.map(|dir| dir.display().to_string()).collect();
+    let measure = |mode| {
+        let mut worker = config.modes.start(mode, "pace", &arguments)?;
+        worker.send("measure");
+        let reply = worker.recv(Instant::now() + config.timeout).map_err(io::Error::other)?;
+        Latency::parse(&reply).ok_or_else(|| io::Error::other(reply))
     };
-    let paces = plan.surfaces.distinct().into_iter().map(measure);
-    paces.reduce(|slowest, pace| Ok(slowest?.slower(pace?))).unwrap_or_else(|| Ok(Pace::default()))
+    let latencies = config.modes.distinct().into_iter().map(measure);
+    latencies.reduce(|slowest, latency| Ok(slowest?.max(latency?))).unwrap_or_else(|| Ok(Latency::default()))
 }
 
-/// Threads to nodes, as even as can be, in a random order.
+/// Assigns threads to nodes randomly and as evenly as possible.
 fn spread(threads: usize, nodes: usize, random: &mut Random) -> Vec<usize> {
     let shuffled = |random: &mut Random, count: usize| {
         let mut order: Vec<_> = (0..count).collect();
@@ -290,7 +305,7 @@ fn spread(threads: usize, nodes: usize, random: &mut Random) -> Vec<usize> {
     shuffled(random, threads).into_iter().map(|position| nodes_in_order[position % nodes]).collect()
 }
 
-/// FNV-1a: one test's chance doesn't depend on which others run.
+/// Hashes a test name (FNV-1a), so that a test's random stream does not depend on which other tests run.
 fn hash(name: &str) -> u64 {
     name.bytes()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))

@@ -1,38 +1,38 @@
-//! The table: shapes of the literature (names as in diy and in the x86-TSO paper), and from each the variants that use fences,
-//! locked instructions, or system calls instead of loads and stores. What is forbidden is nowhere written: `tso` knows.
+//! The litmus test catalog: standard shapes, named as in diy and the x86-TSO paper, and generated variants
+//! that use fences, locked instructions or system calls. Allowed outcomes are computed by `tso`.
 
 use super::program::{Op, Program};
 
-/// Which kinds of variants a shape is run in, beside itself.
+/// A family of variants generated from a base shape.
 #[derive(Clone, Copy)]
-enum With {
-    /// `mfence`s in all threads that have two accesses.
+enum Variant {
+    /// An `mfence` between consecutive accesses in every thread.
     Fences,
-    /// Stores by `xchg`; loads by `lock xadd` of nothing.
+    /// Stores become `xchg`, or loads become `lock xadd` of zero.
     Locked,
-    /// Stores by pwrite, loads by pread, both.
-    Calls,
-    /// `mfence`s and pwrite in only one thread: for threads that do different things.
+    /// Stores become pwrite, loads become pread, or both.
+    Syscalls,
+    /// `mfence` or pwrite in one thread only, for asymmetric tests.
     OneSided,
 }
-use With::{Calls, Fences, Locked, OneSided};
+use Variant::{Fences, Locked, OneSided, Syscalls};
 
-const PLAIN: &[With] = &[];
+const PLAIN: &[Variant] = &[];
 
-const BASES: &[(&str, &str, &[With])] = &[
-    ("SB", "x=1 a=y | y=1 b=x", &[Fences, Locked, Calls, OneSided]),
-    ("MP", "x=1 y=1 | a=y b=x", &[Fences, Locked, Calls, OneSided]),
-    ("LB", "a=x y=1 | b=y x=1", &[Locked, Calls]),
-    ("R", "x=1 y=1 | y=2 a=x", &[Fences, Locked, Calls, OneSided]),
-    ("S", "x=2 y=1 | a=y x=1", &[Calls, OneSided]),
-    ("2+2W", "x=1 y=2 | y=1 x=2", &[Fences, Locked, Calls]),
-    ("WRC", "x=1 | a=x y=1 | b=y c=x", &[Fences, Calls, OneSided]),
-    ("WWC", "x=2 | a=x y=1 | b=y x=1", &[Calls]),
+const BASES: &[(&str, &str, &[Variant])] = &[
+    ("SB", "x=1 a=y | y=1 b=x", &[Fences, Locked, Syscalls, OneSided]),
+    ("MP", "x=1 y=1 | a=y b=x", &[Fences, Locked, Syscalls, OneSided]),
+    ("LB", "a=x y=1 | b=y x=1", &[Locked, Syscalls]),
+    ("R", "x=1 y=1 | y=2 a=x", &[Fences, Locked, Syscalls, OneSided]),
+    ("S", "x=2 y=1 | a=y x=1", &[Syscalls, OneSided]),
+    ("2+2W", "x=1 y=2 | y=1 x=2", &[Fences, Locked, Syscalls]),
+    ("WRC", "x=1 | a=x y=1 | b=y c=x", &[Fences, Syscalls, OneSided]),
+    ("WWC", "x=2 | a=x y=1 | b=y x=1", &[Syscalls]),
     ("RWC", "x=1 | a=x b=y | y=1 c=x", &[Fences, OneSided]),
     ("WRR+2W", "x=2 | a=x b=y | y=1 x=1", PLAIN),
     ("WRW+WR", "x=1 | a=x y=1 | y=2 b=x", &[Fences]),
     ("WRW+2W", "x=2 | a=x y=1 | y=2 x=1", PLAIN),
-    ("ISA2", "x=1 y=1 | a=y z=1 | b=z c=x", &[Calls]),
+    ("ISA2", "x=1 y=1 | a=y z=1 | b=z c=x", &[Syscalls]),
     ("Z6.0", "x=1 y=1 | a=y z=1 | z=2 b=x", &[Fences]),
     ("Z6.1", "x=2 y=1 | y=2 z=1 | a=z x=1", PLAIN),
     ("Z6.2", "x=2 y=1 | a=y z=1 | b=z x=1", PLAIN),
@@ -40,23 +40,23 @@ const BASES: &[(&str, &str, &[With])] = &[
     ("Z6.4", "x=1 y=1 | y=2 a=z | z=1 b=x", &[Fences]),
     ("Z6.5", "x=1 y=1 | y=2 z=1 | z=2 a=x", &[Fences]),
     ("W+RWC", "x=1 y=1 | a=y b=z | z=1 c=x", &[Fences]),
-    ("3.SB", "x=1 a=y | y=1 b=z | z=1 c=x", &[Fences, Calls]),
+    ("3.SB", "x=1 a=y | y=1 b=z | z=1 c=x", &[Fences, Syscalls]),
     ("3.LB", "a=x y=1 | b=y z=1 | c=z x=1", PLAIN),
     ("3.2W", "x=1 y=2 | y=1 z=2 | z=1 x=2", PLAIN),
-    ("IRIW", "x=1 | a=x b=y | y=1 | c=y d=x", &[Calls]),
+    ("IRIW", "x=1 | a=x b=y | y=1 | c=y d=x", &[Syscalls]),
     ("IRRWIW", "x=2 | a=x b=y | y=1 | c=y x=1", PLAIN),
     ("IRWIW", "x=2 | a=x y=1 | y=2 | b=y x=1", PLAIN),
     ("4.SB", "x=1 a=y | y=1 b=z | z=1 c=w | w=1 d=x", &[Fences]),
     ("4.LB", "a=x y=1 | b=y z=1 | c=z w=1 | d=w x=1", PLAIN),
     // One variable.
-    ("CoRR", "x=1 | a=x b=x", &[Calls]),
-    ("CoRW", "a=x x=1 | x=2", &[Calls]),
-    ("CoWR", "x=1 a=x | x=2", &[Calls]),
+    ("CoRR", "x=1 | a=x b=x", &[Syscalls]),
+    ("CoRW", "a=x x=1 | x=2", &[Syscalls]),
+    ("CoWR", "x=1 a=x | x=2", &[Syscalls]),
     ("CoWW", "x=1 x=2 | a=x b=x", PLAIN),
-    ("CoRR2", "x=1 | x=2 | a=x b=x | c=x d=x", &[Calls]),
+    ("CoRR2", "x=1 | x=2 | a=x b=x | c=x d=x", &[Syscalls]),
     ("CoRRR", "x=1 x=2 x=3 | a=x b=x c=x", PLAIN),
     ("CoWW2", "x=1 x=2 | x=3 x=4", PLAIN),
-    // Examples of the x86-TSO paper: reading the own store early.
+    // Store-forwarding examples from the x86-TSO paper.
     ("SB+rfis", "x=1 a=x b=y | y=1 c=y d=x", &[Fences]),
     ("n4", "a=x x=1 b=x | c=x x=2 d=x", PLAIN),
     ("n5", "x=1 a=x | x=2 b=x", PLAIN),
@@ -73,7 +73,7 @@ const BASES: &[(&str, &str, &[With])] = &[
     ("cas-hand-over", "x=1 a=cas(y,0,1) | b=cas(y,1,2) c=x", PLAIN),
     ("lock-and-data", "a=xchg(w,1) b=x x=1 | c=xchg(w,1) d=x x=2", PLAIN),
     ("store-beside-inc", "x=5 | a=xadd(x,1) b=x", PLAIN),
-    // Widths, and several of them on the same bytes.
+    // Other access widths and mixed-size accesses.
     ("MP.1", "x.1=1 y.1=1 | a=y.1 b=x.1", PLAIN),
     ("MP.2", "x.2=1 y.2=1 | a=y.2 b=x.2", PLAIN),
     ("MP.8", "x.8=1 y.8=1 | a=y.8 b=x.8", PLAIN),
@@ -86,7 +86,7 @@ const BASES: &[(&str, &str, &[With])] = &[
     ("wide-narrow", "x.8=0x100000001 | x.4=2 | a=x.8 b=x.8", PLAIN),
     ("inc-halves", "a=xadd(x.4,1) | b=xadd(x+4.4,1) | c=x.8 d=x.8", PLAIN),
     ("neighbours", "x.2=1 a=x+2.2 | x+2.2=1 b=x.2", PLAIN),
-    // Through several surfaces at once.
+    // Mapped accesses mixed with system calls.
     ("write-and-store", "w:x=1 y=1 | a=y b=r:x", PLAIN),
     ("store-and-write", "x=1 w:y=1 | a=r:y b=x", PLAIN),
     ("inc-and-read", "a=xadd(x,1) w:y=1 | b=r:y c=xadd(x,1)", PLAIN),
@@ -94,94 +94,99 @@ const BASES: &[(&str, &str, &[With])] = &[
     ("store-over-write", "w:x=1 x=2 a=r:x | b=r:x c=x", PLAIN),
 ];
 
-/// Every test, in the order it is run in.
+/// Returns all tests in execution order.
 pub fn all() -> Vec<Program> {
-    BASES.iter().flat_map(|(name, text, with)| variants(&parsed(name, text), with)).collect()
+    BASES.iter().flat_map(|(name, text, families)| variants(&parse(name, text), families)).collect()
 }
 
 pub fn find(name: &str) -> Option<Program> {
     all().into_iter().find(|program| program.name == name)
 }
 
-fn parsed(name: &str, text: &str) -> Program {
+fn parse(name: &str, text: &str) -> Program {
     Program::parse(name, text).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-fn variants(base: &Program, with: &[With]) -> Vec<Program> {
+fn variants(base: &Program, families: &[Variant]) -> Vec<Program> {
     let mut found = vec![base.clone()];
-    for kind in with {
+    for kind in families {
         match kind {
-            Fences => found.extend(changed(base, "mfences", None, fenced)),
+            Fences => found.extend(transform(base, "mfences", None, fenced)),
             OneSided => {
                 found.extend(each_thread(base, "mfence", fenced));
                 found.extend(each_thread(base, "write", writes));
             }
             Locked => {
-                found.extend(changed(base, "xchgs", None, locked_stores));
-                found.extend(changed(base, "xadds", None, locked_loads));
+                found.extend(transform(base, "xchgs", None, locked_stores));
+                found.extend(transform(base, "xadds", None, locked_loads));
             }
-            Calls => {
-                found.extend(changed(base, "writes", None, writes));
-                found.extend(changed(base, "preads", None, reads));
-                let mixed = changed(base, "writes", None, writes);
-                found.extend(mixed.and_then(|program| changed(&program, "preads", None, reads)));
+            Syscalls => {
+                found.extend(transform(base, "writes", None, writes));
+                found.extend(transform(base, "preads", None, reads));
+                let mixed = transform(base, "writes", None, writes);
+                found.extend(mixed.and_then(|program| transform(&program, "preads", None, reads)));
             }
         }
     }
     found
 }
 
-/// With one of the first two threads changed and the others as they were, if that isn't the same as changing all.
-fn each_thread(base: &Program, what: &str, change: fn(&[Op], &mut Spare) -> Vec<Op>) -> Vec<Program> {
-    let one = |thread| changed(base, what, Some(thread), change);
-    let all = changed(base, what, None, change).map(|program| program.threads);
+/// Transforms each of the first two threads separately, omitting results equal to transforming all threads.
+fn each_thread(
+    base: &Program,
+    suffix: &str,
+    change: fn(&[Op], &mut RegisterAllocator) -> Vec<Op>,
+) -> Vec<Program> {
+    let one = |thread| transform(base, suffix, Some(thread), change);
+    let all = transform(base, suffix, None, change).map(|program| program.threads);
     let mut found: Vec<_> = (0..2).filter_map(one).collect();
     found.retain(|program| Some(&program.threads) != all.as_ref());
     found
 }
 
-/// The next register that no access uses yet.
-struct Spare(usize);
+/// Allocates unused registers.
+struct RegisterAllocator(usize);
 
-impl Spare {
+impl RegisterAllocator {
     fn take(&mut self) -> usize {
         self.0 += 1;
         self.0 - 1
     }
 }
 
-/// The program with all threads changed, or one; `None` if that makes no difference.
-fn changed(
+/// Transforms all threads, or just `only`. Returns `None` if the program is unchanged.
+fn transform(
     base: &Program,
-    what: &str,
+    suffix: &str,
     only: Option<usize>,
-    change: fn(&[Op], &mut Spare) -> Vec<Op>,
+    change: fn(&[Op], &mut RegisterAllocator) -> Vec<Op>,
 ) -> Option<Program> {
-    let mut spare = Spare(base.registers());
+    let mut registers = RegisterAllocator(base.registers());
     let mut program = base.clone();
     for (index, thread) in program.threads.iter_mut().enumerate() {
         if only.is_none_or(|only| only == index) {
-            *thread = change(thread, &mut spare);
+            *thread = change(thread, &mut registers);
         }
     }
-    program.name = format!("{}+{what}{}", base.name, only.map_or(String::new(), |thread| thread.to_string()));
+    program.name =
+        format!("{}+{suffix}{}", base.name, only.map_or(String::new(), |thread| thread.to_string()));
     (program.threads != base.threads).then_some(program)
 }
 
-fn fenced(thread: &[Op], _: &mut Spare) -> Vec<Op> {
+fn fenced(thread: &[Op], _: &mut RegisterAllocator) -> Vec<Op> {
     let with_fence = |(index, op): (usize, &Op)| if index == 0 { vec![*op] } else { vec![Op::Fence, *op] };
     thread.iter().enumerate().flat_map(with_fence).collect()
 }
 
-fn locked_stores(thread: &[Op], spare: &mut Spare) -> Vec<Op> {
+fn locked_stores(thread: &[Op], registers: &mut RegisterAllocator) -> Vec<Op> {
     let locked = |op: &Op| match *op {
-        Op::Store { to, value } => Op::Swap { at: to, value, register: spare.take() },
+        Op::Store { to, value } => Op::Swap { at: to, value, register: registers.take() },
         other => other,
     };
     thread.iter().map(locked).collect()
 }
 
-fn locked_loads(thread: &[Op], _: &mut Spare) -> Vec<Op> {
+fn locked_loads(thread: &[Op], _: &mut RegisterAllocator) -> Vec<Op> {
     let locked = |op: &Op| match *op {
         Op::Load { from, register } => Op::Add { at: from, value: 0, register },
         other => other,
@@ -189,7 +194,7 @@ fn locked_loads(thread: &[Op], _: &mut Spare) -> Vec<Op> {
     thread.iter().map(locked).collect()
 }
 
-fn writes(thread: &[Op], _: &mut Spare) -> Vec<Op> {
+fn writes(thread: &[Op], _: &mut RegisterAllocator) -> Vec<Op> {
     let written = |op: &Op| match *op {
         Op::Store { to, value } => Op::Write { to, value },
         other => other,
@@ -197,7 +202,7 @@ fn writes(thread: &[Op], _: &mut Spare) -> Vec<Op> {
     thread.iter().map(written).collect()
 }
 
-fn reads(thread: &[Op], _: &mut Spare) -> Vec<Op> {
+fn reads(thread: &[Op], _: &mut RegisterAllocator) -> Vec<Op> {
     let read = |op: &Op| match *op {
         Op::Load { from, register } => Op::Read { from, register },
         other => other,
@@ -211,21 +216,21 @@ mod tests {
     use crate::litmus::program::{REGISTERS_MAX, THREADS_MAX, VARIABLES};
 
     #[test]
-    fn the_table_has_more_than_a_hundred_different_tests() {
+    fn catalog_has_over_100_distinct_tests() {
         let programs = all();
         let texts: std::collections::HashSet<_> = programs.iter().map(Program::to_string).collect();
         let names: std::collections::HashSet<_> = programs.iter().map(|program| &program.name).collect();
         let mut seen = std::collections::HashMap::new();
         for program in &programs {
             let same = seen.insert(program.to_string(), program.name.clone());
-            assert_eq!(same, None, "{} is the same", program.name);
+            assert_eq!(same, None, "{} is a duplicate", program.name);
         }
         assert_eq!((texts.len(), names.len()), (programs.len(), programs.len()));
         assert!(programs.len() > 100, "{}", programs.len());
     }
 
     #[test]
-    fn every_test_fits_a_run() {
+    fn all_tests_fit_runner_limits() {
         for program in all() {
             assert!(program.threads.len() >= 2 && program.threads.len() <= THREADS_MAX, "{program}");
             assert!(

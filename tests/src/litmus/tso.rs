@@ -1,52 +1,54 @@
-//! What a machine with x86's memory model may do with a program: every execution is tried.
+//! Computes the outcomes that x86-TSO allows by enumerating all executions of a litmus test.
 //!
-//! The machine is the one of "x86-TSO: A Rigorous and Usable Programmer's Model for x86 Multiprocessors" (Sewell et al., 2010):
-//! each thread has a first-in-first-out buffer of stores; a load takes the newest buffered store of its own thread or else
-//! memory; a fence or a locked instruction waits until the own buffer is empty. A system call does, too: entering the kernel
-//! takes locks, so pwrite and pread are direct accesses to memory between two fences.
+//! The abstract machine is from "x86-TSO: A Rigorous and Usable Programmer's Model for x86 Multiprocessors"
+//! (Sewell et al., 2010). Each thread has a FIFO store buffer. A load reads the thread's newest buffered
+//! store to that location, or else memory. Fences and locked instructions wait for the buffer to drain. So do
+//! system calls, because the kernel takes locks: pwrite and pread are modeled as direct memory accesses
+//! between two fences.
 //!
-//! A load of which only some bytes are in the buffer waits for the buffer, as processors do; the table has no such load.
+//! A load that partially overlaps a buffered store waits for it to drain, as on real CPUs. No test in the
+//! catalog has such a load.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use super::program::{Op, Place, Program, VARIABLE_BYTES};
+use super::program::{Location, Op, Program, VARIABLE_BYTES};
 
-/// Registers, then variables.
+/// Final values of the registers, followed by those of the variables.
 pub type Outcome = Vec<u64>;
 
-/// Every outcome that x86-TSO allows; with each, whether in every execution that ends so some load has read another
-/// thread's store.
+/// Returns all allowed outcomes. An outcome maps to `true` if it implies communication: in every execution
+/// that produces it, some load reads another thread's store.
 pub fn allowed(program: &Program) -> BTreeMap<Outcome, bool> {
     let mut outcomes = BTreeMap::new();
     let mut seen = HashSet::new();
-    let mut left = vec![State::new(program)];
-    while let Some(state) = left.pop() {
+    let mut pending = vec![State::new(program)];
+    while let Some(state) = pending.pop() {
         if !seen.insert(state.clone()) {
             continue;
         }
-        if state.is_over(program) {
+        if state.is_final(program) {
             let communicates = outcomes.entry(state.outcome()).or_insert(true);
             *communicates &= state.communicated;
         }
         for thread in 0..program.threads.len() {
-            left.extend(state.step(program, thread));
-            left.extend(state.drain(thread));
+            pending.extend(state.step(program, thread));
+            pending.extend(state.drain(thread));
         }
     }
     outcomes
 }
 
-/// The outcomes of running the threads one after another, in any order: without any overlap.
+/// Returns the outcomes of running the threads serially, in every order.
 pub fn serial(program: &Program) -> BTreeSet<Outcome> {
     let mut outcomes = BTreeSet::new();
-    let mut left = vec![(State::new(program), (0..program.threads.len()).collect::<Vec<_>>())];
-    while let Some((state, threads)) = left.pop() {
+    let mut pending = vec![(State::new(program), (0..program.threads.len()).collect::<Vec<_>>())];
+    while let Some((state, threads)) = pending.pop() {
         if threads.is_empty() {
             outcomes.insert(state.outcome());
         }
         for &thread in &threads {
             let others = threads.iter().copied().filter(|other| *other != thread).collect();
-            left.push((state.run_alone(program, thread), others));
+            pending.push((state.run_alone(program, thread), others));
         }
     }
     outcomes
@@ -54,7 +56,7 @@ pub fn serial(program: &Program) -> BTreeSet<Outcome> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Buffered {
-    place: Place,
+    location: Location,
     value: u64,
 }
 
@@ -64,8 +66,8 @@ struct State {
     buffers: Vec<Vec<Buffered>>,
     registers: Vec<u64>,
     memory: Vec<u64>,
-    /// Which thread stored each byte last.
-    authors: Vec<[Option<u8>; VARIABLE_BYTES]>,
+    /// The thread that last wrote each byte.
+    writers: Vec<[Option<u8>; VARIABLE_BYTES]>,
     communicated: bool,
 }
 
@@ -77,7 +79,7 @@ impl State {
             buffers: vec![Vec::new(); threads],
             registers: vec![0; program.registers()],
             memory: vec![0; program.variables()],
-            authors: vec![[None; VARIABLE_BYTES]; program.variables()],
+            writers: vec![[None; VARIABLE_BYTES]; program.variables()],
             communicated: false,
         }
     }
@@ -86,7 +88,7 @@ impl State {
         self.registers.iter().chain(&self.memory).copied().collect()
     }
 
-    fn is_over(&self, program: &Program) -> bool {
+    fn is_final(&self, program: &Program) -> bool {
         let ended = |(next, ops): (&usize, &Vec<Op>)| *next == ops.len();
         self.buffers.iter().all(Vec::is_empty) && self.next.iter().zip(&program.threads).all(ended)
     }
@@ -99,27 +101,27 @@ impl State {
         state
     }
 
-    /// The oldest buffered store of a thread reaches memory.
+    /// Commits the thread's oldest buffered store to memory.
     fn drain(&self, thread: usize) -> Option<Self> {
         self.buffers[thread].first()?;
         let mut state = self.clone();
         let oldest = state.buffers[thread].remove(0);
-        state.set(thread, oldest.place, oldest.value);
+        state.set(thread, oldest.location, oldest.value);
         Some(state)
     }
 
-    /// The next instruction of a thread, if it can be executed now.
+    /// Executes the thread's next instruction. Returns `None` if the thread is blocked or finished.
     fn step(&self, program: &Program, thread: usize) -> Option<Self> {
         let op = *program.threads[thread].get(self.next[thread])?;
         let mut state = self.clone();
         state.next[thread] += 1;
         match op {
-            Op::Store { to, value } => state.buffers[thread].push(Buffered { place: to, value }),
+            Op::Store { to, value } => state.buffers[thread].push(Buffered { location: to, value }),
             Op::Load { from, register } => match self.forwarded(thread, from)? {
                 Forward::Value(value) => state.registers[register] = value,
-                Forward::Nothing => state.registers[register] = state.get(thread, from),
+                Forward::Miss => state.registers[register] = state.get(thread, from),
             },
-            // Everything else waits for the own buffer.
+            // All other instructions need an empty store buffer.
             _ if !self.buffers[thread].is_empty() => return None,
             Op::Fence => (),
             Op::Write { to, value } => state.set(thread, to, value),
@@ -135,33 +137,33 @@ impl State {
         Some(state)
     }
 
-    /// What the own buffer has to say about a load; `None`: it has to wait.
-    fn forwarded(&self, thread: usize, from: Place) -> Option<Forward> {
-        let newest = self.buffers[thread].iter().rev().find(|store| overlaps(store.place, from));
+    /// Looks up a load in the thread's store buffer. Returns `None` if a partial overlap stalls it.
+    fn forwarded(&self, thread: usize, from: Location) -> Option<Forward> {
+        let newest = self.buffers[thread].iter().rev().find(|store| overlaps(store.location, from));
         match newest {
-            None => Some(Forward::Nothing),
-            Some(store) if covers(store.place, from) => {
-                let shift = 8 * (from.offset - store.place.offset);
+            None => Some(Forward::Miss),
+            Some(store) if covers(store.location, from) => {
+                let shift = 8 * (from.offset - store.location.offset);
                 Some(Forward::Value((store.value >> shift) & mask(from)))
             }
             Some(_) => None,
         }
     }
 
-    fn get(&mut self, thread: usize, from: Place) -> u64 {
-        let authors = &self.authors[from.variable][from.offset..from.offset + from.width.bytes()];
-        self.communicated |= authors.iter().flatten().any(|author| usize::from(*author) != thread);
+    fn get(&mut self, thread: usize, from: Location) -> u64 {
+        let writers = &self.writers[from.variable][from.offset..from.offset + from.width.bytes()];
+        self.communicated |= writers.iter().flatten().any(|writer| usize::from(*writer) != thread);
         (self.memory[from.variable] >> (8 * from.offset)) & mask(from)
     }
 
-    fn set(&mut self, thread: usize, to: Place, value: u64) {
+    fn set(&mut self, thread: usize, to: Location, value: u64) {
         let shift = 8 * to.offset;
         let word = &mut self.memory[to.variable];
         *word = (*word & !(mask(to) << shift)) | ((value & mask(to)) << shift);
-        self.authors[to.variable][to.offset..to.offset + to.width.bytes()].fill(Some(thread as u8));
+        self.writers[to.variable][to.offset..to.offset + to.width.bytes()].fill(Some(thread as u8));
     }
 
-    fn update(&mut self, thread: usize, at: Place, register: usize, new: impl Fn(u64) -> u64) {
+    fn update(&mut self, thread: usize, at: Location, register: usize, new: impl Fn(u64) -> u64) {
         let old = self.get(thread, at);
         self.registers[register] = old;
         let new = new(old);
@@ -173,22 +175,22 @@ impl State {
 
 enum Forward {
     Value(u64),
-    Nothing,
+    Miss,
 }
 
-fn mask(place: Place) -> u64 {
-    u64::MAX >> (64 - 8 * place.width.bytes())
+fn mask(location: Location) -> u64 {
+    u64::MAX >> (64 - 8 * location.width.bytes())
 }
 
-fn end(place: Place) -> usize {
-    place.offset + place.width.bytes()
+fn end(location: Location) -> usize {
+    location.offset + location.width.bytes()
 }
 
-fn overlaps(one: Place, other: Place) -> bool {
+fn overlaps(one: Location, other: Location) -> bool {
     one.variable == other.variable && one.offset < end(other) && other.offset < end(one)
 }
 
-fn covers(outer: Place, inner: Place) -> bool {
+fn covers(outer: Location, inner: Location) -> bool {
     outer.variable == inner.variable && outer.offset <= inner.offset && end(inner) <= end(outer)
 }
 
@@ -197,9 +199,9 @@ mod tests {
     use super::*;
     use crate::litmus::shapes;
 
-    /// Whether some allowed outcome has these values: `a=1 b=0 x=2`.
+    /// Returns whether an allowed outcome satisfies a condition such as `a=1 b=0 x=2`.
     fn allows(name: &str, condition: &str) -> bool {
-        let program = shapes::find(name).unwrap_or_else(|| panic!("no shape is called {name}"));
+        let program = shapes::find(name).unwrap_or_else(|| panic!("unknown test {name}"));
         let index = |name: &str| {
             let variable =
                 crate::litmus::program::VARIABLES.iter().position(|known| name.starts_with(*known));
@@ -212,8 +214,8 @@ mod tests {
         allowed(&program).keys().any(|outcome| wanted.iter().all(|(at, value)| outcome[*at] == *value))
     }
 
-    /// The outcome each shape is known for, and whether it is allowed: from the x86-TSO paper and from what herd7 says with
-    /// its x86tso model.
+    /// Each shape's characteristic outcome and whether it is allowed, according to the x86-TSO paper and
+    /// herd7's x86tso model.
     const KNOWN: &[(&str, &str, bool)] = &[
         ("SB", "a=0 b=0", true),
         ("SB+mfences", "a=0 b=0", false),
@@ -276,14 +278,14 @@ mod tests {
     ];
 
     #[test]
-    fn shapes_have_the_verdicts_of_the_literature() {
+    fn model_matches_published_results() {
         for (name, condition, verdict) in KNOWN {
             assert_eq!(allows(name, condition), *verdict, "{name}: {condition}");
         }
     }
 
     #[test]
-    fn a_load_of_anothers_store_is_communication_and_of_the_own_is_not() {
+    fn only_reading_another_threads_store_is_communication() {
         let program = Program::parse("", "x=1 a=x | x=2").unwrap();
         let outcomes = allowed(&program);
         let of = |outcome: &[u64]| outcomes.get(outcome).copied();
@@ -294,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_one_after_another_never_overlap() {
+    fn serial_outcomes_exclude_interleavings() {
         let program = Program::parse("", "x=1 a=y | y=1 b=x").unwrap();
         let both: BTreeSet<_> = [vec![0, 1, 1, 1], vec![1, 0, 1, 1]].into();
         assert_eq!(serial(&program), both);

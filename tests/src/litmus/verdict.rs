@@ -1,11 +1,11 @@
-//! What was seen of one test, counted and compared with what the memory model allows.
+//! Counts the observed outcomes of one test and checks them against the memory model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::program::{Program, VARIABLES, register_name};
 use super::tso::{Outcome, allowed, serial};
 
-/// A test in which nobody sees anybody's store proves nothing: in this part of the iterations that were asked for, somebody has to.
+/// A test is conclusive only if its threads communicate in at least one in this many requested iterations.
 const COMMUNICATED_SHARE_MIN: u64 = 10;
 
 #[derive(Debug)]
@@ -14,9 +14,9 @@ pub struct Verdict {
     allowed: BTreeMap<Outcome, bool>,
     serial: BTreeSet<Outcome>,
     seen: BTreeMap<Outcome, u64>,
-    asked_for: u64,
-    /// The first places where something forbidden was seen, or a thread hung: enough to repeat it.
-    pub complaints: Vec<String>,
+    requested_iterations: u64,
+    /// The first forbidden outcomes and hangs, with enough detail to reproduce them.
+    pub failures: Vec<String>,
 }
 
 impl Verdict {
@@ -25,8 +25,8 @@ impl Verdict {
             allowed: allowed(program),
             serial: serial(program),
             seen: BTreeMap::new(),
-            asked_for: iterations,
-            complaints: Vec::new(),
+            requested_iterations: iterations,
+            failures: Vec::new(),
             program: program.clone(),
         }
     }
@@ -39,11 +39,11 @@ impl Verdict {
         &self.program
     }
 
-    /// Counts an outcome; `false` if it is forbidden.
+    /// Records an outcome. Returns `false` if it is forbidden.
     pub fn count(&mut self, outcome: Outcome) -> bool {
-        let fine = self.allowed.contains_key(&outcome);
+        let allowed = self.allowed.contains_key(&outcome);
         *self.seen.entry(outcome).or_default() += 1;
-        fine
+        allowed
     }
 
     pub fn iterations(&self) -> u64 {
@@ -54,8 +54,8 @@ impl Verdict {
         self.sum(|outcome| !self.allowed.contains_key(outcome))
     }
 
-    /// Iterations in which some load must have read another thread's store. In a test without loads: those that did not end
-    /// in the most frequent way, so that the threads' order is seen to vary.
+    /// Counts the iterations in which a load must have read another thread's store. For a test without loads,
+    /// counts those that differ from the most frequent outcome, which shows that the store order varies.
     fn communicated(&self) -> u64 {
         if self.program.registers() == 0 {
             let most = self.seen.values().max().copied().unwrap_or(0);
@@ -68,21 +68,21 @@ impl Verdict {
         self.percent(self.communicated())
     }
 
-    /// Whether threads have met often enough for the test to prove something.
-    pub fn has_met(&self) -> bool {
-        self.communicated() >= self.asked_for.div_ceil(COMMUNICATED_SHARE_MIN)
+    /// Returns whether the threads communicated often enough for the result to be meaningful.
+    pub fn is_conclusive(&self) -> bool {
+        self.communicated() >= self.requested_iterations.div_ceil(COMMUNICATED_SHARE_MIN)
     }
 
-    /// Iterations that ended in a way in which threads that run one after another never end.
+    /// Returns the percentage of iterations with an outcome that no serial execution produces.
     pub fn overlapped_percent(&self) -> f64 {
         self.percent(self.sum(|outcome| !self.serial.contains(outcome)))
     }
 
     pub fn passed(&self) -> bool {
-        self.complaints.is_empty() && self.forbidden() == 0 && self.has_met()
+        self.failures.is_empty() && self.forbidden() == 0 && self.is_conclusive()
     }
 
-    /// How often each outcome was seen, most frequent first.
+    /// Returns `(outcome, count, allowed)` rows, most frequent first.
     pub fn histogram(&self) -> Vec<(String, u64, bool)> {
         let mut rows: Vec<_> = self.seen.iter().collect();
         rows.sort_by_key(|(_, times)| std::cmp::Reverse(**times));
@@ -92,10 +92,11 @@ impl Verdict {
         rows.into_iter().map(row).collect()
     }
 
-    /// `a=1 b=0 x=2`; variables that always end the same are left out, unless an outcome is forbidden.
+    /// Formats an outcome as `a=1 b=0 x=2`. Omits variables with only one possible final value, unless the
+    /// outcome is forbidden.
     pub fn describe(&self, outcome: &Outcome) -> String {
         let registers = self.program.registers();
-        let fine = self.allowed.contains_key(outcome);
+        let allowed = self.allowed.contains_key(outcome);
         let varies = |index: usize| {
             let values: BTreeSet<_> = self.allowed.keys().map(|outcome| outcome[index]).collect();
             values.len() > 1
@@ -105,7 +106,7 @@ impl Verdict {
                 None => register_name(index),
                 Some(variable) => VARIABLES[variable],
             };
-            (index < registers || !fine || varies(index)).then(|| format!("{name}={value:x}"))
+            (index < registers || !allowed || varies(index)).then(|| format!("{name}={value:x}"))
         };
         outcome.iter().enumerate().filter_map(part).collect::<Vec<_>>().join(" ")
     }
@@ -133,18 +134,18 @@ mod tests {
     }
 
     #[test]
-    fn what_the_model_does_not_know_is_forbidden() {
+    fn outcomes_outside_the_model_are_forbidden() {
         let message_passing = "x=1 y=1 | a=y b=x";
         assert!(seen(message_passing, &[(&[1, 1, 1, 1], 9), (&[0, 1, 1, 1], 1)]).passed());
         let bad = seen(message_passing, &[(&[1, 1, 1, 1], 9), (&[1, 0, 1, 1], 1)]);
         assert_eq!((bad.forbidden(), bad.passed()), (1, false));
         assert_eq!(bad.histogram()[1], ("a=1 b=0 x=1 y=1".into(), 1, false));
-        // A store that is lost altogether is one, too.
+        // A lost store is also forbidden.
         assert_eq!(seen(message_passing, &[(&[0, 0, 1, 0], 1)]).forbidden(), 1);
     }
 
     #[test]
-    fn threads_that_never_meet_prove_nothing() {
+    fn too_little_communication_fails_the_test() {
         assert!(!seen("x=1 y=1 | a=y b=x", &[(&[0, 0, 1, 1], 95), (&[1, 1, 1, 1], 5)]).passed());
         // Without loads the order in which stores arrive must vary.
         assert!(!seen("x=1 y=2 | y=1 x=2", &[(&[2, 1], 100)]).passed());

@@ -1,11 +1,12 @@
-//! One file through several directories that are said to be one file system: a seeded list of steps, done through one
-//! directory after another, against a model in memory.
+//! A multi-mount file exerciser in the style of fsx. It applies a seeded sequence of operations to one file
+//! through different mounts and compares the file with an in-memory model.
 //!
-//! `steps` makes the list, `model` is what the file should hold, `play` does the steps in a process of its own (a file
-//! system that is wrong about sizes kills it with SIGBUS), `shrink` looks for fewer steps that fail, too.
+//! `steps` generates the sequence and `model` tracks the expected contents. `execute` runs the steps in a worker
+//! process, because a wrong file size can raise SIGBUS. `lockstep` divides a sequence among several workers, and
+//! `shrink` drives them and minimizes failing sequences.
 
+pub mod execute;
+pub mod lockstep;
 pub mod model;
-pub mod play;
 pub mod shrink;
 pub mod steps;
-pub mod turns;

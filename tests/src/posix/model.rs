@@ -1,4 +1,4 @@
-//! What the file should hold: plain bytes.
+//! In-memory reference model of the file's contents.
 
 use super::steps::{Op, PAGE, Step};
 
@@ -17,18 +17,18 @@ impl Model {
         self.bytes.len() as u64
     }
 
-    /// The bytes of a range, as far as the file reaches.
+    /// Returns the bytes in a range, clipped at EOF.
     pub fn range(&self, at: u64, bytes: u64) -> &[u8] {
         let end = self.bytes.len().min((at + bytes) as usize);
         self.bytes.get(at as usize..end).unwrap_or_default()
     }
 
-    /// How many bytes `Append` adds: none that the file has no room for.
-    pub fn appends(&self, step: &Step) -> u64 {
+    /// Returns the length of an `Append`, clipped at the maximum file size.
+    pub fn append_len(&self, step: &Step) -> u64 {
         step.bytes.min((self.size_max - self.bytes.len()) as u64)
     }
 
-    /// How many zeros follow the end of the file on its last page.
+    /// Returns the number of bytes from EOF to the next page boundary.
     pub fn tail(&self) -> u64 {
         self.size().next_multiple_of(PAGE) - self.size()
     }
@@ -41,12 +41,12 @@ impl Model {
             }
             Op::MapWrite => self.fill(step, step.at, step.end().min(self.size())),
             Op::Append => {
-                let (at, end) = (self.size(), self.size() + self.appends(step));
+                let (at, end) = (self.size(), self.size() + self.append_len(step));
                 self.grow(end);
                 self.fill(step, at, end);
             }
             Op::Resize => self.bytes.resize(step.at as usize, 0),
-            Op::Empty => self.bytes.clear(),
+            Op::OpenTruncate => self.bytes.clear(),
             Op::Punch => {
                 let end = self.bytes.len().min(step.end() as usize);
                 if let Some(hole) = self.bytes.get_mut(step.at as usize..end) {
@@ -68,17 +68,17 @@ impl Model {
         }
     }
 
-    /// Whether a seek for data may have answered this: only zeros are passed over.
-    pub fn may_be_data(&self, at: u64, answer: Option<u64>) -> bool {
-        let end = answer.unwrap_or(self.size());
+    /// Checks a SEEK_DATA result (`None` for ENXIO): the seek may skip only zeros.
+    pub fn is_valid_seek_data(&self, at: u64, result: Option<u64>) -> bool {
+        let end = result.unwrap_or(self.size());
         end >= at.min(self.size())
             && end <= self.size()
             && self.range(at, end.saturating_sub(at)).iter().all(|b| *b == 0)
     }
 
-    /// Whether a seek for a hole may have answered this: the end of the file is one.
-    pub fn may_be_hole(&self, at: u64, answer: Option<u64>) -> bool {
-        match answer {
+    /// Checks a SEEK_HOLE result (`None` for ENXIO): it must point at a zero byte or at EOF.
+    pub fn is_valid_seek_hole(&self, at: u64, result: Option<u64>) -> bool {
+        match result {
             None => at >= self.size(),
             Some(hole) => hole >= at && (hole == self.size() || self.range(hole, 1) == [0]),
         }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_grows_with_zeros_and_shrinks() {
+    fn size_changes_zero_fill_and_truncate() {
         let mut model = Model::new(100);
         model.apply(&step(Op::Write, 10, 5));
         assert_eq!(model.range(0, 10), [0; 10]);
@@ -111,16 +111,20 @@ mod tests {
     }
 
     #[test]
-    fn seeks_pass_over_zeros_only() {
+    fn seeks_skip_only_zeros() {
         let mut model = Model::new(100);
         model.apply(&step(Op::Write, 10, 5));
-        assert!(model.may_be_data(0, Some(10)) && model.may_be_data(0, Some(0)));
+        assert!(model.is_valid_seek_data(0, Some(10)) && model.is_valid_seek_data(0, Some(0)));
         assert!(
-            !model.may_be_data(0, Some(11)) && !model.may_be_data(0, None) && model.may_be_data(15, None)
+            !model.is_valid_seek_data(0, Some(11))
+                && !model.is_valid_seek_data(0, None)
+                && model.is_valid_seek_data(15, None)
         );
         assert!(
-            model.may_be_hole(0, Some(0)) && model.may_be_hole(0, Some(15)) && model.may_be_hole(15, None)
+            model.is_valid_seek_hole(0, Some(0))
+                && model.is_valid_seek_hole(0, Some(15))
+                && model.is_valid_seek_hole(15, None)
         );
-        assert!(!model.may_be_hole(0, Some(12)) && !model.may_be_hole(0, None));
+        assert!(!model.is_valid_seek_hole(0, Some(12)) && !model.is_valid_seek_hole(0, None));
     }
 }

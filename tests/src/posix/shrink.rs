@@ -1,4 +1,4 @@
-//! Plays lists in another process, and makes a list that fails as short as some tries allow.
+//! Runs step sequences in worker processes and minimizes those that fail.
 
 use std::fs::File;
 use std::io;
@@ -9,123 +9,118 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{MemfdFlags, ftruncate, memfd_create};
 
-use super::play::Order;
+use super::execute::Request;
+use super::lockstep::{Phase, Task};
 use super::steps::{PAGE, Step, Steps};
-use super::turns::{Task, Turn};
+use crate::shared::map_mode::MapModes;
 use crate::shared::mapped::{Access, Mapped};
-use crate::shared::surface::Surfaces;
-use crate::shared::team::{Silence, Worker};
+use crate::shared::subprocess::{RecvError, Worker};
 
-/// Runs that a search for a shorter list may take.
+/// Maximum number of runs spent minimizing a failure.
 const TRIES_MAX: usize = 150;
-/// How often progress is looked at.
-const GLANCE: Duration = Duration::from_secs(2);
+/// Interval between progress checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Why a list failed, and at which of its steps.
+/// The step at which a sequence failed, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub step: usize,
-    pub why: String,
+    pub reason: String,
 }
 
 #[derive(Debug)]
 pub struct Exerciser {
-    surfaces: Surfaces,
+    modes: MapModes,
     arguments: Vec<String>,
-    folders: Vec<PathBuf>,
-    /// One that plays everything, or one for each directory.
+    dirs: Vec<PathBuf>,
+    /// A single worker for all mounts, or one per mount.
     workers: Vec<Worker>,
     progress: Mapped,
     _file: OwnedFd,
-    patience: Duration,
+    timeout: Duration,
     runs: u64,
 }
 
 impl Exerciser {
-    /// A step that takes longer than `patience` is said to hang. With `processes` each directory has one of its own, and
-    /// they take turns.
-    pub fn new(
-        folders: &[PathBuf],
-        surfaces: &Surfaces,
-        patience: Duration,
-        processes: bool,
-    ) -> io::Result<Self> {
+    /// Spawns the workers: one per mount if `processes` is set, otherwise one in total. A step that exceeds
+    /// `timeout` is reported as hung.
+    pub fn new(dirs: &[PathBuf], modes: &MapModes, timeout: Duration, processes: bool) -> io::Result<Self> {
         let file = memfd_create("fsxr-progress", MemfdFlags::CLOEXEC)?;
         ftruncate(&file, PAGE)?;
         let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
         let mut arguments = vec![path];
-        arguments.extend(folders.iter().map(|folder| folder.display().to_string()));
+        arguments.extend(dirs.iter().map(|dir| dir.display().to_string()));
         let progress = Mapped::shared(&file, PAGE as usize, Access::ReadWrite)?;
-        let count = if processes { folders.len() } else { 1 };
-        let start = |worker| surfaces.start(surfaces.at(worker), "play", &arguments);
+        let count = if processes { dirs.len() } else { 1 };
+        let start = |worker| modes.start(modes.at(worker), "play", &arguments);
         let workers = (0..count).map(start).collect::<Result<_, _>>()?;
-        let (folders, surfaces) = (folders.to_vec(), surfaces.clone());
-        Ok(Self { surfaces, arguments, folders, workers, progress, _file: file, patience, runs: 0 })
+        let (dirs, modes) = (dirs.to_vec(), modes.clone());
+        Ok(Self { modes, arguments, dirs, workers, progress, _file: file, timeout, runs: 0 })
     }
 
-    /// Plays the kept steps of a list.
-    pub fn play(&mut self, order: &Order) -> io::Result<Result<(), Failure>> {
+    /// Executes the selected steps of a sequence.
+    pub fn execute(&mut self, request: &Request) -> io::Result<Result<(), Failure>> {
         if self.workers.len() > 1 {
-            return self.play_by_turns(order);
+            return self.execute_lockstep(request);
         }
         self.progress.word(0).store(0, Ordering::SeqCst);
-        self.workers[0].order(&Task::Alone(order.clone()).line());
-        let answer = self.answer();
+        self.workers[0].send(&Task::RunAll(request.clone()).to_line());
+        let result = self.recv();
         let at = (self.progress.word(0).load(Ordering::SeqCst) as usize).saturating_sub(1);
-        match answer {
-            Ok(answer) if answer == "played" => Ok(Ok(())),
-            Ok(answer) => Ok(Err(Failure { step: at, why: answer })),
-            Err(silence) => {
+        match result {
+            Ok(result) if result == "done" => Ok(Ok(())),
+            Ok(result) => Ok(Err(Failure { step: at, reason: result })),
+            Err(error) => {
                 self.restart(0)?;
-                Ok(Err(Failure { step: at, why: format!("at step {at}: {silence}") }))
+                Ok(Err(Failure { step: at, reason: format!("at step {at}: {error}") }))
             }
         }
     }
 
     fn restart(&mut self, worker: usize) -> io::Result<()> {
-        self.workers[worker] = self.surfaces.start(self.surfaces.at(worker), "play", &self.arguments)?;
+        self.workers[worker] = self.modes.start(self.modes.at(worker), "play", &self.arguments)?;
         Ok(())
     }
 
-    fn play_by_turns(&mut self, order: &Order) -> io::Result<Result<(), Failure>> {
+    fn execute_lockstep(&mut self, request: &Request) -> io::Result<Result<(), Failure>> {
         self.runs += 1;
         let name = format!("fsxr-{}-{}", std::process::id(), self.runs);
-        let path = self.folders[0].join(&name);
+        let path = self.dirs[0].join(&name);
         File::create_new(&path)?;
-        let played = self.turns(order, &name);
+        let result = self.dispatch_steps(request, &name);
         std::fs::remove_file(path)?;
-        played
+        result
     }
 
-    fn turns(&mut self, order: &Order, name: &str) -> io::Result<Result<(), Failure>> {
-        let list = Steps::new(order.seed, order.count, self.folders.len(), order.maps);
-        let steps: Vec<_> = order.kept.iter().filter_map(|index| list.steps.get(*index)).collect();
-        let everybody = 0..self.workers.len();
-        let join = |node| (node, 0, Task::Join { node, name: name.to_owned(), order: order.clone() });
+    fn dispatch_steps(&mut self, request: &Request, name: &str) -> io::Result<Result<(), Failure>> {
+        let list = Steps::new(request.seed, request.count, self.dirs.len(), request.maps);
+        let steps: Vec<_> = request.kept.iter().filter_map(|index| list.steps.get(*index)).collect();
+        let all_workers = 0..self.workers.len();
+        let join = |node| (node, 0, Task::Join { node, name: name.to_owned(), request: request.clone() });
         let step = |(at, step): (usize, &&Step)| {
-            let turn = |node, turn| (node, step.index, Task::Turn { at, turn });
-            [turn(step.node, Turn::Do), turn(step.witness, Turn::See)]
+            let phase = |node, phase| (node, step.index, Task::Phase { at, phase });
+            [phase(step.node, Phase::Execute), phase(step.witness, Phase::Verify)]
         };
-        let (behind, last) = (steps.len(), steps.last().map_or(0, |step| step.index));
-        let end = |node| (node, last, Task::Turn { at: behind, turn: Turn::See });
-        let tasks = everybody.clone().map(join);
-        let tasks = tasks.chain(steps.iter().enumerate().flat_map(step)).chain(everybody.clone().map(end));
-        for (node, index, task) in tasks.chain(everybody.map(|node| (node, last, Task::Part))) {
+        let (step_count, last) = (steps.len(), steps.last().map_or(0, |step| step.index));
+        let end = |node| (node, last, Task::Phase { at: step_count, phase: Phase::Verify });
+        let tasks = all_workers.clone().map(join);
+        let tasks = tasks.chain(steps.iter().enumerate().flat_map(step)).chain(all_workers.clone().map(end));
+        for (node, index, task) in tasks.chain(all_workers.map(|node| (node, last, Task::Leave))) {
             let worker = &mut self.workers[node];
-            worker.order(&task.line());
-            match worker.answer(Instant::now() + self.patience) {
-                Ok(answer) if !answer.starts_with("failed") => {}
-                Ok(answer) => {
+            worker.send(&task.to_line());
+            match worker.recv(Instant::now() + self.timeout) {
+                Ok(result) if !result.starts_with("failed") => {}
+                Ok(result) => {
                     return Ok(Err(Failure {
                         step: index,
-                        why: format!("step {index}, node {node}: {answer}"),
+                        reason: format!("step {index}, node {node}: {result}"),
                     }));
                 }
-                Err(silence) => {
+                Err(error) => {
                     self.restart(node)?;
                     return Ok(Err(Failure {
                         step: index,
-                        why: format!("step {index}, node {node}: {silence}"),
+                        reason: format!("step {index}, node {node}: {error}"),
                     }));
                 }
             }
@@ -133,17 +128,17 @@ impl Exerciser {
         Ok(Ok(()))
     }
 
-    /// Waits as long as there is progress.
-    fn answer(&mut self) -> Result<String, Silence> {
+    /// Waits for the worker's reply. The timeout restarts whenever it advances to another step.
+    fn recv(&mut self) -> Result<String, RecvError> {
         let (mut seen, mut since) = (0, Instant::now());
         loop {
-            match self.workers[0].answer(Instant::now() + GLANCE.min(self.patience)) {
-                Err(Silence::Hangs) => {
+            match self.workers[0].recv(Instant::now() + POLL_INTERVAL.min(self.timeout)) {
+                Err(RecvError::Timeout) => {
                     let now = self.progress.word(0).load(Ordering::SeqCst);
                     if now != seen {
                         (seen, since) = (now, Instant::now());
-                    } else if since.elapsed() > self.patience {
-                        return Err(Silence::Hangs);
+                    } else if since.elapsed() > self.timeout {
+                        return Err(RecvError::Timeout);
                     }
                 }
                 other => return other,
@@ -151,31 +146,32 @@ impl Exerciser {
         }
     }
 
-    /// A shorter list that fails too: without what comes after the failure, then without ever smaller pieces.
-    pub fn shrink(&mut self, order: &Order, failure: &Failure) -> io::Result<(Order, Failure)> {
-        let (mut best, mut why) = (order.clone(), failure.clone());
+    /// Minimizes a failing sequence: drops the steps after the failure, then tries removing ever smaller
+    /// chunks.
+    pub fn shrink(&mut self, request: &Request, failure: &Failure) -> io::Result<(Request, Failure)> {
+        let (mut best, mut reason) = (request.clone(), failure.clone());
         best.kept.retain(|index| *index <= failure.step);
-        let mut piece = best.kept.len() / 2;
+        let mut chunk = best.kept.len() / 2;
         let mut tries = 0;
-        while piece > 0 && tries < TRIES_MAX {
+        while chunk > 0 && tries < TRIES_MAX {
             let mut at = 0;
             while at < best.kept.len() && tries < TRIES_MAX {
                 let mut shorter = best.clone();
-                shorter.kept.drain(at..(at + piece).min(best.kept.len()));
+                shorter.kept.drain(at..(at + chunk).min(best.kept.len()));
                 tries += 1;
                 if shorter.kept.is_empty() {
                     break;
                 }
-                match self.play(&shorter)? {
-                    Ok(()) => at += piece,
+                match self.execute(&shorter)? {
+                    Ok(()) => at += chunk,
                     Err(failure) => {
                         shorter.kept.retain(|index| *index <= failure.step);
-                        (best, why) = (shorter, failure);
+                        (best, reason) = (shorter, failure);
                     }
                 }
             }
-            piece /= 2;
+            chunk /= 2;
         }
-        Ok((best, why))
+        Ok((best, reason))
     }
 }

@@ -1,18 +1,18 @@
-//! What is done to the file. Every step makes sense at every moment, so a list of them can be shortened anywhere.
+//! Generates random file operations. Every step is valid in every state, so any subsequence can be run.
 
 use crate::model::random::Random;
 
 pub const PAGE: u64 = 4096;
-/// The file grows to one of these; the largest has holes that a file system may treat as a whole.
+/// Choices for the maximum file size. The largest leaves room for holes that span whole extents.
 const SIZES_MAX: [u64; 3] = [16 * PAGE, 75 * PAGE, 1600 * PAGE];
-const PIECE_MAX: u64 = 16 * PAGE;
+const LENGTH_MAX: u64 = 16 * PAGE;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// pread, pwrite
+    /// pread; `Write` is pwrite.
     Read,
     Write,
-    /// Loads and stores in the mapping, as far as the file reaches
+    /// Loads through the mapping, clipped at EOF; `MapWrite` stores likewise.
     MapRead,
     MapWrite,
     /// write with O_APPEND
@@ -20,15 +20,15 @@ pub enum Op {
     /// ftruncate to `at`
     Resize,
     /// open with O_TRUNC
-    Empty,
+    OpenTruncate,
     Punch,
     Allocate,
     AllocateKeepingSize,
     Fsync,
     Msync,
-    /// Only the descriptor and the mapping for reading stay open; the next step that writes here opens again
-    CloseWriting,
-    /// Close and open again, with O_DIRECT or without
+    /// Closes the writable descriptors and mapping. The next write on this node reopens them.
+    CloseWriter,
+    /// Reopens the writable descriptor; `ReopenDirect` adds O_DIRECT.
     Reopen,
     ReopenDirect,
     SeekData,
@@ -36,21 +36,21 @@ pub enum Op {
 }
 
 impl Op {
-    /// How often each comes, in a thousand.
-    const CHANCES: [(Op, u64); 17] = [
+    /// Relative frequency of each operation.
+    const WEIGHTS: [(Op, u64); 17] = [
         (Op::Read, 150),
         (Op::Write, 170),
         (Op::MapRead, 150),
         (Op::MapWrite, 170),
         (Op::Append, 60),
         (Op::Resize, 70),
-        (Op::Empty, 10),
+        (Op::OpenTruncate, 10),
         (Op::Punch, 60),
         (Op::Allocate, 25),
         (Op::AllocateKeepingSize, 15),
         (Op::Fsync, 20),
         (Op::Msync, 20),
-        (Op::CloseWriting, 60),
+        (Op::CloseWriter, 60),
         (Op::Reopen, 20),
         (Op::ReopenDirect, 10),
         (Op::SeekData, 25),
@@ -62,9 +62,9 @@ impl Op {
     }
 
     fn any(random: &mut Random) -> Self {
-        let mut left = random.between(0, Self::CHANCES.iter().map(|(_, chance)| chance).sum());
-        for (op, chance) in Self::CHANCES {
-            match left.checked_sub(chance) {
+        let mut left = random.between(0, Self::WEIGHTS.iter().map(|(_, weight)| weight).sum());
+        for (op, weight) in Self::WEIGHTS {
+            match left.checked_sub(weight) {
                 None => return op,
                 Some(less) => left = less,
             }
@@ -73,10 +73,10 @@ impl Op {
     }
 }
 
-/// One step, and where its effect is looked at afterwards.
+/// An operation on `node`, whose effect is then verified from the `witness` node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// The position in the list as it was made; what is written follows from it.
+    /// Position in the original sequence. Determines the data written.
     pub index: usize,
     pub node: usize,
     pub op: Op,
@@ -87,7 +87,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// What this step writes to a position: never zero, so that it differs from a hole.
+    /// Returns the byte that this step writes at `position`. It is never zero, to tell data from holes.
     pub fn byte(&self, position: u64) -> u8 {
         (1 + (self.index as u64 * 41 + position * 7 + position / PAGE) % 255) as u8
     }
@@ -101,7 +101,10 @@ impl std::fmt::Display for Step {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Step { index, node, op, at, bytes, witness, witness_maps } = self;
         let by = if *witness_maps { "mapping" } else { "read" };
-        write!(f, "{index}: node {node} {op:?} at {at:#x} bytes {bytes:#x}, seen from node {witness} by {by}")
+        write!(
+            f,
+            "{index}: node {node} {op:?} at {at:#x} bytes {bytes:#x}, checked on node {witness} by {by}"
+        )
     }
 }
 
@@ -112,7 +115,7 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// The same list for the same arguments, for ever.
+    /// Generates a sequence deterministically from the arguments.
     pub fn new(seed: u64, count: usize, nodes: usize, maps: bool) -> Self {
         let mut random = Random::new(seed);
         let size_max = *random.pick(&SIZES_MAX);
@@ -129,25 +132,25 @@ impl Steps {
     fn step(random: &mut Random, index: usize, nodes: usize, size_max: u64) -> Step {
         let op = Op::any(random);
         let at = Self::position(random, size_max);
-        // Holes are sometimes as large as the file; everything else is of moderate size, and often tiny.
-        let piece_max = match random.between(0, 4) {
+        // Punch and Allocate may span the whole file. Other ranges are moderate and often tiny.
+        let length_max = match random.between(0, 4) {
             0 => 16,
             1 if matches!(op, Op::Punch | Op::Allocate) => size_max,
-            _ => PIECE_MAX,
+            _ => LENGTH_MAX,
         };
-        let end = Self::position(random, size_max).clamp(at + 1, at + piece_max).min(size_max);
+        let end = Self::position(random, size_max).clamp(at + 1, at + length_max).min(size_max);
         let mut node = || random.between(0, nodes as u64) as usize;
         let (node, witness) = (node(), node());
         Step { index, node, op, at, bytes: end - at, witness, witness_maps: random.percent(50) }
     }
 
-    /// Often at or beside a page's border, and below `size_max`.
+    /// Picks an offset below `size_max`, biased towards page boundaries.
     fn position(random: &mut Random, size_max: u64) -> u64 {
         let anywhere = random.between(0, size_max);
-        let border = anywhere / PAGE * PAGE;
+        let boundary = anywhere / PAGE * PAGE;
         let position = match random.between(0, 4) {
-            0 => border,
-            1 => (border + random.between(0, 5)).saturating_sub(2),
+            0 => boundary,
+            1 => (boundary + random.between(0, 5)).saturating_sub(2),
             _ => anywhere,
         };
         position.min(size_max - 1)

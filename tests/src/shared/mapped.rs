@@ -1,19 +1,18 @@
-//! A file's bytes by pointer, while other processes write them: single machine accesses of 1, 2, 4 and 8 bytes.
+//! Single-instruction accesses of 1, 2, 4 or 8 bytes to a shared mapping that other processes modify.
 //!
-//! Mapped by the C library's mmap, as programs do it: that is what `scifs exec` changes. Accesses are relaxed atomics: on x86
-//! each is one plain `mov` (the read-modify-writes are `lock`ed instructions), so what a test sees is what the processor and the
-//! mount do, and nothing of the compiler's.
-//! No reference into the memory ever leaves this file but to whole words that are only accessed as atomics.
+//! The mapping must be created through libc's mmap, as memmap2 does, because `scifs exec` interposes on it.
+//! Loads and stores are relaxed atomics, which compile to a plain `mov` on x86, and read-modify-writes are
+//! locked instructions. Tests therefore observe the CPU and the file system, not compiler reordering. The
+//! only references to the memory that this module exposes are to atomics.
 #![allow(unsafe_code)]
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
-use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering, compiler_fence, fence};
 
-use rustix::mm::{MsyncFlags, msync, munmap};
+use memmap2::{MmapOptions, MmapRaw};
 
-/// How many bytes one access moves.
+/// The size of an access in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Width {
     One,
@@ -32,36 +31,30 @@ impl Width {
         }
     }
 
-    pub fn of(bytes: usize) -> Option<Self> {
+    pub fn from_bytes(bytes: usize) -> Option<Self> {
         [Width::One, Width::Two, Width::Four, Width::Eight].into_iter().find(|width| width.bytes() == bytes)
     }
 }
 
-/// What a mapping may be used for; decides nothing about the file's descriptor.
+/// The protection of a mapping, independent of the file's open mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Read,
     ReadWrite,
 }
 
-/// A shared mapping of the first bytes of a file; undone when dropped.
+/// A `MAP_SHARED` mapping from the start of a file, unmapped on drop.
 #[derive(Debug)]
 pub struct Mapped {
-    base: NonNull<u8>,
-    bytes: usize,
+    map: MmapRaw,
     access: Access,
 }
 
-// SAFETY: the mapping belongs to no thread, and every access to it is atomic.
-unsafe impl Send for Mapped {}
-// SAFETY: as above.
-unsafe impl Sync for Mapped {}
-
-/// Runs one atomic operation of the width's type, widening what it returns.
+/// Runs an operation on the atomic type of the given width and widens the result to `u64`.
 macro_rules! atomically {
     ($self:ident, $at:ident, $width:ident, |$cell:ident, $cast:ident| $operation:expr) => {{
         let pointer = $self.pointer($at, $width.bytes());
-        // Program order is part of what is tested: the compiler moves nothing across an access.
+        // The tests depend on program order, so the compiler must not reorder accesses.
         compiler_fence(Ordering::SeqCst);
         let result = match $width {
             Width::One => atomically!(@ AtomicU8, u8, pointer, $cell, $cast, $operation),
@@ -73,9 +66,9 @@ macro_rules! atomically {
         result
     }};
     (@ $atomic:ty, $plain:ty, $pointer:ident, $cell:ident, $cast:ident, $operation:expr) => {{
-        // SAFETY: `pointer` checked that the bytes are inside the mapping, which lives as long as `self`, and aligned.
+        // SAFETY: `pointer` checked bounds and alignment, and the mapping lives as long as `self`.
         let $cell = unsafe { <$atomic>::from_ptr($pointer.cast()) };
-        // Values of tests are chosen to fit their width; what is too wide is meant to be cut off.
+        // Truncation to the access width is intended.
         let $cast = |value: u64| value as $plain;
         u64::from($operation)
     }};
@@ -83,31 +76,24 @@ macro_rules! atomically {
 
 impl Mapped {
     pub fn shared(file: impl AsFd, bytes: usize, access: Access) -> io::Result<Self> {
-        let protection = match access {
-            Access::Read => libc::PROT_READ,
-            Access::ReadWrite => libc::PROT_READ | libc::PROT_WRITE,
+        let fd = file.as_fd().as_raw_fd();
+        let map = match access {
+            Access::Read => MmapOptions::new().len(bytes).map_raw_read_only(fd)?,
+            Access::ReadWrite => MmapOptions::new().len(bytes).map_raw(fd)?,
         };
-        let descriptor = file.as_fd().as_raw_fd();
-        // SAFETY: a new mapping at an address that the kernel chooses disturbs nothing that exists.
-        let base =
-            unsafe { libc::mmap(std::ptr::null_mut(), bytes, protection, libc::MAP_SHARED, descriptor, 0) };
-        if base == libc::MAP_FAILED {
-            return Err(io::Error::last_os_error());
-        }
-        let base = NonNull::new(base.cast()).ok_or(io::ErrorKind::AddrNotAvailable)?;
-        Ok(Self { base, bytes, access })
+        Ok(Self { map, access })
     }
 
     pub fn address(&self) -> usize {
-        self.base.as_ptr() as usize
+        self.map.as_ptr() as usize
     }
 
     pub fn len(&self) -> usize {
-        self.bytes
+        self.map.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.bytes == 0
+        self.len() == 0
     }
 
     pub fn load(&self, at: usize, width: Width) -> u64 {
@@ -115,43 +101,43 @@ impl Mapped {
     }
 
     pub fn store(&self, at: usize, width: Width, value: u64) {
-        self.must_write();
+        self.assert_writable();
         atomically!(self, at, width, |cell, cast| {
             cell.store(cast(value), Ordering::Relaxed);
             0u8
         });
     }
 
-    /// `xchg`: returns what was there.
+    /// Executes `xchg` and returns the previous value.
     pub fn swap(&self, at: usize, width: Width, value: u64) -> u64 {
-        self.must_write();
+        self.assert_writable();
         atomically!(self, at, width, |cell, cast| cell.swap(cast(value), Ordering::SeqCst))
     }
 
-    /// `lock xadd`: returns what was there.
+    /// Executes `lock xadd` and returns the previous value.
     pub fn add(&self, at: usize, width: Width, value: u64) -> u64 {
-        self.must_write();
+        self.assert_writable();
         atomically!(self, at, width, |cell, cast| cell.fetch_add(cast(value), Ordering::SeqCst))
     }
 
-    /// `lock cmpxchg`: returns what was there, whether it was the expected or not.
+    /// Executes `lock cmpxchg` and returns the previous value, whether or not it matched.
     pub fn compare_swap(&self, at: usize, width: Width, expected: u64, value: u64) -> u64 {
-        self.must_write();
+        self.assert_writable();
         atomically!(self, at, width, |cell, cast| cell
             .compare_exchange(cast(expected), cast(value), Ordering::SeqCst, Ordering::SeqCst)
             .unwrap_or_else(|found| found))
     }
 
-    /// `mfence`
+    /// Executes a full memory fence.
     pub fn fence() {
         fence(Ordering::SeqCst);
     }
 
-    /// A word of memory that is only used as a word, for control pages.
+    /// Returns the atomic at offset `at`. Those bytes must not be accessed with another width.
     pub fn word(&self, at: usize) -> &AtomicU64 {
-        self.must_write();
+        self.assert_writable();
         let pointer = self.pointer(at, 8);
-        // SAFETY: inside the mapping and aligned, as `pointer` checked; lives as long as `self`, which the result borrows.
+        // SAFETY: `pointer` checked bounds and alignment, and the result borrows the mapping.
         unsafe { AtomicU64::from_ptr(pointer.cast()) }
     }
 
@@ -167,29 +153,20 @@ impl Mapped {
         }
     }
 
-    /// `msync` of everything, and waits for it.
+    /// Calls `msync(MS_SYNC)` on the whole mapping.
     pub fn sync(&self) -> io::Result<()> {
-        // SAFETY: the range is the mapping, and syncing changes no memory.
-        Ok(unsafe { msync(self.base.as_ptr().cast(), self.bytes, MsyncFlags::SYNC) }?)
+        self.map.flush()
     }
 
-    /// A store to a mapping for reading would end the process with a signal that says nothing.
-    fn must_write(&self) {
-        assert_eq!(self.access, Access::ReadWrite, "this mapping is for reading only");
+    /// Panics on a read-only mapping, which is easier to diagnose than SIGSEGV.
+    fn assert_writable(&self) {
+        assert_eq!(self.access, Access::ReadWrite, "the mapping is read-only");
     }
 
     fn pointer(&self, at: usize, width: usize) -> *mut u8 {
-        let inside = at.checked_add(width).is_some_and(|end| end <= self.bytes);
-        assert!(inside && at.is_multiple_of(width), "{width} bytes at {at} of a mapping of {}", self.bytes);
-        // SAFETY: inside the mapping, as was just checked.
-        unsafe { self.base.as_ptr().add(at) }
-    }
-}
-
-impl Drop for Mapped {
-    fn drop(&mut self) {
-        // SAFETY: the mapping is ours alone, and nothing borrows from it any more.
-        let undone = unsafe { munmap(self.base.as_ptr().cast(), self.bytes) };
-        debug_assert!(undone.is_ok(), "the whole of an own mapping can be undone");
+        let inside = at.checked_add(width).is_some_and(|end| end <= self.len());
+        assert!(inside && at.is_multiple_of(width), "bad {width}-byte access at {at} of {}", self.len());
+        // SAFETY: the offset is in bounds, as checked above.
+        unsafe { self.map.as_mut_ptr().add(at) }
     }
 }

@@ -1,8 +1,9 @@
-//! What the tests of directories have in common: memory between processes, and processes that don't outlive their test.
+//! Utilities for multi-process tests of mounts: shared mappings, worker processes, timing and reporting.
 
-pub mod calls;
 pub mod clock;
+pub mod map_mode;
 pub mod mapped;
-pub mod surface;
-pub mod team;
+pub mod subprocess;
+pub mod summary;
+pub mod syscalls;
 pub mod watchdog;

@@ -1,16 +1,17 @@
-//! Where the variables of many instances of one test lie: on one cache line, on one page, on different pages, in different
-//! files. Each page has room for some instances, and words that belong to no test, to fetch the page by.
+//! Places a test's variables on one cache line, on one page, on separate pages or in separate files. Each
+//! iteration uses a fresh instance of the variables. A page holds several instances, plus scratch words
+//! through which a thread can fault it in without touching a variable.
 
 use super::program::THREADS_MAX;
 
 pub const PAGE_BYTES: usize = 4096;
-/// Instances of a test on one page (or set of pages).
-pub const INSTANCES_A_PAGE: usize = 60;
+/// Test instances per page (or set of pages).
+pub const INSTANCES_PER_PAGE: usize = 60;
 const LINE_BYTES: usize = 64;
-/// Between two variables on one cache line.
+/// Distance between variables on the same cache line.
 const STEP_BYTES: usize = 16;
-/// Words that no test uses: one for each thread, behind all instances.
-const SPARE_AT: usize = INSTANCES_A_PAGE * LINE_BYTES;
+/// Offset of the per-thread scratch words, which follow the instances.
+const SCRATCH_OFFSET: usize = INSTANCES_PER_PAGE * LINE_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
@@ -32,7 +33,7 @@ impl Layout {
         }
     }
 
-    pub fn of(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|layout| layout.name() == name)
     }
 
@@ -41,7 +42,7 @@ impl Layout {
     }
 
     pub fn file_bytes(self, variables: usize, instances: usize) -> usize {
-        let pages = instances.div_ceil(INSTANCES_A_PAGE);
+        let pages = instances.div_ceil(INSTANCES_PER_PAGE);
         PAGE_BYTES * pages * if self == Layout::Pages { variables } else { 1 }
     }
 
@@ -49,25 +50,25 @@ impl Layout {
         if self == Layout::Files { variable } else { 0 }
     }
 
-    /// Where in its file a variable of an instance begins.
+    /// Returns the file offset of a variable in the given instance.
     pub fn offset(self, variables: usize, variable: usize, instance: usize) -> usize {
-        let slot = instance % INSTANCES_A_PAGE;
+        let slot = instance % INSTANCES_PER_PAGE;
         let inside = match self {
             Layout::Line => slot * LINE_BYTES + variable * STEP_BYTES,
-            Layout::Page => (variable * INSTANCES_A_PAGE + slot) * STEP_BYTES,
+            Layout::Page => (variable * INSTANCES_PER_PAGE + slot) * STEP_BYTES,
             Layout::Pages | Layout::Files => slot * LINE_BYTES,
         };
         self.page(variables, variable, instance) + inside
     }
 
-    /// A word on the same page that only this thread uses, and only to have the page.
-    pub fn spare(self, variables: usize, variable: usize, instance: usize, thread: usize) -> usize {
+    /// Returns the file offset of the thread's scratch word on the variable's page.
+    pub fn scratch(self, variables: usize, variable: usize, instance: usize, thread: usize) -> usize {
         debug_assert!(thread < THREADS_MAX);
-        self.page(variables, variable, instance) + SPARE_AT + thread * LINE_BYTES
+        self.page(variables, variable, instance) + SCRATCH_OFFSET + thread * LINE_BYTES
     }
 
     fn page(self, variables: usize, variable: usize, instance: usize) -> usize {
-        let group = instance / INSTANCES_A_PAGE;
+        let group = instance / INSTANCES_PER_PAGE;
         match self {
             Layout::Pages => PAGE_BYTES * (group * variables + variable),
             _ => PAGE_BYTES * group,
@@ -88,9 +89,9 @@ mod tests {
             for (instance, variable) in (0..instances).flat_map(|i| (0..variables).map(move |v| (i, v))) {
                 let (file, at) = (layout.file_of(variable), layout.offset(variables, variable, instance));
                 assert!(taken.insert((file, at)) && at % 8 == 0 && at + 8 <= size, "{layout:?}");
-                let spare = layout.spare(variables, variable, instance, THREADS_MAX - 1);
-                assert!(spare / PAGE_BYTES == at / PAGE_BYTES && spare + 8 <= size, "{layout:?}");
-                assert!(at % PAGE_BYTES + 8 <= SPARE_AT, "{layout:?}");
+                let scratch = layout.scratch(variables, variable, instance, THREADS_MAX - 1);
+                assert!(scratch / PAGE_BYTES == at / PAGE_BYTES && scratch + 8 <= size, "{layout:?}");
+                assert!(at % PAGE_BYTES + 8 <= SCRATCH_OFFSET, "{layout:?}");
             }
         }
     }
