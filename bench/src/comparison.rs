@@ -1,26 +1,27 @@
-//! What all comparisons have in common: how often, how much, and in what form they answer.
+//! Options, progress display and output shared by all benchmarks.
 
 use std::process::ExitCode;
 
 use clap::Args;
+use indicatif::{ProgressIterator, ProgressStyle};
 
 use crate::report::Report;
 
 #[derive(Debug, Args)]
 pub(crate) struct Common {
-    /// How often each comparison is repeated.
+    /// Number of rounds per workload.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
-    /// Operations, or bytes, of one measurement, in percent of the usual.
+    /// Operations or bytes per round, as a percentage of the default.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) effort: u32,
-    /// Machine-readable.
+    /// Print the report as JSON.
     #[arg(long)]
     json: bool,
-    /// Fail where a target is missed.
+    /// Fail if a result misses its threshold (`target` in the JSON report).
     #[arg(long)]
     check: bool,
-    /// Only comparisons whose name contains this.
+    /// Run only the workloads whose name contains TEXT.
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
 }
@@ -30,11 +31,18 @@ impl Common {
         self.only.as_ref().is_none_or(|only| name.contains(only.as_str()))
     }
 
-    /// Prints the report.
+    /// Iterates over the rounds of a workload, with a progress bar if stderr is a terminal. The bar is
+    /// redrawn only between rounds, so it does not disturb the measurements.
+    pub(crate) fn rounds_with_progress(&self, label: String) -> impl Iterator<Item = u32> {
+        let style = ProgressStyle::with_template("{msg:46} {bar:20} {pos}/{len}").expect("valid template");
+        (0..self.rounds).progress_with_style(style).with_message(label)
+    }
+
+    /// Prints the report and returns the exit code.
     pub(crate) fn finish(&self, report: &Report) -> Result<ExitCode, serde_json::Error> {
         if report.is_empty() {
             eprintln!(
-                "scifs-bench: no comparison has {:?} in its name",
+                "scifs-bench: no workload name contains {:?}",
                 self.only.as_deref().unwrap_or_default()
             );
             return Ok(ExitCode::FAILURE);
@@ -44,7 +52,10 @@ impl Common {
         } else {
             print!("{report}");
         }
-        let missed = self.check && report.misses_targets();
-        Ok(if missed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+        if self.check && report.misses_targets() {
+            eprintln!("scifs-bench: a result missed its threshold; see `target` in the --json output");
+            return Ok(ExitCode::FAILURE);
+        }
+        Ok(ExitCode::SUCCESS)
     }
 }

@@ -1,4 +1,4 @@
-//! `scifs-bench`: SciFS beside the least that the machine could take for the same work.
+//! `scifs-bench`: measures SciFS against baselines, minimal programs that do the same work.
 
 mod cluster;
 mod comparison;
@@ -6,11 +6,11 @@ mod fabric;
 mod mapped;
 mod mode;
 mod mount;
-mod part;
 mod report;
 mod sweep;
 mod vm;
 mod wire;
+mod worker;
 
 use std::process::ExitCode;
 
@@ -20,27 +20,27 @@ use clap::{Parser, Subcommand};
 #[command(name = "scifs-bench", about = "Compares SciFS with minimal programs that do the same work")]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
-    /// A fabric beside raw sockets (or raw verbs): round trips and throughput.
+enum Command {
+    /// Compare a fabric with raw sockets or raw verbs: latency and throughput.
     Fabric(fabric::Options),
-    /// Two mounts of SciFS beside a minimal program on FUSE and TCP: faults, migrations, locks, reads and writes.
+    /// Compare the FUSE path with a minimal FUSE file system: faults, migrations, locks, reads and writes.
     Mount(mount::Options),
-    /// Programs of two nodes that share memory beside a minimal program on userfaultfd and TCP: faults, migrations, upgrades.
+    /// Compare the fast path with a minimal userfaultfd program: faults, migrations and upgrades.
     Vm(vm::Options),
-    /// The other end of a comparison; started by it.
+    /// Internal: the server of the fabric benchmark.
     #[command(hide = true)]
     Serve(fabric::ServeOptions),
-    /// A process of a comparison of mounts; started by it.
-    #[command(hide = true)]
-    MountPart(mount::PartOptions),
-    /// A process of a comparison of shared memory; started by it.
-    #[command(hide = true)]
-    VmPart(vm::PartOptions),
-    /// Nodes of SciFS for a comparison; started by it.
+    /// Internal: a worker of the mount benchmark.
+    #[command(hide = true, name = mount::COMMAND)]
+    MountWorker(mount::WorkerOptions),
+    /// Internal: a worker of the vm benchmark.
+    #[command(hide = true, name = vm::COMMAND)]
+    VmWorker(vm::WorkerOptions),
+    /// Internal: the worker that manages the SciFS cluster.
     #[command(hide = true)]
     Cluster(cluster::Options),
 }
@@ -58,7 +58,7 @@ enum Error {
 }
 
 fn main() -> ExitCode {
-    match run(&Arguments::parse().what) {
+    match run(&Arguments::parse().command) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("scifs-bench: {error}");
@@ -67,16 +67,16 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(what: &What) -> Result<ExitCode, Error> {
-    Ok(match what {
-        What::Fabric(options) => fabric::compare(options)?,
-        What::Mount(options) => mount::compare(options)?,
-        What::Serve(options) => fabric::serve(options)?,
-        What::MountPart(options) => mount::part(options)?,
-        What::Vm(options) => vm::compare(options)?,
-        What::VmPart(options) => vm::part(options)?,
-        What::Cluster(options) => {
-            cluster::keep(options)?;
+fn run(command: &Command) -> Result<ExitCode, Error> {
+    Ok(match command {
+        Command::Fabric(options) => fabric::compare(options)?,
+        Command::Mount(options) => mount::compare(options)?,
+        Command::Serve(options) => fabric::serve(options)?,
+        Command::MountWorker(options) => mount::worker(options)?,
+        Command::Vm(options) => vm::compare(options)?,
+        Command::VmWorker(options) => vm::worker(options)?,
+        Command::Cluster(options) => {
+            cluster::run_worker(options)?;
             ExitCode::SUCCESS
         }
     })

@@ -1,15 +1,11 @@
-//! A file's words by pointer, while others write them.
-//!
-//! Accesses are atomics of 8 bytes, single instructions on every 64-bit machine; no other reference into the memory leaves
-//! this file.
+//! A shared file mapping that other processes may modify concurrently, exposed only as 64-bit atomics.
 #![allow(unsafe_code)]
 
 use std::fs::File;
 use std::io;
-use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
+use memmap2::{MmapOptions, MmapRaw};
 
 use crate::sweep::{PAGE_BYTES, WORD_BYTES, WORDS, Words};
 
@@ -19,56 +15,41 @@ pub(crate) enum Access {
     ReadWrite,
 }
 
-/// A shared mapping of a file's first pages; undone when dropped.
-pub(crate) struct Mapped {
-    base: NonNull<u8>,
+/// A shared mapping of the first `pages` pages of a file.
+pub(crate) struct Mapping {
+    map: MmapRaw,
     pages: usize,
     access: Access,
 }
 
-// SAFETY: the memory belongs to no thread, and is only accessed by atomics.
-unsafe impl Send for Mapped {}
-// SAFETY: the same.
-unsafe impl Sync for Mapped {}
-
-impl Mapped {
+impl Mapping {
     pub(crate) fn new(file: &File, pages: usize, access: Access) -> io::Result<Self> {
-        let protection = match access {
-            Access::Read => ProtFlags::READ,
-            Access::ReadWrite => ProtFlags::READ | ProtFlags::WRITE,
-        };
-        // SAFETY: a new mapping at an address that the kernel chooses disturbs nothing that exists.
-        let base =
-            unsafe { mmap(std::ptr::null_mut(), pages * PAGE_BYTES, protection, MapFlags::SHARED, file, 0) }?;
-        let base = NonNull::new(base.cast()).ok_or(io::ErrorKind::AddrNotAvailable)?;
-        Ok(Self { base, pages, access })
+        let mut options = MmapOptions::new();
+        options.len(pages * PAGE_BYTES);
+        let map = match access {
+            Access::Read => options.map_raw_read_only(file),
+            Access::ReadWrite => options.map_raw(file),
+        }?;
+        Ok(Self { map, pages, access })
     }
 
-    /// Where it begins.
     pub(crate) fn address(&self) -> usize {
-        self.base.as_ptr().addr()
+        self.map.as_ptr().addr()
     }
 }
 
-impl Words for Mapped {
+impl Words for Mapping {
     fn word(&self, page: usize, index: usize) -> &AtomicU64 {
         assert!(page < self.pages && index < WORDS, "page {page} of {}", self.pages);
-        // SAFETY: inside the mapping, as was just checked, so aligned as well; it lives as long as `self`, which the
-        // result borrows. Nobody in this process accesses it otherwise than by atomics, and a mapping for reading is only
-        // loaded from.
-        unsafe { AtomicU64::from_ptr(self.base.as_ptr().add(page * PAGE_BYTES + index * WORD_BYTES).cast()) }
+        // SAFETY: the word is aligned and, as asserted, inside the mapping, which outlives the returned
+        // borrow. This process accesses it only atomically, and only loads from read-only mappings.
+        unsafe {
+            AtomicU64::from_ptr(self.map.as_mut_ptr().add(page * PAGE_BYTES + index * WORD_BYTES).cast())
+        }
     }
 
     fn swap(&self, page: usize, value: u64) -> u64 {
-        assert_eq!(self.access, Access::ReadWrite, "this mapping is for reading only");
+        assert_eq!(self.access, Access::ReadWrite, "the mapping is read-only");
         self.word(page, 0).swap(value, Ordering::Relaxed)
-    }
-}
-
-impl Drop for Mapped {
-    fn drop(&mut self) {
-        // SAFETY: the mapping is ours alone, and nothing borrows from it any more.
-        let undone = unsafe { munmap(self.base.as_ptr().cast(), self.pages * PAGE_BYTES) };
-        debug_assert!(undone.is_ok(), "the whole of an own mapping can be undone");
     }
 }

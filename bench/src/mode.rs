@@ -1,4 +1,4 @@
-//! How the receivers wait.
+//! Whether receive threads busy-poll or block.
 
 use clap::ValueEnum;
 
@@ -18,7 +18,7 @@ impl Mode {
         }
     }
 
-    /// How long receivers poll, where those that spin do so for `spinning_us`.
+    /// Returns the polling time for this mode: `spinning_us` or zero.
     pub(crate) fn spin_us(self, spinning_us: u64) -> u64 {
         match self {
             Self::Spinning => spinning_us,
@@ -26,7 +26,7 @@ impl Mode {
         }
     }
 
-    /// What a comparison is called for `--only`.
+    /// Returns the full workload name that `--only` matches against.
     pub(crate) fn label(self, comparison: &str) -> String {
         format!("{comparison} {}", self.name())
     }

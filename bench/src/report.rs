@@ -1,19 +1,19 @@
-//! The table, and the same for machines.
+//! Summarizes measurements as a table or as JSON.
 
 use std::fmt;
 
 use serde::Serialize;
 
-use crate::sweep::Measured;
+use crate::sweep::Measurement;
 
-/// What one number is. All are measured in nanoseconds: of an operation, of a byte, or from one operation to the next.
+/// How a result is displayed. All measurements are taken in nanoseconds, per operation or per byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
-    /// The time of one operation; less is better.
+    /// Time per operation.
     Latency,
-    /// Bytes in a time.
+    /// Bytes per second.
     Rate,
-    /// Operations in a time.
+    /// Operations per second.
     Frequency,
 }
 
@@ -26,7 +26,7 @@ impl Unit {
         }
     }
 
-    fn shown(self, nanos: f64) -> f64 {
+    fn convert(self, nanos: f64) -> f64 {
         match self {
             Self::Latency => nanos / 1000.0,
             Self::Rate => 1e9 / nanos / f64::from(1 << 20),
@@ -35,17 +35,17 @@ impl Unit {
     }
 }
 
-/// The most that a time may be, or the least of a rate.
+/// The threshold for `--check`: a maximum for latencies, a minimum for rates.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Bound {
-    /// In floors.
-    Floors(f64),
-    /// In sums of the references.
+    /// A multiple of the baseline.
+    Baseline(f64),
+    /// A multiple of the sum of the references.
     References(f64),
     Microseconds(f64),
 }
 
-/// What the rounds gave.
+/// One measurement per round.
 #[derive(Debug, Default)]
 pub(crate) struct Series {
     typical: Vec<f64>,
@@ -53,37 +53,37 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    pub(crate) fn push(&mut self, measured: Measured) {
+    pub(crate) fn push(&mut self, measured: Measurement) {
         self.typical.push(measured.typical);
         self.p99.extend(measured.p99);
     }
 
-    fn shown(&self, unit: Unit) -> Vec<f64> {
-        self.typical.iter().map(|nanos| unit.shown(*nanos)).collect()
+    fn convert(&self, unit: Unit) -> Vec<f64> {
+        self.typical.iter().map(|nanos| unit.convert(*nanos)).collect()
     }
 
-    fn figure(&self, unit: Unit) -> Option<Figure> {
-        let mut p99: Vec<f64> = self.p99.iter().map(|nanos| unit.shown(*nanos)).collect();
+    fn summary(&self, unit: Unit) -> Option<Summary> {
+        let mut p99: Vec<f64> = self.p99.iter().map(|nanos| unit.convert(*nanos)).collect();
         let p99 = (!p99.is_empty()).then(|| median(&mut p99));
-        (!self.typical.is_empty()).then(|| Figure { median: median(&mut self.shown(unit)), p99 })
+        (!self.typical.is_empty()).then(|| Summary { median: median(&mut self.convert(unit)), p99 })
     }
 }
 
-/// One comparison.
+/// The measurements of one workload in one mode.
 #[derive(Debug)]
 pub(crate) struct Row {
     workload: String,
     mode: Option<&'static str>,
     unit: Unit,
     bound: Option<Bound>,
-    pub(crate) floor: Series,
+    pub(crate) baseline: Series,
     pub(crate) subject: Series,
-    /// Measured in the same rounds.
+    /// Additional measurements from the same rounds, such as raw TCP.
     pub(crate) references: Vec<(&'static str, Series)>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
-struct Figure {
+struct Summary {
     median: f64,
     p99: Option<f64>,
 }
@@ -93,20 +93,23 @@ struct Line {
     workload: String,
     mode: Option<&'static str>,
     unit: &'static str,
-    floor: Option<Figure>,
-    scifs: Figure,
+    #[serde(rename = "floor")]
+    baseline: Option<Summary>,
+    scifs: Summary,
     ratio: Option<Ratio>,
-    references: Vec<(&'static str, Figure)>,
+    references: Vec<(&'static str, Summary)>,
     target: Option<Target>,
 }
 
-/// To the floor.
+/// The SciFS result divided by the baseline result.
 #[derive(Clone, Copy, Debug, Serialize)]
 struct Ratio {
     median: f64,
-    /// Those of the single rounds, to see how much the machine was disturbed.
-    least: f64,
-    most: f64,
+    /// The range of per-round ratios, which indicates noise.
+    #[serde(rename = "least")]
+    min: f64,
+    #[serde(rename = "most")]
+    max: f64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -122,44 +125,47 @@ impl Row {
         unit: Unit,
         bound: Option<Bound>,
     ) -> Self {
-        let (floor, subject, references) = (Series::default(), Series::default(), Vec::new());
-        Self { workload, mode, unit, bound, floor, subject, references }
+        let (baseline, subject, references) = (Series::default(), Series::default(), Vec::new());
+        Self { workload, mode, unit, bound, baseline, subject, references }
     }
 
     fn line(self) -> Option<Line> {
         let unit = self.unit;
-        let (floor, scifs) = (self.floor.figure(unit), self.subject.figure(unit)?);
+        let (baseline, scifs) = (self.baseline.summary(unit), self.subject.summary(unit)?);
         let references: Vec<_> = self
             .references
             .iter()
-            .filter_map(|(name, series)| series.figure(unit).map(|figure| (*name, figure)))
+            .filter_map(|(name, series)| series.summary(unit).map(|summary| (*name, summary)))
             .collect();
-        let target = self.bound.and_then(|bound| target(bound, unit, scifs, floor, &references));
-        let ratio = floor.map(|floor| ratio(unit, &self.subject, &self.floor, scifs.median / floor.median));
+        let target = self.bound.and_then(|bound| target(bound, unit, scifs, baseline, &references));
+        let ratio = baseline
+            .map(|baseline| ratio(unit, &self.subject, &self.baseline, scifs.median / baseline.median));
         let Self { workload, mode, .. } = self;
-        Some(Line { workload, mode, unit: unit.name(), floor, scifs, ratio, references, target })
+        Some(Line { workload, mode, unit: unit.name(), baseline, scifs, ratio, references, target })
     }
 }
 
-fn ratio(unit: Unit, subject: &Series, floor: &Series, median: f64) -> Ratio {
-    let pairs = subject.shown(unit).into_iter().zip(floor.shown(unit));
-    let mut ratios: Vec<f64> = pairs.map(|(subject, floor)| subject / floor).collect();
+fn ratio(unit: Unit, subject: &Series, baseline: &Series, median: f64) -> Ratio {
+    let pairs = subject.convert(unit).into_iter().zip(baseline.convert(unit));
+    let mut ratios: Vec<f64> = pairs.map(|(subject, baseline)| subject / baseline).collect();
     ratios.sort_by(f64::total_cmp);
     let end = |ratio: Option<&f64>| ratio.copied().unwrap_or(f64::NAN);
-    Ratio { median, least: end(ratios.first()), most: end(ratios.last()) }
+    Ratio { median, min: end(ratios.first()), max: end(ratios.last()) }
 }
 
 fn target(
     bound: Bound,
     unit: Unit,
-    scifs: Figure,
-    floor: Option<Figure>,
-    references: &[(&str, Figure)],
+    scifs: Summary,
+    baseline: Option<Summary>,
+    references: &[(&str, Summary)],
 ) -> Option<Target> {
     let bound = match bound {
-        Bound::Floors(floors) => floor?.median * floors,
-        Bound::References(sums) => references.iter().map(|(_, figure)| figure.median).sum::<f64>() * sums,
-        Bound::Microseconds(most) => most,
+        Bound::Baseline(factor) => baseline?.median * factor,
+        Bound::References(factor) => {
+            references.iter().map(|(_, summary)| summary.median).sum::<f64>() * factor
+        }
+        Bound::Microseconds(max) => max,
     };
     let reached = match unit {
         Unit::Latency => scifs.median <= bound,
@@ -175,7 +181,6 @@ pub(crate) fn median(values: &mut [f64]) -> f64 {
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
-    /// What was compared with what.
     title: String,
     rounds: u32,
     lines: Vec<Line>,
@@ -186,7 +191,7 @@ impl Report {
         Self { title, rounds, lines: Vec::new() }
     }
 
-    /// A row without rounds says nothing.
+    /// Adds a row, unless it has no measurements.
     pub(crate) fn add(&mut self, row: Row) {
         self.lines.extend(row.line());
     }
@@ -204,7 +209,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Figure {
+impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>9.1}", self.median)?;
         match self.p99 {
@@ -216,17 +221,11 @@ impl fmt::Display for Figure {
 
 impl fmt::Display for Ratio {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>7.2} {:>7.2}-{:<7.2}", self.median, self.least, self.most)
+        write!(f, "{:>7.2} {:>7.2}-{:<7.2}", self.median, self.min, self.max)
     }
 }
 
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.1} {}", self.bound, if self.reached { "reached" } else { "missed" })
-    }
-}
-
-/// What there isn't is left blank, as wide as it would be.
+/// Displays the value, or the given number of spaces if there is none.
 struct Blank<T>(Option<T>, usize);
 
 impl<T: fmt::Display> fmt::Display for Blank<T> {
@@ -247,11 +246,10 @@ impl fmt::Display for Line {
             Some(mode) => format!("{} {mode}", self.workload),
             None => self.workload.clone(),
         };
-        let (floor, ratio) = (Blank(self.floor, FIGURE_WIDTH), Blank(self.ratio, RATIO_WIDTH));
-        write!(f, "{name:<38} {:>6} {floor} {} {ratio}", self.unit, self.scifs)?;
-        writeln!(f, "  {}", Blank(self.target, 0))?;
-        for (name, figure) in &self.references {
-            writeln!(f, "  {name:<36} {:>6} {figure}", self.unit)?;
+        let (baseline, ratio) = (Blank(self.baseline, FIGURE_WIDTH), Blank(self.ratio, RATIO_WIDTH));
+        writeln!(f, "{name:<44} {:>6} {baseline} {} {ratio}", self.unit, self.scifs)?;
+        for (name, summary) in &self.references {
+            writeln!(f, "  {name:<42} {:>6} {summary}", self.unit)?;
         }
         Ok(())
     }
@@ -262,8 +260,8 @@ impl fmt::Display for Report {
         writeln!(f, "{}, medians of {} alternating rounds", self.title, self.rounds)?;
         writeln!(
             f,
-            "{:<38} {:>6} {:>9} {:>9} {:>9} {:>9} {:>7} {:>15}  target",
-            "", "", "floor", "p99", "scifs", "p99", "ratio", "rounds"
+            "{:<44} {:>6} {:>9} {:>9} {:>9} {:>9} {:>7} {:>15}",
+            "", "", "baseline", "p99", "scifs", "p99", "ratio", "ratio range"
         )?;
         self.lines.iter().try_for_each(|line| line.fmt(f))
     }
@@ -275,8 +273,8 @@ mod tests {
 
     fn target_of(unit: Unit, bound: Bound, subject: f64, references: &[f64]) -> Option<bool> {
         let mut row = Row::new("work".into(), None, unit, Some(bound));
-        let at = |typical| Measured { typical, p99: None };
-        row.floor.push(at(1000.0));
+        let at = |typical| Measurement { typical, p99: None };
+        row.baseline.push(at(1000.0));
         row.subject.push(at(subject));
         for typical in references {
             let mut series = Series::default();
@@ -287,25 +285,25 @@ mod tests {
     }
 
     #[test]
-    fn times_have_a_most_and_rates_a_least() {
-        let most = |nanos| target_of(Unit::Latency, Bound::Floors(1.3), nanos, &[]);
-        assert_eq!((most(1300.0), most(1301.0)), (Some(true), Some(false)));
-        let least = |nanos| target_of(Unit::Rate, Bound::Floors(0.5), nanos, &[]);
-        assert_eq!((least(2000.0), least(2001.0)), (Some(true), Some(false)));
+    fn threshold_is_a_maximum_for_latency_and_a_minimum_for_rates() {
+        let max = |nanos| target_of(Unit::Latency, Bound::Baseline(1.3), nanos, &[]);
+        assert_eq!((max(1300.0), max(1301.0)), (Some(true), Some(false)));
+        let min = |nanos| target_of(Unit::Rate, Bound::Baseline(0.5), nanos, &[]);
+        assert_eq!((min(2000.0), min(2001.0)), (Some(true), Some(false)));
     }
 
     #[test]
-    fn a_bound_is_of_the_sum_of_the_references_or_of_the_clock() {
+    fn threshold_can_be_relative_to_references_or_absolute() {
         let sum = |nanos| target_of(Unit::Latency, Bound::References(1.3), nanos, &[30_000.0, 10_000.0]);
         assert_eq!((sum(52_000.0), sum(52_100.0)), (Some(true), Some(false)));
-        let clock = |nanos| target_of(Unit::Latency, Bound::Microseconds(10.0), nanos, &[]);
-        assert_eq!((clock(10_000.0), clock(10_001.0)), (Some(true), Some(false)));
+        let absolute = |nanos| target_of(Unit::Latency, Bound::Microseconds(10.0), nanos, &[]);
+        assert_eq!((absolute(10_000.0), absolute(10_001.0)), (Some(true), Some(false)));
     }
 
     #[test]
-    fn what_has_no_floor_has_no_ratio_and_no_target_in_floors() {
-        let mut row = Row::new("work".into(), None, Unit::Frequency, Some(Bound::Floors(1.0)));
-        row.subject.push(Measured { typical: 1000.0, p99: Some(2000.0) });
+    fn row_without_baseline_has_no_ratio_or_relative_threshold() {
+        let mut row = Row::new("work".into(), None, Unit::Frequency, Some(Bound::Baseline(1.0)));
+        row.subject.push(Measurement { typical: 1000.0, p99: Some(2000.0) });
         let line = row.line().unwrap();
         assert!(line.ratio.is_none() && line.target.is_none());
         assert!(Row::new("work".into(), None, Unit::Frequency, None).line().is_none());

@@ -1,5 +1,5 @@
-//! The comparisons of mounts and of shared memory, with a folder in the place of SciFS: what they measure on the real floor, and that
-//! nothing stays behind, however they end.
+//! Runs the mount and vm benchmarks with the real baselines and a plain directory in place of SciFS. Checks
+//! the reports, and that no mount or directory is left behind however a run ends.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// For what takes a second on an idle machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Generous limit for steps that take a second on an idle machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Two paths to one folder, which is as coherent as it can be.
-const STAND_IN: &str = r#"#!/bin/sh
+/// A fake `scifs` whose two "mounts" are the same directory, and therefore coherent.
+const FAKE_SCIFS: &str = r#"#!/bin/sh
 case "$1 $2" in
 "dev up") mkdir "$5/n1" && ln -s n1 "$5/n2" ;;
 "dev down") rm -r "$3/n1" "$3/n2" ;;
@@ -20,23 +20,23 @@ case "$1 $2" in
 esac
 "#;
 
-/// Where the parts make their folders, and the stand-in beside it.
-struct Place {
-    folder: PathBuf,
+/// A temporary directory that holds the fake `scifs` and the workers' TMPDIR.
+struct Sandbox {
+    dir: PathBuf,
 }
 
-impl Place {
+impl Sandbox {
     fn new(test: &str) -> Self {
-        let folder = std::env::temp_dir().join(format!("scifs-{}-{test}", std::process::id()));
-        std::fs::create_dir_all(folder.join("parts")).unwrap();
-        let place = Self { folder };
-        std::fs::write(place.scifs(), STAND_IN).unwrap();
-        std::fs::set_permissions(place.scifs(), PermissionsExt::from_mode(0o755)).unwrap();
-        place
+        let dir = tempfile::TempDir::with_prefix(format!("scifs-{test}-")).unwrap().keep();
+        std::fs::create_dir_all(dir.join("workers")).unwrap();
+        let sandbox = Self { dir };
+        std::fs::write(sandbox.scifs(), FAKE_SCIFS).unwrap();
+        std::fs::set_permissions(sandbox.scifs(), PermissionsExt::from_mode(0o755)).unwrap();
+        sandbox
     }
 
     fn scifs(&self) -> PathBuf {
-        self.folder.join("scifs")
+        self.dir.join("scifs")
     }
 
     fn bench(&self, arguments: &[&str]) -> Command {
@@ -46,121 +46,121 @@ impl Place {
     fn compare(&self, what: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_scifs-bench"));
         command.args([what, "--effort=1", "--scifs"]).arg(self.scifs()).args(arguments);
-        command.env("TMPDIR", self.folder.join("parts")).stdin(Stdio::null());
+        command.env("TMPDIR", self.dir.join("workers")).stdin(Stdio::null());
         command
     }
 
-    fn left(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(self.folder.join("parts")).unwrap();
+    fn leftovers(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(self.dir.join("workers")).unwrap();
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     }
 
-    fn wait_until(&self, what: &str, holds: impl Fn(&[String]) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
-        while !holds(&self.left()) {
-            assert!(Instant::now() < deadline, "not {what}: {:?}", self.left());
+    fn wait_until(&self, what: &str, condition: impl Fn(&[String]) -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !condition(&self.leftovers()) {
+            assert!(Instant::now() < deadline, "timed out waiting until {what}: {:?}", self.leftovers());
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// Starts a comparison that takes for ever, and waits until it is in the middle.
+    /// Starts a very long benchmark and waits until the baseline is being mounted.
     fn started(&self) -> Child {
         let mut command = self.bench(&["--rounds=1000"]);
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        self.wait_until("mounted", |left| left.iter().any(|name| name.ends_with("floor-2")));
+        self.wait_until("mounted", |leftovers| leftovers.iter().any(|name| name.ends_with("baseline-2")));
         child
     }
 }
 
-impl Drop for Place {
+impl Drop for Sandbox {
     fn drop(&mut self) {
-        // Fails when something is still mounted, and must not remove what is below it.
-        if is_mounted_below(&self.folder) {
-            eprintln!("mounts are left below {}", self.folder.display());
+        // Never delete recursively through a live mount.
+        if is_mounted_below(&self.dir) {
+            eprintln!("leftover mounts under {}", self.dir.display());
             return;
         }
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
-fn is_mounted_below(folder: &Path) -> bool {
-    std::fs::read_to_string("/proc/self/mounts").unwrap().contains(folder.to_str().unwrap())
+fn is_mounted_below(dir: &Path) -> bool {
+    std::fs::read_to_string("/proc/self/mounts").unwrap().contains(dir.to_str().unwrap())
 }
 
-fn end_of(child: &mut Child) -> ExitStatus {
-    let deadline = Instant::now() + PATIENCE;
+fn wait_for_exit(child: &mut Child) -> ExitStatus {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(status) = child.try_wait().unwrap() {
             return status;
         }
-        assert!(Instant::now() < deadline, "it does not end");
+        assert!(Instant::now() < deadline, "the benchmark did not exit");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-fn said(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[test]
-fn every_workload_is_measured_beside_the_floor_and_its_references() {
-    let place = Place::new("all");
-    let output = place.bench(&["--rounds=2", "--json"]).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+fn every_workload_reports_baseline_and_references() {
+    let sandbox = Sandbox::new("all");
+    let output = sandbox.bench(&["--rounds=2", "--json"]).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let lines = report["lines"].as_array().unwrap();
     // Spinning and blocking.
     assert_eq!(lines.len(), 2 * 14);
     for line in lines {
-        for who in ["floor", "scifs"] {
-            assert!(line[who]["median"].as_f64().unwrap() > 0.0, "{line}");
+        for key in ["floor", "scifs"] {
+            assert!(line[key]["median"].as_f64().unwrap() > 0.0, "{line}");
         }
         for reference in line["references"].as_array().unwrap() {
             assert!(reference[1]["median"].as_f64().unwrap() > 0.0, "{line}");
         }
         assert_eq!(line["target"].is_null(), line["references"].as_array().unwrap().is_empty());
     }
-    assert_eq!(place.left(), [""; 0]);
-    assert!(!is_mounted_below(&place.folder));
+    assert_eq!(sandbox.leftovers(), [""; 0]);
+    assert!(!is_mounted_below(&sandbox.dir));
 }
 
 #[test]
-fn a_comparison_that_is_interrupted_says_so_and_leaves_nothing() {
-    let place = Place::new("interrupted");
-    let mut child = place.started();
+fn interrupted_benchmark_fails_and_cleans_up() {
+    let sandbox = Sandbox::new("interrupted");
+    let mut child = sandbox.started();
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-    assert!(!end_of(&mut child).success());
-    assert_eq!(place.left(), [""; 0]);
-    assert!(!is_mounted_below(&place.folder));
+    assert!(!wait_for_exit(&mut child).success());
+    assert_eq!(sandbox.leftovers(), [""; 0]);
+    assert!(!is_mounted_below(&sandbox.dir));
 }
 
 #[test]
-fn the_parts_of_a_comparison_that_is_killed_clean_up_by_themselves() {
-    let place = Place::new("killed");
-    let mut child = place.started();
+fn workers_clean_up_when_the_benchmark_is_killed() {
+    let sandbox = Sandbox::new("killed");
+    let mut child = sandbox.started();
     child.kill().unwrap();
-    end_of(&mut child);
-    place.wait_until("cleaned up", <[String]>::is_empty);
-    assert!(!is_mounted_below(&place.folder));
+    wait_for_exit(&mut child);
+    sandbox.wait_until("cleaned up", <[String]>::is_empty);
+    assert!(!is_mounted_below(&sandbox.dir));
 }
 
 #[test]
-fn a_cluster_that_does_not_come_up_is_an_error_with_its_reason() {
-    let place = Place::new("refused");
-    std::fs::write(place.scifs(), "#!/bin/sh\necho 'no cluster today' >&2\nexit 32\n").unwrap();
-    let output = place.bench(&[]).output().unwrap();
+fn cluster_startup_failure_reports_the_cause() {
+    let sandbox = Sandbox::new("refused");
+    std::fs::write(sandbox.scifs(), "#!/bin/sh\necho 'no cluster today' >&2\nexit 32\n").unwrap();
+    let output = sandbox.bench(&[]).output().unwrap();
     assert!(!output.status.success());
-    assert!(said(&output).contains("no cluster today"), "{}", said(&output));
-    assert_eq!(place.left(), [""; 0]);
+    assert!(stderr(&output).contains("no cluster today"), "{}", stderr(&output));
+    assert_eq!(sandbox.leftovers(), [""; 0]);
 }
 
-/// Two processes take pages of the floor from each other before the folder is asked for what it can't give.
+/// The baseline round must succeed first. Mapping the fake mount through libscifs then fails.
 #[test]
-fn memory_that_is_not_on_the_fast_path_is_not_measured() {
-    let place = Place::new("slow");
-    let output = place.compare("vm", &["--rounds=1", "--only=exclusive migration"]).output().unwrap();
+fn vm_benchmark_rejects_memory_outside_the_fast_path() {
+    let sandbox = Sandbox::new("slow");
+    let output = sandbox.compare("vm", &["--rounds=1", "--only=exclusive migration"]).output().unwrap();
     assert!(!output.status.success());
-    assert!(said(&output).contains("is not on a SciFS mount"), "{}", said(&output));
-    assert!(!said(&output).contains("floor"), "{}", said(&output));
-    assert_eq!(place.left(), [""; 0]);
+    assert!(stderr(&output).contains("is not on a SciFS mount"), "{}", stderr(&output));
+    assert!(!stderr(&output).contains("baseline"), "{}", stderr(&output));
+    assert_eq!(sandbox.leftovers(), [""; 0]);
 }

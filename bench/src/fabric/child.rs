@@ -1,10 +1,10 @@
-//! The other end, in a process of its own that ends with this one.
+//! The server process of a fabric benchmark. It exits with its parent.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use super::BenchError;
-use super::program::Program;
+use super::transport::Transport;
 use crate::mode::Mode;
 
 pub(super) struct Child {
@@ -13,23 +13,23 @@ pub(super) struct Child {
 }
 
 impl Child {
-    pub(super) fn start(program: Program, mode: Mode) -> Result<Self, BenchError> {
-        let mut command = program.other_end(mode).map_err(BenchError::Spawn)?;
+    pub(super) fn start(transport: Transport, mode: Mode) -> Result<Self, BenchError> {
+        let mut command = transport.server_command(mode).map_err(BenchError::Spawn)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = Self { process: command.spawn().map_err(BenchError::Spawn)?, address: String::new() };
-        let mut said = String::new();
+        let mut output = String::new();
         if let Some(out) = child.process.stdout.take() {
-            BufReader::new(out).read_line(&mut said).map_err(BenchError::Spawn)?;
+            BufReader::new(out).read_line(&mut output).map_err(BenchError::Spawn)?;
         }
-        let address = said.strip_prefix("ready ").map(|address| address.trim().to_owned());
-        child.address = address.ok_or(BenchError::Child(said))?;
+        let address = output.strip_prefix("ready ").map(|address| address.trim().to_owned());
+        child.address = address.ok_or(BenchError::Child(output))?;
         Ok(child)
     }
 }
 
 impl Drop for Child {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The server may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -1,5 +1,5 @@
-//! The same work over any fabric. As in SciFS itself, the receiving thread does all of it: its handler answers, and
-//! begins the next round trip, from within the event.
+//! Runs the workloads over any `Fabric`. As in SciFS, the receive thread does all the work: its handler sends
+//! the reply or starts the next round trip.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,17 +15,17 @@ use super::workload::{REQUEST_BYTES, WARM_UP, Workload};
 use crate::report::median;
 use crate::sweep::PAGE_BYTES;
 
-const PATIENCE_S: u64 = 60;
+const TIMEOUT_S: u64 = 60;
 
-/// What the first byte of a request asks for.
-const ASK_SMALL: u8 = 1;
-const ASK_PAGE: u8 = 2;
+// Request opcodes, stored in the first byte.
+const GET_SMALL: u8 = 1;
+const GET_PAGE: u8 = 2;
 const STREAM: u8 = 3;
 const STREAM_END: u8 = 4;
 
-fn request(ask: u8) -> [u8; REQUEST_BYTES] {
+fn request(opcode: u8) -> [u8; REQUEST_BYTES] {
     let mut request = [0; REQUEST_BYTES];
-    request[0] = ask;
+    request[0] = opcode;
     request
 }
 
@@ -37,10 +37,10 @@ struct Server {
 impl Handler for Server {
     fn on_event(&self, event: Event<'_>) {
         let Event::Message { peer, bytes } = event else { return };
-        // The driver has one request under way, so the answer always fits.
+        // The client has one request in flight, so the send queue cannot be full.
         let _ = match bytes.first() {
-            Some(&ASK_SMALL) => self.fabric.send(peer, &request(ASK_SMALL), &[]),
-            Some(&ASK_PAGE) => self.fabric.send(peer, &[], &self.page),
+            Some(&GET_SMALL) => self.fabric.send(peer, &request(GET_SMALL), &[]),
+            Some(&GET_PAGE) => self.fabric.send(peer, &[], &self.page),
             Some(&STREAM_END) => self.fabric.send(peer, &request(STREAM_END), &[]),
             _ => Ok(()),
         };
@@ -55,18 +55,18 @@ pub(super) fn serve(fabric: Arc<dyn Fabric>, ready: impl FnOnce(&str)) -> Result
     Ok(())
 }
 
-/// The driver's handler: begins the next round trip when one has ended.
-struct Driver {
+/// The client's handler. Each reply starts the next round trip.
+struct Client {
     fabric: Arc<dyn Fabric>,
     workload: Workload,
-    left: AtomicUsize,
-    times: Mutex<Times>,
+    remaining: AtomicUsize,
+    times: Mutex<Samples>,
     progress: Mutex<Progress>,
     changed: Condvar,
 }
 
-struct Times {
-    begun: Instant,
+struct Samples {
+    started: Instant,
     all: Vec<f64>,
 }
 
@@ -75,66 +75,66 @@ struct Progress {
     peer: Option<NodeId>,
     finished: u32,
     writable: bool,
-    wrong: Option<String>,
+    error: Option<String>,
 }
 
-impl Handler for Driver {
+impl Handler for Client {
     fn on_event(&self, event: Event<'_>) {
         match event {
-            Event::Message { peer, .. } => self.answered(peer),
-            Event::Up { peer, .. } => self.note(|progress| progress.peer = Some(peer)),
-            Event::Writable { .. } => self.note(|progress| progress.writable = true),
+            Event::Message { peer, .. } => self.on_reply(peer),
+            Event::Up { peer, .. } => self.update(|progress| progress.peer = Some(peer)),
+            Event::Writable { .. } => self.update(|progress| progress.writable = true),
             Event::Down { .. } | Event::ConnectFailed { .. } => {
-                self.note(|progress| progress.wrong = Some(format!("{event:?}")));
+                self.update(|progress| progress.error = Some(format!("{event:?}")));
             }
             _ => {}
         }
     }
 }
 
-impl Driver {
-    fn note(&self, change: impl FnOnce(&mut Progress)) {
+impl Client {
+    fn update(&self, change: impl FnOnce(&mut Progress)) {
         change(&mut self.progress.lock());
         self.changed.notify_all();
     }
 
-    fn answered(&self, peer: NodeId) {
-        let Workload::RoundTrip { answer_bytes } = self.workload else {
-            self.note(|progress| progress.finished += 1);
+    fn on_reply(&self, peer: NodeId) {
+        let Workload::RoundTrip { reply_bytes } = self.workload else {
+            self.update(|progress| progress.finished += 1);
             return;
         };
         let mut times = self.times.lock();
         let now = Instant::now();
-        let took = (now - times.begun).as_nanos() as f64;
-        times.all.push(took);
-        if self.left.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.note(|progress| progress.finished += 1);
+        let elapsed = (now - times.started).as_nanos() as f64;
+        times.all.push(elapsed);
+        if self.remaining.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.update(|progress| progress.finished += 1);
             return;
         }
-        times.begun = now;
+        times.started = now;
         drop(times);
-        if let Err(error) = self.ask(peer, answer_bytes) {
-            self.note(|progress| progress.wrong = Some(error.to_string()));
+        if let Err(error) = self.send_request(peer, reply_bytes) {
+            self.update(|progress| progress.error = Some(error.to_string()));
         }
     }
 
-    fn ask(&self, peer: NodeId, answer_bytes: usize) -> Result<(), SendError> {
-        let ask = if answer_bytes == PAGE_BYTES { ASK_PAGE } else { ASK_SMALL };
-        self.fabric.send(peer, &request(ask), &[])
+    fn send_request(&self, peer: NodeId, reply_bytes: usize) -> Result<(), SendError> {
+        let opcode = if reply_bytes == PAGE_BYTES { GET_PAGE } else { GET_SMALL };
+        self.fabric.send(peer, &request(opcode), &[])
     }
 
-    /// Waits until `is` gives something.
-    fn wait<T>(&self, is: impl Fn(&mut Progress) -> Option<T>) -> Result<T, BenchError> {
+    /// Waits until `condition` returns `Some`.
+    fn wait<T>(&self, condition: impl Fn(&mut Progress) -> Option<T>) -> Result<T, BenchError> {
         let mut progress = self.progress.lock();
         loop {
-            if let Some(wrong) = progress.wrong.take() {
-                return Err(BenchError::Event(wrong));
+            if let Some(error) = progress.error.take() {
+                return Err(BenchError::Event(error));
             }
-            if let Some(found) = is(&mut progress) {
+            if let Some(found) = condition(&mut progress) {
                 return Ok(found);
             }
-            if self.changed.wait_for(&mut progress, Duration::from_secs(PATIENCE_S)).timed_out() {
-                return Err(BenchError::Stuck(PATIENCE_S));
+            if self.changed.wait_for(&mut progress, Duration::from_secs(TIMEOUT_S)).timed_out() {
+                return Err(BenchError::Timeout(TIMEOUT_S));
             }
         }
     }
@@ -147,7 +147,7 @@ impl Driver {
         })
     }
 
-    fn send_patiently(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), BenchError> {
+    fn send_blocking(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), BenchError> {
         loop {
             match self.fabric.send(peer, head, body) {
                 Ok(()) => return Ok(()),
@@ -159,48 +159,48 @@ impl Driver {
         }
     }
 
-    fn stream_of(&self, peer: NodeId, message_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
+    fn time_stream(&self, peer: NodeId, message_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
         let body = [Region::new("bench", message_bytes as u64)?.whole()];
         body.iter().try_for_each(|slice| slice.write_from(&vec![STREAM; message_bytes]))?;
-        let begun = Instant::now();
+        let started = Instant::now();
         for _ in 0..repeats {
-            self.send_patiently(peer, &[], &body)?;
+            self.send_blocking(peer, &[], &body)?;
         }
-        self.send_patiently(peer, &request(STREAM_END), &[])?;
+        self.send_blocking(peer, &request(STREAM_END), &[])?;
         self.finished()?;
-        Ok(begun.elapsed().as_nanos() as f64 / (message_bytes * repeats) as f64)
+        Ok(started.elapsed().as_nanos() as f64 / (message_bytes * repeats) as f64)
     }
 }
 
-pub(super) fn drive(
+pub(super) fn run_client(
     fabric: Arc<dyn Fabric>,
     address: &str,
     workload: Workload,
     repeats: usize,
 ) -> Result<f64, BenchError> {
     let rounds = WARM_UP + repeats;
-    let driver = Arc::new(Driver {
+    let client = Arc::new(Client {
         fabric: Arc::clone(&fabric),
         workload,
-        left: AtomicUsize::new(rounds),
-        times: Mutex::new(Times { begun: Instant::now(), all: Vec::with_capacity(rounds) }),
+        remaining: AtomicUsize::new(rounds),
+        times: Mutex::new(Samples { started: Instant::now(), all: Vec::with_capacity(rounds) }),
         progress: Mutex::default(),
         changed: Condvar::new(),
     });
-    fabric.start(Arc::clone(&driver) as Arc<dyn Handler>)?;
+    fabric.start(Arc::clone(&client) as Arc<dyn Handler>)?;
     fabric.connect(address)?;
-    let peer = driver.wait(|progress| progress.peer)?;
+    let peer = client.wait(|progress| progress.peer)?;
     let measured = match workload {
-        Workload::RoundTrip { answer_bytes } => {
-            driver.times.lock().begun = Instant::now();
-            driver.ask(peer, answer_bytes).map_err(|error| BenchError::Event(error.to_string()))?;
-            driver.finished()?;
-            let mut times = driver.times.lock();
+        Workload::RoundTrip { reply_bytes } => {
+            client.times.lock().started = Instant::now();
+            client.send_request(peer, reply_bytes).map_err(|error| BenchError::Event(error.to_string()))?;
+            client.finished()?;
+            let mut times = client.times.lock();
             median(times.all.get_mut(WARM_UP..).unwrap_or_default())
         }
         Workload::Stream { message_bytes } => {
-            driver.stream_of(peer, message_bytes, WARM_UP)?;
-            driver.stream_of(peer, message_bytes, repeats)?
+            client.time_stream(peer, message_bytes, WARM_UP)?;
+            client.time_stream(peer, message_bytes, repeats)?
         }
     };
     fabric.stop();

@@ -1,5 +1,5 @@
-//! What the floor of TCP would be if nothing had to be called: the same program as `tcp_floor.c` as one loop, into which the
-//! compiler inlines the system calls themselves. No program with a libc, or with functions, gets there; it shows what those cost.
+//! A variant of `tcp_baseline.c` that compiles to one loop with inlined system calls. Layered code cannot
+//! match it: the difference is the cost of making system calls through functions.
 
 use std::net::{TcpListener, TcpStream};
 use std::time::Instant;
@@ -13,10 +13,10 @@ use crate::mode::Mode;
 use crate::report::median;
 use crate::sweep::PAGE_BYTES;
 
-/// The receiver's buffer, as large as the fabric's.
+/// Receive buffer size, the same as the fabric's.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// What a request asks for, in its first bytes: the length of each answer, or a stream of that many bytes.
+/// A request starts with the desired reply length or, if this bit is set, the length of a following stream.
 const STREAM: u64 = 1 << 63;
 
 struct Socket {
@@ -38,24 +38,24 @@ impl Socket {
         Ok(Self { stream, flags })
     }
 
-    /// What one `recv` gives; 0 at the end.
+    /// Returns the byte count of one successful `recv`, or 0 at EOF.
     fn receive(&self, into: &mut [u8]) -> Result<usize, BenchError> {
         loop {
             match rustix::net::recv(&self.stream, &mut *into, self.flags) {
-                Ok((got, _)) => return Ok(got),
+                Ok((received, _)) => return Ok(received),
                 Err(Errno::AGAIN | Errno::INTR) => std::hint::spin_loop(),
                 Err(error) => return Err(socket_error("recv")(error.into())),
             }
         }
     }
 
-    /// True when all of `into` was received, false at the end.
+    /// Fills `into`. Returns false at EOF.
     fn receive_all(&self, into: &mut [u8]) -> Result<bool, BenchError> {
         let mut filled = 0;
         while filled < into.len() {
             match self.receive(into.get_mut(filled..).unwrap_or_default())? {
                 0 => return Ok(false),
-                got => filled += got,
+                received => filled += received,
             }
         }
         Ok(true)
@@ -77,33 +77,32 @@ pub(super) fn serve(mode: Mode, ready: impl FnOnce(&str)) -> Result<(), BenchErr
     let address = listener.local_addr().map_err(socket_error("bind"))?.to_string();
     std::thread::spawn(move || {
         let (stream, _) = listener.accept().map_err(socket_error("accept"))?;
-        answer(&Socket::new(stream, mode)?)
+        reply(&Socket::new(stream, mode)?)
     });
     ready(&address);
     Ok(())
 }
 
-/// Where a page lies in any program that has pages: copying from an aligned one takes the kernel another time than
-/// copying from the stack.
+/// A buffer aligned like a real page, because the kernel's copy speed depends on alignment.
 #[repr(align(4096))]
 struct Page([u8; PAGE_BYTES]);
 
-fn answer(socket: &Socket) -> Result<(), BenchError> {
+fn reply(socket: &Socket) -> Result<(), BenchError> {
     let mut request = [0u8; REQUEST_BYTES];
     let Page(page) = &*Box::new(Page([7; PAGE_BYTES]));
     let mut buffer = vec![0u8; BUFFER_BYTES];
     while socket.receive_all(&mut request)? {
-        let asked = request.first_chunk().map_or(0, |asked| u64::from_le_bytes(*asked));
-        if asked & STREAM == 0 {
-            socket.send(page.get(..asked as usize).unwrap_or_default())?;
+        let header = request.first_chunk().map_or(0, |header| u64::from_le_bytes(*header));
+        if header & STREAM == 0 {
+            socket.send(page.get(..header as usize).unwrap_or_default())?;
             continue;
         }
-        let mut left = (asked & !STREAM) as usize;
-        while left > 0 {
-            let most = left.min(buffer.len());
-            match socket.receive(buffer.get_mut(..most).unwrap_or_default())? {
+        let mut remaining = (header & !STREAM) as usize;
+        while remaining > 0 {
+            let max = remaining.min(buffer.len());
+            match socket.receive(buffer.get_mut(..max).unwrap_or_default())? {
                 0 => return Ok(()),
-                got => left -= got,
+                received => remaining -= received,
             }
         }
         socket.send(&request)?;
@@ -111,7 +110,7 @@ fn answer(socket: &Socket) -> Result<(), BenchError> {
     Ok(())
 }
 
-pub(super) fn drive(
+pub(super) fn run_client(
     address: &str,
     mode: Mode,
     workload: Workload,
@@ -120,44 +119,44 @@ pub(super) fn drive(
     let stream = TcpStream::connect(address).map_err(socket_error("connect"))?;
     let socket = Socket::new(stream, mode)?;
     match workload {
-        Workload::RoundTrip { answer_bytes } => round_trips(&socket, answer_bytes, repeats),
+        Workload::RoundTrip { reply_bytes } => round_trips(&socket, reply_bytes, repeats),
         Workload::Stream { message_bytes } => {
-            stream_of(&socket, message_bytes, WARM_UP)?;
-            stream_of(&socket, message_bytes, repeats)
+            time_stream(&socket, message_bytes, WARM_UP)?;
+            time_stream(&socket, message_bytes, repeats)
         }
     }
 }
 
-fn round_trips(socket: &Socket, answer_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
+fn round_trips(socket: &Socket, reply_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
     let mut request = [0u8; REQUEST_BYTES];
     if let Some(first) = request.first_chunk_mut() {
-        *first = (answer_bytes as u64).to_le_bytes();
+        *first = (reply_bytes as u64).to_le_bytes();
     }
-    let mut answer = vec![0u8; answer_bytes];
+    let mut reply = vec![0u8; reply_bytes];
     let mut times = Vec::with_capacity(repeats);
     for round in 0..WARM_UP + repeats {
-        let begun = Instant::now();
+        let started = Instant::now();
         socket.send(&request)?;
-        socket.receive_all(&mut answer)?;
+        socket.receive_all(&mut reply)?;
         if round >= WARM_UP {
-            times.push(begun.elapsed().as_nanos() as f64);
+            times.push(started.elapsed().as_nanos() as f64);
         }
     }
     Ok(median(&mut times))
 }
 
-fn stream_of(socket: &Socket, message_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
+fn time_stream(socket: &Socket, message_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
     let bytes = message_bytes * repeats;
     let mut request = [0u8; REQUEST_BYTES];
     if let Some(first) = request.first_chunk_mut() {
         *first = (bytes as u64 | STREAM).to_le_bytes();
     }
     let message = vec![7u8; message_bytes];
-    let begun = Instant::now();
+    let started = Instant::now();
     socket.send(&request)?;
     for _ in 0..repeats {
         socket.send(&message)?;
     }
     socket.receive_all(&mut request)?;
-    Ok(begun.elapsed().as_nanos() as f64 / bytes as f64)
+    Ok(started.elapsed().as_nanos() as f64 / bytes as f64)
 }

@@ -1,25 +1,25 @@
-//! What is measured.
+//! Workloads of the fabric benchmark.
 
 use crate::sweep::PAGE_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {
-    /// 64 bytes there and this many back.
-    RoundTrip { answer_bytes: usize },
-    /// Messages of this size one way, as fast as they are taken.
+    /// A 64-byte request and a reply of the given size.
+    RoundTrip { reply_bytes: usize },
+    /// One-way messages, sent as fast as the receiver accepts them.
     Stream { message_bytes: usize },
 }
 
 pub(super) const REQUEST_BYTES: usize = 64;
 
 pub(super) const WORKLOADS: [Workload; 4] = [
-    Workload::RoundTrip { answer_bytes: REQUEST_BYTES },
-    Workload::RoundTrip { answer_bytes: PAGE_BYTES },
+    Workload::RoundTrip { reply_bytes: REQUEST_BYTES },
+    Workload::RoundTrip { reply_bytes: PAGE_BYTES },
     Workload::Stream { message_bytes: PAGE_BYTES },
     Workload::Stream { message_bytes: 16 * PAGE_BYTES },
 ];
 
-/// The first round trips and messages find cold caches and closed windows.
+/// Untimed iterations that warm the caches and open the congestion window.
 pub(super) const WARM_UP: usize = 500;
 
 const ROUND_TRIPS: usize = 10_000;
@@ -28,16 +28,16 @@ const STREAM_BYTES: usize = 512 << 20;
 impl Workload {
     pub(super) fn name(self) -> String {
         match self {
-            Self::RoundTrip { answer_bytes } => format!("round trip 64 B, {answer_bytes} B"),
+            Self::RoundTrip { reply_bytes } => format!("round trip 64 B, {reply_bytes} B"),
             Self::Stream { message_bytes } => format!("stream of {message_bytes} B"),
         }
     }
 
     pub(super) fn repeats(self, effort: u32) -> usize {
-        let usual = match self {
+        let default = match self {
             Self::RoundTrip { .. } => ROUND_TRIPS,
             Self::Stream { message_bytes } => STREAM_BYTES / message_bytes,
         };
-        (usual * effort as usize / 100).max(10)
+        (default * effort as usize / 100).max(10)
     }
 }

@@ -1,8 +1,7 @@
-//! A mount beside its floor: the same program of loads, stores and calls on two mounts of SciFS, and on two mounts of a
-//! minimal program. Every part is a process of its own; rounds of the two alternate, so that what disturbs the machine
-//! disturbs both.
+//! Benchmarks the FUSE path: runs the same load generator on two SciFS mounts and on two mounts of a minimal
+//! file system. Each component is a separate process. Rounds alternate so that noise affects both equally.
 
-mod floor;
+mod baseline;
 mod load;
 mod workload;
 
@@ -17,48 +16,48 @@ use crate::cluster::{self, Cluster, ClusterError};
 use crate::comparison::Common;
 use crate::fabric;
 use crate::mode::{MODES, Mode};
-use crate::part::{Interrupts, Part, PartError};
 use crate::report::{Report, Row, Series};
-use crate::sweep::Measured;
+use crate::sweep::Measurement;
+use crate::worker::{Interrupts, Worker, WorkerError};
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     common: Common,
-    /// How long receivers poll before they block in the comparisons that spin, of the floor too.
+    /// Microseconds that receivers poll before blocking, in spinning mode. Also applies to the baseline.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     spin_us: u64,
-    /// The program that is measured; without this, the one beside this program.
+    /// The scifs binary to benchmark [default: the one in this executable's directory].
     #[arg(long, value_name = "PATH")]
     scifs: Option<PathBuf>,
 }
 
-/// The command of the parts.
-const COMMAND: &str = "mount-part";
+/// Hidden subcommand that runs this benchmark's workers.
+pub(crate) const COMMAND: &str = "mount-part";
 
 #[derive(Debug, Args)]
-pub(crate) struct PartOptions {
+pub(crate) struct WorkerOptions {
     #[command(subcommand)]
-    part: PartName,
+    worker: WorkerCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum PartName {
+enum WorkerCommand {
     Load(load::Options),
-    FloorFirst {
+    BaselineFirst {
         #[arg(long)]
         pages: usize,
         #[arg(long)]
         spin_us: u64,
     },
-    FloorSecond {
+    BaselineSecond {
         #[arg(long)]
         pages: usize,
         #[arg(long)]
         spin_us: u64,
         address: String,
     },
-    FloorBoth {
+    BaselineBoth {
         #[arg(long)]
         pages: usize,
     },
@@ -67,7 +66,7 @@ enum PartName {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountBenchError {
     #[error(transparent)]
-    Part(#[from] PartError),
+    Worker(#[from] WorkerError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error("cannot {what} a TCP connection on loopback: {source}")]
@@ -78,7 +77,7 @@ pub(crate) enum MountBenchError {
     Options(#[from] scifs::options::OptionsError),
     #[error(transparent)]
     Raw(#[from] fabric::BenchError),
-    #[error("cannot write or read a report: {0}")]
+    #[error("cannot encode or decode results: {0}")]
     Json(#[from] serde_json::Error),
 }
 
@@ -89,7 +88,7 @@ impl MountBenchError {
 }
 
 pub(crate) fn compare(options: &Options) -> Result<ExitCode, MountBenchError> {
-    let (scifs, interrupts) = (cluster::program(options.scifs.as_deref())?, Interrupts::heeded()?);
+    let (scifs, interrupts) = (cluster::scifs_binary(options.scifs.as_deref())?, Interrupts::install()?);
     let title =
         format!("two mounts of scifs beside a minimal program on FUSE and TCP, spin_us={}", options.spin_us);
     let mut report = Report::new(title, options.common.rounds);
@@ -109,12 +108,12 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, MountBenchError> {
     Ok(options.common.finish(&report)?)
 }
 
-/// The comparisons of one mode.
+/// State shared by all workloads of one mode.
 struct Bench<'a> {
     options: &'a Options,
     mode: Mode,
     interrupts: &'a Interrupts,
-    /// The nodes of SciFS, which live as long as the comparisons; a floor is made for each measurement.
+    /// The SciFS cluster is reused across rounds, whereas the baseline is restarted for each.
     subject: Cluster,
 }
 
@@ -123,8 +122,8 @@ impl Bench<'_> {
         let mut row =
             Row::new(workload.name().into(), Some(self.mode.name()), workload.unit(), workload.bound());
         row.references.extend(workload.references().iter().map(|which| (which.name(), Series::default())));
-        for round in 0..self.options.common.rounds {
-            row.floor.push(self.floor(workload)?);
+        for round in self.options.common.rounds_with_progress(self.mode.label(workload.name())) {
+            row.baseline.push(self.baseline(workload)?);
             row.subject.push(self.subject(workload, round)?);
             for (which, (_, series)) in workload.references().iter().zip(&mut row.references) {
                 series.push(self.reference(*which, workload)?);
@@ -133,57 +132,59 @@ impl Bench<'_> {
         Ok(row)
     }
 
-    fn load(&self, workload: Workload, first: &str, second: &str) -> Result<Measured, MountBenchError> {
+    fn load(&self, workload: Workload, first: &str, second: &str) -> Result<Measurement, MountBenchError> {
         let effort = format!("--effort={}", self.options.common.effort);
         let arguments =
             [COMMAND.into(), "load".into(), workload.argument(), first.to_owned(), second.to_owned(), effort];
-        Ok(serde_json::from_str(&Part::run(&arguments, self.interrupts)?)?)
+        Ok(serde_json::from_str(&Worker::run(&arguments, self.interrupts)?)?)
     }
 
-    fn subject(&self, workload: Workload, round: u32) -> Result<Measured, MountBenchError> {
+    fn subject(&self, workload: Workload, round: u32) -> Result<Measurement, MountBenchError> {
         let [first, second] = self.subject.mounts.as_slice() else { return Err(ClusterError::Mounts.into()) };
         let name = format!("{}-{round}", workload.argument());
         self.load(workload, &format!("{first}/{name}"), &format!("{second}/{name}"))
     }
 
-    fn floor(&self, workload: Workload) -> Result<Measured, MountBenchError> {
+    fn baseline(&self, workload: Workload) -> Result<Measurement, MountBenchError> {
         let pages = format!("--pages={}", workload.pages(self.options.common.effort));
         let spin = format!("--spin-us={}", self.mode.spin_us(self.options.spin_us));
-        let first = self.part(&["floor-first", &pages, &spin])?;
-        let [first_file, address] = first.said()?;
-        let second = self.part(&["floor-second", &pages, &spin, address])?;
-        let [second_file] = second.said()?;
+        let first = self.spawn(&["baseline-first", &pages, &spin])?;
+        let [first_file, address] = first.ready_fields()?;
+        let second = self.spawn(&["baseline-second", &pages, &spin, address])?;
+        let [second_file] = second.ready_fields()?;
         self.load(workload, first_file, second_file)
     }
 
-    fn reference(&self, which: Reference, workload: Workload) -> Result<Measured, MountBenchError> {
+    fn reference(&self, which: Reference, workload: Workload) -> Result<Measurement, MountBenchError> {
         self.interrupts.check()?;
         match which {
             Reference::RoundTrip => Ok(fabric::raw_page_round_trip(self.mode, self.options.common.effort)?),
             Reference::Stream => Ok(fabric::raw_stream(self.mode, self.options.common.effort)?),
             Reference::InProcess => {
                 let pages = format!("--pages={}", workload.pages(self.options.common.effort));
-                let both = self.part(&["floor-both", &pages])?;
-                let [first, second] = both.said()?;
+                let both = self.spawn(&["baseline-both", &pages])?;
+                let [first, second] = both.ready_fields()?;
                 self.load(workload, first, second)
             }
         }
     }
 
-    fn part(&self, arguments: &[&str]) -> Result<Part, PartError> {
+    fn spawn(&self, arguments: &[&str]) -> Result<Worker, WorkerError> {
         let arguments: Vec<String> = [COMMAND].iter().chain(arguments).map(ToString::to_string).collect();
-        Part::start(&arguments, self.interrupts)
+        Worker::start(&arguments, self.interrupts)
     }
 }
 
-pub(crate) fn part(options: &PartOptions) -> Result<ExitCode, MountBenchError> {
-    match &options.part {
-        PartName::Load(options) => return Ok(load::main(options)),
-        PartName::FloorFirst { pages, spin_us } => floor::first(*pages, Duration::from_micros(*spin_us)),
-        PartName::FloorSecond { pages, spin_us, address } => {
-            floor::second(*pages, Duration::from_micros(*spin_us), address)
+pub(crate) fn worker(options: &WorkerOptions) -> Result<ExitCode, MountBenchError> {
+    match &options.worker {
+        WorkerCommand::Load(options) => return Ok(load::main(options)),
+        WorkerCommand::BaselineFirst { pages, spin_us } => {
+            baseline::first(*pages, Duration::from_micros(*spin_us))
         }
-        PartName::FloorBoth { pages } => floor::both(*pages),
+        WorkerCommand::BaselineSecond { pages, spin_us, address } => {
+            baseline::second(*pages, Duration::from_micros(*spin_us), address)
+        }
+        WorkerCommand::BaselineBoth { pages } => baseline::both(*pages),
     }?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! What is measured on a mount, and beside what.
+//! Workloads of the mount benchmark, with their sizes and reference measurements.
 
 use clap::ValueEnum;
 
@@ -42,8 +42,8 @@ pub(super) const WORKLOADS: [Workload; 14] = [
 
 pub(super) const SMALL_BYTES: usize = 64;
 
-/// Pages that go back and forth. So many that each has rested at its new place before it is wanted back: SciFS leaves a page
-/// for a moment with whoever has just got it, and that moment is no part of a migration. `PingPong` has it in.
+/// Pages per migration pass: enough that a page's minimum hold time expires before it is requested again.
+/// Only `PingPong` includes the hold time.
 const SWEEP_PAGES: usize = 64;
 
 const FAULTS: usize = 2048;
@@ -51,7 +51,7 @@ const MIGRATIONS: usize = 4096;
 const REQUESTS: usize = 10_000;
 const SEQUENTIAL_PAGES: usize = (256 << 20) / PAGE_BYTES;
 
-/// Measured in the same rounds, because a target is a multiple of it.
+/// An additional measurement that isolates the cost of FUSE or of TCP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reference {
     InProcess,
@@ -69,13 +69,12 @@ impl Reference {
     }
 }
 
-/// The most that a migration may take of what FUSE and TCP take by themselves.
-const MIGRATION_MOST: f64 = 1.3;
-/// The least that reading in order must reach of what TCP alone does.
-const SEQUENTIAL_LEAST: f64 = 0.3;
+/// `--check` threshold for migration latency, relative to the sum of the references.
+const MAX_MIGRATION_RATIO: f64 = 1.3;
+/// `--check` threshold for sequential throughput, relative to raw TCP.
+const MIN_SEQUENTIAL_RATIO: f64 = 0.3;
 
 impl Workload {
-    /// What the target is made of.
     pub(super) fn references(self) -> &'static [Reference] {
         match self {
             Self::DirtyMigration => &[Reference::InProcess, Reference::RoundTrip],
@@ -86,8 +85,8 @@ impl Workload {
 
     pub(super) fn bound(self) -> Option<Bound> {
         match self {
-            Self::DirtyMigration => Some(Bound::References(MIGRATION_MOST)),
-            Self::ReadSequential | Self::MapSequential => Some(Bound::References(SEQUENTIAL_LEAST)),
+            Self::DirtyMigration => Some(Bound::References(MAX_MIGRATION_RATIO)),
+            Self::ReadSequential | Self::MapSequential => Some(Bound::References(MIN_SEQUENTIAL_RATIO)),
             _ => None,
         }
     }
@@ -111,7 +110,7 @@ impl Workload {
         }
     }
 
-    /// How the part that loads is told of it.
+    /// Returns the workload's name on the load generator's command line.
     pub(super) fn argument(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
@@ -123,19 +122,19 @@ impl Workload {
         }
     }
 
-    /// The length of the file. Powers of two where pages are visited out of order.
+    /// Returns the file size in pages, a power of two for strided workloads.
     pub(super) fn pages(self, effort: u32) -> usize {
         match self {
             Self::ColdFault => percent(FAULTS, effort).next_power_of_two(),
             Self::AppendPage => self.repeats(effort),
             Self::DirtyMigration | Self::CleanMigration | Self::WriteUpgrade => SWEEP_PAGES,
-            // Never more: the nodes have memory for this.
+            // Capped to fit the nodes' memory budget.
             Self::ReadSequential | Self::MapSequential => percent(SEQUENTIAL_PAGES, effort.min(100)),
             _ => 1,
         }
     }
 
-    /// Operations that are timed.
+    /// Returns the number of timed operations.
     pub(super) fn repeats(self, effort: u32) -> usize {
         match self {
             Self::ColdFault | Self::ReadSequential | Self::MapSequential => self.pages(effort),
@@ -148,8 +147,8 @@ impl Workload {
     }
 }
 
-fn percent(usual: usize, effort: u32) -> usize {
-    (usual * effort as usize / 100).max(SWEEP_PAGES)
+fn percent(default: usize, effort: u32) -> usize {
+    (default * effort as usize / 100).max(SWEEP_PAGES)
 }
 
 #[cfg(test)]
@@ -157,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_is_always_complete_and_cold_faults_meet_each_page_once() {
+    fn workload_sizes_give_complete_passes() {
         for effort in [1, 10, 100, 333, 1000] {
             for workload in WORKLOADS {
                 let (pages, repeats) = (workload.pages(effort), workload.repeats(effort));

@@ -1,9 +1,9 @@
-//! Memory that programs of two nodes share through libscifs, beside its floor: the same loads and stores of the same number of processes, each served by
-//! itself. Rounds of the two alternate, so that what disturbs the machine disturbs both.
+//! Benchmarks the fast path: runs the same loads and stores on memory shared through libscifs and on a
+//! minimal userfaultfd implementation. Rounds alternate so that noise affects both equally.
 
-mod end;
-mod floor;
-mod order;
+mod baseline;
+mod generator;
+mod job;
 mod workload;
 
 use std::path::PathBuf;
@@ -11,65 +11,66 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use self::end::{End, EndError};
-use self::order::{Done, Order};
+use self::generator::{Generator, GeneratorError};
+use self::job::{Job, JobResult};
 use self::workload::{WORKLOADS, Workload};
 use crate::cluster::{self, Cluster, ClusterError};
 use crate::comparison::Common;
 use crate::fabric::{self, FabricName};
 use crate::mode::{MODES, Mode};
-use crate::part::{Interrupts, Part, PartError};
 use crate::report::{Report, Row, Series, Unit};
-use crate::sweep::{Measured, PAGE_BYTES, Times};
+use crate::sweep::{Measurement, PAGE_BYTES, Samples};
+use crate::worker::{Interrupts, Worker, WorkerError};
 
-/// The command of the parts.
-const COMMAND: &str = "vm-part";
+/// Hidden subcommand that runs this benchmark's workers.
+pub(crate) const COMMAND: &str = "vm-part";
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     common: Common,
-    /// What the nodes speak over. Over rdma only a read miss is compared, with a READ over raw verbs and a local fault.
+    /// Fabric between the nodes. With rdma, only the read miss is measured, against a raw RDMA READ plus a
+    /// local fault.
     #[arg(long, value_enum, default_value = "tcp")]
     fabric: FabricName,
-    /// How long receivers poll before they block in the comparisons that spin, of the floor too.
+    /// Microseconds that receivers poll before blocking, in spinning mode. Also applies to the baseline.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     spin_us: u64,
-    /// The program that is measured; without this, the one beside this program.
+    /// The scifs binary to benchmark [default: the one in this executable's directory].
     #[arg(long, value_name = "PATH")]
     scifs: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct PartOptions {
+pub(crate) struct WorkerOptions {
     #[command(subcommand)]
-    end: End,
+    generator: Generator,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VmBenchError {
     #[error(transparent)]
-    Part(#[from] PartError),
+    Worker(#[from] WorkerError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error(transparent)]
-    End(#[from] EndError),
+    Generator(#[from] GeneratorError),
     #[error(transparent)]
     Raw(#[from] fabric::BenchError),
-    #[error("cannot write or read a report: {0}")]
+    #[error("cannot encode or decode results: {0}")]
     Json(#[from] serde_json::Error),
 }
 
-pub(crate) fn part(options: &PartOptions) -> Result<ExitCode, VmBenchError> {
-    end::run(&options.end)?;
+pub(crate) fn worker(options: &WorkerOptions) -> Result<ExitCode, VmBenchError> {
+    generator::run(&options.generator)?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) fn compare(options: &Options) -> Result<ExitCode, VmBenchError> {
     let bench = Bench {
         options,
-        scifs: cluster::program(options.scifs.as_deref())?,
-        interrupts: Interrupts::heeded()?,
+        scifs: cluster::scifs_binary(options.scifs.as_deref())?,
+        interrupts: Interrupts::install()?,
     };
     let title = format!(
         "two nodes of scifs through libscifs beside a minimal program on userfaultfd and TCP, spin_us={}",
@@ -98,14 +99,14 @@ impl Bench<'_> {
             if !self.options.common.wants(&mode.label(&workload.name())) {
                 continue;
             }
-            let nodes = workload.places().into_iter().max().map_or(1, |last| last + 1).max(2);
-            let kept = cluster.take().filter(|cluster| cluster.mounts.len() == nodes);
-            let kept = match kept {
-                Some(kept) => kept,
+            let nodes = workload.placement().into_iter().max().map_or(1, |last| last + 1).max(2);
+            let running = cluster.take().filter(|cluster| cluster.mounts.len() == nodes);
+            let running = match running {
+                Some(running) => running,
                 None => cluster::start(&self.scifs, nodes, &self.mount_options(mode), &self.interrupts)?,
             };
-            report.add(self.row(workload, mode, &kept)?);
-            cluster = Some(kept);
+            report.add(self.row(workload, mode, &running)?);
+            cluster = Some(running);
         }
         Ok(())
     }
@@ -114,7 +115,7 @@ impl Bench<'_> {
         let spin_us = mode.spin_us(self.options.spin_us);
         match self.options.fabric {
             FabricName::Tcp => cluster::mount_options(spin_us),
-            // An emulated machine is small and slow, and sometimes stands still: nobody is to be taken for dead.
+            // The emulated guest has little memory, and its stalls must not trigger the failure detector.
             FabricName::Rdma => {
                 format!("fabric=verbs,memory=64M,failure_timeout_ms=30000,spin_us={spin_us}")
             }
@@ -126,9 +127,9 @@ impl Bench<'_> {
         let mut row = Row::new(workload.name(), Some(mode.name()), workload.unit(), bound);
         let references = self.references(workload);
         row.references.extend(references.iter().map(|which| (which.name(), Series::default())));
-        for round in 0..self.options.common.rounds {
-            if workload.has_floor(self.options.fabric) {
-                row.floor.push(self.floor(workload, workload, mode)?);
+        for round in self.options.common.rounds_with_progress(mode.label(&workload.name())) {
+            if workload.has_baseline(self.options.fabric) {
+                row.baseline.push(self.baseline(workload, workload, mode)?);
             }
             row.subject.push(self.subject(workload, cluster, round)?);
             for (which, (_, series)) in references.iter().zip(&mut row.references) {
@@ -147,62 +148,77 @@ impl Bench<'_> {
         }
     }
 
-    fn reference(&self, which: Reference, workload: Workload, mode: Mode) -> Result<Measured, VmBenchError> {
+    fn reference(
+        &self,
+        which: Reference,
+        workload: Workload,
+        mode: Mode,
+    ) -> Result<Measurement, VmBenchError> {
         let effort = self.options.common.effort;
         Ok(match which {
             Reference::RoundTrip => fabric::raw_page_round_trip(mode, effort)?,
             Reference::Stream => fabric::raw_stream(mode, effort)?,
             Reference::Read => fabric::raw_page_read(mode, effort)?,
-            Reference::Fault => self.floor(Workload::LocalFault, workload, mode)?,
+            Reference::Fault => self.baseline(Workload::LocalFault, workload, mode)?,
         })
     }
 
-    /// Counted as another workload of the same steps is.
-    fn floor(&self, workload: Workload, counted_as: Workload, mode: Mode) -> Result<Measured, VmBenchError> {
+    /// Runs `workload` on the baseline and summarizes it like `measure_as`, which must have the same steps.
+    fn baseline(
+        &self,
+        workload: Workload,
+        measure_as: Workload,
+        mode: Mode,
+    ) -> Result<Measurement, VmBenchError> {
         let pages = format!("--pages={}", workload.pages(self.options.common.effort));
         let spin = format!("--spin-us={}", mode.spin_us(self.options.spin_us));
-        let first = self.end(&["floor-first", &pages, &spin])?;
-        let [address] = first.said()?.clone();
-        let second = self.end(&["floor-second", &pages, &spin, &address])?;
+        let first = self.spawn(&["baseline-first", &pages, &spin])?;
+        let [address] = first.ready_fields()?.clone();
+        let second = self.spawn(&["baseline-second", &pages, &spin, &address])?;
         if workload == Workload::LocalFault {
-            // What this side has, and has not mapped yet.
-            return Ends { ends: vec![second, first], daemons: &[] }
-                .counted(counted_as, self.options.common.effort);
+            // Swap the roles, so the measured process faults on pages that it owns but has not mapped yet.
+            return Generators { generators: vec![second, first], daemons: &[] }
+                .measure(measure_as, self.options.common.effort);
         }
-        let mut ends = Ends { ends: vec![first, second], daemons: &[] };
-        ends.prepare(workload, self.options.common.effort)?;
-        ends.counted(counted_as, self.options.common.effort)
+        let mut generators = Generators { generators: vec![first, second], daemons: &[] };
+        generators.prepare(workload, self.options.common.effort)?;
+        generators.measure(measure_as, self.options.common.effort)
     }
 
-    fn subject(&self, workload: Workload, cluster: &Cluster, round: u32) -> Result<Measured, VmBenchError> {
+    fn subject(
+        &self,
+        workload: Workload,
+        cluster: &Cluster,
+        round: u32,
+    ) -> Result<Measurement, VmBenchError> {
         let pages = format!("--pages={}", workload.pages(self.options.common.effort));
-        let mut ends = Ends { ends: Vec::new(), daemons: &cluster.daemons };
-        for mount in workload.places().iter().filter_map(|node| cluster.mounts.get(*node)) {
+        let mut generators = Generators { generators: Vec::new(), daemons: &cluster.daemons };
+        for mount in workload.placement().iter().filter_map(|node| cluster.mounts.get(*node)) {
             let file = format!("{mount}/round-{round}");
-            let make = if ends.ends.is_empty() { &["--make"][..] } else { &[] };
-            ends.ends.push(self.end(&[&["program", &pages][..], make, &[&file]].concat())?);
+            let make = if generators.generators.is_empty() { &["--make"][..] } else { &[] };
+            generators.generators.push(self.spawn(&[&["program", &pages][..], make, &[&file]].concat())?);
         }
-        ends.prepare(workload, self.options.common.effort)?;
-        let measured = ends.counted(workload, self.options.common.effort)?;
-        // Whoever has made the file removes it, after the others.
-        ends.ends.into_iter().rev().try_for_each(Part::finish)?;
+        generators.prepare(workload, self.options.common.effort)?;
+        let measured = generators.measure(workload, self.options.common.effort)?;
+        // The process that created the file removes it, so it must exit last.
+        generators.generators.into_iter().rev().try_for_each(Worker::finish)?;
         Ok(measured)
     }
 
-    fn end(&self, arguments: &[&str]) -> Result<Part, PartError> {
+    fn spawn(&self, arguments: &[&str]) -> Result<Worker, WorkerError> {
         let arguments: Vec<String> = [COMMAND].iter().chain(arguments).map(ToString::to_string).collect();
-        Part::start_load(&arguments, &self.interrupts)
+        Worker::start_load(&arguments, &self.interrupts)
     }
 }
 
-/// What a comparison is measured beside, other than its floor.
+/// An additional measurement that isolates one component of the cost.
 #[derive(Clone, Copy, Debug)]
 enum Reference {
     RoundTrip,
     Stream,
-    /// By the device, out of the other end's memory.
+    /// A one-sided RDMA READ.
     Read,
-    /// Of a page that is here, which a minimal program maps.
+    /// A minor fault on a local page of the baseline.
     Fault,
 }
 
@@ -216,61 +232,61 @@ impl Reference {
     }
 }
 
-/// The processes that use memory.
-struct Ends<'a> {
-    ends: Vec<Part>,
-    /// Other processes that work for them.
+/// The load generators of one round.
+struct Generators<'a> {
+    generators: Vec<Worker>,
+    /// PIDs of the daemons, whose CPU time is also counted.
     daemons: &'a [u32],
 }
 
-impl Ends<'_> {
+impl Generators<'_> {
     fn prepare(&mut self, workload: Workload, effort: u32) -> Result<(), VmBenchError> {
-        self.obey(&workload.preparation(effort)).map(drop)
+        self.run_jobs(&workload.preparation(effort)).map(drop)
     }
 
-    fn counted(&mut self, workload: Workload, effort: u32) -> Result<Measured, VmBenchError> {
-        let worked_before_ns = self.worked_ns()?;
-        let mut times = Times::default();
+    fn measure(&mut self, workload: Workload, effort: u32) -> Result<Measurement, VmBenchError> {
+        let cpu_before_ns = self.cpu_time_ns()?;
+        let mut times = Samples::default();
         let (mut elapsed_ns, mut accesses) = (0.0, 0);
-        for (orders, counts) in workload.steps(effort) {
-            let done = self.obey(&orders)?;
-            if counts {
+        for (jobs, timed) in workload.steps(effort) {
+            let done = self.run_jobs(&jobs)?;
+            if timed {
                 elapsed_ns += done.iter().map(|done| done.elapsed_ns).fold(0.0, f64::max);
-                accesses += orders.iter().map(|(_, order)| order.pages().len()).sum::<usize>();
+                accesses += jobs.iter().map(|(_, job)| job.pages().len()).sum::<usize>();
                 times.nanos.extend(done.into_iter().flat_map(|done| done.nanos));
             }
         }
-        let each = |nanos: f64| Measured { typical: nanos / accesses as f64, p99: None };
+        let per_access = |nanos: f64| Measurement { typical: nanos / accesses as f64, p99: None };
         Ok(match (workload, workload.unit()) {
-            (Workload::Processors, _) => each(self.worked_ns()? - worked_before_ns),
-            // Most pages are mapped along with another, so a median would say nothing of what it costs to fault.
-            (Workload::LocalFault, _) => Measured { p99: times.measured().p99, ..each(elapsed_ns) },
+            (Workload::CpuTime, _) => per_access(self.cpu_time_ns()? - cpu_before_ns),
+            // Fault-around maps most pages without a fault, so the median would hide the cost. Use the mean.
+            (Workload::LocalFault, _) => Measurement { p99: times.measured().p99, ..per_access(elapsed_ns) },
             (_, Unit::Latency) => times.measured(),
-            (_, Unit::Rate) => each(elapsed_ns / PAGE_BYTES as f64),
-            (_, Unit::Frequency) => each(elapsed_ns),
+            (_, Unit::Rate) => per_access(elapsed_ns / PAGE_BYTES as f64),
+            (_, Unit::Frequency) => per_access(elapsed_ns),
         })
     }
 
-    /// Gives the orders at once, and waits until all are done.
-    fn obey(&mut self, orders: &[(usize, Order)]) -> Result<Vec<Done>, VmBenchError> {
-        for (who, order) in orders {
-            if let Some(end) = self.ends.get_mut(*who) {
-                end.tell(&serde_json::to_string(order)?)?;
+    /// Runs the jobs concurrently and waits for all results.
+    fn run_jobs(&mut self, jobs: &[(usize, Job)]) -> Result<Vec<JobResult>, VmBenchError> {
+        for (index, job) in jobs {
+            if let Some(generator) = self.generators.get_mut(*index) {
+                generator.send(&serde_json::to_string(job)?)?;
             }
         }
         let mut done = Vec::new();
-        for (who, _) in orders {
-            if let Some(end) = self.ends.get_mut(*who) {
-                done.push(serde_json::from_str(&end.line()?)?);
+        for (index, _) in jobs {
+            if let Some(generator) = self.generators.get_mut(*index) {
+                done.push(serde_json::from_str(&generator.line()?)?);
             }
         }
         Ok(done)
     }
 
-    /// All that these processes have worked so far.
-    fn worked_ns(&mut self) -> Result<f64, VmBenchError> {
-        let asked: Vec<_> = (0..self.ends.len()).map(|who| (who, Order::nothing())).collect();
-        let ends: f64 = self.obey(&asked)?.iter().map(|done| done.worked_ns).sum();
-        Ok(ends + self.daemons.iter().filter_map(|pid| cluster::worked_ns(*pid)).sum::<f64>())
+    /// Returns the total CPU time of the load generators and daemons.
+    fn cpu_time_ns(&mut self) -> Result<f64, VmBenchError> {
+        let queries: Vec<_> = (0..self.generators.len()).map(|index| (index, Job::empty())).collect();
+        let generators: f64 = self.run_jobs(&queries)?.iter().map(|done| done.cpu_time_ns).sum();
+        Ok(generators + self.daemons.iter().filter_map(|pid| cluster::cpu_time_ns(*pid)).sum::<f64>())
     }
 }

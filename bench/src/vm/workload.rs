@@ -1,6 +1,6 @@
-//! What is measured: which process of which node does what to a file's pages, and what of it counts.
+//! Workloads of the fast-path benchmark: the jobs that each process runs, and which of them are timed.
 
-use super::order::{Order, What};
+use super::job::{Job, Operation};
 use crate::fabric::FabricName;
 use crate::report::{Bound, Unit};
 
@@ -11,16 +11,16 @@ pub(super) enum Workload {
     WriteUpgrade,
     LocalFault,
     Sequential,
-    /// Writes in order what the other node has written.
+    /// Sequential stores to pages that the other node has written.
     SequentialWrite,
-    /// Writes in order what both nodes have read.
+    /// Sequential stores to pages that both nodes have read.
     SequentialUpgrade,
-    /// This many threads of one node load what the other has.
+    /// Read misses from this many threads on one node.
     Threads(usize),
-    /// On each of so many nodes, one thread loads what the next node has.
+    /// Read misses on this many nodes, each loading the next node's pages.
     Nodes(usize),
-    /// What all processes of both nodes work for one fault of `Threads(1)`.
-    Processors,
+    /// Total CPU time of all processes per fault of `Threads(1)`.
+    CpuTime,
 }
 
 pub(super) const WORKLOADS: [Workload; 13] = [
@@ -36,22 +36,21 @@ pub(super) const WORKLOADS: [Workload; 13] = [
     Workload::Threads(4),
     Workload::Nodes(2),
     Workload::Nodes(3),
-    Workload::Processors,
+    Workload::CpuTime,
 ];
 
-/// Of what a minimal program takes for the same.
-const MISS_MOST: f64 = 1.3;
-/// For a page that is on this node.
-const LOCAL_MOST_US: f64 = 10.0;
-/// Of what TCP alone does.
-const SEQUENTIAL_LEAST: f64 = 0.5;
+/// `--check` threshold for miss latency, relative to the baseline.
+const MAX_MISS_RATIO: f64 = 1.3;
+/// `--check` threshold for a fault on a local page.
+const MAX_LOCAL_US: f64 = 10.0;
+/// `--check` threshold for sequential throughput, relative to raw TCP.
+const MIN_SEQUENTIAL_RATIO: f64 = 0.5;
 
-/// Pages that go back and forth: so many that SciFS, which leaves a page for a moment with whoever has just got it, lets go of each without
-/// waiting. That moment is no part of a migration.
+/// Pages per migration pass: enough that a page's minimum hold time expires before it is requested again.
 const SWEEP_PAGES: usize = 256;
 const MISSES: usize = 2048;
 const MIGRATIONS: usize = 4096;
-/// Long enough for the kernel's clock of what a process has used, which ticks a hundred times a second.
+/// Enough misses to measure CPU time, which /proc reports in 10 ms ticks.
 const MANY_MISSES: usize = 16_384;
 const SEQUENTIAL_PAGES: usize = 32_768;
 
@@ -67,7 +66,7 @@ impl Workload {
             Self::SequentialUpgrade => "writing in order what others read".into(),
             Self::Threads(threads) => format!("faults/s, threads={threads}"),
             Self::Nodes(nodes) => format!("faults/s, nodes={nodes}"),
-            Self::Processors => "processor time of a read miss".into(),
+            Self::CpuTime => "processor time of a read miss".into(),
         }
     }
 
@@ -81,29 +80,29 @@ impl Workload {
 
     pub(super) fn bound(self, fabric: FabricName) -> Option<Bound> {
         match self {
-            Self::ReadMiss if fabric == FabricName::Rdma => Some(Bound::References(MISS_MOST)),
-            Self::ReadMiss | Self::Migration => Some(Bound::Floors(MISS_MOST)),
-            Self::LocalFault => Some(Bound::Microseconds(LOCAL_MOST_US)),
-            Self::Sequential => Some(Bound::References(SEQUENTIAL_LEAST)),
+            Self::ReadMiss if fabric == FabricName::Rdma => Some(Bound::References(MAX_MISS_RATIO)),
+            Self::ReadMiss | Self::Migration => Some(Bound::Baseline(MAX_MISS_RATIO)),
+            Self::LocalFault => Some(Bound::Microseconds(MAX_LOCAL_US)),
+            Self::Sequential => Some(Bound::References(MIN_SEQUENTIAL_RATIO)),
             _ => None,
         }
     }
 
-    /// The length of the file: a power of two where pages are visited out of order, for each node where each visits its own.
+    /// Returns the file size in pages. Each range visited in strided order is a power of two.
     pub(super) fn pages(self, effort: u32) -> usize {
         match self {
             Self::ReadMiss | Self::LocalFault => percent(MISSES, effort).next_power_of_two(),
             Self::Migration | Self::WriteUpgrade => SWEEP_PAGES,
-            // Never more: the nodes have memory for this.
+            // Capped to fit the nodes' memory budget.
             Self::Sequential => percent(SEQUENTIAL_PAGES, effort.min(100)),
             Self::SequentialWrite | Self::SequentialUpgrade => percent(SEQUENTIAL_PAGES / 4, effort.min(100)),
-            Self::Threads(_) | Self::Processors => percent(MANY_MISSES, effort.min(100)).next_power_of_two(),
+            Self::Threads(_) | Self::CpuTime => percent(MANY_MISSES, effort.min(100)).next_power_of_two(),
             Self::Nodes(nodes) => nodes * percent(MANY_MISSES / 4, effort.min(400)).next_power_of_two(),
         }
     }
 
-    /// The node of each process.
-    pub(super) fn places(self) -> Vec<usize> {
+    /// Returns the node index of each process.
+    pub(super) fn placement(self) -> Vec<usize> {
         match self {
             Self::LocalFault => vec![0, 0],
             Self::Nodes(nodes) => (0..nodes).collect(),
@@ -111,57 +110,57 @@ impl Workload {
         }
     }
 
-    /// Whether there is a minimal program for it: it knows two nodes, and TCP.
-    pub(super) fn has_floor(self, fabric: FabricName) -> bool {
+    /// Returns whether the baseline, which supports only two nodes over TCP, can run this workload.
+    pub(super) fn has_baseline(self, fabric: FabricName) -> bool {
         fabric == FabricName::Tcp && !matches!(self, Self::Nodes(nodes) if nodes > 2)
     }
 
-    /// What is done before anything counts: every page is written by whoever is to be asked for it.
-    pub(super) fn preparation(self, effort: u32) -> Vec<(usize, Order)> {
+    /// Returns the untimed jobs that place each page on its initial owner.
+    pub(super) fn preparation(self, effort: u32) -> Vec<(usize, Job)> {
         match self {
-            Self::Nodes(nodes) => self.shares(nodes, What::Write, effort),
-            _ => vec![(0, Order::new(What::Write, 0, 0..self.pages(effort)))],
+            Self::Nodes(nodes) => self.partitions(nodes, Operation::Write, effort),
+            _ => vec![(0, Job::new(Operation::Write, 0, 0..self.pages(effort)))],
         }
     }
 
-    /// Steps, each of orders that are given at once; and whether the step counts.
-    pub(super) fn steps(self, effort: u32) -> Vec<(Vec<(usize, Order)>, bool)> {
+    /// Returns the steps. Each has concurrent `(process, job)` pairs and a flag that says if it is timed.
+    pub(super) fn steps(self, effort: u32) -> Vec<(Vec<(usize, Job)>, bool)> {
         let all = 0..self.pages(effort);
-        let load = |stores| Order::new(What::Load, stores, all.clone());
-        let store = |stores| Order::new(What::Store, stores, all.clone());
+        let load = |stores| Job::new(Operation::Load, stores, all.clone());
+        let store = |stores| Job::new(Operation::Store, stores, all.clone());
         let sweeps = 0..percent(MIGRATIONS, effort).div_ceil(SWEEP_PAGES) as u64;
         match self {
-            Self::ReadMiss | Self::LocalFault | Self::Processors => vec![(vec![(1, load(0))], true)],
+            Self::ReadMiss | Self::LocalFault | Self::CpuTime => vec![(vec![(1, load(0))], true)],
             Self::Migration => {
-                let turn = |stores: u64| (vec![((stores as usize + 1) % 2, store(stores))], true);
-                sweeps.map(turn).collect()
+                let pass = |stores: u64| (vec![((stores as usize + 1) % 2, store(stores))], true);
+                sweeps.map(pass).collect()
             }
             Self::WriteUpgrade => {
-                let turn = |stores| [(vec![(1, load(stores))], false), (vec![(0, store(stores))], true)];
-                sweeps.flat_map(turn).collect()
+                let pass = |stores| [(vec![(1, load(stores))], false), (vec![(0, store(stores))], true)];
+                sweeps.flat_map(pass).collect()
             }
-            Self::Sequential => vec![(vec![(1, Order::new(What::Fetch, 0, all.clone()))], true)],
-            Self::SequentialWrite => vec![(vec![(1, Order::new(What::Fill, 0, all.clone()))], true)],
+            Self::Sequential => vec![(vec![(1, Job::new(Operation::Fetch, 0, all.clone()))], true)],
+            Self::SequentialWrite => vec![(vec![(1, Job::new(Operation::Fill, 0, all.clone()))], true)],
             Self::SequentialUpgrade => vec![
-                (vec![(1, Order::new(What::Fetch, 0, all.clone()))], false),
-                (vec![(1, Order::new(What::Fill, 0, all.clone()))], true),
+                (vec![(1, Job::new(Operation::Fetch, 0, all.clone()))], false),
+                (vec![(1, Job::new(Operation::Fill, 0, all.clone()))], true),
             ],
-            Self::Threads(threads) => vec![(vec![(1, load(0).by(threads))], true)],
-            Self::Nodes(nodes) => vec![(self.shares(nodes, What::Load, effort), true)],
+            Self::Threads(threads) => vec![(vec![(1, load(0).with_threads(threads))], true)],
+            Self::Nodes(nodes) => vec![(self.partitions(nodes, Operation::Load, effort), true)],
         }
     }
 
-    /// Each node writes its share of the pages, or loads the next node's.
-    fn shares(self, nodes: usize, what: What, effort: u32) -> Vec<(usize, Order)> {
-        let share = self.pages(effort) / nodes;
-        let of = |node: usize| node * share..(node + 1) * share;
-        let whose = |node: usize| if what == What::Write { node } else { (node + 1) % nodes };
-        (0..nodes).map(|node| (node, Order::new(what, 0, of(whose(node))))).collect()
+    /// Builds one job per node, which writes the node's own partition or loads the next node's.
+    fn partitions(self, nodes: usize, operation: Operation, effort: u32) -> Vec<(usize, Job)> {
+        let partition = self.pages(effort) / nodes;
+        let of = |node: usize| node * partition..(node + 1) * partition;
+        let owner = |node: usize| if operation == Operation::Write { node } else { (node + 1) % nodes };
+        (0..nodes).map(|node| (node, Job::new(operation, 0, of(owner(node))))).collect()
     }
 }
 
-fn percent(usual: usize, effort: u32) -> usize {
-    (usual * effort as usize / 100).max(64)
+fn percent(default: usize, effort: u32) -> usize {
+    (default * effort as usize / 100).max(64)
 }
 
 #[cfg(test)]
@@ -169,20 +168,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_page_that_is_loaded_or_stored_was_written_and_has_seen_as_many_stores() {
+    fn jobs_expect_the_values_left_by_earlier_jobs() {
         for effort in [1, 100, 1000] {
             for workload in WORKLOADS {
                 let mut seen = vec![None; workload.pages(effort)];
-                let steps = workload.steps(effort).into_iter().flat_map(|(orders, _)| orders);
-                for (who, order) in workload.preparation(effort).into_iter().chain(steps) {
-                    assert!(who < workload.places().len());
-                    for stores in &mut seen[order.pages()] {
-                        match order.what {
-                            What::Write | What::Fill => *stores = Some(0),
-                            What::Store => *stores = stores.map(|stores: u64| stores + 1),
-                            What::Load | What::Fetch => {}
+                let steps = workload.steps(effort).into_iter().flat_map(|(jobs, _)| jobs);
+                for (index, job) in workload.preparation(effort).into_iter().chain(steps) {
+                    assert!(index < workload.placement().len());
+                    for stores in &mut seen[job.pages()] {
+                        match job.operation {
+                            Operation::Write | Operation::Fill => *stores = Some(0),
+                            Operation::Store => *stores = stores.map(|stores: u64| stores + 1),
+                            Operation::Load | Operation::Fetch => {}
                         }
-                        let now = order.stores + u64::from(order.what == What::Store);
+                        let now = job.stores + u64::from(job.operation == Operation::Store);
                         assert_eq!(*stores, Some(now), "{workload:?} {effort}");
                     }
                 }

@@ -1,5 +1,5 @@
-//! The way from one side of a floor to the other: one TCP connection a direction, on which a request of 64 bytes is answered by
-//! pages.
+//! The protocol between two baseline nodes: 64-byte requests, answered with page data or an ack, over one TCP
+//! connection per direction.
 
 mod socket;
 
@@ -11,96 +11,104 @@ use std::time::Duration;
 pub(crate) use self::socket::Socket;
 use crate::sweep::PAGE_BYTES;
 
-/// What one side wants of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
-    /// A copy.
-    Share = 1,
-    /// The pages, and that nobody else has them.
-    Take = 2,
-    /// That nobody else has them; their bytes are here.
+pub(crate) enum RequestKind {
+    /// Requests a read-only copy.
+    GetShared = 1,
+    /// Requests the data and exclusive ownership.
+    GetExclusive = 2,
+    /// Requests exclusive ownership of pages that the requester already shares.
     Upgrade = 3,
-    /// The lock.
+    /// Requests the file lock.
     Lock = 4,
 }
 
-impl Ask {
+impl RequestKind {
     pub(crate) fn carries_pages(self) -> bool {
-        matches!(self, Self::Share | Self::Take)
+        matches!(self, Self::GetShared | Self::GetExclusive)
     }
 }
 
-/// A side that is asked.
-pub(crate) trait Gives {
-    /// Gives what is asked for; `send` gets the bytes, none where none were asked for.
-    fn give(&self, ask: Ask, run: Range<usize>, send: impl FnOnce(&[u8]) -> io::Result<()>)
-    -> io::Result<()>;
+/// The serving half of a baseline node.
+pub(crate) trait RequestHandler {
+    /// Handles a request and calls `send` with the page data, or with an empty slice for an ack.
+    fn handle(
+        &self,
+        kind: RequestKind,
+        run: Range<usize>,
+        send: impl FnOnce(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()>;
 }
 
-/// The two connections of a side.
-pub(crate) struct Pair {
-    /// On which it asks.
-    pub(crate) ours: Socket,
-    /// On which it is asked.
-    pub(crate) theirs: Socket,
+/// The two connections of a node.
+pub(crate) struct Connections {
+    /// Carries this node's requests.
+    pub(crate) outgoing: Socket,
+    /// Carries the peer's requests.
+    pub(crate) incoming: Socket,
 }
 
-impl Pair {
+impl Connections {
     pub(crate) fn accept(listener: &TcpListener, spin: Duration) -> io::Result<Self> {
         let accept = || listener.accept().and_then(|(stream, _)| Socket::new(stream, spin));
-        let (theirs, ours) = (accept()?, accept()?);
-        Ok(Self { ours, theirs })
+        let (incoming, outgoing) = (accept()?, accept()?);
+        Ok(Self { outgoing, incoming })
     }
 
     pub(crate) fn connect(address: &str, spin: Duration) -> io::Result<Self> {
         let connect = || TcpStream::connect(address).and_then(|stream| Socket::new(stream, spin));
-        let (ours, theirs) = (connect()?, connect()?);
-        Ok(Self { ours, theirs })
+        let (outgoing, incoming) = (connect()?, connect()?);
+        Ok(Self { outgoing, incoming })
     }
 }
 
 const REQUEST_BYTES: usize = 64;
 
-/// Waits for the answer. `into` is as long as the pages that `ask` brings.
-pub(crate) fn ask(socket: &Socket, ask: Ask, run: &Range<usize>, into: &mut [u8]) -> io::Result<()> {
-    socket.send(&request(ask, run))?;
+/// Sends a request and waits for the reply. `into` must have the size of the expected page data.
+pub(crate) fn request(
+    socket: &Socket,
+    kind: RequestKind,
+    run: &Range<usize>,
+    into: &mut [u8],
+) -> io::Result<()> {
+    socket.send(&encode(kind, run))?;
     if into.is_empty() { socket.receive(&mut [0; REQUEST_BYTES]) } else { socket.receive(into) }
 }
 
-/// Answers the other side's requests until it is gone.
-pub(crate) fn answer(side: &impl Gives, socket: &Socket) -> io::Result<()> {
+/// Serves the peer's requests until it disconnects.
+pub(crate) fn serve_requests(node: &impl RequestHandler, socket: &Socket) -> io::Result<()> {
     let mut bytes = [0; REQUEST_BYTES];
     loop {
         socket.receive(&mut bytes)?;
-        let (ask, run) = parsed(&bytes).ok_or(io::ErrorKind::InvalidData)?;
-        side.give(ask, run, |pages| match pages {
+        let (kind, run) = decode(&bytes).ok_or(io::ErrorKind::InvalidData)?;
+        node.handle(kind, run, |pages| match pages {
             [] => socket.send(&[0; REQUEST_BYTES]),
             pages => socket.send(pages),
         })?;
     }
 }
 
-fn request(ask: Ask, run: &Range<usize>) -> [u8; REQUEST_BYTES] {
+fn encode(kind: RequestKind, run: &Range<usize>) -> [u8; REQUEST_BYTES] {
     let mut bytes = [0; REQUEST_BYTES];
-    let fields = [ask as u64, run.start as u64, run.end as u64];
+    let fields = [kind as u64, run.start as u64, run.end as u64];
     for (slot, field) in bytes.chunks_exact_mut(8).zip(fields) {
         slot.copy_from_slice(&field.to_le_bytes());
     }
     bytes
 }
 
-fn parsed(bytes: &[u8; REQUEST_BYTES]) -> Option<(Ask, Range<usize>)> {
+fn decode(bytes: &[u8; REQUEST_BYTES]) -> Option<(RequestKind, Range<usize>)> {
     let field = |index: usize| {
         let bytes = bytes.get(index * 8..)?.first_chunk()?;
         usize::try_from(u64::from_le_bytes(*bytes)).ok()
     };
-    let ask = [Ask::Share, Ask::Take, Ask::Upgrade, Ask::Lock]
+    let kind = [RequestKind::GetShared, RequestKind::GetExclusive, RequestKind::Upgrade, RequestKind::Lock]
         .into_iter()
-        .find(|ask| Some(*ask as usize) == field(0))?;
-    Some((ask, field(1)?..field(2)?))
+        .find(|kind| Some(*kind as usize) == field(0))?;
+    Some((kind, field(1)?..field(2)?))
 }
 
-pub(crate) fn bytes_of(run: &Range<usize>) -> Range<usize> {
+pub(crate) fn byte_range(run: &Range<usize>) -> Range<usize> {
     run.start * PAGE_BYTES..run.end * PAGE_BYTES
 }
 
@@ -109,10 +117,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_read_as_it_was_written() {
-        for ask in [Ask::Share, Ask::Take, Ask::Upgrade, Ask::Lock] {
-            assert_eq!(parsed(&request(ask, &(3..77))), Some((ask, 3..77)));
+    fn request_encoding_round_trips() {
+        for kind in
+            [RequestKind::GetShared, RequestKind::GetExclusive, RequestKind::Upgrade, RequestKind::Lock]
+        {
+            assert_eq!(decode(&encode(kind, &(3..77))), Some((kind, 3..77)));
         }
-        assert_eq!(parsed(&[0; REQUEST_BYTES]), None);
+        assert_eq!(decode(&[0; REQUEST_BYTES]), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A TCP connection that is waited for as SciFS waits: polled for a while, in which other threads may run, then blocking.
+//! A TCP connection that waits like SciFS's receive thread: it polls and yields for a while, then blocks.
 
 use std::io;
 use std::net::TcpStream;
@@ -33,17 +33,17 @@ impl Socket {
         while filled < into.len() {
             match self.receive_some(into.get_mut(filled..).unwrap_or_default())? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                got => filled += got,
+                received => filled += received,
             }
         }
         Ok(())
     }
 
     fn receive_some(&self, into: &mut [u8]) -> io::Result<usize> {
-        let begun = Instant::now();
-        while begun.elapsed() < self.spin {
+        let started = Instant::now();
+        while started.elapsed() < self.spin {
             match recv(&self.stream, &mut *into, RecvFlags::DONTWAIT) {
-                Ok((got, _)) => return Ok(got),
+                Ok((received, _)) => return Ok(received),
                 Err(Errno::AGAIN | Errno::INTR) => std::thread::yield_now(),
                 Err(errno) => return Err(errno.into()),
             }

@@ -1,5 +1,5 @@
-//! The program that uses the mounts: a process of its own that knows nothing but two paths to one file. It opens both, so one
-//! thread can use them in turn: nothing else than the mounts is in the time that an operation takes.
+//! The load generator: a process that opens one file through two mounts and uses only POSIX calls. A single
+//! thread alternates between the mounts, so the timings include no synchronization overhead.
 
 mod pages;
 mod requests;
@@ -13,13 +13,13 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::workload::Workload;
-use crate::part::end_with_parent;
-use crate::sweep::{Measured, PAGE_BYTES, Wrong, expected};
+use crate::sweep::{Measurement, Mismatch, PAGE_BYTES, expected};
+use crate::worker::exit_with_parent;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     workload: Workload,
-    /// The file on the first mount; made if it isn't there.
+    /// The file on the first mount, created if missing.
     first: PathBuf,
     /// The same file on the second mount.
     second: PathBuf,
@@ -34,14 +34,14 @@ pub(super) enum LoadError {
     #[error("{what}: {source}")]
     Call { what: &'static str, source: std::io::Error },
     #[error(transparent)]
-    Wrong(#[from] Wrong),
+    Mismatch(#[from] Mismatch),
 }
 
-fn call<E: Into<std::io::Error>>(what: &'static str) -> impl Fn(E) -> LoadError {
+fn io_error<E: Into<std::io::Error>>(what: &'static str) -> impl Fn(E) -> LoadError {
     move |error| LoadError::Call { what, source: error.into() }
 }
 
-/// Prints what was measured.
+/// Runs the workload and prints the measurement as JSON.
 pub(super) fn main(options: &Options) -> ExitCode {
     match measure(options).map(|measured| serde_json::to_string(&measured)) {
         Ok(Ok(line)) => {
@@ -58,21 +58,21 @@ fn fail(error: &dyn std::error::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn measure(options: &Options) -> Result<Measured, LoadError> {
-    end_with_parent().map_err(call("end with the comparison"))?;
-    let ends = Ends::new(options)?;
+fn measure(options: &Options) -> Result<Measurement, LoadError> {
+    exit_with_parent().map_err(io_error("set the parent-death signal"))?;
+    let shared = SharedFile::new(options)?;
     let measured = match options.workload {
-        Workload::ColdFault => pages::cold_faults(&ends),
-        Workload::DirtyMigration | Workload::PingPong => pages::dirty_migrations(&ends),
-        Workload::CleanMigration => pages::clean_migrations(&ends),
-        Workload::WriteUpgrade => pages::write_upgrades(&ends),
-        Workload::LockAgain => requests::lock_again(&ends),
-        Workload::LockHandOver => requests::lock_hand_over(&ends),
-        Workload::ReadSequential => sequential::by_read(&ends),
-        Workload::MapSequential => sequential::by_map(&ends),
-        Workload::ReadSmall | Workload::ReadPage => requests::reads(&ends, options.workload),
+        Workload::ColdFault => pages::cold_faults(&shared),
+        Workload::DirtyMigration | Workload::PingPong => pages::dirty_migrations(&shared),
+        Workload::CleanMigration => pages::clean_migrations(&shared),
+        Workload::WriteUpgrade => pages::write_upgrades(&shared),
+        Workload::LockAgain => requests::lock_again(&shared),
+        Workload::LockHandOver => requests::lock_hand_over(&shared),
+        Workload::ReadSequential => sequential::by_read(&shared),
+        Workload::MapSequential => sequential::by_map(&shared),
+        Workload::ReadSmall | Workload::ReadPage => requests::reads(&shared, options.workload),
         Workload::WriteSmall | Workload::WritePage | Workload::AppendPage => {
-            requests::writes(&ends, options.workload)
+            requests::writes(&shared, options.workload)
         }
     }?;
     let path = &options.first;
@@ -84,56 +84,56 @@ fn measure(options: &Options) -> Result<Measured, LoadError> {
     Ok(measured)
 }
 
-/// One file as two mounts show it.
-struct Ends<'a> {
+/// The benchmark file, accessible through both mounts.
+struct SharedFile<'a> {
     options: &'a Options,
     pages: usize,
     repeats: usize,
 }
 
-impl<'a> Ends<'a> {
-    /// Every page is written on the first mount: its number and 1 in its first word.
+impl<'a> SharedFile<'a> {
+    /// Fills the file through the first mount. Each page starts with its page number plus one.
     fn new(options: &'a Options) -> Result<Self, LoadError> {
         let Options { workload, effort, .. } = *options;
-        let ends = Self { options, pages: workload.pages(effort), repeats: workload.repeats(effort) };
-        let file = ends.first(OpenOptions::new().read(true).write(true).create(true))?;
+        let shared = Self { options, pages: workload.pages(effort), repeats: workload.repeats(effort) };
+        let file = shared.first(OpenOptions::new().read(true).write(true).create(true))?;
         let mut chunk = vec![0; CHUNK_PAGES * PAGE_BYTES];
-        for first in (0..ends.pages).step_by(CHUNK_PAGES) {
-            let last = (first + CHUNK_PAGES).min(ends.pages);
+        for first in (0..shared.pages).step_by(CHUNK_PAGES) {
+            let last = (first + CHUNK_PAGES).min(shared.pages);
             for (page, bytes) in (first..last).zip(chunk.chunks_exact_mut(PAGE_BYTES)) {
                 bytes.fill(page as u8);
                 bytes[..size_of::<u64>()].copy_from_slice(&expected(page, 0).to_ne_bytes());
             }
             let bytes = &chunk[..(last - first) * PAGE_BYTES];
-            file.write_all_at(bytes, (first * PAGE_BYTES) as u64).map_err(call("write the file"))?;
+            file.write_all_at(bytes, (first * PAGE_BYTES) as u64).map_err(io_error("write the file"))?;
         }
-        Ok(ends)
+        Ok(shared)
     }
 
-    fn first(&self, how: &OpenOptions) -> Result<File, LoadError> {
-        open(&self.options.first, how)
+    fn first(&self, flags: &OpenOptions) -> Result<File, LoadError> {
+        open(&self.options.first, flags)
     }
 
-    fn second(&self, how: &OpenOptions) -> Result<File, LoadError> {
-        open(&self.options.second, how)
+    fn second(&self, flags: &OpenOptions) -> Result<File, LoadError> {
+        open(&self.options.second, flags)
     }
 }
 
-/// Of one write(2) or read(2) where all of a file goes through them.
+/// Pages per read(2) or write(2) when transferring a whole file.
 const CHUNK_PAGES: usize = (1 << 20) / PAGE_BYTES;
 
-fn open(path: &std::path::Path, how: &OpenOptions) -> Result<File, LoadError> {
-    how.open(path).map_err(|source| LoadError::File { what: "open", path: path.into(), source })
+fn open(path: &std::path::Path, flags: &OpenOptions) -> Result<File, LoadError> {
+    flags.open(path).map_err(|source| LoadError::File { what: "open", path: path.into(), source })
 }
 
 fn for_reading() -> OpenOptions {
-    let mut how = OpenOptions::new();
-    how.read(true);
-    how
+    let mut flags = OpenOptions::new();
+    flags.read(true);
+    flags
 }
 
 fn for_writing() -> OpenOptions {
-    let mut how = OpenOptions::new();
-    how.read(true).write(true);
-    how
+    let mut flags = OpenOptions::new();
+    flags.read(true).write(true);
+    flags
 }

@@ -1,67 +1,67 @@
-//! Loads and stores through mappings on both mounts.
+//! Page-fault workloads: loads and stores through mappings on both mounts.
 
-use super::{Ends, LoadError, call, for_reading, for_writing};
-use crate::mapped::{Access, Mapped};
-use crate::sweep::{Measured, Times, load_all, out_of_order, store_all};
+use super::{LoadError, SharedFile, for_reading, for_writing, io_error};
+use crate::mapped::{Access, Mapping};
+use crate::sweep::{Measurement, Samples, load_all, store_all, strided};
 
-impl Ends<'_> {
-    fn first_mapped(&self) -> Result<Mapped, LoadError> {
-        Mapped::new(&self.first(&for_writing())?, self.pages, Access::ReadWrite).map_err(call("mmap"))
+impl SharedFile<'_> {
+    fn first_mapped(&self) -> Result<Mapping, LoadError> {
+        Mapping::new(&self.first(&for_writing())?, self.pages, Access::ReadWrite).map_err(io_error("mmap"))
     }
 
-    fn second_mapped(&self, access: Access) -> Result<Mapped, LoadError> {
-        let how = if access == Access::Read { for_reading() } else { for_writing() };
-        Mapped::new(&self.second(&how)?, self.pages, access).map_err(call("mmap"))
+    fn second_mapped(&self, access: Access) -> Result<Mapping, LoadError> {
+        let flags = if access == Access::Read { for_reading() } else { for_writing() };
+        Mapping::new(&self.second(&flags)?, self.pages, access).map_err(io_error("mmap"))
     }
 
     fn order(&self) -> impl Iterator<Item = usize> {
-        out_of_order(self.pages)
+        strided(self.pages)
     }
 
-    /// How often each page is visited.
+    /// Returns the number of passes over the file.
     fn sweeps(&self) -> u64 {
         (self.repeats / self.pages) as u64
     }
 }
 
-/// Pages that only the first node has are loaded on the second.
-pub(super) fn cold_faults(ends: &Ends<'_>) -> Result<Measured, LoadError> {
-    let second = ends.second_mapped(Access::Read)?;
-    let mut times = Times::new(ends.repeats);
-    load_all(&second, ends.order(), 0, &mut times)?;
+/// Times loads on the second node from pages that only the first holds.
+pub(super) fn cold_faults(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+    let second = shared.second_mapped(Access::Read)?;
+    let mut times = Samples::new(shared.repeats);
+    load_all(&second, shared.order(), 0, &mut times)?;
     Ok(times.measured())
 }
 
-/// Each page is stored to on one mount, then on the other, and so on.
-pub(super) fn dirty_migrations(ends: &Ends<'_>) -> Result<Measured, LoadError> {
-    let (first, second) = (ends.first_mapped()?, ends.second_mapped(Access::ReadWrite)?);
-    let mut times = Times::new(ends.repeats);
-    // No migration yet: the pages are there.
-    store_all(&first, ends.order(), 0, &mut Times::new(ends.pages))?;
-    for (sweep, mount) in (1..=ends.sweeps()).zip([&second, &first].into_iter().cycle()) {
-        store_all(mount, ends.order(), sweep, &mut times)?;
+/// Times stores to every page, switching mounts after each pass.
+pub(super) fn dirty_migrations(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+    let (first, second) = (shared.first_mapped()?, shared.second_mapped(Access::ReadWrite)?);
+    let mut times = Samples::new(shared.repeats);
+    // Untimed: the pages are still local in this pass.
+    store_all(&first, shared.order(), 0, &mut Samples::new(shared.pages))?;
+    for (sweep, mount) in (1..=shared.sweeps()).zip([&second, &first].into_iter().cycle()) {
+        store_all(mount, shared.order(), sweep, &mut times)?;
     }
     Ok(times.measured())
 }
 
-/// The same with loads. Both mounts may write, so the page can only be at one of them.
-pub(super) fn clean_migrations(ends: &Ends<'_>) -> Result<Measured, LoadError> {
-    let (first, second) = (ends.first_mapped()?, ends.second_mapped(Access::ReadWrite)?);
-    let mut times = Times::new(ends.repeats);
-    load_all(&first, ends.order(), 0, &mut Times::new(ends.pages))?;
-    for (_, mount) in (0..ends.sweeps()).zip([&second, &first].into_iter().cycle()) {
-        load_all(mount, ends.order(), 0, &mut times)?;
+/// Times loads on alternating mounts. Both mappings are writable, so each load migrates the page.
+pub(super) fn clean_migrations(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+    let (first, second) = (shared.first_mapped()?, shared.second_mapped(Access::ReadWrite)?);
+    let mut times = Samples::new(shared.repeats);
+    load_all(&first, shared.order(), 0, &mut Samples::new(shared.pages))?;
+    for (_, mount) in (0..shared.sweeps()).zip([&second, &first].into_iter().cycle()) {
+        load_all(mount, shared.order(), 0, &mut times)?;
     }
     Ok(times.measured())
 }
 
-/// The second mount only reads, so both have the page; then the first stores to it.
-pub(super) fn write_upgrades(ends: &Ends<'_>) -> Result<Measured, LoadError> {
-    let (first, second) = (ends.first_mapped()?, ends.second_mapped(Access::Read)?);
-    let mut times = Times::new(ends.repeats);
-    for sweep in 0..ends.sweeps() {
-        load_all(&second, ends.order(), sweep, &mut Times::new(ends.pages))?;
-        store_all(&first, ends.order(), sweep, &mut times)?;
+/// Times stores on the first mount to pages that the second shares read-only.
+pub(super) fn write_upgrades(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+    let (first, second) = (shared.first_mapped()?, shared.second_mapped(Access::Read)?);
+    let mut times = Samples::new(shared.repeats);
+    for sweep in 0..shared.sweeps() {
+        load_all(&second, shared.order(), sweep, &mut Samples::new(shared.pages))?;
+        store_all(&first, shared.order(), sweep, &mut times)?;
     }
     Ok(times.measured())
 }

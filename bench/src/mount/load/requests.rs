@@ -1,31 +1,31 @@
-//! Calls that go past the page cache: locks, small reads and writes.
+//! Workloads that bypass the page cache: locks, and small reads and writes.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use rustix::fs::{FlockOperation, flock};
 
-use super::{Ends, LoadError, call, for_writing};
+use super::{LoadError, SharedFile, for_writing, io_error};
 use crate::mount::workload::{SMALL_BYTES, Workload};
-use crate::sweep::{Measured, PAGE_BYTES, Times};
+use crate::sweep::{Measurement, PAGE_BYTES, Samples};
 
-/// This node has had it last.
-pub(super) fn lock_again(ends: &Ends<'_>) -> Result<Measured, LoadError> {
-    let file = ends.first(&for_writing())?;
-    lock_in_turns(&[file], ends.repeats)
+/// Times acquiring a lock that the same node held last.
+pub(super) fn lock_again(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+    let file = shared.first(&for_writing())?;
+    lock_alternately(&[file], shared.repeats)
 }
 
-/// The other node has had it last, and has given it back.
-pub(super) fn lock_hand_over(ends: &Ends<'_>) -> Result<Measured, LoadError> {
-    let files = [ends.first(&for_writing())?, ends.second(&for_writing())?];
-    lock_in_turns(&files, ends.repeats)
+/// Times acquiring a lock that the other node has just released.
+pub(super) fn lock_hand_over(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+    let files = [shared.first(&for_writing())?, shared.second(&for_writing())?];
+    lock_alternately(&files, shared.repeats)
 }
 
-fn lock_in_turns(files: &[File], repeats: usize) -> Result<Measured, LoadError> {
-    let mut times = Times::new(repeats);
+fn lock_alternately(files: &[File], repeats: usize) -> Result<Measurement, LoadError> {
+    let mut times = Samples::new(repeats);
     for file in files.iter().cycle().take(repeats) {
-        times.time(|| flock(file, FlockOperation::LockExclusive)).map_err(call("lock"))?;
-        flock(file, FlockOperation::Unlock).map_err(call("unlock"))?;
+        times.time(|| flock(file, FlockOperation::LockExclusive)).map_err(io_error("lock"))?;
+        flock(file, FlockOperation::Unlock).map_err(io_error("unlock"))?;
     }
     Ok(times.measured())
 }
@@ -37,26 +37,26 @@ fn bytes_of(workload: Workload) -> Vec<u8> {
     }
 }
 
-pub(super) fn reads(ends: &Ends<'_>, workload: Workload) -> Result<Measured, LoadError> {
-    let file = ends.first(&for_writing())?;
-    let (mut times, mut bytes) = (Times::new(ends.repeats), bytes_of(workload));
-    for _ in 0..ends.repeats {
-        times.time(|| file.read_exact_at(&mut bytes, 0)).map_err(call("read"))?;
+pub(super) fn reads(shared: &SharedFile<'_>, workload: Workload) -> Result<Measurement, LoadError> {
+    let file = shared.first(&for_writing())?;
+    let (mut times, mut bytes) = (Samples::new(shared.repeats), bytes_of(workload));
+    for _ in 0..shared.repeats {
+        times.time(|| file.read_exact_at(&mut bytes, 0)).map_err(io_error("read"))?;
     }
     Ok(times.measured())
 }
 
-pub(super) fn writes(ends: &Ends<'_>, workload: Workload) -> Result<Measured, LoadError> {
-    let file = ends.first(&for_writing())?;
-    let (mut times, bytes) = (Times::new(ends.repeats), bytes_of(workload));
+pub(super) fn writes(shared: &SharedFile<'_>, workload: Workload) -> Result<Measurement, LoadError> {
+    let file = shared.first(&for_writing())?;
+    let (mut times, bytes) = (Samples::new(shared.repeats), bytes_of(workload));
     let mut step = 0;
     if workload == Workload::AppendPage {
-        // From now on each makes the file longer, but not that of the floor, which can't change.
-        file.set_len(0).map_err(call("empty the file"))?;
+        // After truncation every write extends the file, except on the baseline, whose size is fixed.
+        file.set_len(0).map_err(io_error("truncate the file"))?;
         step = bytes.len();
     }
-    for round in 0..ends.repeats {
-        times.time(|| file.write_all_at(&bytes, (round * step) as u64)).map_err(call("write"))?;
+    for round in 0..shared.repeats {
+        times.time(|| file.write_all_at(&bytes, (round * step) as u64)).map_err(io_error("write"))?;
     }
     Ok(times.measured())
 }

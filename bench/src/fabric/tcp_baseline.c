@@ -1,8 +1,10 @@
-/* The floor of TCP: the least that a C program needs to do the work. One thread, one connection, libc's send and recv, no
- * framing: both ends know every length.
+/* The TCP baseline: one thread, one connection, libc's send and recv. There is no framing, because both sides
+ * know every length.
  *
- *   tcp-floor serve MODE                                     says "ready ADDRESS", ends with its input
- *   tcp-floor drive MODE ADDRESS round-trip|stream BYTES REPEATS WARM_UP   says the nanoseconds of a round trip, or of a byte
+ *   tcp-baseline serve MODE
+ *       Prints "ready ADDRESS" and exits when stdin closes.
+ *   tcp-baseline drive MODE ADDRESS round-trip|stream BYTES REPEATS WARM_UP
+ *       Prints nanoseconds per round trip or per byte.
  */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -17,7 +19,7 @@
 
 enum { REQUEST_BYTES = 64, PAGE_BYTES = 4096, BUFFER_BYTES = 256 << 10 };
 
-/* What a request asks for, in its first bytes: the length of the answer, or a stream of that many bytes. */
+/* A request starts with the desired reply length or, if this bit is set, the length of a following stream. */
 static const uint64_t STREAM = 1ull << 63;
 
 static int receive_flags;
@@ -27,7 +29,7 @@ static void fail(const char *what) {
     exit(1);
 }
 
-/* What one recv gives; 0 at the end. */
+/* Returns the byte count of one successful recv, or 0 at EOF. */
 static size_t receive(int connection, void *into, size_t bytes) {
     for (;;) {
         ssize_t got = recv(connection, into, bytes, receive_flags);
@@ -37,7 +39,7 @@ static size_t receive(int connection, void *into, size_t bytes) {
     }
 }
 
-/* 0 at the end. */
+/* Fills the buffer. Returns 0 at EOF. */
 static int receive_all(int connection, char *into, size_t bytes) {
     for (size_t got; bytes > 0; into += got, bytes -= got)
         if ((got = receive(connection, into, bytes)) == 0) return 0;
@@ -49,7 +51,7 @@ static void send_all(int connection, const char *from, size_t bytes) {
         if ((sent = send(connection, from, bytes, MSG_NOSIGNAL)) < 0) fail("send");
 }
 
-static void *wait_for_end(void *unused) {
+static void *exit_on_eof(void *unused) {
     while (getchar() != EOF) {}
     exit(0);
     return unused;
@@ -63,7 +65,7 @@ static void serve(int listener) {
     if (getsockname(listener, (struct sockaddr *)&address, &length)) fail("getsockname");
     printf("ready 127.0.0.1:%d\n", ntohs(address.sin_port));
     fflush(stdout);
-    if (pthread_create(&waiting, NULL, wait_for_end, NULL)) fail("pthread_create");
+    if (pthread_create(&waiting, NULL, exit_on_eof, NULL)) fail("pthread_create");
 
     int connection = accept(listener, NULL, NULL), on = 1;
     if (connection < 0 || setsockopt(connection, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on)) fail("accept");
@@ -71,13 +73,13 @@ static void serve(int listener) {
     if (!page || !buffer) fail("malloc");
     memset(page, 7, PAGE_BYTES);
     while (receive_all(connection, request, sizeof request)) {
-        uint64_t asked;
-        memcpy(&asked, request, sizeof asked);
-        if (!(asked & STREAM)) {
-            send_all(connection, page, asked);
+        uint64_t header;
+        memcpy(&header, request, sizeof header);
+        if (!(header & STREAM)) {
+            send_all(connection, page, header);
             continue;
         }
-        for (uint64_t left = asked & ~STREAM, got; left > 0; left -= got)
+        for (uint64_t left = header & ~STREAM, got; left > 0; left -= got)
             if ((got = receive(connection, buffer, left < BUFFER_BYTES ? left : BUFFER_BYTES)) == 0) return;
         send_all(connection, request, sizeof request);
     }
@@ -94,16 +96,16 @@ static int ascending(const void *left, const void *right) {
     return (a > b) - (a < b);
 }
 
-static double round_trip(int connection, size_t answer_bytes, size_t repeats, size_t warm_up) {
-    char request[REQUEST_BYTES] = {0}, *answer = malloc(answer_bytes);
+static double round_trip(int connection, size_t reply_bytes, size_t repeats, size_t warm_up) {
+    char request[REQUEST_BYTES] = {0}, *reply = malloc(reply_bytes);
     double *times = malloc((warm_up + repeats) * sizeof *times);
-    if (!answer || !times) fail("malloc");
-    memcpy(request, &(uint64_t){answer_bytes}, sizeof(uint64_t));
+    if (!reply || !times) fail("malloc");
+    memcpy(request, &(uint64_t){reply_bytes}, sizeof(uint64_t));
     for (size_t round = 0; round < warm_up + repeats; round++) {
-        double begun = now();
+        double started = now();
         send_all(connection, request, sizeof request);
-        if (!receive_all(connection, answer, answer_bytes)) exit(1);
-        times[round] = now() - begun;
+        if (!receive_all(connection, reply, reply_bytes)) exit(1);
+        times[round] = now() - started;
     }
     qsort(times + warm_up, repeats, sizeof *times, ascending);
     return times[warm_up + repeats / 2];
@@ -114,11 +116,11 @@ static double stream(int connection, size_t message_bytes, size_t repeats) {
     if (!message) fail("malloc");
     memset(message, 7, message_bytes);
     memcpy(request, &(uint64_t){message_bytes * repeats | STREAM}, sizeof(uint64_t));
-    double begun = now();
+    double started = now();
     send_all(connection, request, sizeof request);
     for (size_t sent = 0; sent < repeats; sent++) send_all(connection, message, message_bytes);
     if (!receive_all(connection, request, sizeof request)) exit(1);
-    return (now() - begun) / (double)(message_bytes * repeats);
+    return (now() - started) / (double)(message_bytes * repeats);
 }
 
 int main(int count, char **arguments) {

@@ -1,4 +1,4 @@
-//! What the kernel asks of one side of the floor: a folder with one file.
+//! The baseline's FUSE operations: a root directory with a single file.
 
 use std::ffi::OsStr;
 use std::io;
@@ -12,21 +12,21 @@ use fuser::{
 };
 use nix::libc::F_UNLCK;
 
-use super::side::{FILE, Side};
+use super::node::{FILE, Node};
 
 pub(super) const NAME: &str = "file";
 
-/// The kernel may keep names and attributes: they never change.
-const EVER: Duration = Duration::from_secs(3600);
+/// Entries and attributes never change, so the kernel may cache them.
+const TTL: Duration = Duration::from_secs(3600);
 
 pub(super) struct Files {
-    side: Arc<Side>,
+    node: Arc<Node>,
     bytes: u64,
 }
 
 impl Files {
-    pub(super) fn new(side: &Arc<Side>) -> Self {
-        Self { side: Arc::clone(side), bytes: side.bytes() }
+    pub(super) fn new(node: &Arc<Node>) -> Self {
+        Self { node: Arc::clone(node), bytes: node.bytes() }
     }
 
     fn attr(&self, ino: INodeNo) -> FileAttr {
@@ -64,14 +64,14 @@ impl Filesystem for Files {
 
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         if name == NAME {
-            reply.entry(&EVER, &self.attr(FILE), Generation(0));
+            reply.entry(&TTL, &self.attr(FILE), Generation(0));
         } else {
             reply.error(Errno::ENOENT);
         }
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply.attr(&EVER, &self.attr(ino));
+        reply.attr(&TTL, &self.attr(ino));
     }
 
     fn setattr(
@@ -93,13 +93,13 @@ impl Filesystem for Files {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        reply.attr(&EVER, &self.attr(ino));
+        reply.attr(&TTL, &self.attr(ino));
     }
 
     fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let writable = flags.acc_mode() != OpenAccMode::O_RDONLY;
         if writable {
-            self.side.opened();
+            self.node.opened();
         }
         let flags = FopenFlags::FOPEN_DIRECT_IO
             | FopenFlags::FOPEN_KEEP_CACHE
@@ -118,7 +118,7 @@ impl Filesystem for Files {
         reply: ReplyEmpty,
     ) {
         if fh.0 != 0 {
-            self.side.closed();
+            self.node.closed();
         }
         reply.ok();
     }
@@ -136,7 +136,7 @@ impl Filesystem for Files {
     ) {
         let range = offset as usize..offset.saturating_add(size.into()) as usize;
         // Page-cache fills have no lock owner. On failure, dropping the reply sends EIO.
-        if let Err(error) = self.side.read(range, lock_owner.is_none(), |bytes| reply.data(bytes)) {
+        if let Err(error) = self.node.read(range, lock_owner.is_none(), |bytes| reply.data(bytes)) {
             report(&error);
         }
     }
@@ -153,7 +153,7 @@ impl Filesystem for Files {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.side.write(offset as usize, data, flags.contains(WriteFlags::FUSE_WRITE_CACHE)) {
+        match self.node.write(offset as usize, data, flags.contains(WriteFlags::FUSE_WRITE_CACHE)) {
             Ok(()) => reply.written(data.len() as u32),
             Err(error) => reply.error(report(&error)),
         }
@@ -173,7 +173,7 @@ impl Filesystem for Files {
         reply: ReplyEmpty,
     ) {
         if lock_type != F_UNLCK
-            && let Err(error) = self.side.lock()
+            && let Err(error) = self.node.lock()
         {
             return reply.error(report(&error));
         }

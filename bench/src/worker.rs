@@ -1,0 +1,252 @@
+//! Worker processes: this executable, restarted with a hidden subcommand.
+//!
+//! A worker prints a ready line and runs until its stdin closes, which also happens if the parent is killed.
+//! It then removes its mounts and directories. Workers have their own process groups, so Ctrl-C does not
+//! interrupt the cleanup.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+use rustix::process::{Signal, getppid, set_parent_process_death_signal};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+/// Time allowed for a worker to become ready or to complete a job.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Time allowed for a worker to clean up and exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time allowed for a worker to exit after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+const READY: &str = "ready";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WorkerError {
+    #[error("cannot start a worker: {0}")]
+    Spawn(std::io::Error),
+    #[error("cannot install signal handlers: {0}")]
+    Signals(std::io::Error),
+    #[error("interrupted; all mounts have been removed")]
+    Interrupted,
+    #[error("worker `{name}` exited or printed unexpected output: {output}")]
+    Unexpected { name: String, output: String },
+    #[error("worker `{name}` timed out after {seconds} s")]
+    Timeout { name: String, seconds: u64 },
+    #[error("cannot write to worker `{name}`: {source}")]
+    Send { name: String, source: std::io::Error },
+    #[error("cannot create a temporary directory: {0}")]
+    TempDir(std::io::Error),
+}
+
+/// Records whether a termination signal has arrived.
+#[derive(Clone)]
+pub(crate) struct Interrupts(Arc<AtomicBool>);
+
+impl Interrupts {
+    pub(crate) fn install() -> Result<Self, WorkerError> {
+        let flag = Arc::new(AtomicBool::new(false));
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
+            signal_hook::flag::register(signal, Arc::clone(&flag)).map_err(WorkerError::Signals)?;
+        }
+        Ok(Self(flag))
+    }
+
+    pub(crate) fn check(&self) -> Result<(), WorkerError> {
+        if self.0.load(Ordering::Relaxed) { Err(WorkerError::Interrupted) } else { Ok(()) }
+    }
+}
+
+/// Determines how a worker is stopped on drop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// Owns mounts, and is given time to clean up.
+    Server,
+    /// Has nothing to clean up, and is killed. If it is blocked in a FUSE request, it exits only when the
+    /// file system is shut down, which happens next.
+    LoadGenerator,
+}
+
+pub(crate) struct Worker {
+    /// The command line, for error messages.
+    name: String,
+    role: Role,
+    child: Child,
+    lines: Receiver<String>,
+    interrupts: Interrupts,
+    ready_fields: Vec<String>,
+}
+
+impl Worker {
+    pub(crate) fn start(arguments: &[String], interrupts: &Interrupts) -> Result<Self, WorkerError> {
+        Self::spawn(arguments, interrupts, Role::Server)?.ready()
+    }
+
+    /// Starts a load generator and waits until it is ready for jobs.
+    pub(crate) fn start_load(arguments: &[String], interrupts: &Interrupts) -> Result<Self, WorkerError> {
+        Self::spawn(arguments, interrupts, Role::LoadGenerator)?.ready()
+    }
+
+    /// Runs a one-shot load generator and returns its line of output.
+    pub(crate) fn run(arguments: &[String], interrupts: &Interrupts) -> Result<String, WorkerError> {
+        Self::spawn(arguments, interrupts, Role::LoadGenerator)?.line()
+    }
+
+    /// Sends a job, which the worker answers with one line.
+    pub(crate) fn send(&mut self, job: &str) -> Result<(), WorkerError> {
+        let input = self.child.stdin.as_mut();
+        let result =
+            input.map_or(Err(std::io::ErrorKind::BrokenPipe.into()), |input| writeln!(input, "{job}"));
+        result.map_err(|source| WorkerError::Send { name: self.name.clone(), source })
+    }
+
+    /// Returns the first `N` fields of the ready line.
+    pub(crate) fn ready_fields<const N: usize>(&self) -> Result<&[String; N], WorkerError> {
+        let too_few =
+            || WorkerError::Unexpected { name: self.name.clone(), output: self.ready_fields.join(" ") };
+        self.ready_fields.first_chunk().ok_or_else(too_few)
+    }
+
+    pub(crate) fn all_ready_fields(&self) -> &[String] {
+        &self.ready_fields
+    }
+
+    /// Closes the worker's stdin and checks that it exits successfully.
+    pub(crate) fn finish(mut self) -> Result<(), WorkerError> {
+        drop(self.child.stdin.take());
+        match self.wait_until(Instant::now() + EXIT_TIMEOUT) {
+            Some(status) if status.success() => Ok(()),
+            Some(status) => {
+                Err(WorkerError::Unexpected { name: self.name.clone(), output: status.to_string() })
+            }
+            None => Err(WorkerError::Timeout { name: self.name.clone(), seconds: EXIT_TIMEOUT.as_secs() }),
+        }
+    }
+
+    fn ready(mut self) -> Result<Self, WorkerError> {
+        let line = self.line()?;
+        let mut fields = line.split('\t').map(str::to_owned);
+        if fields.next().as_deref() != Some(READY) {
+            return Err(WorkerError::Unexpected { name: self.name.clone(), output: line });
+        }
+        self.ready_fields = fields.collect();
+        Ok(self)
+    }
+
+    fn spawn(arguments: &[String], interrupts: &Interrupts, role: Role) -> Result<Self, WorkerError> {
+        interrupts.check()?;
+        let binary = std::env::current_exe().map_err(WorkerError::Spawn)?;
+        let mut command = Command::new(binary);
+        command.args(arguments).process_group(0);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.spawn().map_err(WorkerError::Spawn)?;
+        let (sender, lines) = crossbeam_channel::unbounded();
+        if let Some(output) = child.stdout.take() {
+            // The thread exits when the worker closes its stdout.
+            std::thread::spawn(move || {
+                let lines = BufReader::new(output).lines();
+                lines.map_while(Result::ok).try_for_each(|line| sender.send(line))
+            });
+        }
+        Ok(Self {
+            name: arguments.join(" "),
+            role,
+            child,
+            lines,
+            interrupts: interrupts.clone(),
+            ready_fields: Vec::new(),
+        })
+    }
+
+    /// Waits for the next line of output.
+    pub(crate) fn line(&mut self) -> Result<String, WorkerError> {
+        let deadline = Instant::now() + TIMEOUT;
+        while Instant::now() < deadline {
+            self.interrupts.check()?;
+            match self.lines.recv_timeout(POLL_INTERVAL) {
+                Ok(line) => return Ok(line),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => {
+                    let output = self.wait_until(Instant::now() + EXIT_TIMEOUT);
+                    let output = output.map_or_else(
+                        || "closed stdout but is still running".into(),
+                        |status| status.to_string(),
+                    );
+                    return Err(WorkerError::Unexpected { name: self.name.clone(), output });
+                }
+            }
+        }
+        Err(WorkerError::Timeout { name: self.name.clone(), seconds: TIMEOUT.as_secs() })
+    }
+
+    fn wait_until(&mut self, deadline: Instant) -> Option<ExitStatus> {
+        loop {
+            match self.child.try_wait() {
+                Ok(Some(status)) => return Some(status),
+                Ok(None) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(2)),
+                _ => return None,
+            }
+        }
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        drop(self.child.stdin.take());
+        if self.role == Role::LoadGenerator {
+            let _ = self.child.kill();
+            self.wait_until(Instant::now() + KILL_TIMEOUT);
+        } else if self.wait_until(Instant::now() + EXIT_TIMEOUT).is_none() {
+            eprintln!("scifs-bench: killing unresponsive worker `{}`; check for leftover mounts", self.name);
+            let _ = self.child.kill();
+            self.wait_until(Instant::now() + KILL_TIMEOUT);
+        }
+    }
+}
+
+/// Requests SIGKILL when the parent dies. A worker blocked in a page fault would not notice stdin closing.
+pub(crate) fn exit_with_parent() -> std::io::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    let orphan = getppid().is_none_or(|parent| parent.is_init());
+    if orphan { Err(std::io::ErrorKind::NotConnected.into()) } else { Ok(()) }
+}
+
+/// Prints the calling worker's ready line.
+pub(crate) fn print_ready(fields: &[String]) {
+    println!("{READY}\t{}", fields.join("\t"));
+}
+
+/// Prints the ready line and blocks until stdin closes.
+pub(crate) fn serve_until_eof(fields: &[String]) {
+    print_ready(fields);
+    // Treat a read error like EOF.
+    let _ = std::io::stdin().read_to_end(&mut Vec::new());
+}
+
+/// A temporary directory for mounts. Unlike `TempDir`, it is removed non-recursively, which is safe even if
+/// unmounting failed.
+pub(crate) struct MountDir(PathBuf);
+
+impl MountDir {
+    pub(crate) fn new(name: &str) -> Result<Self, WorkerError> {
+        let dir = tempfile::Builder::new().prefix("scifs-bench-").suffix(&format!("-{name}")).tempdir();
+        Ok(Self(dir.map_err(WorkerError::TempDir)?.keep()))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for MountDir {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_dir(&self.0) {
+            eprintln!("scifs-bench: cannot remove {}: {error}", self.0.display());
+        }
+    }
+}
