@@ -1,24 +1,24 @@
 #!/bin/sh
-# Says whether this machine can run SciFS over RDMA, and what is missing if not. For soft-RoCE and for real cards.
-# Changes nothing and needs no root: run it as the user that will run SciFS.
+# Checks whether this machine can run SciFS over RDMA (soft-RoCE or a NIC) and reports what is missing.
+# Read-only and unprivileged: run it as the user that will run SciFS.
 set -u
 here=$(dirname "$0")
 # shellcheck source-path=SCRIPTDIR source=common.sh
 . "$here/common.sh"
 
-# Registered memory is locked memory: below this a node can't donate anything worth it.
+# Registered memory counts against RLIMIT_MEMLOCK. A lower limit leaves a node too little to contribute.
 MEMLOCK_KIB_MIN=65536
 
 usage() {
     cat <<EOF
 Usage: $0 [--name NAME] [--quiet]
 
-Checks the RDMA device NAME (default: each that is there): kernel, device files, libraries, port, addresses,
-lockable memory. --quiet prints problems only.
+Checks the RDMA device NAME (default: all devices): kernel support, device files, libraries, port state,
+addresses and the memlock limit. --quiet prints only problems.
 
-Exit codes: 0 usable; 2 wrong option; 5 the kernel has no RDMA; 9 no such device; 10 no active port; 11 no address (GID);
-12 a library is missing; 13 no access to the device files. The first problem decides. Too little lockable
-memory is a warning.
+Exit codes, for the first problem found: 0 usable; 2 invalid option; 5 no kernel RDMA support; 9 no such
+device; 10 no active port; 11 no address (GID); 12 missing library; 13 no access to the device files.
+A low memlock limit is only a warning.
 EOF
 }
 
@@ -28,8 +28,8 @@ note() {
 
 check_kernel() {
     [ -d /sys/class/infiniband_verbs ] ||
-        die "$EXIT_KERNEL" "the kernel's RDMA support is not loaded. Real card: modprobe ib_uverbs and the card's" \
-            "driver (mlx5_ib, irdma, bnxt_re ...). No card: ./up.sh makes a soft-RoCE device"
+        die "$EXIT_KERNEL" "kernel RDMA support is not loaded. With an RDMA NIC, modprobe ib_uverbs and its" \
+            "driver (mlx5_ib, irdma, bnxt_re ...). Otherwise, create a soft-RoCE device with ./up.sh"
 }
 
 # check_library FILE PACKAGE
@@ -44,8 +44,8 @@ check_libraries() {
     check_library libibverbs.so.1 "libibverbs1 ibverbs-providers"
     check_library librdmacm.so.1 librdmacm1
     [ -d /etc/libibverbs.d ] ||
-        die "$EXIT_LIBRARY" "libibverbs has no providers, so it will find no device (Debian: apt-get install ibverbs-providers)"
-    note "libraries: libibverbs and librdmacm are there"
+        die "$EXIT_LIBRARY" "no libibverbs providers are installed (Debian: apt-get install ibverbs-providers)"
+    note "libraries: found libibverbs and librdmacm"
 }
 
 # check_access DEVICE
@@ -53,9 +53,9 @@ check_access() {
     for verbs in /sys/class/infiniband_verbs/uverbs*; do
         [ "$(cat "$verbs/ibdev" 2>/dev/null)" = "$1" ] || continue
         file=/dev/infiniband/${verbs##*/}
-        [ -e "$file" ] || die "$EXIT_ACCESS" "$1 has no device file $file; is /dev/infiniband visible here (container: pass it in)?"
+        [ -e "$file" ] || die "$EXIT_ACCESS" "$1 has no device file $file; in a container, pass through /dev/infiniband"
         if [ ! -r "$file" ] || [ ! -w "$file" ]; then
-            die "$EXIT_ACCESS" "this user may not open $file; rdma-core's udev rules allow it (Debian: apt-get install rdma-core)"
+            die "$EXIT_ACCESS" "permission denied for $file; install the udev rules (Debian: apt-get install rdma-core)"
         fi
         note "$1: device file $file"
         [ -e /dev/infiniband/rdma_cm ] || note "$1: warning: /dev/infiniband/rdma_cm is missing; load it with: modprobe rdma_ucm"
@@ -64,7 +64,7 @@ check_access() {
     die "$EXIT_KERNEL" "$1 has no verbs device; load the module: modprobe ib_uverbs"
 }
 
-# check_port DEVICE: some port has to be active and have an address.
+# check_port DEVICE: requires an active port with a GID.
 check_port() {
     state='' gids=''
     for port in "$INFINIBAND/$1"/ports/*; do
@@ -83,18 +83,18 @@ check_port() {
         return
     done
     [ -n "$gids" ] || case $state in
-    *ACTIVE*) die "$EXIT_NO_GID" "$1 has no address (GID); give its network interface one: ip address add ..." ;;
-    *) die "$EXIT_PORT" "$1 has no active port; is the cable in, the interface up (ip link), or (InfiniBand) a subnet manager running?" ;;
+    *ACTIVE*) die "$EXIT_NO_GID" "$1 has no GID; assign an IP address to its network interface" ;;
+    *) die "$EXIT_PORT" "$1 has no active port; check the cable, the link state and, for InfiniBand, the subnet manager" ;;
     esac
 }
 
 check_memlock() {
-    # Not in POSIX, but in dash, bash, ksh and busybox.
+    # ulimit -l is not POSIX, but dash, bash, ksh and busybox support it.
     # shellcheck disable=SC3045
     limit=$(ulimit -l)
     case $limit in unlimited) note "lockable memory: unlimited" && return ;; esac
     [ "$limit" -ge "$MEMLOCK_KIB_MIN" ] && note "lockable memory: $limit KiB" && return
-    echo "warning: this user can lock $limit KiB of memory only, which bounds what a node can donate;" \
+    echo "warning: the memlock limit of $limit KiB restricts how much memory a node can contribute;" \
         "raise it with 'ulimit -l' or in /etc/security/limits.conf (memlock)"
 }
 
@@ -113,10 +113,11 @@ done
 check_kernel
 devices=$name
 [ -n "$devices" ] || devices=$(ls "$INFINIBAND" 2>/dev/null)
-[ -n "$devices" ] || die "$EXIT_NO_DEVICE" "there is no RDMA device; ./up.sh makes a soft-RoCE one"
+[ -n "$devices" ] || die "$EXIT_NO_DEVICE" "no RDMA device found; create a soft-RoCE device with ./up.sh"
 check_libraries
 for device in $devices; do
-    [ -d "$INFINIBAND/$device" ] || die "$EXIT_NO_DEVICE" "there is no RDMA device $device; there are: $(ls -x "$INFINIBAND")"
+    [ -d "$INFINIBAND/$device" ] ||
+        die "$EXIT_NO_DEVICE" "no RDMA device $device; available devices: $(ls -x "$INFINIBAND")"
     parent=$(parent_of "$device")
     note "$device: ${parent:+soft-RoCE on }${parent:-hardware}"
     check_access "$device"

@@ -1,16 +1,16 @@
-# What up.sh, down.sh and check.sh share. Sourced, not run. POSIX sh.
+# Definitions sourced by the other scripts in this directory. POSIX sh.
 # shellcheck shell=sh
 
-# Exit codes. They are part of the scripts' contract: other programs look at them.
+# The exit codes are a stable interface.
 # shellcheck disable=SC2034
 {
-    EXIT_USAGE=2     # an option is wrong
+    EXIT_USAGE=2     # invalid option
     EXIT_NOT_ROOT=3  # needs root
     EXIT_TOOL=4      # a command is not installed
     EXIT_KERNEL=5    # the kernel has no soft-RoCE, or no RDMA at all
     EXIT_NETDEV=6    # the network interface is missing or down
     EXIT_CONFLICT=7  # the name or the interface belongs to another device
-    EXIT_REFUSED=8   # the kernel refused a step, or did not finish it in time
+    EXIT_FAILED=8    # an operation failed or timed out
     EXIT_NO_DEVICE=9 # there is no such RDMA device
     EXIT_PORT=10     # the device's port is not active
     EXIT_NO_GID=11   # the port has no address (GID)
@@ -18,7 +18,7 @@
     EXIT_ACCESS=13   # the device files can't be opened by this user
 }
 
-# One file a device, written by up.sh and read by down.sh. In /run, since nothing of it survives a reboot.
+# One undo log per device, written by up.sh and read by down.sh. Like the devices, /run is lost on reboot.
 STATE_DIR=${SCIFS_RXE_STATE_DIR:-/run/scifs-rxe}
 INFINIBAND=/sys/class/infiniband
 
@@ -30,12 +30,12 @@ die() {
     exit "$code"
 }
 
-say() {
+log() {
     echo "${0##*/}: $*"
 }
 
 need_root() {
-    [ "$(id -u)" -eq 0 ] || die "$EXIT_NOT_ROOT" "this changes network devices: run it as root (sudo $0)"
+    [ "$(id -u)" -eq 0 ] || die "$EXIT_NOT_ROOT" "changing network devices requires root (sudo $0)"
 }
 
 # need_tool COMMAND PACKAGE
@@ -44,35 +44,35 @@ need_tool() {
         die "$EXIT_TOOL" "the command '$1' is missing; install it (Debian: apt-get install $2)"
 }
 
-# need_value OPTION VALUE: for options that take one.
+# need_value OPTION VALUE: fails if the option's argument is missing.
 need_value() {
     [ -n "${2:-}" ] || die "$EXIT_USAGE" "$1 needs a value; see $0 --help"
 }
 
-# Names become parts of paths and arguments.
+# Rejects names that are unsafe in paths or command arguments.
 check_name() {
     case $1 in
     '' | *[!A-Za-z0-9_.-]* | -* | .*)
-        die "$EXIT_USAGE" "'$1' is no name for a device: use letters, digits, '_', '-' and '.'"
+        die "$EXIT_USAGE" "invalid device name '$1': use letters, digits, '_', '-' and '.'"
         ;;
     esac
 }
 
-# parent_of DEVICE: the interface below a soft-RoCE device; empty for other devices.
+# parent_of DEVICE: prints the network interface of a soft-RoCE device, or nothing for other devices.
 parent_of() {
     cat "$INFINIBAND/$1/parent" 2>/dev/null || :
 }
 
-# gids_of DEVICE PORT: "INDEX GID" lines, without the empty entries.
+# gids_of DEVICE PORT: prints "INDEX GID" for each non-zero entry of the GID table.
 gids_of() {
     (
         cd "$INFINIBAND/$1/ports/$2/gids" 2>/dev/null || exit 0
-        # One grep for all: a port has up to 1024 entries.
+        # Use a single grep, because the table has up to 1024 entries.
         grep -Hv '^\(0000:\)\{7\}0000$' -- * 2>/dev/null | sed 's/:/ /' | sort -n
     )
 }
 
-# gid_text GID: as an IPv4 address where it stands for one.
+# gid_text GID: prints the GID, in dotted notation if it is an IPv4-mapped address.
 gid_text() {
     case $1 in
     0000:0000:0000:0000:0000:ffff:????:????)

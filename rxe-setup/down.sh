@@ -1,5 +1,5 @@
 #!/bin/sh
-# Undoes what up.sh did for one device, and nothing else: a device, address or module that was there before stays.
+# Reverts the changes that up.sh made for one device. Pre-existing devices, addresses and modules are kept.
 set -u
 here=$(dirname "$0")
 # shellcheck source-path=SCRIPTDIR source=common.sh
@@ -10,36 +10,36 @@ usage() {
 Usage: $0 [--name NAME]
 
 Removes the soft-RoCE device NAME (default: rxe0) if up.sh created it, with the addresses and kernel modules
-that up.sh added for it. Modules that something else uses stay loaded.
+that up.sh added for it. Modules that are still in use stay loaded.
 
-Exit codes: 0 done, or nothing to do; 2 wrong option; 3 not root; 4 a command is missing; 8 the kernel refused.
+Exit codes: 0 success or nothing to do; 2 invalid option; 3 not root; 4 missing command; 8 operation failed.
 EOF
 }
 
 undo_device() {
     [ -d "$INFINIBAND/$1" ] || return 0
-    rdma link delete "$1" || die "$EXIT_REFUSED" "the kernel would not remove $1; does a program use it (rdma resource)?"
+    rdma link delete "$1" || die "$EXIT_FAILED" "cannot remove $1; list its users with: rdma resource"
 }
 
 undo_address() {
-    # Fails when somebody else has removed it.
+    # The address may have been removed already.
     ip address delete "$1" dev "$2" 2>/dev/null || :
 }
 
-# Removing rdma_rxe would take every soft-RoCE device along, so the modules stay while there is any device. A device
-# that up.sh also made then inherits the duty to unload them.
+# Unloading rdma_rxe destroys all soft-RoCE devices, so the modules stay loaded while any device exists. Their
+# undo records then move to another device that up.sh created.
 undo_modules() {
     others=$(ls "$INFINIBAND" 2>/dev/null)
-    # Users before what they use.
+    # Unload in reverse dependency order.
     for module in rdma_rxe rdma_ucm ib_uverbs; do
         case " $1 " in *" $module "*) ;; *) continue ;; esac
         [ -d "/sys/module/$module" ] || continue
         if [ -z "$others" ]; then
-            modprobe --remove "$module" 2>/dev/null || say "the module $module stays loaded, something uses it"
+            modprobe --remove "$module" 2>/dev/null || log "module $module is in use and stays loaded"
             continue
         fi
-        for heir in $others; do
-            [ -f "$STATE_DIR/$heir" ] && echo "module $module" >>"$STATE_DIR/$heir" && break
+        for other in $others; do
+            [ -f "$STATE_DIR/$other" ] && echo "module $module" >>"$STATE_DIR/$other" && break
         done
     done
 }
@@ -58,7 +58,7 @@ check_name "$name"
 need_root
 state=$STATE_DIR/$name
 if [ ! -f "$state" ]; then
-    say "nothing to undo: up.sh did not create $name"
+    log "nothing to undo: up.sh did not create $name"
     exit 0
 fi
 need_tool ip iproute2
@@ -72,7 +72,7 @@ while read -r kind first second; do
     module) modules="$modules $first" ;;
     esac
 done <"$state"
-rm -f "$state" || die "$EXIT_REFUSED" "cannot remove $state"
+rm -f "$state" || die "$EXIT_FAILED" "cannot remove $state"
 undo_modules "$modules"
 rmdir "$STATE_DIR" 2>/dev/null || :
-say "undone what up.sh did for $name"
+log "reverted the setup of $name"

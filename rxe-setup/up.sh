@@ -1,25 +1,24 @@
 #!/bin/sh
-# Gives this host a soft-RoCE device: RDMA verbs over an ordinary network interface.
-# Can be run again and again; what it did is written down, and down.sh undoes that and nothing else.
+# Creates a soft-RoCE device, which provides RDMA verbs over an ordinary network interface.
+# Idempotent. Every change is recorded in an undo log for down.sh.
 set -u
 here=$(dirname "$0")
 # shellcheck source-path=SCRIPTDIR source=common.sh
 . "$here/common.sh"
 
-# GIDs follow addresses in the background.
+# The kernel creates GIDs asynchronously after an address is added.
 READY_SECONDS_MAX=15
 
 usage() {
     cat <<EOF
 Usage: $0 [--name NAME] [--netdev INTERFACE] [--address ADDRESS/PREFIX]...
 
-Creates the soft-RoCE device NAME (default: rxe0) on INTERFACE (default: the one of the default
-route, or else lo). Each --address is added to the interface first: each address is a GID, so several
-nodes can run on one host. Run it again at any time; ./down.sh undoes what it did.
+Creates the soft-RoCE device NAME (default: rxe0) on INTERFACE (default: the default route's interface,
+or lo). Each --address is added to the interface and becomes a GID, so several nodes can run on one host.
+The script is idempotent, and ./down.sh reverts its changes.
 
-Exit codes: 0 done, or done before; 2 wrong option; 3 not root; 4 a command is missing; 5 the kernel has no
-rdma_rxe; 6 the interface is missing or down; 7 the name or the interface is taken; 8 the kernel refused
-or was too slow.
+Exit codes: 0 success; 2 invalid option; 3 not root; 4 missing command; 5 the kernel lacks rdma_rxe;
+6 interface missing or down; 7 name or interface in use; 8 operation failed or timed out.
 EOF
 }
 
@@ -28,15 +27,15 @@ default_netdev() {
     echo "${found:-lo}"
 }
 
-# Before anything is changed, so that nothing is changed that can't be undone.
+# Checks that the undo log is writable before making any change.
 prepare_state() {
-    mkdir -p "$STATE_DIR" || die "$EXIT_REFUSED" "cannot create $STATE_DIR, where down.sh looks for what to undo"
-    [ -w "$STATE_DIR" ] || die "$EXIT_REFUSED" "cannot write to $STATE_DIR, where down.sh looks for what to undo"
+    mkdir -p "$STATE_DIR" || die "$EXIT_FAILED" "cannot create the state directory $STATE_DIR"
+    [ -w "$STATE_DIR" ] || die "$EXIT_FAILED" "cannot write to the state directory $STATE_DIR"
 }
 
-# Writes down one more thing that down.sh has to undo.
-remember() {
-    echo "$*" >>"$STATE_DIR/$name" || die "$EXIT_REFUSED" "cannot write $STATE_DIR/$name; undo by hand: $*"
+# Appends a record to the undo log.
+record_undo() {
+    echo "$*" >>"$STATE_DIR/$name" || die "$EXIT_FAILED" "cannot write $STATE_DIR/$name; undo by hand: $*"
 }
 
 load_modules() {
@@ -45,8 +44,8 @@ load_modules() {
         modprobe --dry-run --quiet "$module" ||
             die "$EXIT_KERNEL" "the kernel $(uname -r) has no module $module. Debian's linux-image-amd64 has it" \
                 "(the cloud kernel does not); in a container the host has to load it"
-        modprobe "$module" || die "$EXIT_KERNEL" "the kernel would not load $module; see dmesg"
-        remember "module $module"
+        modprobe "$module" || die "$EXIT_KERNEL" "cannot load $module; see dmesg"
+        record_undo "module $module"
     done
 }
 
@@ -54,8 +53,8 @@ add_addresses() {
     for address in $addresses; do
         ip -o address show dev "$netdev" | grep -qF " $address " && continue
         ip address add "$address" dev "$netdev" ||
-            die "$EXIT_REFUSED" "the kernel would not add the address $address to $netdev"
-        remember "address $address $netdev"
+            die "$EXIT_FAILED" "cannot add address $address to $netdev"
+        record_undo "address $address $netdev"
     done
 }
 
@@ -63,7 +62,7 @@ create_device() {
     if [ -d "$INFINIBAND/$name" ]; then
         parent=$(parent_of "$name")
         [ "$parent" = "$netdev" ] && return
-        die "$EXIT_CONFLICT" "there already is a device $name, on ${parent:-real hardware}; choose another --name"
+        die "$EXIT_CONFLICT" "device $name exists on ${parent:-a hardware NIC}; choose another --name"
     fi
     for device in "$INFINIBAND"/*; do
         [ "$(parent_of "${device##*/}")" = "$netdev" ] &&
@@ -71,8 +70,8 @@ create_device() {
                 "or remove it with: rdma link delete ${device##*/}"
     done
     rdma link add "$name" type rxe netdev "$netdev" ||
-        die "$EXIT_REFUSED" "the kernel would not create $name on $netdev; see dmesg"
-    remember "device $name"
+        die "$EXIT_FAILED" "cannot create $name on $netdev; see dmesg"
+    record_undo "device $name"
     created=yes
 }
 
@@ -82,7 +81,7 @@ is_ready() {
     [ -n "$gids" ] || return 1
     for address in $addresses; do
         case $address in
-        *:*) ;; # IPv6 has several spellings; its GID arrives with the others.
+        *:*) ;; # IPv6 addresses have several text forms; assume that their GIDs appear with the others.
         *) echo "$gids" | grep -qxF "${address%/*}" || return 1 ;;
         esac
     done
@@ -92,8 +91,8 @@ wait_ready() {
     tries=$((READY_SECONDS_MAX * 10))
     until is_ready; do
         tries=$((tries - 1))
-        [ "$tries" -gt 0 ] || die "$EXIT_REFUSED" "$name was created but is not active with an address after" \
-            "$READY_SECONDS_MAX s; has $netdev an address (ip address show $netdev)? ./check.sh says more"
+        [ "$tries" -gt 0 ] || die "$EXIT_FAILED" "$name was created but has no active port with a GID after" \
+            "$READY_SECONDS_MAX s; check that $netdev has an IP address, or run ./check.sh for details"
         sleep 0.1
     done
 }
@@ -106,7 +105,7 @@ while [ $# -gt 0 ]; do
     --address)
         need_value "$@"
         case $2 in
-        *[!0-9A-Fa-f.:/]*) die "$EXIT_USAGE" "'$2' is no address" ;;
+        *[!0-9A-Fa-f.:/]*) die "$EXIT_USAGE" "invalid address '$2'" ;;
         */*) addresses="$addresses $2" ;;
         *) die "$EXIT_USAGE" "--address $2 needs a prefix length, as in $2/32" ;;
         esac
@@ -135,4 +134,4 @@ load_modules
 add_addresses
 create_device
 wait_ready
-if [ -n "$created" ]; then say "$name is ready on $netdev"; else say "$name was already there on $netdev"; fi
+if [ -n "$created" ]; then log "$name is ready on $netdev"; else log "$name already exists on $netdev"; fi
