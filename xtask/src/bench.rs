@@ -60,7 +60,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if wanted.iter().any(|(what, fabric)| *what != What::Fabric && *fabric == Fabric::Tcp) {
         setup::ensure(&[Capability::Fuse])?;
     }
-    build_release(&["scifs-bench", "scifs"])?;
+    build_release(&["-pscifs-bench"])?;
     let mut worst = 0;
     for (what, fabric) in wanted {
         worst = worst.max(compare(command_of(*what, *fabric), &options.arguments)?);

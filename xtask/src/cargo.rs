@@ -1,18 +1,42 @@
-//! Cargo, for the source tree that this binary was built from.
+//! Runs Cargo on the source tree that this binary was built from.
 
+use std::ffi::OsStr;
 use std::process::Command;
 
-use crate::error::{Error, output_of};
+use crate::error::Error;
 use crate::paths;
 
 pub(crate) fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO"));
+    cargo_tool(env!("CARGO"), arguments)
+}
+
+/// Prepares a command that is Cargo or runs it.
+pub(crate) fn cargo_tool(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
+    let mut command = Command::new(program);
     command.current_dir(paths::workspace()).args(arguments);
+    // `cargo run` sets these for xtask. The build script of ring tracks them, so passing them on would
+    // rebuild ring and everything above it whenever one alternates between xtask and plain Cargo.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
     command
 }
 
-/// Builds `packages` with the release profile.
-pub(crate) fn build_release(packages: &[&str]) -> Result<(), Error> {
-    let packages = packages.iter().flat_map(|package| ["--package", package]);
-    output_of(cargo(&["build", "--release", "--quiet"]).args(packages)).map(drop)
+/// Runs `cargo build` with its own progress display.
+pub(crate) fn build(arguments: &[&str]) -> Result<(), Error> {
+    let status = cargo(&["build"]).args(arguments).status();
+    let status = status.map_err(|source| Error::Spawn { program: "cargo".into(), source })?;
+    if status.success() {
+        return Ok(());
+    }
+    let command = format!("cargo build {}", arguments.join(" "));
+    Err(Error::Failed { command, status, stderr: "see the compiler's messages above".into() })
+}
+
+/// Builds the command, the client libraries and the Rust example in `target/release`.
+pub(crate) fn build_release(more: &[&str]) -> Result<(), Error> {
+    let packages = ["-pscifs", "-pscifs-c", "-pscifs-preload", "-pscifs-client"];
+    build(&[&["--release", "--lib", "--bins", "--examples"], &packages[..], more].concat())
 }

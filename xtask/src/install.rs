@@ -53,7 +53,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         return remove(&prefix);
     }
     println!("Building scifs (the first time, this takes some minutes) ...");
-    build_release(&["scifs", "scifs-c", "scifs-preload"])?;
+    build_release(&[])?;
     for (name, origin) in &FILES {
         let path = prefix.join(name);
         put(&path, &content(name, origin, &prefix)?, mode(name))?;

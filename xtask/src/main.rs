@@ -11,6 +11,7 @@ mod error;
 mod guest;
 mod install;
 mod paths;
+mod progress;
 mod setup;
 mod test;
 mod tools;

@@ -33,3 +33,8 @@ pub(crate) fn remove_dir(dir: &Path) -> Result<(), Error> {
         _ => Ok(()),
     }
 }
+
+/// Returns the directory of the executables that the tests run.
+pub(crate) fn debug() -> PathBuf {
+    target().join("debug")
+}

@@ -23,7 +23,7 @@ const ROUNDS: u32 = 2_000;
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     setup::ensure(&[Capability::Fuse, Capability::Languages])?;
     println!("Building scifs and the example programs (the first time, this takes some minutes) ...");
-    build_release(&["scifs", "scifs-c", "scifs-preload"])?;
+    build_release(&[])?;
     let programs = programs::build()?;
 
     println!("\nThree nodes of one cluster on this machine, each with a mount of its own:");

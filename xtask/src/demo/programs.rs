@@ -6,7 +6,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
-use crate::cargo::cargo;
 use crate::error::{Doing, Error, output_of};
 use crate::paths;
 
@@ -37,15 +36,6 @@ pub(super) fn build() -> Result<Programs, Error> {
         .args([program, source]);
     board.arg("-L").arg(&libraries).arg("-lscifs").arg(format!("-Wl,-rpath,{}", libraries.display()));
     output_of(&mut board)?;
-    output_of(&mut cargo(&[
-        "build",
-        "--release",
-        "--quiet",
-        "--package",
-        "scifs-client",
-        "--example",
-        "board",
-    ]))?;
     let (source, program) = (programs.source("ring.rs"), programs.program("ring-rust"));
     output_of(Command::new("rustc").args(["-O", "--edition", "2024", "-o"]).args([program, source]))?;
     Ok(programs)

@@ -1,37 +1,63 @@
-//! `cargo xtask test`: every test of the project, as named steps. What CI runs and what a newcomer runs are the same.
+//! `cargo xtask test`: all tests of the project, as named steps. CI runs the same command.
 
-mod licences;
 mod mounts;
 mod posix;
 mod steps;
 mod tally;
-mod trouble;
 mod vm;
 
+use std::process::Command;
 use std::time::Instant;
 
 use crate::error::Error;
 use tally::Tally;
-use trouble::Trouble;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Run only these steps (see --list); all of them without names
+    /// The steps to run (see --list) [default: all]
     steps: Vec<String>,
-    /// As much as was promised, where a step otherwise does a share of it
+    /// Use the full numbers of seeds, iterations and kills instead of a sample; needs an idle machine
     #[arg(long)]
     full: bool,
-    /// List the steps and leave
+    /// List the steps and exit
     #[arg(long)]
     list: bool,
 }
 
-/// One thing to check. It fails with an error, or by counting failed tests.
+/// Whether to run a sample of each kind of test, or the full counts.
+#[derive(Clone, Copy)]
+struct Scale {
+    full: bool,
+}
+
+impl Scale {
+    fn pick<T>(self, quick: T, full: T) -> T {
+        if self.full { full } else { quick }
+    }
+
+    /// Passes the scale on to tests that call `scios::sample_size`.
+    fn export(self, command: &mut Command) -> &mut Command {
+        command.env("SCIFS_FULL", self.pick("0", "1"))
+    }
+}
+
+type StepFn = fn(Scale) -> Result<Tally, Error>;
+
 struct Step {
     name: &'static str,
     about: &'static str,
-    /// All that was promised, or the share that people wait for.
-    run: fn(full: bool) -> Result<Tally, Error>,
+    needs_build: bool,
+    run: StepFn,
+}
+
+impl Step {
+    const fn on_source(name: &'static str, about: &'static str, run: StepFn) -> Self {
+        Self { name, about, needs_build: false, run }
+    }
+
+    const fn on_build(name: &'static str, about: &'static str, run: StepFn) -> Self {
+        Self { name, about, needs_build: true, run }
+    }
 }
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
@@ -42,44 +68,36 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         return Ok(0);
     }
     let chosen = choose(&options.steps)?;
-    let mut total = Tally::default();
-    let mut failed = Vec::new();
-    for step in &chosen {
-        println!("\n=== {}: {}", step.name, step.about);
+    let (mut total, mut failed_steps, mut built) = (Tally::default(), Vec::new(), false);
+    for (index, step) in chosen.iter().enumerate() {
+        if step.needs_build && !built {
+            println!("\n=== building the workspace");
+            steps::build()?;
+            built = true;
+        }
+        println!("\n=== {} ({} of {}): {}", step.name, index + 1, chosen.len(), step.about);
         let start = Instant::now();
-        let mut tally = (step.run)(options.full).unwrap_or_else(|error| {
+        let tally = (step.run)(Scale { full: options.full }).unwrap_or_else(|error| {
             crate::report(&error);
-            Tally::failure(Trouble::new(step.name, &error.to_string()))
+            Tally::failure(error.to_string())
         });
         let verdict = if tally.failed == 0 { "ok" } else { "FAILED" };
         println!("=== {}: {verdict}, {tally}, {:.0} s", step.name, start.elapsed().as_secs_f32());
         if tally.failed > 0 {
-            failed.push((step.name, std::mem::take(&mut tally.troubles)));
+            failed_steps.push(step.name);
         }
         total += tally;
     }
-    if !failed.is_empty() {
-        say_again(&failed);
+    // Repeat the failures for readers who see only the end of a long log.
+    for report in &total.failures {
+        println!("\n=== failed: {report}");
+    }
+    if total.failed > 0 {
+        let full = if options.full { " --full" } else { "" };
+        println!("\nrerun the failed steps with: cargo xtask test{full} {}", failed_steps.join(" "));
     }
     println!("\n{total}");
-    Ok(u8::from(!failed.is_empty()))
-}
-
-/// Of a step: when everything fails, the first failures say why.
-const TROUBLES_MAX: usize = 25;
-
-/// What failed stands at the end as well, where it is seen without the whole output; names last, since ends are cut least.
-fn say_again(failed: &[(&str, Vec<Trouble>)]) {
-    for (step, troubles) in failed {
-        println!("\n=== {step}: what failed");
-        troubles.iter().take(TROUBLES_MAX).for_each(|trouble| println!("{trouble}"));
-    }
-    println!("=== failed");
-    for (step, troubles) in failed {
-        troubles.iter().for_each(|trouble| println!("{step}: {}", trouble.name));
-    }
-    let steps: Vec<_> = failed.iter().map(|(step, _)| *step).collect();
-    println!("run these steps again with: cargo xtask test {}", steps.join(" "));
+    Ok(u8::from(total.failed > 0))
 }
 
 fn choose(names: &[String]) -> Result<Vec<&'static Step>, Error> {
@@ -89,7 +107,7 @@ fn choose(names: &[String]) -> Result<Vec<&'static Step>, Error> {
     let find = |name: &String| {
         steps::ALL.iter().find(|step| step.name == name).ok_or_else(|| {
             let known: Vec<_> = steps::ALL.iter().map(|step| step.name).collect();
-            Error::Usage(format!("no test step is called {name:?}; there are {}", known.join(", ")))
+            Error::Usage(format!("unknown test step {name:?}; the steps are {}", known.join(", ")))
         })
     };
     names.iter().map(find).collect()

@@ -1,57 +1,58 @@
-//! A cluster of mounts for steps that test directories, and the programs that test them.
+//! A temporary cluster for the steps that test mounted directories.
 //!
-//! With `SCIFS_TEST_DIRS=DIR:DIR…` those directories are tested instead: one of them several times shows what the machine's own
-//! file system does.
+//! `SCIFS_TEST_DIRS=DIR:DIR...` tests existing directories instead, for example on tmpfs as a reference.
 
 use std::env;
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::Scale;
 use super::tally::{Tally, count};
-use crate::cargo::cargo;
 use crate::error::{Doing, Error, output_of};
 use crate::paths;
-use crate::setup::{self, Capability};
 
-const GIVEN: &str = "SCIFS_TEST_DIRS";
+const DIRS_VARIABLE: &str = "SCIFS_TEST_DIRS";
 
-/// No node is killed here, and none is to be taken for dead because the machine is busy.
+/// These steps kill no node, so a long timeout only prevents expulsions on a busy machine.
 const FAILURE_TIMEOUT: &str = "failure_timeout_ms=10000";
 
-/// Longer than any program of a step takes on a busy machine.
-const SECONDS: u64 = 1800;
+/// The time limit of one test program.
+const TIMEOUT_SECONDS: u64 = 1800;
 
 pub(super) struct Mounts {
-    /// A folder of our own on each node, and nothing else in it.
+    /// The same empty directory, as seen from each node.
     pub(super) dirs: Vec<PathBuf>,
-    /// The cluster to take down, if it is ours.
+    /// The directory of `scifs dev up`, if this value started the cluster.
     cluster: Option<PathBuf>,
 }
 
 impl Mounts {
-    /// So many nodes of a new cluster, or of the directories that were given.
+    /// Starts a cluster, or uses the directories named in the environment.
     pub(super) fn up(nodes: usize, options: &str) -> Result<Self, Error> {
-        if let Some(given) = env::var_os(GIVEN) {
+        if let Some(given) = env::var_os(DIRS_VARIABLE) {
             let given: Vec<_> = env::split_paths(&given).collect();
             return Self { dirs: given.into_iter().cycle().take(nodes).collect(), cluster: None }
-                .with_folder();
+                .with_test_dir();
         }
-        setup::ensure(&[Capability::Fuse])?;
-        build_scifs()?;
-        let cluster = env::temp_dir().join(format!("scifs-test-{}", std::process::id()));
+        // Not removed recursively on drop: it contains mounts, and `scifs dev down` removes it.
+        let cluster =
+            tempfile::TempDir::with_prefix("scifs-test-").doing(|| "create a directory".into())?.keep();
+        fs::set_permissions(&cluster, fs::Permissions::from_mode(0o755))
+            .doing(|| "make it accessible".into())?;
         let options = format!("{options},{FAILURE_TIMEOUT}");
         let mut up = scifs(&["dev", "up", "--nodes", &nodes.to_string(), "-o", &options]);
         output_of(up.arg(&cluster))?;
         let dirs = (1..=nodes).map(|node| cluster.join(format!("n{node}"))).collect();
-        Self { dirs, cluster: Some(cluster) }.with_folder()
+        Self { dirs, cluster: Some(cluster) }.with_test_dir()
     }
 
-    fn with_folder(mut self) -> Result<Self, Error> {
+    fn with_test_dir(mut self) -> Result<Self, Error> {
         let name = format!("test-{}", std::process::id());
         if let Some(first) = self.dirs.first() {
             fs::create_dir_all(first.join(&name))
-                .doing(|| format!("create a folder in {}", first.display()))?;
+                .doing(|| format!("create a directory in {}", first.display()))?;
         }
         self.dirs.iter_mut().for_each(|dir| dir.push(&name));
         Ok(self)
@@ -61,10 +62,10 @@ impl Mounts {
         &self.dirs[node % self.dirs.len()]
     }
 
-    /// Runs one of the programs of the tests' crate on all directories.
+    /// Runs a program of the `scifs-tests` crate on all directories.
     pub(super) fn run(&self, program: &str, arguments: &[&str]) -> Result<Tally, Error> {
-        let program = paths::target().join("debug").join(program);
-        let mut command = bounded(&program);
+        let program = paths::debug().join(program);
+        let mut command = with_timeout(&program);
         count(command.arg("--dirs").args(&self.dirs).args(arguments))
     }
 }
@@ -72,7 +73,7 @@ impl Mounts {
 impl Drop for Mounts {
     fn drop(&mut self) {
         if let Some(dir) = self.dirs.first() {
-            // A mount that is broken by now keeps what it has.
+            // This fails if the test broke the mount, which the test has already reported.
             let _broken = fs::remove_dir_all(dir);
         }
         if let Some(cluster) = &self.cluster
@@ -84,59 +85,34 @@ impl Drop for Mounts {
 }
 
 fn scifs(arguments: &[&str]) -> Command {
-    let mut command = bounded(&scifs_program());
+    let mut command = with_timeout(&scifs_program());
     command.args(arguments);
     command
 }
 
-/// The command as all steps test it.
 pub(super) fn scifs_program() -> PathBuf {
-    paths::target().join("debug/scifs")
+    paths::debug().join("scifs")
 }
 
-/// Builds it, and what it loads into programs.
-pub(super) fn build_scifs() -> Result<(), Error> {
-    // Apart: what the library needs of a crate isn't what the command needs of it.
-    ["scifs", "scifs-preload"]
-        .into_iter()
-        .try_for_each(|package| output_of(&mut cargo(&["build", "--quiet", "--package", package])).map(drop))
-}
-
-/// A program that is ended when it takes too long: a mount that hangs must not keep all tests.
-pub(super) fn bounded(program: &Path) -> Command {
+/// Prepares a command with a time limit, so that a hung mount cannot block the remaining steps.
+pub(super) fn with_timeout(program: &Path) -> Command {
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=10", &SECONDS.to_string()]).arg(program);
+    command.args(["--kill-after=10", &TIMEOUT_SECONDS.to_string()]).arg(program);
     command
 }
 
-/// The programs of the tests' crate are fast without `--release`: its profile optimizes them.
-pub(super) fn build_programs() -> Result<(), Error> {
-    output_of(&mut cargo(&["build", "--quiet", "--package", "scifs-tests", "--bins"])).map(drop)
+/// Returns the options of the stress test. Only full runs check fairness, which needs an idle machine.
+pub(super) fn hammer_options(scale: Scale) -> &'static [&'static str] {
+    scale.pick(&["--milliseconds", "700"][..], &["--undisturbed"])
 }
 
-/// Shares of the writers are judged where all is judged that was promised: on a machine that does nothing else.
-pub(super) fn hammer_options(full: bool) -> &'static [&'static str] {
-    if full { &["--undisturbed"] } else { &[] }
-}
-
-/// Litmus tests and hammers, with two nodes and with four.
-pub(super) fn litmus(full: bool) -> Result<Tally, Error> {
-    build_programs()?;
+pub(super) fn litmus(scale: Scale) -> Result<Tally, Error> {
     let mut tally = Tally::default();
     for nodes in [2, 4] {
         println!("--- {nodes} nodes");
         let mounts = Mounts::up(nodes, "memory=256M")?;
-        tally += mounts.run("litmus", &["--iterations", "1000"])?;
-        tally += mounts.run("hammer", hammer_options(full))?;
+        tally += mounts.run("litmus", &["--iterations", scale.pick("80", "1000")])?;
+        tally += mounts.run("hammer", hammer_options(scale))?;
     }
     Ok(tally)
-}
-
-/// Nodes that are stopped and killed, programs that are killed while they wait.
-pub(super) fn hostile() -> Result<Tally, Error> {
-    setup::ensure(&[Capability::Fuse])?;
-    build_programs()?;
-    build_scifs()?;
-    let test = ["test", "--package", "scifs-tests", "--test", "mount_hostile"];
-    count(cargo(&test).args(["--", "--ignored", "--test-threads", "1"]))
 }

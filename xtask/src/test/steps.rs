@@ -1,133 +1,119 @@
-//! The steps, cheapest first, so that a simple mistake is told before the long ones run.
+//! The test steps, cheapest first, so that simple mistakes are reported early.
+
+use std::process::Command;
 
 use super::tally::{Tally, check, count};
-use super::{Step, licences, mounts, posix, vm};
-use crate::cargo::cargo;
+use super::{Scale, Step, mounts, posix, vm};
+use crate::cargo::{cargo, cargo_tool};
 use crate::error::{Error, output_of};
-use crate::guest::command as guest;
-use crate::paths;
 use crate::setup::{self, Capability};
+use crate::tools::{DENY, NEXTEST};
+use crate::{guest, paths};
 
 pub(super) const ALL: &[Step] = &[
-    Step { name: "format", about: "the code is laid out by rustfmt", run: |_| format() },
-    Step { name: "lint", about: "clippy has nothing to say", run: |_| lint() },
-    Step { name: "licences", about: "every dependency's licence is allowed", run: |_| licences::check() },
-    Step {
-        name: "host",
-        about: "unit, simulation, conformance and command tests on this machine",
-        run: |_| host(),
-    },
-    Step {
-        name: "hostile",
-        about: "mounts whose nodes and programs are stopped and killed",
-        run: |_| mounts::hostile(),
-    },
-    Step { name: "posix", about: "pjdfstest, fsx and fio on mounts", run: |_| posix::posix() },
-    Step { name: "litmus", about: "litmus tests and hammers on two and four nodes", run: mounts::litmus },
-    Step { name: "vm", about: "litmus tests, hammers, fsx and kills on the fast path", run: vm::vm },
-    Step { name: "fuzz", about: "the fuzz targets build", run: |_| fuzz() },
-    Step { name: "guest", about: "the guest does what its users rely on", run: |_| guest_itself() },
-    Step { name: "rxe", about: "the soft-RoCE scripts, in the guest", run: |_| rxe() },
-    Step { name: "verbs", about: "the conformance suite over real verbs, in the guest", run: |_| verbs() },
-    Step {
-        name: "verbs-vm",
-        about: "programs that share memory over real verbs and on older kernels, in the guest",
-        run: |_| programs(),
-    },
+    Step::on_source("format", "rustfmt", format),
+    Step::on_source("lint", "clippy, with warnings as errors", lint),
+    Step::on_source("licences", "licences and sources of dependencies (cargo-deny)", licences),
+    Step::on_build("host", "unit, model-checking, simulation and integration tests", host),
+    Step::on_build("hostile", "stopping and killing nodes and processes", hostile),
+    Step::on_build("posix", "pjdfstest, fsx and fio on mounts", posix::posix),
+    Step::on_build("litmus", "litmus and stress tests on two and four nodes", mounts::litmus),
+    Step::on_build("vm", "litmus and stress tests, fsx and kills on the fast path", vm::vm),
+    Step::on_build("fuzz", "a smoke test of the fuzz targets", fuzz),
+    Step::on_build("guest", "the QEMU guest runner", guest_runner),
+    Step::on_source("rxe", "the soft-RoCE scripts, in the guest", rxe),
+    Step::on_build("verbs", "fabric conformance over real verbs, in the guest", verbs),
+    Step::on_build("verbs-vm", "mounts over real verbs and on older kernels, in the guest", guest_mounts),
 ];
 
-fn format() -> Result<Tally, Error> {
+/// Builds everything at once. Selecting single packages would change feature sets and compile crates again.
+pub(super) fn build() -> Result<(), Error> {
+    setup::ensure(&[Capability::Fuse, Capability::Languages])?;
+    crate::cargo::build(&["--workspace", "--lib", "--bins", "--examples", "--tests"])
+}
+
+fn format(_: Scale) -> Result<Tally, Error> {
     check(&mut cargo(&["fmt", "--all", "--check"]))
 }
 
-fn lint() -> Result<Tally, Error> {
+fn lint(_: Scale) -> Result<Tally, Error> {
+    setup::ensure(&[Capability::Languages])?;
     check(&mut cargo(&["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"]))
 }
 
-fn host() -> Result<Tally, Error> {
-    setup::ensure(&[Capability::Fuse, Capability::Languages])?;
-    count(&mut cargo(&["test", "--workspace", "--no-fail-fast"]))
+fn licences(_: Scale) -> Result<Tally, Error> {
+    check(&mut cargo_tool(
+        DENY.ensure()?,
+        &["--workspace", "--locked", "check", "licenses", "bans", "sources"],
+    ))
 }
 
-/// libFuzzer's instrumentation is a compiler feature that the stable compiler only accepts when told to.
-fn fuzz() -> Result<Tally, Error> {
-    check(
-        cargo(&["check", "--quiet", "--manifest-path", "scios/fuzz/Cargo.toml", "--bins"])
-            .env("RUSTC_BOOTSTRAP", "1"),
-    )
+fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
+    let mut command = cargo_tool(NEXTEST.ensure()?, &["nextest", "run", "--workspace", "--color=never"]);
+    count(scale.export(&mut command).args(arguments))
 }
 
-fn built(binary: &str) -> String {
-    paths::target().join("debug").join(binary).display().to_string()
+fn host(scale: Scale) -> Result<Tally, Error> {
+    let mut tally = nextest(scale, &[])?;
+    tally += count(&mut cargo(&["test", "--quiet", "--workspace", "--doc"]))?;
+    Ok(tally)
 }
 
-/// Boots a dozen machines; those tests are ignored unless asked for.
-fn guest_itself() -> Result<Tally, Error> {
-    count(&mut cargo(&["test", "--package", "xtask", "--test", "guest", "--", "--ignored"]))
+fn hostile(scale: Scale) -> Result<Tally, Error> {
+    nextest(scale, &["--run-ignored=only", "--test-threads=1", "-E", "test(/^mount_hostile::/)"])
 }
 
-/// The scripts that give a stock host its device, on a kernel that has the driver.
-fn rxe() -> Result<Tally, Error> {
-    count(&mut guest(&["--wire", "none", "--", "rxe-setup/test.sh"]))
-}
-
-/// Longer than the suites take in an emulated machine while the host is busy.
-const GUEST_SECONDS: &str = "1500";
-
-/// The suite that sim and tcp pass on the host, over real verbs: undisturbed on the loopback device, then between two
-/// devices whose wire loses one packet in twenty. Before that, the bindings themselves: their tests are ignored where
-/// nobody asks for them, since they need a device.
-fn verbs() -> Result<Tally, Error> {
-    let build = check(&mut cargo(&["build", "--quiet", "--package", "scifs-tests", "--bins"]))?;
-    if build.failed > 0 {
-        return Ok(build);
+/// Runs the targets without coverage feedback. `scios/fuzz/README.md` explains real fuzzing.
+fn fuzz(_: Scale) -> Result<Tally, Error> {
+    let mut tally = Tally::default();
+    for target in ["frames", "handshake"] {
+        let mut command = Command::new(paths::debug().join(target));
+        tally += check(command.current_dir(paths::target()).args(["-runs=2000", "-seed=1", "-verbosity=0"]))?;
     }
-    let (suite, bindings) = (built("conformance"), test_program("scios")?);
-    let mut tally = count(&mut guest(&[
-        "--timeout",
-        GUEST_SECONDS,
-        "--",
-        &bindings,
-        "verbs::rdma",
-        "--include-ignored",
-        "--test-threads=1",
-    ]))?;
-    tally += count(&mut guest(&["--timeout", GUEST_SECONDS, "--", &suite, "rdma"]))?;
-    tally += count(&mut guest(&[
-        "--timeout",
-        GUEST_SECONDS,
-        "--wire",
-        "veth",
-        "--",
-        &suite,
-        "rdma",
-        "--loss",
-        "5",
-    ]))?;
     Ok(tally)
 }
 
-fn programs() -> Result<Tally, Error> {
-    mounts::build_scifs()?;
-    mounts::build_programs()?;
-    let (scifs, programs) = (mounts::scifs_program(), paths::target().join("debug"));
+/// Every test boots a guest, so the quick run has only the basic one.
+fn guest_runner(scale: Scale) -> Result<Tally, Error> {
+    let filter = scale.pick("package(xtask) & test(output_files_and_exit_code)", "package(xtask)");
+    nextest(scale, &["--run-ignored=only", "-E", filter])
+}
+
+/// Prepares `cargo xtask guest OPTIONS --`, with a timeout that suits emulation on a busy host.
+fn in_guest(scale: Scale, options: &[&str]) -> Command {
+    let mut command = guest::command(&["--timeout", "1500"]);
+    scale.export(&mut command).args(options).arg("--");
+    command
+}
+
+fn rxe(scale: Scale) -> Result<Tally, Error> {
+    count(in_guest(scale, &["--wire", "none"]).arg("rxe-setup/test.sh"))
+}
+
+/// Runs the unit tests that need an RDMA device, then the conformance suite without and with packet loss.
+fn verbs(scale: Scale) -> Result<Tally, Error> {
+    let suite = paths::debug().join("conformance");
+    let filter = ["verbs::rdma", "--include-ignored", "--test-threads=1"];
+    let mut tally = count(in_guest(scale, &[]).arg(unit_test_binary("scios")?).args(filter))?;
+    tally += count(in_guest(scale, &[]).arg(&suite).arg("rdma"))?;
+    tally += count(in_guest(scale, &["--wire", "veth"]).arg(&suite).args(["rdma", "--loss", "5"]))?;
+    Ok(tally)
+}
+
+fn guest_mounts(scale: Scale) -> Result<Tally, Error> {
     let run = |options: &[&str], script: &str| {
-        let mut command = guest(&["--cpus", "2", "--timeout", GUEST_SECONDS]);
-        count(command.args(options).args(["--", script]).arg(&scifs).arg(&programs))
+        count(in_guest(scale, options).arg(script).arg(mounts::scifs_program()).arg(paths::debug()))
     };
-    let mut tally = run(&[], "tests/guest/programs.sh")?;
-    tally += run(&["--debian", "trixie", "--wire", "none"], "tests/guest/mounts.sh")?;
+    let mut tally = run(&["--cpus", "2"], "tests/guest/programs.sh")?;
+    tally += run(&["--cpus", "2", "--debian", "trixie", "--wire", "none"], "tests/guest/mounts.sh")?;
     Ok(tally)
 }
 
-/// The path of the program that cargo builds from a library's unit tests.
-fn test_program(package: &str) -> Result<String, Error> {
-    let build = ["test", "--quiet", "--package", package, "--lib", "--no-run", "--message-format=json"];
-    let output = output_of(&mut cargo(&build))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let messages = text.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
-    messages
-        .filter(|message| message["target"]["name"] == package && message["profile"]["test"] == true)
-        .find_map(|message| message["executable"].as_str().map(str::to_owned))
-        .ok_or_else(|| Error::Usage(format!("cargo names no test program of {package}")))
+/// Returns the path of the executable that contains a library's unit tests.
+fn unit_test_binary(package: &str) -> Result<String, Error> {
+    let list = ["nextest", "list", "--workspace", "--list-type=binaries-only", "--message-format=json"];
+    let output = output_of(&mut cargo_tool(NEXTEST.ensure()?, &list))?;
+    let list: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let path = list["rust-binaries"][package]["binary-path"].as_str().map(str::to_owned);
+    path.ok_or_else(|| Error::Usage(format!("nextest lists no unit tests for {package}")))
 }

@@ -1,42 +1,50 @@
-//! Counting tests: runs a command with its output shown as it comes, and adds up the lines that its test runners close with.
+//! Runs test commands with live output and adds up their results.
 
+use std::collections::VecDeque;
 use std::fmt;
-use std::io::{BufRead, BufReader, IsTerminal, Read};
+use std::io::{BufRead, BufReader};
 use std::ops::AddAssign;
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::mpsc::channel;
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use super::trouble::{Listener, Trouble};
+use crossbeam_channel::RecvTimeoutError;
+
 use crate::error::{Doing, Error};
+use crate::progress;
+
+/// How many final lines of a failed command are repeated at the end of the run.
+const TAIL_LINES: usize = 80;
+/// How long to wait for more output after a command has exited. A daemon may keep the pipe open.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) passed: u64,
     pub(crate) failed: u64,
-    /// What failed, where that is known: at least one if anything did.
-    pub(crate) troubles: Vec<Trouble>,
+    /// A report for each failed command.
+    pub(crate) failures: Vec<String>,
 }
 
 impl Tally {
-    /// A check that has no test runner of its own and held.
     pub(crate) fn success() -> Self {
         Self { passed: 1, ..Self::default() }
     }
 
-    pub(crate) fn failure(trouble: Trouble) -> Self {
-        Self { failed: 1, troubles: vec![trouble], ..Self::default() }
+    pub(crate) fn failure(report: String) -> Self {
+        Self { passed: 0, failed: 1, failures: vec![report] }
     }
 
-    /// Reads `test result: ok. 3 passed; 0 failed; …` (cargo) and `3 passed, 0 failed` (our own runners).
-    fn of_line(line: &str) -> Option<Self> {
-        let counts =
-            line.strip_prefix("test result:").map_or(line, |rest| rest.split_once(". ").map_or("", |r| r.1));
-        let mut words = counts.split([' ', ',', ';']).filter(|word| !word.is_empty());
-        let passed = words.next()?.parse().ok()?;
-        let is_passed = words.next()? == "passed";
-        let failed = words.next()?.parse().ok()?;
-        (is_passed && words.next()? == "failed").then_some(Self { passed, failed, ..Self::default() })
+    /// Parses the summary line of nextest, libtest, pjdfstest or one of our own runners.
+    fn from_summary(line: &str) -> Self {
+        let words: Vec<_> = line.split([' ', ',', ';']).filter(|word| !word.is_empty()).collect();
+        let number = |label| words.windows(2).find(|pair| pair[1] == label)?[0].parse().ok();
+        let [passed, failed] = ["passed", "failed"].map(|label| number(label).unwrap_or(0));
+        match words[..] {
+            ["Summary" | "Summary:", ..] | ["test", "result:", ..] | [_, "passed", _, "failed", ..] => {
+                Self { passed, failed, failures: Vec::new() }
+            }
+            _ => Self::default(),
+        }
     }
 }
 
@@ -44,7 +52,7 @@ impl AddAssign for Tally {
     fn add_assign(&mut self, other: Self) {
         self.passed += other.passed;
         self.failed += other.failed;
-        self.troubles.extend(other.troubles);
+        self.failures.extend(other.failures);
     }
 }
 
@@ -54,83 +62,59 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Runs a command that succeeds or not, as one test.
+/// Runs a command as a single test that passes if it exits with 0.
 pub(crate) fn check(command: &mut Command) -> Result<Tally, Error> {
-    if std::io::stderr().is_terminal() {
-        command.env("CARGO_TERM_COLOR", "always");
-    }
-    let mut listener = Listener::default();
-    let status = watch(command, &mut listener, |_| ())?;
-    let failure = || Tally::failure(listener.ends(&format!("{command:?}")));
-    Ok(if status.success() { Tally::success() } else { failure() })
+    let (success, report) = run(command, |_| ())?;
+    Ok(if success { Tally::success() } else { Tally::failure(report) })
 }
 
-/// Runs a command whose test runners print how many tests passed. No test at all is a failure, and so is a
-/// command that fails although every test that it printed passed.
+/// Runs a test runner. It must exit with 0, report no failure and have run at least one test.
 pub(crate) fn count(command: &mut Command) -> Result<Tally, Error> {
-    let (mut tally, mut listener) = (Tally::default(), Listener::default());
-    let status = watch(command, &mut listener, |line| tally += Tally::of_line(line).unwrap_or_default())?;
-    let mut name = format!("{command:?}");
-    if tally.passed == 0 || (!status.success() && tally.failed == 0) {
-        name = format!("{command:?} ended with {status} after {tally}");
-        println!("{name}");
-        tally.failed += 1;
+    let mut tally = Tally::default();
+    let (success, report) = run(command, |line| tally += Tally::from_summary(line))?;
+    if !success || tally.passed == 0 || tally.failed > 0 {
+        tally.failed = tally.failed.max(1);
+        tally.failures.push(report);
     }
-    tally.troubles = listener.troubles(tally.failed > 0, &name);
     Ok(tally)
 }
 
-/// After a command's end, for what it has printed last. Somebody it has started may have its output open for longer.
-const LAST_WORDS: Duration = Duration::from_secs(1);
-
-/// Runs a command to its end, and shows and hears what it prints meanwhile. `line` gets each line of its standard output.
-fn watch(
-    command: &mut Command,
-    listener: &mut Listener,
-    mut line: impl FnMut(&str),
-) -> Result<ExitStatus, Error> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let mut child = command
+/// Runs a command and echoes its output. Returns whether it succeeded, and a report with its last lines.
+fn run(command: &mut Command, mut on_line: impl FnMut(&str)) -> Result<(bool, String), Error> {
+    let words = [command.get_program()].into_iter().chain(command.get_args());
+    let name = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    let (reader, writer) = std::io::pipe().doing(|| "create a pipe".into())?;
+    command
         .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(|source| Error::Spawn { program: program.clone(), source })?;
-    let (say, said) = channel();
-    if let Some(errors) = child.stderr.take() {
-        std::thread::spawn(move || {
-            each_line(errors, |text| {
-                eprintln!("{text}");
-                // Nobody listens any more when the command has ended.
-                let _late = say.send(text.to_owned());
-            })
-        });
-    }
-    if let Some(output) = child.stdout.take() {
-        let heard = each_line(output, |text| {
-            println!("{text}");
-            said.try_iter().for_each(|text| listener.remember(&text));
-            listener.hear(text);
-            line(text);
-        });
-        heard.doing(|| format!("read what {program} prints"))?;
-    }
-    let status = child.wait().doing(|| format!("wait for {program}"))?;
-    let end = Instant::now() + LAST_WORDS;
-    while let Ok(text) = said.recv_timeout(end.saturating_duration_since(Instant::now())) {
-        listener.remember(&text);
-    }
-    Ok(status)
-}
+        .stdout(writer.try_clone().doing(|| "duplicate a pipe".into())?)
+        .stderr(writer);
+    let mut child = command.spawn().map_err(|source| Error::Spawn { program: name.clone(), source })?;
+    // Close our copies of the write end.
+    command.stdout(Stdio::null()).stderr(Stdio::null());
 
-/// Whatever the bytes are: what a test prints need not be text.
-fn each_line(from: impl Read, mut each: impl FnMut(&str)) -> std::io::Result<()> {
-    let (mut from, mut bytes) = (BufReader::new(from), Vec::new());
-    while from.read_until(b'\n', &mut bytes)? > 0 {
-        each(String::from_utf8_lossy(&bytes).trim_end_matches(['\n', '\r']));
-        bytes.clear();
+    let (sender, lines) = crossbeam_channel::unbounded();
+    std::thread::spawn(move || {
+        let mut lines = BufReader::new(reader).split(b'\n').map_while(Result::ok);
+        lines.try_for_each(|line| sender.send(String::from_utf8_lossy(&line).trim_end().to_owned()))
+    });
+    let spinner = progress::spinner(name.clone());
+    let (mut tail, mut exited) = (VecDeque::new(), false);
+    loop {
+        match lines.recv_timeout(DRAIN_TIMEOUT) {
+            Ok(line) => {
+                spinner.suspend(|| println!("{line}"));
+                on_line(&line);
+                if tail.len() == TAIL_LINES {
+                    tail.pop_front();
+                }
+                tail.push_back(line);
+            }
+            Err(RecvTimeoutError::Timeout) if !exited => exited = !matches!(child.try_wait(), Ok(None)),
+            Err(_) => break,
+        }
     }
-    Ok(())
+    let status = child.wait().doing(|| format!("wait for {name}"))?;
+    Ok((status.success(), format!("{name} ({status})\n{}", Vec::from(tail).join("\n"))))
 }
 
 #[cfg(test)]
@@ -141,34 +125,32 @@ mod tests {
         (tally.passed, tally.failed)
     }
 
-    #[test]
-    fn closing_lines_of_cargo_and_of_our_runners_are_counted() {
-        let read = |line| Tally::of_line(line).as_ref().map(counts);
-        let cargo = "test result: FAILED. 5 passed; 2 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s";
-        assert_eq!(read(cargo), Some((5, 2)));
-        assert_eq!(read("7 passed, 1 failed"), Some((7, 1)));
-        assert_eq!(read("7 passed the exam, 1 failed"), None);
-        assert_eq!(read("test a_thing ... ok"), None);
+    fn sh(script: &str) -> Tally {
+        count(Command::new("sh").args(["-c", "eval \"$SCRIPT\""]).env("SCRIPT", script)).unwrap()
     }
 
     #[test]
-    fn a_run_without_tests_and_a_run_that_dies_are_failures() {
-        let sh = |script: &str| count(Command::new("sh").args(["-c", script])).unwrap();
-        assert_eq!(sh("true").failed, 1);
+    fn only_summary_lines_are_counted() {
+        let parse = |line| counts(&Tally::from_summary(line));
+        assert_eq!(parse("test result: FAILED. 5 passed; 2 failed; 0 ignored"), (5, 2));
+        assert_eq!(parse("   Summary [ 1.2s] 9 tests run: 9 passed (1 slow), 3 skipped"), (9, 0));
+        assert_eq!(parse("Summary: 1 failed, 2 skipped, 3 passed"), (3, 1));
+        assert_eq!(parse("7 passed, 1 failed"), (7, 1));
+        assert_eq!(parse("7 passed the exam, 1 failed"), (0, 0));
+        assert_eq!(parse("test a_thing ... ok"), (0, 0));
+    }
+
+    #[test]
+    fn a_runner_fails_without_tests_or_with_a_nonzero_exit_code() {
+        assert_eq!(counts(&sh("true")), (0, 1));
         assert_eq!(counts(&sh("echo 3 passed, 0 failed; exit 1")), (3, 1));
         assert_eq!(sh("echo 3 passed, 0 failed"), Tally { passed: 3, ..Tally::default() });
     }
 
     #[test]
-    fn whatever_fails_says_what() {
-        let sh = |script: &str| {
-            let tally = count(Command::new("sh").args(["-c", script])).unwrap();
-            tally.troubles.iter().map(ToString::to_string).collect::<String>()
-        };
-        assert!(
-            sh("echo slow FAILED by far; echo 3 passed, 1 failed; exit 1").contains("slow FAILED by far")
-        );
-        assert!(sh("echo out; echo to the point >&2; exit 1").contains("to the point"));
-        assert!(sh("kill -9 $$").contains("signal: 9"));
+    fn a_failure_report_has_the_output_and_the_exit_status() {
+        assert!(sh("echo slow FAILED; echo 3 passed, 1 failed").failures[0].contains("slow FAILED"));
+        assert!(sh("seq 1000; echo the cause >&2; exit 1").failures[0].ends_with("the cause"));
+        assert!(sh("kill -9 $$").failures[0].contains("signal: 9"));
     }
 }
