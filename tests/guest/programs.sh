@@ -1,7 +1,7 @@
 #!/bin/sh
-# Programs that share memory on two mounts, over real verbs and on Debian's stock kernel, which is older than the host's:
-#   cargo xtask guest --cpus 2 -- tests/guest/programs.sh SCIFS FOLDER-OF-THE-TEST-PROGRAMS
-# It mounts and listens beyond loopback, so it refuses to run anywhere else.
+# Tests the fast path on two mounts over real verbs, on Debian's stock kernel:
+#   cargo xtask guest --cpus 2 -- tests/guest/programs.sh SCIFS TEST_PROGRAM_DIR
+# It listens on non-loopback addresses, so it refuses to run outside the guest.
 set -eu
 [ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest: cargo xtask guest --cpus 2 -- $0 SCIFS PROGRAMS" >&2; exit 2; }
 scifs=$1 programs=$2
@@ -9,23 +9,28 @@ here=$(mktemp -d)
 mkdir "$here/n1" "$here/n2"
 secret=$here/secret
 (umask 077 && head -c 32 /dev/urandom >"$secret")
-# An emulated machine is slow, and sometimes stands still: nobody is to be taken for dead.
+# Emulated guests stall at times; the long failure timeout prevents expulsions.
 options=fabric=verbs,secret=$secret,memory=64M,failure_timeout_ms=30000
 "$scifs" "$here/n1" -o "name=ant,listen=10.5.0.1:7000,$options"
 "$scifs" 10.5.0.1:7000 "$here/n2" -o "name=bee,listen=10.5.0.2:7000,$options"
 "$scifs" status "$here/n2"
 
 failures=0
-# run PROGRAM ARGUMENTS...: it prints how many passed and how many failed.
+# run PROGRAM ARGUMENTS...: runs a test program on both mounts.
 run() {
     program=$1
     shift
     "$programs/$program" --dirs "$here/n1" "$here/n2" --surfaces vm --scifs "$scifs" --patience-s 120 "$@" || failures=$((failures + 1))
 }
-# The storm looks at pages through the kernel's mappings as well, which this kernel doesn't have.
-run hammer --milliseconds 5000 --skip storm
-# One of each kind: what x86 allows on one page and on two, with fences, by read-modify-writes, mixed with read and write.
-for test in SB SB+mfences MP MP+preads LB 2+2W WRC IRIW CoRR; do
+if [ "${SCIFS_FULL:-}" = 1 ]; then
+    # One litmus test of each kind: one and two pages, fences, and mappings mixed with read(2).
+    milliseconds=5000 tests="SB SB+mfences MP MP+preads LB 2+2W WRC IRIW CoRR"
+else
+    milliseconds=2000 tests="SB+mfences MP"
+fi
+# The kill storm also needs shared FUSE mappings, which this kernel lacks.
+run hammer --milliseconds $milliseconds --skip storm
+for test in $tests; do
     run litmus --iterations 25 --only "=$test"
 done
 "$scifs" umount "$here/n2"

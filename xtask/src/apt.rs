@@ -1,38 +1,38 @@
-//! apt, with the machine's own lists of packages or with those of another release of Debian.
+//! Runs apt with the host's package lists, or with private lists for another Debian release.
 
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::error::{Doing, Error, output_of};
+use crate::error::{Context, Error, output_of};
 use crate::setup::is_root;
 
 const ARCHIVE: &str = "http://deb.debian.org/debian";
 const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
-/// The machine's own, unless made by [`Self::of`].
+/// An apt configuration. The default is the host's.
 #[derive(Debug, Default)]
 pub(crate) struct Apt {
-    /// Where what it knows of another release is kept.
-    apart: Option<PathBuf>,
+    /// The directory that holds the lists of another release.
+    state_dir: Option<PathBuf>,
 }
 
 impl Apt {
-    /// Nothing can be installed by it, only downloaded.
-    pub(crate) fn of(suite: &str, dir: &Path) -> Result<Self, Error> {
-        let dir = std::path::absolute(dir).doing(|| format!("find {}", dir.display()))?;
-        for folder in ["lists/partial", "archives/partial"] {
-            let folder = dir.join(folder);
-            fs::create_dir_all(&folder).doing(|| format!("create {}", folder.display()))?;
+    /// Configures apt for `suite`, with its state in `dir`. Use it only to download packages.
+    pub(crate) fn for_suite(suite: &str, dir: &Path) -> Result<Self, Error> {
+        let dir = std::path::absolute(dir).context(|| format!("find {}", dir.display()))?;
+        for subdir in ["lists/partial", "archives/partial"] {
+            let subdir = dir.join(subdir);
+            fs::create_dir_all(&subdir).context(|| format!("create {}", subdir.display()))?;
         }
         let sources = dir.join("sources.list");
         fs::write(&sources, format!("deb [signed-by={KEYS}] {ARCHIVE} {suite} main\n"))
-            .doing(|| format!("write {}", sources.display()))?;
-        Ok(Self { apart: Some(dir) })
+            .context(|| format!("write {}", sources.display()))?;
+        Ok(Self { state_dir: Some(dir) })
     }
 
-    /// Waits while another program installs packages, and asks no questions.
+    /// Prepares a non-interactive `apt-get` that waits for the dpkg lock.
     pub(crate) fn get(&self) -> Command {
         let mut command = self.command("apt-get");
         command.env("DEBIAN_FRONTEND", "noninteractive").args(["-o", "DPkg::Lock::Timeout=120"]);
@@ -48,22 +48,22 @@ impl Apt {
     }
 
     pub(crate) fn may_update(&self) -> bool {
-        self.apart.is_some() || is_root()
+        self.state_dir.is_some() || is_root()
     }
 
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
-        if let Some(dir) = &self.apart {
-            let places = [
+        if let Some(dir) = &self.state_dir {
+            let settings = [
                 ("Dir::State::lists", dir.join("lists")),
                 ("Dir::Cache", dir.clone()),
                 ("Dir::Etc::SourceList", dir.join("sources.list")),
                 ("Dir::Etc::SourceParts", "/dev/null".into()),
             ];
-            for (name, place) in places {
+            for (name, path) in settings {
                 let mut option = OsString::from(name);
                 option.push("=");
-                option.push(place);
+                option.push(path);
                 command.arg("-o").arg(option);
             }
         }

@@ -1,5 +1,4 @@
-//! `cargo xtask bench`: every comparison against a floor, with optimised code: TCP, mounts and programs that share memory on this machine, verbs in the
-//! guest.
+//! `cargo xtask bench`: runs the benchmarks on a release build, over TCP on the host and verbs in the guest.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -11,9 +10,9 @@ use crate::{guest, paths};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Only this; without it, everything
-    what: Option<What>,
-    /// Only this fabric
+    /// The benchmark to run [default: all]
+    benchmark: Option<Benchmark>,
+    /// Use only this fabric
     #[arg(long, value_enum)]
     fabric: Option<Fabric>,
     /// Arguments for scifs-bench, after `--`: for example --rounds 9 or --json
@@ -22,12 +21,12 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum What {
-    /// Fabrics beside raw sockets and raw verbs
+enum Benchmark {
+    /// The fabrics, compared with raw sockets and raw verbs
     Fabric,
-    /// Two mounts beside a minimal program on FUSE and TCP
+    /// The FUSE path, compared with a minimal FUSE and TCP program
     Mount,
-    /// Programs of two nodes that share memory beside a minimal program on userfaultfd and TCP
+    /// The fast path, compared with a minimal userfaultfd and TCP program
     Vm,
 }
 
@@ -37,33 +36,34 @@ enum Fabric {
     Rdma,
 }
 
-/// In this order.
-const COMPARISONS: [(What, Fabric); 5] = [
-    (What::Fabric, Fabric::Tcp),
-    (What::Fabric, Fabric::Rdma),
-    (What::Mount, Fabric::Tcp),
-    (What::Vm, Fabric::Tcp),
-    (What::Vm, Fabric::Rdma),
+/// All benchmarks, in the order they run.
+const BENCHMARKS: [(Benchmark, Fabric); 5] = [
+    (Benchmark::Fabric, Fabric::Tcp),
+    (Benchmark::Fabric, Fabric::Rdma),
+    (Benchmark::Mount, Fabric::Tcp),
+    (Benchmark::Vm, Fabric::Tcp),
+    (Benchmark::Vm, Fabric::Rdma),
 ];
 
-/// Processors of the guest: a polling receiver and its peer each need one, or they take turns by the scheduler's clock.
+/// Each of the two polling receive threads needs its own CPU.
 const GUEST_CPUS: &str = "2";
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
-    let is_wanted = |(what, fabric): &&(What, Fabric)| {
-        options.what.is_none_or(|only| only == *what) && options.fabric.is_none_or(|only| only == *fabric)
+    let is_wanted = |(benchmark, fabric): &&(Benchmark, Fabric)| {
+        options.benchmark.is_none_or(|only| only == *benchmark)
+            && options.fabric.is_none_or(|only| only == *fabric)
     };
-    let wanted: Vec<_> = COMPARISONS.iter().filter(is_wanted).collect();
+    let wanted: Vec<_> = BENCHMARKS.iter().filter(is_wanted).collect();
     if wanted.is_empty() {
-        return Err(Error::Usage("mounts are compared over TCP only; leave --fabric out".into()));
+        return Err(Error::Usage("the mount benchmark supports only TCP; omit --fabric".into()));
     }
-    if wanted.iter().any(|(what, fabric)| *what != What::Fabric && *fabric == Fabric::Tcp) {
+    if wanted.iter().any(|(benchmark, fabric)| *benchmark != Benchmark::Fabric && *fabric == Fabric::Tcp) {
         setup::ensure(&[Capability::Fuse])?;
     }
     build_release(&["-pscifs-bench"])?;
     let mut worst = 0;
-    for (what, fabric) in wanted {
-        worst = worst.max(compare(command_of(*what, *fabric), &options.arguments)?);
+    for (benchmark, fabric) in wanted {
+        worst = worst.max(run_benchmark(command_of(*benchmark, *fabric), &options.arguments)?);
     }
     Ok(worst)
 }
@@ -72,11 +72,11 @@ fn program() -> PathBuf {
     paths::target().join("release/scifs-bench")
 }
 
-fn command_of(what: What, fabric: Fabric) -> Command {
-    let name = match what {
-        What::Fabric => "fabric",
-        What::Mount => "mount",
-        What::Vm => "vm",
+fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
+    let name = match benchmark {
+        Benchmark::Fabric => "fabric",
+        Benchmark::Mount => "mount",
+        Benchmark::Vm => "vm",
     };
     match fabric {
         Fabric::Tcp => {
@@ -92,7 +92,7 @@ fn command_of(what: What, fabric: Fabric) -> Command {
     }
 }
 
-fn compare(mut command: Command, arguments: &[String]) -> Result<u8, Error> {
+fn run_benchmark(mut command: Command, arguments: &[String]) -> Result<u8, Error> {
     let status = command
         .args(arguments)
         .stdin(Stdio::null())

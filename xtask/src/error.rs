@@ -1,4 +1,4 @@
-//! Everything that can stop xtask, each with a sentence that says what to do next.
+//! The error type of xtask, and helpers that add context to errors.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,13 +7,13 @@ use std::time::Duration;
 
 /// Exit code of a run that hit its time limit (the code that timeout(1) uses).
 pub(crate) const EXIT_TIMEOUT: u8 = 124;
-/// Exit code when xtask itself failed, and not the command that it was asked to run.
+/// Exit code when xtask itself failed, as opposed to the command it ran.
 pub(crate) const EXIT_XTASK: u8 = 125;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("cannot {doing}")]
-    Io { doing: String, source: io::Error },
+    #[error("cannot {context}")]
+    Io { context: String, source: io::Error },
 
     #[error("cannot start `{program}`; is it installed? `cargo xtask setup` as root installs what is needed")]
     Spawn { program: String, source: io::Error },
@@ -38,8 +38,8 @@ pub(crate) enum Error {
     #[error("{0}")]
     KernelPackage(String),
 
-    #[error("{path} is not a kernel image that can be unpacked: {why}; remove its folder to fetch it again")]
-    KernelImage { path: PathBuf, why: String },
+    #[error("cannot unpack the kernel image {path}: {reason}; remove its directory to fetch it again")]
+    KernelImage { path: PathBuf, reason: String },
 
     #[error("{0}")]
     Usage(String),
@@ -52,30 +52,30 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// The exit code this error asks for, if it has one of its own.
+    /// Returns the specific exit code of this error, if it has one.
     pub(crate) fn exit_code(&self) -> Option<u8> {
         matches!(self, Error::Timeout { .. }).then_some(EXIT_TIMEOUT)
     }
 }
 
-/// Adds to an I/O error what was being done.
-pub(crate) trait Doing<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, Error>;
+/// Adds the name of the failed operation to an I/O error.
+pub(crate) trait Context<T> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, Error>;
 }
 
-impl<T> Doing<T> for io::Result<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, Error> {
-        self.map_err(|source| Error::Io { doing: what(), source })
+impl<T> Context<T> for io::Result<T> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, Error> {
+        self.map_err(|source| Error::Io { context: what(), source })
     }
 }
 
-impl<T> Doing<T> for rustix::io::Result<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, Error> {
-        self.map_err(|errno| Error::Io { doing: what(), source: errno.into() })
+impl<T> Context<T> for rustix::io::Result<T> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, Error> {
+        self.map_err(|errno| Error::Io { context: what(), source: errno.into() })
     }
 }
 
-/// Runs a command to its end and returns what it printed; a failure carries its standard error.
+/// Runs a command and returns its output. If it fails, the error includes its standard error.
 pub(crate) fn output_of(command: &mut Command) -> Result<Output, Error> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command

@@ -1,4 +1,4 @@
-//! `cargo xtask install`: puts the command, its libraries, what explains them and what starts them into a prefix, or takes them away again.
+//! `cargo xtask install`: installs or removes the command, libraries, manual page and systemd units.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -6,21 +6,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::cargo::build_release;
-use crate::error::{Doing, Error, output_of};
+use crate::error::{Context, Error, output_of};
 use crate::paths;
 use crate::setup::is_root;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Where to; mount(8) finds the command below /usr/local and /usr only
+    /// The installation prefix; mount(8) finds the command only under /usr/local and /usr
     #[arg(long, default_value = "/usr/local")]
     prefix: PathBuf,
-    /// Take away what was installed there
+    /// Uninstall from the prefix
     #[arg(long)]
     remove: bool,
 }
 
-/// Below the prefix, and what prints it or where it comes from.
+/// Each installed path, relative to the prefix, and the source of its contents.
 const FILES: [(&str, Origin); 12] = [
     ("bin/scifs", Origin::Built),
     ("lib/libscifs.so", Origin::Built),
@@ -28,39 +28,39 @@ const FILES: [(&str, Origin); 12] = [
     ("lib/libscifs_preload.so", Origin::Built),
     ("include/scifs.h", Origin::Source("client/include/scifs.h")),
     ("lib/pkgconfig/scifs.pc", Origin::Template("scifs.pc")),
-    ("share/man/man8/scifs.8", Origin::Said(&["manual"])),
-    ("share/bash-completion/completions/scifs", Origin::Said(&["completions", "bash"])),
-    ("share/zsh/site-functions/_scifs", Origin::Said(&["completions", "zsh"])),
-    ("share/fish/vendor_completions.d/scifs.fish", Origin::Said(&["completions", "fish"])),
+    ("share/man/man8/scifs.8", Origin::Generated(&["manual"])),
+    ("share/bash-completion/completions/scifs", Origin::Generated(&["completions", "bash"])),
+    ("share/zsh/site-functions/_scifs", Origin::Generated(&["completions", "zsh"])),
+    ("share/fish/vendor_completions.d/scifs.fish", Origin::Generated(&["completions", "fish"])),
     ("lib/systemd/system/scifs@.service", Origin::Template("scifs@.service")),
     ("lib/systemd/system/scifs-node.service", Origin::Template("scifs-node.service")),
 ];
 
 enum Origin {
-    /// By cargo, under the same name in its folder for releases.
+    /// The file of the same name in `target/release`.
     Built,
-    /// A file of the source tree as it is.
+    /// A file in the source tree.
     Source(&'static str),
-    /// What it prints.
-    Said(&'static [&'static str]),
+    /// The output of `scifs` with these arguments.
+    Generated(&'static [&'static str]),
     /// A template in `packaging/`.
     Template(&'static str),
 }
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
-    let prefix = std::path::absolute(&options.prefix).doing(|| "find the prefix".into())?;
+    let prefix = std::path::absolute(&options.prefix).context(|| "find the prefix".into())?;
     if options.remove {
         return remove(&prefix);
     }
-    println!("Building scifs (the first time, this takes some minutes) ...");
+    println!("Building scifs (a few minutes the first time) ...");
     build_release(&[])?;
     for (name, origin) in &FILES {
         let path = prefix.join(name);
-        put(&path, &content(name, origin, &prefix)?, mode(name))?;
+        write_atomically(&path, &content(name, origin, &prefix)?, mode(name))?;
         println!("  {}", path.display());
     }
     if prefix.starts_with("/usr") && is_root() {
-        // The loader keeps a list of what is where.
+        // Refresh the dynamic loader's cache.
         output_of(&mut Command::new("/sbin/ldconfig"))?;
     }
     println!("Try: mount -t fuse scifs /mnt && scifs status /mnt; man scifs");
@@ -73,33 +73,33 @@ fn mode(name: &str) -> u32 {
 
 fn content(name: &str, origin: &Origin, prefix: &Path) -> Result<Vec<u8>, Error> {
     let release = paths::target().join("release");
-    let read = |path: PathBuf| fs::read(&path).doing(|| format!("read {}", path.display()));
+    let read = |path: PathBuf| fs::read(&path).context(|| format!("read {}", path.display()));
     match origin {
         Origin::Built => read(release.join(Path::new(name).file_name().unwrap_or_default())),
         Origin::Source(path) => read(paths::workspace().join(path)),
-        Origin::Said(arguments) => {
+        Origin::Generated(arguments) => {
             Ok(output_of(Command::new(release.join("scifs")).args(*arguments))?.stdout)
         }
         Origin::Template(name) => {
             let path = paths::workspace().join("packaging").join(name);
-            let text = fs::read_to_string(&path).doing(|| format!("read {}", path.display()))?;
+            let text = fs::read_to_string(&path).context(|| format!("read {}", path.display()))?;
             let text = text.replace("@PREFIX@", &prefix.to_string_lossy());
             Ok(text.replace("@VERSION@", env!("CARGO_PKG_VERSION")).into_bytes())
         }
     }
 }
 
-/// Complete or not at all, also while an older one runs.
-fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    let doing = || format!("write {} (install as root, or with --prefix)", path.display());
-    fs::create_dir_all(folder).doing(doing)?;
+/// Replaces a file atomically, which also works while the old executable is running.
+fn write_atomically(path: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    let context = || format!("write {} (install as root, or with --prefix)", path.display());
+    fs::create_dir_all(dir).context(context)?;
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
-    let draft = PathBuf::from(name);
-    fs::write(&draft, content).doing(doing)?;
-    fs::set_permissions(&draft, fs::Permissions::from_mode(mode)).doing(doing)?;
-    fs::rename(&draft, path).doing(doing)
+    let temporary = PathBuf::from(name);
+    fs::write(&temporary, content).context(context)?;
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(mode)).context(context)?;
+    fs::rename(&temporary, path).context(context)
 }
 
 fn remove(prefix: &Path) -> Result<u8, Error> {
@@ -107,7 +107,7 @@ fn remove(prefix: &Path) -> Result<u8, Error> {
         let path = prefix.join(name);
         match fs::remove_file(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            other => other.doing(|| format!("remove {}", path.display()))?,
+            other => other.context(|| format!("remove {}", path.display()))?,
         }
     }
     println!("removed from {}", prefix.display());
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_template_has_the_prefix_and_nothing_is_left_to_fill_in() {
+    fn all_template_placeholders_are_replaced() {
         for (name, origin) in FILES.iter().filter(|(_, origin)| matches!(origin, Origin::Template(_))) {
             let text = String::from_utf8(content(name, origin, Path::new("/opt/x")).unwrap()).unwrap();
             let expected =

@@ -1,7 +1,6 @@
-//! `cargo xtask`: the commands that the README names. One module each.
+//! `cargo xtask`: builds, tests, benchmarks and installs SciFS. Each subcommand has its own module.
 //!
-//! An own failure of xtask exits with [`error::EXIT_XTASK`], so that it is told apart from the exit code of a
-//! command that xtask ran for somebody.
+//! Failures of xtask itself exit with [`error::EXIT_XTASK`], to distinguish them from those of a child.
 
 mod apt;
 mod bench;
@@ -33,11 +32,11 @@ struct Cli {
 enum Command {
     /// Run a command in a virtual machine that has soft-RoCE devices
     Guest(guest::Options),
-    /// Show a small cluster at work on this machine
+    /// Demonstrate a three-node cluster on this machine
     Demo(demo::Options),
-    /// Compare with floors: raw sockets here, raw verbs in the guest
+    /// Run the benchmarks and their baselines
     Bench(bench::Options),
-    /// Run every test, or some steps of them
+    /// Run all tests, or selected steps
     Test(test::Options),
     /// Install the command, its manual page, completions and systemd units
     Install(install::Options),
@@ -60,7 +59,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints the error and what caused it, one below the other.
+/// Prints an error and its chain of causes.
 fn report(error: &Error) -> ExitCode {
     eprintln!("xtask: {error}");
     let mut cause = std::error::Error::source(error);

@@ -1,4 +1,4 @@
-//! Debian packages that the other commands need: says which are missing, and installs them when run as root.
+//! Finds missing Debian packages, and installs them when running as root.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -9,18 +9,18 @@ use crate::apt::Apt;
 use crate::error::{Error, output_of};
 use crate::tools;
 
-/// What a machine should be able to do; each names the packages for it.
+/// A group of packages needed for one purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Capability {
     /// Boot the guest and use soft-RoCE in it
     Guest,
-    /// Talk to RDMA devices of this machine
+    /// Use this machine's RDMA devices
     Rdma,
     /// Mount file systems
     Fuse,
     /// Build and run the example programs
     Languages,
-    /// Run other people's tests of file systems
+    /// Run third-party file system tests
     FileTests,
 }
 
@@ -52,10 +52,10 @@ impl Capability {
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// What the machine should be able to do (default: everything)
+    /// The package groups to install [default: all]
     #[arg(value_enum)]
     capabilities: Vec<Capability>,
-    /// Only say what is missing
+    /// Only list the missing packages
     #[arg(long)]
     dry_run: bool,
 }
@@ -81,7 +81,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     Ok(0)
 }
 
-/// Makes sure that the machine has the packages of these capabilities; silent when it has.
+/// Installs any missing packages of the given groups.
 pub(crate) fn ensure(wanted: &[Capability]) -> Result<(), Error> {
     let missing = missing_packages(wanted)?;
     if missing.is_empty() { Ok(()) } else { install(&missing) }
@@ -96,7 +96,7 @@ fn missing_packages(wanted: &[Capability]) -> Result<Vec<&'static str>, Error> {
             return Err(Error::NotDebian(tool, packages.join(" ")));
         }
     }
-    // dpkg-query fails when it has never heard of a package, and still lists the others.
+    // Ignore the exit status: dpkg-query fails on an unknown package but still lists the others.
     let listed = Command::new("dpkg-query")
         .args(["--show", "--showformat=${Package} ${db:Status-Status}\n"])
         .args(&packages)
@@ -110,7 +110,7 @@ fn missing_packages(wanted: &[Capability]) -> Result<Vec<&'static str>, Error> {
     Ok(packages)
 }
 
-/// True when this process may install packages.
+/// Checks whether this process may install packages.
 pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
@@ -121,7 +121,7 @@ fn install(packages: &[&str]) -> Result<(), Error> {
     }
     eprintln!("setup: installing {} ...", packages.join(" "));
     if apt_install(packages).is_err() {
-        // No package lists yet (a container image), or lists that name files which are gone.
+        // The package lists may be missing, as in container images, or stale.
         eprintln!("setup: refreshing the package lists (apt-get update) ...");
         Apt::default().update()?;
         apt_install(packages)?;

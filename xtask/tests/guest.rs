@@ -1,15 +1,15 @@
-//! The guest as its users see it. Every test boots virtual machines, so they run when asked for,
-//! by `cargo xtask test guest`. A machine that can't boot the guest fails them.
+//! End-to-end tests of `cargo xtask guest`. Those that boot a guest are ignored by plain `cargo test`; run
+//! them with `cargo xtask test --full guest`.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 const XTASK: &str = env!("CARGO_BIN_EXE_xtask");
-/// For what takes seconds when all is well.
-const PATIENCE: Duration = Duration::from_secs(180);
+/// A generous limit for operations that normally take seconds.
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 fn guest(options: &[&str], script: &str) -> Command {
     let mut command = Command::new(XTASK);
@@ -24,42 +24,33 @@ fn run(options: &[&str], script: &str) -> (Option<i32>, String, String) {
     (status.code(), text(stdout), text(stderr))
 }
 
-/// A folder of this test's own, removed at the end.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new(name: &str) -> Scratch {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}, {}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        Scratch(path)
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+/// Creates a temporary directory whose name needs both shell quoting and QEMU escaping.
+fn scratch_dir() -> tempfile::TempDir {
+    tempfile::TempDir::with_prefix_in("it's a directory, ", env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
 #[test]
 #[ignore = "boots a virtual machine"]
-fn output_files_and_exit_code_are_the_commands() {
-    let scratch = Scratch::new("it's a folder");
+fn output_files_and_exit_code_reach_the_host() {
+    let scratch = scratch_dir();
     let script = r#"echo "to out: $SCIFS_WORD in $PWD"; echo to err >&2; printf 'no newline' >/dev/stdout
         echo kept >"$SCIFS_GUEST_OUT/kept"; echo lost >/etc/scifs-guest-test; exit 7"#;
-    let out = scratch.0.to_str().unwrap();
-    let output =
-        guest(&["--out", out], script).env("SCIFS_WORD", "it's").current_dir(&scratch.0).output().unwrap();
+    let out = scratch.path().to_str().unwrap();
+    let output = guest(&["--out", out], script)
+        .env("SCIFS_WORD", "it's")
+        .current_dir(scratch.path())
+        .output()
+        .unwrap();
     assert_eq!(output.status.code(), Some(7), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(String::from_utf8_lossy(&output.stdout), format!("to out: it's in {out}\nno newline"));
     assert!(String::from_utf8_lossy(&output.stderr).ends_with("to err\n"));
-    assert_eq!(fs::read_to_string(scratch.0.join("kept")).unwrap(), "kept\n");
+    assert_eq!(fs::read_to_string(scratch.path().join("kept")).unwrap(), "kept\n");
     assert!(!Path::new("/etc/scifs-guest-test").exists(), "a write went past the overlay to the host");
 }
 
 #[test]
 #[ignore = "boots a virtual machine"]
-fn everything_that_a_command_prints_arrives() {
+fn large_output_is_forwarded_completely() {
     let (code, out, err) = run(&[], "seq 1 200000; seq 1 50000 >&2");
     assert_eq!(code, Some(0));
     assert_eq!((out.lines().count(), out.lines().last()), (200_000, Some("200000")));
@@ -68,7 +59,7 @@ fn everything_that_a_command_prints_arrives() {
 
 #[test]
 #[ignore = "boots a virtual machine"]
-fn a_command_that_is_not_there_fails_as_in_a_shell() {
+fn a_missing_command_exits_with_127() {
     let output = Command::new(XTASK).args(["guest", "--", "scifs-no-such-command"]).output().unwrap();
     assert_eq!(output.status.code(), Some(127));
     assert!(String::from_utf8_lossy(&output.stderr).contains("scifs-no-such-command"));
@@ -76,7 +67,7 @@ fn a_command_that_is_not_there_fails_as_in_a_shell() {
 
 #[test]
 #[ignore = "boots a virtual machine"]
-fn a_run_past_its_limit_ends_and_says_so() {
+fn a_timeout_stops_the_guest_and_is_reported() {
     let (code, _, err) = run(&["--timeout", "20"], "sleep 1000");
     assert_eq!(code, Some(124), "{err}");
     // A slow machine may still be booting by then.
@@ -93,7 +84,7 @@ fn a_guest_that_dies_is_reported_with_its_console() {
 
 #[test]
 #[ignore = "boots a virtual machine"]
-fn a_command_killed_for_want_of_memory_is_explained() {
+fn an_oom_kill_is_reported() {
     let script = "echo 1 >/proc/sys/vm/overcommit_memory; exec dd if=/dev/zero of=/dev/null bs=400M count=1";
     let (code, _, err) = run(&["--memory", "256"], script);
     assert_eq!(code, Some(137), "{err}");
@@ -103,9 +94,9 @@ fn a_command_killed_for_want_of_memory_is_explained() {
 #[test]
 #[ignore = "boots a virtual machine"]
 fn qemu_dies_with_xtask() {
-    let scratch = Scratch::new("killed");
-    let started = scratch.0.join("started");
-    let out = scratch.0.to_str().unwrap();
+    let scratch = scratch_dir();
+    let started = scratch.path().join("started");
+    let out = scratch.path().to_str().unwrap();
     let mut xtask = guest(&["--out", out], "touch \"$SCIFS_GUEST_OUT/started\"; sleep 1000").spawn().unwrap();
     let running = eventually(|| started.exists());
     let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", xtask.id())).unwrap_or_default();
@@ -130,14 +121,14 @@ fn two_guests_talk_verbs_to_each_other() {
     let (code, out, err) = run(&["--nodes", "2"], script);
     assert_eq!(code, Some(0), "{out}{err}");
     for prefix in ["0| ", "1| "] {
-        let spoke = |line: &&str| line.starts_with(prefix) && line.contains("100 iters");
-        assert!(out.lines().any(|line| spoke(&line)), "{out}{err}");
+        let completed = |line: &&str| line.starts_with(prefix) && line.contains("100 iters");
+        assert!(out.lines().any(|line| completed(&line)), "{out}{err}");
     }
 }
 
 #[test]
 #[ignore = "boots two virtual machines"]
-fn the_first_code_that_is_not_zero_is_the_result_of_two_guests() {
+fn two_guests_return_the_first_nonzero_exit_code() {
     let (code, out, _) = run(&["--nodes", "2"], "echo $SCIFS_GUEST_IP; exit $((SCIFS_GUEST_NODE * 5))");
     assert_eq!(code, Some(5));
     let mut lines: Vec<_> = out.lines().collect();
@@ -147,31 +138,31 @@ fn the_first_code_that_is_not_zero_is_the_result_of_two_guests() {
 
 #[test]
 #[ignore = "boots a virtual machine"]
-fn verbs_survive_packets_lost_on_the_cable() {
+fn verbs_survive_packet_loss() {
     let script = r#"
         for wire in $SCIFS_GUEST_WIRES; do tc qdisc add dev $wire root netem loss 5% || exit 2; done
         timeout 60 ibv_rc_pingpong -e -d rxe0 -g 1 -n 200 &
         while ! ss -ltn | grep -q :18515; do sleep 0.1; done
         timeout 60 ibv_rc_pingpong -e -d rxe1 -g 1 -n 200 "$SCIFS_GUEST_IP"
         one=$?
-        # Whoever is done first answers no more, so the other may never learn that its last message has arrived.
+         # The side that finishes first stops sending acks, so the other side may time out.
         wait $! || [ $one = 0 ] || exit 1
         tc -s qdisc show"#;
     let (code, out, err) = run(&["--wire", "veth"], script);
     assert_eq!(code, Some(0), "{out}{err}");
     let dropped = |line: &str| line.contains("dropped") && !line.contains("dropped 0,");
-    assert!(out.lines().any(dropped), "no packet was lost, so this shows nothing: {out}");
+    assert!(out.lines().any(dropped), "netem dropped no packet: {out}");
 }
 
 #[test]
-fn an_option_that_makes_no_sense_is_refused_before_anything_starts() {
+fn conflicting_options_are_rejected_before_boot() {
     let (code, _, err) = run(&["--nodes", "2", "--wire", "veth"], "true");
     assert_eq!(code, Some(125));
     assert!(err.contains("leave out --wire"), "{err}");
 }
 
 fn eventually(holds: impl Fn() -> bool) -> bool {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         if Instant::now() > deadline {
             return false;
@@ -181,7 +172,7 @@ fn eventually(holds: impl Fn() -> bool) -> bool {
     true
 }
 
-/// Zombies don't run: in a container nobody may collect them.
+/// Checks that a process exists and is not a zombie, which a container's init may never reap.
 fn is_running(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(") ").next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with('Z'))

@@ -1,4 +1,4 @@
-//! The demo's cluster: `scifs dev` does the work.
+//! The demo's cluster, managed through `scifs dev`.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 use crate::error::{Error, output_of};
 use crate::paths;
 
-/// Ended when it is dropped, so also when the demo fails.
+/// Stops the cluster on drop, so that a failed demo cleans up too.
 pub(super) struct Cluster {
-    folder: PathBuf,
+    dir: PathBuf,
     scifs: PathBuf,
     up: bool,
 }
@@ -16,10 +16,10 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn up(nodes: usize) -> Result<Self, Error> {
         let user = rustix::process::getuid().as_raw();
-        let folder = std::env::temp_dir().join(format!("scifs-demo-{user}"));
-        let mut cluster = Self { folder, scifs: paths::target().join("release/scifs"), up: false };
-        // One that was kept, or that an interrupted demo has left.
-        if cluster.folder.exists() {
+        let dir = std::env::temp_dir().join(format!("scifs-demo-{user}"));
+        let mut cluster = Self { dir, scifs: paths::target().join("release/scifs"), up: false };
+        // Stop a cluster left by --keep or by an interrupted demo.
+        if cluster.dir.exists() {
             cluster.scifs(&["dev", "down", &cluster.path()])?;
         }
         println!("  scifs dev up --nodes {nodes} {}", cluster.path());
@@ -29,11 +29,11 @@ impl Cluster {
     }
 
     fn path(&self) -> String {
-        self.folder.display().to_string()
+        self.dir.display().to_string()
     }
 
-    /// Where a node's mount is.
-    pub(super) fn point(&self, node: usize) -> String {
+    /// Returns a node's mount point.
+    pub(super) fn mountpoint(&self, node: usize) -> String {
         format!("{}/n{node}", self.path())
     }
 
@@ -43,7 +43,7 @@ impl Cluster {
         command
     }
 
-    /// Runs a command to its end and gives what it printed.
+    /// Runs a `scifs` command and returns its standard output.
     pub(super) fn scifs(&self, arguments: &[&str]) -> Result<String, Error> {
         let output = output_of(&mut self.command(arguments))?;
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -54,19 +54,19 @@ impl Cluster {
         self.scifs(&["dev", "down", &self.path()]).map(drop)
     }
 
-    /// Leaves it as it is.
+    /// Leaves the cluster running and prints commands to try.
     pub(super) fn keep(mut self) -> u8 {
         self.up = false;
-        let (folder, scifs) = (self.path(), self.scifs.display().to_string());
+        let (dir, scifs) = (self.path(), self.scifs.display().to_string());
         println!(
-            "\nThe cluster stays. Try for example:\n  \
+            "\nThe cluster is still running. Try:\n  \
              export PATH=$PATH:{}\n  \
-             echo hello > {folder}/n1/greeting; cat {folder}/n3/greeting\n  \
-             scifs ping {folder}/n1\n  \
-             scifs stat {folder}/n2/ring\n  \
-             java examples/Ring.java {folder}/n2/ring 0 1 20 Java      # with a JDK: the same list again\n  \
-             flock {folder}/n1/greeting sleep 10 & flock {folder}/n2/greeting echo mine now\n\
-             and in the end:\n  scifs dev down {folder}",
+             echo hello > {dir}/n1/greeting; cat {dir}/n3/greeting\n  \
+             scifs ping {dir}/n1\n  \
+             scifs stat {dir}/n2/ring\n  \
+             java examples/Ring.java {dir}/n2/ring 0 1 20 Java      # with a JDK: the same list again\n  \
+             flock {dir}/n1/greeting sleep 10 & flock {dir}/n2/greeting echo mine now\n\
+             To stop it:\n  scifs dev down {dir}",
             scifs.trim_end_matches("/scifs"),
         );
         0

@@ -1,8 +1,8 @@
-//! `cargo xtask demo`: three nodes on this machine, programs in three languages that share one structure by pointers, what
-//! it costs to move a page, and nothing left behind.
+//! `cargo xtask demo`: starts three local nodes, shares a linked list between programs in three languages,
+//! measures a page migration and cleans up.
 
+mod baseline;
 mod cluster;
-mod floor;
 mod programs;
 
 use crate::cargo::build_release;
@@ -12,7 +12,7 @@ use cluster::Cluster;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Leave the cluster mounted, and say what to try next
+    /// Leave the cluster mounted and print commands to try
     #[arg(long)]
     keep: bool,
 }
@@ -22,40 +22,40 @@ const ROUNDS: u32 = 2_000;
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     setup::ensure(&[Capability::Fuse, Capability::Languages])?;
-    println!("Building scifs and the example programs (the first time, this takes some minutes) ...");
+    println!("Building scifs and the examples (a few minutes the first time) ...");
     build_release(&[])?;
     let programs = programs::build()?;
 
-    println!("\nThree nodes of one cluster on this machine, each with a mount of its own:");
+    println!("\nStarting a three-node cluster on this machine, with one mount per node:");
     let cluster = Cluster::up(3)?;
-    print!("{}", cluster.scifs(&["status", &cluster.point(1)])?);
+    print!("{}", cluster.scifs(&["status", &cluster.mountpoint(1)])?);
 
-    println!("\nA file of 1 MiB, made on n1. Its address is the same for every program on every node:");
-    print!("{}", cluster.scifs(&["create", &format!("{}/ring", cluster.point(1)), "--size", "1M"])?);
+    println!("\nCreating a 1 MiB file on n1. It has the same address in every process on every node:");
+    print!("{}", cluster.scifs(&["create", &format!("{}/ring", cluster.mountpoint(1)), "--size", "1M"])?);
 
     println!(
-        "\nPrograms on three nodes map it there and append to one list, linked by plain pointers, in turns:"
+        "\nProcesses on three nodes map it and take turns appending to a list linked by plain pointers:"
     );
     programs.ring(&cluster, NOTES)?;
-    println!("\nWhat the cluster knows of that file now, asked on n3:");
-    print!("{}", cluster.scifs(&["stat", &format!("{}/ring", cluster.point(3))])?);
+    println!("\nThe state of the file, as seen from n3:");
+    print!("{}", cluster.scifs(&["stat", &format!("{}/ring", cluster.mountpoint(3))])?);
 
-    println!("\nWith libscifs, programs lock memory and wait for each other across nodes:");
-    cluster.scifs(&["create", &format!("{}/board", cluster.point(1)), "--size", "64K"])?;
+    println!("\nWith libscifs, processes lock memory and wait for each other across nodes:");
+    cluster.scifs(&["create", &format!("{}/board", cluster.mountpoint(1)), "--size", "64K"])?;
     programs.board(&cluster)?;
-    println!("\nA program that knows nothing of it, under scifs exec:");
+    println!("\nAn unmodified program uses the fast path under scifs exec:");
     programs.ring_by_exec(&cluster)?;
 
-    println!("\nTwo programs write one page in turns, {ROUNDS} rounds; each turn moves the page (medians):");
-    let floor_us = floor::page_over_tcp_us(ROUNDS)?;
-    let moved_us = programs.pingpong(&cluster, ROUNDS)?;
-    println!("  {moved_us:>7.1} µs  a dirty page moves from n1 to n2, from store to store");
-    println!("  {floor_us:>7.1} µs  the floor: a page is fetched over a raw TCP connection on loopback");
+    println!("\nTwo processes alternately write one page, {ROUNDS} times each (median latency):");
+    let baseline_us = baseline::page_over_tcp_us(ROUNDS)?;
+    let migration_us = programs.pingpong(&cluster, ROUNDS)?;
+    println!("  {migration_us:>7.1} µs  dirty-page migration between n1 and n2 through FUSE");
+    println!("  {baseline_us:>7.1} µs  baseline: fetching a page over raw loopback TCP");
 
     if options.keep {
         return Ok(cluster.keep());
     }
     cluster.down()?;
-    println!("\nThat was it; everything is cleaned up. With --keep it stays, to try things yourself.");
+    println!("\nDone; the cluster has been removed. Use --keep to leave it mounted.");
     Ok(0)
 }

@@ -1,4 +1,4 @@
-//! The example programs: built once, then run on the nodes' mounts.
+//! Builds the example programs and runs them on the demo's mounts.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -6,21 +6,21 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
-use crate::error::{Doing, Error, output_of};
+use crate::error::{Context, Error, output_of};
 use crate::paths;
 
-/// Longer than anything here takes, also on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The time limit of one example, generous enough for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Programs {
-    folder: PathBuf,
+    dir: PathBuf,
     sources: PathBuf,
 }
 
 pub(super) fn build() -> Result<Programs, Error> {
-    let folder = paths::target().join("examples");
-    std::fs::create_dir_all(&folder).doing(|| format!("make {}", folder.display()))?;
-    let programs = Programs { folder, sources: paths::workspace().join("examples") };
+    let dir = paths::target().join("examples");
+    std::fs::create_dir_all(&dir).context(|| format!("make {}", dir.display()))?;
+    let programs = Programs { dir, sources: paths::workspace().join("examples") };
     for name in ["ring", "pingpong"] {
         let (source, program) =
             (programs.source(&format!("{name}.c")), programs.program(&format!("{name}-c")));
@@ -47,76 +47,78 @@ impl Programs {
     }
 
     fn program(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.dir.join(name)
     }
 
-    /// A program in each language, each on a node of its own; they print as it happens.
+    /// Runs the linked-list example in C, Python and Rust, each on its own node.
     pub(super) fn ring(&self, cluster: &Cluster, notes: u32) -> Result<(), Error> {
         let mut python = Command::new("python3");
         python.arg(self.source("ring.py"));
-        let players = [
+        let processes = [
             (Command::new(self.program("ring-c")), "C on n1"),
             (python, "Python on n2"),
             (Command::new(self.program("ring-rust")), "Rust on n3"),
         ];
-        let count = players.len().to_string();
+        let count = processes.len().to_string();
         let mut running = Vec::new();
-        for (me, (mut command, name)) in players.into_iter().enumerate() {
-            let file = format!("{}/ring", cluster.point(me + 1));
-            command.args([&file, &me.to_string(), &count, &notes.to_string(), name]);
+        for (rank, (mut command, name)) in processes.into_iter().enumerate() {
+            let file = format!("{}/ring", cluster.mountpoint(rank + 1));
+            command.args([&file, &rank.to_string(), &count, &notes.to_string(), name]);
             running.push(Running::start(command)?);
         }
-        running.into_iter().try_for_each(|program| program.finish(PATIENCE).map(drop))
+        running.into_iter().try_for_each(|program| program.finish(TIMEOUT).map(drop))
     }
 
-    /// The same by libscifs: locks, and waiting for each other, across nodes.
+    /// Runs the libscifs example, which uses locks and waits across nodes.
     pub(super) fn board(&self, cluster: &Cluster) -> Result<(), Error> {
         let mut python = Command::new("python3");
         python.arg(self.source("libscifs/board.py"));
         python.env("LIBSCIFS", paths::target().join("release/libscifs.so"));
-        let players = [
+        let processes = [
             (Command::new(self.program("board-c")), "C on n1"),
             (python, "Python on n2"),
             (Command::new(paths::target().join("release/examples/board")), "Rust on n3"),
         ];
-        let count = players.len().to_string();
+        let count = processes.len().to_string();
         let mut running = Vec::new();
-        for (me, (mut command, name)) in players.into_iter().enumerate() {
-            let file = format!("{}/board", cluster.point(me + 1));
-            command.args([&file, &me.to_string(), &count, name]);
+        for (rank, (mut command, name)) in processes.into_iter().enumerate() {
+            let file = format!("{}/board", cluster.mountpoint(rank + 1));
+            command.args([&file, &rank.to_string(), &count, name]);
             running.push(Running::start(command)?);
         }
-        running.into_iter().try_for_each(|program| program.finish(PATIENCE).map(drop))
+        running.into_iter().try_for_each(|program| program.finish(TIMEOUT).map(drop))
     }
 
-    /// One program again, and nothing changed in it: `scifs exec` makes its mappings take the fast path.
+    /// Runs the unmodified Python example on the fast path.
     pub(super) fn ring_by_exec(&self, cluster: &Cluster) -> Result<(), Error> {
-        let file = format!("{}/alone", cluster.point(2));
+        let file = format!("{}/alone", cluster.mountpoint(2));
         cluster.scifs(&["create", &file, "--size", "1M"])?;
         let mut exec = cluster.command(&["exec", "--verbose", "--", "python3"]);
         exec.arg(self.source("ring.py")).args([&file, "0", "1", "3", "Python"]);
-        Running::start(exec)?.finish(PATIENCE).map(drop)
+        Running::start(exec)?.finish(TIMEOUT).map(drop)
     }
 
-    /// Microseconds for one move of a dirty page between two nodes.
+    /// Measures one dirty-page migration between two nodes, in microseconds.
     pub(super) fn pingpong(&self, cluster: &Cluster, rounds: u32) -> Result<f64, Error> {
-        let ball = |node: usize| format!("{}/ball", cluster.point(node));
-        cluster.scifs(&["create", &ball(1), "--size", "4K"])?;
+        let page_file = |node: usize| format!("{}/ball", cluster.mountpoint(node));
+        cluster.scifs(&["create", &page_file(1), "--size", "4K"])?;
         let mut running = Vec::new();
-        for me in [1, 0] {
+        for rank in [1, 0] {
             let mut command = Command::new(self.program("pingpong-c"));
-            command.args([&ball(me + 1), &me.to_string(), &rounds.to_string()]).stdout(Stdio::piped());
+            command
+                .args([&page_file(rank + 1), &rank.to_string(), &rounds.to_string()])
+                .stdout(Stdio::piped());
             running.push(Running::start(command)?);
         }
         let mut printed = String::new();
         for program in running {
-            printed.push_str(&program.finish(PATIENCE)?);
+            printed.push_str(&program.finish(TIMEOUT)?);
         }
-        printed.trim().parse().map_err(|_| Error::Usage(format!("pingpong printed {printed:?}, no time")))
+        printed.trim().parse().map_err(|_| Error::Usage(format!("pingpong printed {printed:?}, not a time")))
     }
 }
 
-/// A program that doesn't outlive the demo.
+/// A child process that is killed on drop.
 struct Running {
     child: Child,
     name: String,
@@ -132,18 +134,18 @@ impl Running {
         Ok(Self { child, name })
     }
 
-    /// What it printed, if that was caught.
-    fn finish(mut self, patience: Duration) -> Result<String, Error> {
-        let deadline = Instant::now() + patience;
+    /// Waits for the process to exit and returns its standard output, if that was piped.
+    fn finish(mut self, timeout: Duration) -> Result<String, Error> {
+        let deadline = Instant::now() + timeout;
         loop {
-            match self.child.try_wait().doing(|| format!("wait for {}", self.name))? {
+            match self.child.try_wait().context(|| format!("wait for {}", self.name))? {
                 Some(status) if status.success() => break,
                 Some(status) => return Err(Error::Usage(format!("{} failed: {status}", self.name))),
                 None if Instant::now() > deadline => {
                     return Err(Error::Usage(format!(
-                        "{} did not end in {} s",
+                        "{} did not exit within {} s",
                         self.name,
-                        patience.as_secs()
+                        timeout.as_secs()
                     )));
                 }
                 None => sleep(Duration::from_millis(20)),
@@ -152,7 +154,7 @@ impl Running {
         let mut printed = String::new();
         if let Some(mut output) = self.child.stdout.take() {
             std::io::Read::read_to_string(&mut output, &mut printed)
-                .doing(|| format!("read from {}", self.name))?;
+                .context(|| format!("read from {}", self.name))?;
         }
         Ok(printed)
     }
@@ -160,7 +162,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended already when all went well.
+        // Normally the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,7 +1,7 @@
 //! Chooses between KVM and software emulation.
 //!
-//! A `/dev/kvm` that exists proves nothing: under some hypervisors it opens and the guest then hangs. So the guest's
-//! own kernel is booted with it once, against a time limit, and the answer is kept until the machine changes.
+//! Under some hypervisors `/dev/kvm` opens but guests hang. KVM is therefore probed by booting the guest
+//! kernel with a timeout, and the result is cached until the host changes.
 
 use std::fs;
 use std::path::Path;
@@ -9,10 +9,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::machine;
-use crate::error::{Doing, Error, output_of};
+use crate::error::{Context, Error, output_of};
 
 /// A probe takes 2 s where KVM works.
-const PROBE_MAX: Duration = Duration::from_secs(12);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
 const KVM_DEVICE: &str = "/dev/kvm";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,18 +22,18 @@ pub(crate) enum Accelerator {
 }
 
 impl Accelerator {
-    /// QEMU's arguments for it.
+    /// Returns the QEMU arguments that select this accelerator.
     pub(super) fn arguments(self) -> [&'static str; 4] {
         match self {
             Accelerator::Kvm => ["-accel", "kvm", "-cpu", "host"],
-            // Five-level page tables only cost time in emulation. And QEMU claims fast string instructions (ERMS, FSRM), but moves byte
-            // by byte: libc and kernel, which believe it, take ten times as long for a copy of 64 KiB.
+            // Five-level paging is slow to emulate. QEMU also advertises fast string instructions (ERMS,
+            // FSRM) but emulates them bytewise, which makes large copies ten times slower.
             Accelerator::Tcg => ["-accel", "tcg,thread=multi", "-cpu", "max,la57=off,erms=off,fsrm=off"],
         }
     }
 }
 
-/// Returns the accelerator to use, from `dir/accelerator` when this is still the machine that was probed.
+/// Returns the accelerator to use, caching the result in `dir/accelerator`.
 pub(crate) fn choose(dir: &Path, vmlinux: &Path, initramfs: &Path) -> Result<Accelerator, Error> {
     let usable = fs::OpenOptions::new().read(true).write(true).open(KVM_DEVICE).is_ok();
     if !usable {
@@ -45,18 +45,18 @@ pub(crate) fn choose(dir: &Path, vmlinux: &Path, initramfs: &Path) -> Result<Acc
     if let Some(answer) = known.strip_prefix(&machine) {
         return Ok(if answer.trim() == "kvm" { Accelerator::Kvm } else { Accelerator::Tcg });
     }
-    eprintln!("guest: trying whether KVM works here ...");
+    eprintln!("guest: probing KVM ...");
     let works = probe(dir, vmlinux, initramfs)?;
     eprintln!(
         "guest: {}",
         if works { "KVM works" } else { "KVM doesn't work here; using software emulation" }
     );
     let answer = if works { "kvm" } else { "tcg" };
-    fs::write(&file, format!("{machine}{answer}\n")).doing(|| format!("write {}", file.display()))?;
+    fs::write(&file, format!("{machine}{answer}\n")).context(|| format!("write {}", file.display()))?;
     Ok(if works { Accelerator::Kvm } else { Accelerator::Tcg })
 }
 
-/// What the answer depends on: the machine's kernel, its processor and QEMU.
+/// Returns the cache key: the host's kernel, CPU model and QEMU version.
 fn machine_key() -> Result<String, Error> {
     let kernel = fs::read_to_string("/proc/version").unwrap_or_default();
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -75,14 +75,14 @@ fn probe(dir: &Path, vmlinux: &Path, initramfs: &Path) -> Result<bool, Error> {
     machine::console_arguments(&mut qemu, &log);
     qemu.args(["-m", "512", "-nic", "none"]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut child = qemu.spawn().map_err(|source| Error::Spawn { program: machine::QEMU.into(), source })?;
-    let deadline = Instant::now() + PROBE_MAX;
+    let deadline = Instant::now() + PROBE_TIMEOUT;
     loop {
-        if let Some(_status) = child.try_wait().doing(|| "wait for QEMU".into())? {
+        if let Some(_status) = child.try_wait().context(|| "wait for QEMU".into())? {
             break;
         }
         if Instant::now() >= deadline {
-            child.kill().doing(|| "stop QEMU".into())?;
-            child.wait().doing(|| "wait for QEMU".into())?;
+            child.kill().context(|| "stop QEMU".into())?;
+            child.wait().context(|| "wait for QEMU".into())?;
             break;
         }
         std::thread::sleep(Duration::from_millis(50));

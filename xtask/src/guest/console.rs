@@ -1,14 +1,14 @@
-//! What the guest's console tells after the fact.
+//! Extracts diagnostics from a guest's console log.
 
 use std::fs;
 use std::path::Path;
 
 use super::machine::Machine;
 
-/// Lines that a failure prints: a kernel panic has about forty.
+/// The number of lines shown on failure. A kernel panic has about forty.
 const TAIL_LINES: usize = 50;
-/// What the kernel writes when something else than the command is wrong.
-const COMPLAINTS: [&str; 6] = [
+/// Kernel messages that indicate a failure of the guest rather than of the command.
+const KERNEL_ERRORS: [&str; 6] = [
     "Out of memory: Killed process",
     "BUG: ",
     "Oops: ",
@@ -17,7 +17,7 @@ const COMPLAINTS: [&str; 6] = [
     "blocked for more",
 ];
 
-/// The last lines of the console, and what QEMU itself complained about.
+/// Returns the last lines of the console and of QEMU's own log.
 pub(super) fn tail(machine: &Machine) -> String {
     let mut lines = Vec::new();
     for log in [&machine.console_log, &machine.qemu_log] {
@@ -29,11 +29,11 @@ pub(super) fn tail(machine: &Machine) -> String {
     lines.join("\n")
 }
 
-/// The first line in which the kernel reports a fault of the machine, if there is one.
-pub(super) fn complaint(log: &Path) -> Option<String> {
+/// Returns the first kernel error in the log, if any.
+pub(super) fn kernel_error(log: &Path) -> Option<String> {
     let text = text_of(log);
-    let complains = |line: &&str| COMPLAINTS.iter().any(|complaint| line.contains(complaint));
-    text.lines().find(complains).map(|line| line.trim_end().to_owned())
+    let is_error = |line: &&str| KERNEL_ERRORS.iter().any(|kernel_error| line.contains(kernel_error));
+    text.lines().find(is_error).map(|line| line.trim_end().to_owned())
 }
 
 fn text_of(log: &Path) -> String {

@@ -1,11 +1,11 @@
-//! Writes the archive format that the kernel unpacks as its first file system.
+//! Writes cpio archives in the newc format, for the initramfs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::error::{Doing, Error};
+use crate::error::{Context, Error};
 
-/// An archive in the format that the kernel unpacks (Documentation/driver-api/early-userspace/buffer-format.rst).
+/// An archive under construction. See the kernel's `early-userspace/buffer-format.rst`.
 #[derive(Debug, Default)]
 pub(super) struct Cpio {
     bytes: Vec<u8>,
@@ -29,9 +29,9 @@ impl Cpio {
         self.entry(name, 0o100_000 | permissions, (0, 0), content);
     }
 
-    /// Adds everything below `dir`, whose own name in the archive is `prefix`.
+    /// Adds the contents of `dir` recursively under `prefix`.
     pub(super) fn tree(&mut self, dir: &Path, prefix: &str) -> Result<(), Error> {
-        let entries = fs::read_dir(dir).doing(|| format!("list {}", dir.display()))?;
+        let entries = fs::read_dir(dir).context(|| format!("list {}", dir.display()))?;
         let mut paths: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
         paths.sort();
         for path in paths {
@@ -41,7 +41,7 @@ impl Cpio {
                 self.directory(&name);
                 self.tree(&path, &name)?;
             } else {
-                let content = fs::read(&path).doing(|| format!("read {}", path.display()))?;
+                let content = fs::read(&path).context(|| format!("read {}", path.display()))?;
                 self.file(&name, 0o644, &content);
             }
         }

@@ -1,12 +1,11 @@
 #!/bin/sh
-# First process of the guest. Knows only how to reach the host: it mounts the host's root (read-only, with an overlay
-# in memory), takes a script from the control port and becomes that script. The script, not this file, knows about
-# devices and commands, so that the initramfs seldom changes.
+# The guest's init. Mounts the host's root read-only under a tmpfs overlay, reads a script from the control
+# port and executes it. Device setup is in that script (stage2.sh), so the initramfs rarely changes.
 export PATH=/bin
 
 die() {
     echo "scifs-guest: $*" >/dev/console
-    # The serial line is slower than the end of the machine.
+    # Let the serial console drain before powering off.
     sleep 1
     poweroff -f
 }
@@ -21,7 +20,7 @@ done </modules.load
 
 case " $(cat /proc/cmdline) " in
 *" scifs_probe "*)
-    # Only asked whether this machine boots at all.
+    # The KVM probe only checks that the guest boots.
     die "probe passed"
     ;;
 esac
@@ -46,7 +45,7 @@ ln -sf /proc/self/fd/0 /root/dev/stdin
 ln -sf /proc/self/fd/1 /root/dev/stdout
 ln -sf /proc/self/fd/2 /root/dev/stderr
 
-# Ports appear by their number; names are in sysfs.
+# Port devices are numbered; their names are in sysfs.
 control=
 for port in /sys/class/virtio-ports/*; do
     [ "$(cat "$port/name")" = scifs.control ] && control=/dev/${port##*/}
@@ -57,5 +56,5 @@ echo booted >&3
 read -r length <&3
 head -c "$length" <&3 >/root/run/scifs/stage2.sh || die "cannot read the script"
 
-# The host's shell: busybox would use its own ip instead of the real one.
+# Use the host's shell, because busybox would run its built-in ip instead of iproute2.
 exec switch_root /root /bin/sh /run/scifs/stage2.sh

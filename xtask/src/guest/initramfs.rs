@@ -1,7 +1,7 @@
-//! The guest's first file system: busybox, the kernel modules it needs, and `init.sh`.
+//! Builds the guest's initramfs: busybox, the required kernel modules and `init.sh`.
 //!
-//! Written as a newc archive by hand, because that needs neither root for its device nodes nor another tool. It is
-//! not compressed: emulated decompression costs more than the bytes.
+//! Writing the archive directly needs no root privileges for device nodes. It is uncompressed because
+//! decompression is slow under emulation.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -10,21 +10,21 @@ use std::process::Command;
 
 use super::cpio::Cpio;
 use super::kernel::Kernel;
-use crate::error::{Doing, Error, output_of};
+use crate::error::{Context, Error, output_of};
 use crate::paths::remove_dir;
 
 const BUSYBOX: &str = "/bin/busybox";
 const INIT: &str = include_str!("init.sh");
 
-/// Loaded by init in this order, with what they depend on.
+/// Modules that init loads in this order, with their dependencies.
 const LOADED: [&str; 7] =
     ["virtio_pci", "virtio_console", "virtio_net", "9pnet_virtio", "9p", "overlay", "fuse"];
 
-/// There for whoever asks for them in the guest. The first is what rdma_rxe makes the kernel look for.
+/// Modules available to modprobe in the guest. rdma_rxe requests `crc32_generic` at run time.
 const AVAILABLE: [&str; 8] =
     ["crc32_generic", "ib_uverbs", "rdma_ucm", "rdma_rxe", "dummy", "veth", "sch_netem", "nbd"];
 
-/// Programs of busybox that init.sh calls by name.
+/// The busybox applets that `init.sh` uses.
 const APPLETS: [&str; 14] = [
     "sh",
     "mount",
@@ -42,7 +42,7 @@ const APPLETS: [&str; 14] = [
     "sleep",
 ];
 
-/// Returns the initramfs in `dir`, building it again when one of its inputs changed.
+/// Returns the initramfs in `dir`, rebuilding it if an input has changed.
 pub(crate) fn ensure(dir: &Path, kernel: &Kernel) -> Result<PathBuf, Error> {
     let archive = dir.join("initramfs.cpio");
     let stamp_file = dir.join("initramfs.stamp");
@@ -64,7 +64,7 @@ pub(crate) fn ensure(dir: &Path, kernel: &Kernel) -> Result<PathBuf, Error> {
     for name in ["bin", "proc", "sys", "root", "host", "upper"] {
         cpio.directory(name);
     }
-    let busybox = fs::read(BUSYBOX).doing(|| format!("read {BUSYBOX} (package busybox-static)"))?;
+    let busybox = fs::read(BUSYBOX).context(|| format!("read {BUSYBOX} (package busybox-static)"))?;
     cpio.file("bin/busybox", 0o755, &busybox);
     for applet in APPLETS {
         cpio.symlink(&format!("bin/{applet}"), "busybox");
@@ -73,16 +73,16 @@ pub(crate) fn ensure(dir: &Path, kernel: &Kernel) -> Result<PathBuf, Error> {
     cpio.file("modules.load", 0o644, load_order.as_bytes());
     cpio.tree(&root, "")?;
     let partial = archive.with_extension("partial");
-    fs::write(&partial, cpio.finish()).doing(|| format!("write {}", partial.display()))?;
-    fs::rename(&partial, &archive).doing(|| format!("rename {}", partial.display()))?;
+    fs::write(&partial, cpio.finish()).context(|| format!("write {}", partial.display()))?;
+    fs::rename(&partial, &archive).context(|| format!("rename {}", partial.display()))?;
     remove_dir(&root)?;
-    fs::write(&stamp_file, stamp).doing(|| format!("write {}", stamp_file.display()))?;
+    fs::write(&stamp_file, stamp).context(|| format!("write {}", stamp_file.display()))?;
     Ok(archive)
 }
 
-/// Everything the archive is made from, as text that changes when one of them does.
+/// Describes the archive's inputs, for detecting changes.
 fn stamp(kernel: &Kernel) -> Result<String, Error> {
-    let busybox = fs::metadata(BUSYBOX).doing(|| format!("look at {BUSYBOX} (package busybox-static)"))?;
+    let busybox = fs::metadata(BUSYBOX).context(|| format!("stat {BUSYBOX} (package busybox-static)"))?;
     Ok(format!(
         "kernel {}\nbusybox {} {}\nmodules {LOADED:?} {AVAILABLE:?}\napplets {APPLETS:?}\ninit\n{INIT}",
         kernel.release,
@@ -91,7 +91,7 @@ fn stamp(kernel: &Kernel) -> Result<String, Error> {
     ))
 }
 
-/// Copies the modules and what they depend on, and returns the paths that init loads, one a line.
+/// Copies the modules and their dependencies. Returns the paths that init loads, one per line.
 fn copy_modules(kernel: &Kernel, all: &Path, root: &Path) -> Result<String, Error> {
     let mut load_order: Vec<String> = Vec::new();
     for (index, module) in LOADED.iter().chain(&AVAILABLE).enumerate() {
@@ -107,7 +107,7 @@ fn copy_modules(kernel: &Kernel, all: &Path, root: &Path) -> Result<String, Erro
     let modules = PathBuf::from("lib/modules").join(&kernel.release);
     for list in ["modules.builtin", "modules.order"] {
         let (from, to) = (all.join(&modules).join(list), root.join(&modules).join(list));
-        fs::copy(&from, &to).doing(|| format!("copy {}", from.display()))?;
+        fs::copy(&from, &to).context(|| format!("copy {}", from.display()))?;
     }
     output_of(Command::new(super::tool("depmod")).arg("-b").arg(root).arg(&kernel.release))?;
     load_order.push(String::new());
@@ -120,7 +120,7 @@ fn relative_to(path: &Path, base: &Path) -> Result<PathBuf, Error> {
         .map_err(|_| Error::KernelPackage(format!("{} is not below {}", path.display(), base.display())))
 }
 
-/// The files of a module and its dependencies, in the order to load them. None for what is built in.
+/// Returns the files of a module and its dependencies in load order, omitting built-in modules.
 fn with_dependencies(kernel: &Kernel, all: &Path, module: &str) -> Result<Vec<PathBuf>, Error> {
     let listed = output_of(
         Command::new(super::tool("modprobe"))
@@ -142,22 +142,22 @@ fn with_dependencies(kernel: &Kernel, all: &Path, module: &str) -> Result<Vec<Pa
         .collect())
 }
 
-/// Copies a module, decompressed, since busybox loads plain files only. Returns where it is.
+/// Copies a module and decompresses it, as busybox requires. Returns the new path.
 fn copy_module(from: &Path, to: &Path) -> Result<PathBuf, Error> {
     if let Some(parent) = to.parent() {
-        fs::create_dir_all(parent).doing(|| format!("create {}", parent.display()))?;
+        fs::create_dir_all(parent).context(|| format!("create {}", parent.display()))?;
     }
     let tool = match from.extension().and_then(|e| e.to_str()) {
         Some("xz") => "xz",
         Some("zst") => "zstd",
         Some("gz") => "gzip",
         _ => {
-            fs::copy(from, to).doing(|| format!("copy {}", from.display()))?;
+            fs::copy(from, to).context(|| format!("copy {}", from.display()))?;
             return Ok(to.to_path_buf());
         }
     };
     let plain = to.with_extension("");
     let unpacked = output_of(Command::new(tool).args(["-d", "-c", "-q"]).arg(from))?;
-    fs::write(&plain, unpacked.stdout).doing(|| format!("write {}", plain.display()))?;
+    fs::write(&plain, unpacked.stdout).context(|| format!("write {}", plain.display()))?;
     Ok(plain)
 }

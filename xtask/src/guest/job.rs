@@ -1,4 +1,4 @@
-//! The script that makes a booted guest run the user's command: variables, then `stage2.sh`.
+//! Generates the script that runs the user's command in a booted guest: variables, then `stage2.sh`.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -6,23 +6,23 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use super::{Options, Wire};
-use crate::error::{Doing, Error};
+use crate::error::{Context, Error};
 use crate::paths;
 
 const STAGE2: &str = include_str!("stage2.sh");
 
-/// Variables that the command sees as the host has them, by the start of their name ...
+/// Prefixes of the environment variables that are forwarded to the guest.
 const PASSED_PREFIXES: [&str; 3] = ["RUST_", "SCIFS_", "LC_"];
-/// ... or by their whole name.
+/// Other environment variables that are forwarded.
 const PASSED_NAMES: [&str; 6] = ["PATH", "HOME", "LANG", "TERM", "LD_LIBRARY_PATH", "NO_COLOR"];
 
-/// Writes the script for one guest. `end` is what the guest writes after all output of the command.
+/// Generates the script for one guest. The guest prints the marker `end` after the command's output.
 pub(super) fn script(options: &Options, node: usize, out: &Path, end: &str) -> Result<Vec<u8>, Error> {
     let mut script = Vec::new();
-    for (name, value) in passed_on(options)? {
+    for (name, value) in forwarded_variables(options)? {
         line(&mut script, &[b"export ", name.as_bytes(), b"=", &quoted(&value)]);
     }
-    let cwd = env::current_dir().doing(|| "find the current directory".into())?;
+    let cwd = env::current_dir().context(|| "find the current directory".into())?;
     let wire = match (options.nodes, options.wire) {
         (1, Wire::Lo) => "lo",
         (1, Wire::Veth) => "veth",
@@ -44,16 +44,16 @@ pub(super) fn script(options: &Options, node: usize, out: &Path, end: &str) -> R
     Ok(script)
 }
 
-fn passed_on(options: &Options) -> Result<Vec<(OsString, OsString)>, Error> {
+fn forwarded_variables(options: &Options) -> Result<Vec<(OsString, OsString)>, Error> {
     let mut variables: Vec<(OsString, OsString)> =
         env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_passed)).collect();
-    for asked in &options.env {
-        let (name, value) = match asked.split_once('=') {
+    for argument in &options.env {
+        let (name, value) = match argument.split_once('=') {
             Some((name, value)) => (name, OsString::from(value)),
-            None => (asked.as_str(), env::var_os(asked).unwrap_or_default()),
+            None => (argument.as_str(), env::var_os(argument).unwrap_or_default()),
         };
         if !is_name(name) {
-            return Err(Error::Usage(format!("--env {asked}: `{name}` is not the name of a variable")));
+            return Err(Error::Usage(format!("--env {argument}: `{name}` is not a valid variable name")));
         }
         variables.push((name.into(), value));
     }
@@ -65,7 +65,7 @@ fn is_passed(name: &str) -> bool {
         && (PASSED_NAMES.contains(&name) || PASSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
 }
 
-/// True for what a shell can export.
+/// Checks that `name` is a valid shell variable name.
 fn is_name(name: &str) -> bool {
     !name.is_empty()
         && !name.starts_with(|c: char| c.is_ascii_digit())
@@ -79,7 +79,7 @@ fn line(script: &mut Vec<u8>, parts: &[&[u8]]) {
     script.push(b'\n');
 }
 
-/// One word of a shell script, whatever bytes it has.
+/// Quotes arbitrary bytes as one shell word.
 fn quoted(word: &OsStr) -> Vec<u8> {
     let mut quoted = vec![b'\''];
     for &byte in word.as_bytes() {

@@ -1,19 +1,18 @@
-//! Debian's stock kernel, under `target/guest/kernel`: its package and the `vmlinux` out of it.
+//! Downloads Debian's stock kernel into `target/guest/kernel` and extracts its `vmlinux`.
 //!
-//! The package is fetched with `apt-get download`, which needs no root and installs nothing. Which one is asked of
-//! apt (what `linux-image-amd64` depends on), because Debian replaces old versions on its servers. Once fetched it
-//! is kept: remove `target/guest/kernel` to get a newer one. That of another release of Debian comes from its archive, by lists of
-//! packages that apt keeps apart from the machine's own.
+//! `apt-get download` needs no root privileges and installs nothing. The version is whatever
+//! `linux-image-amd64` depends on, because Debian removes old versions from its servers. Delete the directory
+//! to fetch a newer one. Kernels of other releases use private package lists.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::apt::Apt;
-use crate::error::{Doing, Error, output_of};
+use crate::error::{Context, Error, output_of};
 use crate::paths::remove_dir;
 
-/// The generic kernel; the cloud kernel of Debian has no rdma_rxe.
+/// The generic kernel. Debian's cloud kernel lacks rdma_rxe.
 const META_PACKAGE: &str = "linux-image-amd64";
 const PACKAGE_FILE: &str = "package.deb";
 
@@ -22,7 +21,7 @@ const PACKAGE_FILE: &str = "package.deb";
 pub(crate) struct Kernel {
     /// `uname -r` of this kernel.
     pub(crate) release: String,
-    /// Booted by PVH, which saves the seconds that emulated decompression takes.
+    /// The uncompressed image. Booting it through PVH avoids slow emulated decompression.
     pub(crate) vmlinux: PathBuf,
     package: PathBuf,
 }
@@ -33,48 +32,48 @@ pub(crate) fn ensure(dir: &Path, debian: Option<&str>) -> Result<Kernel, Error> 
     if !release_file.exists() {
         fetch(dir, debian)?;
     }
-    let release = fs::read_to_string(&release_file).doing(|| format!("read {}", release_file.display()))?;
+    let release = fs::read_to_string(&release_file).context(|| format!("read {}", release_file.display()))?;
     Ok(Kernel { release, vmlinux: dir.join("vmlinux"), package: dir.join(PACKAGE_FILE) })
 }
 
 impl Kernel {
-    /// Unpacks all modules into `root/lib/modules/RELEASE`, with the lists that modprobe reads. They are not kept
-    /// unpacked, for they are five times the size of the package.
+    /// Unpacks all modules into `root/lib/modules/RELEASE` and runs depmod. They are five times the size of
+    /// the package, so the caller deletes them after use.
     pub(crate) fn unpack_modules(&self, root: &Path) -> Result<(), Error> {
         let unpacked = root.with_extension("package");
         extract(&self.package, &unpacked)?;
         let (modules, release) = find_modules(&unpacked)?;
         let place = root.join("lib/modules");
-        fs::create_dir_all(&place).doing(|| format!("create {}", place.display()))?;
-        fs::rename(&modules, place.join(release)).doing(|| "move the kernel's modules".into())?;
+        fs::create_dir_all(&place).context(|| format!("create {}", place.display()))?;
+        fs::rename(&modules, place.join(release)).context(|| "move the kernel's modules".into())?;
         remove_dir(&unpacked)?;
         output_of(Command::new(super::tool("depmod")).arg("-b").arg(root).arg(&self.release)).map(drop)
     }
 }
 
-/// Builds the folder beside its final place and renames it, so that a broken download is never taken for a kernel.
+/// Fetches into a temporary directory and renames it, so that a partial download is never used.
 fn fetch(dir: &Path, debian: Option<&str>) -> Result<(), Error> {
     let apt = match debian {
-        Some(suite) => Apt::of(suite, &dir.with_extension("apt"))?,
+        Some(suite) => Apt::for_suite(suite, &dir.with_extension("apt"))?,
         None => Apt::default(),
     };
     let name = package_name(&apt)?;
     let work = dir.with_extension("partial");
     remove_dir(&work)?;
     remove_dir(dir)?;
-    fs::create_dir_all(&work).doing(|| format!("create {}", work.display()))?;
+    fs::create_dir_all(&work).context(|| format!("create {}", work.display()))?;
     eprintln!("guest: fetching {name} from Debian ...");
     let package = work.join(PACKAGE_FILE);
     let downloaded = download(&apt, &name, &work)?;
-    fs::rename(&downloaded, &package).doing(|| format!("rename {}", downloaded.display()))?;
+    fs::rename(&downloaded, &package).context(|| format!("rename {}", downloaded.display()))?;
     eprintln!("guest: unpacking the kernel ...");
     let unpacked = work.join("unpacked");
     extract(&package, &unpacked)?;
     let (_, release) = find_modules(&unpacked)?;
     unpack_image(&unpacked.join("boot").join(format!("vmlinuz-{release}")), &work.join("vmlinux"))?;
     remove_dir(&unpacked)?;
-    fs::write(work.join("release"), &release).doing(|| "write the kernel's release".into())?;
-    fs::rename(&work, dir).doing(|| format!("move the kernel to {}", dir.display()))
+    fs::write(work.join("release"), &release).context(|| "write the kernel's release".into())?;
+    fs::rename(&work, dir).context(|| format!("move the kernel to {}", dir.display()))
 }
 
 fn extract(package: &Path, into: &Path) -> Result<(), Error> {
@@ -82,15 +81,15 @@ fn extract(package: &Path, into: &Path) -> Result<(), Error> {
     output_of(Command::new("dpkg-deb").arg("--extract").arg(package).arg(into)).map(drop)
 }
 
-/// Asks apt which package the meta package stands for at present.
+/// Resolves the metapackage to the current kernel package.
 fn package_name(apt: &Apt) -> Result<String, Error> {
-    if let Some(name) = ask_apt(apt)? {
+    if let Some(name) = query_apt(apt)? {
         return Ok(name);
     }
     if apt.may_update() {
         eprintln!("guest: refreshing the package lists (apt-get update) ...");
         apt.update()?;
-        if let Some(name) = ask_apt(apt)? {
+        if let Some(name) = query_apt(apt)? {
             return Ok(name);
         }
     }
@@ -100,7 +99,7 @@ fn package_name(apt: &Apt) -> Result<String, Error> {
     )))
 }
 
-fn ask_apt(apt: &Apt) -> Result<Option<String>, Error> {
+fn query_apt(apt: &Apt) -> Result<Option<String>, Error> {
     let answer = apt
         .cache()
         .args(["depends", "--important", META_PACKAGE])
@@ -123,18 +122,18 @@ fn download(apt: &Apt, package: &str, into: &Path) -> Result<PathBuf, Error> {
         if !apt.may_update() {
             return Err(error);
         }
-        // Lists that are a few weeks old name a version that the archive no longer has.
+        // Stale package lists may name a version that has left the archive.
         apt.update()?;
         attempt()?;
     }
-    let entries = fs::read_dir(into).doing(|| format!("list {}", into.display()))?;
+    let entries = fs::read_dir(into).context(|| format!("list {}", into.display()))?;
     entries
         .filter_map(|entry| Some(entry.ok()?.path()))
         .find(|path| path.extension().is_some_and(|e| e == "deb"))
         .ok_or_else(|| Error::KernelPackage(format!("`apt-get download {package}` left no .deb file")))
 }
 
-/// The modules' folder and the release it is named after. Debian 13 moved /lib to /usr/lib.
+/// Returns the module directory and the kernel release. Debian 13 moved /lib to /usr/lib.
 fn find_modules(unpacked: &Path) -> Result<(PathBuf, String), Error> {
     for place in ["lib/modules", "usr/lib/modules"] {
         let Ok(mut entries) = fs::read_dir(unpacked.join(place)) else { continue };
@@ -142,13 +141,13 @@ fn find_modules(unpacked: &Path) -> Result<(PathBuf, String), Error> {
             return Ok((entry.path(), entry.file_name().to_string_lossy().into_owned()));
         }
     }
-    Err(Error::KernelPackage("the kernel's package has no folder lib/modules/RELEASE".into()))
+    Err(Error::KernelPackage("the kernel package has no lib/modules/RELEASE directory".into()))
 }
 
-/// Takes the ELF image out of a bzImage. The offsets are those of the x86 boot protocol (Documentation/arch/x86/boot.rst).
+/// Extracts the ELF image from a bzImage, as described in `Documentation/arch/x86/boot.rst`.
 fn unpack_image(image: &Path, vmlinux: &Path) -> Result<(), Error> {
-    let bytes = fs::read(image).doing(|| format!("read {}", image.display()))?;
-    let bad = |why: &str| Error::KernelImage { path: image.to_path_buf(), why: why.into() };
+    let bytes = fs::read(image).context(|| format!("read {}", image.display()))?;
+    let bad = |reason: &str| Error::KernelImage { path: image.to_path_buf(), reason: reason.into() };
     let payload = payload_of(&bytes).ok_or_else(|| bad("its header names no payload"))?;
     let tool = match payload {
         [0xfd, b'7', b'z', b'X', b'Z', ..] => "xz",
@@ -157,17 +156,17 @@ fn unpack_image(image: &Path, vmlinux: &Path) -> Result<(), Error> {
         _ => return Err(bad("its compression is neither xz, zstd nor gzip")),
     };
     let packed = vmlinux.with_extension("packed");
-    fs::write(&packed, payload).doing(|| format!("write {}", packed.display()))?;
-    let input = fs::File::open(&packed).doing(|| format!("open {}", packed.display()))?;
-    let output = fs::File::create(vmlinux).doing(|| format!("create {}", vmlinux.display()))?;
+    fs::write(&packed, payload).context(|| format!("write {}", packed.display()))?;
+    let input = fs::File::open(&packed).context(|| format!("open {}", packed.display()))?;
+    let output = fs::File::create(vmlinux).context(|| format!("create {}", vmlinux.display()))?;
     let status = Command::new(tool)
         .args(["-d", "-c", "-q"])
         .stdin(input)
         .stdout(output)
         .status()
         .map_err(|source| Error::Spawn { program: tool.into(), source })?;
-    fs::remove_file(&packed).doing(|| format!("remove {}", packed.display()))?;
-    if status.success() { Ok(()) } else { Err(bad(&format!("{tool} ended with {status}"))) }
+    fs::remove_file(&packed).context(|| format!("remove {}", packed.display()))?;
+    if status.success() { Ok(()) } else { Err(bad(&format!("{tool} failed: {status}"))) }
 }
 
 fn payload_of(image: &[u8]) -> Option<&[u8]> {

@@ -1,4 +1,4 @@
-//! One QEMU process: its command line and the channels to what runs in it.
+//! One QEMU process: its command line and its channels to the guest.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::{Image, Options};
-use crate::error::{Doing, Error};
+use crate::error::{Context, Error};
 
 pub(super) const QEMU: &str = "qemu-system-x86_64";
 
-/// A running guest. Dropping it ends QEMU.
+/// A running guest. Dropping it kills QEMU.
 #[derive(Debug)]
 pub(super) struct Machine {
     qemu: Child,
-    /// What the guest printed before and beside the command: kernel, set-up.
+    /// Kernel and setup messages.
     pub(super) console_log: PathBuf,
     pub(super) qemu_log: PathBuf,
 }
@@ -31,7 +31,7 @@ pub(super) struct Ports {
 }
 
 impl Machine {
-    /// Starts guest `node`, with `wire` as its network cable if it has one.
+    /// Starts guest `node`. `wire` is the socket that backs its network interface, if any.
     pub(super) fn start(
         image: &Image,
         options: &Options,
@@ -61,7 +61,7 @@ impl Machine {
                 qemu.args(["-nic", "none"]);
             }
         }
-        let log = File::create(&qemu_log).doing(|| format!("create {}", qemu_log.display()))?;
+        let log = File::create(&qemu_log).context(|| format!("create {}", qemu_log.display()))?;
         qemu.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let qemu = qemu.spawn().map_err(|source| Error::Spawn { program: QEMU.into(), source })?;
         Ok((Machine { qemu, console_log, qemu_log }, Ports { control, out, err }))
@@ -70,13 +70,13 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // Fails only when it has ended by itself.
+        // This fails only if QEMU has already exited.
         let _ = self.qemu.kill();
         let _ = self.qemu.wait();
     }
 }
 
-/// QEMU with what all guests share. It dies with xtask, however xtask ends.
+/// Prepares QEMU with the common options. It is killed when xtask exits for any reason.
 pub(super) fn command() -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", QEMU]);
@@ -86,9 +86,8 @@ pub(super) fn command() -> Command {
 
 pub(super) fn boot_arguments(qemu: &mut Command, vmlinux: &Path, initramfs: &Path, extra: &str) {
     qemu.arg("-kernel").arg(vmlinux).arg("-initrd").arg(initramfs);
-    // The kernel takes emulated time-stamp counters for unsynchronized, and would read the time from an emulated device instead,
-    // which takes 15 times as long. They are one counter of the host.
-    // A panic ends QEMU instead of waiting. Messages below warnings would cost emulated time on the serial line.
+    // Without tsc=reliable the kernel distrusts the emulated TSCs and uses a clock that is 15 times slower.
+    // panic=-1 makes QEMU exit on a panic, and loglevel=5 limits slow serial output.
     qemu.arg("-append")
         .arg(format!("console=ttyS0 panic=-1 loglevel=5 mitigations=off tsc=reliable {extra}"));
 }
@@ -103,13 +102,13 @@ fn share_argument(qemu: &mut Command, tag: &str, path: &Path, read_only: bool) {
     qemu.arg("-virtfs").arg(concat(&["local,path=".as_ref(), &escaped(path), rest.as_ref()]));
 }
 
-/// A named serial port of the guest, whose other end is returned.
+/// Adds a named virtio serial port and returns its host end.
 fn port(qemu: &mut Command, name: &str, inherited: &mut Vec<OwnedFd>) -> Result<UnixStream, Error> {
-    let (ours, theirs) = UnixStream::pair().doing(|| "create a socket pair".into())?;
-    let fd = inheritable(theirs.into(), inherited)?;
+    let (host_end, guest_end) = UnixStream::pair().context(|| "create a socket pair".into())?;
+    let fd = inheritable(guest_end.into(), inherited)?;
     qemu.arg("-chardev").arg(format!("socket,id={name},fd={fd}"));
     qemu.arg("-device").arg(format!("virtserialport,chardev={name},name=scifs.{name}"));
-    Ok(ours)
+    Ok(host_end)
 }
 
 fn network_arguments(
@@ -128,13 +127,13 @@ fn network_arguments(
 /// Lets the next child inherit a descriptor and returns its number.
 fn inheritable(fd: OwnedFd, inherited: &mut Vec<OwnedFd>) -> Result<i32, Error> {
     rustix::io::fcntl_setfd(fd.as_fd(), rustix::io::FdFlags::empty())
-        .doing(|| "hand a socket to QEMU".into())?;
+        .context(|| "hand a socket to QEMU".into())?;
     let number = fd.as_raw_fd();
     inherited.push(fd);
     Ok(number)
 }
 
-/// A path as part of a QEMU option, where a comma is written twice.
+/// Escapes a path for a QEMU option by doubling its commas.
 fn escaped(path: &Path) -> OsString {
     let mut bytes = Vec::new();
     for &byte in path.as_os_str().as_bytes() {

@@ -1,14 +1,15 @@
-//! The threads that read a guest's ports. Each reports what it sees over one channel and decides nothing.
+//! Threads that read a guest's serial ports and send events to the session.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
-use std::sync::mpsc::Sender;
 use std::thread;
+
+use crossbeam_channel::Sender;
 
 use super::machine::Ports;
 use super::stream::{Plain, Prefixed, Sink, copy_until_end};
 
-/// What a port's reader tells.
+/// An event from a port reader.
 #[derive(Debug)]
 pub(super) enum Event {
     Booted,
@@ -16,7 +17,7 @@ pub(super) enum Event {
     Failed(String),
     Exit(u8),
     OutputEnd,
-    /// A port closed: QEMU has ended.
+    /// A port closed because QEMU exited.
     Lost,
 }
 
@@ -29,7 +30,7 @@ pub(super) fn read_ports(ports: Ports, node: usize, nodes: u8, end: &str, events
     spawn_copy(ports.err, io::stderr(), prefix, node, end, events);
 }
 
-/// Turns the control port's lines into events. A send fails only after the run has been decided.
+/// Parses the control port's lines into events. Sends fail only after the session has finished.
 fn read_control(port: UnixStream, node: usize, events: &Sender<(usize, Event)>) {
     for line in BufReader::new(port).lines() {
         let Ok(line) = line else { break };
@@ -38,10 +39,10 @@ fn read_control(port: UnixStream, node: usize, events: &Sender<(usize, Event)>) 
             Some(("stage", text)) => Event::Stage(text.into()),
             Some(("exit", code)) => match code.parse() {
                 Ok(code) => Event::Exit(code),
-                Err(_) => Event::Failed(format!("the guest reported a strange exit code: {code}")),
+                Err(_) => Event::Failed(format!("the guest reported an invalid exit code: {code}")),
             },
             Some(("failed", text)) => Event::Failed(text.into()),
-            _ => Event::Failed(format!("the guest said something unknown: {line}")),
+            _ => Event::Failed(format!("unknown control message from the guest: {line}")),
         };
         let _ = events.send((node, event));
     }
@@ -70,6 +71,6 @@ fn copy(port: UnixStream, end: &[u8], sink: &mut impl Sink) -> Event {
     match copy_until_end(port, end, sink) {
         Ok(true) => Event::OutputEnd,
         Ok(false) => Event::Lost,
-        Err(error) => Event::Failed(format!("passing on its output failed: {error}")),
+        Err(error) => Event::Failed(format!("failed to forward output: {error}")),
     }
 }

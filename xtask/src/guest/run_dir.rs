@@ -1,20 +1,20 @@
-//! The folder of one run's logs, `target/guest/run/PID-N`.
+//! The log directory of one run, `target/guest/run/PID-N`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::error::{Doing, Error};
+use crate::error::{Context, Error};
 use crate::paths::remove_dir;
 
-/// Removed after a run that went well. What failed runs leave stays until the next run starts.
+/// Removed after a successful run. The logs of a failed run remain until the next run starts.
 #[derive(Debug)]
 pub(super) struct RunDir {
     pub(super) path: PathBuf,
 }
 
 impl RunDir {
-    /// Creates it, and removes those whose process is gone.
+    /// Creates the directory and removes those of processes that have exited.
     pub(super) fn create() -> Result<RunDir, Error> {
         static RUNS: AtomicU32 = AtomicU32::new(0);
         let parent = crate::paths::guest().join("run");
@@ -28,7 +28,7 @@ impl RunDir {
         let run = RUNS.fetch_add(1, Ordering::Relaxed);
         let path = parent.join(format!("{}-{run}", std::process::id()));
         remove_dir(&path)?;
-        fs::create_dir_all(&path).doing(|| format!("create {}", path.display()))?;
+        fs::create_dir_all(&path).context(|| format!("create {}", path.display()))?;
         Ok(RunDir { path })
     }
 

@@ -1,21 +1,22 @@
-//! One run: starts the guests, passes their output on, and waits for exit codes, for a failure or for the deadline.
+//! One run: starts the guests, forwards their output and waits for exit codes, a failure or the timeout.
 
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
+
+use crossbeam_channel::{RecvTimeoutError, Sender};
 
 use super::machine::Machine;
 use super::ports::{Event, read_ports};
 use super::run_dir::RunDir;
 use super::{Image, Options, console, job};
-use crate::error::{Doing, Error};
+use crate::error::{Context, Error};
 
-/// A guest that has not asked for its script by then won't. Emulation on a busy machine takes 10 s.
-const BOOT_MAX: Duration = Duration::from_secs(180);
+/// The boot timeout. An emulated boot takes about 10 s on a busy host.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// What is known of one guest.
+/// The state of one guest.
 #[derive(Debug)]
 struct Guest {
     machine: Machine,
@@ -32,12 +33,12 @@ impl Guest {
     }
 }
 
-/// Runs the command in all guests; the first exit code that isn't zero is the result.
+/// Runs the command in all guests and returns the first nonzero exit code, or 0.
 pub(super) fn run(image: &Image, options: &Options, out: &Path, time_max: Duration) -> Result<u8, Error> {
     let started = Instant::now();
     let run_dir = RunDir::create()?;
     let end = end_marker()?;
-    let (events, inbox) = mpsc::channel();
+    let (events, inbox) = crossbeam_channel::unbounded();
     let mut guests = start(image, options, out, &run_dir.path, &end, &events)?;
     drop(events);
     let outcome = loop {
@@ -45,7 +46,7 @@ pub(super) fn run(image: &Image, options: &Options, out: &Path, time_max: Durati
             break Ok(first_failure(&guests));
         }
         let booting = guests.iter().any(|guest| !guest.booted);
-        let limit = if booting { time_max.min(BOOT_MAX) } else { time_max };
+        let limit = if booting { time_max.min(BOOT_TIMEOUT) } else { time_max };
         let left = limit.saturating_sub(started.elapsed());
         match inbox.recv_timeout(left) {
             Ok((node, event)) => {
@@ -60,7 +61,7 @@ pub(super) fn run(image: &Image, options: &Options, out: &Path, time_max: Durati
     };
     let mut keep_logs = outcome.is_err();
     if outcome.as_ref().is_ok_and(|&code| code != 0) {
-        keep_logs |= report_complaints(&guests);
+        keep_logs |= report_kernel_errors(&guests);
     }
     drop(guests);
     if !keep_logs {
@@ -79,13 +80,13 @@ fn start(
 ) -> Result<Vec<Guest>, Error> {
     let mut wires = vec![None];
     if options.nodes == 2 {
-        let (left, right) = UnixStream::pair().doing(|| "create the wire between the guests".into())?;
+        let (left, right) = UnixStream::pair().context(|| "create the wire between the guests".into())?;
         wires = vec![Some(left.into()), Some(right.into())];
     }
     let mut guests = Vec::new();
     for (node, wire) in wires.into_iter().enumerate() {
         let (machine, ports) = Machine::start(image, options, node, wire, out, run_dir)?;
-        let control = ports.control.try_clone().doing(|| "share the control port".into())?;
+        let control = ports.control.try_clone().context(|| "share the control port".into())?;
         read_ports(ports, node, options.nodes, end, events);
         guests.push(Guest {
             machine,
@@ -113,7 +114,7 @@ fn handle(
             guest.booted = true;
             let script = job::script(options, node, out, end)?;
             let message = [format!("{}\n", script.len()).as_bytes(), &script].concat();
-            guest.control.write_all(&message).doing(|| "send the command to the guest".into())?;
+            guest.control.write_all(&message).context(|| "send the command to the guest".into())?;
         }
         Event::Stage(stage) => guest.stage = stage,
         Event::Exit(code) => guest.code = Some(code),
@@ -132,13 +133,13 @@ fn first_failure(guests: &[Guest]) -> u8 {
     guests.iter().filter_map(|guest| guest.code).find(|&code| code != 0).unwrap_or(0)
 }
 
-/// A command that failed may have been the victim of its kernel: killed for want of memory, or of a bug in rxe.
-fn report_complaints(guests: &[Guest]) -> bool {
+/// Prints kernel errors, such as an OOM kill, that may explain a failure. Returns whether there were any.
+fn report_kernel_errors(guests: &[Guest]) -> bool {
     let mut any = false;
     for (node, guest) in guests.iter().enumerate() {
-        if let Some(line) = console::complaint(&guest.machine.console_log) {
-            eprintln!("guest {node}: its kernel said: {line}");
-            eprintln!("guest {node}: the whole console: {}", guest.machine.console_log.display());
+        if let Some(line) = console::kernel_error(&guest.machine.console_log) {
+            eprintln!("guest {node}: kernel error: {line}");
+            eprintln!("guest {node}: console log: {}", guest.machine.console_log.display());
             any = true;
         }
     }
@@ -164,11 +165,11 @@ fn timeout(guests: &[Guest], after: Duration) -> Error {
     Error::Timeout { after, during: during.join(" and "), log, tail }
 }
 
-/// Text that no command prints: begins with a control character and has 128 random bits.
+/// Generates a unique end-of-output marker from a control character and 128 random bits.
 fn end_marker() -> Result<String, Error> {
     let mut random = [0; 16];
     rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())
-        .doing(|| "get random bytes".into())?;
+        .context(|| "get random bytes".into())?;
     let digits: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(format!("\u{1}scifs-guest-end-{digits}\n"))
 }

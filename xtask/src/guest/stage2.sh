@@ -1,11 +1,11 @@
-# Runs in the guest as its first process once the host's root is in place. xtask puts variables in front of this text:
-#   nodes, node, wire, source_tree, out, cwd, end, "$@" = the command.
-# File descriptor 3 is the control port: one line an event, read by session.rs.
+# Runs as the guest's PID 1 once the host's root is mounted. xtask prepends these variables:
+#   nodes, node, wire, source_tree, out, cwd, end, and the command as "$@".
+# File descriptor 3 is the control port, with one event per line; see ports.rs.
 
 bb=/run/scifs/busybox
 export PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-# Ends the run with a reason; the host prints it with the console's last lines.
+# Aborts the run. The host prints the reason and the last lines of the console.
 fail() {
     echo "failed $*" >&3
     while :; do $bb sleep 60; done
@@ -15,7 +15,7 @@ step() {
     echo "stage $*" >&3
 }
 
-# Runs a command of the set-up, whose output belongs to the console and not to the user's command.
+# Runs a setup command with its output on the console, and aborts if it fails.
 must() {
     "$@" </dev/null >/dev/console 2>&1 || fail "in the guest \`$*\` failed"
 }
@@ -36,10 +36,9 @@ ulimit -l unlimited
 $bb mkdir -p "$out"
 must $bb mount -t 9p -o trans=virtio,version=9p2000.L,msize=512000,cache=mmap out "$out"
 
-# Two ends of a virtual cable. Both are in this name space, since rxe works in the first one only, so the kernel has to be
-# talked out of delivering packets between two of its own addresses directly: the local table is asked after
-# rules that send what leaves for the other end through the cable.
-lay_cable() {
+# Creates a veth pair. rxe works only in the initial network namespace, so both ends are local addresses.
+# Policy routing rules ahead of the local table force traffic between them through the pair.
+create_veth_pair() {
     must ip link add wire0 type veth peer name wire1
     must ip rule add preference 100 lookup local
     must ip rule delete preference 0
@@ -50,7 +49,7 @@ lay_cable() {
         done
         must ip link set "wire$end_of_wire" up
         must ip address add "$own/32" dev "wire$end_of_wire"
-        # An end talking to itself stays local.
+        # Traffic from an address to itself stays local.
         must ip rule add preference 10 iif lo from "$peer" to "$peer" lookup local
         must ip rule add preference 20 iif lo to "$peer" lookup $table
         must ip route add "$peer" dev "wire$end_of_wire" src "$own" table $table
@@ -60,7 +59,7 @@ lay_cable() {
     echo 0 >/proc/sys/net/ipv4/conf/all/rp_filter
 }
 
-# soft_roce NAME INTERFACE [OPTIONS]: the project's own script makes the device, and so is tested each time.
+# soft_roce NAME INTERFACE [OPTIONS]: creates a device with rxe-setup/up.sh, which also tests that script.
 soft_roce() {
     step "creating the soft-RoCE device $1"
     must "$source_tree/rxe-setup/up.sh" --name "$1" --netdev "$2" $3
@@ -77,7 +76,7 @@ lo)
     export SCIFS_GUEST_IP=10.5.0.1 SCIFS_GUEST_IPS="$addresses"
     ;;
 veth)
-    lay_cable
+    create_veth_pair
     soft_roce rxe0 wire0
     soft_roce rxe1 wire1
     export SCIFS_GUEST_IP=10.5.0.1 SCIFS_GUEST_PEER_IP=10.5.0.2 SCIFS_GUEST_IPS="10.5.0.1 10.5.0.2"
@@ -92,7 +91,7 @@ guests)
 none) ;;
 esac
 
-# Through pipes, because a port can't be opened twice, which /dev/stdout does.
+# Use FIFOs, because opening /dev/stdout reopens the file and a port can be opened only once.
 $bb mkfifo /run/scifs/out /run/scifs/err
 $bb cat </run/scifs/out >"$(port scifs.out)" 3>&- &
 $bb cat </run/scifs/err >"$(port scifs.err)" 3>&- &
@@ -102,7 +101,7 @@ step "running the command"
 (cd "$cwd" && exec "$@") </dev/null >&4 2>&5 3>&- 4>&- 5>&-
 code=$?
 
-# Tells the host that it has read everything the command wrote.
+# Mark the end of the command's output on both streams.
 printf '%s' "$end" >&4
 printf '%s' "$end" >&5
 $bb sync

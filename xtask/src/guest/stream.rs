@@ -1,11 +1,11 @@
-//! The command's output on its way to the terminal: recognises its end, and names the node in front of each line.
+//! Forwards a guest's output up to the end marker, optionally prefixing each line with the node number.
 
 use std::io::{self, Read, Write};
 
-/// Bytes read at once.
+/// The size of the read buffer.
 const CHUNK: usize = 16 * 1024;
 
-/// Copies until the text `end` comes by, which is not copied. False when the source ended without it.
+/// Copies up to, but not including, the marker `end`. Returns false on end of file without the marker.
 pub(super) fn copy_until_end(mut source: impl Read, end: &[u8], sink: &mut impl Sink) -> io::Result<bool> {
     let mut buffer = vec![0; CHUNK];
     let mut held: Vec<u8> = Vec::new();
@@ -26,7 +26,7 @@ pub(super) fn copy_until_end(mut source: impl Read, end: &[u8], sink: &mut impl 
             sink.finish()?;
             return Ok(true);
         }
-        // Only what may be the beginning of the end is held back, so that output stays live.
+        // Hold back only a suffix that could start the marker, so that output is not delayed.
         let keep = (0..end.len().min(held.len() + 1)).rev().find(|&n| held.ends_with(&end[..n])).unwrap_or(0);
         let ready = held.len() - keep;
         sink.write(&held[..ready])?;
@@ -34,14 +34,14 @@ pub(super) fn copy_until_end(mut source: impl Read, end: &[u8], sink: &mut impl 
     }
 }
 
-/// Where output goes.
+/// A destination for output.
 pub(super) trait Sink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// No more bytes follow.
+    /// Flushes at the end of the stream.
     fn finish(&mut self) -> io::Result<()>;
 }
 
-/// Passes bytes on as they come.
+/// Forwards bytes unbuffered.
 #[derive(Debug)]
 pub(super) struct Plain<W: Write>(pub(super) W);
 
@@ -56,7 +56,7 @@ impl<W: Write> Sink for Plain<W> {
     }
 }
 
-/// Passes whole lines on, each with a prefix, so that the lines of several guests don't mix.
+/// Forwards whole lines with a prefix, so that the output of several guests does not interleave.
 #[derive(Debug)]
 pub(super) struct Prefixed<W: Write> {
     prefix: String,
@@ -98,7 +98,7 @@ impl<W: Write> Sink for Prefixed<W> {
 mod tests {
     use super::*;
 
-    /// Hands out its pieces one read at a time.
+    /// A reader that returns one piece per call.
     struct Pieces(Vec<&'static [u8]>);
 
     impl Read for Pieces {
@@ -119,14 +119,14 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_recognised_in_one_piece_and_in_several() {
+    fn the_marker_is_found_across_reads() {
         assert_eq!(copied(vec![b"abc\0END"]), (true, "abc".into()));
         assert_eq!(copied(vec![b"abc\0E", b"N", b"D"]), (true, "abc".into()));
         assert_eq!(copied(vec![b"\0END"]), (true, String::new()));
     }
 
     #[test]
-    fn what_only_looks_like_the_end_is_copied() {
+    fn a_partial_marker_is_copied() {
         assert_eq!(copied(vec![b"a\0E", b"x\0\0END"]), (true, "a\0Ex\0".into()));
         assert_eq!(copied(vec![b"abc", b"\0EN"]), (false, "abc\0EN".into()));
     }

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use super::Scale;
 use super::tally::{Tally, count};
-use crate::error::{Doing, Error, output_of};
+use crate::error::{Context, Error, output_of};
 use crate::paths;
 
 const DIRS_VARIABLE: &str = "SCIFS_TEST_DIRS";
@@ -38,9 +38,9 @@ impl Mounts {
         }
         // Not removed recursively on drop: it contains mounts, and `scifs dev down` removes it.
         let cluster =
-            tempfile::TempDir::with_prefix("scifs-test-").doing(|| "create a directory".into())?.keep();
+            tempfile::TempDir::with_prefix("scifs-test-").context(|| "create a directory".into())?.keep();
         fs::set_permissions(&cluster, fs::Permissions::from_mode(0o755))
-            .doing(|| "make it accessible".into())?;
+            .context(|| "make it accessible".into())?;
         let options = format!("{options},{FAILURE_TIMEOUT}");
         let mut up = scifs(&["dev", "up", "--nodes", &nodes.to_string(), "-o", &options]);
         output_of(up.arg(&cluster))?;
@@ -52,7 +52,7 @@ impl Mounts {
         let name = format!("test-{}", std::process::id());
         if let Some(first) = self.dirs.first() {
             fs::create_dir_all(first.join(&name))
-                .doing(|| format!("create a directory in {}", first.display()))?;
+                .context(|| format!("create a directory in {}", first.display()))?;
         }
         self.dirs.iter_mut().for_each(|dir| dir.push(&name));
         Ok(self)

@@ -8,7 +8,7 @@ use std::thread;
 use super::Scale;
 use super::mounts::{Mounts, with_timeout};
 use super::tally::{Tally, check, count};
-use crate::error::{Doing, Error};
+use crate::error::{Context, Error};
 use crate::paths;
 use crate::setup::{self, Capability};
 use crate::tools::{FSX, PJDFSTEST};
@@ -37,7 +37,7 @@ fn config(name: &str) -> PathBuf {
 
 fn pjdfstest(dir: &Path) -> Result<Tally, Error> {
     let dir = dir.join("pjdfstest");
-    fs::create_dir(&dir).doing(|| format!("create {}", dir.display()))?;
+    fs::create_dir(&dir).context(|| format!("create {}", dir.display()))?;
     let mut command = with_timeout(&PJDFSTEST.ensure()?);
     command.arg("-c").arg(config("pjdfstest.toml")).arg("-p").arg(&dir);
     // The EXDEV tests need a second file system.
@@ -47,7 +47,7 @@ fn pjdfstest(dir: &Path) -> Result<Tally, Error> {
 /// Appends the arguments for one fsx run in `dir`.
 pub(super) fn fsx_arguments(command: &mut Command, dir: &Path, seed: u64) -> Result<(), Error> {
     let artifacts = paths::target().join("fsx");
-    fs::create_dir_all(&artifacts).doing(|| format!("create {}", artifacts.display()))?;
+    fs::create_dir_all(&artifacts).context(|| format!("create {}", artifacts.display()))?;
     command.args(["-q", "-N", "3000", "-S", &seed.to_string(), "-f"]).arg(config("fsx.toml"));
     command.arg("-P").arg(artifacts).arg(dir.join(format!("fsx-{seed}")));
     Ok(())

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crossbeam_channel::RecvTimeoutError;
 
-use crate::error::{Doing, Error};
+use crate::error::{Context, Error};
 use crate::progress;
 
 /// How many final lines of a failed command are repeated at the end of the run.
@@ -83,10 +83,10 @@ pub(crate) fn count(command: &mut Command) -> Result<Tally, Error> {
 fn run(command: &mut Command, mut on_line: impl FnMut(&str)) -> Result<(bool, String), Error> {
     let words = [command.get_program()].into_iter().chain(command.get_args());
     let name = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
-    let (reader, writer) = std::io::pipe().doing(|| "create a pipe".into())?;
+    let (reader, writer) = std::io::pipe().context(|| "create a pipe".into())?;
     command
         .stdin(Stdio::null())
-        .stdout(writer.try_clone().doing(|| "duplicate a pipe".into())?)
+        .stdout(writer.try_clone().context(|| "duplicate a pipe".into())?)
         .stderr(writer);
     let mut child = command.spawn().map_err(|source| Error::Spawn { program: name.clone(), source })?;
     // Close our copies of the write end.
@@ -113,7 +113,7 @@ fn run(command: &mut Command, mut on_line: impl FnMut(&str)) -> Result<(bool, St
             Err(_) => break,
         }
     }
-    let status = child.wait().doing(|| format!("wait for {name}"))?;
+    let status = child.wait().context(|| format!("wait for {name}"))?;
     Ok((status.success(), format!("{name} ({status})\n{}", Vec::from(tail).join("\n"))))
 }
 
