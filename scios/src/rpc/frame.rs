@@ -109,7 +109,7 @@ impl Header {
             kind: reader.u16()?,
             deadline_us: reader.u32()?,
             id: reader.u64()?,
-            epoch: reader.epoch()?,
+            epoch: Epoch(reader.u64()?),
         };
         header.check()?;
         Ok((header, reader.rest()))

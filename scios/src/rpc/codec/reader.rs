@@ -2,8 +2,6 @@
 
 use super::DecodeError;
 use super::serde::take_exceeded_limit;
-use crate::verbs::{RemoteKey, RemoteSlice};
-use crate::{Epoch, NodeId};
 
 /// A cursor that decodes postcard values and fixed-width fields from untrusted input.
 #[derive(Clone, Debug)]
@@ -24,11 +22,6 @@ macro_rules! get {
 impl<'a> Reader<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { left: bytes, total: bytes.len() }
-    }
-
-    /// Returns the number of unread bytes.
-    pub fn left(&self) -> usize {
-        self.left.len()
     }
 
     /// Consumes all remaining input.
@@ -55,7 +48,7 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    get!(u8, u16, u32, u64, i64, u128);
+    get!(u8, u16, u32, u64);
 
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
@@ -65,16 +58,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub fn node(&mut self) -> Result<NodeId, DecodeError> {
-        NodeId::new(self.u64()?).ok_or(DecodeError::Invalid { what: "node id", value: 0 })
-    }
-
-    pub fn epoch(&mut self) -> Result<Epoch, DecodeError> {
-        self.u64().map(Epoch)
-    }
-
     #[inline]
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         match self.left.split_first_chunk::<N>() {
             Some((array, left)) => {
                 self.left = left;
@@ -86,7 +71,7 @@ impl<'a> Reader<'a> {
 
     /// Borrows the next `bytes` bytes.
     #[inline]
-    pub fn raw(&mut self, bytes: usize) -> Result<&'a [u8], DecodeError> {
+    fn raw(&mut self, bytes: usize) -> Result<&'a [u8], DecodeError> {
         match self.left.split_at_checked(bytes) {
             Some((taken, left)) => {
                 self.left = left;
@@ -96,21 +81,10 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Borrows a length-prefixed byte string.
-    pub fn bytes(&mut self, what: &'static str, max: usize) -> Result<&'a [u8], DecodeError> {
-        let length = self.length(what, max)?;
-        self.raw(length)
-    }
-
     /// Borrows a length-prefixed UTF-8 string.
     pub fn text(&mut self, what: &'static str, max_bytes: usize) -> Result<&'a str, DecodeError> {
-        std::str::from_utf8(self.bytes(what, max_bytes)?).map_err(|_| DecodeError::Text { what })
-    }
-
-    /// Borrows a string and rejects control characters, to prevent log injection.
-    pub fn line(&mut self, what: &'static str, max_bytes: usize) -> Result<&'a str, DecodeError> {
-        let text = self.text(what, max_bytes)?;
-        if text.chars().any(char::is_control) { Err(DecodeError::Text { what }) } else { Ok(text) }
+        let length = self.length(what, max_bytes)?;
+        std::str::from_utf8(self.raw(length)?).map_err(|_| DecodeError::Text { what })
     }
 
     /// Reads a length-prefixed list. The allocation is bounded by the remaining input.
@@ -129,24 +103,6 @@ impl<'a> Reader<'a> {
             items.push(get(self)?);
         }
         Ok(items)
-    }
-
-    pub fn option<T>(
-        &mut self,
-        get: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
-    ) -> Result<Option<T>, DecodeError> {
-        if self.bool()? { get(self).map(Some) } else { Ok(None) }
-    }
-
-    pub fn remote_key(&mut self) -> Result<RemoteKey, DecodeError> {
-        Ok(RemoteKey { key: self.u64()?, base: self.u64()?, bytes: self.u64()? })
-    }
-
-    pub fn remote_slice(&mut self) -> Result<RemoteSlice, DecodeError> {
-        let key = self.remote_key()?;
-        let offset = self.u64()?;
-        let bytes = self.u32()? as usize;
-        Ok(RemoteSlice { key, offset, bytes })
     }
 
     fn length(&mut self, what: &'static str, max: usize) -> Result<usize, DecodeError> {

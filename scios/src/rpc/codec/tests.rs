@@ -4,7 +4,6 @@ use ::serde::{Deserialize, Serialize};
 
 use super::*;
 use crate::NodeId;
-use crate::verbs::RemoteKey;
 
 fn written(put: impl FnOnce(&mut Writer)) -> Vec<u8> {
     let mut writer = Writer::new();
@@ -19,57 +18,35 @@ fn numbers_are_little_endian() {
         w.u16(0x0203);
         w.u32(0x0405_0607);
         w.u64(0x0809_0a0b_0c0d_0e0f);
-        w.i64(-2);
     });
     assert_eq!(bytes[..7], [0x01, 0x03, 0x02, 0x07, 0x06, 0x05, 0x04]);
-    assert_eq!(bytes[7..15], [0x0f, 0x0e, 0x0d, 0x0c, 0x0b, 0x0a, 0x09, 0x08]);
-    assert_eq!(bytes[15..], [0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]);
+    assert_eq!(bytes[7..], [0x0f, 0x0e, 0x0d, 0x0c, 0x0b, 0x0a, 0x09, 0x08]);
     let mut reader = Reader::new(&bytes);
     assert_eq!(reader.u8(), Ok(0x01));
     assert_eq!(reader.u16(), Ok(0x0203));
     assert_eq!(reader.u32(), Ok(0x0405_0607));
     assert_eq!(reader.u64(), Ok(0x0809_0a0b_0c0d_0e0f));
-    assert_eq!(reader.i64(), Ok(-2));
     assert_eq!(reader.end(), Ok(()));
 }
 
 #[test]
-fn strings_lists_and_options_are_length_prefixed() {
+fn strings_and_lists_are_length_prefixed() {
     let bytes = written(|w| {
-        w.text("name", "ab", 2);
+        w.u32(2);
+        w.raw(b"ab");
         w.list("numbers", &[5u16, 6], 2, |w, n| w.u16(*n));
-        w.option(Some(&9u8), |w, n| w.u8(*n));
-        w.option(None::<&u8>, |w, n| w.u8(*n));
     });
-    assert_eq!(bytes, [2, 0, 0, 0, b'a', b'b', 2, 0, 0, 0, 5, 0, 6, 0, 1, 9, 0]);
+    assert_eq!(bytes, [2, 0, 0, 0, b'a', b'b', 2, 0, 0, 0, 5, 0, 6, 0]);
     let mut reader = Reader::new(&bytes);
     assert_eq!(reader.text("name", 2), Ok("ab"));
     assert_eq!(reader.list("numbers", 2, Reader::u16), Ok(vec![5, 6]));
-    assert_eq!(reader.option(Reader::u8), Ok(Some(9)));
-    assert_eq!(reader.option(Reader::u8), Ok(None));
-    assert_eq!(reader.end(), Ok(()));
-}
-
-#[test]
-fn remote_key_and_slice_match_golden_bytes() {
-    let key = RemoteKey { key: 1, base: 2, bytes: 3 };
-    let slice = key.slice(4, 5);
-    let bytes = written(|w| w.remote_slice(&slice));
-    let mut golden = [0; 36];
-    for (at, value) in [(0, 1), (8, 2), (16, 3), (24, 4), (32, 5)] {
-        golden[at] = value;
-    }
-    assert_eq!(bytes, golden);
-    assert_eq!(written(|w| w.remote_key(&key)), golden[..24]);
-    let mut reader = Reader::new(&bytes);
-    assert_eq!(reader.remote_slice(), Ok(slice));
     assert_eq!(reader.end(), Ok(()));
 }
 
 #[test]
 fn writer_error_persists_until_cleared() {
     let mut writer = Writer::new();
-    writer.text("name", "abc", 2);
+    writer.list("name", b"abc", 2, |w, byte| w.u8(*byte));
     writer.u8(1);
     assert_eq!(writer.finish(), Err(EncodeError { what: "name", length: 3, max: 2 }));
     writer.clear();
@@ -81,9 +58,8 @@ fn writer_error_persists_until_cleared() {
 fn reader_reports_specific_errors() {
     assert_eq!(Reader::new(&[1, 2]).u32(), Err(DecodeError::Truncated { at: 0, needed: 4, left: 2 }));
     assert_eq!(Reader::new(&[2]).bool(), Err(DecodeError::Invalid { what: "boolean", value: 2 }));
-    assert_eq!(Reader::new(&[0; 8]).node(), Err(DecodeError::Invalid { what: "node id", value: 0 }));
     let too_long = Err(DecodeError::TooLong { what: "name", length: 3, max: 2 });
-    assert_eq!(Reader::new(&[3, 0, 0, 0, 0, 0, 0]).bytes("name", 2), too_long);
+    assert_eq!(Reader::new(&[3, 0, 0, 0, 0, 0, 0]).text("name", 2), too_long);
     assert_eq!(Reader::new(&[1, 0, 0, 0, 0xff]).text("name", 2), Err(DecodeError::Text { what: "name" }));
     assert_eq!(Reader::new(&[0]).end(), Err(DecodeError::Trailing { bytes: 1, max: 0 }));
 }

@@ -3,8 +3,6 @@
 use super::EncodeError;
 use super::serde::take_exceeded_limit;
 use crate::rpc::frame::{HEADER_BYTES, Header};
-use crate::verbs::{RemoteKey, RemoteSlice};
-use crate::{Epoch, NodeId};
 
 /// Appends postcard values and fixed-width fields to a buffer.
 #[derive(Debug)]
@@ -84,35 +82,15 @@ impl Writer {
         }
     }
 
-    put!(u8, u16, u32, u64, i64, u128);
+    put!(u8, u16, u32, u64);
 
     pub fn bool(&mut self, value: bool) {
         self.u8(u8::from(value));
     }
 
-    pub fn node(&mut self, id: NodeId) {
-        self.u64(id.get());
-    }
-
-    pub fn epoch(&mut self, epoch: Epoch) {
-        self.u64(epoch.0);
-    }
-
     /// Appends bytes without a length prefix.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
-    }
-
-    /// Appends a length-prefixed byte string of at most `max` bytes.
-    pub fn bytes(&mut self, what: &'static str, bytes: &[u8], max: usize) {
-        if self.length(what, bytes.len(), max) {
-            self.raw(bytes);
-        }
-    }
-
-    /// Appends a length-prefixed UTF-8 string.
-    pub fn text(&mut self, what: &'static str, text: &str, max_bytes: usize) {
-        self.bytes(what, text.as_bytes(), max_bytes);
     }
 
     /// Appends a length-prefixed list. Each item must encode to at least one byte.
@@ -128,27 +106,6 @@ impl Writer {
                 put(self, item);
             }
         }
-    }
-
-    /// Appends a presence byte, followed by the value if there is one.
-    pub fn option<T>(&mut self, value: Option<&T>, put: impl FnOnce(&mut Self, &T)) {
-        self.bool(value.is_some());
-        if let Some(value) = value {
-            put(self, value);
-        }
-    }
-
-    pub fn remote_key(&mut self, key: &RemoteKey) {
-        self.u64(key.key);
-        self.u64(key.base);
-        self.u64(key.bytes);
-    }
-
-    /// Appends a remote slice. A 32-bit length is enough for any fabric operation.
-    pub fn remote_slice(&mut self, slice: &RemoteSlice) {
-        self.remote_key(&slice.key);
-        self.u64(slice.offset);
-        self.length("remote slice", slice.bytes, u32::MAX as usize);
     }
 
     /// Appends a 32-bit length. Records an error and returns false if it exceeds `max`.

@@ -241,7 +241,7 @@ fn sender_rejects_oversized_messages() {
     pair.call(A, &PLAIN, &vec![0; bytes], 7);
     assert_eq!(pair.take_events(A), failed(7, CallError::TooLong { bytes }));
     let mut message = Writer::new();
-    message.text("name", "long", 3);
+    message.list("name", b"long", 3, |to, byte| to.u8(*byte));
     let error = pair.sides[A].session.one_way(300, false, &mut message, &[]).unwrap_err();
     assert!(matches!(error, CallError::Encode(_)));
 }
