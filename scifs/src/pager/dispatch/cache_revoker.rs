@@ -124,7 +124,7 @@ impl CacheRevoker {
     /// never prefills, because such a READ may depend on a message that it has yet to receive.
     pub(crate) fn try_prefill(&self, file: &File, mut grant: impl FnMut() -> Option<ForKernel>) {
         if !self.cache.is_worker() {
-            return self.cache.leave_to_workers();
+            return;
         }
         if let Some(_permit) = self.try_acquire_permit() {
             file.try_revoke_inline(|| self.cache.give(file.inode(), &mut grant));

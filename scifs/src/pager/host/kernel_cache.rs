@@ -39,9 +39,6 @@ pub trait KernelCache: Send + Sync + 'static {
     /// Returns whether the calling thread is a FUSE worker.
     fn is_worker(&self) -> bool;
 
-    /// Leaves the kernel's next requests to the FUSE workers.
-    fn leave_to_workers(&self) {}
-
     /// Returns the number of FUSE workers.
     fn workers(&self) -> usize;
 }

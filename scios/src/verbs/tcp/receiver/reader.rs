@@ -115,7 +115,7 @@ fn spawn_reader(up: &mut Up, shared: &Arc<Shared>, handler: &Arc<dyn Handler>) -
     // Pass the stream through a shared cell so that it can be recovered if spawning fails.
     let cell = Arc::new(Mutex::new(Some(stream)));
     let (thread_cell, shared, handler) = (Arc::clone(&cell), Arc::clone(shared), Arc::clone(handler));
-    let name = format!("scifs-lane-{:04x}", up.link.peer.get() as u16);
+    let name = format!("scifs-recv-{:04x}", up.link.peer.get() as u16);
     let spawned = std::thread::Builder::new().name(name).spawn(move || {
         let stream = thread_cell.lock().take();
         if let Some(stream) = stream {
