@@ -14,7 +14,7 @@ use fuser::{
     RequestId,
 };
 use rustix::process::{Pid, Signal, kill_process};
-use scifs::fuse::{MountSetting, Session, negotiate};
+use scifs::fuse::{KernelMountOptions, Session, negotiate};
 
 /// Exceeds the startup time of a process on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -158,7 +158,7 @@ impl Mounted {
     fn new() -> Self {
         // Removed with rmdir instead of recursively, which also proves that the mount is gone.
         let directory = tempfile::tempdir().unwrap().keep();
-        let options = MountSetting {
+        let options = KernelMountOptions {
             source: "scifs".into(),
             read_only: false,
             nosuid: true,

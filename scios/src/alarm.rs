@@ -21,8 +21,7 @@ pub struct Alarm {
 impl Alarm {
     pub fn new() -> Result<Self, Errno> {
         // Deadlines are absolute, so this must be the clock of `Nanos::monotonic`.
-        let timer =
-            timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
+        let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
         Ok(Self { timer, at: None })
     }
 

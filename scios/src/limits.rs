@@ -93,8 +93,7 @@ pub const LOG_ENTRIES_KEPT: u64 = 512;
 /// bytes.
 pub const LOG_STATE_BYTES_PER_ENTRY: usize = 4096;
 /// Factor by which the log may exceed the compaction threshold while a snapshot is being sent.
-// RENAME: LOG_SNAPSHOT_RETENTION_FACTOR
-pub const LOG_PATIENCE: usize = 8;
+pub const LOG_SNAPSHOT_RETENTION_FACTOR: usize = 8;
 
 /// Size limits of an AppendEntries message (one entry always fits), and the in-flight window per member.
 pub const APPEND_BYTES_MAX: usize = 16 * 1024;
@@ -231,12 +230,10 @@ pub const RESERVE_SHARE: u64 = 64;
 pub const BUDGET_BYTES_MIN: u64 = 16 << 20;
 
 /// An idle segment with more pages than this keeps its memfd, because copying them out would take too long.
-// RENAME: IDLE_SEGMENT_PAGES_MAX
-pub const RESTING_PAGES_MAX: u64 = 256;
+pub const IDLE_SEGMENT_PAGES_MAX: u64 = 256;
 
 /// Minimum time that free frames stay in the pool before their memory is returned to the kernel.
-// RENAME: FREE_FRAME_RETENTION
-pub const STOCK_KEPT_FOR: Duration = Duration::from_secs(10);
+pub const FREE_FRAME_RETENTION: Duration = Duration::from_secs(10);
 
 /// Maximum pages released to the kernel per acquisition of a segment's lock.
 pub const RELEASE_RUN_PAGES_MAX: u64 = 512;
@@ -269,12 +266,9 @@ pub const REJOIN_PAUSE_MAX_MS: u64 = 5_000;
 
 /// A node whose incarnation lasts less than this is flapping. It backs off exponentially before rejoining,
 /// because each membership change triggers recovery on all other nodes.
-// RENAME: FLAP_THRESHOLD_MS
-pub const RESTLESS_LIFE_MS: u64 = 30_000;
+pub const FLAP_THRESHOLD_MS: u64 = 30_000;
 /// Maximum backoff of a flapping node.
-// RENAME: FLAP_BACKOFF_MAX_MS
-pub const RESTLESS_PAUSE_MAX_MS: u64 = 60_000;
+pub const FLAP_BACKOFF_MAX_MS: u64 = 60_000;
 
 /// Maximum unreachable members that one member reports.
-// RENAME: UNREACHABLE_REPORTED_MAX
-pub const MISSED_MAX: usize = 32;
+pub const UNREACHABLE_REPORTED_MAX: usize = 32;

@@ -4,8 +4,8 @@ use std::any::Any;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use scios::cluster::{Ended, Machine, NoMachine, Outcome, Standing, View};
-use scios::node::{AnyCluster, FabricKind, LifeParts, Node, NodeConfig, Upper};
+use scios::cluster::{NullStateMachine, Outcome, Standing, StateMachine, Termination, View};
+use scios::node::{AnyCluster, FabricKind, IncarnationContext, MembershipHooks, Node, NodeConfig};
 
 #[derive(Default)]
 struct Recorder(Mutex<Vec<&'static str>>);
@@ -17,25 +17,25 @@ impl Recorder {
     }
 }
 
-impl Upper for Recorder {
-    fn begin(&self, incarnation: &LifeParts<'_>) -> Box<dyn Machine> {
+impl MembershipHooks for Recorder {
+    fn on_start(&self, incarnation: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
         self.record(incarnation.number, "begin");
-        Box::new(NoMachine)
+        Box::new(NullStateMachine)
     }
-    fn cluster(&self, number: u64, _cluster: &Arc<AnyCluster>) {
+    fn on_cluster(&self, number: u64, _cluster: &Arc<AnyCluster>) {
         self.record(number, "cluster");
     }
-    fn view(&self, number: u64, view: &Arc<View>) {
+    fn on_view(&self, number: u64, view: &Arc<View>) {
         assert_eq!((view.len(), view.departures), (1, 0));
         self.record(number, "view");
     }
-    fn standing(&self, number: u64, standing: Standing) {
+    fn on_standing(&self, number: u64, standing: Standing) {
         if standing == Standing::Serving {
             self.record(number, "serves");
         }
     }
-    fn ended(&self, number: u64, reason: &Ended) {
-        assert_eq!(*reason, Ended::Left { orderly: true });
+    fn on_ended(&self, number: u64, reason: &Termination) {
+        assert_eq!(*reason, Termination::Left { orderly: true });
         self.record(number, "ended");
     }
     fn before_leave(&self) -> Option<u64> {
@@ -59,12 +59,12 @@ fn hooks_are_called_in_lifecycle_order() {
         failure_timeout: Duration::from_secs(30),
         voters_max: 1,
     };
-    let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn Upper>).unwrap();
-    let incarnation = node.life();
+    let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn MembershipHooks>).unwrap();
+    let incarnation = node.incarnation();
     let cluster = incarnation.cluster();
     assert_eq!(cluster.propose_and_wait(vec![1], Duration::from_secs(30)), Ok(Outcome::Value(Vec::new())));
     assert!(cluster.is_up_to_date() && cluster.leader() == Some(incarnation.id()) && cluster.applied() > 1);
-    assert!(cluster.machine(|machine| (&**machine as &dyn Any).is::<NoMachine>()));
+    assert!(cluster.machine(|machine| (&**machine as &dyn Any).is::<NullStateMachine>()));
     assert!(node.leave());
     assert!(!cluster.is_up_to_date());
     let calls = hooks.0.lock().unwrap();

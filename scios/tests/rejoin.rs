@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use scios::cluster::{Ended, Machine, NoMachine, Standing, View};
-use scios::node::{AnyCluster, FabricKind, LifeParts, NoUpper, Node, NodeConfig, Upper};
+use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View};
+use scios::node::{AnyCluster, FabricKind, IncarnationContext, MembershipHooks, NoHooks, Node, NodeConfig};
 
 /// Generous enough for a heavily loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn start(name: &str, join: Vec<String>, hooks: Arc<dyn Upper>) -> Node {
+fn start(name: &str, join: Vec<String>, hooks: Arc<dyn MembershipHooks>) -> Node {
     let config = NodeConfig {
         name: name.into(),
         listen: Some("127.0.0.1:0".into()),
@@ -26,37 +26,39 @@ fn start(name: &str, join: Vec<String>, hooks: Arc<dyn Upper>) -> Node {
 
 /// Records how each incarnation ended.
 #[derive(Default)]
-struct EndRecorder(std::sync::Mutex<Vec<Ended>>);
+struct EndRecorder(std::sync::Mutex<Vec<Termination>>);
 
-impl Upper for EndRecorder {
-    fn begin(&self, _incarnation: &LifeParts<'_>) -> Box<dyn Machine> {
-        Box::new(NoMachine)
+impl MembershipHooks for EndRecorder {
+    fn on_start(&self, _incarnation: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
+        Box::new(NullStateMachine)
     }
-    fn cluster(&self, _number: u64, _cluster: &Arc<AnyCluster>) {}
-    fn view(&self, _number: u64, _view: &Arc<View>) {}
-    fn standing(&self, _number: u64, _standing: Standing) {}
-    fn ended(&self, _number: u64, reason: &Ended) {
+    fn on_cluster(&self, _number: u64, _cluster: &Arc<AnyCluster>) {}
+    fn on_view(&self, _number: u64, _view: &Arc<View>) {}
+    fn on_standing(&self, _number: u64, _standing: Standing) {}
+    fn on_ended(&self, _number: u64, reason: &Termination) {
         self.0.lock().unwrap().push(reason.clone());
     }
 }
 
 #[test]
 fn node_rejoins_as_a_new_member_after_abandoning_its_membership() {
-    let founder = start("founder", Vec::new(), Arc::new(NoUpper));
+    let founder = start("founder", Vec::new(), Arc::new(NoHooks));
     let ends = Arc::new(EndRecorder::default());
-    let node = start("node", vec![founder.life().address()], Arc::clone(&ends) as Arc<dyn Upper>);
-    let before = node.life();
+    let node =
+        start("node", vec![founder.incarnation().address()], Arc::clone(&ends) as Arc<dyn MembershipHooks>);
+    let before = node.incarnation();
     let cluster = before.cluster().view().cluster;
-    before.cluster().give_up("test request");
+    before.cluster().abandon("test request");
     let deadline = Instant::now() + TIMEOUT;
-    while node.life().id() == before.id() {
+    while node.incarnation().id() == before.id() {
         assert!(Instant::now() < deadline, "the node did not rejoin: {:?}", ends.0.lock().unwrap());
         std::thread::yield_now();
     }
-    let after = node.life();
+    let after = node.incarnation();
     assert_eq!(after.cluster().view().cluster, cluster);
     assert!(after.cluster().view().members().all(|member| member.id != before.id()));
     let ends = ends.0.lock().unwrap();
-    let expelled = |end: &Ended| matches!(end, Ended::Expelled { why } if why.contains("test request"));
+    let expelled =
+        |end: &Termination| matches!(end, Termination::Expelled { why } if why.contains("test request"));
     assert!(ends.first().is_some_and(expelled), "{ends:?}");
 }

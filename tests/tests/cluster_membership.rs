@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use scifs_tests::cluster::{Setup, World};
 use scios::NodeId;
-use scios::cluster::{Ended, JoinError, ProposeError, Quorum, Rejection, Standing};
+use scios::cluster::{JoinError, ProposeError, Quorum, Rejection, Standing, Termination};
 use scios::verbs::Fabric;
 use scios::verbs::sim::SimConfig;
 
@@ -120,7 +120,7 @@ fn duplicate_name_is_rejected_with_a_clear_error() {
     let join = vec![world.nodes[1].fabric.address()];
     let duplicate = world.add_named("node-1", join);
     assert!(world.run(LONG, |w| w.node(duplicate).end().is_some()).unwrap());
-    let Some(Ended::JoinFailed(why)) = world.node(duplicate).end() else { panic!("{world:?}") };
+    let Some(Termination::JoinFailed(why)) = world.node(duplicate).end() else { panic!("{world:?}") };
     assert!(matches!(&why, JoinError::Rejected(Rejection::NameTaken { .. })), "{why:?}");
     assert!(why.to_string().contains("duplicate node name"), "{why}");
 }
@@ -140,7 +140,7 @@ fn restarted_node_is_admitted_after_its_old_lease_expires() {
 #[test]
 fn joining_through_a_non_member_fails_with_a_specific_error() {
     let mut world = world(Setup { timeout: Duration::from_secs(5), ..Setup::default() });
-    let stranger = world.net.add_stranger();
+    let stranger = world.net.add_foreign_server();
     let misled = world.add_named("misled", vec![stranger]);
     let lost = world.add_named("lost", vec!["sim-99:7000".into()]);
     let gone = world.add_named("gone", Vec::new());
@@ -157,7 +157,7 @@ fn joining_through_a_non_member_fails_with_a_specific_error() {
         (early, "is a node listening there?"),
         (follower, "not a member of a cluster itself; start one node without join= first"),
     ] {
-        let Some(Ended::JoinFailed(why)) = world.node(id).end() else { panic!("{world:?}") };
+        let Some(Termination::JoinFailed(why)) = world.node(id).end() else { panic!("{world:?}") };
         assert!(why.to_string().contains(words), "{why}");
     }
 }
@@ -171,7 +171,7 @@ fn partial_partition_expels_the_newer_member() {
     let mut others: Vec<_> = (0..4).filter(|at| *at != leader).collect();
     others.sort_by_key(|at| world.nodes[leader].cluster.view().member(ids[*at]).unwrap().number);
     let (older, younger) = (others[0], others[2]);
-    world.nodes[older].cluster.reach(ids[younger]);
+    world.nodes[older].cluster.keep_connected(ids[younger]);
     world.run(Duration::from_secs(1), |_| false).unwrap();
     // A brief partition expels neither.
     world.net.partition(&[ids[older]], &[ids[younger]]);
@@ -207,7 +207,7 @@ fn member_leases_survive_a_leader_crash() {
     let leader = world.leader().unwrap();
     world.crash(leader);
     let others: Vec<_> = world.nodes.iter().map(|n| n.id).filter(|id| *id != leader).collect();
-    let any_isolated = |w: &World| others.iter().any(|id| !w.node(*id).cluster.may_act());
+    let any_isolated = |w: &World| others.iter().any(|id| !w.node(*id).cluster.has_lease());
     assert!(!world.run(Duration::from_secs(10), any_isolated).unwrap(), "{world:?}");
     assert!(world.is_converged(), "{world:?}");
 }
@@ -219,7 +219,7 @@ fn quorum_loss_stops_serving_and_fails_pending_commands() {
     world.crash(world.nodes[0].id);
     world.crash(world.nodes[1].id);
     world.node(last).propose(1, Duration::from_secs(4));
-    assert!(world.run(LONG, |w| !w.node(last).cluster.may_act()).unwrap());
+    assert!(world.run(LONG, |w| !w.node(last).cluster.has_lease()).unwrap());
     assert!(world.run(LONG, |w| w.calls()[0].ended.is_some()).unwrap(), "the command never completed");
     let why = world.calls()[0].ended.clone().unwrap().1.unwrap_err();
     assert!(matches!(&why, ProposeError::NoQuorum { .. }), "{why:?}");
@@ -237,8 +237,8 @@ fn long_pause_expires_the_lease_and_expels_the_node() {
     world.net.pause(id);
     assert!(world.run(LONG, |w| !w.nodes[0].cluster.view().contains(id)).unwrap());
     world.net.resume(id);
-    assert!(!world.node(id).cluster.may_act(), "the lease must expire during the pause");
-    assert!(world.run(LONG, |w| matches!(w.node(id).end(), Some(Ended::Expelled { .. }))).unwrap());
+    assert!(!world.node(id).cluster.has_lease(), "the lease must expire during the pause");
+    assert!(world.run(LONG, |w| matches!(w.node(id).end(), Some(Termination::Expelled { .. }))).unwrap());
     world.restart(1);
     assert!(world.run(LONG, World::is_converged).unwrap(), "{world:?}");
 }
@@ -251,9 +251,9 @@ fn successive_leaders_leave_gracefully_down_to_the_last_member() {
         let leader = world.leader().unwrap();
         let began = world.net.now();
         world.node(leader).cluster.leave(None);
-        assert!(!world.node(leader).cluster.may_act(), "a leaving node must release its lease");
+        assert!(!world.node(leader).cluster.has_lease(), "a leaving node must release its lease");
         assert!(world.run(LONG, |w| w.node(leader).end().is_some()).unwrap(), "{left}: {world:?}");
-        assert_eq!(world.node(leader).end(), Some(Ended::Left { orderly: true }));
+        assert_eq!(world.node(leader).end(), Some(Termination::Left { orderly: true }));
         let took = world.net.now().since(began);
         assert!(took < world.setup.timing.failure, "with {left} members it took {took:?}");
         world.crash(leader);
@@ -369,7 +369,7 @@ fn slow_snapshot_extends_the_join_timeout_and_delays_serving() {
         world.run(Duration::from_millis(10), |_| false).unwrap();
     }
     assert!(!has_state(&world), "the snapshot arrived too early for this test");
-    let serves_without_state = |w: &World| w.node(late).cluster.may_act() && !has_state(w);
+    let serves_without_state = |w: &World| w.node(late).cluster.has_lease() && !has_state(w);
     let mut served_early = false;
     let joined = |w: &World| {
         served_early |= serves_without_state(w);
@@ -396,9 +396,9 @@ fn learners_connect_on_demand_and_reconnect_after_a_disconnect() {
     world.node(one).fabric.disconnect(other);
     world.run(Duration::from_secs(5), |_| false).unwrap();
     assert!(!connected(&world), "an unneeded connection was reopened");
-    assert!(!world.node(one).cluster.reach(other));
+    assert!(!world.node(one).cluster.keep_connected(other));
     assert!(world.run(Duration::from_millis(100), connected).unwrap());
-    assert!(world.node(one).cluster.reach(other));
+    assert!(world.node(one).cluster.keep_connected(other));
     world.node(one).fabric.disconnect(other);
     assert!(world.run(LONG, |w| !connected(w)).unwrap());
     assert!(world.run(Duration::from_secs(1), connected).unwrap(), "the nodes did not reconnect");

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::{
-    Body, Config, Confirm, Data, Effect, Effects, Engine, Epoch, Fault, FirstTouch, Grant, Input, MapperId,
-    Member, MemberNo, Message, Mode, Order, PageId, SegmentId, Strict, Task, Token, View,
+    Body, Config, Confirm, Data, Effect, Effects, Engine, Epoch, Fault, FirstTouch, ForwardKind,
+    ForwardedRequest, Grant, Input, MapperId, Member, MemberNo, Message, Mode, PageId, SegmentId, Strict,
+    Token, View,
 };
 use scios::Nanos;
 
@@ -49,7 +50,7 @@ impl Net {
     }
 
     fn fault(&mut self, node: usize, page: PageId, mode: Mode, run: u16) {
-        let fault = Fault { page, mapper: PROCESS, mode, fresh: false, run, token: Token(0) };
+        let fault = Fault { page, mapper: PROCESS, mode, overwrite: false, run, token: Token(0) };
         self.feed(node, Input::Fault(fault));
     }
 
@@ -61,7 +62,8 @@ impl Net {
             let mut released: Vec<(PageId, u16, MapperId, Option<Mode>)> = Vec::new();
             let mut release = |page: PageId, mapper: MapperId, left: Option<Mode>| match released.last_mut() {
                 Some((first, run, m, l))
-                    if (*m, *l) == (mapper, left) && first.ahead(u32::from(*run)) == Some(page) =>
+                    if (*m, *l) == (mapper, left)
+                        && first.offset_in_extent(u32::from(*run)) == Some(page) =>
                 {
                     *run += 1;
                 }
@@ -72,14 +74,14 @@ impl Net {
                     Effect::Send { to, message } => {
                         let from = MemberNo(node as u32);
                         let defer = self.defer_acks
-                            && matches!(message.body, Body::Got | Body::Done)
+                            && matches!(message.body, Body::GrantAck | Body::Unblock)
                             && !self.flush_requested.remove(&(from, message.page));
                         self.deferred.push((from, to, message));
                         if !defer {
                             todo.extend(self.flush(from, Some(to)));
                         }
                     }
-                    Effect::Urge { member, page } => {
+                    Effect::FlushAcks { member, page } => {
                         if self.engines[member.0 as usize].page(page).is_some_and(|page| page.busy) {
                             self.flush_requested.insert((member, page));
                         }
@@ -88,7 +90,7 @@ impl Net {
                     Effect::Revoke { page, mapper } => release(page, mapper, None),
                     Effect::Downgrade { page, mapper } => release(page, mapper, Some(Mode::Read)),
                     Effect::Install { page, .. } => self.installed.push((node, page)),
-                    Effect::Distrust { why, .. } => panic!("{why}"),
+                    Effect::ProtocolViolation { why, .. } => panic!("{why}"),
                     _ => {}
                 }
             }
@@ -144,10 +146,10 @@ fn a_fault_waits_for_three_messages_at_most() {
             bodies[..],
             [
                 Body::Get { .. },
-                Body::Order(Order { task: Task::Cede, .. }),
+                Body::Forward(ForwardedRequest { kind: ForwardKind::FwdGetExclusive, .. }),
                 Body::Grant(_),
-                Body::Got,
-                Body::Done
+                Body::GrantAck,
+                Body::Unblock
             ]
         ),
         "{bodies:?}"
@@ -209,7 +211,8 @@ fn two_hundred_sharers_are_tracked_and_invalidated() {
     }
     net.count();
     net.fault(150, page(0), Mode::Write, 1);
-    let acks = net.messages.iter().filter(|(_, to, m)| m.body == Body::Ack && *to == MemberNo(150)).count();
+    let acks =
+        net.messages.iter().filter(|(_, to, m)| m.body == Body::InvAck && *to == MemberNo(150)).count();
     assert_eq!(acks, 199);
     let holders = net.engines.iter().filter(|e| e.page(page(0)).is_some()).count();
     assert_eq!(holders, 1);
@@ -232,25 +235,26 @@ fn random_messages_are_rejected_without_panic() {
     let mut rejected = 0;
     for _ in 0..200_000 {
         let mode = if random(2) == 0 { Mode::Read } else { Mode::Write };
-        let task = [Task::Lend, Task::Cede, Task::Invalidate, Task::Expel][random(4) as usize];
-        let data = [Data::Kept, Data::Zero, Data::Carried][random(3) as usize];
-        let confirm = [Confirm::Nobody, Confirm::Giver, Confirm::Home][random(3) as usize];
+        let kind = [ForwardKind::FwdGetShared, ForwardKind::FwdGetExclusive, ForwardKind::Invalidate, ForwardKind::Evict]
+            [random(4) as usize];
+        let data = [Data::Upgrade, Data::Zero, Data::Carried][random(3) as usize];
+        let confirm = [Confirm::None, Confirm::PreviousOwner, Confirm::Home][random(3) as usize];
         let to = MemberNo(random(70_000) as u32);
         let (acks, version) = (random(70_000) as u16, random(u64::MAX));
         let body = match random(14) {
-            0 => Body::Where,
-            1 => Body::Here { home: to },
-            2 => Body::Note { home: to },
-            3 => Body::Noted,
-            4 => Body::Get { mode, fresh: random(2) == 0 },
-            5 => Body::Order(Order { task, to, acks, version }),
+            0 => Body::HomeLookup,
+            1 => Body::HomeReply { home: to },
+            2 => Body::HomeBackup { home: to },
+            3 => Body::HomeBackupAck,
+            4 => Body::Get { mode, overwrite: random(2) == 0 },
+            5 => Body::Forward(ForwardedRequest { kind, to, acks, version }),
             6 => Body::Grant(Grant { mode, data, acks, version, confirm }),
-            7 => Body::Refuse,
-            8 => Body::Ack,
-            9 => Body::Got,
-            10 => Body::Done,
+            7 => Body::PageLost,
+            8 => Body::InvAck,
+            9 => Body::GrantAck,
+            10 => Body::Unblock,
             11 => Body::Put,
-            12 => Body::Settle { keep: random(2) == 0 },
+            12 => Body::Resolve { keep: random(2) == 0 },
             _ => Body::Report(Default::default()),
         };
         let page =
@@ -258,7 +262,8 @@ fn random_messages_are_rejected_without_panic() {
         let message = Message { epoch: Epoch(random(3)), page, run: random(20) as u16, body };
         let from = MemberNo(random(4) as u32);
         let effects = net.engines[0].handle(Nanos::ZERO, Input::Message { from, message });
-        rejected += usize::from(effects.as_slice().iter().any(|e| matches!(e, Effect::Distrust { .. })));
+        rejected +=
+            usize::from(effects.as_slice().iter().any(|e| matches!(e, Effect::ProtocolViolation { .. })));
     }
     assert!(rejected > 50_000, "{rejected}");
 }

@@ -123,7 +123,7 @@ struct Chaos {
 impl Chaos {
     fn new(seed: u64) -> Self {
         let crash_resets = seed.is_multiple_of(2);
-        let config = if seed.is_multiple_of(3) { SimConfig::default() } else { SimConfig::rough() };
+        let config = if seed.is_multiple_of(3) { SimConfig::default() } else { SimConfig::unreliable() };
         let net = SimNet::new(seed, SimConfig { crash_resets, ..config });
         let mut chaos =
             Self { net, rng: Rng(seed | 1 << 40), members: Vec::new(), dead: Vec::new(), next_id: 1 };

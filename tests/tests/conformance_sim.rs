@@ -19,6 +19,6 @@ fn simulator_conforms_on_a_reliable_network() {
 #[test]
 fn simulator_conforms_on_an_unreliable_network() {
     for seed in (2..).take(scios::sample_size(1, 4)) {
-        assert_conforms(seed, &SimConfig::rough());
+        assert_conforms(seed, &SimConfig::unreliable());
     }
 }

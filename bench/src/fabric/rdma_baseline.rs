@@ -12,7 +12,7 @@ use scios::verbs::Rights;
 use scios::verbs::rdma::ffi::{
     Access, Channel, Completion, CompletionKind, CompletionQueue, Device, Gid, Library, Outcome, PathToPeer,
     Payload, Port, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, Registration, Remote, Sge,
-    VerbsError, Window, Work, WorkKind,
+    VerbsError, Window, WorkKind, WorkRequest,
 };
 
 use super::BenchError;
@@ -74,7 +74,7 @@ impl Verbs {
         let path = PathToPeer {
             local_port: port.number,
             local_gid_index: gid.index,
-            local_packet: 0,
+            local_psn: 0,
             queue_pair: u32::from_le_bytes(*number),
             packet: 0,
             gid: remote_gid.try_into().map_err(|_| unexpected("truncated address"))?,
@@ -99,7 +99,7 @@ impl Verbs {
     fn expose_page(&mut self) -> Result<Remote, BenchError> {
         let (key, range) = (self.window.next_key(), self.message.slice().part(0, PAGE_BYTES)?);
         let kind = WorkKind::Bind { window: &self.window, key, range: &range, rights: Rights::READ };
-        let work = Work { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
+        let work = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
         self.queue_pair.post(&[work]).map_err(verbs_error)?;
         self.wait_for_completion()?;
         Ok(Remote { address: range.base() as u64, key })
@@ -108,7 +108,7 @@ impl Verbs {
     fn read_page(&mut self) -> Result<(), BenchError> {
         let sges = [self.message(PAGE_BYTES)?];
         let kind = WorkKind::Read { from: self.page };
-        let work = Work { id: 0, signaled: true, kind, payload: Payload::Gather(&sges) };
+        let work = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&sges) };
         self.queue_pair.post(&[work]).map_err(verbs_error)?;
         self.wait_for_completion()
     }
@@ -161,7 +161,7 @@ impl Verbs {
             if self.poll()? == 0 {
                 let mut files = [PollFd::new(self.completions.channel(), PollFlags::IN)];
                 rustix::event::poll(&mut files, None).map_err(|errno| socket_error("poll")(errno.into()))?;
-                self.completions.take_wakeups();
+                self.completions.drain_events();
             }
         }
     }
@@ -192,7 +192,7 @@ impl Verbs {
     fn send(&mut self, payload: Payload<'_>) -> Result<(), BenchError> {
         self.posted += 1;
         let signaled = self.posted.is_multiple_of(SIGNAL_EVERY);
-        let work = Work { id: self.posted, signaled, kind: WorkKind::Send { imm: 0 }, payload };
+        let work = WorkRequest { id: self.posted, signaled, kind: WorkKind::Send { imm: 0 }, payload };
         self.queue_pair.post(&[work]).map_err(verbs_error)
     }
 

@@ -127,7 +127,7 @@ fn mount_exit(error: &StartError) -> Exit {
     match error {
         StartError::Node(error) => node_exit(error),
         StartError::Lazy
-        | StartError::Mount(MountError::MountPoint { .. } | MountError::NotAFolder { .. }) => Exit::Usage,
+        | StartError::Mount(MountError::MountPoint { .. } | MountError::NotADirectory { .. }) => Exit::Usage,
         StartError::Mount(
             MountError::Refused { .. } | MountError::HelperRefused { .. } | MountError::Unmount { .. },
         ) => Exit::Failed,

@@ -167,7 +167,7 @@ fn request_handler(
         Some(match request {
             "status" => status_json(&*running),
             "ping" => {
-                let life = running.node().life();
+                let life = running.node().incarnation();
                 json!({ "round_trips": life.pinger().ping_all(&life) })
             }
             "leave" => {

@@ -73,8 +73,8 @@ fn extend(run: &mut Message, next: &Message) -> bool {
     let contiguous = run.run < next.body.run_max()
         && next.run == 1
         && run.epoch == next.epoch
-        && run.page.ahead(u32::from(run.run)) == Some(next.page)
-        && !matches!(next.body, Body::Report(_) | Body::Farewell(_))
+        && run.page.offset_in_extent(u32::from(run.run)) == Some(next.page)
+        && !matches!(next.body, Body::Report(_) | Body::Leave(_))
         && run.body == next.body;
     run.run += u16::from(contiguous);
     contiguous
@@ -103,8 +103,8 @@ mod tests {
     fn consecutive_pages_to_one_member_are_coalesced() {
         let mut effects = Effects::default();
         for index in 0..u32::from(RUN_PAGES_MAX) + 1 {
-            effects.send(MemberNo(1), message(index, Body::Ack));
-            effects.send(MemberNo(2), message(index, Body::Done));
+            effects.send(MemberNo(1), message(index, Body::InvAck));
+            effects.send(MemberNo(2), message(index, Body::Unblock));
         }
         let runs: Vec<_> = effects
             .into_iter()
@@ -120,16 +120,16 @@ mod tests {
     #[test]
     fn a_run_never_overtakes_a_message() {
         let mut effects = Effects::default();
-        effects.send(MemberNo(1), message(0, Body::Ack));
-        effects.send(MemberNo(1), message(7, Body::Done));
-        effects.send(MemberNo(1), message(1, Body::Ack));
+        effects.send(MemberNo(1), message(0, Body::InvAck));
+        effects.send(MemberNo(1), message(7, Body::Unblock));
+        effects.send(MemberNo(1), message(1, Body::InvAck));
         assert_eq!(effects.as_slice().len(), 3);
     }
 
     #[test]
     fn page_is_not_sent_before_its_frame_is_filled_or_written() {
         let copy =
-            Grant { mode: Mode::Read, data: Data::Carried, acks: 0, version: 1, confirm: Confirm::Nobody };
+            Grant { mode: Mode::Read, data: Data::Carried, acks: 0, version: 1, confirm: Confirm::None };
         let copy = |index| message(index, Body::Grant(copy));
         let install = |index, mode| {
             let page = copy(index).page;
@@ -152,8 +152,8 @@ mod tests {
     fn acks_are_coalesced_across_fills() {
         let mut effects = Effects::default();
         for index in 0..4 {
-            effects.push(Effect::Fill { page: message(index, Body::Got).page });
-            effects.send(MemberNo(1), message(index, Body::Got));
+            effects.push(Effect::Fill { page: message(index, Body::GrantAck).page });
+            effects.send(MemberNo(1), message(index, Body::GrantAck));
         }
         assert_eq!(effects.as_slice().len(), 5);
     }

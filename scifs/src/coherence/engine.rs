@@ -137,7 +137,7 @@ impl Engine {
             Input::Fault(fault) => self.fault(&mut cx, fault),
             Input::Cancel { page, token } => self.cancel(&mut cx, page, token),
             Input::Released { page, run, mapper, left } => {
-                for page in (0..u32::from(run)).map_while(|n| page.ahead(n)) {
+                for page in (0..u32::from(run)).map_while(|n| page.offset_in_extent(n)) {
                     self.released(&mut cx, page, mapper, left);
                 }
             }
@@ -147,8 +147,8 @@ impl Engine {
             Input::View(view) => self.change_view(&mut cx, view),
             Input::Leave => self.begin_leaving(),
             Input::Offer { page, run, to } => {
-                for page in (0..u32::from(run)).map_while(|n| page.ahead(n)) {
-                    self.send(&mut cx, to, page, Body::Take);
+                for page in (0..u32::from(run)).map_while(|n| page.offset_in_extent(n)) {
+                    self.send(&mut cx, to, page, Body::Offer);
                 }
             }
             Input::Close => self.close(&mut cx),
@@ -178,14 +178,14 @@ impl Engine {
             }
             self.future_messages.push((from, message));
         } else if current {
-            let in_extent = message.page.ahead(u32::from(message.run).saturating_sub(1)).is_some();
+            let in_extent = message.page.offset_in_extent(u32::from(message.run).saturating_sub(1)).is_some();
             if !in_extent || !(1..=message.body.run_max()).contains(&message.run) {
                 return cx.violation(from, message.page, Violation::BadRun);
             }
             if message.run == 1 {
                 return self.dispatch(cx, from, message.page, message.body);
             }
-            for page in (0..u32::from(message.run)).filter_map(|n| message.page.ahead(n)) {
+            for page in (0..u32::from(message.run)).filter_map(|n| message.page.offset_in_extent(n)) {
                 self.dispatch(cx, from, page, message.body.clone());
             }
         }
@@ -193,23 +193,23 @@ impl Engine {
 
     fn dispatch(&mut self, cx: &mut Context, from: MemberNo, page: PageId, body: Body) {
         match body {
-            Body::Where => self.on_home_lookup(cx, from, page.extent()),
-            Body::Here { home } => self.on_home_reply(cx, from, page.extent(), home),
-            Body::Note { home } => self.on_home_backup(cx, from, page.extent(), home),
-            Body::Noted => self.on_home_backup_ack(cx, from, page.extent()),
-            Body::Get { mode, fresh } => self.on_get(cx, from, page, mode, fresh),
+            Body::HomeLookup => self.on_home_lookup(cx, from, page.extent()),
+            Body::HomeReply { home } => self.on_home_reply(cx, from, page.extent(), home),
+            Body::HomeBackup { home } => self.on_home_backup(cx, from, page.extent(), home),
+            Body::HomeBackupAck => self.on_home_backup_ack(cx, from, page.extent()),
+            Body::Get { mode, overwrite } => self.on_get(cx, from, page, mode, overwrite),
             Body::Put => self.on_put(cx, from, page),
-            Body::Done => self.on_unblock(cx, from, page),
-            Body::Order(request) => self.on_forward(cx, from, page, request),
+            Body::Unblock => self.on_unblock(cx, from, page),
+            Body::Forward(request) => self.on_forward(cx, from, page, request),
             Body::Grant(grant) => self.on_grant(cx, from, page, grant),
-            Body::Refuse => self.on_page_lost(cx, from, page),
-            Body::Ack => self.on_inv_ack(cx, from, page),
-            Body::Got => self.on_grant_ack(cx, from, page),
-            Body::Settle { keep } => self.on_resolve(cx, from, page, keep),
+            Body::PageLost => self.on_page_lost(cx, from, page),
+            Body::InvAck => self.on_inv_ack(cx, from, page),
+            Body::GrantAck => self.on_grant_ack(cx, from, page),
+            Body::Resolve { keep } => self.on_resolve(cx, from, page, keep),
             Body::Report(report) => self.on_report(cx, from, *report),
-            Body::Take => self.on_offer(cx, page),
-            Body::Farewell(report) => self.on_leave(cx, from, *report),
-            Body::Heard => self.on_leave_ack(cx, from),
+            Body::Offer => self.on_offer(cx, page),
+            Body::Leave(report) => self.on_leave(cx, from, *report),
+            Body::LeaveAck => self.on_leave_ack(cx, from),
         }
     }
 
@@ -243,7 +243,7 @@ pub(super) use mutant;
 
 impl Context<'_> {
     pub(super) fn violation(&mut self, peer: MemberNo, page: PageId, why: impl Into<Violation>) {
-        self.effects.push(Effect::Distrust { peer, page, why: why.into() });
+        self.effects.push(Effect::ProtocolViolation { peer, page, why: why.into() });
     }
 }
 

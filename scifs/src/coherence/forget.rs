@@ -43,7 +43,14 @@ mod tests {
     fn fault(segment: u64, token: u64) -> Input {
         let page = PageId { segment: SegmentId(segment), index: 7 };
         let token = Token(token);
-        Input::Fault(Fault { page, mapper: MapperId::FILE, mode: Mode::Write, fresh: false, run: 1, token })
+        Input::Fault(Fault {
+            page,
+            mapper: MapperId::FILE,
+            mode: Mode::Write,
+            overwrite: false,
+            run: 1,
+            token,
+        })
     }
 
     #[test]

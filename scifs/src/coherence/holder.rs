@@ -8,19 +8,19 @@ use super::ids::{MapperId, MemberNo, Mode, PageId, Token};
 use super::input::{Effect, Fault, PageError};
 use super::limits::WAITERS_MAX;
 use super::local_page::{Conflicts, LocalPage, PendingForward, Step, Waiter};
-use super::message::{Body, Confirm, Data, Grant, Order, Task};
+use super::message::{Body, Confirm, Data, ForwardKind, ForwardedRequest, Grant};
 use super::page_state::{PageEvent, PageState};
 use super::protocol::Revocation;
 
 impl Engine {
     pub(super) fn fault(&mut self, cx: &mut Context, fault: Fault) {
-        let Fault { page, mapper, mode, fresh, run, token } = fault;
-        self.request_access(cx, page, Waiter { mapper, mode, fresh, token: Some(token) });
+        let Fault { page, mapper, mode, overwrite, run, token } = fault;
+        self.request_access(cx, page, Waiter { mapper, mode, overwrite, token: Some(token) });
         // The page cache is filled on demand, so pages prefetched for it are only placed in local frames.
-        let mapper = if mapper.copies() { MapperId::DIRECT } else { mapper };
-        for ahead in (1..u32::from(run)).map_while(|n| page.ahead(n)) {
+        let mapper = if mapper.has_private_copy() { MapperId::DIRECT } else { mapper };
+        for ahead in (1..u32::from(run)).map_while(|n| page.offset_in_extent(n)) {
             if mapper != MapperId::DIRECT || !self.prefetch(cx, ahead, mode) {
-                self.request_access(cx, ahead, Waiter { mapper, mode, fresh: false, token: None });
+                self.request_access(cx, ahead, Waiter { mapper, mode, overwrite: false, token: None });
             }
         }
     }
@@ -30,7 +30,7 @@ impl Engine {
     fn prefetch(&mut self, cx: &mut Context, page: PageId, mode: Mode) -> bool {
         let can_prefetch = self.held.get(&page).is_none() && self.home_of(page).is_some();
         if can_prefetch && self.transition(cx, self.me, page, PageEvent::Request(mode)) {
-            self.send_home(cx, page, Body::Get { mode, fresh: false });
+            self.send_home(cx, page, Body::Get { mode, overwrite: false });
         }
         can_prefetch
     }
@@ -59,13 +59,13 @@ impl Engine {
     fn flush_recipient_acks(&self, cx: &mut Context, page: PageId) {
         let busy = self.held.get(&page).and_then(|held| held.busy.as_deref());
         if let Some(member) = busy.filter(|busy| !busy.waiters.is_empty()).and_then(|busy| busy.recipient) {
-            cx.effects.push(Effect::Urge { member, page });
+            cx.effects.push(Effect::FlushAcks { member, page });
         }
     }
 
     pub(super) fn cancel(&mut self, cx: &mut Context, page: PageId, token: Token) {
         if let Some(busy) = self.held.get_mut(&page).and_then(|h| h.busy.as_mut()) {
-            busy.waiters.retain(|w| w.token != Some(token) || w.fresh);
+            busy.waiters.retain(|w| w.token != Some(token) || w.overwrite);
         }
         self.advance(cx, page);
     }
@@ -85,7 +85,7 @@ impl Engine {
                 && busy.forward.is_none()
                 && let Some(next) = busy.waiters.first()
             {
-                held.hold_until = if next.mapper.copies() { hold_copied } else { hold_mapped };
+                held.hold_until = if next.mapper.has_private_copy() { hold_copied } else { hold_mapped };
             }
         }
         self.advance(cx, page);
@@ -117,7 +117,7 @@ impl Engine {
                 Step::Revoke(conflicts) => self.revoke_conflicts(cx, page, conflicts),
                 Step::Perform(forward) => self.perform(cx, page, forward),
                 Step::Install(waiter) => self.serve(cx, page, waiter),
-                Step::Request { mode, fresh } => self.send_get(cx, page, mode, fresh),
+                Step::Request { mode, overwrite } => self.send_get(cx, page, mode, overwrite),
                 Step::SetTimer(at) => self.set_timer(cx, page, at),
             };
             if !progressed {
@@ -166,13 +166,13 @@ impl Engine {
         true
     }
 
-    fn send_get(&mut self, cx: &mut Context, page: PageId, mode: Mode, fresh: bool) -> bool {
+    fn send_get(&mut self, cx: &mut Context, page: PageId, mode: Mode, overwrite: bool) -> bool {
         if self.home_of(page).is_none() {
             self.look_up_home(cx, page.extent());
             return false;
         }
         if self.transition(cx, self.me, page, PageEvent::Request(mode)) {
-            self.send_home(cx, page, Body::Get { mode, fresh });
+            self.send_home(cx, page, Body::Get { mode, overwrite });
             return true;
         }
         false
@@ -188,35 +188,40 @@ impl Engine {
 
     /// Executes a forwarded request after all conflicting mappers have released the page.
     fn perform(&mut self, cx: &mut Context, page: PageId, forward: PendingForward) -> bool {
-        let Order { task, to, acks, version } = forward.request;
+        let ForwardedRequest { kind, to, acks, version } = forward.request;
         if let Some(held) = self.held.get_mut(&page) {
             held.busy().forward = None;
         }
-        if !self.ignores(page, task) && !self.transition(cx, forward.from, page, event_of(task)) {
+        if !self.ignores(page, kind) && !self.transition(cx, forward.from, page, event_of(kind)) {
             return false;
         }
-        match task {
-            Task::Lend if forward.from == self.me && self.is_primary_sharer(page) => {
-                self.send(cx, to, page, read_grant(version, Confirm::Nobody));
-                self.send_home(cx, page, Body::Done);
+        match kind {
+            ForwardKind::FwdGetShared if forward.from == self.me && self.is_primary_sharer(page) => {
+                self.send(cx, to, page, read_grant(version, Confirm::None));
+                self.send_home(cx, page, Body::Unblock);
             }
-            Task::Lend => self.send(cx, to, page, read_grant(version, Confirm::Home)),
-            Task::Cede => {
-                let grant =
-                    Grant { mode: Mode::Write, data: Data::Carried, acks, version, confirm: Confirm::Giver };
+            ForwardKind::FwdGetShared => self.send(cx, to, page, read_grant(version, Confirm::Home)),
+            ForwardKind::FwdGetExclusive => {
+                let grant = Grant {
+                    mode: Mode::Write,
+                    data: Data::Carried,
+                    acks,
+                    version,
+                    confirm: Confirm::PreviousOwner,
+                };
                 self.send(cx, to, page, Body::Grant(grant));
                 if let Some(held) = self.held.get_mut(&page) {
                     held.busy().recipient = Some(to);
                 }
                 self.flush_recipient_acks(cx, page);
             }
-            Task::Invalidate => {
+            ForwardKind::Invalidate => {
                 cx.effects.push(Effect::Free { page });
-                self.send(cx, to, page, Body::Ack);
+                self.send(cx, to, page, Body::InvAck);
             }
-            Task::Expel => {
+            ForwardKind::Evict => {
                 cx.effects.push(Effect::Free { page });
-                self.send_home(cx, page, Body::Done);
+                self.send_home(cx, page, Body::Unblock);
             }
         }
         true
@@ -233,10 +238,11 @@ impl Engine {
     ) -> bool {
         let protocol = &*self.config.protocol;
         let idle = self.held.get(&page).is_some_and(|held| held.can_share_now(cx.now, protocol));
-        let shared =
-            idle && (self.ignores(page, Task::Lend) || self.transition(cx, self.me, page, PageEvent::Share));
+        let shared = idle
+            && (self.ignores(page, ForwardKind::FwdGetShared)
+                || self.transition(cx, self.me, page, PageEvent::Share));
         if shared {
-            self.send(cx, to, page, read_grant(version, Confirm::Nobody));
+            self.send(cx, to, page, read_grant(version, Confirm::None));
         }
         shared
     }
@@ -247,9 +253,9 @@ impl Engine {
     }
 
     #[cfg(feature = "mutations")]
-    fn ignores(&self, page: PageId, task: Task) -> bool {
+    fn ignores(&self, page: PageId, kind: ForwardKind) -> bool {
         let state = self.held.get(&page).map_or(PageState::Invalid, |h| h.state);
-        self.config.mutation.is_some_and(|mutation| mutation.ignores(state, task))
+        self.config.mutation.is_some_and(|mutation| mutation.ignores(state, kind))
     }
 
     /// Applies a state transition. If it is illegal, reports a violation by `from` and returns false.
@@ -278,12 +284,12 @@ impl Engine {
     /// Fails the waiters on a lost page, except those that will overwrite all of it.
     pub(super) fn fail_waiters(&mut self, cx: &mut Context, page: PageId) {
         let Some(busy) = self.held.get_mut(&page).and_then(|h| h.busy.as_mut()) else { return };
-        for waiter in busy.waiters.iter().filter(|w| !w.fresh) {
+        for waiter in busy.waiters.iter().filter(|w| !w.overwrite) {
             if let Some(token) = waiter.token {
                 cx.effects.push(Effect::Failed { page, token, error: PageError::Lost });
             }
         }
-        busy.waiters.retain(|w| w.fresh);
+        busy.waiters.retain(|w| w.overwrite);
     }
 
     pub(super) fn hold_until(&self, now: Nanos) -> Nanos {
@@ -295,11 +301,11 @@ fn read_grant(version: u64, confirm: Confirm) -> Body {
     Body::Grant(Grant { mode: Mode::Read, data: Data::Carried, acks: 0, version, confirm })
 }
 
-pub(super) fn event_of(task: Task) -> PageEvent {
-    match task {
-        Task::Lend => PageEvent::Share,
-        Task::Cede => PageEvent::Transfer,
-        Task::Invalidate | Task::Expel => PageEvent::Drop,
+pub(super) fn event_of(kind: ForwardKind) -> PageEvent {
+    match kind {
+        ForwardKind::FwdGetShared => PageEvent::Share,
+        ForwardKind::FwdGetExclusive => PageEvent::Transfer,
+        ForwardKind::Invalidate | ForwardKind::Evict => PageEvent::Drop,
     }
 }
 

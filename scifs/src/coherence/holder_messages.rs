@@ -5,16 +5,22 @@ use super::holder::event_of;
 use super::ids::{MemberNo, Mode, PageId};
 use super::input::{Effect, Violation};
 use super::local_page::PendingForward;
-use super::message::{Body, Confirm, Data, Grant, Order};
+use super::message::{Body, Confirm, Data, ForwardedRequest, Grant};
 use super::page_state::{PageEvent, PageState};
 
 impl Engine {
-    pub(super) fn on_forward(&mut self, cx: &mut Context, from: MemberNo, page: PageId, request: Order) {
+    pub(super) fn on_forward(
+        &mut self,
+        cx: &mut Context,
+        from: MemberNo,
+        page: PageId,
+        request: ForwardedRequest,
+    ) {
         if self.home_of(page) != Some(from) {
             return cx.violation(from, page, Violation::NotHome);
         }
         let held = self.held.get_or_default(page);
-        if let Err(why) = held.state.on(event_of(request.task)) {
+        if let Err(why) = held.state.on(event_of(request.kind)) {
             cx.violation(from, page, why);
         } else if held.busy().forward.is_some() {
             cx.violation(from, page, Violation::Unsolicited);
@@ -33,7 +39,7 @@ impl Engine {
     }
 
     fn on_grant_read(&mut self, cx: &mut Context, from: MemberNo, page: PageId, grant: Grant) {
-        if grant.data == Data::Kept {
+        if grant.data == Data::Upgrade {
             return cx.violation(from, page, Violation::Unsolicited);
         }
         if !self.transition(cx, from, page, PageEvent::GrantRead) {
@@ -41,7 +47,7 @@ impl Engine {
         }
         cx.effects.push(match grant.data {
             Data::Carried => Effect::Fill { page },
-            Data::Zero | Data::Kept => Effect::Zero { page },
+            Data::Zero | Data::Upgrade => Effect::Zero { page },
         });
         self.record_grant(cx, page, grant.version);
         self.confirm(cx, page, grant.confirm, from);
@@ -50,8 +56,8 @@ impl Engine {
     fn on_grant_write(&mut self, cx: &mut Context, from: MemberNo, page: PageId, grant: Grant) {
         let held = self.held.get_or_default(page);
         let fits = match held.state {
-            PageState::WritePending => grant.data != Data::Kept,
-            PageState::UpgradePending => grant.data == Data::Kept,
+            PageState::WritePending => grant.data != Data::Upgrade,
+            PageState::UpgradePending => grant.data == Data::Upgrade,
             _ => false,
         };
         let busy = held.busy();
@@ -123,10 +129,10 @@ impl Engine {
 
     fn confirm(&mut self, cx: &mut Context, page: PageId, confirm: Confirm, supplier: MemberNo) {
         match confirm {
-            Confirm::Nobody => {}
+            Confirm::None => {}
             _ if mutant!(self, DontConfirm) => {}
-            Confirm::Giver => self.send(cx, supplier, page, Body::Got),
-            Confirm::Home => self.send_home(cx, page, Body::Done),
+            Confirm::PreviousOwner => self.send(cx, supplier, page, Body::GrantAck),
+            Confirm::Home => self.send_home(cx, page, Body::Unblock),
         }
     }
 
@@ -139,7 +145,7 @@ impl Engine {
         } else if self.transition(cx, from, page, PageEvent::Release) {
             self.free_transferred(cx, page);
             if !mutant!(self, SkipUnblock) {
-                self.send_home(cx, page, Body::Done);
+                self.send_home(cx, page, Body::Unblock);
             }
         }
         self.advance(cx, page);
@@ -157,7 +163,7 @@ impl Engine {
             } else {
                 self.free_transferred(cx, page);
             }
-            self.send_home(cx, page, Body::Done);
+            self.send_home(cx, page, Body::Unblock);
         }
         self.advance(cx, page);
     }

@@ -7,7 +7,7 @@ use super::engine::{Config, Context, Engine, mutant};
 use super::ids::{ExtentId, MapperId, MemberNo, Mode, PageId};
 use super::input::{Effect, Violation};
 use super::local_page::Waiter;
-use super::message::{Body, Confirm, Data, Grant, Order, Task};
+use super::message::{Body, Confirm, Data, ForwardKind, ForwardedRequest, Grant};
 use super::page_map::PageMap;
 use super::protocol::{GetRequest, Holders, Plan, Source};
 use super::registry::Extent;
@@ -17,11 +17,18 @@ use super::registry::Extent;
 const VERSION_EPOCH_SHIFT: u32 = 32;
 
 impl Engine {
-    pub(super) fn on_get(&mut self, cx: &mut Context, from: MemberNo, page: PageId, mode: Mode, fresh: bool) {
+    pub(super) fn on_get(
+        &mut self,
+        cx: &mut Context,
+        from: MemberNo,
+        page: PageId,
+        mode: Mode,
+        overwrite: bool,
+    ) {
         if mutant!(self, DropQueued) && self.directory.get(&page).is_some_and(|e| e.busy.is_some()) {
             return;
         }
-        self.enqueue(cx, from, page, Request::Get(GetRequest { requester: from, mode, fresh }));
+        self.enqueue(cx, from, page, Request::Get(GetRequest { requester: from, mode, overwrite }));
     }
 
     pub(super) fn on_put(&mut self, cx: &mut Context, from: MemberNo, page: PageId) {
@@ -83,7 +90,7 @@ impl Engine {
         // The previous owner sends `Unblock` only after the new owner's `GrantAck`, so flush both.
         let recipient = holders.writer().filter(|recipient| *recipient != transaction.unblock_from);
         for member in recipient.into_iter().chain([transaction.unblock_from]) {
-            cx.effects.push(Effect::Urge { member, page });
+            cx.effects.push(Effect::FlushAcks { member, page });
         }
     }
 
@@ -106,7 +113,7 @@ impl Engine {
         let mut plan = self.config.protocol.plan(&entry.holders, me, request);
         mutate_plan(&self.config, &mut plan, request);
         if plan.source == Source::Lost {
-            self.send(cx, request.requester, page, Body::Refuse);
+            self.send(cx, request.requester, page, Body::PageLost);
             return None;
         }
         let bump_version = request.mode == Mode::Write && !mutant!(self, ReuseVersion);
@@ -124,18 +131,19 @@ impl Engine {
         let version = entry.version;
         let acks = plan.invalidate.len() as u16;
         for sharer in plan.invalidate.iter() {
-            let invalidate = Order { task: Task::Invalidate, to: request.requester, acks: 0, version };
-            self.send(cx, sharer, page, Body::Order(invalidate));
+            let invalidate =
+                ForwardedRequest { kind: ForwardKind::Invalidate, to: request.requester, acks: 0, version };
+            self.send(cx, sharer, page, Body::Forward(invalidate));
         }
         let (data, supplier) = match plan.source {
             Source::From(supplier) => return self.forward(cx, page, request, supplier, acks, version),
-            Source::Requester => (Data::Kept, None),
+            Source::Requester => (Data::Upgrade, None),
             Source::Zero | Source::Lost => (Data::Zero, None),
         };
         // Without invalidations, FIFO delivery to the requester makes an `Unblock` unnecessary. The exception
         // is a zero grant for a lost page: the page must remain lost if the grant never arrives.
         let wait = acks > 0 || was_lost;
-        let confirm = if wait { Confirm::Home } else { Confirm::Nobody };
+        let confirm = if wait { Confirm::Home } else { Confirm::None };
         let grant = Grant { mode: request.mode, data, acks, version, confirm };
         self.send(cx, request.requester, page, Body::Grant(grant));
         wait.then_some(Transaction {
@@ -156,13 +164,21 @@ impl Engine {
         acks: u16,
         version: u64,
     ) -> Option<Transaction> {
-        let task = if request.mode == Mode::Read { Task::Lend } else { Task::Cede };
-        let is_primary = task == Task::Lend && supplier == self.me && self.is_primary_sharer(page);
+        let kind =
+            if request.mode == Mode::Read { ForwardKind::FwdGetShared } else { ForwardKind::FwdGetExclusive };
+        let is_primary =
+            kind == ForwardKind::FwdGetShared && supplier == self.me && self.is_primary_sharer(page);
         if is_primary && self.share_if_idle(cx, page, request.requester, version) {
             return None;
         }
-        self.send(cx, supplier, page, Body::Order(Order { task, to: request.requester, acks, version }));
-        let unblock_from = if task == Task::Lend && !is_primary { request.requester } else { supplier };
+        self.send(
+            cx,
+            supplier,
+            page,
+            Body::Forward(ForwardedRequest { kind, to: request.requester, acks, version }),
+        );
+        let unblock_from =
+            if kind == ForwardKind::FwdGetShared && !is_primary { request.requester } else { supplier };
         Some(Transaction {
             unblock_from,
             supplier: Some(supplier),
@@ -198,8 +214,8 @@ impl Engine {
             if set.is_empty() {
                 entry.holders = Holders::Untouched;
             }
-            let request = Order { task: Task::Expel, to: me, acks: 0, version };
-            self.send(cx, requester, page, Body::Order(request));
+            let request = ForwardedRequest { kind: ForwardKind::Evict, to: me, acks: 0, version };
+            self.send(cx, requester, page, Body::Forward(request));
             return Some(Transaction {
                 unblock_from: requester,
                 supplier: None,
@@ -211,7 +227,7 @@ impl Engine {
         if requester == me {
             return None;
         }
-        let waiter = Waiter { mapper: MapperId::DIRECT, mode: Mode::Write, fresh: false, token: None };
+        let waiter = Waiter { mapper: MapperId::DIRECT, mode: Mode::Write, overwrite: false, token: None };
         self.request_access(cx, page, waiter);
         None
     }

@@ -56,8 +56,7 @@ impl PageId {
     }
 
     /// Returns the page `n` pages after this one, if it is in the same extent.
-    // RENAME: offset_in_extent
-    pub fn ahead(self, n: u32) -> Option<Self> {
+    pub fn offset_in_extent(self, n: u32) -> Option<Self> {
         let next = Self { segment: self.segment, index: self.index.checked_add(n)? };
         (next.extent() == self.extent()).then_some(next)
     }
@@ -92,8 +91,7 @@ impl MapperId {
     pub const DIRECT: Self = Self(u32::MAX);
 
     /// Returns whether this mapper works on a private copy instead of the shared frame.
-    // RENAME: has_private_copy
-    pub fn copies(self) -> bool {
+    pub fn has_private_copy(self) -> bool {
         self == Self::FILE
     }
 }
@@ -129,11 +127,11 @@ mod tests {
     #[test]
     fn runs_end_with_their_extent() {
         let page = PageId { segment: SegmentId(1), index: EXTENT_PAGES - 2 };
-        assert_eq!(page.ahead(1).map(|p| p.index), Some(EXTENT_PAGES - 1));
-        assert_eq!(page.ahead(2), None);
+        assert_eq!(page.offset_in_extent(1).map(|p| p.index), Some(EXTENT_PAGES - 1));
+        assert_eq!(page.offset_in_extent(2), None);
         assert_eq!(page.extent().last().index, EXTENT_PAGES - 1);
         let last = PageId { segment: SegmentId(1), index: u32::MAX };
-        assert_eq!(last.ahead(1), None);
+        assert_eq!(last.offset_in_extent(1), None);
         assert_eq!(last.extent().last(), last);
     }
 }

@@ -41,8 +41,7 @@ pub struct Fault {
     pub mapper: MapperId,
     pub mode: Mode,
     /// The whole page will be overwritten, so a lost page may be granted as zeros.
-    // RENAME: overwrite
-    pub fresh: bool,
+    pub overwrite: bool,
     /// The number of pages to fetch, including `page`. Clamped to the end of the extent.
     pub run: u16,
     pub token: Token,
@@ -75,8 +74,7 @@ pub enum Effect {
     Send { to: MemberNo, message: Message },
     /// Ask `member`, possibly this node, to stop deferring its `GrantAck` or `Unblock` for this page, because
     /// a request is waiting for it. Only a hint.
-    // RENAME: FlushAcks
-    Urge { member: MemberNo, page: PageId },
+    FlushAcks { member: MemberNo, page: PageId },
     /// Copy the page data from the message being handled into the page's frame.
     Fill { page: PageId },
     /// Give the page a zero-filled frame.
@@ -95,8 +93,7 @@ pub enum Effect {
     /// Deliver `Input::Timer` at time `at`.
     SetTimer { page: PageId, at: Nanos },
     /// The peer violated the protocol and its message was ignored. Log it and close the connection.
-    // RENAME: ProtocolViolation
-    Distrust { peer: MemberNo, page: PageId, why: Violation },
+    ProtocolViolation { peer: MemberNo, page: PageId, why: Violation },
     /// A view was skipped, so local pages may be stale. Leave the cluster and rejoin as a new member.
     Rejoin,
 }

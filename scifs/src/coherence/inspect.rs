@@ -38,8 +38,7 @@ impl Engine {
     }
 
     /// Returns the member whose `GrantAck` for this page is outstanding.
-    // RENAME: transfer_recipient
-    pub fn taker(&self, page: PageId) -> Option<MemberNo> {
+    pub fn transfer_recipient(&self, page: PageId) -> Option<MemberNo> {
         self.held.get(&page)?.busy.as_ref()?.recipient
     }
 
@@ -53,8 +52,7 @@ impl Engine {
     }
 
     /// Returns whether a local or remote request is queued on this page, so that its acks are urgent.
-    // RENAME: awaits_ack
-    pub fn awaits_word(&self, page: PageId) -> bool {
+    pub fn awaits_ack(&self, page: PageId) -> bool {
         let held = self.held.get(&page).and_then(|held| held.busy.as_deref());
         let home = self.directory.get(&page).and_then(|entry| entry.busy.as_deref());
         held.is_some_and(|busy| !busy.waiters.is_empty() || busy.forward.is_some())
@@ -76,16 +74,14 @@ impl Engine {
 
     /// Returns whether a `Fault` for this access would be served immediately. If so, a `MapperId::DIRECT`
     /// access can skip the fault, which would not change any state.
-    // RENAME: is_accessible
-    pub fn is_open(&self, page: PageId, mapper: MapperId, mode: Mode) -> bool {
-        let waiter = Waiter { mapper, mode, fresh: false, token: None };
+    pub fn is_accessible(&self, page: PageId, mapper: MapperId, mode: Mode) -> bool {
+        let waiter = Waiter { mapper, mode, overwrite: false, token: None };
         self.held.get(&page).is_some_and(|held| held.can_serve_now(waiter, &*self.config.protocol))
     }
 
     /// Counts the consecutive accessible pages from `first`, up to `pages` or the end of the extent.
-    // RENAME: accessible_run
-    pub fn open_run(&self, first: PageId, pages: u32, mapper: MapperId, mode: Mode) -> u32 {
-        let waiter = Waiter { mapper, mode, fresh: false, token: None };
+    pub fn accessible_run(&self, first: PageId, pages: u32, mapper: MapperId, mode: Mode) -> u32 {
+        let waiter = Waiter { mapper, mode, overwrite: false, token: None };
         self.run(first, pages, |held| held.can_serve_now(waiter, &*self.config.protocol))
     }
 
@@ -136,8 +132,7 @@ impl Engine {
     }
 
     /// Returns whether, as far as this node knows, its copy must be retained until another member takes it.
-    // RENAME: must_retain
-    pub fn has_to_keep(&self, page: PageId) -> bool {
+    pub fn must_retain(&self, page: PageId) -> bool {
         if self.home_of(page) == Some(self.me) {
             return self.directory.get(&page).is_none_or(|entry| !entry.is_redundant(self.me));
         }
@@ -174,7 +169,7 @@ fn view(page: PageId, held: &LocalPage) -> PageView<'_> {
         mappers: &held.mappers,
         hold_until: held.hold_until,
         // A prefetch shows only in the page state.
-        busy: held.busy.is_some() || held.state.asking(),
+        busy: held.busy.is_some() || held.state.is_pending(),
     }
 }
 
@@ -204,13 +199,13 @@ mod tests {
                     page: page(index),
                     mapper: MapperId::VM,
                     mode,
-                    fresh: false,
+                    overwrite: false,
                     run: 1,
                     token,
                 }),
             );
         }
-        let open = |first, pages| engine.open_run(page(first), pages, MapperId::VM, Mode::Read);
+        let open = |first, pages| engine.accessible_run(page(first), pages, MapperId::VM, Mode::Read);
         let mapped = |first, mode| engine.mapped_run(page(first), 64, MapperId::VM, |has| has == mode);
         assert_eq!([open(3, 64), open(3, 2), open(3, 0), open(6, 64), open(last, 64)], [3, 2, 0, 0, 1]);
         assert_eq!([mapped(3, Mode::Read), mapped(3, Mode::Write), mapped(5, Mode::Write)], [2, 0, 1]);

@@ -38,14 +38,11 @@ pub(super) enum LeavePhase {
 
 /// Why a page still prevents this member from leaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// RENAME: HandoverState
-pub enum Stays {
+pub enum HandoverState {
     /// The page is homed here and no other member holds it. Offer it to one.
-    // RENAME: SoleCopy
-    OnlyHere,
+    SoleCopy,
     /// The page is homed elsewhere. Evict it, or offer it to another member first if the home is full.
-    // RENAME: RemoteHome
-    Away,
+    RemoteHome,
     /// An operation on the page is in progress. Wait for it to complete.
     Busy,
 }
@@ -101,10 +98,9 @@ impl Engine {
 
     fn is_quiescent(&self) -> bool {
         self.directory.values().all(|entry| entry.transaction().is_none())
-            && self
-                .held
-                .iter()
-                .all(|(page, held)| self.home_of(page) == Some(self.me) && held.state != PageState::Ceded)
+            && self.held.iter().all(|(page, held)| {
+                self.home_of(page) == Some(self.me) && held.state != PageState::InTransfer
+            })
     }
 
     /// Sends `Leave` to `members`. Each extent homed here is reported to its registrar and backup in the next
@@ -132,7 +128,7 @@ impl Engine {
                     cx,
                     to,
                     NO_PAGE,
-                    Body::Farewell(Box::new(Report { extents, pages: Vec::new(), last })),
+                    Body::Leave(Box::new(Report { extents, pages: Vec::new(), last })),
                 );
                 if last {
                     break;
@@ -156,7 +152,7 @@ impl Engine {
             known.lost |= lost;
         }
         if report.last {
-            self.send(cx, from, NO_PAGE, Body::Heard);
+            self.send(cx, from, NO_PAGE, Body::LeaveAck);
         }
     }
 
@@ -174,36 +170,35 @@ impl Engine {
     pub(super) fn on_offer(&mut self, cx: &mut Context, page: PageId) {
         if self.leaving.is_none() {
             let (mapper, mode) = (MapperId::DIRECT, Mode::Write);
-            self.request_access(cx, page, Waiter { mapper, mode, fresh: false, token: None });
+            self.request_access(cx, page, Waiter { mapper, mode, overwrite: false, token: None });
         }
     }
 
     /// Iterates in order over the pages after `after` that still prevent this member from leaving.
-    pub fn to_hand_over(&self, after: Option<PageId>) -> impl Iterator<Item = (PageId, Stays)> {
+    pub fn to_hand_over(&self, after: Option<PageId>) -> impl Iterator<Item = (PageId, HandoverState)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let held = self.held.range((from, Bound::Unbounded));
         held.filter_map(|(page, held)| Some((page, self.handover_state_of(page, held)?)))
     }
 
     /// Returns why `page` prevents this member from leaving, or `None` if it does not.
-    // RENAME: handover_state
-    pub fn stays(&self, page: PageId) -> Option<Stays> {
+    pub fn handover_state(&self, page: PageId) -> Option<HandoverState> {
         self.handover_state_of(page, self.held.get(&page)?)
     }
 
-    fn handover_state_of(&self, page: PageId, held: &LocalPage) -> Option<Stays> {
+    fn handover_state_of(&self, page: PageId, held: &LocalPage) -> Option<HandoverState> {
         if self.home_of(page) != Some(self.me) {
             let busy = held.busy.is_some()
-                || held.state.asking()
+                || held.state.is_pending()
                 || !held.mappers.is_empty()
-                || held.state == PageState::Ceded;
-            return Some(if busy { Stays::Busy } else { Stays::Away });
+                || held.state == PageState::InTransfer;
+            return Some(if busy { HandoverState::Busy } else { HandoverState::RemoteHome });
         }
         let entry = self.directory.get(&page)?;
         match entry.transaction() {
-            _ if self.recovery.is_some() => Some(Stays::Busy),
-            Some(_) => Some(Stays::Busy),
-            None => (!self.survives_leave(entry)).then_some(Stays::OnlyHere),
+            _ if self.recovery.is_some() => Some(HandoverState::Busy),
+            Some(_) => Some(HandoverState::Busy),
+            None => (!self.survives_leave(entry)).then_some(HandoverState::SoleCopy),
         }
     }
 

@@ -7,7 +7,7 @@ use scios::Nanos;
 use smallvec::SmallVec;
 
 use super::ids::{MapperId, MemberNo, Mode, Token};
-use super::message::{Confirm, Order, Task};
+use super::message::{Confirm, ForwardKind, ForwardedRequest};
 use super::page_state::{PageEvent, PageState};
 use super::protocol::{Protocol, Revocation};
 
@@ -53,14 +53,14 @@ pub(super) struct Busy {
 pub(super) struct Waiter {
     pub(super) mapper: MapperId,
     pub(super) mode: Mode,
-    pub(super) fresh: bool,
+    pub(super) overwrite: bool,
     /// `None` for a prefetch.
     pub(super) token: Option<Token>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PendingForward {
-    pub(super) request: Order,
+    pub(super) request: ForwardedRequest,
     /// The page's home.
     pub(super) from: MemberNo,
 }
@@ -77,7 +77,7 @@ pub(super) enum Step {
     Install(Waiter),
     Request {
         mode: Mode,
-        fresh: bool,
+        overwrite: bool,
     },
     SetTimer(Nanos),
 }
@@ -144,11 +144,13 @@ impl LocalPage {
         self.busy.is_none()
             && now >= self.hold_until
             && self.state.on(PageEvent::Share).is_ok()
-            && self.conflicts(|_, mode| protocol.revoke_for_forward(mode, Task::Lend)).is_empty()
+            && self
+                .conflicts(|_, mode| protocol.revoke_for_forward(mode, ForwardKind::FwdGetShared))
+                .is_empty()
     }
 
     fn next_for_forward(&self, forward: PendingForward, protocol: &dyn Protocol) -> Step {
-        let conflicts = self.conflicts(|_, mode| protocol.revoke_for_forward(mode, forward.request.task));
+        let conflicts = self.conflicts(|_, mode| protocol.revoke_for_forward(mode, forward.request.kind));
         if conflicts.is_empty() { Step::Perform(forward) } else { Step::Revoke(conflicts) }
     }
 
@@ -228,6 +230,6 @@ impl Busy {
     /// upgrade. It counts as an overwrite only if no waiter needs the old contents.
     fn request(&self) -> Step {
         let mode = self.waiters.iter().map(|w| w.mode).max().unwrap_or(Mode::Read);
-        Step::Request { mode, fresh: mode == Mode::Write && self.waiters.iter().all(|w| w.fresh) }
+        Step::Request { mode, overwrite: mode == Mode::Write && self.waiters.iter().all(|w| w.overwrite) }
     }
 }

@@ -22,42 +22,29 @@ pub struct Message {
 pub enum Body {
     // Home lookup, once per extent and node.
     /// Requester to registrar: look up the extent's home. The first lookup assigns it.
-    // RENAME: HomeLookup
-    Where,
+    HomeLookup,
     /// Registrar to requester: the extent's home.
-    // RENAME: HomeReply
-    Here { home: MemberNo },
+    HomeReply { home: MemberNo },
     /// Registrar to backup, if the registrar is also the home: record that the extent is in use.
-    // RENAME: HomeBackup
-    Note { home: MemberNo },
+    HomeBackup { home: MemberNo },
     /// Backup to registrar: the extent has been recorded.
-    // RENAME: HomeBackupAck
-    Noted,
+    HomeBackupAck,
 
     // Page transactions.
     /// Requester to home: request access. A lost page is granted only for a full-page overwrite.
-    Get {
-        mode: Mode,
-        // RENAME: overwrite
-        fresh: bool,
-    },
+    Get { mode: Mode, overwrite: bool },
     /// Home to holder: a forwarded request.
-    // RENAME: Forward
-    Order(Order),
+    Forward(ForwardedRequest),
     /// Holder or home to requester: access is granted.
     Grant(Grant),
     /// Home to requester: all nodes that held the page have failed.
-    // RENAME: PageLost
-    Refuse,
+    PageLost,
     /// Sharer to requester: the copy has been invalidated.
-    // RENAME: InvAck
-    Ack,
+    InvAck,
     /// New owner to previous owner: the data has arrived and the old frame can be freed.
-    // RENAME: GrantAck
-    Got,
+    GrantAck,
     /// To the home: the transaction is complete.
-    // RENAME: Unblock
-    Done,
+    Unblock,
     /// Holder to home: request an eviction. The home may ignore it.
     Put,
 
@@ -65,27 +52,21 @@ pub enum Body {
     /// To a home or registrar: the sender's pages and known extents.
     Report(Box<Report>),
     /// Home to the previous owner in an interrupted transfer: its copy is current (`keep`) or stale.
-    // RENAME: Resolve
-    Settle { keep: bool },
+    Resolve { keep: bool },
 
     // Graceful leave.
     /// Invites the receiver to fetch the page. Ignored if the receiver has no free memory.
-    // RENAME: Offer
-    Take,
+    Offer,
     /// To all members: the sender starts no more transactions. Lists the extents the receiver may inherit.
-    // RENAME: Leave
-    Farewell(Box<Report>),
+    Leave(Box<Report>),
     /// To the leaving member: all its earlier grants have arrived.
-    // RENAME: LeaveAck
-    Heard,
+    LeaveAck,
 }
 
 /// A request that the home forwards to a holder on behalf of the requester, `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-// RENAME: ForwardedRequest
-pub struct Order {
-    // RENAME: kind
-    pub task: Task,
+pub struct ForwardedRequest {
+    pub kind: ForwardKind,
     pub to: MemberNo,
     /// The number of invalidation acks that the requester must collect.
     pub acks: u16,
@@ -93,19 +74,15 @@ pub struct Order {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-// RENAME: ForwardKind
-pub enum Task {
+pub enum ForwardKind {
     /// Send the requester a copy and remain a sharer.
-    // RENAME: FwdGetShared
-    Lend,
+    FwdGetShared,
     /// Transfer the page and its ownership to the requester.
-    // RENAME: FwdGetExclusive
-    Cede,
+    FwdGetExclusive,
     /// Drop the copy and send `InvAck` to the requester.
     Invalidate,
     /// Drop the copy and send `Unblock` to the home.
-    // RENAME: Evict
-    Expel,
+    Evict,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -122,8 +99,7 @@ pub struct Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Data {
     /// No data: the requester's shared copy is current.
-    // RENAME: Upgrade
-    Kept,
+    Upgrade,
     /// No data: the page is zero-filled, because it is untouched, or lost and about to be overwritten.
     Zero,
     /// The page data follows the message.
@@ -133,11 +109,9 @@ pub enum Data {
 /// The confirmation that the requester sends when a grant is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Confirm {
-    // RENAME: None
-    Nobody,
+    None,
     /// Send `GrantAck` to the previous owner, which then unblocks the home.
-    // RENAME: PreviousOwner
-    Giver,
+    PreviousOwner,
     /// Send `Unblock` to the home.
     Home,
 }
@@ -171,34 +145,29 @@ pub enum HeldAs {
     Shared,
     Exclusive,
     /// Sent to a new owner but not yet acked. The flag tells whether the recipient is still a member.
-    // RENAME: InTransfer
-    Ceded {
-        // RENAME: recipient_alive
-        taker_lives: bool,
+    InTransfer {
+        recipient_alive: bool,
     },
 }
 
 impl Message {
     /// Returns whether this is a completion ack. These are usually off the critical path and can be deferred.
-    // RENAME: is_deferrable_ack
-    pub fn is_word(&self) -> bool {
-        matches!(self.body, Body::Got | Body::Done)
+    pub fn is_deferrable_ack(&self) -> bool {
+        matches!(self.body, Body::GrantAck | Body::Unblock)
     }
 
     /// Returns whether this message is on the critical path of a fault.
-    // RENAME: is_urgent
-    pub fn hurries(&self) -> bool {
-        matches!(self.body, Body::Get { .. } | Body::Order(_) | Body::Grant(_))
+    pub fn is_urgent(&self) -> bool {
+        matches!(self.body, Body::Get { .. } | Body::Forward(_) | Body::Grant(_))
     }
 
     /// Returns whether this message may be delivered before an earlier deferrable ack for the given run.
     pub fn may_overtake(&self, (first, pages): (PageId, u16)) -> bool {
-        self.hurries() && self.is_apart(first, pages)
+        self.is_urgent() && self.is_disjoint(first, pages)
     }
 
     /// Returns whether this message covers no page of the given run.
-    // RENAME: is_disjoint
-    pub fn is_apart(&self, first: PageId, pages: u16) -> bool {
+    pub fn is_disjoint(&self, first: PageId, pages: u16) -> bool {
         let ends_before = |(a, run): (PageId, u16), b: PageId| a.index.saturating_add(run.into()) <= b.index;
         self.page.segment != first.segment
             || ends_before((self.page, self.run), first)

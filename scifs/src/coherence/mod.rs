@@ -41,9 +41,10 @@ pub use engine::{Config, Engine};
 pub use ids::{Epoch, ExtentId, MapperId, MemberNo, Mode, PageId, SegmentId, Token};
 pub use input::{Effect, Fault, Input, Member, PageError, View, Violation};
 pub use inspect::{HomeView, PageView};
-pub use leave::Stays;
+pub use leave::HandoverState;
 pub use message::{
-    Body, Confirm, Data, ExtentReport, Grant, HeldAs, Message, Order, PageReport, Report, Task,
+    Body, Confirm, Data, ExtentReport, ForwardKind, ForwardedRequest, Grant, HeldAs, Message, PageReport,
+    Report,
 };
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;

@@ -3,7 +3,7 @@
 
 use super::copyset::CopySet;
 use super::ids::Mode;
-use super::message::Task;
+use super::message::ForwardKind;
 use super::page_state::PageState;
 use super::protocol::{GetRequest, Holders, Plan, Source};
 
@@ -149,11 +149,11 @@ impl Mutation {
     }
 
     /// Returns whether the holder skips the state transition for a forwarded request.
-    pub(super) fn ignores(self, state: PageState, task: Task) -> bool {
+    pub(super) fn ignores(self, state: PageState, kind: ForwardKind) -> bool {
         match self {
-            Self::AckAndKeep => task == Task::Invalidate,
-            Self::WriteAfterSharing => task == Task::Lend,
-            Self::KeepCopyInUpgrade => task == Task::Invalidate && state == PageState::UpgradePending,
+            Self::AckAndKeep => kind == ForwardKind::Invalidate,
+            Self::WriteAfterSharing => kind == ForwardKind::FwdGetShared,
+            Self::KeepCopyInUpgrade => kind == ForwardKind::Invalidate && state == PageState::UpgradePending,
             _ => false,
         }
     }

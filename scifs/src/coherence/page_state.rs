@@ -44,11 +44,9 @@ pub enum PageState {
     /// The only copy, writable.
     Exclusive,
     /// Sent to a new owner; the frame is retained until the `GrantAck`.
-    // RENAME: InTransfer
-    Ceded,
+    InTransfer,
     /// Like `InTransfer`, with this node's own write request queued at the home.
-    // RENAME: InTransferWritePending
-    CededAskWrite,
+    InTransferWritePending,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -94,8 +92,8 @@ impl PageState {
         Self::Shared,
         Self::UpgradePending,
         Self::Exclusive,
-        Self::Ceded,
-        Self::CededAskWrite,
+        Self::InTransfer,
+        Self::InTransferWritePending,
     ];
 
     /// Returns the state that follows `event`.
@@ -114,19 +112,19 @@ impl PageState {
 
             (S::Shared | S::Exclusive, E::Share) => S::Shared,
             (S::UpgradePending, E::Share) => S::UpgradePending,
-            (S::Shared | S::Exclusive, E::Transfer) => S::Ceded,
-            (S::UpgradePending, E::Transfer) => S::CededAskWrite,
+            (S::Shared | S::Exclusive, E::Transfer) => S::InTransfer,
+            (S::UpgradePending, E::Transfer) => S::InTransferWritePending,
             (S::Shared | S::Exclusive, E::Drop) => S::Invalid,
             (S::UpgradePending, E::Drop) => S::WritePending,
 
-            (S::Ceded, E::Release) => S::Invalid,
-            (S::CededAskWrite, E::Release) => S::WritePending,
-            (S::Ceded, E::Keep) => S::Shared,
+            (S::InTransfer, E::Release) => S::Invalid,
+            (S::InTransferWritePending, E::Release) => S::WritePending,
+            (S::InTransfer, E::Keep) => S::Shared,
 
             (S::Invalid | S::ReadPending | S::WritePending, E::Fence) => S::Invalid,
             (S::Shared | S::UpgradePending | S::AcksPending, E::Fence) => S::Shared,
             (S::Exclusive, E::Fence) => S::Exclusive,
-            (S::Ceded | S::CededAskWrite, E::Fence) => S::Ceded,
+            (S::InTransfer | S::InTransferWritePending, E::Fence) => S::InTransfer,
             (state, event) => return Err(IllegalTransition { state, event }),
         })
     }
@@ -140,15 +138,14 @@ impl PageState {
     }
 
     /// Returns whether this node has an outstanding request for the page.
-    // RENAME: is_pending
-    pub fn asking(self) -> bool {
+    pub fn is_pending(self) -> bool {
         matches!(
             self,
             Self::ReadPending
                 | Self::WritePending
                 | Self::AcksPending
                 | Self::UpgradePending
-                | Self::CededAskWrite
+                | Self::InTransferWritePending
         )
     }
 
@@ -195,23 +192,23 @@ mod tests {
         (S::AcksPending, E::Fence, S::Shared),
         (S::Shared, E::Request(Mode::Write), S::UpgradePending),
         (S::Shared, E::Share, S::Shared),
-        (S::Shared, E::Transfer, S::Ceded),
+        (S::Shared, E::Transfer, S::InTransfer),
         (S::Shared, E::Drop, S::Invalid),
         (S::Shared, E::Fence, S::Shared),
         (S::UpgradePending, E::GrantWrite, S::Exclusive),
         (S::UpgradePending, E::Share, S::UpgradePending),
-        (S::UpgradePending, E::Transfer, S::CededAskWrite),
+        (S::UpgradePending, E::Transfer, S::InTransferWritePending),
         (S::UpgradePending, E::Drop, S::WritePending),
         (S::UpgradePending, E::Fence, S::Shared),
         (S::Exclusive, E::Share, S::Shared),
-        (S::Exclusive, E::Transfer, S::Ceded),
+        (S::Exclusive, E::Transfer, S::InTransfer),
         (S::Exclusive, E::Drop, S::Invalid),
         (S::Exclusive, E::Fence, S::Exclusive),
-        (S::Ceded, E::Release, S::Invalid),
-        (S::Ceded, E::Keep, S::Shared),
-        (S::Ceded, E::Fence, S::Ceded),
-        (S::CededAskWrite, E::Release, S::WritePending),
-        (S::CededAskWrite, E::Fence, S::Ceded),
+        (S::InTransfer, E::Release, S::Invalid),
+        (S::InTransfer, E::Keep, S::Shared),
+        (S::InTransfer, E::Fence, S::InTransfer),
+        (S::InTransferWritePending, E::Release, S::WritePending),
+        (S::InTransferWritePending, E::Fence, S::InTransfer),
     ];
 
     #[test]

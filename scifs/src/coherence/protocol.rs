@@ -6,7 +6,7 @@ use std::fmt;
 
 use super::copyset::CopySet;
 use super::ids::{MapperId, MemberNo, Mode};
-use super::message::Task;
+use super::message::ForwardKind;
 
 /// The directory state of a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -25,7 +25,7 @@ pub enum Holders {
 pub struct GetRequest {
     pub requester: MemberNo,
     pub mode: Mode,
-    pub fresh: bool,
+    pub overwrite: bool,
 }
 
 /// How the home satisfies a request.
@@ -64,7 +64,7 @@ pub trait Protocol: fmt::Debug + Send + Sync {
     fn plan(&self, holders: &Holders, home: MemberNo, request: GetRequest) -> Plan;
 
     /// Returns what to revoke from a mapper with `held` access before executing a forwarded request.
-    fn revoke_for_forward(&self, held: Mode, task: Task) -> Revocation;
+    fn revoke_for_forward(&self, held: Mode, kind: ForwardKind) -> Revocation;
 
     /// Returns what to revoke from `holder` before another local mapper gets the `wanted` access.
     fn revoke_for_local(&self, holder: (MapperId, Mode), wanted: (MapperId, Mode)) -> Revocation;

@@ -60,8 +60,8 @@ impl Engine {
             return;
         };
         for (member, held, _) in reports.iter_mut().filter(|_| !mutant!(self, ForgetResolution)) {
-            if *member == pending.unblock_from && matches!(held, HeldAs::Ceded { .. }) {
-                *held = HeldAs::Ceded { taker_lives: true };
+            if *member == pending.unblock_from && matches!(held, HeldAs::InTransfer { .. }) {
+                *held = HeldAs::InTransfer { recipient_alive: true };
             }
         }
     }
@@ -77,7 +77,7 @@ impl Engine {
         });
         let newest = reports.iter().map(|(_, _, version)| *version).max().unwrap_or(0);
         let transaction = resolution.resolve.map(|(supplier, keep)| {
-            self.send(cx, supplier, page, Body::Settle { keep });
+            self.send(cx, supplier, page, Body::Resolve { keep });
             Transaction {
                 unblock_from: supplier,
                 supplier: None,
@@ -130,13 +130,13 @@ fn from_reports(reports: &Reports) -> Option<Resolution> {
     if !shared.is_empty() {
         return Some(Resolution { holders: Holders::Shared(shared), resolve: stale });
     }
-    let (supplier, _) = find_in_transfer(reports).filter(|(_, taker_lives)| *taker_lives)?;
+    let (supplier, _) = find_in_transfer(reports).filter(|(_, recipient_alive)| *recipient_alive)?;
     Some(Resolution { holders: Holders::Shared(CopySet::one(supplier)), resolve: Some((supplier, true)) })
 }
 
 fn find_in_transfer(reports: &Reports) -> Option<(MemberNo, bool)> {
     reports.iter().find_map(|(member, held, _)| match held {
-        HeldAs::Ceded { taker_lives } => Some((*member, *taker_lives)),
+        HeldAs::InTransfer { recipient_alive } => Some((*member, *recipient_alive)),
         _ => None,
     })
 }

@@ -82,7 +82,7 @@ impl Engine {
             if let Ok(state) = page.state.on(PageEvent::Fence) {
                 page.state = state;
             }
-            if free_transferred && page.state == PageState::Ceded {
+            if free_transferred && page.state == PageState::InTransfer {
                 page.state = PageState::Invalid;
             }
             if let Some(busy) = &mut page.busy {
@@ -175,10 +175,10 @@ impl Engine {
             PageState::Shared if mutant!(self, HideShared) => None,
             PageState::Shared => Some(HeldAs::Shared),
             PageState::Exclusive => Some(HeldAs::Exclusive),
-            PageState::Ceded => {
+            PageState::InTransfer => {
                 let revive = mutant!(self, RestoreStaleCopy);
-                let taker_lives = revive || held.busy.as_deref().is_some_and(|b| b.recipient.is_some());
-                Some(HeldAs::Ceded { taker_lives })
+                let recipient_alive = revive || held.busy.as_deref().is_some_and(|b| b.recipient.is_some());
+                Some(HeldAs::InTransfer { recipient_alive })
             }
             _ => None,
         }

@@ -42,7 +42,7 @@ impl Engine {
     pub(super) fn look_up_home(&mut self, cx: &mut Context, extent: ExtentId) {
         if let std::collections::btree_map::Entry::Vacant(entry) = self.extents.entry(extent) {
             entry.insert(Extent::default());
-            self.send(cx, self.registrars.registrar(extent), extent.first(), Body::Where);
+            self.send(cx, self.registrars.registrar(extent), extent.first(), Body::HomeLookup);
         }
     }
 
@@ -60,7 +60,7 @@ impl Engine {
             Some(Registration { awaiting_backup: Some(waiting), .. }) => waiting.push(from),
             Some(Registration { home, awaiting_backup: None }) => {
                 let home = *home;
-                self.send(cx, from, extent.first(), Body::Here { home });
+                self.send(cx, from, extent.first(), Body::HomeReply { home });
                 if mutant!(self, ForgetRegistration) {
                     self.registered.remove(&extent);
                 }
@@ -87,7 +87,7 @@ impl Engine {
             && registration.home == me
         {
             registration.awaiting_backup.get_or_insert_default();
-            self.send(cx, backup, extent.first(), Body::Note { home: me });
+            self.send(cx, backup, extent.first(), Body::HomeBackup { home: me });
         }
     }
 
@@ -107,7 +107,7 @@ impl Engine {
         home: MemberNo,
     ) {
         self.on_home_reply(cx, from, extent, home);
-        self.send(cx, from, extent.first(), Body::Noted);
+        self.send(cx, from, extent.first(), Body::HomeBackupAck);
     }
 
     pub(super) fn on_home_backup_ack(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
@@ -116,7 +116,7 @@ impl Engine {
         };
         let home = registration.home;
         for requester in registration.awaiting_backup.take().unwrap_or_default() {
-            self.send(cx, requester, extent.first(), Body::Here { home });
+            self.send(cx, requester, extent.first(), Body::HomeReply { home });
         }
     }
 

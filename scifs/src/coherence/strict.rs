@@ -13,7 +13,7 @@
 
 use super::copyset::CopySet;
 use super::ids::{MapperId, MemberNo, Mode};
-use super::message::Task;
+use super::message::ForwardKind;
 use super::protocol::{GetRequest, Holders, Plan, Protocol, Revocation, Source};
 
 #[derive(Clone, Copy, Debug)]
@@ -27,18 +27,20 @@ impl Protocol for Strict {
         }
     }
 
-    fn revoke_for_forward(&self, held: Mode, task: Task) -> Revocation {
-        match (task, held) {
-            (Task::Lend, Mode::Read) => Revocation::Nothing,
-            (Task::Lend, Mode::Write) => Revocation::Write,
-            (Task::Cede | Task::Invalidate | Task::Expel, _) => Revocation::All,
+    fn revoke_for_forward(&self, held: Mode, kind: ForwardKind) -> Revocation {
+        match (kind, held) {
+            (ForwardKind::FwdGetShared, Mode::Read) => Revocation::Nothing,
+            (ForwardKind::FwdGetShared, Mode::Write) => Revocation::Write,
+            (ForwardKind::FwdGetExclusive | ForwardKind::Invalidate | ForwardKind::Evict, _) => {
+                Revocation::All
+            }
         }
     }
 
     /// Applies the single-writer rule between the page cache, which has a private copy, and the other
     /// mappers. Those share the frame, so the hardware keeps them coherent.
     fn revoke_for_local(&self, holder: (MapperId, Mode), wanted: (MapperId, Mode)) -> Revocation {
-        if holder.0.copies() == wanted.0.copies() {
+        if holder.0.has_private_copy() == wanted.0.has_private_copy() {
             return Revocation::Nothing;
         }
         match (holder.1, wanted.1) {
@@ -68,7 +70,7 @@ fn read(holders: &Holders, home: MemberNo, requester: MemberNo) -> Plan {
 
 fn write(holders: &Holders, home: MemberNo, request: GetRequest) -> Plan {
     let source = match holders {
-        Holders::Lost if !request.fresh => {
+        Holders::Lost if !request.overwrite => {
             return Plan { source: Source::Lost, invalidate: CopySet::default(), after: Holders::Lost };
         }
         held if held.contains(request.requester) => Source::Requester,
@@ -105,7 +107,7 @@ mod tests {
     }
 
     fn request(requester: u32, mode: Mode) -> GetRequest {
-        GetRequest { requester: MemberNo(requester), mode, fresh: false }
+        GetRequest { requester: MemberNo(requester), mode, overwrite: false }
     }
 
     #[test]
@@ -123,8 +125,8 @@ mod tests {
     fn read_downgrades_only_the_owner() {
         let plan = Strict.plan(&Holders::Exclusive(MemberNo(1)), HOME, request(2, Mode::Read));
         assert_eq!((plan.source, plan.after), (Source::From(MemberNo(1)), shared(&[1, 2])));
-        assert_eq!(Strict.revoke_for_forward(Mode::Write, Task::Lend), Revocation::Write);
-        assert_eq!(Strict.revoke_for_forward(Mode::Read, Task::Lend), Revocation::Nothing);
+        assert_eq!(Strict.revoke_for_forward(Mode::Write, ForwardKind::FwdGetShared), Revocation::Write);
+        assert_eq!(Strict.revoke_for_forward(Mode::Read, ForwardKind::FwdGetShared), Revocation::Nothing);
     }
 
     #[test]
@@ -132,7 +134,8 @@ mod tests {
         for mode in [Mode::Read, Mode::Write] {
             assert_eq!(Strict.plan(&Holders::Lost, HOME, request(1, mode)).source, Source::Lost);
         }
-        let plan = Strict.plan(&Holders::Lost, HOME, GetRequest { fresh: true, ..request(1, Mode::Write) });
+        let plan =
+            Strict.plan(&Holders::Lost, HOME, GetRequest { overwrite: true, ..request(1, Mode::Write) });
         assert_eq!((plan.source, plan.after), (Source::Zero, Holders::Exclusive(MemberNo(1))));
     }
 

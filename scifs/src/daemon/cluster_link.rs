@@ -45,22 +45,22 @@ impl Membership for ClusterLink {
         self.cluster.get().is_some_and(|cluster| now < cluster.lease_until())
     }
 
-    fn report_break(&self, departures: u64) {
+    fn report_message_loss(&self, departures: u64) {
         if let Some(cluster) = self.cluster.get() {
-            cluster.report_break(departures.saturating_sub(EPOCH_FIRST));
+            cluster.report_message_loss(departures.saturating_sub(EPOCH_FIRST));
         }
     }
 
-    fn reach(&self, member: scios::NodeId) {
+    fn report_unreachable(&self, member: scios::NodeId) {
         if let Some(cluster) = self.cluster.get() {
-            cluster.reach(member);
+            cluster.keep_connected(member);
         }
     }
 
     fn rejoin(&self, reason: &str) {
         tracing::error!(reason, "abandoning this incarnation to rejoin as a new member");
         if let Some(cluster) = self.cluster.get() {
-            cluster.give_up(reason);
+            cluster.abandon(reason);
         }
     }
 }

@@ -9,8 +9,8 @@ use scios::node::{Node, NodeConfig};
 
 use super::StartError;
 use super::hooks::DaemonHooks;
-use crate::fuse::{FilesConfig, FilesStatus, MountSetting, Session};
-use crate::namespace::{Consistency, Founding, Time};
+use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, Session};
+use crate::namespace::{Consistency, RootAttrs, Time};
 
 /// Threads in each worker pool for blocking FUSE requests.
 const POOL_THREADS: usize = 8;
@@ -50,13 +50,13 @@ impl Donor {
         consistency: Consistency,
         workers: usize,
     ) -> Result<Self, StartError> {
-        let founding = Founding {
+        let founding = RootAttrs {
             uid: rustix::process::getuid().as_raw(),
             gid: rustix::process::getgid().as_raw(),
             mode: ROOT_MODE,
             now: now(),
         };
-        let files = FilesConfig { consistency, threads: POOL_THREADS, workers };
+        let files = FuseConfig { consistency, threads_per_pool: POOL_THREADS, workers };
         let hooks = DaemonHooks::new(founding, config.failure_timeout * REQUEST_TIMEOUT_FACTOR, files);
         let node_hooks = Arc::clone(&hooks);
         let node = Arc::new(Node::start(config, node_hooks)?);
@@ -74,7 +74,7 @@ impl Donor {
     /// Hands this node's pages over to other members and leaves the cluster.
     pub fn leave(&self) -> LeaveOutcome {
         if let Some(service) = self.hooks.service() {
-            service.end();
+            service.shutdown();
         }
         self.left.store(true, Ordering::Release);
         match self.node.leave() {
@@ -85,14 +85,18 @@ impl Donor {
     }
 
     /// Mounts the file system and starts serving it.
-    pub(super) fn mount(&self, mountpoint: &Path, setting: &MountSetting) -> Result<Session, StartError> {
+    pub(super) fn mount(
+        &self,
+        mountpoint: &Path,
+        setting: &KernelMountOptions,
+    ) -> Result<Session, StartError> {
         let service =
             self.hooks.service().ok_or_else(|| StartError::Services("service not started".into()))?;
         Ok(service.mount(mountpoint, setting, self.node.registry())?)
     }
 
-    pub(super) fn files_status(&self) -> FilesStatus {
-        self.hooks.service().map(crate::fuse::FilesService::status).unwrap_or_default()
+    pub(super) fn files_status(&self) -> FuseStatus {
+        self.hooks.service().map(crate::fuse::FuseService::status).unwrap_or_default()
     }
 }
 
@@ -101,7 +105,7 @@ impl Drop for Donor {
         if !self.left.load(Ordering::Acquire)
             && let Some(service) = self.hooks.service()
         {
-            service.end();
+            service.shutdown();
         }
     }
 }

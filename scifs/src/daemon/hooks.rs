@@ -8,28 +8,28 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use scios::cluster::{Ended, Machine, NoMachine, Standing, View};
+use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View};
 use scios::memory::Memory;
-use scios::node::{AnyCluster, LifeParts, Upper};
+use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 
 use super::incarnation::IncarnationServices;
-use crate::fuse::{FilesConfig, FilesService};
-use crate::namespace::Founding;
-use crate::pager::{Files, Programs};
-use crate::vm::{Attaching, Vm};
+use crate::fuse::{FuseConfig, FuseService};
+use crate::namespace::RootAttrs;
+use crate::pager::{FileTable, ProcessMappings};
+use crate::vm::{FastPath, Vm};
 
 /// Services that are created with the first incarnation and shared by all later ones.
 struct SharedServices {
-    files: Arc<Files>,
-    service: Arc<FilesService>,
+    files: Arc<FileTable>,
+    service: Arc<FuseService>,
     vm: Arc<Vm>,
 }
 
 pub(super) struct DaemonHooks {
-    founding: Founding,
+    founding: RootAttrs,
     /// The timeout for namespace and pager requests.
     timeout: Duration,
-    config: FilesConfig,
+    config: FuseConfig,
     shared: OnceLock<SharedServices>,
     incarnations: Mutex<BTreeMap<u64, Arc<IncarnationServices>>>,
     /// Finished incarnations whose pages have not been freed yet.
@@ -41,14 +41,14 @@ pub(super) struct DaemonHooks {
 }
 
 impl DaemonHooks {
-    pub(super) fn new(founding: Founding, timeout: Duration, config: FilesConfig) -> Arc<Self> {
+    pub(super) fn new(founding: RootAttrs, timeout: Duration, config: FuseConfig) -> Arc<Self> {
         let (shared, incarnations) = (OnceLock::new(), Mutex::default());
         let (ended, startup_error) = (Mutex::default(), Mutex::default());
         let lost_pages = AtomicBool::new(false);
         Arc::new(Self { founding, timeout, config, shared, incarnations, ended, startup_error, lost_pages })
     }
 
-    pub(super) fn service(&self) -> Option<&FilesService> {
+    pub(super) fn service(&self) -> Option<&FuseService> {
         self.shared.get().map(|shared| &*shared.service)
     }
 
@@ -64,24 +64,24 @@ impl DaemonHooks {
         if let Some(shared) = self.shared.get() {
             return Ok(shared);
         }
-        let files = Files::new(memory);
-        let service = FilesService::start(self.config, Arc::clone(&files))
+        let files = FileTable::new(memory);
+        let service = FuseService::start(self.config, Arc::clone(&files))
             .map_err(|error| format!("cannot start a thread: {error}"))?;
-        let vm = Vm::start(service.for_programs()).map_err(|error| error.to_string())?;
-        service.set_attaching(Arc::clone(&vm) as Arc<dyn Attaching>);
+        let vm = Vm::start(service.vm_host()).map_err(|error| error.to_string())?;
+        service.set_fast_path(Arc::clone(&vm) as Arc<dyn FastPath>);
         let service = Arc::new(service);
         Ok(self.shared.get_or_init(|| SharedServices { files, service, vm }))
     }
 
-    fn start_incarnation(&self, parts: &LifeParts<'_>) -> Result<Arc<IncarnationServices>, String> {
+    fn start_incarnation(&self, parts: &IncarnationContext<'_>) -> Result<Arc<IncarnationServices>, String> {
         let shared = self.shared(parts.memory)?;
         self.free_ended();
-        let cache = shared.service.cache();
-        let watch = shared.service.watch(parts.number);
-        let programs = Arc::clone(&shared.vm) as Arc<dyn Programs>;
-        shared.vm.show(parts.registry);
+        let cache = shared.service.page_cache();
+        let watch = shared.service.namespace_observer(parts.number);
+        let programs = Arc::clone(&shared.vm) as Arc<dyn ProcessMappings>;
+        shared.vm.register_metrics(parts.registry);
         let poll_hook: Weak<Vm> = Arc::downgrade(&shared.vm);
-        parts.rpc.fabric().look_after(poll_hook);
+        parts.rpc.fabric().set_poll_hook(poll_hook);
         IncarnationServices::new(
             parts,
             &shared.files,
@@ -111,8 +111,8 @@ impl fmt::Debug for DaemonHooks {
     }
 }
 
-impl Upper for DaemonHooks {
-    fn begin(&self, parts: &LifeParts<'_>) -> Box<dyn Machine> {
+impl MembershipHooks for DaemonHooks {
+    fn on_start(&self, parts: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
         match self.start_incarnation(parts) {
             Ok(incarnation) => {
                 let machine = incarnation.machine();
@@ -122,27 +122,27 @@ impl Upper for DaemonHooks {
             Err(reason) => {
                 tracing::error!(reason, "cannot start the file system services");
                 *self.startup_error.lock() = Some(reason);
-                Box::new(NoMachine)
+                Box::new(NullStateMachine)
             }
         }
     }
 
-    fn cluster(&self, number: u64, cluster: &Arc<AnyCluster>) {
+    fn on_cluster(&self, number: u64, cluster: &Arc<AnyCluster>) {
         let (Some(incarnation), Some(service)) = (self.incarnation(number), self.service()) else { return };
-        service.begin(number, incarnation.set_cluster(cluster));
+        service.add_incarnation(number, incarnation.set_cluster(cluster));
     }
 
-    fn view(&self, number: u64, view: &Arc<View>) {
+    fn on_view(&self, number: u64, view: &Arc<View>) {
         if let Some(incarnation) = self.incarnation(number) {
             incarnation.on_view(view);
         }
     }
 
-    fn standing(&self, number: u64, standing: Standing) {
+    fn on_standing(&self, number: u64, standing: Standing) {
         let (Some(incarnation), Some(service)) = (self.incarnation(number), self.service()) else { return };
         if standing == Standing::Serving {
             incarnation.pager().serve();
-            service.serve(number);
+            service.activate_incarnation(number);
         } else {
             // New requests are still accepted. They block until the lease is renewed or the incarnation ends.
             incarnation.pager().isolate();
@@ -163,15 +163,15 @@ impl Upper for DaemonHooks {
         handed_over
     }
 
-    fn ended(&self, number: u64, reason: &Ended) {
+    fn on_ended(&self, number: u64, reason: &Termination) {
         tracing::info!(number, ?reason, "incarnation ended");
         if let Some(service) = self.service() {
-            service.end_life(number);
+            service.remove_incarnation(number);
         }
         if let Some(incarnation) = self.incarnations.lock().remove(&number) {
             let locked = incarnation.shutdown();
             if let Some(service) = self.service() {
-                service.lose_locks(&locked);
+                service.on_locks_lost(&locked);
             }
             self.ended.lock().push(incarnation);
         }

@@ -7,51 +7,53 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use scios::cluster::{Machine, View};
+use scios::cluster::{StateMachine, View};
 use scios::memory::{Memory, MemoryError};
 use scios::metrics::Registry;
-use scios::node::{AnyCluster, LifeParts};
+use scios::node::{AnyCluster, IncarnationContext};
 use scios::rpc::Service;
 
 use super::cluster_link::{ClusterLink, EPOCH_FIRST};
 use super::transport::{FUTEX_KINDS, LOCK_KINDS, PeerTransport};
 use crate::coherence::{self, Epoch, MemberNo};
-use crate::fuse::{Present, Turn};
-use crate::namespace::{Founding, NamesClient, Watch};
-use crate::pager::{Files, KernelCache, Membership, NodeMember, NodeView, Pages, PagesConfig, Programs};
-use crate::sync::futex::Waits;
+use crate::fuse::{Backend, ClusterLockGuard};
+use crate::namespace::{NamespaceClient, Observer, RootAttrs};
+use crate::pager::{
+    FileTable, KernelCache, Membership, NodeMember, NodeView, Pager, PagerConfig, ProcessMappings,
+};
+use crate::sync::futex::Futexes;
 use crate::sync::locks::Locks;
 
 /// The services of one incarnation. Created before its RPC endpoint starts.
 pub(super) struct IncarnationServices {
-    namespace: Arc<NamesClient>,
-    pager: Arc<Pages>,
+    namespace: Arc<NamespaceClient>,
+    pager: Arc<Pager>,
     memory: Arc<Memory>,
     link: Arc<ClusterLink>,
     lock_transport: Arc<PeerTransport<Locks>>,
-    futex_transport: Arc<PeerTransport<Waits>>,
+    futex_transport: Arc<PeerTransport<Futexes>>,
     registry: Arc<Registry>,
     me: scios::NodeId,
-    handles: OnceLock<Arc<Present>>,
+    handles: OnceLock<Arc<Backend>>,
     /// Serializes departures cluster-wide. Held until this node has left.
-    leave_guard: OnceLock<Turn>,
+    leave_guard: OnceLock<ClusterLockGuard>,
 }
 
 impl IncarnationServices {
     /// Creates the services and registers them with the RPC endpoint.
     pub(super) fn new(
-        parts: &LifeParts<'_>,
-        files: &Arc<Files>,
-        (cache, programs): (Arc<dyn KernelCache>, Arc<dyn Programs>),
-        watch: Arc<dyn Watch>,
-        (founding, timeout): (&Founding, Duration),
+        parts: &IncarnationContext<'_>,
+        files: &Arc<FileTable>,
+        (cache, programs): (Arc<dyn KernelCache>, Arc<dyn ProcessMappings>),
+        watch: Arc<dyn Observer>,
+        (founding, timeout): (&RootAttrs, Duration),
     ) -> Result<Self, MemoryError> {
         let link = Arc::new(ClusterLink::new(parts.rpc));
         let membership = Arc::clone(&link) as Arc<dyn Membership>;
-        let config = PagesConfig::new(parts.rpc, files, cache, membership);
-        let pager = Pages::new(PagesConfig { programs, patience: timeout, ..config })?;
-        pager.show(parts.registry);
-        let namespace = NamesClient::new(parts.rpc, founding, timeout, watch);
+        let config = PagerConfig::new(parts.rpc, files, cache, membership);
+        let pager = Pager::new(PagerConfig { processes: programs, isolation_timeout: timeout, ..config })?;
+        pager.register_metrics(parts.registry);
+        let namespace = NamespaceClient::new(parts.rpc, founding, timeout, watch);
         let (lock_transport, futex_transport) =
             (PeerTransport::new(&pager, &link), PeerTransport::new(&pager, &link));
         parts.rpc.serve(LOCK_KINDS, Arc::clone(&lock_transport) as Arc<dyn Service>);
@@ -70,19 +72,19 @@ impl IncarnationServices {
         })
     }
 
-    pub(super) fn machine(&self) -> Box<dyn Machine> {
+    pub(super) fn machine(&self) -> Box<dyn StateMachine> {
         self.namespace.machine()
     }
 
     /// Connects the services to the cluster and returns the handles that the FUSE layer uses.
-    pub(super) fn set_cluster(&self, cluster: &Arc<AnyCluster>) -> Arc<Present> {
+    pub(super) fn set_cluster(&self, cluster: &Arc<AnyCluster>) -> Arc<Backend> {
         self.namespace.set_cluster(cluster);
         self.link.set_cluster(cluster);
-        let handles = || Present {
-            names: Arc::clone(&self.namespace),
-            pages: Arc::clone(&self.pager),
+        let handles = || Backend {
+            namespace: Arc::clone(&self.namespace),
+            pager: Arc::clone(&self.pager),
             locks: OnceLock::new(),
-            waits: OnceLock::new(),
+            futexes: OnceLock::new(),
             cluster: Arc::clone(cluster),
             memory: Arc::clone(&self.memory),
         };
@@ -93,39 +95,39 @@ impl IncarnationServices {
     /// services, which need its member number.
     pub(super) fn on_view(&self, view: &View) {
         for member in view.members() {
-            self.pager.free_memory().begin(member.number, member.memory);
+            self.pager.free_memory().add_member(member.number, member.memory);
         }
         let view = node_view(view);
-        self.pager.view(&view);
+        self.pager.apply_view(&view);
         let Some(me) = view.members.iter().find(|member| member.node == self.me) else { return };
         let Some(handles) = self.handles.get() else { return };
         let me = MemberNo(me.number);
         match handles.locks.get() {
-            Some(locks) => locks.view(engine_view(&view)),
+            Some(locks) => locks.on_view(engine_view(&view)),
             None => self.start_locks(handles, me, &view),
         }
-        match handles.waits.get() {
-            Some(waits) => waits.view(engine_view(&view)),
+        match handles.futexes.get() {
+            Some(waits) => waits.on_view(engine_view(&view)),
             None => self.start_futexes(handles, me, &view),
         }
         self.lock_transport.deliver_deferred();
         self.futex_transport.deliver_deferred();
     }
 
-    fn start_locks(&self, handles: &Present, me: MemberNo, view: &NodeView) {
+    fn start_locks(&self, handles: &Backend, me: MemberNo, view: &NodeView) {
         let transport = Arc::clone(&self.lock_transport);
         let locks = handles.locks.get_or_init(|| Locks::new(me, engine_view(view), transport));
         self.lock_transport.set(locks);
     }
 
-    fn start_futexes(&self, handles: &Present, me: MemberNo, view: &NodeView) {
+    fn start_futexes(&self, handles: &Backend, me: MemberNo, view: &NodeView) {
         let transport = Arc::clone(&self.futex_transport);
         let waits =
-            handles.waits.get_or_init(|| Waits::new(me, engine_view(view), transport, &self.registry));
+            handles.futexes.get_or_init(|| Futexes::new(me, engine_view(view), transport, &self.registry));
         self.futex_transport.set(waits);
     }
 
-    pub(super) fn pager(&self) -> &Arc<Pages> {
+    pub(super) fn pager(&self) -> &Arc<Pager> {
         &self.pager
     }
 
@@ -137,10 +139,10 @@ impl IncarnationServices {
     /// Waits until no other node is leaving. Returns `false` if there is no quorum to hand pages over to.
     pub(super) fn wait_to_leave(&self) -> bool {
         let Some(handles) = self.handles.get() else { return false };
-        if let Some(guard) = handles.wait_to_leave() {
+        if let Some(guard) = handles.acquire_leave_lock() {
             self.leave_guard.get_or_init(|| guard);
         }
-        handles.cluster.may_act()
+        handles.cluster.has_lease()
     }
 
     /// Hands all pages over to other members. Returns the cluster's departure count at completion, or `None`
@@ -155,9 +157,9 @@ impl IncarnationServices {
         self.pager.end();
         self.namespace.end();
         let locks = self.handles.get().and_then(|handles| handles.locks.get());
-        let locked = locks.map(|locks| locks.end()).unwrap_or_default();
-        if let Some(waits) = self.handles.get().and_then(|handles| handles.waits.get()) {
-            waits.end();
+        let locked = locks.map(|locks| locks.shutdown()).unwrap_or_default();
+        if let Some(waits) = self.handles.get().and_then(|handles| handles.futexes.get()) {
+            waits.shutdown();
         }
         locked
     }

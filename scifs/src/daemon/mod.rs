@@ -16,7 +16,7 @@ use scios::node::{Node, NodeConfig, NodeError};
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::fuse::{FilesStatus, MountError, MountSetting, Session};
+use crate::fuse::{FuseStatus, KernelMountOptions, MountError, Session};
 use crate::namespace::Consistency;
 
 pub use donor::{Donor, LeaveOutcome};
@@ -26,7 +26,7 @@ pub use donor::{Donor, LeaveOutcome};
 pub struct MountConfig {
     pub node: NodeConfig,
     pub mountpoint: PathBuf,
-    pub setting: MountSetting,
+    pub setting: KernelMountOptions,
     /// The number of FUSE worker threads, or 0 for the default.
     pub workers: usize,
     /// The consistency model of new files.
@@ -50,7 +50,7 @@ pub enum StartError {
 pub struct MountStatus {
     pub mountpoint: PathBuf,
     #[serde(flatten)]
-    pub files: FilesStatus,
+    pub files: FuseStatus,
 }
 
 const WORKERS_DEFAULT: usize = 4;

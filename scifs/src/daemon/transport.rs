@@ -14,9 +14,9 @@ use scios::rpc::{Incoming, Responder, Service};
 
 use super::cluster_link::ClusterLink;
 use crate::coherence::MemberNo;
-use crate::pager::{Membership, Pages};
-use crate::sync::Post;
-use crate::sync::futex::{self, Waits};
+use crate::pager::{Membership, Pager};
+use crate::sync::Transport;
+use crate::sync::futex::{self, Futexes};
 use crate::sync::locks::{self, Locks};
 
 pub(super) const LOCK_KINDS: RangeInclusive<u16> = 288..=303;
@@ -33,7 +33,7 @@ pub(super) trait Protocol: Send + Sync + 'static {
 
 /// Sends and delivers the messages of one service.
 pub(super) struct PeerTransport<P: Protocol> {
-    pager: Arc<Pages>,
+    pager: Arc<Pager>,
     link: Arc<ClusterLink>,
     /// Unset until the first view arrives.
     service: OnceLock<Weak<P>>,
@@ -45,7 +45,7 @@ pub(super) struct PeerTransport<P: Protocol> {
 const DEFERRED_MAX: usize = 65_536;
 
 impl<P: Protocol> PeerTransport<P> {
-    pub(super) fn new(pager: &Arc<Pages>, link: &Arc<ClusterLink>) -> Arc<Self> {
+    pub(super) fn new(pager: &Arc<Pager>, link: &Arc<ClusterLink>) -> Arc<Self> {
         Arc::new(Self {
             pager: Arc::clone(pager),
             link: Arc::clone(link),
@@ -66,7 +66,7 @@ impl<P: Protocol> PeerTransport<P> {
         // Hold the lock throughout, so that newer messages cannot overtake deferred ones.
         let mut deferred = self.deferred.lock();
         for (node, message) in std::mem::take(&mut *deferred) {
-            if self.pager.knows(node) {
+            if self.pager.is_member(node) {
                 self.deliver(&service, node, message);
             } else if P::epoch(&message) >= self.pager.epoch() {
                 deferred.push((node, message));
@@ -75,7 +75,7 @@ impl<P: Protocol> PeerTransport<P> {
     }
 
     fn deliver(&self, service: &P, node: NodeId, message: P::Message) {
-        if let Some(from) = self.pager.heard(node, P::epoch(&message)) {
+        if let Some(from) = self.pager.accept_message(node, P::epoch(&message)) {
             service.receive(from, message);
         }
     }
@@ -90,14 +90,14 @@ impl<P: Protocol> PeerTransport<P> {
     }
 }
 
-impl<P: Protocol> Post<P::Message> for PeerTransport<P> {
+impl<P: Protocol> Transport<P::Message> for PeerTransport<P> {
     fn send(&self, to: MemberNo, message: &P::Message) {
-        if !self.pager.post(to, P::epoch(message), message) {
+        if !self.pager.send_message(to, P::epoch(message), message) {
             tracing::debug!(?to, service = P::NAME, "dropping a message to an unknown member");
         }
     }
 
-    fn distrust(&self, peer: MemberNo, reason: &dyn Display) {
+    fn report_violation(&self, peer: MemberNo, reason: &dyn Display) {
         tracing::warn!(?peer, %reason, service = P::NAME, "protocol violation; disconnecting the peer");
         self.link.disconnect(peer);
     }
@@ -120,7 +120,7 @@ impl<P: Protocol> Service for PeerTransport<P> {
             }
         };
         match self.service.get() {
-            Some(service) if self.pager.knows(peer) && self.deferred.lock().is_empty() => {
+            Some(service) if self.pager.is_member(peer) && self.deferred.lock().is_empty() => {
                 if let Some(service) = service.upgrade() {
                     self.deliver(&service, peer, message);
                 }
@@ -141,17 +141,17 @@ impl Protocol for Locks {
         message.epoch.0
     }
     fn receive(&self, from: MemberNo, message: Self::Message) {
-        self.message(from, message);
+        self.on_message(from, message);
     }
 }
 
-impl Protocol for Waits {
+impl Protocol for Futexes {
     type Message = futex::Message;
     const NAME: &'static str = "futex";
     fn epoch(message: &Self::Message) -> u64 {
         message.epoch.0
     }
     fn receive(&self, from: MemberNo, message: Self::Message) {
-        self.message(from, message);
+        self.on_message(from, message);
     }
 }

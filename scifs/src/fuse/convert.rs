@@ -6,8 +6,8 @@ use fuser::{FileAttr, FileType, INodeNo, TimeOrNow};
 use rustix::io::Errno;
 use scios::limits::PAGE_BYTES;
 
-use crate::namespace::{self, Attr, Found, Kind, NameError, Time};
-use crate::pager::{self, Files, PageFault};
+use crate::namespace::{self, Attr, Kind, NamespaceError, QueryResult, Time};
+use crate::pager::{self, FileTable, PagerError};
 
 /// The page size, for arithmetic on file offsets.
 pub(super) const PAGE: u64 = PAGE_BYTES as u64;
@@ -54,7 +54,7 @@ pub(super) fn file_type(kind: Kind) -> FileType {
     }
 }
 
-pub(super) fn file_attr(attr: &Attr, files: &Files) -> FileAttr {
+pub(super) fn file_attr(attr: &Attr, files: &FileTable) -> FileAttr {
     FileAttr {
         ino: INodeNo(attr.inode),
         kind: file_type(attr.kind),
@@ -76,7 +76,7 @@ pub(super) fn file_attr(attr: &Attr, files: &Files) -> FileAttr {
 
 /// Computes `st_blocks` from the pages resident on this node. A value below the size makes copy tools look
 /// for holes. It is never 0 for a non-empty file, which some tools would treat as one large hole.
-fn blocks(attr: &Attr, files: &Files) -> u64 {
+fn blocks(attr: &Attr, files: &FileTable) -> u64 {
     let total = attr.size.next_multiple_of(PAGE) / 512;
     if attr.kind != Kind::File {
         return total;
@@ -94,16 +94,16 @@ pub(super) fn pager_layout(layout: &namespace::Layout) -> pager::Layout {
 }
 
 /// Extracts the attributes from the result of a lookup or getattr query.
-pub(super) fn queried_attr(result: Result<Found, NameError>) -> Result<Attr, Errno> {
+pub(super) fn queried_attr(result: Result<QueryResult, NamespaceError>) -> Result<Attr, Errno> {
     match result.map_err(namespace_errno)? {
-        Found::Attr(attr) => Ok(attr),
+        QueryResult::Attr(attr) => Ok(attr),
         _ => Err(unexpected_response("getattr")),
     }
 }
 
 /// Maps a namespace error to an errno, and logs it unless it is an ordinary POSIX error.
-pub(super) fn namespace_errno(error: NameError) -> Errno {
-    if !matches!(error, NameError::Refused(_)) {
+pub(super) fn namespace_errno(error: NamespaceError) -> Errno {
+    if !matches!(error, NamespaceError::Fs(_)) {
         tracing::warn!(%error, "namespace request failed");
     }
     error.errno()
@@ -115,15 +115,15 @@ pub(super) fn unexpected_response(request: &'static str) -> Errno {
     Errno::IO
 }
 
-pub(super) fn pager_errno(error: PageFault) -> Errno {
+pub(super) fn pager_errno(error: PagerError) -> Errno {
     tracing::debug!(%error, "page request failed");
     match error {
-        PageFault::Full => Errno::NOSPC,
-        PageFault::Gone => Errno::STALE,
-        PageFault::Range => Errno::FBIG,
-        PageFault::Busy => Errno::AGAIN,
-        PageFault::Memory => Errno::NFILE,
-        PageFault::Lost | PageFault::Ended => Errno::IO,
+        PagerError::Full => Errno::NOSPC,
+        PagerError::Deleted => Errno::STALE,
+        PagerError::Range => Errno::FBIG,
+        PagerError::Busy => Errno::AGAIN,
+        PagerError::NoMemfd => Errno::NFILE,
+        PagerError::Lost | PagerError::MembershipEnded => Errno::IO,
     }
 }
 

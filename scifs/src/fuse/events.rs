@@ -11,9 +11,9 @@ use crossbeam_channel::{Receiver, Sender};
 
 use super::convert::{PAGE, pager_layout};
 use super::size::publish;
-use super::state::{Completion, MountState, Pool, Present, resize_lock_id};
-use crate::namespace::{Attr, Consequences, Event, Found, Inode, Layout, Query, Watch};
-use crate::pager::{File, Files, KernelCache};
+use super::state::{Backend, Completion, MountState, Pool, resize_lock_id};
+use crate::namespace::{Attr, Event, EventStatus, Inode, Layout, Observer, Query, QueryResult};
+use crate::pager::{File, FileTable, KernelCache};
 
 /// An input of the event thread.
 pub(super) enum Message {
@@ -38,29 +38,29 @@ pub(super) enum Message {
 /// Receives the namespace callbacks of one incarnation. Never blocks.
 pub(super) struct NamespaceObserver {
     pub(super) incarnation: u64,
-    pub(super) files: Arc<Files>,
+    pub(super) files: Arc<FileTable>,
     pub(super) state: Weak<MountState>,
     /// Disconnected after shutdown, when events no longer matter.
     pub(super) events: Sender<Message>,
 }
 
-impl Watch for NamespaceObserver {
-    fn event(&self, index: u64, event: Event) -> Consequences {
+impl Observer for NamespaceObserver {
+    fn event(&self, index: u64, event: Event) -> EventStatus {
         let incarnation = self.incarnation;
         let status = match event {
-            Event::Grown { inode, .. } if self.files.get(inode).is_none() => return Consequences::Done,
-            Event::Relaid { inode, layout, .. } if self.files.get(inode).is_none() => {
+            Event::Grown { inode, .. } if self.files.get(inode).is_none() => return EventStatus::Done,
+            Event::LayoutChanged { inode, layout, .. } if self.files.get(inode).is_none() => {
                 let _ = self.events.send(Message::UntrackedLayout { incarnation, inode, layout });
-                return Consequences::Done;
+                return EventStatus::Done;
             }
-            Event::Consistency { .. } => return Consequences::Done,
-            Event::Grown { .. } | Event::Relaid { .. } => Consequences::Later,
-            _ => Consequences::Done,
+            Event::Consistency { .. } => return EventStatus::Done,
+            Event::Grown { .. } | Event::LayoutChanged { .. } => EventStatus::Deferred,
+            _ => EventStatus::Done,
         };
-        self.events.send(Message::Event { incarnation, index, event }).map_or(Consequences::Done, |()| status)
+        self.events.send(Message::Event { incarnation, index, event }).map_or(EventStatus::Done, |()| status)
     }
 
-    fn tell_size(&self, inode: Inode, done: Box<dyn FnOnce() + Send>) {
+    fn recall_size(&self, inode: Inode, done: Box<dyn FnOnce() + Send>) {
         let Some(state) = self.state.upgrade() else { return done() };
         let Some(backend) = state.backends.get(self.incarnation) else { return done() };
         // If the pool is full, the requester repeats the recall.
@@ -74,7 +74,7 @@ impl Watch for NamespaceObserver {
         self.state.upgrade().is_some_and(|state| state.open_files.is_open(inode))
     }
 
-    fn correct(&self, index: u64, attr: &mut Attr) {
+    fn merge_local_writes(&self, index: u64, attr: &mut Attr) {
         if let Some(file) = self.files.get(attr.inode) {
             attr.size = file.size_at(index, attr.size);
         }
@@ -100,7 +100,7 @@ impl EventLoop {
                 }
                 Message::UntrackedLayout { incarnation, inode, layout } => {
                     if let Some(backend) = self.state.backends.get(incarnation) {
-                        backend.pages.relayout_unseen(inode, &pager_layout(&layout));
+                        backend.pager.discard_stale_segments(inode, &pager_layout(&layout));
                     }
                 }
                 Message::Activate { incarnation } => self.state.activate(incarnation),
@@ -109,22 +109,22 @@ impl EventLoop {
         }
     }
 
-    fn apply(&self, backend: &Arc<Present>, index: u64, event: Event) {
+    fn apply(&self, backend: &Arc<Backend>, index: u64, event: Event) {
         let ack = || {
-            let namespace = Arc::clone(&backend.names);
-            Completion::new(move || namespace.consequences_done(index))
+            let namespace = Arc::clone(&backend.namespace);
+            Completion::new(move || namespace.complete_event(index))
         };
         match event {
             Event::Grown { inode, size } => {
                 let Some(file) = self.state.files.get(inode) else { return ack().run() };
-                file.resize(index, size);
+                file.update_size(index, size);
                 if self.state.open_files.is_open(inode) {
                     self.queue(CacheUpdate { file, stale: Vec::new(), done: ack() });
                 } else {
                     ack().run();
                 }
             }
-            Event::Relaid { inode, size, layout } => {
+            Event::LayoutChanged { inode, size, layout } => {
                 self.change_layout(backend, inode, index, size, &layout, ack())
             }
             Event::Orphaned { inode } => self.state.open_files.on_orphaned(inode),
@@ -146,7 +146,7 @@ impl EventLoop {
     /// already sees the new layout.
     fn change_layout(
         &self,
-        backend: &Present,
+        backend: &Backend,
         inode: Inode,
         index: u64,
         size: u64,
@@ -154,9 +154,9 @@ impl EventLoop {
         done: Completion,
     ) {
         let Some(file) = self.state.files.get(inode) else { return done.run() };
-        backend.pages.relayout(&file, &pager_layout(layout), (index, size));
+        backend.pager.apply_layout(&file, &pager_layout(layout), (index, size));
         // This includes pages made stale by a refresh that overtook the event.
-        let stale = file.take_undropped();
+        let stale = file.take_stale_ranges();
         self.queue(CacheUpdate { file, stale, done });
     }
 
@@ -167,10 +167,10 @@ impl EventLoop {
         }
     }
 
-    fn delete(&self, backend: &Present, inode: Inode) {
+    fn delete(&self, backend: &Backend, inode: Inode) {
         self.state.open_files.forget_released(inode);
         self.state.mtimes.forget(inode);
-        backend.pages.forget(inode);
+        backend.pager.delete_file(inode);
         if let Ok(locks) = backend.locks() {
             locks.forget(inode);
             locks.forget(resize_lock_id(inode));
@@ -178,7 +178,7 @@ impl EventLoop {
     }
 
     /// Reconciles all known files with a replica that was restored from a snapshot and so skipped events.
-    fn resynchronize(&self, backend: &Arc<Present>) {
+    fn resynchronize(&self, backend: &Arc<Backend>) {
         self.state.open_files.forget_all_released();
         // Recall size delegations that were granted without knowing that the files are open here.
         let (open, job_backend) = (self.state.open_files.inodes(), Arc::clone(backend));
@@ -191,8 +191,8 @@ impl EventLoop {
         });
         for file in self.state.files.all() {
             let inode = file.inode();
-            match backend.names.local_at(&Query::File { inode }) {
-                Ok((index, Found::File(info))) => {
+            match backend.namespace.query_local_with_index(&Query::File { inode }) {
+                Ok((index, QueryResult::File(info))) => {
                     let done = Completion::new(|| ());
                     self.change_layout(backend, inode, index, info.attr.size, &info.layout, done);
                 }
@@ -201,7 +201,7 @@ impl EventLoop {
             }
         }
         // Every member must release an orphan, even one that it has never seen.
-        for inode in backend.names.orphans() {
+        for inode in backend.namespace.orphans() {
             self.state.open_files.on_orphaned(inode);
         }
     }
@@ -221,7 +221,7 @@ impl CacheUpdate {
         let inode = self.file.inode();
         for &(first, last) in &self.stale {
             let pages = u64::from(last - first) + 1;
-            state.page_cache.drop_pages(inode, u64::from(first) * PAGE, pages * PAGE);
+            state.page_cache.invalidate(inode, u64::from(first) * PAGE, pages * PAGE);
         }
         // This is needed after a truncation too, since an earlier one may have left a smaller `i_size`.
         state.extend_mappings(&self.file);

@@ -23,10 +23,10 @@ use super::ops::{attr, dir, io, ioctl, lock, open, sparse, xattr};
 use super::reply::{Reply, RequestMetrics, SendValue};
 use super::session::negotiate;
 use super::size::extend::WriteRequest;
-use super::state::{MountState, Pool, Present, mark_fuse_worker};
+use super::state::{Backend, MountState, Pool, mark_fuse_worker};
 use super::workarounds::WritebackBarrier;
-use crate::namespace::{Changes, Make, Query};
-use crate::sync::locks::{LockRequest, Space};
+use crate::namespace::{AttrChanges, NewInode, Query};
+use crate::sync::locks::{LockRequest, LockSpace};
 
 /// The inclusive end of a lock that covers the whole file.
 const OFFSET_MAX: u64 = i64::MAX as u64;
@@ -49,12 +49,12 @@ impl SciFs {
     fn blocking<R: SendValue>(
         &self,
         reply: Reply<R>,
-        operation: impl FnOnce(&Present) -> Result<R::Value, Errno> + Send + 'static,
+        operation: impl FnOnce(&Backend) -> Result<R::Value, Errno> + Send + 'static,
     ) {
         self.state.reply_from(Pool::Namespace, reply, |_, backend| operation(backend));
     }
 
-    fn create_inode(&self, entry: Entry, kind: Make, mode: u32, owner: Owner, reply: Reply<ReplyEntry>) {
+    fn create_inode(&self, entry: Entry, kind: NewInode, mode: u32, owner: Owner, reply: Reply<ReplyEntry>) {
         self.state.reply_from(Pool::Namespace, reply, move |state, backend| {
             Ok(file_attr(&dir::create(backend, entry, kind, mode, owner)?, &state.files))
         });
@@ -65,7 +65,7 @@ impl SciFs {
         &self,
         name: &OsStr,
         reply: Reply<R>,
-        operation: impl FnOnce(&Present, Vec<u8>) -> Result<R::Value, Errno> + Send + 'static,
+        operation: impl FnOnce(&Backend, Vec<u8>) -> Result<R::Value, Errno> + Send + 'static,
     ) {
         if xattr::is_unsupported(name.as_bytes()) {
             return reply.error(Errno::OPNOTSUPP);
@@ -131,7 +131,7 @@ impl Filesystem for SciFs {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let changes = move || Changes {
+        let changes = move || AttrChanges {
             mode: mode.map(|mode| mode & 0o7777),
             uid,
             gid,
@@ -185,7 +185,7 @@ impl Filesystem for SciFs {
         reply: ReplyEntry,
     ) {
         let reply = self.begin("mkdir", req, reply);
-        self.create_inode(Entry::new(parent, name), Make::Directory, mode, owner, reply);
+        self.create_inode(Entry::new(parent, name), NewInode::Directory, mode, owner, reply);
     }
 
     fn symlink(
@@ -197,7 +197,7 @@ impl Filesystem for SciFs {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let kind = Make::SymLink { target: target.as_os_str().as_bytes().to_vec() };
+        let kind = NewInode::SymLink { target: target.as_os_str().as_bytes().to_vec() };
         self.create_inode(Entry::new(parent, name), kind, 0o777, owner, self.begin("symlink", req, reply));
     }
 
@@ -421,7 +421,8 @@ impl Filesystem for SciFs {
     ) {
         let reply = self.begin("getlk", req, reply);
         let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
-        let request = LockRequest { space: Space::Posix, owner, pid, start, end, kind, wait: false, handle };
+        let request =
+            LockRequest { space: LockSpace::Posix, owner, pid, start, end, kind, wait: false, handle };
         lock::test(&self.state, ino.0, request, reply);
     }
 
@@ -440,7 +441,7 @@ impl Filesystem for SciFs {
     ) {
         let reply = self.begin(if wait { "setlkw" } else { "setlk" }, req, reply);
         let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
-        let request = LockRequest { space: Space::Posix, owner, pid, start, end, kind, wait, handle };
+        let request = LockRequest { space: LockSpace::Posix, owner, pid, start, end, kind, wait, handle };
         lock::set(&self.state, ino.0, request, reply);
     }
 
@@ -460,7 +461,7 @@ impl Filesystem for SciFs {
         // The kernel derives its lock owner from the address of the `struct file`, which can be reused before
         // RELEASE arrives. Handles are never reused.
         let (owner, start, end) = (handle, 0, OFFSET_MAX);
-        let request = LockRequest { space: Space::Flock, owner, pid, start, end, kind, wait, handle };
+        let request = LockRequest { space: LockSpace::Flock, owner, pid, start, end, kind, wait, handle };
         lock::set(&self.state, ino.0, request, reply);
     }
 

@@ -27,7 +27,7 @@ mod state;
 mod vm_host;
 mod workarounds;
 
-pub use mount::{MountError, MountSetting};
-pub use service::{FilesConfig, FilesService, FilesStatus};
+pub use mount::{KernelMountOptions, MountError};
+pub use service::{FuseConfig, FuseService, FuseStatus};
 pub use session::{Session, negotiate};
-pub use state::{Present, Turn};
+pub use state::{Backend, ClusterLockGuard};

@@ -20,8 +20,7 @@ use thiserror::Error;
 
 /// The mount options that the kernel interprets.
 #[derive(Clone, Debug)]
-// RENAME: KernelMountOptions
-pub struct MountSetting {
+pub struct KernelMountOptions {
     /// The source column in the mount table.
     pub source: String,
     pub read_only: bool,
@@ -40,8 +39,7 @@ pub enum MountError {
     #[error("cannot mount on {path}: {source}; create the directory first: mkdir -p {path}")]
     MountPoint { path: PathBuf, source: io::Error },
     #[error("mount point {path} is not a directory")]
-    // RENAME: NotADirectory
-    NotAFolder { path: PathBuf },
+    NotADirectory { path: PathBuf },
     #[error("cannot open /dev/fuse: {source}; run `modprobe fuse`, or give the container --device /dev/fuse")]
     Device { source: io::Error },
     #[error("failed to mount {path}: {source}")]
@@ -64,11 +62,11 @@ fn permission_hint(stderr: &str) -> &'static str {
 const FS_TYPE: &str = "fuse.scifs";
 
 /// Mounts on `path` and returns the connection's `/dev/fuse` descriptor.
-pub(super) fn mount(path: &Path, config: &MountSetting) -> Result<File, MountError> {
+pub(super) fn mount(path: &Path, config: &KernelMountOptions) -> Result<File, MountError> {
     let metadata =
         std::fs::metadata(path).map_err(|source| MountError::MountPoint { path: path.into(), source })?;
     if !metadata.is_dir() {
-        return Err(MountError::NotAFolder { path: path.into() });
+        return Err(MountError::NotADirectory { path: path.into() });
     }
     if rustix::process::geteuid().is_root() {
         mount_as_root(path, metadata.mode(), config)
@@ -77,7 +75,7 @@ pub(super) fn mount(path: &Path, config: &MountSetting) -> Result<File, MountErr
     }
 }
 
-fn mount_as_root(path: &Path, mode: u32, config: &MountSetting) -> Result<File, MountError> {
+fn mount_as_root(path: &Path, mode: u32, config: &KernelMountOptions) -> Result<File, MountError> {
     let device = OpenOptions::new()
         .read(true)
         .write(true)
@@ -112,7 +110,7 @@ fn mount_as_root(path: &Path, mode: u32, config: &MountSetting) -> Result<File, 
 }
 
 /// Runs fusermount3, which passes the descriptor back over the socket named in `_FUSE_COMMFD`.
-fn mount_with_helper(path: &Path, config: &MountSetting) -> Result<File, MountError> {
+fn mount_with_helper(path: &Path, config: &KernelMountOptions) -> Result<File, MountError> {
     let system = |operation| move |errno: Errno| MountError::System { operation, source: errno.into() };
     let (local, remote) =
         rustix::net::socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)
@@ -135,7 +133,7 @@ fn mount_with_helper(path: &Path, config: &MountSetting) -> Result<File, MountEr
     receive_device(&local).map_err(|errno| MountError::Helper { source: errno.into() })
 }
 
-fn helper_options(config: &MountSetting) -> String {
+fn helper_options(config: &KernelMountOptions) -> String {
     // fusermount3 always adds nosuid and nodev.
     let mut options = format!("subtype=scifs,fsname={}", config.source.replace(',', "\\,"));
     for (set, name) in [

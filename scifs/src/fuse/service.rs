@@ -14,16 +14,16 @@ use serde::Serialize;
 
 use super::events::{EventLoop, Message, NamespaceObserver, run_cache_updates};
 use super::filesystem::SciFs;
-use super::mount::{MountError, MountSetting};
+use super::mount::{KernelMountOptions, MountError};
 use super::reply::RequestMetrics;
 use super::session::Session;
 use super::size::publish;
-use super::state::{MountState, Present};
+use super::state::{Backend, MountState};
 use super::vm_host::VmHost;
-use crate::namespace::limits::LET_GO_MAX;
-use crate::namespace::{Command, Consistency, Inode, Watch};
-use crate::pager::{Files, KernelCache};
-use crate::vm::{Attaching, Upward};
+use crate::namespace::limits::RELEASE_ORPHANS_MAX;
+use crate::namespace::{Command, Consistency, Inode, Observer};
+use crate::pager::{FileTable, KernelCache};
+use crate::vm::{FastPath, Host};
 
 const FIRST_INCARNATION: u64 = 0;
 
@@ -34,21 +34,18 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 const ORPHAN_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
-// RENAME: FuseConfig
-pub struct FilesConfig {
+pub struct FuseConfig {
     /// The consistency model of new files.
     pub consistency: Consistency,
     /// The thread limit of each pool for blocking operations.
-    // RENAME: threads_per_pool
-    pub threads: usize,
+    pub threads_per_pool: usize,
     /// The number of FUSE workers; 0 on a node without a mount.
     pub workers: usize,
 }
 
 /// Usage counts of the mount. The field names appear in `scifs status --json`.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-// RENAME: FuseStatus
-pub struct FilesStatus {
+pub struct FuseStatus {
     pub open_handles: u64,
     pub open_files: u64,
     pub known_files: u64,
@@ -57,17 +54,17 @@ pub struct FilesStatus {
 }
 
 /// The file system layer of a node. It also runs without a mount, to apply namespace events to the pager.
-// RENAME: FuseService
-pub struct FilesService {
+pub struct FuseService {
     state: Arc<MountState>,
     events: Sender<Message>,
     stop_flusher: Sender<()>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-impl FilesService {
-    pub fn start(config: FilesConfig, files: Arc<Files>) -> std::io::Result<Self> {
-        let state = Arc::new(MountState::new(config.consistency, files, config.workers, config.threads));
+impl FuseService {
+    pub fn start(config: FuseConfig, files: Arc<FileTable>) -> std::io::Result<Self> {
+        let state =
+            Arc::new(MountState::new(config.consistency, files, config.workers, config.threads_per_pool));
         let (events, event_rx) = unbounded();
         let (cache_updates, update_rx) = unbounded();
         let (stop_flusher, stop_rx) = bounded(1);
@@ -83,7 +80,7 @@ impl FilesService {
     pub fn mount(
         &self,
         mountpoint: &Path,
-        setting: &MountSetting,
+        setting: &KernelMountOptions,
         registry: &Arc<Registry>,
     ) -> Result<Session, MountError> {
         let filesystem = SciFs {
@@ -98,42 +95,36 @@ impl FilesService {
     }
 
     /// Creates the observer to register with the namespace of an incarnation.
-    // RENAME: namespace_observer
-    pub fn watch(&self, incarnation: u64) -> Arc<dyn Watch> {
+    pub fn namespace_observer(&self, incarnation: u64) -> Arc<dyn Observer> {
         let (files, state) = (Arc::clone(&self.state.files), Arc::downgrade(&self.state));
         Arc::new(NamespaceObserver { incarnation, files, state, events: self.events.clone() })
     }
 
     /// Returns the pager's interface to the page cache. It is valid before mounting too.
-    // RENAME: page_cache
-    pub fn cache(&self) -> Arc<dyn KernelCache> {
+    pub fn page_cache(&self) -> Arc<dyn KernelCache> {
         Arc::clone(&self.state.page_cache) as Arc<dyn KernelCache>
     }
 
     /// Enables the ATTACH ioctl. May be called only once.
-    // RENAME: set_fast_path
-    pub fn set_attaching(&self, fast_path: Arc<dyn Attaching>) {
+    pub fn set_fast_path(&self, fast_path: Arc<dyn FastPath>) {
         if self.state.fast_path.set(fast_path).is_err() {
             tracing::error!("fast path registered twice");
         }
     }
 
     /// Returns the fast path's interface to the file system.
-    // RENAME: vm_host
-    pub fn for_programs(&self) -> Box<dyn Upward> {
+    pub fn vm_host(&self) -> Box<dyn Host> {
         Box::new(VmHost(Arc::downgrade(&self.state)))
     }
 
     /// Starts applying the namespace events of a new incarnation.
-    // RENAME: add_incarnation
-    pub fn begin(&self, incarnation: u64, backend: Arc<Present>) {
+    pub fn add_incarnation(&self, incarnation: u64, backend: Arc<Backend>) {
         self.state.backends.insert(incarnation, backend);
     }
 
     /// Routes requests to an incarnation that has obtained its lease. After a rejoin, this takes effect only
     /// once the event thread has reconciled the open files with the new replica.
-    // RENAME: activate_incarnation
-    pub fn serve(&self, incarnation: u64) {
+    pub fn activate_incarnation(&self, incarnation: u64) {
         if incarnation == FIRST_INCARNATION {
             return self.state.activate(incarnation);
         }
@@ -142,24 +133,22 @@ impl FilesService {
     }
 
     /// Removes an incarnation. Requests fail with EIO until the next one is activated.
-    // RENAME: remove_incarnation
-    pub fn end_life(&self, incarnation: u64) {
+    pub fn remove_incarnation(&self, incarnation: u64) {
         self.state.backends.remove(incarnation);
         self.state.delegations.clear();
     }
 
     /// Fails further I/O through the existing handles and mappings of files whose locks were lost.
-    // RENAME: on_locks_lost
-    pub fn lose_locks(&self, inodes: &BTreeSet<Inode>) {
+    pub fn on_locks_lost(&self, inodes: &BTreeSet<Inode>) {
         self.state.open_files.on_locks_lost(inodes);
         if let Some(fast_path) = self.state.fast_path.get() {
-            fast_path.lose_locks(inodes);
+            fast_path.on_locks_lost(inodes);
         }
     }
 
-    pub fn status(&self) -> FilesStatus {
+    pub fn status(&self) -> FuseStatus {
         let waiting = self.state.backends.current().and_then(|backend| Ok(backend.futexes()?.waiting()));
-        FilesStatus {
+        FuseStatus {
             open_handles: self.state.open_files.handle_count() as u64,
             open_files: self.state.open_files.inodes().len() as u64,
             known_files: self.state.files.all().len() as u64,
@@ -168,8 +157,7 @@ impl FilesService {
     }
 
     /// Publishes the remaining metadata and joins the threads. Call this after unmounting.
-    // RENAME: shutdown
-    pub fn end(&self) {
+    pub fn shutdown(&self) {
         self.state.pools.shutdown();
         // Sending fails only on a repeated shutdown.
         let _ = self.stop_flusher.try_send(());
@@ -182,13 +170,13 @@ impl FilesService {
     }
 }
 
-impl Drop for FilesService {
+impl Drop for FuseService {
     fn drop(&mut self) {
-        self.end();
+        self.shutdown();
     }
 }
 
-impl fmt::Debug for FilesService {
+impl fmt::Debug for FuseService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FuseService").field("status", &self.status()).finish_non_exhaustive()
     }
@@ -223,10 +211,12 @@ fn flush(state: &MountState, is_shutdown: bool) {
     backend.update_free_memory();
 }
 
-fn release_orphans(state: &MountState, backend: &Present, grace_period: Duration) {
-    let Some(member) = backend.names.member() else { return };
-    for inodes in state.open_files.release_orphans(grace_period).chunks(LET_GO_MAX) {
-        if let Err(error) = backend.names.run(&Command::LetGo { member, inodes: inodes.to_vec() }) {
+fn release_orphans(state: &MountState, backend: &Backend, grace_period: Duration) {
+    let Some(member) = backend.namespace.member() else { return };
+    for inodes in state.open_files.release_orphans(grace_period).chunks(RELEASE_ORPHANS_MAX) {
+        if let Err(error) =
+            backend.namespace.run(&Command::ReleaseOrphans { member, inodes: inodes.to_vec() })
+        {
             tracing::debug!(%error, "failed to release orphans; will retry");
             for &inode in inodes {
                 state.open_files.forget_released(inode);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use fuser::{BackgroundSession, Filesystem, InitFlags, KernelConfig, SessionACL, Version};
 use parking_lot::Mutex;
 
-use super::mount::{self, MountError, MountSetting};
+use super::mount::{self, KernelMountOptions, MountError};
 
 const PROTOCOL_MIN: Version = Version(7, 31);
 
@@ -59,7 +59,7 @@ impl Session {
     /// At least two workers are started, so that one can serve the writeback that another is waiting for.
     pub fn mount<F: Filesystem>(
         mountpoint: &Path,
-        setting: &MountSetting,
+        setting: &KernelMountOptions,
         workers: usize,
         filesystem: F,
         prepare: impl FnOnce(&fuser::Session<F>) -> io::Result<()>,

@@ -5,24 +5,24 @@ use std::sync::{Arc, Weak};
 use rustix::io::Errno;
 
 use super::state::{MountState, Pool};
-use crate::pager::{File, Pages};
-use crate::vm::{SizeDone, Upward};
+use crate::pager::{File, Pager};
+use crate::vm::{Host, SizeCallback};
 
 pub(super) struct VmHost(pub(super) Weak<MountState>);
 
-impl Upward for VmHost {
-    fn pages(&self) -> Option<Arc<Pages>> {
+impl Host for VmHost {
+    fn pager(&self) -> Option<Arc<Pager>> {
         let backend = self.0.upgrade()?.backends.current().ok()?;
-        Some(Arc::clone(&backend.pages))
+        Some(Arc::clone(&backend.pager))
     }
 
-    fn ask_size(&self, file: &Arc<File>, done: SizeDone) -> bool {
+    fn query_size(&self, file: &Arc<File>, done: SizeCallback) -> bool {
         let Some(state) = self.0.upgrade() else { return false };
         let file = Arc::clone(file);
         Arc::clone(&state).pools.execute(Pool::Namespace, move || done(current_size(&state, &file)))
     }
 
-    fn written(&self, inode: u64) {
+    fn mark_written(&self, inode: u64) {
         if let Some(state) = self.0.upgrade() {
             state.mtimes.touch(inode);
         }
@@ -31,5 +31,5 @@ impl Upward for VmHost {
 
 fn current_size(state: &MountState, file: &File) -> Result<u64, Errno> {
     let backend = state.backends.current()?;
-    if file.is_gone() { Ok(0) } else { backend.current_size(file.inode()) }
+    if file.is_deleted() { Ok(0) } else { backend.current_size(file.inode()) }
 }

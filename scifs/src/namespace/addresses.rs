@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::attr::Inode;
-use super::error::Refusal;
+use super::error::FsError;
 use super::limits::{ADDRESS_END, ADDRESS_FIRST, ADDRESS_UNIT};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,10 +30,10 @@ impl Addresses {
     }
 
     /// Allocates a range for a file of `size` bytes and returns its start.
-    pub(super) fn allocate(&mut self, inode: Inode, size: u64) -> Result<u64, Refusal> {
+    pub(super) fn allocate(&mut self, inode: Inode, size: u64) -> Result<u64, FsError> {
         let span = span(size);
         let Some((length, Reverse(start))) = self.gaps.last().copied().filter(|gap| gap.0 >= span) else {
-            return Err(Refusal::NoAddress);
+            return Err(FsError::NoAddress);
         };
         let half = length / 2;
         let offset = if span <= length - half { half } else { (length - span) / 2 };
@@ -43,7 +43,7 @@ impl Addresses {
     }
 
     /// Reserves a range at a fixed address.
-    pub(super) fn claim(&mut self, inode: Inode, address: u64, size: u64) -> Result<(), Refusal> {
+    pub(super) fn claim(&mut self, inode: Inode, address: u64, size: u64) -> Result<(), FsError> {
         let end = self.check(address, size, None)?;
         let (free_from, free_to) = self.gap_around(address);
         self.remove_gap(free_from, free_to);
@@ -54,20 +54,20 @@ impl Addresses {
     }
 
     /// Checks that a range is valid and free, ignoring the one that starts at `except`. Returns its end.
-    pub(super) fn check(&self, address: u64, size: u64, except: Option<u64>) -> Result<u64, Refusal> {
-        let end = address.checked_add(span(size)).ok_or(Refusal::BadAddress)?;
+    pub(super) fn check(&self, address: u64, size: u64, except: Option<u64>) -> Result<u64, FsError> {
+        let end = address.checked_add(span(size)).ok_or(FsError::BadAddress)?;
         if !address.is_multiple_of(ADDRESS_UNIT) || address < ADDRESS_FIRST || end > ADDRESS_END {
-            return Err(Refusal::BadAddress);
+            return Err(FsError::BadAddress);
         }
         let others = self.ranges.range(..end).rev().filter(|(start, _)| Some(**start) != except);
         match others.take(1).find(|(_, (other_end, _))| *other_end > address) {
-            Some((start, (_, inode))) => Err(Refusal::Overlaps { address: *start, inode: *inode }),
+            Some((start, (_, inode))) => Err(FsError::Overlaps { address: *start, inode: *inode }),
             None => Ok(end),
         }
     }
 
     /// Resizes the range that starts at `address` in place.
-    pub(super) fn resize(&mut self, address: u64, size: u64) -> Result<(), Refusal> {
+    pub(super) fn resize(&mut self, address: u64, size: u64) -> Result<(), FsError> {
         let Some((old_end, inode)) = self.ranges.get(&address).copied() else { return Ok(()) };
         let end = address.saturating_add(span(size));
         if end == old_end {
@@ -76,8 +76,8 @@ impl Addresses {
         let next = self.next_start(old_end);
         if end > next {
             return Err(match self.ranges.get(&next) {
-                Some((_, other)) => Refusal::GrowthBlocked { address: next, inode: *other },
-                None => Refusal::EndOfAddresses,
+                Some((_, other)) => FsError::GrowthBlocked { address: next, inode: *other },
+                None => FsError::EndOfAddresses,
             });
         }
         self.remove_gap(old_end, next);
@@ -173,7 +173,7 @@ mod tests {
         let mut addresses = Addresses::new();
         let at = ADDRESS_FIRST + 64 * GIB;
         addresses.claim(7, at, GIB).unwrap();
-        let taken = Refusal::Overlaps { address: at, inode: 7 };
+        let taken = FsError::Overlaps { address: at, inode: 7 };
         assert_eq!(addresses.claim(8, at, 0), Err(taken.clone()));
         assert_eq!(addresses.claim(8, at + GIB - ADDRESS_UNIT, 0), Err(taken.clone()));
         assert_eq!(addresses.claim(8, at - ADDRESS_UNIT, ADDRESS_UNIT + 1), Err(taken));
@@ -181,7 +181,7 @@ mod tests {
         addresses.claim(9, at - ADDRESS_UNIT, ADDRESS_UNIT).unwrap();
         assert_eq!(
             addresses.resize(at, GIB + 1),
-            Err(Refusal::GrowthBlocked { address: at + GIB, inode: 8 })
+            Err(FsError::GrowthBlocked { address: at + GIB, inode: 8 })
         );
         check(&addresses);
     }
@@ -190,12 +190,12 @@ mod tests {
     fn unaligned_or_out_of_range_address_is_rejected() {
         let mut addresses = Addresses::new();
         for bad in [0, ADDRESS_FIRST - ADDRESS_UNIT, ADDRESS_FIRST + 4096, ADDRESS_END, u64::MAX / 2 + 1] {
-            assert_eq!(addresses.claim(1, bad, 1), Err(Refusal::BadAddress), "{bad:#x}");
+            assert_eq!(addresses.claim(1, bad, 1), Err(FsError::BadAddress), "{bad:#x}");
         }
         addresses.claim(1, ADDRESS_END - ADDRESS_UNIT, 1).unwrap();
         assert_eq!(
             addresses.resize(ADDRESS_END - ADDRESS_UNIT, ADDRESS_UNIT + 1),
-            Err(Refusal::EndOfAddresses)
+            Err(FsError::EndOfAddresses)
         );
         check(&addresses);
     }

@@ -53,16 +53,15 @@ pub struct Attr {
     pub ctime: Time,
     /// When `mtime` was last set. Writes are reported lazily, and one older than this must not change
     /// `mtime`.
-    // RENAME: mtime_set_at
-    pub dated: Time,
+    pub mtime_set_at: Time,
     pub birth: Time,
 }
 
 impl Attr {
     /// Updates `mtime` and `ctime` for a write, unless `mtime` was set after it.
     pub fn touch(&mut self, written: Time) {
-        if written > self.dated {
-            (self.mtime, self.dated) = (written, written);
+        if written > self.mtime_set_at {
+            (self.mtime, self.mtime_set_at) = (written, written);
             self.ctime = self.ctime.max(written);
         }
     }

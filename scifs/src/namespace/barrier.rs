@@ -8,8 +8,8 @@ use scios::NodeId;
 use scios::rpc::CallError;
 
 use super::attr::{Inode, ROOT};
-use super::client::NamesClient;
-use super::error::NameError;
+use super::client::NamespaceClient;
+use super::error::NamespaceError;
 use super::wire::{Barrier, BarrierAck};
 
 const OPERATION: &str = "wait for all members to apply a change";
@@ -19,21 +19,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 type PeerReply = (NodeId, Result<BarrierAck, CallError>);
 
-impl NamesClient {
+impl NamespaceClient {
     /// Blocks until every other member has applied the log up to `index` and completed that entry's events,
     /// or has left the cluster.
     ///
     /// Does not wait for this node's own events, because they may need locks that the caller holds.
-    // RENAME: barrier
-    pub fn settle(&self, index: u64) -> Result<(), NameError> {
+    pub fn barrier(&self, index: u64) -> Result<(), NamespaceError> {
         // The inode is a placeholder, since the result is discarded.
-        self.settle_file(index, ROOT).map(drop)
+        self.barrier_for_file(index, ROOT).map(drop)
     }
 
     /// Runs a barrier and returns whether another member has `inode` open, or is opening it based on its
     /// state before `index`.
-    // RENAME: barrier_for_file
-    pub fn settle_file(&self, index: u64, inode: Inode) -> Result<bool, NameError> {
+    pub fn barrier_for_file(&self, index: u64, inode: Inode) -> Result<bool, NamespaceError> {
         let started = Instant::now();
         let deadline = started + self.timeout;
         let (sender, receiver) = unbounded();
@@ -61,7 +59,7 @@ impl NamesClient {
             if Instant::now() >= deadline && !pending.is_empty() {
                 let error = format!("{} members have not replied", pending.len());
                 let waited_ms = started.elapsed().as_millis() as u64;
-                return Err(NameError::Timeout { operation: OPERATION, waited_ms, error });
+                return Err(NamespaceError::Timeout { operation: OPERATION, waited_ms, error });
             }
             for (id, (_, error)) in failed.extract_if(.., |_, (since, _)| since.elapsed() >= POLL_INTERVAL) {
                 if pending.contains(&id) {

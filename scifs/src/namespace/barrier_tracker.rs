@@ -61,7 +61,7 @@ impl BarrierTracker {
         }
         let waiting = std::mem::take(&mut state.waiting);
         let (ready, rest): (Vec<_>, Vec<_>) =
-            waiting.into_iter().partition(|(barrier, r)| state.is_complete(barrier.index) || !r.is_wanted());
+            waiting.into_iter().partition(|(barrier, r)| state.is_complete(barrier.index) || !r.is_pending());
         state.waiting = rest;
         drop(state);
         for (barrier, responder) in ready {

@@ -12,19 +12,19 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::bounded;
 use parking_lot::RwLock;
-use scios::cluster::{Machine, Outcome, ProposeError};
+use scios::cluster::{Outcome, ProposeError, StateMachine};
 use scios::node::AnyCluster;
 use scios::rpc::{CallError, Incoming, Listener, Responder, Rpc, Service};
 use scios::{Nanos, NodeId};
 
 use super::attr::Inode;
 use super::barrier_tracker::BarrierTracker;
-use super::command::{Answer, Applied, Command};
-use super::error::{NameError, Refusal};
-use super::event::Watch;
-use super::query::{Found, Query};
+use super::command::{Applied, Command, CommandResult};
+use super::error::{FsError, NamespaceError};
+use super::event::Observer;
+use super::query::{Query, QueryResult};
 use super::replica::{Replica, Shared};
-use super::state::{Founding, Namespace};
+use super::state::{Namespace, RootAttrs};
 use super::wire::{Barrier, QueryReply, QueryRequest, RecallSize, RecallSizeAck, decode_outcome};
 use super::xattrs::{XATTR_ADDRESS, address_text};
 
@@ -38,22 +38,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 ///
 /// The membership hooks call `new` and `machine` when the incarnation begins, `set_cluster` once the cluster
 /// handle exists, and `end` when the incarnation ends.
-// RENAME: NamespaceClient
-pub struct NamesClient {
+pub struct NamespaceClient {
     rpc: Arc<Rpc>,
     shared: Arc<Shared>,
     pub(super) cluster: RwLock<Option<Arc<AnyCluster>>>,
     pub(super) timeout: Duration,
 }
 
-impl NamesClient {
+impl NamespaceClient {
     /// Creates the client and registers its RPC service. `root_attrs` is used only if this node creates the
     /// cluster. `timeout` must exceed the failure detection time.
     pub fn new(
         rpc: &Arc<Rpc>,
-        root_attrs: &Founding,
+        root_attrs: &RootAttrs,
         timeout: Duration,
-        observer: Arc<dyn Watch>,
+        observer: Arc<dyn Observer>,
     ) -> Arc<Self> {
         let (namespace, barriers) = (RwLock::new(Namespace::new(root_attrs)), BarrierTracker::default());
         let shared = Arc::new(Shared { namespace, barriers, observer });
@@ -65,7 +64,7 @@ impl NamesClient {
     }
 
     /// Returns the state machine for the cluster to replicate.
-    pub fn machine(&self) -> Box<dyn Machine> {
+    pub fn machine(&self) -> Box<dyn StateMachine> {
         Box::new(Replica(Arc::clone(&self.shared)))
     }
 
@@ -82,11 +81,11 @@ impl NamesClient {
 
     /// Commits a command, recalling size delegations as needed. Blocks until the local replica has applied
     /// it.
-    pub fn run(&self, command: &Command) -> Result<Applied, NameError> {
+    pub fn run(&self, command: &Command) -> Result<Applied, NamespaceError> {
         let started = Instant::now();
         loop {
             match self.run_once(command) {
-                Err(NameError::Refused(Refusal::SizeDelegated { holder, inode }))
+                Err(NamespaceError::Fs(FsError::SizeDelegated { holder, inode }))
                     if started.elapsed() < self.timeout =>
                 {
                     self.recall_delegation(holder, inode)?;
@@ -96,10 +95,10 @@ impl NamesClient {
         }
     }
 
-    fn run_once(&self, command: &Command) -> Result<Applied, NameError> {
+    fn run_once(&self, command: &Command) -> Result<Applied, NamespaceError> {
         const OPERATION: &str = "update namespace";
         command.check()?;
-        let protocol_error = |error: String| NameError::Protocol { operation: OPERATION, error };
+        let protocol_error = |error: String| NamespaceError::Protocol { operation: OPERATION, error };
         let bytes = command.encode().map_err(|error| protocol_error(error.to_string()))?;
         let started = Instant::now();
         let outcome = loop {
@@ -116,14 +115,14 @@ impl NamesClient {
                 let (index, answer) =
                     decode_outcome(&bytes).map_err(|error| protocol_error(error.to_string()))?;
                 let mut answer = answer?;
-                if let Answer::Attr(attr) = &mut answer {
+                if let CommandResult::Attr(attr) = &mut answer {
                     self.shared.merge_attr(index, attr);
                 }
-                Ok(Applied { index, answer })
+                Ok(Applied { index, result: answer })
             }
             Ok(other) => Err(protocol_error(format!("{other:?}"))),
-            Err(ProposeError::NotMember) => Err(NameError::NotMember { operation: OPERATION }),
-            Err(error) => Err(NameError::NotCommitted {
+            Err(ProposeError::NotMember) => Err(NamespaceError::NotMember { operation: OPERATION }),
+            Err(error) => Err(NamespaceError::NotCommitted {
                 operation: OPERATION,
                 waited_ms: started.elapsed().as_millis() as u64,
                 error: error.to_string(),
@@ -132,15 +131,13 @@ impl NamesClient {
     }
 
     /// Runs a linearizable query, which reflects every command completed before the call. Blocks.
-    // RENAME: query
-    pub fn ask(&self, query: &Query) -> Result<Found, NameError> {
-        Ok(self.ask_at(query)?.1)
+    pub fn query(&self, query: &Query) -> Result<QueryResult, NamespaceError> {
+        Ok(self.query_with_index(query)?.1)
     }
 
     /// Runs a linearizable query and also returns the log index that it reflects. The local replica and its
     /// events may lag behind that index.
-    // RENAME: query_with_index
-    pub fn ask_at(&self, query: &Query) -> Result<(u64, Found), NameError> {
+    pub fn query_with_index(&self, query: &Query) -> Result<(u64, QueryResult), NamespaceError> {
         const OPERATION: &str = "query namespace";
         query.check()?;
         let started = Instant::now();
@@ -162,7 +159,7 @@ impl NamesClient {
                 Ok(QueryReply::Found { index, found }) => {
                     return Ok((index, self.shared.merge_result(index, found)));
                 }
-                Ok(QueryReply::Failed(Refusal::SizeDelegated { holder, inode })) => {
+                Ok(QueryReply::Failed(FsError::SizeDelegated { holder, inode })) => {
                     self.recall_delegation(holder, inode)?;
                     continue;
                 }
@@ -174,7 +171,7 @@ impl NamesClient {
             }
             thread::sleep(RETRY_DELAY);
         }
-        Err(NameError::Timeout {
+        Err(NamespaceError::Timeout {
             operation: OPERATION,
             waited_ms: started.elapsed().as_millis() as u64,
             error: last_error,
@@ -185,11 +182,10 @@ impl NamesClient {
     ///
     /// `done` runs immediately if the local replica is up to date, and otherwise on the receive thread. It
     /// gets `None` if the caller must fall back to the blocking query.
-    // RENAME: query_async
-    pub fn ask_then(
+    pub fn query_async(
         &self,
         query: &Query,
-        done: impl FnOnce(Option<Result<Found, NameError>>) + Send + 'static,
+        done: impl FnOnce(Option<Result<QueryResult, NamespaceError>>) + Send + 'static,
     ) {
         let Some(cluster) = self.cluster.try_read().and_then(|cluster| cluster.clone()) else {
             return done(None);
@@ -207,7 +203,7 @@ impl NamesClient {
                 .map(|namespace| (namespace.applied(), namespace.query_for(query, requester)));
             return done(match found {
                 Some((index, Ok(found))) => Some(Ok(self.shared.merge_result(index, found))),
-                None | Some((_, Err(Refusal::SizeDelegated { .. }))) => None,
+                None | Some((_, Err(FsError::SizeDelegated { .. }))) => None,
                 Some((_, Err(error))) => Some(Err(error.into())),
             });
         }
@@ -218,7 +214,7 @@ impl NamesClient {
         self.rpc.call(leader, &QueryRequest(query.clone()), &[], self.rpc_timeout(), move |answer| {
             done(match answer.map(|answer| answer.message) {
                 Ok(QueryReply::Found { index, found }) => Some(Ok(shared.merge_result(index, found))),
-                Ok(QueryReply::Failed(Refusal::SizeDelegated { .. }) | QueryReply::NotLeader) | Err(_) => {
+                Ok(QueryReply::Failed(FsError::SizeDelegated { .. }) | QueryReply::NotLeader) | Err(_) => {
                     None
                 }
                 Ok(QueryReply::Failed(error)) => Some(Err(error.into())),
@@ -227,7 +223,7 @@ impl NamesClient {
     }
 
     /// Asks the holder to report a file's size and return the delegation. Blocks. The caller then retries.
-    fn recall_delegation(&self, holder: u32, inode: Inode) -> Result<(), NameError> {
+    fn recall_delegation(&self, holder: u32, inode: Inode) -> Result<(), NamespaceError> {
         let view = self.cluster("recall size delegation")?.view();
         // If the holder has left, the delegation ends when the replica applies that membership change.
         let Some(holder) = view.members().find(|member| member.number == holder).map(|member| member.id)
@@ -237,7 +233,7 @@ impl NamesClient {
         };
         if holder == self.rpc.fabric().id() {
             let (sender, receiver) = bounded(1);
-            self.shared.observer.tell_size(inode, Box::new(move || drop(sender)));
+            self.shared.observer.recall_size(inode, Box::new(move || drop(sender)));
             // Dropping the sender signals completion.
             let _: Result<(), _> = receiver.recv_timeout(self.rpc_timeout());
         } else if let Err(error) = self.rpc.call_wait(holder, &RecallSize { inode }, &[], self.rpc_timeout())
@@ -262,16 +258,18 @@ impl NamesClient {
     fn assign_missing_address(
         &self,
         query: &Query,
-        found: Result<(u64, Found), NameError>,
-    ) -> Result<(u64, Found), NameError> {
+        found: Result<(u64, QueryResult), NamespaceError>,
+    ) -> Result<(u64, QueryResult), NamespaceError> {
         match (query, &found) {
-            (Query::GetXattr { inode, name }, Err(NameError::Refused(Refusal::NoXattr)))
+            (Query::GetXattr { inode, name }, Err(NamespaceError::Fs(FsError::NoXattr)))
                 if name == XATTR_ADDRESS =>
             {
                 match self.assign_address(*inode) {
-                    Ok((index, address)) => Ok((index, Found::Value(address_text(address).into_bytes()))),
+                    Ok((index, address)) => {
+                        Ok((index, QueryResult::Value(address_text(address).into_bytes())))
+                    }
                     // Only regular files have this attribute.
-                    Err(NameError::Refused(Refusal::IsDirectory | Refusal::WrongKind)) => found,
+                    Err(NamespaceError::Fs(FsError::IsDirectory | FsError::WrongKind)) => found,
                     Err(error) => Err(error),
                 }
             }
@@ -280,34 +278,33 @@ impl NamesClient {
     }
 
     /// Returns the file's virtual address, assigning one if necessary. Blocks.
-    pub fn address(&self, inode: Inode) -> Result<u64, NameError> {
+    pub fn address(&self, inode: Inode) -> Result<u64, NamespaceError> {
         Ok(self.assign_address(inode)?.1)
     }
 
-    fn assign_address(&self, inode: Inode) -> Result<(u64, u64), NameError> {
-        let Applied { index, answer } = self.run(&Command::AssignAddress { inode })?;
+    fn assign_address(&self, inode: Inode) -> Result<(u64, u64), NamespaceError> {
+        let Applied { index, result: answer } = self.run(&Command::AssignAddress { inode })?;
         match answer {
-            Answer::Address(address) => Ok((index, address)),
-            other => Err(NameError::Protocol { operation: "assign address", error: format!("{other:?}") }),
+            CommandResult::Address(address) => Ok((index, address)),
+            other => {
+                Err(NamespaceError::Protocol { operation: "assign address", error: format!("{other:?}") })
+            }
         }
     }
 
     /// Queries the local replica. The result may be stale.
-    // RENAME: query_local
-    pub fn local(&self, query: &Query) -> Result<Found, NameError> {
-        Ok(self.local_at(query)?.1)
+    pub fn query_local(&self, query: &Query) -> Result<QueryResult, NamespaceError> {
+        Ok(self.query_local_with_index(query)?.1)
     }
 
     /// Queries the local replica and also returns its applied index.
-    // RENAME: query_local_with_index
-    pub fn local_at(&self, query: &Query) -> Result<(u64, Found), NameError> {
+    pub fn query_local_with_index(&self, query: &Query) -> Result<(u64, QueryResult), NamespaceError> {
         let namespace = self.shared.namespace.read();
         Ok((namespace.applied(), namespace.query(query)?))
     }
 
     /// Completes one event of `index` that the observer had deferred.
-    // RENAME: complete_event
-    pub fn consequences_done(&self, index: u64) {
+    pub fn complete_event(&self, index: u64) {
         self.shared.barriers.done(index);
         self.shared.reply_to_barriers();
     }
@@ -318,8 +315,7 @@ impl NamesClient {
     }
 
     /// Returns whether this node holds the file's size delegation, according to the local replica.
-    // RENAME: holds_delegation
-    pub fn is_author(&self, inode: Inode) -> bool {
+    pub fn holds_delegation(&self, inode: Inode) -> bool {
         self.member().is_some_and(|member| self.shared.namespace.read().holds_delegation(inode, member))
     }
 
@@ -328,8 +324,8 @@ impl NamesClient {
         self.member().map_or_else(Vec::new, |member| self.shared.namespace.read().held_by(member).collect())
     }
 
-    pub(super) fn cluster(&self, operation: &'static str) -> Result<Arc<AnyCluster>, NameError> {
-        self.cluster.read().clone().ok_or(NameError::NotMember { operation })
+    pub(super) fn cluster(&self, operation: &'static str) -> Result<Arc<AnyCluster>, NamespaceError> {
+        self.cluster.read().clone().ok_or(NamespaceError::NotMember { operation })
     }
 
     pub(super) fn rpc(&self) -> &Arc<Rpc> {
@@ -343,7 +339,7 @@ impl NamesClient {
         }
         let cluster = self.cluster.read().clone();
         if let Some(cluster) = cluster {
-            cluster.reach(peer);
+            cluster.keep_connected(peer);
         }
     }
 
@@ -365,7 +361,7 @@ fn number_of(cluster: &AnyCluster, id: NodeId) -> Option<u32> {
     Some(cluster.view().member(id)?.number)
 }
 
-impl Service for NamesClient {
+impl Service for NamespaceClient {
     fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
         if let Ok(barrier) = message.decode::<Barrier>() {
             self.shared.barriers.enqueue(barrier, responder);
@@ -377,7 +373,7 @@ impl Service for NamesClient {
                     tracing::debug!(%peer, "failed to ack size recall: {error}");
                 }
             };
-            return self.shared.observer.tell_size(inode, Box::new(ack));
+            return self.shared.observer.recall_size(inode, Box::new(ack));
         }
         let reply = match message.decode::<QueryRequest>() {
             Ok(QueryRequest(query)) => responder.reply(&self.serve_query(peer, &query), &[]),
@@ -393,14 +389,14 @@ impl Service for NamesClient {
     }
 }
 
-impl Listener for NamesClient {
+impl Listener for NamespaceClient {
     /// Replies to completed barriers. Nothing else does so for a command without deferred events.
     fn tick(&self, _now: Nanos) {
         self.shared.reply_to_barriers();
     }
 }
 
-impl fmt::Debug for NamesClient {
+impl fmt::Debug for NamespaceClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NamespaceClient").field("member", &self.member()).finish_non_exhaustive()
     }

@@ -7,16 +7,14 @@ use super::fields;
 
 /// The type and initial contents of a new inode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: NewInode
-pub enum Make {
+pub enum NewInode {
     /// A regular file of `size` zero bytes. Without an `address`, one is assigned on first use. `delegate`
     /// requests the size delegation for a member.
     File {
         consistency: Consistency,
         address: Option<u64>,
         size: u64,
-        // RENAME: delegate
-        author: Option<u32>,
+        delegate: Option<u32>,
     },
     Directory,
     SymLink {
@@ -39,8 +37,7 @@ pub enum Special {
 
 /// The attributes to set; `None` leaves one unchanged. `ctime` is always set to the command's `now`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: AttrChanges
-pub struct Changes {
+pub struct AttrChanges {
     pub mode: Option<u32>,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
@@ -53,8 +50,7 @@ pub struct Changes {
 
 /// How a rename treats an existing target, as in `renameat2`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: RenameMode
-pub enum Renaming {
+pub enum RenameMode {
     #[default]
     Replace,
     NoReplace,
@@ -63,8 +59,7 @@ pub enum Renaming {
 
 /// Whether an extended attribute may or must already exist, as in `setxattr`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: XattrMode
-pub enum Setting {
+pub enum XattrMode {
     #[default]
     Either,
     Create,
@@ -76,14 +71,12 @@ pub enum Setting {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Creates an inode and returns its `Attr`.
-    // RENAME: Create
-    Make {
+    Create {
         #[serde(deserialize_with = "fields::inode")]
         parent: Inode,
         #[serde(with = "fields::Name")]
         name: Vec<u8>,
-        // RENAME: kind
-        what: Make,
+        kind: NewInode,
         mode: u32,
         uid: u32,
         gid: u32,
@@ -124,15 +117,14 @@ pub enum Command {
         new_parent: Inode,
         #[serde(with = "fields::Name")]
         new_name: Vec<u8>,
-        // RENAME: mode
-        how: Renaming,
+        mode: RenameMode,
         now: Time,
     },
     /// Sets attributes and returns the new `Attr`.
     SetAttr {
         #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
-        changes: Changes,
+        changes: AttrChanges,
         now: Time,
     },
     /// Extends the file to at least `size` bytes and returns the new `Attr`. `delegate` requests the size
@@ -141,8 +133,7 @@ pub enum Command {
         #[serde(deserialize_with = "fields::inode")]
         inode: Inode,
         size: u64,
-        // RENAME: delegate
-        author: Option<u32>,
+        delegate: Option<u32>,
         now: Time,
     },
     /// Punches a hole, emits the new layout as an event and returns the new `Attr`.
@@ -157,11 +148,10 @@ pub enum Command {
         now: Time,
     },
     /// Reports a member's write times, and the sizes of the files whose size delegation it holds.
-    // RENAME: ReportWrites
-    Wrote {
+    ReportWrites {
         member: u32,
         #[serde(with = "fields::WriteReports")]
-        files: Vec<Wrote>,
+        files: Vec<WriteReport>,
     },
     SetXattr {
         #[serde(deserialize_with = "fields::inode")]
@@ -170,8 +160,7 @@ pub enum Command {
         name: Vec<u8>,
         #[serde(with = "fields::XattrValue")]
         value: Vec<u8>,
-        // RENAME: mode
-        setting: Setting,
+        mode: XattrMode,
         now: Time,
     },
     RemoveXattr {
@@ -187,8 +176,7 @@ pub enum Command {
         inode: Inode,
     },
     /// Reports that a member no longer has these orphans open.
-    // RENAME: ReleaseOrphans
-    LetGo {
+    ReleaseOrphans {
         member: u32,
         #[serde(serialize_with = "fields::InodeList::serialize", deserialize_with = "fields::inodes")]
         inodes: Vec<Inode>,
@@ -197,8 +185,7 @@ pub enum Command {
 
 /// A member's report of its writes to one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: WriteReport
-pub struct Wrote {
+pub struct WriteReport {
     #[serde(deserialize_with = "fields::inode")]
     pub inode: Inode,
     /// The time of the last write. Ignored if `mtime` was set later.
@@ -208,14 +195,12 @@ pub struct Wrote {
     /// The log index on which the report is based. A later truncate invalidates `size`.
     pub index: u64,
     /// Whether the member keeps the size delegation.
-    // RENAME: keep_delegation
-    pub stays: bool,
+    pub keep_delegation: bool,
 }
 
 /// The result of a successful command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: CommandResult
-pub enum Answer {
+pub enum CommandResult {
     Done,
     Attr(Attr),
     Address(u64),
@@ -225,6 +210,5 @@ pub enum Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
     pub index: u64,
-    // RENAME: result
-    pub answer: Answer,
+    pub result: CommandResult,
 }

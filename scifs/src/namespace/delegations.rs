@@ -7,9 +7,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::attr::{Inode, Time};
-use super::command::Wrote;
-use super::error::Refusal;
-use super::query::{Found, Query};
+use super::command::WriteReport;
+use super::error::FsError;
+use super::query::{Query, QueryResult};
 use super::state::Namespace;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,9 +45,9 @@ impl Namespace {
     }
 
     /// Fails if the size is delegated, in which case the replicated size may be stale.
-    pub(super) fn check_not_delegated(&self, inode: Inode) -> Result<(), Refusal> {
+    pub(super) fn check_not_delegated(&self, inode: Inode) -> Result<(), FsError> {
         match self.delegations.get(&inode) {
-            Some(delegation) => Err(Refusal::SizeDelegated { holder: delegation.member, inode }),
+            Some(delegation) => Err(FsError::SizeDelegated { holder: delegation.member, inode }),
             None => Ok(()),
         }
     }
@@ -62,23 +62,23 @@ impl Namespace {
         &self,
         query: &Query,
         requester: impl FnOnce() -> Option<u32>,
-    ) -> Result<Found, Refusal> {
+    ) -> Result<QueryResult, FsError> {
         let found = self.query(query)?;
         let inode = match &found {
-            Found::Attr(attr) => attr.inode,
-            Found::File(info) => info.attr.inode,
+            QueryResult::Attr(attr) => attr.inode,
+            QueryResult::File(info) => info.attr.inode,
             _ => return Ok(found),
         };
         match self.delegations.get(&inode) {
             Some(delegation) if requester() != Some(delegation.member) => {
-                Err(Refusal::SizeDelegated { holder: delegation.member, inode })
+                Err(FsError::SizeDelegated { holder: delegation.member, inode })
             }
             _ => Ok(found),
         }
     }
 
     /// Applies a member's write reports, ignoring those for deleted files.
-    pub(super) fn report_writes(&mut self, member: u32, files: &[Wrote]) {
+    pub(super) fn report_writes(&mut self, member: u32, files: &[WriteReport]) {
         for report in files {
             let delegation = self.delegations.get(&report.inode);
             if delegation
@@ -90,7 +90,7 @@ impl Namespace {
                     // A file without an address can fail only by exceeding the maximum size.
                     tracing::error!(%error, inode = report.inode, "delegation holder reported an invalid size");
                 }
-                if !report.stays {
+                if !report.keep_delegation {
                     self.delegations.remove(&report.inode);
                 }
             }
@@ -103,7 +103,7 @@ impl Namespace {
     /// Applies a lazily reported write time, unless `mtime` was set after the write.
     fn touch(&mut self, inode: Inode, written: Time) {
         if let Ok(node) = self.node_mut(inode)
-            && written > node.dated
+            && written > node.mtime_set_at
         {
             node.mark_modified(written);
         }

@@ -13,13 +13,11 @@ use super::limits::{
 
 /// A deterministic error from the state machine. The failed operation has changed nothing.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: FsError
-pub enum Refusal {
+pub enum FsError {
     #[error("no such file or directory")]
     NotFound,
     #[error("the inode no longer exists")]
-    // RENAME: Stale
-    Gone,
+    Stale,
     #[error("file exists")]
     Exists,
     #[error("not a directory")]
@@ -92,11 +90,11 @@ pub enum Refusal {
     Malformed,
 }
 
-impl Refusal {
+impl FsError {
     pub fn errno(&self) -> Errno {
         match self {
             Self::NotFound => Errno::NOENT,
-            Self::Gone => Errno::STALE,
+            Self::Stale => Errno::STALE,
             Self::Exists | Self::XattrExists => Errno::EXIST,
             Self::NotDirectory => Errno::NOTDIR,
             Self::IsDirectory => Errno::ISDIR,
@@ -128,11 +126,9 @@ impl Refusal {
 
 /// The failure of a namespace command or query.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-// RENAME: NamespaceError
-pub enum NameError {
+pub enum NamespaceError {
     #[error(transparent)]
-    // RENAME: Fs
-    Refused(#[from] Refusal),
+    Fs(#[from] FsError),
     #[error("{operation}: this node is not a cluster member")]
     NotMember { operation: &'static str },
     #[error(
@@ -146,11 +142,11 @@ pub enum NameError {
     Protocol { operation: &'static str, error: String },
 }
 
-impl NameError {
+impl NamespaceError {
     /// Returns the errno to report to the calling process.
     pub fn errno(&self) -> Errno {
         match self {
-            Self::Refused(error) => error.errno(),
+            Self::Fs(error) => error.errno(),
             _ => Errno::IO,
         }
     }

@@ -7,8 +7,7 @@ pub enum Event {
     /// The file was extended.
     Grown { inode: Inode, size: u64 },
     /// The file was truncated or a hole was punched. Pages with a new generation now read as zeros.
-    // RENAME: LayoutChanged
-    Relaid { inode: Inode, size: u64, layout: Layout },
+    LayoutChanged { inode: Inode, size: u64, layout: Layout },
     /// A directory moved to another parent. Its old dentry must be invalidated, or later renames may fail.
     Moved { parent: Inode, name: Vec<u8> },
     /// The last link was removed. Each node must release the orphan as soon as it does not have it open.
@@ -23,14 +22,12 @@ pub enum Event {
 
 /// Connects the namespace to the node's open files. Events arrive in log order under the cluster lock, so
 /// implementations must not block or call into the cluster or the namespace client.
-// RENAME: Observer
-pub trait Watch: Send + Sync + 'static {
-    fn event(&self, index: u64, event: Event) -> Consequences;
+pub trait Observer: Send + Sync + 'static {
+    fn event(&self, index: u64, event: Event) -> EventStatus;
 
     /// Reports the file's size and returns its delegation, if this node holds it. Calls `done` once that is
     /// committed. Must not block.
-    // RENAME: recall_size
-    fn tell_size(&self, _inode: Inode, done: Box<dyn FnOnce() + Send>) {
+    fn recall_size(&self, _inode: Inode, done: Box<dyn FnOnce() + Send>) {
         done();
     }
 
@@ -40,16 +37,13 @@ pub trait Watch: Send + Sync + 'static {
     }
 
     /// Merges this node's unreported writes into attributes that reflect the log up to `index`.
-    // RENAME: merge_local_writes
-    fn correct(&self, _index: u64, _attr: &mut Attr) {}
+    fn merge_local_writes(&self, _index: u64, _attr: &mut Attr) {}
 }
 
 /// Whether the observer has finished handling an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: EventStatus
-pub enum Consequences {
+pub enum EventStatus {
     Done,
     /// The observer will call `NamespaceClient::complete_event` exactly once for this event.
-    // RENAME: Deferred
-    Later,
+    Deferred,
 }

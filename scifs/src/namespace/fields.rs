@@ -5,16 +5,16 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
 use super::limits::{
-    INODE_MAX, LET_GO_MAX, NAME_BYTES_MAX, TARGET_BYTES_MAX, WROTE_MAX, XATTR_NAME_BYTES_MAX,
-    XATTR_VALUE_BYTES_MAX, XATTRS_BYTES_MAX,
+    INODE_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, TARGET_BYTES_MAX, WRITE_REPORTS_MAX,
+    XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XATTRS_BYTES_MAX,
 };
 
 pub(super) type Name = Bounded<NAME_BYTES_MAX>;
 pub(super) type Target = Bounded<TARGET_BYTES_MAX>;
 pub(super) type XattrName = Bounded<XATTR_NAME_BYTES_MAX>;
 pub(super) type XattrValue = Bounded<XATTR_VALUE_BYTES_MAX>;
-pub(super) type InodeList = Bounded<LET_GO_MAX>;
-pub(super) type WriteReports = Bounded<WROTE_MAX>;
+pub(super) type InodeList = Bounded<RELEASE_ORPHANS_MAX>;
+pub(super) type WriteReports = Bounded<WRITE_REPORTS_MAX>;
 pub(super) type XattrList = Bounded<XATTRS_BYTES_MAX>;
 
 pub(super) fn inode<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::attr::{Attr, Consistency, Inode, Kind, Layout, Time};
 use super::command::Special;
 use super::directory::Directory;
-use super::error::Refusal;
+use super::error::FsError;
 use super::fields;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(super) struct InodeData {
     pub(super) mtime: Time,
     pub(super) ctime: Time,
     /// When `mtime` was last set; see [`Attr`].
-    pub(super) dated: Time,
+    pub(super) mtime_set_at: Time,
     pub(super) birth: Time,
     pub(super) xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(super) body: Body,
@@ -71,7 +71,7 @@ impl InodeData {
             atime: self.atime,
             mtime: self.mtime,
             ctime: self.ctime,
-            dated: self.dated,
+            mtime_set_at: self.mtime_set_at,
             birth: self.birth,
         }
     }
@@ -101,33 +101,33 @@ impl InodeData {
         matches!(self.body, Body::Directory(_))
     }
 
-    pub(super) fn directory(&self) -> Result<&Directory, Refusal> {
+    pub(super) fn directory(&self) -> Result<&Directory, FsError> {
         match &self.body {
             Body::Directory(directory) => Ok(directory),
-            _ => Err(Refusal::NotDirectory),
+            _ => Err(FsError::NotDirectory),
         }
     }
 
-    pub(super) fn file(&self) -> Result<&File, Refusal> {
+    pub(super) fn file(&self) -> Result<&File, FsError> {
         match &self.body {
             Body::File(file) => Ok(file),
-            Body::Directory(_) => Err(Refusal::IsDirectory),
-            _ => Err(Refusal::WrongKind),
+            Body::Directory(_) => Err(FsError::IsDirectory),
+            _ => Err(FsError::WrongKind),
         }
     }
 
-    pub(super) fn file_mut(&mut self) -> Result<&mut File, Refusal> {
+    pub(super) fn file_mut(&mut self) -> Result<&mut File, FsError> {
         match &mut self.body {
             Body::File(file) => Ok(file),
-            Body::Directory(_) => Err(Refusal::IsDirectory),
-            _ => Err(Refusal::WrongKind),
+            Body::Directory(_) => Err(FsError::IsDirectory),
+            _ => Err(FsError::WrongKind),
         }
     }
 
     /// Updates the timestamps after a change to the contents.
     pub(super) fn mark_modified(&mut self, now: Time) {
         self.mtime = now;
-        self.dated = now;
+        self.mtime_set_at = now;
         self.ctime = self.ctime.max(now);
     }
 

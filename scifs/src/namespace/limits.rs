@@ -42,12 +42,10 @@ pub const XATTRS_BYTES_MAX: usize = 64 * 1024;
 pub const ENTRIES_MAX: usize = 1024;
 
 /// Maximum inodes in one `ReleaseOrphans` command.
-// RENAME: RELEASE_ORPHANS_MAX
-pub const LET_GO_MAX: usize = 2048;
+pub const RELEASE_ORPHANS_MAX: usize = 2048;
 
 /// Maximum files in one `ReportWrites` command.
-// RENAME: WRITE_REPORTS_MAX
-pub const WROTE_MAX: usize = 512;
+pub const WRITE_REPORTS_MAX: usize = 512;
 
 /// The bounds and alignment of the virtual addresses assigned to files.
 pub const ADDRESS_FIRST: u64 = 0x2000_0000_0000;

@@ -2,37 +2,37 @@
 
 use super::attr::{FileInfo, Inode};
 use super::directory::{COOKIE_PARENT, COOKIE_SELF};
-use super::error::Refusal;
+use super::error::FsError;
 use super::inode::Body;
 use super::limits::{ENTRIES_MAX, INODES_MAX};
-use super::query::{Entry, Found, Query, Totals};
+use super::query::{Entry, Query, QueryResult, Totals};
 use super::state::Namespace;
 use super::xattrs::{XATTR_ADDRESS, XATTR_CONSISTENCY, address_text, check_namespace};
 
 impl Namespace {
-    pub fn query(&self, query: &Query) -> Result<Found, Refusal> {
+    pub fn query(&self, query: &Query) -> Result<QueryResult, FsError> {
         query.check()?;
         match query {
             Query::Lookup { parent, name } => {
-                let inode = self.directory(*parent)?.get(name).ok_or(Refusal::NotFound)?;
-                Ok(Found::Attr(self.node(inode)?.attr(inode)))
+                let inode = self.directory(*parent)?.get(name).ok_or(FsError::NotFound)?;
+                Ok(QueryResult::Attr(self.node(inode)?.attr(inode)))
             }
-            Query::GetAttr { inode } => Ok(Found::Attr(self.node(*inode)?.attr(*inode))),
-            Query::ReadDir { inode, after, max } => self.list(*inode, *after, *max).map(Found::Entries),
+            Query::GetAttr { inode } => Ok(QueryResult::Attr(self.node(*inode)?.attr(*inode))),
+            Query::ReadDir { inode, after, max } => self.list(*inode, *after, *max).map(QueryResult::Entries),
             Query::ReadLink { inode } => match &self.node(*inode)?.body {
-                Body::SymLink(target) => Ok(Found::Target(target.clone())),
-                _ => Err(Refusal::WrongKind),
+                Body::SymLink(target) => Ok(QueryResult::Target(target.clone())),
+                _ => Err(FsError::WrongKind),
             },
-            Query::GetXattr { inode, name } => self.xattr(*inode, name).map(Found::Value),
+            Query::GetXattr { inode, name } => self.xattr(*inode, name).map(QueryResult::Value),
             Query::ListXattr { inode } => {
-                Ok(Found::XattrNames(self.node(*inode)?.xattrs.keys().cloned().collect()))
+                Ok(QueryResult::XattrNames(self.node(*inode)?.xattrs.keys().cloned().collect()))
             }
-            Query::StatFs => Ok(Found::Totals(self.totals())),
-            Query::File { inode } => self.info(*inode).map(Found::File),
+            Query::StatFs => Ok(QueryResult::Totals(self.totals())),
+            Query::File { inode } => self.info(*inode).map(QueryResult::File),
         }
     }
 
-    fn list(&self, inode: Inode, after: u64, max: u32) -> Result<Vec<Entry>, Refusal> {
+    fn list(&self, inode: Inode, after: u64, max: u32) -> Result<Vec<Entry>, FsError> {
         let node = self.node(inode)?;
         let directory = node.directory()?;
         let max = ENTRIES_MAX.min(max as usize);
@@ -50,20 +50,20 @@ impl Namespace {
             .collect()
     }
 
-    fn xattr(&self, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Refusal> {
+    fn xattr(&self, inode: Inode, name: &[u8]) -> Result<Vec<u8>, FsError> {
         let node = self.node(inode)?;
         check_namespace(name)?;
         match (name, &node.body) {
             (XATTR_ADDRESS, Body::File(file)) => {
-                let address = file.address.ok_or(Refusal::NoXattr)?;
+                let address = file.address.ok_or(FsError::NoXattr)?;
                 Ok(address_text(address).into_bytes())
             }
             (XATTR_CONSISTENCY, Body::File(file)) => Ok(file.consistency.name().into()),
-            _ => node.xattrs.get(name).cloned().ok_or(Refusal::NoXattr),
+            _ => node.xattrs.get(name).cloned().ok_or(FsError::NoXattr),
         }
     }
 
-    fn info(&self, inode: Inode) -> Result<FileInfo, Refusal> {
+    fn info(&self, inode: Inode) -> Result<FileInfo, FsError> {
         let node = self.node(inode)?;
         let file = node.file()?;
         Ok(FileInfo {

@@ -37,12 +37,14 @@ mod wire;
 mod xattrs;
 
 pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, Layout, Piece, ROOT, Time, pages};
-pub use client::{MESSAGE_KINDS, NamesClient};
-pub use command::{Answer, Applied, Changes, Command, Make, Renaming, Setting, Special, Wrote};
-pub use error::{NameError, Refusal};
-pub use event::{Consequences, Event, Watch};
-pub use query::{Entry, Found, Query, Totals};
-pub use state::{ApplyResult, Founding, Namespace};
+pub use client::{MESSAGE_KINDS, NamespaceClient};
+pub use command::{
+    Applied, AttrChanges, Command, CommandResult, NewInode, RenameMode, Special, WriteReport, XattrMode,
+};
+pub use error::{FsError, NamespaceError};
+pub use event::{Event, EventStatus, Observer};
+pub use query::{Entry, Query, QueryResult, Totals};
+pub use state::{ApplyResult, Namespace, RootAttrs};
 pub use xattrs::{XATTR_ADDRESS, XATTR_CONSISTENCY, address_text, parse_address};
 
 #[cfg(test)]

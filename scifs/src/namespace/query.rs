@@ -49,8 +49,7 @@ pub enum Query {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: QueryResult
-pub enum Found {
+pub enum QueryResult {
     /// The result of `Lookup` and `GetAttr`.
     Attr(Attr),
     /// May hold fewer entries than requested. Only an empty list marks the end of the directory.

@@ -1,8 +1,8 @@
 //! `rename`, including `RENAME_NOREPLACE` and `RENAME_EXCHANGE`.
 
 use super::attr::{Inode, ROOT, Time};
-use super::command::{Answer, Renaming};
-use super::error::Refusal;
+use super::command::{CommandResult, RenameMode};
+use super::error::FsError;
 use super::event::Event;
 use super::inode::{Body, entry_weight};
 use super::state::Namespace;
@@ -15,31 +15,31 @@ impl Namespace {
         &mut self,
         from: Entry<'_>,
         to: Entry<'_>,
-        how: Renaming,
+        how: RenameMode,
         now: Time,
-    ) -> Result<Answer, Refusal> {
-        let moved = self.directory(from.0)?.get(from.1).ok_or(Refusal::NotFound)?;
+    ) -> Result<CommandResult, FsError> {
+        let moved = self.directory(from.0)?.get(from.1).ok_or(FsError::NotFound)?;
         let other = self.directory(to.0)?.get(to.1);
         match how {
-            Renaming::NoReplace if other.is_some() => return Err(Refusal::Exists),
-            Renaming::Exchange if other.is_none() => return Err(Refusal::NotFound),
+            RenameMode::NoReplace if other.is_some() => return Err(FsError::Exists),
+            RenameMode::Exchange if other.is_none() => return Err(FsError::NotFound),
             _ => {}
         }
         if self.is_within(to.0, moved) {
-            return Err(Refusal::IntoItself);
+            return Err(FsError::IntoItself);
         }
         if let Some(other) = other
             && self.is_within(from.0, other)
         {
-            let exchange = how == Renaming::Exchange;
-            return Err(if exchange { Refusal::IntoItself } else { Refusal::NotEmpty });
+            let exchange = how == RenameMode::Exchange;
+            return Err(if exchange { FsError::IntoItself } else { FsError::NotEmpty });
         }
         // POSIX: if both names refer to the same inode, rename does nothing.
         if other == Some(moved) {
             return self.attr(moved);
         }
         match other {
-            Some(other) if how == Renaming::Exchange => self.exchange((from, moved), (to, other), now),
+            Some(other) if how == RenameMode::Exchange => self.exchange((from, moved), (to, other), now),
             Some(other) => {
                 self.check_replace(moved, other)?;
                 self.move_over(from, to, moved, other, now)
@@ -62,11 +62,11 @@ impl Namespace {
         }
     }
 
-    fn check_replace(&self, moved: Inode, other: Inode) -> Result<(), Refusal> {
+    fn check_replace(&self, moved: Inode, other: Inode) -> Result<(), FsError> {
         match (self.node(moved)?.is_directory(), self.node(other)?.directory()) {
-            (true, Err(_)) => Err(Refusal::NotDirectory),
-            (false, Ok(_)) => Err(Refusal::IsDirectory),
-            (true, Ok(directory)) if !directory.is_empty() => Err(Refusal::NotEmpty),
+            (true, Err(_)) => Err(FsError::NotDirectory),
+            (false, Ok(_)) => Err(FsError::IsDirectory),
+            (true, Ok(directory)) if !directory.is_empty() => Err(FsError::NotEmpty),
             _ => Ok(()),
         }
     }
@@ -78,7 +78,7 @@ impl Namespace {
         to: Entry<'_>,
         moved: Inode,
         now: Time,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, FsError> {
         self.check_budget(entry_weight(to.1).saturating_sub(entry_weight(from.1)))?;
         self.weight += entry_weight(to.1);
         self.relink(from, to, moved, now);
@@ -94,7 +94,7 @@ impl Namespace {
         moved: Inode,
         other: Inode,
         now: Time,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, FsError> {
         if self.node(other)?.is_directory() {
             self.change_links(to.0, -1);
         }
@@ -129,7 +129,7 @@ impl Namespace {
         (from, moved): (Entry<'_>, Inode),
         (to, other): (Entry<'_>, Inode),
         now: Time,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, FsError> {
         self.edit(from.0, now, |directory| directory.retarget(from.1, other));
         self.edit(to.0, now, |directory| directory.retarget(to.1, moved));
         self.reparent(moved, from.0, to.0, now);

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use scios::cluster::{Machine, View};
+use scios::cluster::{StateMachine, View};
 
 use super::attr::{Attr, Kind};
 use super::barrier_tracker::BarrierTracker;
 use super::command::Command;
-use super::error::Refusal;
-use super::event::{Consequences, Event, Watch};
-use super::query::Found;
+use super::error::FsError;
+use super::event::{Event, EventStatus, Observer};
+use super::query::QueryResult;
 use super::state::Namespace;
 use super::wire::encode_outcome;
 
@@ -19,7 +19,7 @@ use super::wire::encode_outcome;
 pub(super) struct Shared {
     pub(super) namespace: RwLock<Namespace>,
     pub(super) barriers: BarrierTracker,
-    pub(super) observer: Arc<dyn Watch>,
+    pub(super) observer: Arc<dyn Observer>,
 }
 
 impl Shared {
@@ -27,7 +27,7 @@ impl Shared {
     fn emit(&self, index: u64, events: Vec<Event>) {
         for event in events {
             self.barriers.begin(index);
-            if self.observer.event(index, event) == Consequences::Done {
+            if self.observer.event(index, event) == EventStatus::Done {
                 self.barriers.done(index);
             }
         }
@@ -39,10 +39,10 @@ impl Shared {
     }
 
     /// Merges this node's unreported writes into a query result that reflects the log up to `index`.
-    pub(super) fn merge_result(&self, index: u64, mut found: Found) -> Found {
+    pub(super) fn merge_result(&self, index: u64, mut found: QueryResult) -> QueryResult {
         match &mut found {
-            Found::Attr(attr) => self.merge_attr(index, attr),
-            Found::File(info) => self.merge_attr(index, &mut info.attr),
+            QueryResult::Attr(attr) => self.merge_attr(index, attr),
+            QueryResult::File(info) => self.merge_attr(index, &mut info.attr),
             _ => {}
         }
         found
@@ -50,7 +50,7 @@ impl Shared {
 
     pub(super) fn merge_attr(&self, index: u64, attr: &mut Attr) {
         if attr.kind == Kind::File {
-            self.observer.correct(index, attr);
+            self.observer.merge_local_writes(index, attr);
         }
     }
 }
@@ -58,7 +58,7 @@ impl Shared {
 /// This node's replica of the namespace.
 pub(super) struct Replica(pub(super) Arc<Shared>);
 
-impl Machine for Replica {
+impl StateMachine for Replica {
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
         let (answer, events) = match Command::decode(command) {
             Ok(command) => {
@@ -69,7 +69,7 @@ impl Machine for Replica {
             Err(error) => {
                 tracing::warn!(index, "skipping malformed namespace command: {error}");
                 self.0.namespace.write().skip(index);
-                (Err(Refusal::Malformed), Vec::new())
+                (Err(FsError::Malformed), Vec::new())
             }
         };
         self.0.emit(index, events);

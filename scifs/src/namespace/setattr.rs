@@ -1,13 +1,18 @@
 //! `setattr`: chmod, chown, truncate and utimes. The kernel has already checked permissions.
 
 use super::attr::{Inode, Time};
-use super::command::{Answer, Changes};
-use super::error::Refusal;
+use super::command::{AttrChanges, CommandResult};
+use super::error::FsError;
 use super::inode::MODE_BITS;
 use super::state::Namespace;
 
 impl Namespace {
-    pub(super) fn set_attr(&mut self, inode: Inode, changes: &Changes, now: Time) -> Result<Answer, Refusal> {
+    pub(super) fn set_attr(
+        &mut self,
+        inode: Inode,
+        changes: &AttrChanges,
+        now: Time,
+    ) -> Result<CommandResult, FsError> {
         self.node(inode)?;
         if let Some(size) = changes.size {
             self.set_size(inode, size)?;
@@ -26,7 +31,7 @@ impl Namespace {
             node.mtime = now;
         }
         if changes.size.is_some() || changes.mtime.is_some() {
-            node.dated = now;
+            node.mtime_set_at = now;
         }
         node.atime = changes.atime.unwrap_or(node.atime);
         node.mtime = changes.mtime.unwrap_or(node.mtime);

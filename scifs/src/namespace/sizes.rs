@@ -4,8 +4,8 @@
 //! generation read as zeros, so no node has to overwrite any data.
 
 use super::attr::{Inode, Layout, Piece, Time, pages};
-use super::command::Answer;
-use super::error::Refusal;
+use super::command::CommandResult;
+use super::error::FsError;
 use super::event::Event;
 use super::inode::{File, PIECE_WEIGHT};
 use super::limits::{FILE_BYTES_MAX, GENERATION_MAX, PIECES_MAX};
@@ -18,7 +18,7 @@ impl Namespace {
         size: u64,
         delegate: Option<u32>,
         now: Time,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, FsError> {
         if size > self.node(inode)?.file()?.size {
             self.set_size(inode, size)?;
         }
@@ -28,17 +28,17 @@ impl Namespace {
     }
 
     /// Extends or truncates a file. The caller updates the timestamps.
-    pub(super) fn set_size(&mut self, inode: Inode, size: u64) -> Result<(), Refusal> {
+    pub(super) fn set_size(&mut self, inode: Inode, size: u64) -> Result<(), FsError> {
         let file = self.node(inode)?.file()?;
         if size > FILE_BYTES_MAX {
-            return Err(Refusal::FileTooLarge);
+            return Err(FsError::FileTooLarge);
         }
         let (old, address) = (file.size, file.address);
         if size == old {
             return Ok(());
         }
         if size < old && pages(size) < pages(old) {
-            let first = u32::try_from(pages(size)).map_err(|_| Refusal::FileTooLarge)?;
+            let first = u32::try_from(pages(size)).map_err(|_| FsError::FileTooLarge)?;
             self.update_layout(inode, |file| file.truncate(first))?;
         }
         // Shrinking a range cannot fail, so an error here never follows a layout change.
@@ -51,7 +51,7 @@ impl Namespace {
         self.emit(if size > old {
             Event::Grown { inode, size }
         } else {
-            Event::Relaid { inode, size, layout }
+            Event::LayoutChanged { inode, size, layout }
         });
         Ok(())
     }
@@ -62,7 +62,7 @@ impl Namespace {
         first_page: u32,
         count: u32,
         now: Time,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, FsError> {
         let end_page = u32::try_from(pages(self.node(inode)?.file()?.size)).unwrap_or(u32::MAX);
         if count == 0 {
             self.check_not_delegated(inode)?;
@@ -77,17 +77,17 @@ impl Namespace {
     }
 
     /// Discards all pages past EOF.
-    pub(super) fn discard_past_eof(&mut self, inode: Inode) -> Result<(), Refusal> {
+    pub(super) fn discard_past_eof(&mut self, inode: Inode) -> Result<(), FsError> {
         let end_page =
-            u32::try_from(pages(self.node(inode)?.file()?.size)).map_err(|_| Refusal::FileTooLarge)?;
+            u32::try_from(pages(self.node(inode)?.file()?.size)).map_err(|_| FsError::FileTooLarge)?;
         self.update_layout(inode, |file| file.truncate(end_page))?;
         self.emit_layout_changed(inode)
     }
 
-    fn emit_layout_changed(&mut self, inode: Inode) -> Result<(), Refusal> {
+    fn emit_layout_changed(&mut self, inode: Inode) -> Result<(), FsError> {
         let file = self.node(inode)?.file()?;
         let (size, layout) = (file.size, file.layout.clone());
-        self.emit(Event::Relaid { inode, size, layout });
+        self.emit(Event::LayoutChanged { inode, size, layout });
         Ok(())
     }
 
@@ -95,8 +95,8 @@ impl Namespace {
     fn update_layout(
         &mut self,
         inode: Inode,
-        change: impl FnOnce(&File) -> Result<(Layout, u32), Refusal>,
-    ) -> Result<(), Refusal> {
+        change: impl FnOnce(&File) -> Result<(Layout, u32), FsError>,
+    ) -> Result<(), FsError> {
         let file = self.node(inode)?.file()?;
         let before = file.layout.pieces.len() * PIECE_WEIGHT;
         let (layout, generation) = change(file)?;
@@ -111,7 +111,7 @@ impl Namespace {
 
 impl File {
     /// Returns the layout with a new generation for all pages from `first` on, and that generation.
-    fn truncate(&self, first: u32) -> Result<(Layout, u32), Refusal> {
+    fn truncate(&self, first: u32) -> Result<(Layout, u32), FsError> {
         let generation = self.next_generation()?;
         let mut pieces: Vec<Piece> =
             self.layout.pieces.iter().copied().filter(|piece| piece.first_page < first).collect();
@@ -120,7 +120,7 @@ impl File {
     }
 
     /// Returns the layout with a new generation for a range of pages, and that generation.
-    fn punch(&self, first: u32, pages: u32) -> Result<(Layout, u32), Refusal> {
+    fn punch(&self, first: u32, pages: u32) -> Result<(Layout, u32), FsError> {
         let generation = self.next_generation()?;
         let end_page = first.checked_add(pages);
         let old = &self.layout.pieces;
@@ -133,11 +133,11 @@ impl File {
         bounded(pieces, generation)
     }
 
-    fn next_generation(&self) -> Result<u32, Refusal> {
-        if self.generation < GENERATION_MAX { Ok(self.generation + 1) } else { Err(Refusal::LayoutFull) }
+    fn next_generation(&self) -> Result<u32, FsError> {
+        if self.generation < GENERATION_MAX { Ok(self.generation + 1) } else { Err(FsError::LayoutFull) }
     }
 }
 
-fn bounded(pieces: Vec<Piece>, generation: u32) -> Result<(Layout, u32), Refusal> {
-    if pieces.len() > PIECES_MAX { Err(Refusal::LayoutFull) } else { Ok((Layout { pieces }, generation)) }
+fn bounded(pieces: Vec<Piece>, generation: u32) -> Result<(Layout, u32), FsError> {
+    if pieces.len() > PIECES_MAX { Err(FsError::LayoutFull) } else { Ok((Layout { pieces }, generation)) }
 }

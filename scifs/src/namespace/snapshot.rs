@@ -149,7 +149,7 @@ impl Namespace {
         if !self.orphans.keys().all(|inode| self.inodes.contains_key(inode)) {
             return Err(invalid("orphans", self.orphans.len() as u64));
         }
-        if !self.delegations.iter().all(|(inode, author)| self.can_delegate(*inode, author.member)) {
+        if !self.delegations.iter().all(|(inode, delegate)| self.can_delegate(*inode, delegate.member)) {
             return Err(invalid("delegations", self.delegations.len() as u64));
         }
         Ok(())
@@ -182,17 +182,17 @@ impl Header<'_> {
 
 impl<'a> InodeRecord<'a> {
     fn new(inode: Inode, node: &'a InodeData) -> Self {
-        let InodeData { mode, uid, gid, links, ctime, mtime, atime, birth, dated, .. } = *node;
-        let other_times = [mtime, atime, birth, dated].map(|time| (time != ctime).then_some(time));
+        let InodeData { mode, uid, gid, links, ctime, mtime, atime, birth, mtime_set_at, .. } = *node;
+        let other_times = [mtime, atime, birth, mtime_set_at].map(|time| (time != ctime).then_some(time));
         let (xattrs, body) = (Cow::Borrowed(&node.xattrs), Cow::Borrowed(&node.body));
         Self { inode, mode, uid, gid, links, ctime, other_times, xattrs, body }
     }
 
     fn into_data(self) -> InodeData {
         let Self { mode, uid, gid, links, ctime, .. } = self;
-        let [mtime, atime, birth, dated] = self.other_times.map(|time| time.unwrap_or(ctime));
+        let [mtime, atime, birth, mtime_set_at] = self.other_times.map(|time| time.unwrap_or(ctime));
         let (xattrs, body) = (self.xattrs.into_owned(), self.body.into_owned());
-        InodeData { mode, uid, gid, links, atime, mtime, ctime, dated, birth, xattrs, body }
+        InodeData { mode, uid, gid, links, atime, mtime, ctime, mtime_set_at, birth, xattrs, body }
     }
 
     /// Checks the limits that the field deserializers do not enforce.

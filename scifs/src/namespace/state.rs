@@ -5,18 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::addresses::Addresses;
 use super::attr::{Inode, ROOT, Time};
-use super::command::{Answer, Command};
+use super::command::{Command, CommandResult};
 use super::delegations::Delegation;
 use super::directory::Directory;
-use super::error::Refusal;
+use super::error::FsError;
 use super::event::Event;
 use super::inode::{Body, File, InodeData, MODE_BITS};
 use super::limits::{INODES_MAX, STATE_BYTES_MAX};
 
 /// The attributes of a new cluster's root directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: RootAttrs
-pub struct Founding {
+pub struct RootAttrs {
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
@@ -44,12 +43,12 @@ pub struct Namespace {
 /// The result and events of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyResult {
-    pub answer: Result<Answer, Refusal>,
+    pub answer: Result<CommandResult, FsError>,
     pub events: Vec<Event>,
 }
 
 impl Namespace {
-    pub fn new(root_attrs: &Founding) -> Self {
+    pub fn new(root_attrs: &RootAttrs) -> Self {
         let root = InodeData {
             mode: root_attrs.mode & MODE_BITS,
             uid: root_attrs.uid,
@@ -58,7 +57,7 @@ impl Namespace {
             atime: root_attrs.now,
             mtime: root_attrs.now,
             ctime: root_attrs.now,
-            dated: root_attrs.now,
+            mtime_set_at: root_attrs.now,
             birth: root_attrs.now,
             xattrs: BTreeMap::new(),
             body: Body::Directory(Directory::new(ROOT)),
@@ -99,33 +98,33 @@ impl Namespace {
         self.applied
     }
 
-    fn execute(&mut self, command: &Command) -> Result<Answer, Refusal> {
+    fn execute(&mut self, command: &Command) -> Result<CommandResult, FsError> {
         match command {
-            Command::Make { parent, name, what, mode, uid, gid, now } => {
+            Command::Create { parent, name, kind: what, mode, uid, gid, now } => {
                 let new = super::tree::CreateArgs { what, mode: *mode, uid: *uid, gid: *gid };
                 self.create(*parent, name, &new, *now)
             }
             Command::Link { inode, parent, name, now } => self.link(*inode, *parent, name, *now),
             Command::Unlink { parent, name, now } => self.unlink(*parent, name, *now),
             Command::RmDir { parent, name, now } => self.remove_directory(*parent, name, *now),
-            Command::Rename { parent, name, new_parent, new_name, how, now } => {
+            Command::Rename { parent, name, new_parent, new_name, mode: how, now } => {
                 self.rename((*parent, name), (*new_parent, new_name), *how, *now)
             }
             Command::SetAttr { inode, changes, now } => self.set_attr(*inode, changes, *now),
-            Command::Grow { inode, size, author, now } => self.grow(*inode, *size, *author, *now),
+            Command::Grow { inode, size, delegate, now } => self.grow(*inode, *size, *delegate, *now),
             Command::Punch { inode, first_page, pages, now } => self.punch(*inode, *first_page, *pages, *now),
-            Command::SetXattr { inode, name, value, setting, now } => {
+            Command::SetXattr { inode, name, value, mode: setting, now } => {
                 self.set_xattr(*inode, name, value, *setting, *now)
             }
             Command::RemoveXattr { inode, name, now } => self.remove_xattr(*inode, name, *now),
             Command::AssignAddress { inode } => self.assign_address(*inode),
-            Command::LetGo { member, inodes } => {
+            Command::ReleaseOrphans { member, inodes } => {
                 self.release_orphans(*member, inodes);
-                Ok(Answer::Done)
+                Ok(CommandResult::Done)
             }
-            Command::Wrote { member, files } => {
+            Command::ReportWrites { member, files } => {
                 self.report_writes(*member, files);
-                Ok(Answer::Done)
+                Ok(CommandResult::Done)
             }
         }
     }
@@ -138,27 +137,27 @@ impl Namespace {
         std::mem::take(&mut self.events)
     }
 
-    pub(super) fn node(&self, inode: Inode) -> Result<&InodeData, Refusal> {
-        self.inodes.get(&inode).ok_or(Refusal::Gone)
+    pub(super) fn node(&self, inode: Inode) -> Result<&InodeData, FsError> {
+        self.inodes.get(&inode).ok_or(FsError::Stale)
     }
 
-    pub(super) fn node_mut(&mut self, inode: Inode) -> Result<&mut InodeData, Refusal> {
-        self.inodes.get_mut(&inode).ok_or(Refusal::Gone)
+    pub(super) fn node_mut(&mut self, inode: Inode) -> Result<&mut InodeData, FsError> {
+        self.inodes.get_mut(&inode).ok_or(FsError::Stale)
     }
 
-    pub(super) fn file_mut(&mut self, inode: Inode) -> Result<&mut File, Refusal> {
+    pub(super) fn file_mut(&mut self, inode: Inode) -> Result<&mut File, FsError> {
         self.node_mut(inode)?.file_mut()
     }
 
-    pub(super) fn attr(&self, inode: Inode) -> Result<Answer, Refusal> {
-        Ok(Answer::Attr(self.node(inode)?.attr(inode)))
+    pub(super) fn attr(&self, inode: Inode) -> Result<CommandResult, FsError> {
+        Ok(CommandResult::Attr(self.node(inode)?.attr(inode)))
     }
 
     /// Returns a directory, or `NotFound` if it has been removed.
-    pub(super) fn directory(&self, inode: Inode) -> Result<&Directory, Refusal> {
+    pub(super) fn directory(&self, inode: Inode) -> Result<&Directory, FsError> {
         let node = self.node(inode)?;
         let directory = node.directory()?;
-        if node.links == 0 { Err(Refusal::NotFound) } else { Ok(directory) }
+        if node.links == 0 { Err(FsError::NotFound) } else { Ok(directory) }
     }
 
     /// Modifies a directory's entries and updates its timestamps.
@@ -178,13 +177,13 @@ impl Namespace {
     }
 
     /// Checks that `more` additional bytes fit in the snapshot budget.
-    pub(super) fn check_budget(&self, more: usize) -> Result<(), Refusal> {
-        if self.weight.saturating_add(more) > STATE_BYTES_MAX { Err(Refusal::StateFull) } else { Ok(()) }
+    pub(super) fn check_budget(&self, more: usize) -> Result<(), FsError> {
+        if self.weight.saturating_add(more) > STATE_BYTES_MAX { Err(FsError::StateFull) } else { Ok(()) }
     }
 
-    pub(super) fn check_inode_limit(&self) -> Result<(), Refusal> {
+    pub(super) fn check_inode_limit(&self) -> Result<(), FsError> {
         // Orphans are not counted, because users can neither see nor delete them.
         let named = self.inodes.len() - self.orphans.len();
-        if named >= INODES_MAX { Err(Refusal::TooManyInodes) } else { Ok(()) }
+        if named >= INODES_MAX { Err(FsError::TooManyInodes) } else { Ok(()) }
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::attr::{Inode, Time};
-use super::command::{Answer, Make};
+use super::command::{CommandResult, NewInode};
 use super::directory::Directory;
-use super::error::Refusal;
+use super::error::FsError;
 use super::event::Event;
 use super::inode::{Body, File, INODE_WEIGHT, InodeData, MODE_BITS, SET_GID, entry_weight};
 use super::limits::{FILE_BYTES_MAX, INODE_MAX, LINKS_MAX};
@@ -13,7 +13,7 @@ use super::state::Namespace;
 
 /// The type, mode and owner of an inode to create.
 pub(super) struct CreateArgs<'a> {
-    pub(super) what: &'a Make,
+    pub(super) what: &'a NewInode,
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) gid: u32,
@@ -26,16 +26,16 @@ impl Namespace {
         name: &[u8],
         new: &CreateArgs<'_>,
         now: Time,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, FsError> {
         if self.directory(parent)?.get(name).is_some() {
-            return Err(Refusal::Exists);
+            return Err(FsError::Exists);
         }
         self.check_inode_limit()?;
-        let extra = if let Make::SymLink { target } = new.what { target.len() } else { 0 };
+        let extra = if let NewInode::SymLink { target } = new.what { target.len() } else { 0 };
         self.check_budget(2 * INODE_WEIGHT + entry_weight(name) + extra)?;
         let inode = self.next_inode;
         if inode >= INODE_MAX {
-            return Err(Refusal::TooManyInodes);
+            return Err(FsError::TooManyInodes);
         }
         // This may reserve an address range, so it must be the last step that can fail.
         let body = self.body(inode, parent, new.what)?;
@@ -47,7 +47,7 @@ impl Namespace {
             atime: now,
             mtime: now,
             ctime: now,
-            dated: now,
+            mtime_set_at: now,
             birth: now,
             xattrs: BTreeMap::new(),
             body,
@@ -61,17 +61,17 @@ impl Namespace {
         }
         self.inodes.insert(inode, node);
         self.edit(parent, now, |directory| directory.add(name, inode));
-        if let Make::File { author, .. } = new.what {
-            self.grant_delegation(inode, *author);
+        if let NewInode::File { delegate, .. } = new.what {
+            self.grant_delegation(inode, *delegate);
         }
         self.attr(inode)
     }
 
-    fn body(&mut self, inode: Inode, parent: Inode, what: &Make) -> Result<Body, Refusal> {
+    fn body(&mut self, inode: Inode, parent: Inode, what: &NewInode) -> Result<Body, FsError> {
         Ok(match what {
-            Make::File { consistency, address, size, author: _ } => {
+            NewInode::File { consistency, address, size, delegate: _ } => {
                 if *size > FILE_BYTES_MAX {
-                    return Err(Refusal::FileTooLarge);
+                    return Err(FsError::FileTooLarge);
                 }
                 if let Some(address) = address {
                     self.addresses.claim(inode, *address, *size)?;
@@ -79,9 +79,9 @@ impl Namespace {
                 let (consistency, address) = (*consistency, *address);
                 Body::File(File { size: *size, consistency, address, ..File::default() })
             }
-            Make::Directory => Body::Directory(Directory::new(parent)),
-            Make::SymLink { target } => Body::SymLink(target.clone()),
-            Make::Special { kind, device } => Body::Special { kind: *kind, device: *device },
+            NewInode::Directory => Body::Directory(Directory::new(parent)),
+            NewInode::SymLink { target } => Body::SymLink(target.clone()),
+            NewInode::Special { kind, device } => Body::Special { kind: *kind, device: *device },
         })
     }
 
@@ -102,15 +102,15 @@ impl Namespace {
         parent: Inode,
         name: &[u8],
         now: Time,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, FsError> {
         if self.directory(parent)?.get(name).is_some() {
-            return Err(Refusal::Exists);
+            return Err(FsError::Exists);
         }
         let node = self.node(inode)?;
         match node.links {
-            _ if node.is_directory() => return Err(Refusal::LinkToDirectory),
-            0 => return Err(Refusal::NotFound),
-            LINKS_MAX.. => return Err(Refusal::TooManyLinks),
+            _ if node.is_directory() => return Err(FsError::LinkToDirectory),
+            0 => return Err(FsError::NotFound),
+            LINKS_MAX.. => return Err(FsError::TooManyLinks),
             _ => {}
         }
         self.check_budget(entry_weight(name))?;
@@ -122,10 +122,10 @@ impl Namespace {
         self.attr(inode)
     }
 
-    pub(super) fn unlink(&mut self, parent: Inode, name: &[u8], now: Time) -> Result<Answer, Refusal> {
-        let inode = self.directory(parent)?.get(name).ok_or(Refusal::NotFound)?;
+    pub(super) fn unlink(&mut self, parent: Inode, name: &[u8], now: Time) -> Result<CommandResult, FsError> {
+        let inode = self.directory(parent)?.get(name).ok_or(FsError::NotFound)?;
         if self.node(inode)?.is_directory() {
-            return Err(Refusal::IsDirectory);
+            return Err(FsError::IsDirectory);
         }
         self.remove_entry(parent, name, now);
         self.drop_link(inode, now)
@@ -136,10 +136,10 @@ impl Namespace {
         parent: Inode,
         name: &[u8],
         now: Time,
-    ) -> Result<Answer, Refusal> {
-        let inode = self.directory(parent)?.get(name).ok_or(Refusal::NotFound)?;
+    ) -> Result<CommandResult, FsError> {
+        let inode = self.directory(parent)?.get(name).ok_or(FsError::NotFound)?;
         if !self.node(inode)?.directory()?.is_empty() {
-            return Err(Refusal::NotEmpty);
+            return Err(FsError::NotEmpty);
         }
         self.remove_entry(parent, name, now);
         self.change_links(parent, -1);
@@ -152,7 +152,7 @@ impl Namespace {
     }
 
     /// Removes one link and returns the new attributes. An inode without links becomes an orphan.
-    pub(super) fn drop_link(&mut self, inode: Inode, now: Time) -> Result<Answer, Refusal> {
+    pub(super) fn drop_link(&mut self, inode: Inode, now: Time) -> Result<CommandResult, FsError> {
         let node = self.node_mut(inode)?;
         node.ctime = now;
         node.links = if node.is_directory() { 0 } else { node.links.saturating_sub(1) };
@@ -163,6 +163,6 @@ impl Namespace {
             self.orphans.insert(inode, holders);
             self.delete_if_free(inode);
         }
-        Ok(Answer::Attr(attr))
+        Ok(CommandResult::Attr(attr))
     }
 }

@@ -1,18 +1,19 @@
 //! Stateless validation of commands and queries, performed by the sender and again by each replica.
 
-use super::command::{Command, Make};
-use super::error::Refusal;
+use super::command::{Command, NewInode};
+use super::error::FsError;
 use super::limits::{
-    LET_GO_MAX, NAME_BYTES_MAX, TARGET_BYTES_MAX, WROTE_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
+    NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, TARGET_BYTES_MAX, WRITE_REPORTS_MAX, XATTR_NAME_BYTES_MAX,
+    XATTR_VALUE_BYTES_MAX,
 };
 use super::query::Query;
 
 impl Command {
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), FsError> {
         match self {
-            Self::Make { name, what, .. } => {
+            Self::Create { name, kind: what, .. } => {
                 check_name(name)?;
-                if let Make::SymLink { target } = what {
+                if let NewInode::SymLink { target } = what {
                     check_target(target)?;
                 }
                 Ok(())
@@ -23,18 +24,20 @@ impl Command {
             Self::Rename { name, new_name, .. } => check_name(name).and(check_name(new_name)),
             Self::SetXattr { name, value, .. } => {
                 check_xattr_name(name)?;
-                if value.len() > XATTR_VALUE_BYTES_MAX { Err(Refusal::XattrTooLong) } else { Ok(()) }
+                if value.len() > XATTR_VALUE_BYTES_MAX { Err(FsError::XattrTooLong) } else { Ok(()) }
             }
             Self::RemoveXattr { name, .. } => check_xattr_name(name),
-            Self::LetGo { inodes, .. } if inodes.len() > LET_GO_MAX => Err(Refusal::Malformed),
-            Self::Wrote { files, .. } if files.len() > WROTE_MAX => Err(Refusal::Malformed),
+            Self::ReleaseOrphans { inodes, .. } if inodes.len() > RELEASE_ORPHANS_MAX => {
+                Err(FsError::Malformed)
+            }
+            Self::ReportWrites { files, .. } if files.len() > WRITE_REPORTS_MAX => Err(FsError::Malformed),
             _ => Ok(()),
         }
     }
 }
 
 impl Query {
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), FsError> {
         match self {
             Self::Lookup { name, .. } => check_name(name),
             Self::GetXattr { name, .. } => check_xattr_name(name),
@@ -43,27 +46,27 @@ impl Query {
     }
 }
 
-fn check_name(name: &[u8]) -> Result<(), Refusal> {
+fn check_name(name: &[u8]) -> Result<(), FsError> {
     if name.len() > NAME_BYTES_MAX {
-        return Err(Refusal::NameTooLong);
+        return Err(FsError::NameTooLong);
     }
     let special = matches!(name, b"" | b"." | b"..");
-    if special || name.iter().any(|byte| matches!(byte, b'/' | 0)) { Err(Refusal::BadName) } else { Ok(()) }
+    if special || name.iter().any(|byte| matches!(byte, b'/' | 0)) { Err(FsError::BadName) } else { Ok(()) }
 }
 
-fn check_target(target: &[u8]) -> Result<(), Refusal> {
+fn check_target(target: &[u8]) -> Result<(), FsError> {
     match target.len() {
-        0 => Err(Refusal::NotFound),
+        0 => Err(FsError::NotFound),
         1..=TARGET_BYTES_MAX if !target.contains(&0) => Ok(()),
-        1..=TARGET_BYTES_MAX => Err(Refusal::BadName),
-        _ => Err(Refusal::TargetTooLong),
+        1..=TARGET_BYTES_MAX => Err(FsError::BadName),
+        _ => Err(FsError::TargetTooLong),
     }
 }
 
-fn check_xattr_name(name: &[u8]) -> Result<(), Refusal> {
+fn check_xattr_name(name: &[u8]) -> Result<(), FsError> {
     if (1..=XATTR_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(&0) {
         Ok(())
     } else {
-        Err(Refusal::XattrName)
+        Err(FsError::XattrName)
     }
 }

@@ -5,10 +5,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::attr::Inode;
-use super::command::{Answer, Command};
-use super::error::Refusal;
+use super::command::{Command, CommandResult};
+use super::error::FsError;
 use super::fields;
-use super::query::{Found, Query};
+use super::query::{Query, QueryResult};
 
 /// A query sent to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,9 +19,9 @@ pub(super) enum QueryReply {
     /// The result, which reflects the log up to `index`.
     Found {
         index: u64,
-        found: Found,
+        found: QueryResult,
     },
-    Failed(Refusal),
+    Failed(FsError),
     /// The receiver cannot guarantee that its replica is up to date.
     NotLeader,
 }
@@ -91,11 +91,14 @@ impl Command {
 }
 
 /// Encodes a command's log index and result for its proposer.
-pub(super) fn encode_outcome(index: u64, result: &Result<Answer, Refusal>) -> Result<Vec<u8>, EncodeError> {
+pub(super) fn encode_outcome(
+    index: u64,
+    result: &Result<CommandResult, FsError>,
+) -> Result<Vec<u8>, EncodeError> {
     to_bytes(&(index, result))
 }
 
-pub(super) fn decode_outcome(bytes: &[u8]) -> Result<(u64, Result<Answer, Refusal>), DecodeError> {
+pub(super) fn decode_outcome(bytes: &[u8]) -> Result<(u64, Result<CommandResult, FsError>), DecodeError> {
     from_bytes(bytes)
 }
 

@@ -2,8 +2,8 @@
 //! properties of the file.
 
 use super::attr::{Consistency, Inode, Time};
-use super::command::{Answer, Setting};
-use super::error::Refusal;
+use super::command::{CommandResult, XattrMode};
+use super::error::FsError;
 use super::event::Event;
 use super::inode::{InodeData, xattr_weight};
 use super::limits::XATTRS_BYTES_MAX;
@@ -35,9 +35,9 @@ impl Namespace {
         inode: Inode,
         name: &[u8],
         value: &[u8],
-        setting: Setting,
+        setting: XattrMode,
         now: Time,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, FsError> {
         let node = self.node(inode)?;
         check_namespace(name)?;
         if name.starts_with(PROPERTY_PREFIX) {
@@ -47,26 +47,31 @@ impl Namespace {
         check_mode(before.is_some(), setting)?;
         let (before, after) = (before.unwrap_or(0), xattr_weight(name, value));
         if total_xattr_weight(node) - before + after > XATTRS_BYTES_MAX {
-            return Err(Refusal::XattrsFull);
+            return Err(FsError::XattrsFull);
         }
         self.check_budget(after.saturating_sub(before))?;
         self.weight = self.weight + after - before;
         let node = self.node_mut(inode)?;
         node.xattrs.insert(name.to_vec(), value.to_vec());
         node.ctime = now;
-        Ok(Answer::Done)
+        Ok(CommandResult::Done)
     }
 
-    pub(super) fn remove_xattr(&mut self, inode: Inode, name: &[u8], now: Time) -> Result<Answer, Refusal> {
+    pub(super) fn remove_xattr(
+        &mut self,
+        inode: Inode,
+        name: &[u8],
+        now: Time,
+    ) -> Result<CommandResult, FsError> {
         let node = self.node_mut(inode)?;
         check_namespace(name)?;
         if name.starts_with(PROPERTY_PREFIX) {
-            return Err(Refusal::XattrFixed);
+            return Err(FsError::XattrFixed);
         }
-        let value = node.xattrs.remove(name).ok_or(Refusal::NoXattr)?;
+        let value = node.xattrs.remove(name).ok_or(FsError::NoXattr)?;
         node.ctime = now;
         self.weight -= xattr_weight(name, &value);
-        Ok(Answer::Done)
+        Ok(CommandResult::Done)
     }
 
     /// Sets a `user.scifs.*` property. Allowed only while the file is empty, when no node holds any of its
@@ -76,16 +81,16 @@ impl Namespace {
         inode: Inode,
         name: &[u8],
         value: &[u8],
-        setting: Setting,
+        setting: XattrMode,
         now: Time,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, FsError> {
         let file = self.node(inode)?.file()?;
         self.check_not_delegated(inode)?;
         let (empty, old) = (file.size == 0, file.address);
-        let require_empty = if empty { Ok(()) } else { Err(Refusal::NotEmptyFile) };
+        let require_empty = if empty { Ok(()) } else { Err(FsError::NotEmptyFile) };
         match name {
             XATTR_ADDRESS => {
-                let address = parse_address(value).ok_or(Refusal::BadAddress)?;
+                let address = parse_address(value).ok_or(FsError::BadAddress)?;
                 check_mode(old.is_some(), setting)?;
                 require_empty?;
                 self.addresses.check(address, 0, old)?;
@@ -96,46 +101,46 @@ impl Namespace {
                 self.file_mut(inode)?.address = Some(address);
             }
             XATTR_CONSISTENCY => {
-                let consistency = Consistency::from_name(value).ok_or(Refusal::BadConsistency)?;
+                let consistency = Consistency::from_name(value).ok_or(FsError::BadConsistency)?;
                 check_mode(true, setting)?;
                 require_empty?;
                 self.file_mut(inode)?.consistency = consistency;
                 self.emit(Event::Consistency { inode, consistency });
             }
-            _ => return Err(Refusal::UnknownProperty),
+            _ => return Err(FsError::UnknownProperty),
         }
         self.node_mut(inode)?.ctime = now;
-        Ok(Answer::Done)
+        Ok(CommandResult::Done)
     }
 
     /// Returns a file's address, assigning one if it has none.
-    pub(super) fn assign_address(&mut self, inode: Inode) -> Result<Answer, Refusal> {
+    pub(super) fn assign_address(&mut self, inode: Inode) -> Result<CommandResult, FsError> {
         let file = self.node(inode)?.file()?;
         if let Some(address) = file.address {
-            return Ok(Answer::Address(address));
+            return Ok(CommandResult::Address(address));
         }
         self.check_not_delegated(inode)?;
         let address = self.addresses.allocate(inode, file.size)?;
         self.file_mut(inode)?.address = Some(address);
-        Ok(Answer::Address(address))
+        Ok(CommandResult::Address(address))
     }
 }
 
 /// Rejects unsupported xattr namespaces. `system.` is excluded because storing ACLs would require enforcing
 /// them.
-pub(super) fn check_namespace(name: &[u8]) -> Result<(), Refusal> {
+pub(super) fn check_namespace(name: &[u8]) -> Result<(), FsError> {
     let supported = [&b"user."[..], b"trusted.", b"security."];
     if supported.iter().any(|prefix| name.starts_with(prefix)) {
         Ok(())
     } else {
-        Err(Refusal::XattrUnsupported)
+        Err(FsError::XattrUnsupported)
     }
 }
 
-fn check_mode(exists: bool, setting: Setting) -> Result<(), Refusal> {
+fn check_mode(exists: bool, setting: XattrMode) -> Result<(), FsError> {
     match (exists, setting) {
-        (true, Setting::Create) => Err(Refusal::XattrExists),
-        (false, Setting::Replace) => Err(Refusal::NoXattr),
+        (true, XattrMode::Create) => Err(FsError::XattrExists),
+        (false, XattrMode::Replace) => Err(FsError::NoXattr),
         _ => Ok(()),
     }
 }

@@ -5,8 +5,7 @@ use thiserror::Error;
 use crate::coherence::PageError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-// RENAME: PagerError
-pub enum PageFault {
+pub enum PagerError {
     #[error("the page was lost with the nodes that held it; overwrite the whole page or truncate the file")]
     Lost,
     #[error("too many requests are waiting for this page; retry")]
@@ -14,19 +13,16 @@ pub enum PageFault {
     #[error("the cluster's memory is full; delete files, or add a node or memory")]
     Full,
     #[error("this node's membership ended before the request completed; retry")]
-    // RENAME: MembershipEnded
-    Ended,
+    MembershipEnded,
     #[error("the file was deleted")]
-    // RENAME: Deleted
-    Gone,
+    Deleted,
     #[error("the request is too large or exceeds the maximum file size")]
     Range,
     #[error("failed to create a memfd for the file; raise the open file limit")]
-    // RENAME: NoMemfd
-    Memory,
+    NoMemfd,
 }
 
-impl From<PageError> for PageFault {
+impl From<PageError> for PagerError {
     fn from(error: PageError) -> Self {
         match error {
             PageError::Lost => Self::Lost,

@@ -12,10 +12,10 @@ use scios::rpc::codec::Message;
 use scios::{Nanos, NodeId};
 
 use super::dispatch::{Admission, CacheRevoker, Dispatcher, ProcessRevoker};
-use super::error::PageFault;
-use super::file::{File, Files, Layout};
-use super::host::{KernelCache, Membership, NoProcesses, NodeView, Programs};
-use super::io::{self, Later, PageIo, truncate};
+use super::error::PagerError;
+use super::file::{File, FileTable, Layout};
+use super::host::{KernelCache, Membership, NoProcesses, NodeView, ProcessMappings};
+use super::io::{self, PageIo, PrefetchExecutor, truncate};
 use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT};
 use super::membership::{Gate, Handover, Lifecycle, StallWatchdog};
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
@@ -23,37 +23,34 @@ use super::metrics::{Metrics, PageCounts};
 use super::net::{Peers, wire};
 use super::query::{self, FileStat, Seeker};
 use super::reclaim::Reclaimer;
-use super::request::{Begun, CacheFault, Granted, ProcessFault, Touched};
+use super::request::{CacheFault, FaultRange, MapGrant, PendingWrite, ProcessFault};
 use super::service::PagerService;
 use super::shard::{ShardEnv, Shards};
 use crate::coherence::{Config, MemberNo, Mode, Strict};
 
-// RENAME: PagerConfig
-pub struct PagesConfig {
+pub struct PagerConfig {
     pub rpc: Arc<Rpc>,
-    pub files: Arc<Files>,
+    pub files: Arc<FileTable>,
     pub cache: Arc<dyn KernelCache>,
     /// The processes on the fast path. There are none by default.
-    // RENAME: processes
-    pub programs: Arc<dyn Programs>,
+    pub processes: Arc<dyn ProcessMappings>,
     pub membership: Arc<dyn Membership>,
     /// The minimum time that this node holds a contended page.
     pub hold_min: Duration,
     /// How long requests wait while this node has no lease.
-    // RENAME: isolation_timeout
-    pub patience: Duration,
+    pub isolation_timeout: Duration,
 }
 
-impl fmt::Debug for PagesConfig {
+impl fmt::Debug for PagerConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PagerConfig").field("hold_min", &self.hold_min).finish_non_exhaustive()
     }
 }
 
-impl PagesConfig {
+impl PagerConfig {
     pub fn new(
         rpc: &Arc<Rpc>,
-        files: &Arc<Files>,
+        files: &Arc<FileTable>,
         cache: Arc<dyn KernelCache>,
         membership: Arc<dyn Membership>,
     ) -> Self {
@@ -62,10 +59,10 @@ impl PagesConfig {
             rpc,
             files,
             cache,
-            programs: Arc::new(NoProcesses),
+            processes: Arc::new(NoProcesses),
             membership,
             hold_min: HOLD_MIN,
-            patience: ISOLATION_TIMEOUT,
+            isolation_timeout: ISOLATION_TIMEOUT,
         }
     }
 }
@@ -73,25 +70,24 @@ impl PagesConfig {
 /// Provides coherent access to file pages for the duration of one membership.
 ///
 /// Methods documented as blocking must not be called from a FUSE worker or a receive thread.
-// RENAME: Pager
-pub struct Pages {
+pub struct Pager {
     io: Arc<PageIo>,
     lifecycle: Arc<Lifecycle>,
     gate: Arc<Gate>,
     dispatcher: Arc<Dispatcher>,
     peers: Arc<Peers>,
-    files: Arc<Files>,
+    files: Arc<FileTable>,
     free: Arc<FreeMemory>,
     metrics: Arc<Metrics>,
     /// Keeps the reclaim thread alive after the RPC endpoint has stopped.
     _reclaimer: Arc<Reclaimer>,
 }
 
-impl Pages {
+impl Pager {
     /// Creates a pager and registers it with the RPC endpoint, which must not have been started yet.
-    pub fn new(config: PagesConfig) -> Result<Arc<Self>, MemoryError> {
-        let PagesConfig { rpc, files, cache, membership, hold_min, .. } = config;
-        let (processes, isolation_timeout) = (config.programs, config.patience);
+    pub fn new(config: PagerConfig) -> Result<Arc<Self>, MemoryError> {
+        let PagerConfig { rpc, files, cache, membership, hold_min, .. } = config;
+        let (processes, isolation_timeout) = (config.processes, config.isolation_timeout);
         let (clock, memory) = (rpc.fabric(), files.memory());
         let peers = Arc::new(Peers::new(&rpc));
         let free = Arc::new(FreeMemory::default());
@@ -153,13 +149,13 @@ impl Pages {
         self.files.memory()
     }
 
-    pub fn files(&self) -> &Arc<Files> {
+    pub fn files(&self) -> &Arc<FileTable> {
         &self.files
     }
 
     /// Returns the local state of a file, creating it if needed.
-    pub fn file(&self, inode: u64) -> Result<Arc<File>, PageFault> {
-        self.files.get_or_make(inode)
+    pub fn file(&self, inode: u64) -> Result<Arc<File>, PagerError> {
+        self.files.get_or_create(inode)
     }
 
     /// Returns the estimates of each member's free memory, which drive home placement.
@@ -171,28 +167,26 @@ impl Pages {
         self.metrics.counts()
     }
 
-    // RENAME: register_metrics
-    pub fn show(&self, registry: &Registry) {
+    pub fn register_metrics(&self, registry: &Registry) {
         self.metrics.register(registry);
     }
 }
 
 /// Reads, writes and page faults.
-impl Pages {
+impl Pager {
     /// Reads a range coherently. `done` runs once, possibly on another thread, and must not block.
     pub fn read(
         &self,
         file: &Arc<File>,
         offset: u64,
         bytes: usize,
-        done: impl FnOnce(Result<Vec<u8>, PageFault>) + Send + 'static,
+        done: impl FnOnce(Result<Vec<u8>, PagerError>) + Send + 'static,
     ) {
         self.io.read(file, offset, bytes, Box::new(|result, bytes| done(result.map(|()| bytes))));
     }
 
     /// Makes the buffer of a completed read available for reuse.
-    // RENAME: recycle_buffer
-    pub fn give_back(&self, buffer: Vec<u8>) {
+    pub fn recycle_buffer(&self, buffer: Vec<u8>) {
         self.io.recycle(buffer);
     }
 
@@ -202,7 +196,7 @@ impl Pages {
         file: &Arc<File>,
         offset: u64,
         data: Vec<u8>,
-        done: impl FnOnce(Result<(), PageFault>) + Send + 'static,
+        done: impl FnOnce(Result<(), PagerError>) + Send + 'static,
     ) {
         self.begin_write(file, offset, data, done);
     }
@@ -213,33 +207,31 @@ impl Pages {
         file: &Arc<File>,
         offset: u64,
         data: Vec<u8>,
-        done: impl FnOnce(Result<(), PageFault>) + Send + 'static,
-    ) -> Option<Begun> {
-        self.write_kept(file, offset, data, |result, _| done(result))
+        done: impl FnOnce(Result<(), PagerError>) + Send + 'static,
+    ) -> Option<PendingWrite> {
+        self.write_returning_buffer(file, offset, data, |result, _| done(result))
     }
 
     /// Works like `begin_write`, and passes the buffer back to `done`.
-    // RENAME: write_returning_buffer
-    pub fn write_kept(
+    pub fn write_returning_buffer(
         &self,
         file: &Arc<File>,
         offset: u64,
         data: Vec<u8>,
-        done: impl FnOnce(Result<(), PageFault>, Vec<u8>) + Send + 'static,
-    ) -> Option<Begun> {
+        done: impl FnOnce(Result<(), PagerError>, Vec<u8>) + Send + 'static,
+    ) -> Option<PendingWrite> {
         self.io.access(file, (Mode::Write, Mode::Write), offset, data, Box::new(done))
     }
 
     /// Zeroes part of a file's last page. This may use the read reserve, because the bytes beyond the end of
     /// the file must read as zeros even when memory is short.
-    // RENAME: zero_past_eof
-    pub fn clear(
+    pub fn zero_past_eof(
         &self,
         file: &Arc<File>,
         offset: u64,
         bytes: usize,
-        done: impl FnOnce(Result<(), PageFault>) + Send + 'static,
-    ) -> Option<Begun> {
+        done: impl FnOnce(Result<(), PagerError>) + Send + 'static,
+    ) -> Option<PendingWrite> {
         self.io.access(
             file,
             (Mode::Write, Mode::Read),
@@ -255,7 +247,7 @@ impl Pages {
         &self,
         file: &Arc<File>,
         pages: std::ops::Range<u32>,
-        done: impl FnOnce(Result<(), PageFault>) + Send + 'static,
+        done: impl FnOnce(Result<(), PagerError>) + Send + 'static,
     ) {
         let (offset, bytes) = (u64::from(pages.start), pages.len());
         self.write(file, offset * PAGE_BYTES as u64, vec![0; bytes * PAGE_BYTES], done);
@@ -263,13 +255,12 @@ impl Pages {
 
     /// Serves a page cache READ that arrived at `started_at`. `done` runs once, possibly under a shard lock.
     /// It must reply to the kernel and must not call the pager.
-    // RENAME: cache_fault
-    pub fn map_read(
+    pub fn cache_fault(
         &self,
         file: &Arc<File>,
         page: u32,
         started_at: Nanos,
-        done: impl FnOnce(Result<&[u8], PageFault>) + Send + 'static,
+        done: impl FnOnce(Result<&[u8], PagerError>) + Send + 'static,
     ) {
         let (file, done) = (Arc::clone(file), Box::new(done));
         self.io.cache_fault(CacheFault { file, page, started_at, local: true, done });
@@ -277,13 +268,12 @@ impl Pages {
 
     /// Serves a fast-path fault. `done` runs once, possibly under a shard lock. It must map the granted
     /// frames before it returns and must not call the pager.
-    // RENAME: process_fault
-    pub fn map_for_program(
+    pub fn process_fault(
         &self,
         file: &Arc<File>,
-        range: Touched,
+        range: FaultRange,
         mode: Mode,
-        done: impl FnOnce(Result<Granted<'_>, PageFault>) + Send + 'static,
+        done: impl FnOnce(Result<MapGrant<'_>, PagerError>) + Send + 'static,
     ) {
         let (file, started_at, done) = (Arc::clone(file), self.gate.now(), Box::new(done));
         self.io.process_fault(ProcessFault { file, range, mode, started_at, local: true, done });
@@ -291,12 +281,18 @@ impl Pages {
 
     /// Starts fetching a byte range, clipped to the file size. Stops at the first error or when memory is
     /// low.
-    pub fn prefetch(&self, file: &Arc<File>, range: (u64, u64), mode: Mode, executor: &Arc<Later>) {
+    pub fn prefetch(
+        &self,
+        file: &Arc<File>,
+        range: (u64, u64),
+        mode: Mode,
+        executor: &Arc<PrefetchExecutor>,
+    ) {
         io::prefetch(&self.io, file, range, mode, executor);
     }
 
     /// Stores data that the kernel wrote back from the page cache.
-    pub fn write_back(&self, file: &Arc<File>, offset: u64, data: &[u8]) -> Result<(), PageFault> {
+    pub fn write_back(&self, file: &Arc<File>, offset: u64, data: &[u8]) -> Result<(), PagerError> {
         self.dispatcher.shards().write_back(file, offset, data)
     }
 
@@ -308,43 +304,38 @@ impl Pages {
 
     /// Blocks until the kernel has written back earlier stores to mappings of the file. Concurrent stores do
     /// not prolong the wait.
-    // RENAME: flush_page_cache
-    pub fn write_stores_back(&self, file: &Arc<File>) {
+    pub fn flush_page_cache(&self, file: &Arc<File>) {
         self.dispatcher.flush_page_cache(file);
     }
 }
 
 /// Truncation, deletion and queries.
-impl Pages {
+impl Pager {
     /// Zeroes from `offset` to the end of its page for a local truncation. A writable page in the page cache
     /// stays there, and its tail is zeroed again on writeback.
-    // RENAME: truncate_tail
-    pub fn cut_tail(
+    pub fn truncate_tail(
         &self,
         file: &Arc<File>,
         offset: u64,
-        done: impl FnOnce(Result<(), PageFault>) + Send + 'static,
-    ) -> Option<Begun> {
+        done: impl FnOnce(Result<(), PagerError>) + Send + 'static,
+    ) -> Option<PendingWrite> {
         let remaining = truncate::zero_cached_tail(self.dispatcher.shards(), file, offset);
-        self.clear(file, offset, remaining, done)
+        self.zero_past_eof(file, offset, remaining, done)
     }
 
     /// Installs a file's layout and size as of Raft log index `index`. The caller must then invalidate the
     /// ranges from `File::take_stale_ranges` in the page cache.
-    // RENAME: apply_layout
-    pub fn relayout(&self, file: &Arc<File>, layout: &Layout, (index, size): (u64, u64)) {
+    pub fn apply_layout(&self, file: &Arc<File>, layout: &Layout, (index, size): (u64, u64)) {
         truncate::apply_layout(&self.dispatcher, file, layout, (index, size));
     }
 
     /// Applies the layout of a file without local state. This node may still be its registrar or home.
-    // RENAME: discard_stale_segments
-    pub fn relayout_unseen(&self, inode: u64, layout: &Layout) {
+    pub fn discard_stale_segments(&self, inode: u64, layout: &Layout) {
         truncate::discard(&self.dispatcher, &layout.dropped(inode), &[]);
     }
 
     /// Discards a deleted file. Only handles from an earlier membership may still be open.
-    // RENAME: delete_file
-    pub fn forget(&self, inode: u64) {
+    pub fn delete_file(&self, inode: u64) {
         truncate::delete(&self.dispatcher, &self.files, inode);
     }
 
@@ -354,21 +345,20 @@ impl Pages {
     }
 
     /// Returns the first page in `page..=last` that holds data. Blocks.
-    pub fn next_data(&self, file: &File, page: u32, last: u32) -> Result<Option<u32>, PageFault> {
+    pub fn next_data(&self, file: &File, page: u32, last: u32) -> Result<Option<u32>, PagerError> {
         Seeker::new(self.dispatcher.shards(), &self.peers).next_data(file, page, last)
     }
 
     /// Returns the first hole in `page..=last`, or `last + 1` if there is none. Blocks.
-    pub fn next_hole(&self, file: &File, page: u32, last: u32) -> Result<u64, PageFault> {
+    pub fn next_hole(&self, file: &File, page: u32, last: u32) -> Result<u64, PagerError> {
         Seeker::new(self.dispatcher.shards(), &self.peers).next_hole(file, page, last)
     }
 }
 
 /// Membership and messaging.
-impl Pages {
+impl Pager {
     /// Applies a membership view. Every view must be applied, in log order.
-    // RENAME: apply_view
-    pub fn view(&self, view: &NodeView) {
+    pub fn apply_view(&self, view: &NodeView) {
         self.lifecycle.apply_view(view);
     }
 
@@ -407,27 +397,24 @@ impl Pages {
 
     /// Sends an unfenced message of another subsystem over the pager's links, without blocking. It arrives
     /// exactly once and in order, or the epoch changes. Returns false if `to` is not a known member.
-    // RENAME: send_message
-    pub fn post(&self, to: MemberNo, epoch: u64, message: &impl Message) -> bool {
+    pub fn send_message(&self, to: MemberNo, epoch: u64, message: &impl Message) -> bool {
         self.peers.send_to(to, epoch, message)
     }
 
     /// Returns whether `node` is in the newest view.
-    // RENAME: is_member
-    pub fn knows(&self, node: NodeId) -> bool {
+    pub fn is_member(&self, node: NodeId) -> bool {
         self.peers.roster().number(node).is_some()
     }
 
     /// Checks a message sent with `send_message` and returns its sender. Returns `None` if it must not be
     /// processed, because the sender is not a known member or earlier messages may have been lost.
-    // RENAME: accept_message
-    pub fn heard(&self, from: NodeId, epoch: u64) -> Option<MemberNo> {
+    pub fn accept_message(&self, from: NodeId, epoch: u64) -> Option<MemberNo> {
         self.peers.accept(from, epoch)
     }
 }
 
 #[cfg(test)]
-impl Pages {
+impl Pager {
     pub(super) fn now(&self) -> Nanos {
         self.gate.now()
     }
@@ -445,7 +432,7 @@ impl Pages {
     }
 }
 
-impl fmt::Debug for Pages {
+impl fmt::Debug for Pager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Pager").field("peers", &self.peers).finish_non_exhaustive()
     }

@@ -39,8 +39,7 @@ pub struct PageCounts {
     /// Page faults on mappings.
     pub faults: u64,
     /// The faults that needed another node.
-    // RENAME: remote_faults
-    pub faults_elsewhere: u64,
+    pub remote_faults: u64,
     pub received: u64,
     pub sent: u64,
     pub revoked: u64,
@@ -52,7 +51,7 @@ impl Metrics {
         let faults_elsewhere = faults(&self.remote_latency);
         PageCounts {
             faults: faults(&self.local_latency) + faults_elsewhere,
-            faults_elsewhere,
+            remote_faults: faults_elsewhere,
             received: self.pages_received.get(),
             sent: self.pages_sent.get(),
             revoked: self.pages_revoked.get(),
@@ -82,7 +81,7 @@ impl Metrics {
             ),
         ];
         for (name, help, counter) in all {
-            registry.show_counter(name, help, &[], counter);
+            registry.register_counter(name, help, &[], counter);
         }
         for (page, histogram) in [("here", &self.local_latency), ("elsewhere", &self.remote_latency)] {
             histogram.get_or_init(|| registry.histogram(FAULT, FAULT_HELP, &[("page", page)]));

@@ -46,13 +46,13 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
-pub use error::PageFault;
-pub use facade::{Pages, PagesConfig};
-pub(crate) use file::Recent;
-pub use file::{File, Files, Layout, Piece, Runs};
-pub use host::{ForKernel, KernelCache, Membership, NodeMember, NodeView, Programs};
-pub use io::Later;
+pub use error::PagerError;
+pub use facade::{Pager, PagerConfig};
+pub(crate) use file::MruList;
+pub use file::{File, FileTable, Layout, Piece, Runs};
+pub use host::{KernelCache, Membership, NodeMember, NodeView, PrefillPages, ProcessMappings};
+pub use io::PrefetchExecutor;
 pub use memory::FreeMemory;
 pub use metrics::PageCounts;
 pub use query::FileStat;
-pub use request::{Arrived, Begun, Granted, Touched};
+pub use request::{FaultRange, MapGrant, PendingWrite, ReceivedPage};

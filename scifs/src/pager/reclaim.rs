@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use scios::limits::PAGE_BYTES;
 
 use super::dispatch::{Admission, Dispatcher};
-use super::file::{File, Files, coalesce};
+use super::file::{File, FileTable, coalesce};
 use super::limits::{
     FULL_HOME_PROBES_MAX, OFFERED_PAGES_MAX, SHARDS, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP,
     URGENT_RECLAIM_AFTER,
@@ -25,7 +25,7 @@ pub(super) struct Reclaimer {
     shards: Arc<Shards>,
     dispatcher: Arc<Dispatcher>,
     admission: Arc<Admission>,
-    files: Arc<Files>,
+    files: Arc<FileTable>,
     free: Arc<FreeMemory>,
 }
 
@@ -35,7 +35,7 @@ impl Reclaimer {
         shards: &Arc<Shards>,
         dispatcher: &Arc<Dispatcher>,
         admission: &Arc<Admission>,
-        files: &Arc<Files>,
+        files: &Arc<FileTable>,
         free: &Arc<FreeMemory>,
     ) -> Self {
         Self {
@@ -60,7 +60,7 @@ impl Reclaimer {
             }
             if work.trim {
                 this.trim(SPARE_FRAMES_MAX);
-                this.files.memory().cool();
+                this.files.memory().trim();
                 queue.set_under_pressure(is_low(this.files.memory()));
             }
             if work.pass {
@@ -76,7 +76,7 @@ impl Reclaimer {
     /// Triggers background reclaim before any request has to wait for it.
     pub(super) fn tick(&self) {
         let memory = self.files.memory();
-        if memory.is_too_warm() {
+        if memory.needs_trim() {
             self.queue.request_trim();
         }
         if is_low(memory) {
@@ -234,7 +234,7 @@ impl Reclaimer {
             file.release(page, 1);
             return Outcome::Evicting;
         };
-        if let Some(new_owner) = engine.taker(page) {
+        if let Some(new_owner) = engine.transfer_recipient(page) {
             shard.request_ack_flush(new_owner, page);
             return Outcome::Evicting;
         }
@@ -244,7 +244,7 @@ impl Reclaimer {
         if !matches!(view.state, PageState::Shared | PageState::Exclusive) {
             return Outcome::Kept;
         }
-        let evictable = !engine.has_to_keep(page)
+        let evictable = !engine.must_retain(page)
             || !scan.copies_only
                 && match engine.home(page) {
                     Some(home) if home == engine.me() => false,

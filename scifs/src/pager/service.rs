@@ -98,9 +98,9 @@ impl Listener for PagerService {
     fn tick(&self, now: Nanos) {
         let (lossy_epoch, unreachable) = self.peers.tick(now);
         if let Some(epoch) = lossy_epoch {
-            self.membership.report_break(epoch);
+            self.membership.report_message_loss(epoch);
         }
-        unreachable.into_iter().for_each(|node| self.membership.reach(node));
+        unreachable.into_iter().for_each(|node| self.membership.report_unreachable(node));
         let shards = self.dispatcher.shards();
         self.dispatcher.run(|deferred| shards.process_queued_acks(deferred));
         self.lifecycle.tick(now);

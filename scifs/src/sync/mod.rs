@@ -6,4 +6,4 @@ pub mod common;
 pub mod futex;
 pub mod locks;
 
-pub use common::Post;
+pub use common::Transport;

@@ -9,35 +9,29 @@ use scifs_client::abi;
 use scios::Nanos;
 
 use crate::namespace::Inode;
-use crate::pager::{File, Pages};
+use crate::pager::{File, Pager};
 
-// RENAME: SizeCallback
-pub type SizeDone = Box<dyn FnOnce(Result<u64, Errno>) + Send>;
+pub type SizeCallback = Box<dyn FnOnce(Result<u64, Errno>) + Send>;
 
 /// Counts as an open of the file until it is dropped, so an unlinked file survives while it is mapped.
 pub type OpenGuard = Arc<dyn Debug + Send + Sync>;
 
 /// Calls from the fast path into the file system layer.
-// RENAME: Host
-pub trait Upward: Send + Sync + 'static {
+pub trait Host: Send + Sync + 'static {
     /// Returns the pager of the current incarnation, or `None` while the node is rejoining the cluster.
-    // RENAME: pager
-    fn pages(&self) -> Option<Arc<Pages>>;
+    fn pager(&self) -> Option<Arc<Pager>>;
 
     /// Queries the cluster for the current file size and calls `done` on another thread. Returns false,
     /// without calling `done`, if the query could not be started.
-    // RENAME: query_size
-    fn ask_size(&self, file: &Arc<File>, done: SizeDone) -> bool;
+    fn query_size(&self, file: &Arc<File>, done: SizeCallback) -> bool;
 
     /// Records that a process was granted write access to a page of the file.
-    // RENAME: mark_written
-    fn written(&self, inode: u64);
+    fn mark_written(&self, inode: u64);
 }
 
 /// An ATTACH ioctl on an open file.
 #[derive(Debug)]
-// RENAME: AttachRequest
-pub struct Wanted {
+pub struct AttachRequest {
     pub file: Arc<File>,
     /// The FUSE file handle. Releasing it revokes the ticket.
     pub handle: u64,
@@ -51,29 +45,23 @@ pub struct Wanted {
 }
 
 /// Calls from the file system layer into the fast path. Like open files, it outlives incarnations.
-// RENAME: FastPath
-pub trait Attaching: Send + Sync + 'static {
+pub trait FastPath: Send + Sync + 'static {
     /// Issues a ticket that the caller can redeem for the file's memfd. May block briefly.
-    fn attach(&self, request: Wanted) -> Result<abi::Attach, Errno>;
+    fn attach(&self, request: AttachRequest) -> Result<abi::Attach, Errno>;
 
     /// Revokes the tickets of a released file handle. Must not block.
-    // RENAME: on_release
-    fn released(&self, handle: u64);
+    fn on_release(&self, handle: u64);
 
     /// Makes pages accessible that were beyond the old end of the file. May block briefly.
-    // RENAME: on_resize
-    fn resized(&self, inode: Inode, size: u64);
+    fn on_resize(&self, inode: Inode, size: u64);
 
     /// Fails all further faults on these files, because locks held on them were lost and may have been
     /// granted to another node. Must not block.
-    // RENAME: on_locks_lost
-    fn lose_locks(&self, inodes: &BTreeSet<Inode>);
+    fn on_locks_lost(&self, inodes: &BTreeSet<Inode>);
 
     /// Records a page-cache fill, which shows that some process has a FUSE-path mapping. Must not block.
-    // RENAME: on_page_cache_fill
-    fn kernel_fills(&self, at: Nanos);
+    fn on_page_cache_fill(&self, at: Nanos);
 
     /// Returns the number of attached processes.
-    // RENAME: process_count
-    fn programs(&self) -> usize;
+    fn process_count(&self) -> usize;
 }

@@ -67,7 +67,7 @@ fn appended_data_survives_the_writers_unmount() {
 
 #[test]
 fn file_keeps_its_synced_size_when_the_delegation_holder_dies() {
-    let mut cluster = Cluster::with(3, "memory=64M,failure_timeout_ms=1500");
+    let mut cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=1500");
     let mut log = open_append(cluster.path(2, "log"));
     (0..20).for_each(|round| log.write_all(&pattern(round, 1000)).unwrap());
     log.sync_all().unwrap();

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::program::{Answer, EAGAIN, EDEADLK, EINTR, PATIENCE, Program, value};
+use crate::program::{EAGAIN, EDEADLK, EINTR, Process, Reply, TIMEOUT, value};
 use crate::support::Cluster;
 
 /// Starts a process on each of `nodes` and opens `file` in it.
-fn start_processes(cluster: &Cluster, nodes: &[usize], file: &str) -> Vec<Program> {
+fn start_processes(cluster: &Cluster, nodes: &[usize], file: &str) -> Vec<Process> {
     let started = nodes.iter().map(|&node| {
-        let mut process = cluster.program(node);
+        let mut process = cluster.spawn(node);
         process.open(file);
         process
     });
@@ -19,11 +19,11 @@ fn start_processes(cluster: &Cluster, nodes: &[usize], file: &str) -> Vec<Progra
 
 /// Starts a blocking lock request and returns once it is queued. A node's requests are handled in order, so
 /// the reply to a later non-blocking request proves that.
-fn enqueue(cluster: &Cluster, node: usize, process: &mut Program, command: &str) {
-    process.begin_waiting(command);
-    let mut later = cluster.program(node);
+fn enqueue(cluster: &Cluster, node: usize, process: &mut Process, command: &str) {
+    process.run_until_blocked(command);
+    let mut later = cluster.spawn(node);
     later.open(command.split(' ').nth(1).unwrap());
-    assert_eq!(later.ask(&command.replace(" wait", " try")), EAGAIN);
+    assert_eq!(later.try_run(&command.replace(" wait", " try")), EAGAIN);
 }
 
 #[test]
@@ -39,21 +39,25 @@ fn ofd_range_locks_conflict_across_nodes() {
 fn check_range_locks(space: &str) {
     let cluster = Cluster::new(2);
     let mut both = start_processes(&cluster, &[0, 1], "file");
-    both[0].get(&format!("lock file {space} try write 100 50"));
-    assert_eq!(both[1].ask(&format!("lock file {space} try write 149 1")), EAGAIN);
-    assert_eq!(both[1].ask(&format!("lock file {space} get read 0 0")), value("write 100 50"));
-    both[1].get(&format!("lock file {space} try write 0 100"));
-    both[1].get(&format!("lock file {space} try write 150 0"));
+    both[0].run(&format!("lock file {space} try write 100 50"));
+    assert_eq!(both[1].try_run(&format!("lock file {space} try write 149 1")), EAGAIN);
+    assert_eq!(both[1].try_run(&format!("lock file {space} get read 0 0")), value("write 100 50"));
+    both[1].run(&format!("lock file {space} try write 0 100"));
+    both[1].run(&format!("lock file {space} try write 150 0"));
     // Unlocking the middle of a range frees only that part.
-    both[0].get(&format!("lock file {space} try none 110 10"));
-    assert_eq!(both[1].ask(&format!("lock file {space} try read 109 5")), EAGAIN);
-    both[1].get(&format!("lock file {space} try read 110 10"));
-    assert_eq!(both[0].ask(&format!("lock file {space} get write 105 10")), value("read 110 10"));
-    both[0].get(&format!("lock file {space} try read 110 10"));
-    assert_eq!(both[0].ask(&format!("lock file {space} try write 110 10")), EAGAIN, "the range is shared");
-    both[1].get("close file");
+    both[0].run(&format!("lock file {space} try none 110 10"));
+    assert_eq!(both[1].try_run(&format!("lock file {space} try read 109 5")), EAGAIN);
+    both[1].run(&format!("lock file {space} try read 110 10"));
+    assert_eq!(both[0].try_run(&format!("lock file {space} get write 105 10")), value("read 110 10"));
+    both[0].run(&format!("lock file {space} try read 110 10"));
+    assert_eq!(
+        both[0].try_run(&format!("lock file {space} try write 110 10")),
+        EAGAIN,
+        "the range is shared"
+    );
+    both[1].run("close file");
     // OFD locks are released asynchronously after the close, so block.
-    both[0].get(&format!("lock file {space} wait write 0 0"));
+    both[0].run(&format!("lock file {space} wait write 0 0"));
 }
 
 /// The kernel derives the lock owner from the address of the `struct file`, which can be reused before the
@@ -63,12 +67,12 @@ fn locks_stay_exclusive_across_rapid_close_and_reopen() {
     let cluster = Cluster::new(2);
     drop(cluster.open(0, "file"));
     for api in ["flock", "ofd"] {
-        let mut processes: Vec<_> = [0, 0, 0, 1].into_iter().map(|node| cluster.program(node)).collect();
+        let mut processes: Vec<_> = [0, 0, 0, 1].into_iter().map(|node| cluster.spawn(node)).collect();
         for (process, node) in processes.iter_mut().zip([0, 0, 0, 1]) {
-            process.begin(&format!("lock_loop {} {api} 1500", cluster.path(node, "file").display()));
+            process.send(&format!("lock_loop {} {api} 1500", cluster.path(node, "file").display()));
         }
         for process in &mut processes {
-            assert_eq!(process.answer(PATIENCE), value(0), "{api}");
+            assert_eq!(process.recv(TIMEOUT), value(0), "{api}");
         }
     }
 }
@@ -89,13 +93,13 @@ fn request_closing_a_two_file_cycle_gets_edeadlk() {
     let cluster = Cluster::new(2);
     let mut both = start_processes(&cluster, &[0, 1], "a");
     both.iter_mut().for_each(|process| process.open("b"));
-    both[0].get("lock a posix try write 0 1");
-    both[1].get("lock b posix try write 0 1");
+    both[0].run("lock a posix try write 0 1");
+    both[1].run("lock b posix try write 0 1");
     enqueue(&cluster, 0, &mut both[0], "lock b posix wait write 0 1");
-    assert_eq!(both[1].ask("lock a posix wait write 0 1"), EDEADLK);
-    assert_eq!(both[0].answer(Duration::from_millis(100)), Answer::Nothing, "must still be blocked");
-    both[1].get("lock b posix try none 0 1");
-    assert_eq!(both[0].answer(PATIENCE), value(0));
+    assert_eq!(both[1].try_run("lock a posix wait write 0 1"), EDEADLK);
+    assert_eq!(both[0].recv(Duration::from_millis(100)), Reply::Pending, "must still be blocked");
+    both[1].run("lock b posix try none 0 1");
+    assert_eq!(both[0].recv(TIMEOUT), value(0));
 }
 
 #[test]
@@ -103,15 +107,15 @@ fn three_node_deadlock_is_detected() {
     let cluster = Cluster::new(3);
     let mut all = start_processes(&cluster, &[0, 1, 2], "file");
     for (process, byte) in all.iter_mut().zip(0..) {
-        process.get(&format!("lock file posix try write {byte} 1"));
+        process.run(&format!("lock file posix try write {byte} 1"));
     }
     enqueue(&cluster, 0, &mut all[0], "lock file posix wait write 1 1");
     enqueue(&cluster, 1, &mut all[1], "lock file posix wait write 2 1");
-    assert_eq!(all[2].ask("lock file posix wait write 0 1"), EDEADLK);
-    all[2].get("lock file posix try none 2 1");
-    assert_eq!(all[1].answer(PATIENCE), value(0));
-    all[1].get("lock file posix try none 0 0");
-    assert_eq!(all[0].answer(PATIENCE), value(0));
+    assert_eq!(all[2].try_run("lock file posix wait write 0 1"), EDEADLK);
+    all[2].run("lock file posix try none 2 1");
+    assert_eq!(all[1].recv(TIMEOUT), value(0));
+    all[1].run("lock file posix try none 0 0");
+    assert_eq!(all[0].recv(TIMEOUT), value(0));
 }
 
 #[test]
@@ -124,16 +128,16 @@ fn waiters_are_granted_in_fifo_order() {
             "flock" => (format!("{prefix} exclusive wait"), format!("{prefix} none wait")),
             _ => (format!("{prefix} wait write 0 0"), format!("{prefix} try none 0 0")),
         };
-        all[0].get(&command);
+        all[0].run(&command);
         for (process, node) in all.iter_mut().zip(nodes).skip(1) {
             enqueue(&cluster, node, process, &command);
         }
         for turn in 1..nodes.len() {
             for later in &mut all[turn..] {
-                assert_eq!(later.answer(Duration::ZERO), Answer::Nothing, "{space}, turn {turn}");
+                assert_eq!(later.recv(Duration::ZERO), Reply::Pending, "{space}, turn {turn}");
             }
-            all[turn - 1].get(&unlock);
-            assert_eq!(all[turn].answer(PATIENCE), value(0), "{space}, turn {turn}");
+            all[turn - 1].run(&unlock);
+            assert_eq!(all[turn].recv(TIMEOUT), value(0), "{space}, turn {turn}");
         }
     }
 }
@@ -150,15 +154,15 @@ fn interrupted_waiter_leaves_the_queue() {
     let cluster = Cluster::new(2);
     for (command, unlock) in EXCLUSIVE {
         let mut all = start_processes(&cluster, &[0, 1, 1], "file");
-        all[0].get(command);
+        all[0].run(command);
         enqueue(&cluster, 1, &mut all[1], command);
         enqueue(&cluster, 1, &mut all[2], command);
         all[1].signal(Signal::INT);
-        assert_eq!(all[1].answer(PATIENCE), EINTR, "{command}");
-        all[0].get(unlock);
-        assert_eq!(all[2].answer(PATIENCE), value(0), "{command}: next waiter");
-        all[2].get(unlock);
-        all[0].get(command);
+        assert_eq!(all[1].recv(TIMEOUT), EINTR, "{command}");
+        all[0].run(unlock);
+        assert_eq!(all[2].recv(TIMEOUT), value(0), "{command}: next waiter");
+        all[2].run(unlock);
+        all[0].run(command);
     }
 }
 
@@ -167,12 +171,12 @@ fn killed_waiter_leaves_the_queue() {
     let cluster = Cluster::new(2);
     for (command, unlock) in EXCLUSIVE {
         let mut all = start_processes(&cluster, &[0, 1, 1], "file");
-        all[0].get(command);
+        all[0].run(command);
         enqueue(&cluster, 1, &mut all[1], command);
         enqueue(&cluster, 1, &mut all[2], command);
         assert!(all[1].kill(), "{command}");
-        all[0].get(unlock);
-        assert_eq!(all[2].answer(PATIENCE), value(0), "{command}: next waiter");
+        all[0].run(unlock);
+        assert_eq!(all[2].recv(TIMEOUT), value(0), "{command}: next waiter");
     }
 }
 
@@ -185,48 +189,48 @@ fn locks_of_a_killed_process_are_released() {
         ("flock file exclusive try", "flock file shared wait"),
     ] {
         let mut both = start_processes(&cluster, &[0, 1], "file");
-        both[0].get(hold);
-        both[1].begin_waiting(command);
+        both[0].run(hold);
+        both[1].run_until_blocked(command);
         assert!(both[0].kill());
-        assert_eq!(both[1].answer(PATIENCE), value(0), "{command}");
+        assert_eq!(both[1].recv(TIMEOUT), value(0), "{command}");
     }
 }
 
 #[test]
 fn locks_of_a_killed_node_are_released() {
-    let cluster = Cluster::with(3, "memory=64M,failure_timeout_ms=4000");
+    let cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=4000");
     let mut all = start_processes(&cluster, &[0, 1, 2], "file");
-    all[2].get("lock file posix try write 0 10");
-    all[2].get("lock file ofd try write 20 10");
-    all[2].get("flock file exclusive try");
+    all[2].run("lock file posix try write 0 10");
+    all[2].run("lock file ofd try write 20 10");
+    all[2].run("flock file exclusive try");
     let mut more = start_processes(&cluster, &[0], "file");
-    all[0].begin_waiting("lock file posix wait write 0 1");
-    all[1].begin_waiting("lock file ofd wait write 20 1");
-    more[0].begin_waiting("flock file shared wait");
+    all[0].run_until_blocked("lock file posix wait write 0 1");
+    all[1].run_until_blocked("lock file ofd wait write 20 1");
+    more[0].run_until_blocked("flock file shared wait");
     cluster.signal(2, Signal::KILL);
-    assert_eq!(all[0].answer(PATIENCE), value(0));
-    assert_eq!(all[1].answer(PATIENCE), value(0));
-    assert_eq!(more[0].answer(PATIENCE), value(0));
+    assert_eq!(all[0].recv(TIMEOUT), value(0));
+    assert_eq!(all[1].recv(TIMEOUT), value(0));
+    assert_eq!(more[0].recv(TIMEOUT), value(0));
 }
 
 #[test]
 fn flock_converts_between_shared_and_exclusive() {
     let cluster = Cluster::new(2);
     let mut both = start_processes(&cluster, &[0, 1], "file");
-    both[0].get("flock file shared try");
-    both[1].get("flock file shared try");
-    assert_eq!(both[0].ask("flock file exclusive try"), EAGAIN);
+    both[0].run("flock file shared try");
+    both[1].run("flock file shared try");
+    assert_eq!(both[0].try_run("flock file exclusive try"), EAGAIN);
     // As flock(2) documents, the failed conversion may have dropped the shared lock.
-    both[1].get("flock file none try");
-    both[0].get("flock file exclusive try");
-    assert_eq!(both[1].ask("flock file shared try"), EAGAIN);
-    both[1].begin_waiting("flock file shared wait");
-    both[0].get("flock file shared try");
-    assert_eq!(both[1].answer(PATIENCE), value(0), "a downgrade must admit readers");
-    both[1].begin_waiting("flock file exclusive wait");
-    both[0].get("flock file none try");
-    assert_eq!(both[1].answer(PATIENCE), value(0));
-    both[0].begin_waiting("flock file exclusive wait");
-    both[1].get("close file");
-    assert_eq!(both[0].answer(PATIENCE), value(0));
+    both[1].run("flock file none try");
+    both[0].run("flock file exclusive try");
+    assert_eq!(both[1].try_run("flock file shared try"), EAGAIN);
+    both[1].run_until_blocked("flock file shared wait");
+    both[0].run("flock file shared try");
+    assert_eq!(both[1].recv(TIMEOUT), value(0), "a downgrade must admit readers");
+    both[1].run_until_blocked("flock file exclusive wait");
+    both[0].run("flock file none try");
+    assert_eq!(both[1].recv(TIMEOUT), value(0));
+    both[0].run_until_blocked("flock file exclusive wait");
+    both[1].run("close file");
+    assert_eq!(both[0].recv(TIMEOUT), value(0));
 }

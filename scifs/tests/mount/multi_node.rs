@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use rustix::fs::{FlockOperation, flock};
 
-use crate::program::{Answer, PATIENCE, value};
+use crate::program::{Reply, TIMEOUT, value};
 use crate::support::{Cluster, Map, PAGE};
 
 #[test]
@@ -177,7 +177,7 @@ fn cluster_keeps_working_after_a_node_is_unmounted() {
 /// against another node must still be checked.
 #[test]
 fn racing_create_does_not_bypass_permissions() {
-    let cluster = Cluster::with(2, "allow_other");
+    let cluster = Cluster::with_options(2, "allow_other");
     let parent = cluster.mountpoint(0).parent().unwrap();
     for (directory, mode) in [(parent, 0o711), (cluster.mountpoint(0), 0o777)] {
         fs::set_permissions(directory, fs::Permissions::from_mode(mode)).unwrap();
@@ -210,22 +210,22 @@ const NOBODY: u32 = 65534;
 /// Departing nodes must hand their pages to the nodes that stay, not to each other.
 #[test]
 fn simultaneous_unmounts_lose_no_data() {
-    let mut cluster = Cluster::with(5, "memory=160M");
+    let mut cluster = Cluster::with_options(5, "memory=160M");
     let pages = 8000;
     for node in 0..5 {
-        let mut process = cluster.program(node);
+        let mut process = cluster.spawn(node);
         let file = format!("file{node}");
         process.open(&file);
-        process.get(&format!("truncate {file} {}", pages * PAGE));
-        assert_eq!(process.ask(&format!("fill {file} 0 {pages} {node}")), value(pages));
+        process.run(&format!("truncate {file} {}", pages * PAGE));
+        assert_eq!(process.try_run(&format!("fill {file} 0 {pages} {node}")), value(pages));
     }
     assert!(cluster.unmount_together(2..5));
     for node in 0..2 {
-        let mut process = cluster.program(node);
+        let mut process = cluster.spawn(node);
         for writer in 0..5 {
             let file = format!("file{writer}");
             process.open_as(&file, "r");
-            assert_eq!(process.ask(&format!("check {file} 0 {pages} {writer}")), value(pages), "{file}");
+            assert_eq!(process.try_run(&format!("check {file} 0 {pages} {writer}")), value(pages), "{file}");
         }
     }
 }
@@ -269,7 +269,7 @@ fn remotely_moved_directory_can_be_renamed_again() {
     fs::create_dir_all(local.join("b/in")).unwrap();
     fs::rename(remote.join("b"), remote.join("a/b")).unwrap();
     // The local dentry is invalidated asynchronously, after the remote rename has returned.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let stale = Some(rustix::io::Errno::STALE.raw_os_error());
     while let Err(error) = fs::rename(local.join("a/b"), local.join("c")) {
         assert!(error.raw_os_error() == stale && Instant::now() < deadline, "{error}");
@@ -283,12 +283,12 @@ fn file_replaced_by_rename_is_always_readable() {
     let cluster = Cluster::new(2);
     let paths = [0, 1].map(|node| cluster.path(node, "document"));
     fs::write(&paths[0], "0").unwrap();
-    let mut processes = [0, 0, 1].map(|node| cluster.program(node));
-    processes[0].begin(&format!("replace_loop {} 1500", paths[0].display()));
-    processes[1].begin(&format!("read_loop {} 4000", paths[0].display()));
-    processes[2].begin(&format!("read_loop {} 4000", paths[1].display()));
+    let mut processes = [0, 0, 1].map(|node| cluster.spawn(node));
+    processes[0].send(&format!("replace_loop {} 1500", paths[0].display()));
+    processes[1].send(&format!("read_loop {} 4000", paths[0].display()));
+    processes[2].send(&format!("read_loop {} 4000", paths[1].display()));
     for process in &mut processes {
-        assert!(matches!(process.answer(PATIENCE), Answer::Ok(_)));
+        assert!(matches!(process.recv(TIMEOUT), Reply::Ok(_)));
     }
 }
 

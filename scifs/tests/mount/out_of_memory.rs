@@ -5,31 +5,31 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::program::{Answer, ENOSPC, PATIENCE, Program, SIGBUS, value};
+use crate::program::{ENOSPC, Process, Reply, SIGBUS, TIMEOUT, value};
 use crate::support::{Cluster, PAGE};
 
 /// The memory budget of one node.
 const NODE_PAGES: usize = 4096;
 const OPTIONS: &str = "memory=16M";
 
-fn start_process(cluster: &Cluster, node: usize, file: &str) -> Program {
-    let mut process = cluster.program(node);
+fn start_process(cluster: &Cluster, node: usize, file: &str) -> Process {
+    let mut process = cluster.spawn(node);
     process.open(file);
     process
 }
 
 /// Sets a file's final size up front. Growing it page by page involves all nodes each time, which takes
 /// minutes on a loaded machine.
-fn set_size(process: &mut Program, file: &str, pages: usize) {
-    process.get(&format!("truncate {file} {}", pages * PAGE));
+fn set_size(process: &mut Process, file: &str, pages: usize) {
+    process.run(&format!("truncate {file} {}", pages * PAGE));
 }
 
 /// Waits until `pages` are free. A deleted file's memory is freed only after all nodes have released it.
-fn wait_for_free_pages(process: &mut Program, cluster: &Cluster, pages: u64) {
-    let deadline = Instant::now() + PATIENCE;
+fn wait_for_free_pages(process: &mut Process, cluster: &Cluster, pages: u64) {
+    let deadline = Instant::now() + TIMEOUT;
     let command = format!("free {}", cluster.mountpoint(0).display());
     loop {
-        let free: u64 = process.get(&command).parse().unwrap();
+        let free: u64 = process.run(&command).parse().unwrap();
         if free >= pages {
             return;
         }
@@ -40,27 +40,27 @@ fn wait_for_free_pages(process: &mut Program, cluster: &Cluster, pages: u64) {
 
 #[test]
 fn file_larger_than_one_node_spills_to_other_nodes() {
-    let cluster = Cluster::with(3, OPTIONS);
+    let cluster = Cluster::with_options(3, OPTIONS);
     let pages = NODE_PAGES * 2;
     let mut writer = start_process(&cluster, 1, "file");
     set_size(&mut writer, "file", pages);
-    assert_eq!(writer.ask(&format!("fill file 0 {pages} 1")), value(pages));
+    assert_eq!(writer.try_run(&format!("fill file 0 {pages} 1")), value(pages));
     for node in 0..3 {
         let mut reader = start_process(&cluster, node, "file");
-        assert_eq!(reader.ask(&format!("check file 0 {pages} 1")), value(pages), "node {node}");
+        assert_eq!(reader.try_run(&format!("check file 0 {pages} 1")), value(pages), "node {node}");
     }
 }
 
 /// A nearly full node must stop making itself the home of new extents.
 #[test]
 fn slow_writer_spills_to_other_nodes() {
-    let cluster = Cluster::with(2, "memory=256M");
+    let cluster = Cluster::with_options(2, "memory=256M");
     let mut writer = start_process(&cluster, 0, "file");
     let (step, steps) = (1024, 92);
     set_size(&mut writer, "file", step * steps);
     for number in 0..steps {
         assert_eq!(
-            writer.ask(&format!("fill file {} {step} 1", number * step)),
+            writer.try_run(&format!("fill file {} {step} 1", number * step)),
             value(step),
             "step {number}"
         );
@@ -71,20 +71,20 @@ fn slow_writer_spills_to_other_nodes() {
 
 #[test]
 fn mapping_larger_than_one_node_spills_to_other_nodes() {
-    let cluster = Cluster::with(3, OPTIONS);
+    let cluster = Cluster::with_options(3, OPTIONS);
     let pages = NODE_PAGES * 3 / 2;
     let mut writer = start_process(&cluster, 1, "file");
     set_size(&mut writer, "file", pages);
-    writer.get(&format!("map file {pages}"));
-    assert_eq!(writer.ask(&format!("store_all file 0 {pages} 1")), value(pages));
+    writer.run(&format!("map file {pages}"));
+    assert_eq!(writer.try_run(&format!("store_all file 0 {pages} 1")), value(pages));
     let mut reader = start_process(&cluster, 2, "file");
-    assert_eq!(reader.ask(&format!("check file 0 {pages} 1")), value(pages));
+    assert_eq!(reader.try_run(&format!("check file 0 {pages} 1")), value(pages));
 }
 
 /// A read-only copy must be evictable even if its home is full, as long as another node has the page.
 #[test]
 fn full_cluster_is_readable_from_all_nodes() {
-    let cluster = Cluster::with(3, OPTIONS);
+    let cluster = Cluster::with_options(3, OPTIONS);
     let step = 16;
     let mut writers = [0, 1, 2].map(|node| {
         let file = format!("file{node}");
@@ -95,7 +95,7 @@ fn full_cluster_is_readable_from_all_nodes() {
     while writers.iter().any(|(.., next, _)| next.is_some()) {
         for (process, file, next, filled) in &mut writers {
             let Some(at) = *next else { continue };
-            let reply = process.get(&format!("fill {file} {at} {step} 1"));
+            let reply = process.run(&format!("fill {file} {at} {step} 1"));
             let pages: usize = reply.split(' ').next().unwrap().parse().unwrap();
             *filled += pages;
             *next = (pages == step).then_some(at + step);
@@ -104,23 +104,23 @@ fn full_cluster_is_readable_from_all_nodes() {
     for node in 0..3 {
         for (_, file, _, filled) in &writers {
             let mut reader = start_process(&cluster, node, file);
-            let read = reader.ask(&format!("check {file} 0 {filled} 1"));
+            let read = reader.try_run(&format!("check {file} 0 {filled} 1"));
             assert_eq!(read, value(filled), "{file} on node {node}");
         }
     }
 }
 
 /// Creates one spare file per node, to delete once the cluster is full, and one file that is kept.
-fn prepare(cluster: &Cluster) -> [Program; 2] {
+fn prepare(cluster: &Cluster) -> [Process; 2] {
     [0, 1].map(|node| {
         let mut process = start_process(cluster, node, "kept");
         set_size(&mut process, "kept", 2 * SPARE_PAGES);
-        process.get(&format!("fill kept {} {SPARE_PAGES} 1", node * SPARE_PAGES));
+        process.run(&format!("fill kept {} {SPARE_PAGES} 1", node * SPARE_PAGES));
         let spare = format!("spare{node}");
         process.open(&spare);
         set_size(&mut process, &spare, SPARE_PAGES);
-        assert_eq!(process.ask(&format!("fill {spare} 0 {SPARE_PAGES} 9")), value(SPARE_PAGES));
-        process.get(&format!("close {spare}"));
+        assert_eq!(process.try_run(&format!("fill {spare} 0 {SPARE_PAGES} 9")), value(SPARE_PAGES));
+        process.run(&format!("close {spare}"));
         process
     })
 }
@@ -133,26 +133,26 @@ const BOTH_SPARES: u64 = (SPARE_PAGES * 2 - SPARE_PAGES / 4) as u64;
 
 /// Checks that all data is readable on both nodes of a full cluster, and that deleting files makes it
 /// writable again.
-fn check_intact_and_recovers(cluster: &Cluster, mut processes: [Program; 2], filled: usize) {
+fn check_intact_and_recovers(cluster: &Cluster, mut processes: [Process; 2], filled: usize) {
     check_contents(&mut processes, filled);
     for node in 0..2 {
-        processes[0].get(&format!("unlink {}", cluster.path(0, &format!("spare{node}")).display()));
+        processes[0].run(&format!("unlink {}", cluster.path(0, &format!("spare{node}")).display()));
     }
     wait_for_free_pages(&mut processes[0], cluster, BOTH_SPARES);
     check_contents(&mut processes, filled);
     fill_with_retry(&mut processes[1], "kept", 100, 4);
-    assert_eq!(processes[0].ask("check kept 0 100 4"), value(100));
+    assert_eq!(processes[0].try_run("check kept 0 100 4"), value(100));
     let few = SPARE_PAGES / 8;
     processes[0].open("again");
     fill_with_retry(&mut processes[0], "again", few, 5);
-    assert_eq!(processes[0].ask(&format!("check again 0 {few} 5")), value(few));
+    assert_eq!(processes[0].try_run(&format!("check again 0 {few} 5")), value(few));
 }
 
 /// Fills pages, retrying on `ENOSPC`: a node's view of its peers' free memory may be stale.
-fn fill_with_retry(process: &mut Program, file: &str, pages: usize, seed: usize) {
-    let deadline = Instant::now() + PATIENCE;
+fn fill_with_retry(process: &mut Process, file: &str, pages: usize, seed: usize) {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match process.get(&format!("fill {file} 0 {pages} {seed}")) {
+        match process.run(&format!("fill {file} 0 {pages} {seed}")) {
             reply if reply == pages.to_string() => return,
             reply => assert!(reply.ends_with(" errno 28") && Instant::now() < deadline, "{reply}"),
         }
@@ -161,31 +161,31 @@ fn fill_with_retry(process: &mut Program, file: &str, pages: usize, seed: usize)
 }
 
 /// Writes from page `first` until `ENOSPC` and returns the number of pages written.
-fn fill_up(process: &mut Program, first: usize) -> usize {
-    let reply = process.get(&format!("fill filler {first} {} 2", 4 * NODE_PAGES - first));
+fn fill_up(process: &mut Process, first: usize) -> usize {
+    let reply = process.run(&format!("fill filler {first} {} 2", 4 * NODE_PAGES - first));
     let (filled, error) = reply.split_once(' ').unwrap_or_else(|| panic!("expected ENOSPC, got {reply}"));
     assert_eq!(error, "errno 28", "after {filled} pages");
     filled.parse().unwrap()
 }
 
-fn check_contents(processes: &mut [Program; 2], filled: usize) {
+fn check_contents(processes: &mut [Process; 2], filled: usize) {
     for (process, node) in processes.iter_mut().zip(0..) {
         process.open_as("filler", "r");
         assert_eq!(
-            process.ask(&format!("check kept 0 {} 1", 2 * SPARE_PAGES)),
+            process.try_run(&format!("check kept 0 {} 1", 2 * SPARE_PAGES)),
             value(2 * SPARE_PAGES),
             "node {node}"
         );
-        assert_eq!(process.ask(&format!("check filler 0 {filled} 2")), value(filled), "node {node}");
+        assert_eq!(process.try_run(&format!("check filler 0 {filled} 2")), value(filled), "node {node}");
     }
 }
 
 #[test]
 fn writes_to_a_full_cluster_fail_with_enospc_until_a_file_is_deleted() {
-    let cluster = Cluster::with(2, OPTIONS);
+    let cluster = Cluster::with_options(2, OPTIONS);
     let mut processes = prepare(&cluster);
     processes[0].open("partial");
-    processes[0].get("pwrite partial 0 7");
+    processes[0].run("pwrite partial 0 7");
     processes[0].open("filler");
     set_size(&mut processes[0], "filler", 4 * NODE_PAGES);
     let mut filled = fill_up(&mut processes[0], 0);
@@ -193,8 +193,8 @@ fn writes_to_a_full_cluster_fail_with_enospc_until_a_file_is_deleted() {
     // extended later. Eviction to the other node can free memory temporarily, so refill until the write
     // fails.
     let failure = loop {
-        match processes[0].ask("write_ones partial 8 256") {
-            Answer::Ok(_) => processes[0].get("truncate partial 8"),
+        match processes[0].try_run("write_ones partial 8 256") {
+            Reply::Ok(_) => processes[0].run("truncate partial 8"),
             failure => break failure,
         };
         filled += fill_up(&mut processes[0], filled);
@@ -204,17 +204,17 @@ fn writes_to_a_full_cluster_fail_with_enospc_until_a_file_is_deleted() {
         filled + 4 * SPARE_PAGES > NODE_PAGES * 5 / 4,
         "only {filled} pages fit, barely more than one node holds"
     );
-    processes[0].get("close filler");
-    assert_eq!(processes[0].get("size partial"), "8");
-    processes[0].get("truncate partial 8192");
-    assert_eq!(processes[0].ask("zeros partial 8 8184"), value(8184));
+    processes[0].run("close filler");
+    assert_eq!(processes[0].run("size partial"), "8");
+    processes[0].run("truncate partial 8192");
+    assert_eq!(processes[0].try_run("zeros partial 8 8184"), value(8184));
     check_intact_and_recovers(&cluster, processes, filled);
 }
 
 /// Punching a hole must not allocate memory.
 #[test]
 fn holes_can_be_punched_in_a_full_cluster() {
-    let cluster = Cluster::with(2, OPTIONS);
+    let cluster = Cluster::with_options(2, OPTIONS);
     let mut processes = prepare(&cluster);
     processes[0].open("filler");
     set_size(&mut processes[0], "filler", 4 * NODE_PAGES);
@@ -230,7 +230,7 @@ fn holes_can_be_punched_in_a_full_cluster() {
         }
         processes[1 - node].open(spare);
         for (offset, bytes) in holes {
-            let zeros = processes[1 - node].ask(&format!("zeros {spare} {offset} {bytes}"));
+            let zeros = processes[1 - node].try_run(&format!("zeros {spare} {offset} {bytes}"));
             assert_eq!(zeros, value(bytes), "{spare} at {offset}");
         }
     }
@@ -238,16 +238,16 @@ fn holes_can_be_punched_in_a_full_cluster() {
 
 #[test]
 fn stores_to_a_full_cluster_raise_sigbus_without_data_loss() {
-    let cluster = Cluster::with(2, OPTIONS);
+    let cluster = Cluster::with_options(2, OPTIONS);
     let processes = prepare(&cluster);
     let pages = 4 * NODE_PAGES;
     let mut victim = start_process(&cluster, 1, "filler");
     set_size(&mut victim, "filler", pages);
-    victim.get(&format!("map filler {pages}"));
-    victim.begin(&format!("store_all filler 0 {pages} 2"));
-    assert_eq!(victim.answer(PATIENCE), SIGBUS);
+    victim.run(&format!("map filler {pages}"));
+    victim.send(&format!("store_all filler 0 {pages} 2"));
+    assert_eq!(victim.recv(TIMEOUT), SIGBUS);
     let mut reader = start_process(&cluster, 0, "filler");
-    let stored: usize = reader.get(&format!("check_stores filler 0 {pages} 2")).parse().unwrap();
+    let stored: usize = reader.run(&format!("check_stores filler 0 {pages} 2")).parse().unwrap();
     assert!(
         stored + 4 * SPARE_PAGES > NODE_PAGES * 5 / 4,
         "only {stored} pages fit, barely more than one node holds"

@@ -11,11 +11,9 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// An upper bound for any operation, even on a heavily loaded machine.
-// RENAME: TIMEOUT
-pub(crate) const PATIENCE: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 
-// RENAME: Process
-pub(crate) struct Program {
+pub(crate) struct Process {
     child: Child,
     commands: ChildStdin,
     replies: Receiver<String>,
@@ -24,34 +22,31 @@ pub(crate) struct Program {
 
 /// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: Reply
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     Ok(String),
     Errno(i32),
     /// The process was killed by this signal.
-    // RENAME: Killed
-    Died(i32),
+    Killed(i32),
     /// No reply arrived before the timeout.
-    // RENAME: Pending
-    Nothing,
+    Pending,
 }
 
-pub(crate) const EBADF: Answer = Answer::Errno(9);
-pub(crate) const EINVAL: Answer = Answer::Errno(22);
-pub(crate) const ENOTTY: Answer = Answer::Errno(25);
-pub(crate) const ETIMEDOUT: Answer = Answer::Errno(110);
-pub(crate) const EIO: Answer = Answer::Errno(5);
-pub(crate) const EINTR: Answer = Answer::Errno(4);
-pub(crate) const ENOSPC: Answer = Answer::Errno(28);
-pub(crate) const EAGAIN: Answer = Answer::Errno(11);
-pub(crate) const EDEADLK: Answer = Answer::Errno(35);
-pub(crate) const SIGBUS: Answer = Answer::Died(7);
+pub(crate) const EBADF: Reply = Reply::Errno(9);
+pub(crate) const EINVAL: Reply = Reply::Errno(22);
+pub(crate) const ENOTTY: Reply = Reply::Errno(25);
+pub(crate) const ETIMEDOUT: Reply = Reply::Errno(110);
+pub(crate) const EIO: Reply = Reply::Errno(5);
+pub(crate) const EINTR: Reply = Reply::Errno(4);
+pub(crate) const ENOSPC: Reply = Reply::Errno(28);
+pub(crate) const EAGAIN: Reply = Reply::Errno(11);
+pub(crate) const EDEADLK: Reply = Reply::Errno(35);
+pub(crate) const SIGBUS: Reply = Reply::Killed(7);
 
-pub(crate) fn value(value: impl ToString) -> Answer {
-    Answer::Ok(value.to_string())
+pub(crate) fn value(value: impl ToString) -> Reply {
+    Reply::Ok(value.to_string())
 }
 
-impl Program {
+impl Process {
     pub(crate) fn start(mountpoint: &Path) -> Self {
         let mut child = Command::new("python3")
             .args([
@@ -72,39 +67,35 @@ impl Program {
     }
 
     /// Sends a command without waiting for its reply.
-    // RENAME: send
-    pub(crate) fn begin(&mut self, command: &str) {
+    pub(crate) fn send(&mut self, command: &str) {
         // If the process has died, waiting for the reply reports that.
         let _ = writeln!(self.commands, "{command}");
     }
 
-    // RENAME: recv
-    pub(crate) fn answer(&mut self, timeout: Duration) -> Answer {
+    pub(crate) fn recv(&mut self, timeout: Duration) -> Reply {
         match self.replies.recv_timeout(timeout) {
             Ok(line) => match line.split_once(' ') {
-                Some(("errno", number)) => Answer::Errno(number.parse().unwrap()),
-                Some(("ok", value)) => Answer::Ok(value.into()),
+                Some(("errno", number)) => Reply::Errno(number.parse().unwrap()),
+                Some(("ok", value)) => Reply::Ok(value.into()),
                 _ => panic!("malformed reply from the test process: {line:?}"),
             },
-            Err(RecvTimeoutError::Timeout) => Answer::Nothing,
+            Err(RecvTimeoutError::Timeout) => Reply::Pending,
             Err(RecvTimeoutError::Disconnected) => {
-                Answer::Died(self.child.wait().unwrap().signal().unwrap_or_default())
+                Reply::Killed(self.child.wait().unwrap().signal().unwrap_or_default())
             }
         }
     }
 
     /// Runs a command and returns its outcome.
-    // RENAME: try_run
-    pub(crate) fn ask(&mut self, command: &str) -> Answer {
-        self.begin(command);
-        self.answer(PATIENCE)
+    pub(crate) fn try_run(&mut self, command: &str) -> Reply {
+        self.send(command);
+        self.recv(TIMEOUT)
     }
 
     /// Runs a command that must succeed and returns its value.
-    // RENAME: run
-    pub(crate) fn get(&mut self, command: &str) -> String {
-        match self.ask(command) {
-            Answer::Ok(value) => value,
+    pub(crate) fn run(&mut self, command: &str) -> String {
+        match self.try_run(command) {
+            Reply::Ok(value) => value,
             other => panic!("{command}: {other:?}"),
         }
     }
@@ -116,17 +107,16 @@ impl Program {
 
     pub(crate) fn open_as(&mut self, name: &str, mode: &str) {
         let path = self.mountpoint.join(name);
-        self.get(&format!("open {name} {} {mode}", path.display()));
+        self.run(&format!("open {name} {} {mode}", path.display()));
     }
 
     /// Sends a command and returns once the process is blocked in a FUSE request.
-    // RENAME: run_until_blocked
-    pub(crate) fn begin_waiting(&mut self, command: &str) {
-        self.begin(command);
-        let deadline = Instant::now() + PATIENCE;
+    pub(crate) fn run_until_blocked(&mut self, command: &str) {
+        self.send(command);
+        let deadline = Instant::now() + TIMEOUT;
         let wchan = format!("/proc/{}/wchan", self.child.id());
         while !std::fs::read_to_string(&wchan).is_ok_and(|wchan| wchan.contains("request_wait")) {
-            assert!(Instant::now() < deadline, "{command} did not block: {:?}", self.answer(Duration::ZERO));
+            assert!(Instant::now() < deadline, "{command} did not block: {:?}", self.recv(Duration::ZERO));
             std::thread::yield_now();
         }
     }
@@ -138,7 +128,7 @@ impl Program {
     /// Kills the process and returns whether it exited before the timeout.
     pub(crate) fn kill(&mut self) -> bool {
         let _ = self.child.kill();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.child.try_wait().unwrap().is_none() {
             if Instant::now() > deadline {
                 return false;
@@ -149,7 +139,7 @@ impl Program {
     }
 }
 
-impl Drop for Program {
+impl Drop for Process {
     fn drop(&mut self) {
         // A process stuck in a FUSE request exits only when the cluster is unmounted, so wait briefly.
         let _ = self.child.kill();

@@ -15,7 +15,7 @@ use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal, kill_process};
 use scios::memory::{Region, RegionSlice};
 
-use crate::program::{PATIENCE, Program};
+use crate::program::{Process, TIMEOUT};
 
 pub(crate) const PAGE: usize = 4096;
 
@@ -42,11 +42,10 @@ struct Node {
 
 impl Cluster {
     pub(crate) fn new(nodes: usize) -> Self {
-        Self::with(nodes, "memory=128M")
+        Self::with_options(nodes, "memory=128M")
     }
 
-    // RENAME: with_options
-    pub(crate) fn with(nodes: usize, options: &str) -> Self {
+    pub(crate) fn with_options(nodes: usize, options: &str) -> Self {
         Self::in_environment(nodes, options, &[])
     }
 
@@ -70,7 +69,7 @@ impl Cluster {
 
     /// Waits until the node sees all members and a stable voter set, so that any node can then be killed.
     fn wait_until_settled(&self, node: usize) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let status = Command::new(env!("CARGO_BIN_EXE_scifs"))
                 .arg("status")
@@ -127,9 +126,8 @@ impl Cluster {
     }
 
     /// Starts a scripted process that uses a node's mount.
-    // RENAME: spawn
-    pub(crate) fn program(&self, node: usize) -> Program {
-        Program::start(&self.nodes[node].mountpoint)
+    pub(crate) fn spawn(&self, node: usize) -> Process {
+        Process::start(&self.nodes[node].mountpoint)
     }
 
     pub(crate) fn mountpoint(&self, node: usize) -> &Path {
@@ -140,7 +138,7 @@ impl Cluster {
     pub(crate) fn signal(&self, node: usize, signal: Signal) {
         let daemon = self.nodes[node].daemon();
         kill_process(daemon, signal).unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while signal == Signal::STOP && !is_stopped(daemon) {
             assert!(Instant::now() < deadline, "node {node} did not stop");
             std::thread::yield_now();
@@ -157,8 +155,7 @@ impl Cluster {
     }
 
     /// Returns whether a daemon is still running.
-    // RENAME: is_running
-    pub(crate) fn runs(&mut self, node: usize) -> bool {
+    pub(crate) fn is_running(&mut self, node: usize) -> bool {
         self.nodes[node].child.try_wait().unwrap().is_none()
     }
 

@@ -10,7 +10,7 @@ use std::sync::Barrier;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::program::{PATIENCE, value};
+use crate::program::{TIMEOUT, value};
 use crate::support::{Cluster, Map, PAGE};
 
 const ROUNDS: usize = 60;
@@ -195,14 +195,14 @@ fn check_growth_is_mappable(from_pages: usize) {
     let file = cluster.open(0, "file");
     file.set_len((from_pages * PAGE) as u64).unwrap();
     let end = from_pages + 300;
-    let mut processes = [0, 1].map(|node| cluster.program(node));
+    let mut processes = [0, 1].map(|node| cluster.spawn(node));
     for process in &mut processes {
         process.open("file");
-        process.begin(&format!("follow_growth file {end}"));
+        process.send(&format!("follow_growth file {end}"));
     }
     (from_pages + 1..=end).for_each(|pages| file.set_len((pages * PAGE) as u64).unwrap());
     for process in &mut processes {
-        assert_eq!(process.answer(PATIENCE), value(end));
+        assert_eq!(process.recv(TIMEOUT), value(end));
     }
 }
 

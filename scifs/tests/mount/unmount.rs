@@ -6,25 +6,25 @@ use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 
-use crate::program::{Answer, PATIENCE, Program, SIGBUS};
+use crate::program::{Process, Reply, SIGBUS, TIMEOUT};
 use crate::support::Cluster;
 
 /// Starts a process on node 1 with a dirty mapping of a file whose home is node 0.
-fn start_dirty_mapper(cluster: &Cluster) -> Program {
-    let mut first = cluster.program(0);
+fn start_dirty_mapper(cluster: &Cluster) -> Process {
+    let mut first = cluster.spawn(0);
     first.open("file");
-    first.get("pwrite file 9 9");
-    let mut process = cluster.program(1);
+    first.run("pwrite file 9 9");
+    let mut process = cluster.spawn(1);
     process.open("file");
-    process.get("truncate file 65536");
-    process.get("map file 16");
-    process.get("store file 3 33");
+    process.run("truncate file 65536");
+    process.run("map file 16");
+    process.run("store file 3 33");
     process
 }
 
 fn wait_for_exit(cluster: &mut Cluster, node: usize) {
-    let deadline = Instant::now() + PATIENCE;
-    while cluster.runs(node) {
+    let deadline = Instant::now() + TIMEOUT;
+    while cluster.is_running(node) {
         assert!(Instant::now() < deadline, "the daemon did not exit");
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -32,11 +32,11 @@ fn wait_for_exit(cluster: &mut Cluster, node: usize) {
 
 /// Checks that node 0 can still read, write and lock the file that node 1 was using.
 fn check_survivor(cluster: &Cluster) {
-    let mut other = cluster.program(0);
+    let mut other = cluster.spawn(0);
     other.open("file");
-    assert_eq!(other.get("pread file 9"), "9");
-    other.get("pwrite file 9 34");
-    other.get("flock file exclusive try");
+    assert_eq!(other.run("pread file 9"), "9");
+    other.run("pwrite file 9 34");
+    other.run("flock file exclusive try");
 }
 
 /// Makes debug builds use the writeback barrier on every kernel.
@@ -44,22 +44,22 @@ const FORCE_BARRIER: &[(&str, &str)] = &[("SCIFS_FORCE_WRITEBACK_BARRIER", "1")]
 
 /// Starts two processes that store to one page alternately until both daemons have opened the file for the
 /// writeback barrier.
-fn start_contenders(cluster: &Cluster) -> [Program; 2] {
+fn start_contenders(cluster: &Cluster) -> [Process; 2] {
     let mut processes = [0, 1].map(|node| {
-        let mut process = cluster.program(node);
+        let mut process = cluster.spawn(node);
         process.open("file");
-        process.get("truncate file 65536");
-        process.get("map file 16");
-        process.get("pwrite file 9 9");
+        process.run("truncate file 65536");
+        process.run("map file 16");
+        process.run("pwrite file 9 9");
         process
     });
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut stored = 0;
     while stored < 100 || cfg!(debug_assertions) && !(0..2).all(|node| cluster.has_open(node, "file")) {
         for process in &mut processes {
-            assert_eq!(process.get("load file 3"), stored.to_string());
+            assert_eq!(process.run("load file 3"), stored.to_string());
             stored += 1;
-            process.get(&format!("store file 3 {stored}"));
+            process.run(&format!("store file 3 {stored}"));
         }
         assert!(Instant::now() < deadline, "the daemons never opened the file");
     }
@@ -82,7 +82,7 @@ fn killed_daemon_exits_despite_a_descriptor_on_its_own_mount() {
     let mut cluster = Cluster::in_environment(2, "memory=128M,failure_timeout_ms=1000", FORCE_BARRIER);
     let [_other, mut process] = start_contenders(&cluster);
     cluster.kill(1);
-    assert_eq!(process.ask("store file 5 5"), SIGBUS);
+    assert_eq!(process.try_run("store file 5 5"), SIGBUS);
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn sigterm_unmounts_and_mapped_accesses_raise_sigbus() {
     // `scifs dev down` and `systemctl stop` send this signal.
     cluster.signal(1, Signal::TERM);
     wait_for_exit(&mut cluster, 1);
-    assert!(!matches!(reader.ask("pread file 3"), Answer::Ok(_) | Answer::Nothing));
-    assert_eq!(process.ask("store file 5 5"), SIGBUS);
+    assert!(!matches!(reader.try_run("pread file 3"), Reply::Ok(_) | Reply::Pending));
+    assert_eq!(process.try_run("store file 5 5"), SIGBUS);
     check_survivor(&cluster);
 }
 
@@ -103,10 +103,10 @@ fn lazy_unmount_keeps_serving_until_the_last_user_exits() {
     let mut cluster = Cluster::new(2);
     let mut process = start_dirty_mapper(&cluster);
     unmount(cluster.mountpoint(1), UnmountFlags::DETACH).unwrap();
-    assert_eq!(process.get("load file 3"), "33");
-    process.get("store file 3 44");
-    assert_eq!(process.get("pread file 3"), "44");
-    assert!(cluster.runs(1), "still in use");
+    assert_eq!(process.run("load file 3"), "33");
+    process.run("store file 3 44");
+    assert_eq!(process.run("pread file 3"), "44");
+    assert!(cluster.is_running(1), "still in use");
     assert!(process.kill());
     wait_for_exit(&mut cluster, 1);
     check_survivor(&cluster);
@@ -118,6 +118,6 @@ fn forced_unmount_stops_the_daemon_and_mapped_accesses_raise_sigbus() {
     let mut process = start_dirty_mapper(&cluster);
     unmount(cluster.mountpoint(1), UnmountFlags::FORCE | UnmountFlags::DETACH).unwrap();
     wait_for_exit(&mut cluster, 1);
-    assert_eq!(process.ask("store file 5 5"), SIGBUS);
+    assert_eq!(process.try_run("store file 5 5"), SIGBUS);
     check_survivor(&cluster);
 }

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use scifs::namespace::{
-    Answer, Changes, Command, Consequences, Consistency, Event, Found, Founding, Inode, Make, NameError,
-    NamesClient, Query, ROOT, Refusal, Time, Watch, XATTR_ADDRESS, address_text,
+    AttrChanges, Command, CommandResult, Consistency, Event, EventStatus, FsError, Inode, NamespaceClient,
+    NamespaceError, NewInode, Observer, Query, QueryResult, ROOT, RootAttrs, Time, XATTR_ADDRESS,
+    address_text,
 };
-use scios::cluster::{Ended, Machine, Standing, View};
-use scios::node::{AnyCluster, FabricKind, LifeParts, Node, NodeConfig, Upper};
+use scios::cluster::{Standing, StateMachine, Termination, View};
+use scios::node::{AnyCluster, FabricKind, IncarnationContext, MembershipHooks, Node, NodeConfig};
 
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(4);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -18,36 +19,40 @@ const NOW: Time = Time { seconds: 1, nanos: 0 };
 
 /// Membership hooks that run only the namespace.
 struct Hooks {
-    client: Mutex<Option<Arc<NamesClient>>>,
+    client: Mutex<Option<Arc<NamespaceClient>>>,
     observer: Arc<Recorder>,
 }
 
 /// Forwards events to the test and defers the completion of layout changes.
 struct Recorder(Sender<(u64, Event)>);
 
-impl Watch for Recorder {
-    fn event(&self, index: u64, event: Event) -> Consequences {
-        let later = matches!(event, Event::Relaid { .. });
+impl Observer for Recorder {
+    fn event(&self, index: u64, event: Event) -> EventStatus {
+        let later = matches!(event, Event::LayoutChanged { .. });
         let _ = self.0.send((index, event));
-        if later { Consequences::Later } else { Consequences::Done }
+        if later { EventStatus::Deferred } else { EventStatus::Done }
     }
 }
 
-impl Upper for Hooks {
-    fn begin(&self, life: &LifeParts<'_>) -> Box<dyn Machine> {
-        let root_attrs = Founding { uid: 0, gid: 0, mode: 0o755, now: NOW };
-        let client =
-            NamesClient::new(life.rpc, &root_attrs, TIMEOUT, Arc::clone(&self.observer) as Arc<dyn Watch>);
+impl MembershipHooks for Hooks {
+    fn on_start(&self, life: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
+        let root_attrs = RootAttrs { uid: 0, gid: 0, mode: 0o755, now: NOW };
+        let client = NamespaceClient::new(
+            life.rpc,
+            &root_attrs,
+            TIMEOUT,
+            Arc::clone(&self.observer) as Arc<dyn Observer>,
+        );
         let machine = client.machine();
         *self.client.lock() = Some(client);
         machine
     }
-    fn cluster(&self, _number: u64, cluster: &Arc<AnyCluster>) {
+    fn on_cluster(&self, _number: u64, cluster: &Arc<AnyCluster>) {
         self.client.lock().as_ref().expect("begin must be called first").set_cluster(cluster);
     }
-    fn view(&self, _number: u64, _view: &Arc<View>) {}
-    fn standing(&self, _number: u64, _standing: Standing) {}
-    fn ended(&self, _number: u64, _how: &Ended) {
+    fn on_view(&self, _number: u64, _view: &Arc<View>) {}
+    fn on_standing(&self, _number: u64, _standing: Standing) {}
+    fn on_ended(&self, _number: u64, _how: &Termination) {
         if let Some(client) = self.client.lock().take() {
             client.end();
         }
@@ -56,7 +61,7 @@ impl Upper for Hooks {
 
 struct Member {
     node: Node,
-    namespace: Arc<NamesClient>,
+    namespace: Arc<NamespaceClient>,
     events: Receiver<(u64, Event)>,
 }
 
@@ -76,28 +81,29 @@ impl Member {
             failure_timeout: FAILURE_TIMEOUT,
             voters_max: 3,
         };
-        let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn Upper>).expect("start node");
+        let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn MembershipHooks>).expect("start node");
         let namespace = hooks.client.lock().clone().expect("node has joined");
         Self { node, namespace, events }
     }
 
     fn create(&self, name: &str) -> Inode {
-        let what = Make::File { consistency: Consistency::Strict, address: None, size: 0, author: None };
+        let kind =
+            NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: None };
         let name = name.into();
-        let create = Command::Make { parent: ROOT, name, what, mode: 0o644, uid: 0, gid: 0, now: NOW };
-        match self.namespace.run(&create).expect("create file").answer {
-            Answer::Attr(attr) => attr.inode,
+        let create = Command::Create { parent: ROOT, name, kind, mode: 0o644, uid: 0, gid: 0, now: NOW };
+        match self.namespace.run(&create).expect("create file").result {
+            CommandResult::Attr(attr) => attr.inode,
             other => panic!("{other:?}"),
         }
     }
 
-    fn lookup(&self, name: &str) -> Result<Found, NameError> {
-        self.namespace.ask(&Query::Lookup { parent: ROOT, name: name.into() })
+    fn lookup(&self, name: &str) -> Result<QueryResult, NamespaceError> {
+        self.namespace.query(&Query::Lookup { parent: ROOT, name: name.into() })
     }
 
     /// Resizes a file and returns the command's log index.
     fn resize(&self, inode: Inode, size: u64) -> u64 {
-        let changes = Changes { size: Some(size), ..Changes::default() };
+        let changes = AttrChanges { size: Some(size), ..AttrChanges::default() };
         self.namespace.run(&Command::SetAttr { inode, changes, now: NOW }).expect("resize file").index
     }
 
@@ -107,7 +113,7 @@ impl Member {
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.events.recv_timeout(left).expect("timed out waiting for an event") {
-                (at, Event::Relaid { .. }) if at == index => return,
+                (at, Event::LayoutChanged { .. }) if at == index => return,
                 _ => {}
             }
         }
@@ -116,14 +122,14 @@ impl Member {
 
 fn start_cluster() -> [Member; 3] {
     let first = Member::start("ant", &[]);
-    let join = [first.node.life().address()];
+    let join = [first.node.incarnation().address()];
     let others = ["bee", "cat"].map(|name| Member::start(name, &join));
     let [second, third] = others;
     let members = [first, second, third];
     // The cluster tolerates a failure only once all three nodes vote.
     let deadline = Instant::now() + TIMEOUT;
     let all_vote = |member: &Member| {
-        let status = member.node.life().cluster().status();
+        let status = member.node.incarnation().cluster().status();
         status.voters.len() == 3 && status.voters_outgoing.is_empty() && !status.voters_changing
     };
     while !members.iter().all(all_vote) {
@@ -140,12 +146,12 @@ fn completed_commands_are_visible_on_every_node() {
         let name = format!("f{round}");
         members[round % 3].create(&name);
         for member in &members {
-            assert!(matches!(member.lookup(&name), Ok(Found::Attr(_))), "{name}");
+            assert!(matches!(member.lookup(&name), Ok(QueryResult::Attr(_))), "{name}");
         }
         let unlink = Command::Unlink { parent: ROOT, name: name.clone().into(), now: NOW };
         members[(round + 1) % 3].namespace.run(&unlink).expect("unlink");
         for member in &members {
-            assert_eq!(member.lookup(&name), Err(NameError::Refused(Refusal::NotFound)));
+            assert_eq!(member.lookup(&name), Err(NamespaceError::Fs(FsError::NotFound)));
         }
     }
 }
@@ -158,14 +164,14 @@ fn barrier_waits_for_deferred_events_on_all_other_members() {
     let index = members[0].resize(inode, 1);
     let namespace = Arc::clone(&members[0].namespace);
     let (sender, receiver) = unbounded();
-    let barrier = std::thread::spawn(move || sender.send(namespace.settle(index)));
+    let barrier = std::thread::spawn(move || sender.send(namespace.barrier(index)));
     members[1].wait_for_layout_change(index);
     members[2].wait_for_layout_change(index);
-    members[1].namespace.consequences_done(index);
+    members[1].namespace.complete_event(index);
     // This round trip gives a premature reply from the third member time to arrive.
     members[2].lookup("f").expect("lookup");
     assert!(receiver.try_recv().is_err(), "barrier returned before the third member completed its event");
-    members[2].namespace.consequences_done(index);
+    members[2].namespace.complete_event(index);
     assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(Ok(())));
     barrier.join().expect("join thread").expect("send result");
 }
@@ -178,12 +184,12 @@ fn barrier_completes_when_a_member_fails() {
     let index = ant.resize(inode, 1);
     cat.wait_for_layout_change(index);
     bee.wait_for_layout_change(index);
-    bee.namespace.consequences_done(index);
+    bee.namespace.complete_event(index);
     drop(cat);
-    assert_eq!(ant.namespace.settle(index), Ok(()));
+    assert_eq!(ant.namespace.barrier(index), Ok(()));
     // A barrier must also complete for a command without deferred events.
     let grown = ant.resize(inode, 2);
-    assert_eq!(ant.namespace.settle(grown), Ok(()));
+    assert_eq!(ant.namespace.barrier(grown), Ok(()));
 }
 
 #[test]
@@ -191,7 +197,7 @@ fn concurrent_address_requests_get_the_same_address() {
     let members = start_cluster();
     let inode = members[0].create("f");
     let addresses: Vec<u64> = std::thread::scope(|scope| {
-        let ask = |namespace: Arc<NamesClient>| namespace.address(inode).expect("assign address");
+        let ask = |namespace: Arc<NamespaceClient>| namespace.address(inode).expect("assign address");
         let clients = members.iter().map(|member| Arc::clone(&member.namespace));
         let threads: Vec<_> = clients.map(|namespace| scope.spawn(move || ask(namespace))).collect();
         threads.into_iter().map(|thread| thread.join().expect("join thread")).collect()
@@ -199,9 +205,9 @@ fn concurrent_address_requests_get_the_same_address() {
     assert!(addresses.iter().all(|address| *address == addresses[0]), "{addresses:x?}");
     let other = members[1].create("g");
     let query = Query::GetXattr { inode: other, name: XATTR_ADDRESS.to_vec() };
-    let shown = members[2].namespace.ask(&query).expect("getxattr assigns an address");
+    let shown = members[2].namespace.query(&query).expect("getxattr assigns an address");
     let address = members[0].namespace.address(other).expect("get address");
-    assert_eq!(shown, Found::Value(address_text(address).into_bytes()));
+    assert_eq!(shown, QueryResult::Value(address_text(address).into_bytes()));
 }
 
 #[test]
@@ -210,9 +216,9 @@ fn files_outlive_the_node_that_created_them() {
     let inode = ant.create("f");
     drop(ant);
     let found = bee.lookup("f");
-    assert!(matches!(found, Ok(Found::Attr(attr)) if attr.inode == inode), "{found:?}");
+    assert!(matches!(found, Ok(QueryResult::Attr(attr)) if attr.inode == inode), "{found:?}");
     cat.create("g");
-    assert!(matches!(bee.lookup("g"), Ok(Found::Attr(_))));
+    assert!(matches!(bee.lookup("g"), Ok(QueryResult::Attr(_))));
 }
 
 #[test]
@@ -221,9 +227,9 @@ fn late_joiner_receives_a_snapshot() {
     for number in 0..50 {
         members[0].create(&format!("f{number}"));
     }
-    let late = Member::start("dog", &[members[1].node.life().address()]);
+    let late = Member::start("dog", &[members[1].node.incarnation().address()]);
     let query = Query::ReadDir { inode: ROOT, after: 0, max: 1000 };
-    assert_eq!(late.namespace.ask(&query), members[0].namespace.ask(&query));
+    assert_eq!(late.namespace.query(&query), members[0].namespace.query(&query));
     assert!(late.events.try_iter().any(|(_, event)| event == Event::Restored));
     assert_eq!(late.namespace.member(), Some(4));
 }

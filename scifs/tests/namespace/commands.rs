@@ -6,7 +6,8 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use scifs::namespace::{
-    Answer, Attr, Changes, Command, Consistency, Inode, Kind, Make, Query, Renaming, Setting, Special,
+    Attr, AttrChanges, Command, CommandResult, Consistency, Inode, Kind, NewInode, Query, RenameMode,
+    Special, XattrMode,
 };
 
 use crate::model::{Model, time};
@@ -16,15 +17,15 @@ type Location = (usize, Vec<u8>);
 
 #[derive(Debug)]
 pub(crate) enum Operation {
-    Make { at: Location, what: Make, mode: u32 },
+    Make { at: Location, kind: NewInode, mode: u32 },
     Link { from: Location, to: Location },
     Unlink(Location),
     RmDir(Location),
-    Rename { from: Location, to: Location, how: Renaming },
+    Rename { from: Location, to: Location, mode: RenameMode },
     ChMod { at: Location, mode: u32 },
     ChOwn { at: Location, uid: Option<u32>, gid: Option<u32> },
     Truncate { at: Location, size: u64 },
-    SetXattr { at: Location, name: Vec<u8>, value: Vec<u8>, setting: Setting },
+    SetXattr { at: Location, name: Vec<u8>, value: Vec<u8>, mode: XattrMode },
     RemoveXattr { at: Location, name: Vec<u8> },
 }
 
@@ -46,22 +47,23 @@ pub(crate) fn random(model: &mut Model) -> Operation {
     let mode = model.random.below(0o10000) as u32;
     match model.random.below(22) {
         0..=3 => {
-            let what = Make::File { consistency: Consistency::Strict, address: None, size: 0, author: None };
-            Operation::Make { at: location, what, mode }
+            let kind =
+                NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: None };
+            Operation::Make { at: location, kind, mode }
         }
-        4..=6 => Operation::Make { at: location, what: Make::Directory, mode: mode & 0o1777 },
+        4..=6 => Operation::Make { at: location, kind: NewInode::Directory, mode: mode & 0o1777 },
         7 => {
             let target = vec![b't'; 1 + model.random.below(20) as usize];
-            Operation::Make { at: location, what: Make::SymLink { target }, mode: 0o777 }
+            Operation::Make { at: location, kind: NewInode::SymLink { target }, mode: 0o777 }
         }
         8 => special(model, location, mode),
         9 | 10 => Operation::Link { from: location, to: at(model) },
         11 | 12 => Operation::Unlink(location),
         13 => Operation::RmDir(location),
         14..=16 => {
-            let how = [Renaming::Replace, Renaming::Replace, Renaming::NoReplace, Renaming::Exchange];
-            let how = how[model.random.below(4) as usize];
-            Operation::Rename { from: location, to: at(model), how }
+            let mode = [RenameMode::Replace, RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange];
+            let mode = mode[model.random.below(4) as usize];
+            Operation::Rename { from: location, to: at(model), mode }
         }
         17 => Operation::ChMod { at: location, mode },
         18 => {
@@ -70,10 +72,10 @@ pub(crate) fn random(model: &mut Model) -> Operation {
         }
         19 => Operation::Truncate { at: location, size: model.random.below(100_000) },
         20 => {
-            let setting =
-                [Setting::Either, Setting::Create, Setting::Replace][model.random.below(3) as usize];
+            let mode =
+                [XattrMode::Either, XattrMode::Create, XattrMode::Replace][model.random.below(3) as usize];
             let value = vec![7; model.random.below(50) as usize];
-            Operation::SetXattr { at: location, name: xattr(model), value, setting }
+            Operation::SetXattr { at: location, name: xattr(model), value, mode }
         }
         _ => Operation::RemoveXattr { at: location, name: xattr(model) },
     }
@@ -86,7 +88,7 @@ fn special(model: &mut Model, at: Location, mode: u32) -> Operation {
         Special::CharDevice | Special::BlockDevice => makedev(1, 3) as u32,
         _ => 0,
     };
-    Operation::Make { at, what: Make::Special { kind, device }, mode }
+    Operation::Make { at, kind: NewInode::Special { kind, device }, mode }
 }
 
 /// Picks a `trusted.` xattr name. The kernel rejects `user.` xattrs on most file types.
@@ -122,7 +124,9 @@ pub(crate) fn compare(model: &mut Model, op: &Operation) -> Result<(), String> {
         let kind = op.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
         *model.successes.entry(kind.to_owned()).or_default() += 1;
     }
-    if let (Ok(Answer::Attr(attr)), Operation::Make { at, what: Make::Directory, .. }) = (actual, op) {
+    if let (Ok(CommandResult::Attr(attr)), Operation::Make { at, kind: NewInode::Directory, .. }) =
+        (actual, op)
+    {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(&model.directories[at.0].1, &at.1[..], flags, Mode::empty());
         model.directories.push((attr.inode, fd.map_err(|error| error.to_string())?));
@@ -147,18 +151,18 @@ fn backdate(model: &mut Model, (directory, name): &Location) {
     rustix::fs::futimens(fd, &old).expect("backdate directory");
     let (parent, entry) = (*parent, model.lookup(*parent, name));
     assert_eq!(expected.is_ok(), entry.is_ok(), "existence of {name:?} in {parent} differs");
-    let changes = Changes { atime: Some(time(77)), mtime: Some(time(77)), ..Changes::default() };
+    let changes = AttrChanges { atime: Some(time(77)), mtime: Some(time(77)), ..AttrChanges::default() };
     for inode in [Some(parent), entry.ok().map(|attr| attr.inode)].into_iter().flatten() {
         let now = model.now();
         model.apply(&Command::SetAttr { inode, changes, now }).expect("backdate inode");
     }
 }
 
-type Results = (Result<Answer, Errno>, Result<(), Errno>);
+type Results = (Result<CommandResult, Errno>, Result<(), Errno>);
 
 fn apply_to_both(model: &mut Model, op: &Operation) -> Results {
     match op {
-        Operation::Make { at, what, mode } => create(model, at, what, *mode),
+        Operation::Make { at, kind, mode } => create(model, at, kind, *mode),
         Operation::Link { from, to } => link(model, from, to),
         Operation::Unlink(at) => {
             let (parent, name, now) = (model.directories[at.0].0, at.1.clone(), model.now());
@@ -170,19 +174,23 @@ fn apply_to_both(model: &mut Model, op: &Operation) -> Results {
             let actual = check_name(&at.1).and_then(|()| model.apply(&Command::RmDir { parent, name, now }));
             (actual, rustix::fs::unlinkat(&model.directories[at.0].1, &at.1[..], AtFlags::REMOVEDIR))
         }
-        Operation::Rename { from, to, how } => rename(model, from, to, *how),
+        Operation::Rename { from, to, mode } => rename(model, from, to, *mode),
         Operation::ChMod { at, mode } => {
-            set_attr(model, at, Changes { mode: Some(*mode), ..Changes::default() })
+            set_attr(model, at, AttrChanges { mode: Some(*mode), ..AttrChanges::default() })
         }
         Operation::ChOwn { at, uid, gid } => {
             // chown(-1, -1) also clears setuid. No owner changes, so the kernel requests that explicitly.
             let drop_privileges = uid.or(*gid).is_none();
-            set_attr(model, at, Changes { uid: *uid, gid: *gid, drop_privileges, ..Changes::default() })
+            set_attr(
+                model,
+                at,
+                AttrChanges { uid: *uid, gid: *gid, drop_privileges, ..AttrChanges::default() },
+            )
         }
         Operation::Truncate { at, size } => {
-            set_attr(model, at, Changes { size: Some(*size), ..Changes::default() })
+            set_attr(model, at, AttrChanges { size: Some(*size), ..AttrChanges::default() })
         }
-        Operation::SetXattr { at, name, value, setting } => set_xattr(model, at, name, value, *setting),
+        Operation::SetXattr { at, name, value, mode } => set_xattr(model, at, name, value, *mode),
         Operation::RemoveXattr { at, name } => with_entry(model, at, |model, attr, path| {
             let now = model.now();
             let command = Command::RemoveXattr { inode: attr.inode, name: name.clone(), now };
@@ -197,20 +205,20 @@ fn check_name(name: &[u8]) -> Result<(), Errno> {
     query.check().map_err(|error| error.errno())
 }
 
-fn create(model: &mut Model, at: &Location, what: &Make, mode: u32) -> Results {
+fn create(model: &mut Model, at: &Location, kind: &NewInode, mode: u32) -> Results {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let (parent, name, now) = (model.directories[at.0].0, at.1.clone(), model.now());
-    let command = Command::Make { parent, name, what: what.clone(), mode, uid, gid, now };
+    let command = Command::Create { parent, name, kind: kind.clone(), mode, uid, gid, now };
     let actual = check_name(&at.1).and_then(|()| model.apply(&command));
     let (fd, name, bits) = (&model.directories[at.0].1, &at.1[..], Mode::from_raw_mode(mode));
-    let expected = match what {
-        Make::File { .. } => {
+    let expected = match kind {
+        NewInode::File { .. } => {
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
             rustix::fs::openat(fd, name, flags, bits).map(drop)
         }
-        Make::Directory => rustix::fs::mkdirat(fd, name, bits),
-        Make::SymLink { target } => rustix::fs::symlinkat(&target[..], fd, name),
-        Make::Special { kind, device } => {
+        NewInode::Directory => rustix::fs::mkdirat(fd, name, bits),
+        NewInode::SymLink { target } => rustix::fs::symlinkat(&target[..], fd, name),
+        NewInode::Special { kind, device } => {
             let kind = match kind {
                 Special::Fifo => FileType::Fifo,
                 Special::Socket => FileType::Socket,
@@ -233,15 +241,15 @@ fn link(model: &mut Model, from: &Location, to: &Location) -> Results {
     (actual, rustix::fs::linkat(from_fd, &from.1[..], to_fd, &to.1[..], AtFlags::empty()))
 }
 
-fn rename(model: &mut Model, from: &Location, to: &Location, how: Renaming) -> Results {
+fn rename(model: &mut Model, from: &Location, to: &Location, mode: RenameMode) -> Results {
     let (parent, new_parent, now) = (model.directories[from.0].0, model.directories[to.0].0, model.now());
     let (name, new_name) = (from.1.clone(), to.1.clone());
-    let command = Command::Rename { parent, name, new_parent, new_name, how, now };
+    let command = Command::Rename { parent, name, new_parent, new_name, mode, now };
     let actual = command.check().map_err(|error| error.errno()).and_then(|()| model.apply(&command));
-    let flags = match how {
-        Renaming::Replace => RenameFlags::empty(),
-        Renaming::NoReplace => RenameFlags::NOREPLACE,
-        Renaming::Exchange => RenameFlags::EXCHANGE,
+    let flags = match mode {
+        RenameMode::Replace => RenameFlags::empty(),
+        RenameMode::NoReplace => RenameFlags::NOREPLACE,
+        RenameMode::Exchange => RenameFlags::EXCHANGE,
     };
     let (from_fd, to_fd) = (&model.directories[from.0].1, &model.directories[to.0].1);
     (actual, rustix::fs::renameat_with(from_fd, &from.1[..], to_fd, &to.1[..], flags))
@@ -266,13 +274,13 @@ fn with_entry(
     }
 }
 
-fn set_attr(model: &mut Model, at: &Location, changes: Changes) -> Results {
+fn set_attr(model: &mut Model, at: &Location, changes: AttrChanges) -> Results {
     with_entry(model, at, |model, attr, path| {
         // Skip chmod on symlinks, which it would follow, and truncate on anything but regular files.
         if (changes.mode.is_some() && attr.kind == Kind::SymLink)
             || (changes.size.is_some() && attr.kind != Kind::File)
         {
-            return (Ok(Answer::Done), Ok(()));
+            return (Ok(CommandResult::Done), Ok(()));
         }
         let now = model.now();
         let actual = model.apply(&Command::SetAttr { inode: attr.inode, changes, now });
@@ -290,17 +298,17 @@ fn set_attr(model: &mut Model, at: &Location, changes: Changes) -> Results {
     })
 }
 
-fn set_xattr(model: &mut Model, at: &Location, name: &[u8], value: &[u8], setting: Setting) -> Results {
+fn set_xattr(model: &mut Model, at: &Location, name: &[u8], value: &[u8], mode: XattrMode) -> Results {
     with_entry(model, at, |model, attr, path| {
         let (inode, now) = (attr.inode, model.now());
         let (name, value) = (name.to_vec(), value.to_vec());
-        let flags = match setting {
-            Setting::Either => XattrFlags::empty(),
-            Setting::Create => XattrFlags::CREATE,
-            Setting::Replace => XattrFlags::REPLACE,
+        let flags = match mode {
+            XattrMode::Either => XattrFlags::empty(),
+            XattrMode::Create => XattrFlags::CREATE,
+            XattrMode::Replace => XattrFlags::REPLACE,
         };
         let expected = rustix::fs::lsetxattr(path, &name[..], &value, flags);
-        (model.apply(&Command::SetXattr { inode, name, value, setting, now }), expected)
+        (model.apply(&Command::SetXattr { inode, name, value, mode, now }), expected)
     })
 }
 
@@ -311,7 +319,7 @@ fn compare_xattrs(model: &Model, (parent, fd): (Inode, &OwnedFd), name: &[u8]) -
         let actual = model.query(&Query::GetXattr { inode: attr.inode, name: xattr.clone() });
         let mut value = [0; 64];
         let expected = rustix::fs::lgetxattr(&path(fd, name)[..], &xattr[..], &mut value)
-            .map(|length| scifs::namespace::Found::Value(value[..length].to_vec()));
+            .map(|length| scifs::namespace::QueryResult::Value(value[..length].to_vec()));
         if actual != expected {
             return Err(format!("xattr {number}: got {actual:?}, expected {expected:?}"));
         }

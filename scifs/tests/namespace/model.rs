@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use rustix::fd::OwnedFd;
 use rustix::fs::Dir;
 use rustix::io::Errno;
-use scifs::namespace::{Answer, Attr, Command, Found, Founding, Inode, Namespace, Query, ROOT, Time};
+use scifs::namespace::{
+    Attr, Command, CommandResult, Inode, Namespace, Query, QueryResult, ROOT, RootAttrs, Time,
+};
 
 use tempfile::TempDir;
 
@@ -46,7 +48,7 @@ impl Model {
     pub(crate) fn new(seed: u64) -> Self {
         let (scratch, root) = create_root();
         let stat = rustix::fs::fstat(&root).expect("stat the scratch directory");
-        let root_attrs = Founding {
+        let root_attrs = RootAttrs {
             uid: stat.st_uid,
             gid: stat.st_gid,
             mode: stat.st_mode & 0o7777,
@@ -69,20 +71,20 @@ impl Model {
         time(2_000_000 + self.index as i64)
     }
 
-    pub(crate) fn apply(&mut self, command: &Command) -> Result<Answer, Errno> {
+    pub(crate) fn apply(&mut self, command: &Command) -> Result<CommandResult, Errno> {
         self.index += 1;
         let decoded = Command::decode(&command.encode().expect("encode command"));
         assert_eq!(decoded.as_ref(), Ok(command), "command must round-trip");
         self.namespace.apply(self.index, command).answer.map_err(|error| error.errno())
     }
 
-    pub(crate) fn query(&self, query: &Query) -> Result<Found, Errno> {
+    pub(crate) fn query(&self, query: &Query) -> Result<QueryResult, Errno> {
         self.namespace.query(query).map_err(|error| error.errno())
     }
 
     pub(crate) fn lookup(&self, parent: Inode, name: &[u8]) -> Result<Attr, Errno> {
         match self.query(&Query::Lookup { parent, name: name.to_vec() })? {
-            Found::Attr(attr) => Ok(attr),
+            QueryResult::Attr(attr) => Ok(attr),
             other => panic!("unexpected lookup result: {other:?}"),
         }
     }
@@ -100,7 +102,7 @@ impl Model {
     }
 
     pub(crate) fn compare_directory(&self, inode: Inode, fd: &OwnedFd) -> Result<(), String> {
-        let Ok(Found::Attr(attr)) = self.query(&Query::GetAttr { inode }) else {
+        let Ok(QueryResult::Attr(attr)) = self.query(&Query::GetAttr { inode }) else {
             return Err(format!("directory {inode} is missing"));
         };
         let expected = rustix::fs::fstat(fd).map_err(|error| error.to_string())?;
@@ -140,7 +142,7 @@ impl Model {
         let (mut all, mut after) = (BTreeMap::new(), 0);
         loop {
             let query = Query::ReadDir { inode, after, max: 3 };
-            let Found::Entries(entries) = self.query(&query).map_err(|error| error.to_string())? else {
+            let QueryResult::Entries(entries) = self.query(&query).map_err(|error| error.to_string())? else {
                 return Err("unexpected ReadDir result".into());
             };
             let Some(last) = entries.last() else { return Ok(all) };

@@ -1,17 +1,17 @@
 //! Misbehaving clients must not affect other processes.
 
-use crate::program::{Answer, Program, value};
+use crate::program::{Process, Reply, value};
 use crate::support::Cluster;
 
 const CLOSED: &str = "closed";
 const EINVAL: &str = "1600000000000000";
 const ESTALE: &str = "7400000000000000";
 
-fn attached_process(cluster: &Cluster) -> Program {
-    let mut program = cluster.program(0);
+fn attached_process(cluster: &Cluster) -> Process {
+    let mut program = cluster.spawn(0);
     program.open("file");
-    program.get("truncate file 65536");
-    program.get("share file 16");
+    program.run("truncate file 65536");
+    program.run("share file 16");
     program
 }
 
@@ -34,9 +34,9 @@ fn malformed_packets_are_rejected_and_existing_mappings_keep_working() {
     .enumerate()
     {
         let mut bad = attached_process(&cluster);
-        assert_eq!(bad.ask(&format!("raw {packet}")), value(answer), "{packet}");
-        bad.get(&format!("store file 0 {number}"));
-        assert_eq!(good.ask("load file 0"), value(number));
+        assert_eq!(bad.try_run(&format!("raw {packet}")), value(answer), "{packet}");
+        bad.run(&format!("store file 0 {number}"));
+        assert_eq!(good.try_run("load file 0"), value(number));
     }
 }
 
@@ -44,18 +44,18 @@ fn malformed_packets_are_rejected_and_existing_mappings_keep_working() {
 fn clients_cannot_truncate_the_memfd() {
     let cluster = Cluster::new(1);
     let (mut good, mut bad) = (attached_process(&cluster), attached_process(&cluster));
-    good.get("store file 0 3");
-    assert_eq!(bad.ask("shrink file"), Answer::Errno(1));
-    assert_eq!(good.ask("load file 0"), value(3));
+    good.run("store file 0 3");
+    assert_eq!(bad.try_run("shrink file"), Reply::Errno(1));
+    assert_eq!(good.try_run("load file 0"), value(3));
 }
 
 #[test]
 fn attach_reports_write_permission_on_a_read_only_descriptor() {
     let cluster = Cluster::new(1);
     let mut good = attached_process(&cluster);
-    good.get("store file 0 3");
-    let mut reader = cluster.program(0);
+    good.run("store file 0 3");
+    let mut reader = cluster.spawn(0);
     reader.open_as("file", "r");
     // The descriptor is read-only, but the user has write permission, so WRITABLE is set.
-    assert_eq!(reader.ask("attach file"), value(1));
+    assert_eq!(reader.try_run("attach file"), value(1));
 }

@@ -1,16 +1,16 @@
 //! Revocation when the kernel refuses or blocks it. A process must never keep access to a revoked page.
 
-use crate::program::{Answer, PATIENCE, Program, value};
+use crate::program::{Process, Reply, TIMEOUT, value};
 use crate::support::Cluster;
 
 /// Terminated by SIGKILL.
-const KILLED: Answer = Answer::Died(9);
+const KILLED: Reply = Reply::Killed(9);
 
-fn attached_process(cluster: &Cluster, node: usize) -> Program {
-    let mut program = cluster.program(node);
+fn attached_process(cluster: &Cluster, node: usize) -> Process {
+    let mut program = cluster.spawn(node);
     program.open("file");
-    program.get("truncate file 65536");
-    program.get("share file 16");
+    program.run("truncate file 65536");
+    program.run("share file 16");
     program
 }
 
@@ -23,13 +23,13 @@ fn assert_holder_is_killed(failpoints: &str, remote_access: &str, expected: u32)
     let cluster = cluster_with_failpoints(failpoints);
     let (mut holder, mut bystander, mut remote) =
         (attached_process(&cluster, 0), attached_process(&cluster, 0), attached_process(&cluster, 1));
-    bystander.get("store file 7 70");
-    holder.get("store file 3 30");
-    remote.get(remote_access);
-    assert_eq!(holder.ask("load file 3"), KILLED);
-    assert_eq!(remote.ask("load file 3"), value(expected));
-    assert_eq!(bystander.ask("load file 7"), value(70));
-    assert_eq!(bystander.ask("load file 3"), value(expected), "other processes must be unaffected");
+    bystander.run("store file 7 70");
+    holder.run("store file 3 30");
+    remote.run(remote_access);
+    assert_eq!(holder.try_run("load file 3"), KILLED);
+    assert_eq!(remote.try_run("load file 3"), value(expected));
+    assert_eq!(bystander.try_run("load file 7"), value(70));
+    assert_eq!(bystander.try_run("load file 3"), value(expected), "other processes must be unaffected");
 }
 
 #[test]
@@ -48,9 +48,9 @@ fn failed_write_protection_falls_back_to_unmapping() {
     let cluster = cluster_with_failpoints("protect");
     let (mut a, mut b) = (attached_process(&cluster, 0), attached_process(&cluster, 1));
     for number in 1..50 {
-        a.get(&format!("store file 3 {number}"));
-        assert_eq!(b.ask("load file 3"), value(number));
-        assert_eq!(a.ask("load file 3"), value(number));
+        a.run(&format!("store file 3 {number}"));
+        assert_eq!(b.try_run("load file 3"), value(number));
+        assert_eq!(a.try_run("load file 3"), value(number));
     }
 }
 
@@ -62,9 +62,9 @@ fn mixing_both_paths_with_mapping_changes_does_not_deadlock() {
     let rounds = scios::sample_size(800, 4000);
     let mut both = [attached_process(&cluster, 0), attached_process(&cluster, 1)];
     for (index, program) in both.iter_mut().enumerate() {
-        program.begin(&format!("mix file {index} {rounds}"));
+        program.send(&format!("mix file {index} {rounds}"));
     }
     for program in &mut both {
-        assert_eq!(program.answer(PATIENCE), value(rounds));
+        assert_eq!(program.recv(TIMEOUT), value(rounds));
     }
 }

@@ -2,27 +2,27 @@
 
 use std::collections::HashMap;
 
-use crate::program::{Program, value};
+use crate::program::{Process, value};
 use crate::support::Cluster;
 
 /// Starts a process that has opened, but not mapped, a file of `pages` pages.
-fn with_file(cluster: &Cluster, node: usize, pages: usize) -> Program {
-    let mut program = cluster.program(node);
+fn with_file(cluster: &Cluster, node: usize, pages: usize) -> Process {
+    let mut program = cluster.spawn(node);
     program.open("file");
-    if program.get("size file") == "0" {
-        program.get(&format!("truncate file {}", pages * 4096));
+    if program.run("size file") == "0" {
+        program.run(&format!("truncate file {}", pages * 4096));
     }
     program
 }
 
-fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Program {
+fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Process {
     let mut program = with_file(cluster, node, pages);
-    program.get(&format!("share file {pages}"));
+    program.run(&format!("share file {pages}"));
     program
 }
 
-fn counts(program: &mut Program) -> HashMap<String, u64> {
-    let info = program.get("info file");
+fn counts(program: &mut Process) -> HashMap<String, u64> {
+    let info = program.run("info file");
     let pair = |pair: &str| pair.split_once('=').map(|(name, count)| (name.into(), count.parse().unwrap()));
     info.split(' ').filter_map(pair).collect()
 }
@@ -32,10 +32,10 @@ fn stores_are_visible_across_nodes() {
     let cluster = Cluster::new(2);
     let (mut a, mut b) = (attached_process(&cluster, 0, 16), attached_process(&cluster, 1, 16));
     for round in 0..50 {
-        a.get(&format!("store file 3 {round}"));
-        assert_eq!(b.ask("load file 3"), value(round));
-        b.get(&format!("store file 3 {}", round + 1000));
-        assert_eq!(a.ask("load file 3"), value(round + 1000));
+        a.run(&format!("store file 3 {round}"));
+        assert_eq!(b.try_run("load file 3"), value(round));
+        b.run(&format!("store file 3 {}", round + 1000));
+        assert_eq!(a.try_run("load file 3"), value(round + 1000));
     }
     assert_eq!(counts(&mut a)["attached"], 1);
 }
@@ -44,14 +44,14 @@ fn stores_are_visible_across_nodes() {
 fn three_nodes_read_a_writable_page_without_further_faults() {
     let cluster = Cluster::new(3);
     let mut all: Vec<_> = (0..3).map(|node| attached_process(&cluster, node, 4)).collect();
-    all[0].get("store file 1 42");
+    all[0].run("store file 1 42");
     for program in &mut all {
-        assert_eq!(program.ask("load file 1"), value(42));
+        assert_eq!(program.try_run("load file 1"), value(42));
     }
     let before: Vec<_> = all.iter_mut().map(|program| counts(program)["faults"]).collect();
     for _ in 0..10 {
         for program in &mut all {
-            assert_eq!(program.ask("load file 1"), value(42));
+            assert_eq!(program.try_run("load file 1"), value(42));
         }
     }
     let after: Vec<_> = all.iter_mut().map(|program| counts(program)["faults"]).collect();
@@ -61,11 +61,11 @@ fn three_nodes_read_a_writable_page_without_further_faults() {
 #[test]
 fn fast_path_fuse_path_and_file_io_are_coherent() {
     let cluster = Cluster::new(2);
-    let mut accessors: Vec<(Program, &str, &str)> = Vec::new();
+    let mut accessors: Vec<(Process, &str, &str)> = Vec::new();
     for node in 0..2 {
         accessors.push((attached_process(&cluster, node, 8), "load", "store"));
         let mut mapped = with_file(&cluster, node, 8);
-        mapped.get("map file 8");
+        mapped.run("map file 8");
         accessors.push((mapped, "load", "store"));
         accessors.push((with_file(&cluster, node, 8), "pread", "pwrite"));
     }
@@ -74,10 +74,10 @@ fn fast_path_fuse_path_and_file_io_are_coherent() {
         for writer in 0..accessors.len() {
             number += 1;
             let (program, _, store) = &mut accessors[writer];
-            program.get(&format!("{store} file 5 {number}"));
+            program.run(&format!("{store} file 5 {number}"));
             for reader in 0..accessors.len() {
                 let (program, load, _) = &mut accessors[(reader + round) % 6];
-                assert_eq!(program.ask(&format!("{load} file 5")), value(number), "{writer} wrote");
+                assert_eq!(program.try_run(&format!("{load} file 5")), value(number), "{writer} wrote");
             }
         }
     }
@@ -88,9 +88,9 @@ fn local_and_remote_processes_share_a_page() {
     let cluster = Cluster::new(2);
     let mut all: Vec<_> = [0, 0, 1].into_iter().map(|node| attached_process(&cluster, node, 2)).collect();
     for number in 0..60 {
-        all[number % 3].get(&format!("store file 0 {number}"));
+        all[number % 3].run(&format!("store file 0 {number}"));
         for program in &mut all {
-            assert_eq!(program.ask("load file 0"), value(number));
+            assert_eq!(program.try_run("load file 0"), value(number));
         }
     }
 }
@@ -102,14 +102,14 @@ fn fault_around_maps_pages_that_another_local_process_has() {
     let [first, second, remote] = all.as_mut_slice() else { unreachable!() };
     // A scattered order keeps sequential fault-around out of the result.
     let pages = || (0..64).map(|n| n * 37 % 64);
-    pages().for_each(|page| drop(first.get(&format!("store file {page} {page}"))));
+    pages().for_each(|page| drop(first.run(&format!("store file {page} {page}"))));
     let before = counts(second)["faults"];
-    pages().for_each(|page| assert_eq!(second.ask(&format!("load file {page}")), value(page)));
+    pages().for_each(|page| assert_eq!(second.try_run(&format!("load file {page}")), value(page)));
     assert!(counts(second)["faults"] - before <= 8);
     // Pages mapped by fault-around must be revoked like any others.
     for page in pages() {
-        remote.get(&format!("store file {page} {}", page + 100));
-        assert_eq!(second.ask(&format!("load file {page}")), value(page + 100));
+        remote.run(&format!("store file {page} {}", page + 100));
+        assert_eq!(second.try_run(&format!("load file {page}")), value(page + 100));
     }
 }
 
@@ -118,33 +118,33 @@ fn fault_around_maps_pages_that_another_local_process_has() {
 fn fault_around_works_next_to_a_vma_split() {
     let cluster = Cluster::new(1);
     let (mut first, mut second) = (attached_process(&cluster, 0, 32), attached_process(&cluster, 0, 32));
-    (0..32).for_each(|page| drop(first.get(&format!("store file {page} {page}"))));
-    second.get("protect file 16 16 read");
+    (0..32).for_each(|page| drop(first.run(&format!("store file {page} {page}"))));
+    second.run("protect file 16 16 read");
     for page in [15, 8, 31, 16] {
-        assert_eq!(second.ask(&format!("load file {page}")), value(page));
+        assert_eq!(second.try_run(&format!("load file {page}")), value(page));
     }
-    second.get("store file 14 7");
-    assert_eq!(first.ask("load file 14"), value(7));
+    second.run("store file 14 7");
+    assert_eq!(first.try_run("load file 14"), value(7));
 }
 
 #[test]
 fn forked_children_stay_coherent() {
     let cluster = Cluster::new(2);
     let (mut a, mut b) = (attached_process(&cluster, 0, 8), attached_process(&cluster, 1, 8));
-    a.get("store file 0 1");
-    b.get("store file 1 2");
-    assert_eq!(a.ask("child load file 0"), value(1));
-    assert_eq!(a.ask("child load file 1"), value(2));
-    a.get("child store file 0 7");
-    assert_eq!(a.ask("load file 0"), value(7));
-    assert_eq!(b.ask("load file 0"), value(7));
-    b.get("store file 0 8");
-    assert_eq!(a.ask("child child load file 0"), value(8));
+    a.run("store file 0 1");
+    b.run("store file 1 2");
+    assert_eq!(a.try_run("child load file 0"), value(1));
+    assert_eq!(a.try_run("child load file 1"), value(2));
+    a.run("child store file 0 7");
+    assert_eq!(a.try_run("load file 0"), value(7));
+    assert_eq!(b.try_run("load file 0"), value(7));
+    b.run("store file 0 8");
+    assert_eq!(a.try_run("child child load file 0"), value(8));
     for number in 0..20 {
-        a.get(&format!("child store file 2 {number}"));
-        assert_eq!(b.ask("load file 2"), value(number));
-        b.get(&format!("child store file 2 {}", number + 100));
-        assert_eq!(a.ask("child load file 2"), value(number + 100));
+        a.run(&format!("child store file 2 {number}"));
+        assert_eq!(b.try_run("load file 2"), value(number));
+        b.run(&format!("child store file 2 {}", number + 100));
+        assert_eq!(a.try_run("child load file 2"), value(number + 100));
     }
 }
 
@@ -153,18 +153,18 @@ fn two_mappings_in_one_process_are_coherent() {
     let cluster = Cluster::new(2);
     let mut a = with_file(&cluster, 0, 16);
     let mut b = attached_process(&cluster, 1, 16);
-    a.get("share file 16 0 0x300100000000");
+    a.run("share file 16 0 0x300100000000");
     a.open_as("file", "rw");
-    a.get("share file 16");
-    a.get("store file 3 1");
-    assert_eq!(b.ask("load file 3"), value(1));
-    b.get("store file 3 2");
-    assert_eq!(a.ask("load file 3"), value(2));
+    a.run("share file 16");
+    a.run("store file 3 1");
+    assert_eq!(b.try_run("load file 3"), value(1));
+    b.run("store file 3 2");
+    assert_eq!(a.try_run("load file 3"), value(2));
     // The first mapping still exists, although the script no longer tracks it. Revocation must cover both.
-    a.get("move file 3 1 moved");
-    assert_eq!(a.ask("load moved 0"), value(2));
-    b.get("store file 3 3");
-    assert_eq!(a.ask("load moved 0"), value(3));
+    a.run("move file 3 1 moved");
+    assert_eq!(a.try_run("load moved 0"), value(2));
+    b.run("store file 3 3");
+    assert_eq!(a.try_run("load moved 0"), value(3));
 }
 
 #[test]
@@ -172,30 +172,30 @@ fn munmap_mremap_madvise_and_mprotect_preserve_coherence() {
     let cluster = Cluster::new(2);
     let (mut a, mut b) = (attached_process(&cluster, 0, 32), attached_process(&cluster, 1, 32));
     for page in 0..32 {
-        a.get(&format!("store file {page} {page}"));
+        a.run(&format!("store file {page} {page}"));
     }
-    a.get("msync file");
-    a.get("unmap file 8 4");
-    assert_eq!(a.ask("child load file 9"), value("died 11"));
-    assert_eq!(a.ask("load file 12"), value(12));
-    b.get("store file 12 1012");
-    assert_eq!(a.ask("load file 12"), value(1012));
-    a.get("move file 16 8 moved");
-    assert_eq!(a.ask("load moved 1"), value(17));
-    b.get("store file 17 1017");
-    assert_eq!(a.ask("load moved 1"), value(1017));
-    a.get("store moved 1 2017");
-    assert_eq!(b.ask("load file 17"), value(2017));
-    a.get("dontneed file 0 4");
-    assert_eq!(a.ask("load file 2"), value(2));
-    a.get("protect file 0 2 read");
-    assert_eq!(a.ask("load file 1"), value(1));
-    assert_eq!(a.ask("child store file 1 5"), value("died 11"));
-    b.get("store file 1 1001");
-    assert_eq!(a.ask("load file 1"), value(1001));
-    a.get("protect file 0 2 write");
-    a.get("store file 1 2001");
-    assert_eq!(b.ask("load file 1"), value(2001));
+    a.run("msync file");
+    a.run("unmap file 8 4");
+    assert_eq!(a.try_run("child load file 9"), value("died 11"));
+    assert_eq!(a.try_run("load file 12"), value(12));
+    b.run("store file 12 1012");
+    assert_eq!(a.try_run("load file 12"), value(1012));
+    a.run("move file 16 8 moved");
+    assert_eq!(a.try_run("load moved 1"), value(17));
+    b.run("store file 17 1017");
+    assert_eq!(a.try_run("load moved 1"), value(1017));
+    a.run("store moved 1 2017");
+    assert_eq!(b.try_run("load file 17"), value(2017));
+    a.run("dontneed file 0 4");
+    assert_eq!(a.try_run("load file 2"), value(2));
+    a.run("protect file 0 2 read");
+    assert_eq!(a.try_run("load file 1"), value(1));
+    assert_eq!(a.try_run("child store file 1 5"), value("died 11"));
+    b.run("store file 1 1001");
+    assert_eq!(a.try_run("load file 1"), value(1001));
+    a.run("protect file 0 2 write");
+    a.run("store file 1 2001");
+    assert_eq!(b.try_run("load file 1"), value(2001));
 }
 
 #[test]
@@ -203,44 +203,44 @@ fn a_mapping_grown_in_place_is_coherent() {
     let cluster = Cluster::new(2);
     let mut a = with_file(&cluster, 0, 32);
     let mut b = attached_process(&cluster, 1, 32);
-    a.get("share file 8");
-    a.get("store file 7 7");
-    a.get("enlarge file 32");
-    b.get("store file 20 20");
-    assert_eq!(a.ask("load file 20"), value(20));
-    a.get("store file 31 31");
-    assert_eq!(b.ask("load file 31"), value(31));
-    b.get("store file 20 21");
-    assert_eq!(a.ask("load file 20"), value(21));
+    a.run("share file 8");
+    a.run("store file 7 7");
+    a.run("enlarge file 32");
+    b.run("store file 20 20");
+    assert_eq!(a.try_run("load file 20"), value(20));
+    a.run("store file 31 31");
+    assert_eq!(b.try_run("load file 31"), value(31));
+    b.run("store file 20 21");
+    assert_eq!(a.try_run("load file 20"), value(21));
 }
 
 #[test]
 fn system_calls_fault_pages_in_and_fail_with_efault_beyond_eof() {
     let cluster = Cluster::new(2);
     let (mut a, mut b) = (attached_process(&cluster, 0, 4), attached_process(&cluster, 1, 8));
-    b.get("store file 2 9");
-    assert_eq!(a.ask("read_into file 2"), value(8));
-    assert_eq!(b.ask("load file 2"), value(0));
-    assert_eq!(b.ask("child read_into file 6"), value("errno 14"));
+    b.run("store file 2 9");
+    assert_eq!(a.try_run("read_into file 2"), value(8));
+    assert_eq!(b.try_run("load file 2"), value(0));
+    assert_eq!(b.try_run("child read_into file 6"), value("errno 14"));
 }
 
 /// The full run touches more pages than the default `vm.max_map_count` of 65,530.
 #[test]
 fn scattered_pages_do_not_split_the_vma() {
     let total: usize = scios::sample_size(10_000, 100_000);
-    let cluster = Cluster::with(1, "memory=600M");
+    let cluster = Cluster::with_options(1, "memory=600M");
     let mut a = attached_process(&cluster, 0, 3 * total);
-    let before: usize = a.get("mappings").parse().unwrap();
+    let before: usize = a.run("mappings").parse().unwrap();
     // Use batches so that no command times out on a loaded machine.
     for part in 0..10 {
         let (first, pages) = (part * 3 * total / 10, total / 10);
-        assert_eq!(a.ask(&format!("touch file {first} 3 {pages}")), value(pages));
+        assert_eq!(a.try_run(&format!("touch file {first} 3 {pages}")), value(pages));
     }
-    let after: usize = a.get("mappings").parse().unwrap();
+    let after: usize = a.run("mappings").parse().unwrap();
     assert!(after <= before + 2, "{before} mappings, then {after}");
     for part in 0..10 {
         let (first, pages) = (part * 3 * total / 10, total / 10);
-        assert_eq!(a.ask(&format!("sum file {first} 3 {pages}")), value(pages * (pages + 1) / 2));
+        assert_eq!(a.try_run(&format!("sum file {first} 3 {pages}")), value(pages * (pages + 1) / 2));
     }
 }
 
@@ -249,17 +249,17 @@ fn sequential_fault_around_is_coherent() {
     const PAGES: usize = 3_000;
     let cluster = Cluster::new(2);
     let (mut a, mut b) = (attached_process(&cluster, 0, PAGES), attached_process(&cluster, 1, PAGES));
-    assert_eq!(a.ask(&format!("touch file 0 1 {PAGES}")), value(PAGES));
-    assert_eq!(b.ask(&format!("sum file 0 1 {PAGES}")), value(PAGES * (PAGES + 1) / 2));
-    let (before, _) = (counts(&mut b)["faults"], b.get(&format!("sum file 0 1 {PAGES}")));
+    assert_eq!(a.try_run(&format!("touch file 0 1 {PAGES}")), value(PAGES));
+    assert_eq!(b.try_run(&format!("sum file 0 1 {PAGES}")), value(PAGES * (PAGES + 1) / 2));
+    let (before, _) = (counts(&mut b)["faults"], b.run(&format!("sum file 0 1 {PAGES}")));
     assert_eq!(counts(&mut b)["faults"], before);
     // Pages mapped by fault-around must be revoked like any others.
     for page in [0, 1, 30, 31, 700, 2_999] {
-        a.get(&format!("store file {page} 0"));
-        assert_eq!(b.ask(&format!("load file {page}")), value(0));
+        a.run(&format!("store file {page} 0"));
+        assert_eq!(b.try_run(&format!("load file {page}")), value(0));
     }
-    assert_eq!(b.ask(&format!("touch file 0 1 {PAGES}")), value(PAGES));
-    assert_eq!(a.ask(&format!("sum file 0 1 {PAGES}")), value(PAGES * (PAGES + 1) / 2));
+    assert_eq!(b.try_run(&format!("touch file 0 1 {PAGES}")), value(PAGES));
+    assert_eq!(a.try_run(&format!("sum file 0 1 {PAGES}")), value(PAGES * (PAGES + 1) / 2));
 }
 
 /// If the unmap event unlinked the process from the file, revocation would skip it and lose its stores.
@@ -267,7 +267,7 @@ fn sequential_fault_around_is_coherent() {
 fn concurrent_munmap_and_mmap_keep_the_process_attached() {
     let cluster = Cluster::new(2);
     let mut program = with_file(&cluster, 0, 1);
-    program.get(&format!("open remote {} r", cluster.path(1, "file").display()));
+    program.run(&format!("open remote {} r", cluster.path(1, "file").display()));
     let rounds = scios::sample_size(300, 1500);
-    assert_eq!(program.ask(&format!("race_remap file remote {rounds}")), value(rounds));
+    assert_eq!(program.try_run(&format!("race_remap file remote {rounds}")), value(rounds));
 }

@@ -33,11 +33,9 @@ pub enum HandshakeError {
     #[error("peer has no secret but this node requires one")]
     SecretUnexpected,
     #[error("node connected to itself")]
-    // RENAME: SelfConnection
-    Itself,
+    SelfConnection,
     #[error("unexpected handshake step: {0}")]
-    // RENAME: UnexpectedStep
-    OutOfTurn(&'static str),
+    UnexpectedStep(&'static str),
     #[error("key confirmation failed; the handshake may be a replay")]
     Unconfirmed,
     #[error("cryptographic operation failed: {0}")]
@@ -175,7 +173,7 @@ impl Handshake {
             (State::AwaitAnswer(_), Step::Hello) => {
                 Err(HandshakeError::NotSciFs("peer echoed the handshake"))
             }
-            (_, step) => Err(HandshakeError::OutOfTurn(step_name(step))),
+            (_, step) => Err(HandshakeError::UnexpectedStep(step_name(step))),
         }
     }
 
@@ -237,7 +235,7 @@ impl Handshake {
             PayloadError::Malformed => HandshakeError::NotSciFs("malformed identity"),
         })?;
         if peer.id == self.local.id {
-            return Err(HandshakeError::Itself);
+            return Err(HandshakeError::SelfConnection);
         }
         self.peer = Some(peer);
         Ok(())
@@ -251,7 +249,7 @@ impl Handshake {
                 self.state = State::AwaitVerdict(records);
                 Ok(())
             }
-            _ => Err(HandshakeError::OutOfTurn("confirm")),
+            _ => Err(HandshakeError::UnexpectedStep("confirm")),
         }
     }
 
@@ -263,7 +261,7 @@ impl Handshake {
                 self.state = State::Finished(records);
                 Ok(())
             }
-            _ => Err(HandshakeError::OutOfTurn("verdict")),
+            _ => Err(HandshakeError::UnexpectedStep("verdict")),
         }
     }
 
@@ -271,7 +269,7 @@ impl Handshake {
     pub fn finish(self) -> Result<Established, HandshakeError> {
         match (self.state, self.peer) {
             (State::Finished(records), Some(peer)) => Ok(Established { peer, records }),
-            _ => Err(HandshakeError::OutOfTurn("finish")),
+            _ => Err(HandshakeError::UnexpectedStep("finish")),
         }
     }
 

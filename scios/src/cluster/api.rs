@@ -139,13 +139,12 @@ pub enum Effect {
         outcome: Result<Outcome, ProposeError>,
     },
     /// The membership is over. Rejoining requires a new `NodeId`.
-    Ended(Ended),
+    Ended(Termination),
 }
 
 /// How a membership ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: Termination
-pub enum Ended {
+pub enum Termination {
     JoinFailed(JoinError),
     /// The node left on request. If not `orderly`, the other members have to detect its absence.
     Left {

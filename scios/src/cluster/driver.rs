@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 
-use super::api::{Config, Effect, Ended, Input, ProposeError, Standing};
+use super::api::{Config, Effect, Input, ProposeError, Standing, Termination};
 use super::engine::Cluster;
 use super::message::ClusterMessage;
-use super::state::{Machine, Outcome, View};
+use super::state::{Outcome, StateMachine, View};
 use super::status::Status;
 use crate::rpc::codec::Message;
 use crate::rpc::{Incoming, Listener, Responder, Rpc, Service};
@@ -28,7 +28,7 @@ pub trait Watcher: Send + Sync + 'static {
     fn on_view(&self, _view: &Arc<View>) {}
     fn on_standing(&self, _standing: Standing) {}
     /// Reports the end of the membership. Rejoining requires a new `NodeId`.
-    fn on_ended(&self, _end: &Ended) {}
+    fn on_ended(&self, _end: &Termination) {}
 }
 
 /// The result of a proposal.
@@ -48,7 +48,7 @@ struct Published {
 }
 
 impl Published {
-    fn update<M: Machine>(&self, cluster: &Cluster<M>) {
+    fn update<M: StateMachine>(&self, cluster: &Cluster<M>) {
         self.leader.store(cluster.leader().map_or(0, NodeId::get), Ordering::Release);
         self.applied.store(cluster.applied(), Ordering::Release);
         self.local_reads_until.store(cluster.local_reads_until().0, Ordering::Release);
@@ -59,7 +59,7 @@ impl Published {
 const READ_LEASE_RENEWAL_MARGIN: Duration = Duration::from_millis(60);
 
 /// A thread-safe handle to a node's running membership.
-pub struct ClusterNode<M: Machine> {
+pub struct ClusterNode<M: StateMachine> {
     me: Weak<Self>,
     rpc: Arc<Rpc>,
     cluster: Mutex<Cluster<M>>,
@@ -74,7 +74,7 @@ pub struct ClusterNode<M: Machine> {
     watcher: Arc<dyn Watcher>,
 }
 
-impl<M: Machine> ClusterNode<M> {
+impl<M: StateMachine> ClusterNode<M> {
     /// Registers with the endpoint. Call [`Self::start`] after starting the endpoint.
     pub fn new(rpc: &Arc<Rpc>, config: Config, machine: M, watcher: Arc<dyn Watcher>) -> Arc<Self> {
         let cluster = Cluster::new(config, machine);
@@ -101,8 +101,7 @@ impl<M: Machine> ClusterNode<M> {
     }
 
     /// Returns whether the node's lease is valid now. Check this before every operation that needs it.
-    // RENAME: has_lease
-    pub fn may_act(&self) -> bool {
+    pub fn has_lease(&self) -> bool {
         self.rpc.fabric().now().0 < self.lease_until.load(Ordering::Acquire)
     }
 
@@ -181,8 +180,7 @@ impl<M: Machine> ClusterNode<M> {
 
     /// Reports that messages to or from a live member were lost while `View::departures` was
     /// `departures_seen`. Given a quorum, the counter is incremented once, however many members report it.
-    // RENAME: report_message_loss
-    pub fn report_break(&self, departures_seen: u64) {
+    pub fn report_message_loss(&self, departures_seen: u64) {
         self.feed(Input::MessageLoss { departures_seen });
     }
 
@@ -190,8 +188,7 @@ impl<M: Machine> ClusterNode<M> {
     /// the voters and the leader.
     ///
     /// Returns whether the connection is already up. If not, the endpoint's listeners are notified later.
-    // RENAME: keep_connected
-    pub fn reach(&self, member: NodeId) -> bool {
+    pub fn keep_connected(&self, member: NodeId) -> bool {
         let up = self.with(|cluster| cluster.is_connected(member));
         self.feed(Input::KeepConnected { peer: member });
         up
@@ -207,8 +204,7 @@ impl<M: Machine> ClusterNode<M> {
 
     /// Ends the membership immediately, because the node's state can no longer be trusted. The watcher gets
     /// [`Termination::Expelled`], which makes a [`Node`](crate::node::Node) rejoin.
-    // RENAME: abandon
-    pub fn give_up(&self, why: &str) {
+    pub fn abandon(&self, why: &str) {
         self.feed(Input::Abandon { why: why.into() });
     }
 
@@ -291,7 +287,7 @@ impl<M: Machine> ClusterNode<M> {
     }
 }
 
-impl<M: Machine> Service for ClusterNode<M> {
+impl<M: StateMachine> Service for ClusterNode<M> {
     fn request(&self, _peer: NodeId, _message: Incoming<'_>, responder: Responder) {
         responder.malformed("cluster messages are not requests");
     }
@@ -304,7 +300,7 @@ impl<M: Machine> Service for ClusterNode<M> {
     }
 }
 
-impl<M: Machine> Listener for ClusterNode<M> {
+impl<M: StateMachine> Listener for ClusterNode<M> {
     fn up(&self, peer: NodeId, _address: &str) {
         self.feed(Input::Up { peer });
     }
@@ -329,7 +325,7 @@ impl<M: Machine> Listener for ClusterNode<M> {
     }
 }
 
-impl<M: Machine> fmt::Debug for ClusterNode<M> {
+impl<M: StateMachine> fmt::Debug for ClusterNode<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterNode").field("id", &self.rpc.fabric().id()).finish_non_exhaustive()
     }

@@ -36,10 +36,10 @@ mod state;
 mod status;
 mod timing;
 
-pub use self::api::{Config, Effect, Ended, Input, JoinError, ProposeError, Standing};
+pub use self::api::{Config, Effect, Input, JoinError, ProposeError, Standing, Termination};
 pub use self::driver::{ClusterNode, Decision, Watcher};
 pub use self::engine::Cluster;
 pub use self::message::{Announcement, ClusterMessage};
-pub use self::state::{Machine, Member, NoMachine, Outcome, Rejection, View};
+pub use self::state::{Member, NullStateMachine, Outcome, Rejection, StateMachine, View};
 pub use self::status::{Quorum, Status};
 pub use self::timing::{CLOCK_DRIFT_MAX_PERCENT, Timing};

@@ -158,7 +158,7 @@ impl Budget {
             ("scifs_memory_refusals_total", "Frame reservations that failed.", &self.refusals),
         ];
         for (name, help, counter) in counters {
-            registry.show_counter(name, help, &[], counter);
+            registry.register_counter(name, help, &[], counter);
         }
     }
 

@@ -67,8 +67,7 @@ pub fn recv_into(
 
 /// Concatenates `parts` into `buffer`, or returns `None` if they do not fit. For short messages, one buffer
 /// is faster than several iovecs.
-// RENAME: coalesce
-pub fn in_one_piece<'a>(parts: &[impl Deref<Target = [u8]>], buffer: &'a mut [u8]) -> Option<&'a [u8]> {
+pub fn coalesce<'a>(parts: &[impl Deref<Target = [u8]>], buffer: &'a mut [u8]) -> Option<&'a [u8]> {
     let mut end = 0;
     for part in parts {
         let begin = end;

@@ -25,9 +25,9 @@ mod windows;
 use std::sync::Arc;
 
 pub use budget::{Evictor, MemoryStatus};
-pub use gather::{in_one_piece, recv_into, send_gather, write_gather};
+pub use gather::{coalesce, recv_into, send_gather, write_gather};
 pub use machine::MachineMemory;
-pub use pool::Hold;
+pub use pool::ReuseGuard;
 pub use region::{MemoryError, Region, RegionId, RegionSlice};
 pub use segment::SegmentMemory;
 
@@ -69,20 +69,17 @@ impl Memory {
 
     /// Defers the reuse of freed pool frames until the guard is dropped, so that a reader racing with a
     /// release never sees another page's data.
-    // RENAME: defer_reuse
-    pub fn hold(&self) -> Option<Hold> {
+    pub fn defer_reuse(&self) -> Option<ReuseGuard> {
         self.pool.as_ref().map(FramePool::guard)
     }
 
     /// Returns whether the frame pool caches memory that should be returned to the kernel.
-    // RENAME: needs_trim
-    pub fn is_too_warm(&self) -> bool {
+    pub fn needs_trim(&self) -> bool {
         self.pool.as_ref().is_some_and(|pool| pool.needs_trim(self.budget.free()))
     }
 
     /// Returns the frame pool's excess memory to the kernel. May be slow.
-    // RENAME: trim
-    pub fn cool(&self) {
+    pub fn trim(&self) {
         if let Some(pool) = &self.pool {
             pool.trim(self.budget.free());
         }
@@ -101,8 +98,7 @@ impl Memory {
         self.budget.bytes()
     }
 
-    // RENAME: register_metrics
-    pub fn show(&self, registry: &Registry) {
+    pub fn register_metrics(&self, registry: &Registry) {
         self.budget.register_metrics(registry);
     }
 }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::{Region, RegionSlice};
-use crate::limits::{PAGE_BYTES, STOCK_KEPT_FOR};
+use crate::limits::{FREE_FRAME_RETENTION, PAGE_BYTES};
 
 /// A sparse private region as large as the whole budget. Callers charge the budget before taking a frame.
 pub(super) struct FramePool {
@@ -56,7 +56,7 @@ impl FreeList {
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        now.duration_since(self.period_start) >= STOCK_KEPT_FOR
+        now.duration_since(self.period_start) >= FREE_FRAME_RETENTION
     }
 
     /// Removes the warm frames that exceed the `free` budget or went unused for a whole period.
@@ -120,8 +120,8 @@ impl FramePool {
     }
 
     /// Defers the reuse of freed frames until the guard is dropped.
-    pub(super) fn guard(self: &Arc<Self>) -> Hold {
-        Hold { pool: Arc::clone(self), id: self.frames.lock().guard() }
+    pub(super) fn guard(self: &Arc<Self>) -> ReuseGuard {
+        ReuseGuard { pool: Arc::clone(self), id: self.frames.lock().guard() }
     }
 
     /// Returns whether `trim` has work to do, given `free` frames left in the budget.
@@ -150,13 +150,12 @@ impl FramePool {
 }
 
 /// While this guard exists, freed pool frames keep their contents and are not reused.
-// RENAME: ReuseGuard
-pub struct Hold {
+pub struct ReuseGuard {
     pool: Arc<FramePool>,
     id: u64,
 }
 
-impl Drop for Hold {
+impl Drop for ReuseGuard {
     fn drop(&mut self) {
         self.pool.frames.lock().drop_guard(self.id);
     }
@@ -168,7 +167,7 @@ impl fmt::Debug for FramePool {
     }
 }
 
-impl fmt::Debug for Hold {
+impl fmt::Debug for ReuseGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ReuseGuard")
     }

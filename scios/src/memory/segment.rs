@@ -14,7 +14,7 @@ use super::pool::{FramePool, PooledPages};
 use super::resident::ResidentSet;
 use super::windows::{Clock, Windows};
 use super::{MemoryError, RegionSlice};
-use crate::limits::{PAGE_BYTES, RELEASE_RUN_PAGES_MAX, RESTING_PAGES_MAX, SEGMENT_BYTES_MAX};
+use crate::limits::{IDLE_SEGMENT_PAGES_MAX, PAGE_BYTES, RELEASE_RUN_PAGES_MAX, SEGMENT_BYTES_MAX};
 
 const SEGMENT_PAGES: u64 = SEGMENT_BYTES_MAX / PAGE_BYTES as u64;
 
@@ -93,19 +93,17 @@ impl SegmentMemory {
     }
 
     /// Returns the memfd, recreating it if it was closed.
-    // RENAME: open_memfd
-    pub fn wake(&self) -> Result<BorrowedFd<'_>, MemoryError> {
+    pub fn open_memfd(&self) -> Result<BorrowedFd<'_>, MemoryError> {
         Ok((*self.mapped()?.file).as_fd())
     }
 
     /// Copies the memfd's pages to the heap and closes it. No client may have it mapped. Returns false,
     /// without changing anything, if it is already closed, a slice of it exists, or it holds too many pages.
-    // RENAME: close_memfd
-    pub fn rest(&mut self) -> Result<bool, MemoryError> {
+    pub fn close_memfd(&mut self) -> Result<bool, MemoryError> {
         let Some(Mapped { file, windows }) = self.mapped.get() else { return Ok(false) };
         let resident = self.resident.get_mut();
         let in_file = resident.count() - self.pooled.count();
-        if in_file > RESTING_PAGES_MAX || windows.has_slices() {
+        if in_file > IDLE_SEGMENT_PAGES_MAX || windows.has_slices() {
             return Ok(false);
         }
         let (mut pages, mut at) = (Vec::new(), 0);
@@ -227,8 +225,7 @@ impl SegmentMemory {
 
     /// Populates a page that this node must accept, using the emergency reserve instead of evicting. The next
     /// `populate` refills the reserve.
-    // RENAME: populate_from_reserve
-    pub fn populate_obliged(&self, page: u64) -> Result<bool, MemoryError> {
+    pub fn populate_from_reserve(&self, page: u64) -> Result<bool, MemoryError> {
         check(page)?;
         self.charge(page, Priority::Mandatory).ok_or_else(|| self.budget.refuse(1))
     }
@@ -304,8 +301,7 @@ impl SegmentMemory {
     /// Removes resident pages from the memfd, which unmaps them from every process, and copies their final
     /// contents into `bytes`. The pages stay charged. Concurrent stores through userfaultfd mappings are not
     /// lost. Returns the number of pages removed, which is at least one but may not fill `bytes`.
-    // RENAME: extract
-    pub fn take_out(&self, first: u64, bytes: &mut [u8]) -> Result<usize, MemoryError> {
+    pub fn extract(&self, first: u64, bytes: &mut [u8]) -> Result<usize, MemoryError> {
         let end = first.saturating_add((bytes.len() / PAGE_BYTES) as u64);
         check(end.saturating_sub(1))?;
         self.move_to_memfd(first..end)?;
@@ -315,13 +311,12 @@ impl SegmentMemory {
     /// Unmaps a resident page from every process, including this one, and preserves its contents.
     pub fn unmap(&self, page: u64) -> Result<(), MemoryError> {
         let mut bytes = [0; PAGE_BYTES];
-        self.take_out(page, &mut bytes)?;
+        self.extract(page, &mut bytes)?;
         self.fill(page, &bytes)
     }
 
     /// Releases the charge for a page that was extracted and not refilled.
-    // RENAME: uncharge
-    pub fn forget(&self, page: u64) {
+    pub fn uncharge(&self, page: u64) {
         let mut resident = self.resident.lock();
         if resident.contains(page) {
             self.pooled.remove(page..page + 1);

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::testing::Random;
 use super::*;
-use crate::limits::RESTING_PAGES_MAX;
+use crate::limits::IDLE_SEGMENT_PAGES_MAX;
 use crate::metrics::Value;
 
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -54,13 +54,13 @@ fn a_segment_of_sixteen_tebibytes_costs_nothing_until_pages_are_populated() {
         segment.page(page).unwrap().write_from(&[7; PAGE_BYTES]).unwrap();
     }
     assert_eq!(memory.status().segments_bytes, 3 * PAGE);
-    assert_eq!(kernel_pages(segment.wake().unwrap()), 3);
+    assert_eq!(kernel_pages(segment.open_memfd().unwrap()), 3);
     let runs: Vec<Range<u64>> = segment.resident_runs(0).collect();
     assert_eq!(runs, [0..2, (1 << 32) - 1..1 << 32]);
     assert!(matches!(segment.populate(1 << 32), Err(MemoryError::Page { .. })));
     assert!(matches!(segment.page(u64::MAX), Err(MemoryError::Page { .. })));
     assert_eq!(segment.release(0..u64::MAX).unwrap(), 3);
-    assert_eq!((memory.status().used_bytes(), kernel_pages(segment.wake().unwrap())), (0, 0));
+    assert_eq!((memory.status().used_bytes(), kernel_pages(segment.open_memfd().unwrap())), (0, 0));
     assert_eq!(segment.page(0).unwrap().to_vec(), [0; PAGE_BYTES]);
 }
 
@@ -70,18 +70,18 @@ fn a_busy_or_large_segment_keeps_its_memfd_open() {
     let mut segment = exposed(&memory);
     segment.fill(7, &[7; PAGE_BYTES]).unwrap();
     let slice = segment.page(7).unwrap();
-    assert!(!segment.rest().unwrap());
+    assert!(!segment.close_memfd().unwrap());
     drop(slice);
-    assert!(segment.rest().unwrap());
+    assert!(segment.close_memfd().unwrap());
     assert_eq!(memory.status().segments_bytes, PAGE);
     assert_eq!(segment.page(7).unwrap().to_vec(), [7; PAGE_BYTES]);
-    (0..RESTING_PAGES_MAX).for_each(|page| assert!(segment.populate(page).is_ok()));
-    assert!(segment.rest().unwrap());
+    (0..IDLE_SEGMENT_PAGES_MAX).for_each(|page| assert!(segment.populate(page).is_ok()));
+    assert!(segment.close_memfd().unwrap());
     assert_eq!(segment.release(7..9).unwrap(), 2);
     assert!(segment.file().is_none(), "releasing pages must not reopen the memfd");
     assert_eq!(segment.page(7).unwrap().to_vec(), [0; PAGE_BYTES]);
-    (7..=RESTING_PAGES_MAX).for_each(|page| assert!(segment.populate(page).is_ok()));
-    assert!(!segment.rest().unwrap());
+    (7..=IDLE_SEGMENT_PAGES_MAX).for_each(|page| assert!(segment.populate(page).is_ok()));
+    assert!(!segment.close_memfd().unwrap());
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn runs_are_contiguous_and_offsets_match_in_every_window() {
     assert!(matches!(run_of(&segment, window_pages - 1, 2), Err(MemoryError::Range { .. })));
     assert!(matches!(run_of(&segment, 0, usize::MAX), Err(MemoryError::Range { .. })));
     let client =
-        Region::map(segment.wake().unwrap().try_clone_to_owned().unwrap(), 2 * WINDOW_BYTES).unwrap();
+        Region::map(segment.open_memfd().unwrap().try_clone_to_owned().unwrap(), 2 * WINDOW_BYTES).unwrap();
     let word = client.slice(WINDOW_BYTES + 511 * PAGE, 8).unwrap();
     assert_eq!(word.to_vec(), window_pages.to_le_bytes());
     assert!(matches!(Memory::new(PAGE - 1), Err(MemoryError::TooSmall { .. })));
@@ -141,9 +141,9 @@ fn the_reserve_serves_mandatory_pages_and_is_refilled_by_eviction() {
     (0..126).for_each(|page| assert!(segment.try_populate(page).unwrap()));
     assert!(segment.try_populate(126).is_err() && segment.populate(126).is_err());
     assert_eq!((memory.status().available_bytes(), memory.status().free_bytes), (0, 2 * PAGE));
-    assert!(segment.populate_obliged(200).unwrap() && segment.populate_obliged(201).unwrap());
-    assert!(!segment.populate_obliged(200).unwrap(), "charged twice");
-    assert!(matches!(segment.populate_obliged(202), Err(MemoryError::Full { .. })));
+    assert!(segment.populate_from_reserve(200).unwrap() && segment.populate_from_reserve(201).unwrap());
+    assert!(!segment.populate_from_reserve(200).unwrap(), "charged twice");
+    assert!(matches!(segment.populate_from_reserve(202), Err(MemoryError::Full { .. })));
     assert_adds_up(&memory.status());
     let evictor = Arc::new(ReleaseOne::of(&memory, &segment));
     memory.set_evictor(evictor.clone());
@@ -160,7 +160,7 @@ fn dropping_a_segment_frees_its_pages_while_a_client_holds_the_memfd() {
         segment.populate(page).unwrap();
         segment.page(page).unwrap().write_from(b"x").unwrap();
     }
-    let client = segment.wake().unwrap().try_clone_to_owned().unwrap();
+    let client = segment.open_memfd().unwrap().try_clone_to_owned().unwrap();
     drop(segment);
     assert_eq!((memory.status().used_bytes(), kernel_pages(client)), (0, 0));
 }
@@ -248,7 +248,7 @@ fn the_evictor_frees_frames_and_is_not_called_recursively() {
 fn the_budget_is_exported_as_metrics() {
     let registry = Registry::new();
     let memory = Memory::new(8 * PAGE).unwrap();
-    memory.show(&registry);
+    memory.register_metrics(&registry);
     let segment = occupy(&memory, 3);
     assert!(segment.fill(3, &[0; 6 * PAGE_BYTES]).is_err());
     let snapshot = registry.snapshot();
@@ -302,7 +302,7 @@ fn the_accounting_agrees_with_a_naive_model_after_each_step() {
                 (98, Some((segment, _))) => segment.expose(page..end).unwrap(),
                 (99.., Some((segment, _))) => {
                     let has_file = segment.file().is_some();
-                    assert_eq!(segment.rest().unwrap(), has_file, "{at}");
+                    assert_eq!(segment.close_memfd().unwrap(), has_file, "{at}");
                     assert!(segment.file().is_none(), "{at}");
                 }
                 _ => {}
@@ -314,7 +314,7 @@ fn the_accounting_agrees_with_a_naive_model_after_each_step() {
         for (segment, pages) in &segments {
             assert!(segment.resident_runs(0).flatten().eq(pages.keys().copied()), "seed {seed}");
             segment.expose(0..PAGES).unwrap();
-            assert_eq!(kernel_pages(segment.wake().unwrap()), pages.len() as u64, "seed {seed}");
+            assert_eq!(kernel_pages(segment.open_memfd().unwrap()), pages.len() as u64, "seed {seed}");
         }
         drop(segments);
         assert_eq!(memory.status().used_bytes(), 0, "seed {seed}");
@@ -327,11 +327,11 @@ fn an_extracted_page_stays_charged_until_it_is_uncharged() {
     let segment = exposed(&memory);
     segment.fill(7, &[9; PAGE_BYTES]).unwrap();
     let mut bytes = [0; PAGE_BYTES];
-    segment.take_out(7, &mut bytes).unwrap();
-    assert_eq!((bytes, kernel_pages(segment.wake().unwrap())), ([9; PAGE_BYTES], 0));
+    segment.extract(7, &mut bytes).unwrap();
+    assert_eq!((bytes, kernel_pages(segment.open_memfd().unwrap())), ([9; PAGE_BYTES], 0));
     assert_eq!((memory.status().segments_bytes, segment.is_resident(7)), (PAGE, true));
-    segment.forget(7);
-    segment.forget(7);
+    segment.uncharge(7);
+    segment.uncharge(7);
     assert_eq!((memory.status().segments_bytes, segment.is_resident(7)), (0, false));
 }
 
@@ -345,12 +345,12 @@ fn pool_frames_are_reused_until_the_segment_is_exposed() {
     second.fill(7, &[2; 4 * PAGE_BYTES]).unwrap();
     let [after] = run_of(&second, 7, 4).unwrap().try_into().unwrap();
     assert_eq!((before.base(), before.to_vec()), (after.base(), vec![2; 4 * PAGE_BYTES]));
-    assert_eq!(kernel_pages(second.wake().unwrap()), 0);
+    assert_eq!(kernel_pages(second.open_memfd().unwrap()), 0);
     second.expose(8..10).unwrap();
-    assert_eq!(kernel_pages(second.wake().unwrap()), 2);
+    assert_eq!(kernel_pages(second.open_memfd().unwrap()), 2);
     assert_eq!(run_of(&second, 7, 4).unwrap().len(), 3);
     second.fill(20, &[3; PAGE_BYTES]).unwrap();
-    assert_eq!(kernel_pages(second.wake().unwrap()), 3, "new frames must be in the memfd");
+    assert_eq!(kernel_pages(second.open_memfd().unwrap()), 3, "new frames must be in the memfd");
     let bytes: Vec<_> = run_of(&second, 7, 4).unwrap().iter().flat_map(RegionSlice::to_vec).collect();
     assert_eq!(bytes, [2; 4 * PAGE_BYTES]);
     second.fill(7, &[4; 4 * PAGE_BYTES]).unwrap();
@@ -362,11 +362,11 @@ fn a_guard_defers_frame_reuse() {
     let memory = Memory::new(64 * PAGE).unwrap();
     let segment = memory.segment("test").unwrap();
     segment.fill(0, &[1; PAGE_BYTES]).unwrap();
-    let (page, hold) = (segment.page(0).unwrap(), memory.hold());
+    let (page, hold) = (segment.page(0).unwrap(), memory.defer_reuse());
     segment.release(0..1).unwrap();
     segment.fill(1, &[2; PAGE_BYTES]).unwrap();
     assert_eq!(page.to_vec(), [1; PAGE_BYTES]);
-    let _later = memory.hold();
+    let _later = memory.defer_reuse();
     drop(hold);
     segment.fill(2, &[3; PAGE_BYTES]).unwrap();
     assert_eq!(page.to_vec(), [3; PAGE_BYTES]);
@@ -379,11 +379,11 @@ fn the_pool_is_trimmed_when_memfds_use_the_budget() {
     segment.fill(0, &[1; 40 * PAGE_BYTES]).unwrap();
     let frames = run_of(&segment, 0, 40).unwrap();
     segment.release(0..40).unwrap();
-    assert!(!memory.is_too_warm());
+    assert!(!memory.needs_trim());
     others.fill(0, &[1; 34 * PAGE_BYTES]).unwrap();
-    assert!(memory.is_too_warm());
-    memory.cool();
-    assert!(!memory.is_too_warm());
+    assert!(memory.needs_trim());
+    memory.trim();
+    assert!(!memory.needs_trim());
     let bytes: Vec<_> = frames.iter().flat_map(RegionSlice::to_vec).collect();
     assert_eq!(bytes.iter().filter(|byte| **byte == 1).count(), 30 * PAGE_BYTES);
 }

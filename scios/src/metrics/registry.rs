@@ -59,8 +59,7 @@ impl Registry {
     }
 
     /// Registers an existing counter.
-    // RENAME: register_counter
-    pub fn show_counter(
+    pub fn register_counter(
         &self,
         name: &'static str,
         help: &'static str,

@@ -4,17 +4,16 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::NodeId;
-use crate::cluster::{ClusterNode, Ended, Machine, NoMachine, Standing, View};
+use crate::cluster::{ClusterNode, NullStateMachine, Standing, StateMachine, Termination, View};
 use crate::memory::Memory;
 use crate::metrics::Registry;
 use crate::rpc::Rpc;
 
 /// A cluster handle whose state machine is supplied by the upper layers.
-pub type AnyCluster = ClusterNode<Box<dyn Machine>>;
+pub type AnyCluster = ClusterNode<Box<dyn StateMachine>>;
 
 /// The resources of an incarnation that is being set up.
-// RENAME: IncarnationContext
-pub struct LifeParts<'a> {
+pub struct IncarnationContext<'a> {
     /// The incarnation number, from 0. Callbacks carry it so that stale ones can be recognized.
     pub number: u64,
     pub id: NodeId,
@@ -24,7 +23,7 @@ pub struct LifeParts<'a> {
     pub registry: &'a Arc<Registry>,
 }
 
-impl fmt::Debug for LifeParts<'_> {
+impl fmt::Debug for IncarnationContext<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("IncarnationContext")
             .field("number", &self.number)
@@ -37,27 +36,21 @@ impl fmt::Debug for LifeParts<'_> {
 ///
 /// For each incarnation the order is `on_start`, `on_cluster`, any number of `on_view` and `on_standing`,
 /// then `on_ended`. Only `before_leave` may block, because the others can run on receive threads.
-// RENAME: MembershipHooks
-pub trait Upper: Send + Sync + 'static {
+pub trait MembershipHooks: Send + Sync + 'static {
     /// Registers RPC services and listeners for a new incarnation, and returns its state machine.
-    // RENAME: on_start
-    fn begin(&self, incarnation: &LifeParts<'_>) -> Box<dyn Machine>;
+    fn on_start(&self, incarnation: &IncarnationContext<'_>) -> Box<dyn StateMachine>;
 
     /// Provides the incarnation's cluster handle, before any message can arrive.
-    // RENAME: on_cluster
-    fn cluster(&self, number: u64, cluster: &Arc<AnyCluster>);
+    fn on_cluster(&self, number: u64, cluster: &Arc<AnyCluster>);
 
     /// Reports a new view. Views arrive in order and without gaps, except after a snapshot.
-    // RENAME: on_view
-    fn view(&self, number: u64, view: &Arc<View>);
+    fn on_view(&self, number: u64, view: &Arc<View>);
 
     /// Reports a change of the node's membership state.
-    // RENAME: on_standing
-    fn standing(&self, number: u64, standing: Standing);
+    fn on_standing(&self, number: u64, standing: Standing);
 
     /// Reports the end of the incarnation. Its outstanding requests will never be answered.
-    // RENAME: on_ended
-    fn ended(&self, number: u64, reason: &Ended);
+    fn on_ended(&self, number: u64, reason: &Termination);
 
     /// Hands this node's data over to other members before it leaves. May block for a bounded time.
     ///
@@ -69,15 +62,14 @@ pub trait Upper: Send + Sync + 'static {
 
 /// Hooks that do nothing, for a node without upper layers.
 #[derive(Clone, Copy, Debug, Default)]
-// RENAME: NoHooks
-pub struct NoUpper;
+pub struct NoHooks;
 
-impl Upper for NoUpper {
-    fn begin(&self, _incarnation: &LifeParts<'_>) -> Box<dyn Machine> {
-        Box::new(NoMachine)
+impl MembershipHooks for NoHooks {
+    fn on_start(&self, _incarnation: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
+        Box::new(NullStateMachine)
     }
-    fn cluster(&self, _number: u64, _cluster: &Arc<AnyCluster>) {}
-    fn view(&self, _number: u64, _view: &Arc<View>) {}
-    fn standing(&self, _number: u64, _standing: Standing) {}
-    fn ended(&self, _number: u64, _how: &Ended) {}
+    fn on_cluster(&self, _number: u64, _cluster: &Arc<AnyCluster>) {}
+    fn on_view(&self, _number: u64, _view: &Arc<View>) {}
+    fn on_standing(&self, _number: u64, _standing: Standing) {}
+    fn on_ended(&self, _number: u64, _how: &Termination) {}
 }

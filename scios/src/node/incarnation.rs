@@ -8,20 +8,19 @@ use crossbeam_channel::Sender;
 use parking_lot::{Condvar, Mutex};
 
 use super::config::NodeConfig;
-use super::hooks::{AnyCluster, LifeParts, Upper};
+use super::hooks::{AnyCluster, IncarnationContext, MembershipHooks};
 use super::ping::Pinger;
 use super::{NodeError, SupervisorEvent};
 use crate::Nanos;
 use crate::NodeId;
-use crate::cluster::{ClusterNode, Config, Ended, Standing, Timing, View, Watcher};
+use crate::cluster::{ClusterNode, Config, Standing, Termination, Timing, View, Watcher};
 use crate::memory::Memory;
 use crate::metrics::{Gauge, Registry};
 use crate::rpc::{Listener, Rpc};
 use crate::verbs::Fabric;
 
 /// Everything that belongs to one [`NodeId`]. A node that rejoins the cluster gets a new incarnation.
-// RENAME: Incarnation
-pub struct Life {
+pub struct Incarnation {
     number: u64,
     started: Instant,
     rpc: Arc<Rpc>,
@@ -34,7 +33,7 @@ pub struct Life {
 pub(super) struct Resources {
     pub(super) memory: Arc<Memory>,
     pub(super) registry: Arc<Registry>,
-    pub(super) hooks: Arc<dyn Upper>,
+    pub(super) hooks: Arc<dyn MembershipHooks>,
 }
 
 impl fmt::Debug for Resources {
@@ -43,7 +42,7 @@ impl fmt::Debug for Resources {
     }
 }
 
-impl Life {
+impl Incarnation {
     /// Opens the fabric and starts joining. Use `wait_until_member` to get the result.
     pub(super) fn launch(
         config: &NodeConfig,
@@ -69,9 +68,9 @@ impl Life {
             ..Config::new(id, &config.name, &fabric.address())
         };
         let watcher = Arc::clone(&observer) as Arc<dyn Watcher>;
-        let machine = hooks.begin(&LifeParts { number, id, rpc: &rpc, memory, registry });
+        let machine = hooks.on_start(&IncarnationContext { number, id, rpc: &rpc, memory, registry });
         let cluster = ClusterNode::new(&rpc, membership, machine, watcher);
-        hooks.cluster(number, &cluster);
+        hooks.on_cluster(number, &cluster);
         let incarnation = Self::start(&rpc, &cluster, memory, number, observer);
         // Without a stop, reference cycles would keep the port bound and block the next incarnation.
         incarnation.inspect_err(|_| rpc.stop())
@@ -138,16 +137,16 @@ impl Life {
     pub(super) fn wait_until_member(&self) -> Result<(), NodeError> {
         match self.observer.wait(|state| state.ended.is_some() || state.standing == Standing::Serving) {
             None => Ok(()),
-            Some(Ended::JoinFailed(error)) => Err(error.into()),
-            Some(Ended::Left { .. }) => Err(NodeError::Ended("it left".into())),
-            Some(Ended::Expelled { why }) => Err(NodeError::Ended(why)),
+            Some(Termination::JoinFailed(error)) => Err(error.into()),
+            Some(Termination::Left { .. }) => Err(NodeError::Ended("it left".into())),
+            Some(Termination::Expelled { why }) => Err(NodeError::Ended(why)),
         }
     }
 
     /// Leaves the cluster. Returns whether the cluster confirmed the removal.
     pub(super) fn leave_and_wait(&self, handed_over_at: Option<u64>) -> bool {
         self.cluster.leave(handed_over_at);
-        matches!(self.observer.wait(|state| state.ended.is_some()), Some(Ended::Left { orderly: true }))
+        matches!(self.observer.wait(|state| state.ended.is_some()), Some(Termination::Left { orderly: true }))
     }
 
     pub(super) fn end(&self) {
@@ -155,7 +154,7 @@ impl Life {
     }
 }
 
-impl fmt::Debug for Life {
+impl fmt::Debug for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Life")
             .field("Incarnation", &self.number)
@@ -167,7 +166,7 @@ impl fmt::Debug for Life {
 /// Forwards membership events to the hooks, the metrics, the supervisor and any waiting thread.
 struct Observer {
     number: u64,
-    hooks: Arc<dyn Upper>,
+    hooks: Arc<dyn MembershipHooks>,
     to_supervisor: Sender<SupervisorEvent>,
     state: Mutex<State>,
     changed: Condvar,
@@ -178,7 +177,7 @@ struct Observer {
 #[derive(Debug)]
 struct State {
     standing: Standing,
-    ended: Option<Ended>,
+    ended: Option<Termination>,
 }
 
 impl Observer {
@@ -196,7 +195,7 @@ impl Observer {
     }
 
     /// Blocks until `done` holds. The cluster's own timeouts must guarantee that it eventually does.
-    fn wait(&self, done: impl Fn(&State) -> bool) -> Option<Ended> {
+    fn wait(&self, done: impl Fn(&State) -> bool) -> Option<Termination> {
         let mut state = self.state.lock();
         self.changed.wait_while(&mut state, |state| !done(state));
         state.ended.clone()
@@ -209,19 +208,19 @@ impl Watcher for Observer {
         self.epoch.set(view.epoch.0 as i64);
         let names: Vec<_> = view.members().map(|member| member.name.as_str()).collect();
         tracing::info!(epoch = view.epoch.0, members = names.join(" "), "view changed");
-        self.hooks.view(self.number, view);
+        self.hooks.on_view(self.number, view);
     }
 
     fn on_standing(&self, standing: Standing) {
         tracing::info!(?standing, "membership state changed");
         // Run the hook before waking waiters, so that the upper layers are ready when `Node::start` returns.
-        self.hooks.standing(self.number, standing);
+        self.hooks.on_standing(self.number, standing);
         self.state.lock().standing = standing;
         self.changed.notify_all();
     }
 
-    fn on_ended(&self, end: &Ended) {
-        self.hooks.ended(self.number, end);
+    fn on_ended(&self, end: &Termination) {
+        self.hooks.on_ended(self.number, end);
         self.state.lock().ended = Some(end.clone());
         self.changed.notify_all();
         // There is no supervisor during startup and shutdown; the caller then waits on `state` instead.

@@ -20,15 +20,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 pub use config::{FabricKind, NodeConfig};
-pub use hooks::{AnyCluster, LifeParts, NoUpper, Upper};
-pub use incarnation::Life;
+pub use hooks::{AnyCluster, IncarnationContext, MembershipHooks, NoHooks};
+pub use incarnation::Incarnation;
 pub use ping::{PING_KINDS, RoundTrips};
 pub use status::{MemberStatus, NodeStatus};
 
 use incarnation::Resources;
 
-use crate::cluster::{Ended, JoinError};
-use crate::limits::{DESCRIPTORS_MAX, REJOIN_PAUSE_MAX_MS, RESTLESS_LIFE_MS, RESTLESS_PAUSE_MAX_MS};
+use crate::cluster::{JoinError, Termination};
+use crate::limits::{DESCRIPTORS_MAX, FLAP_BACKOFF_MAX_MS, FLAP_THRESHOLD_MS, REJOIN_PAUSE_MAX_MS};
 use crate::memory::{Memory, MemoryError};
 use crate::metrics::Registry;
 use crate::verbs::FabricError;
@@ -65,28 +65,28 @@ pub struct Node {
 struct Shared {
     config: NodeConfig,
     resources: Resources,
-    incarnation: RwLock<Arc<Life>>,
+    incarnation: RwLock<Arc<Incarnation>>,
     to_supervisor: Sender<SupervisorEvent>,
 }
 
 /// A message to the supervisor. The incarnation number identifies stale events.
 #[derive(Debug)]
 enum SupervisorEvent {
-    Ended { incarnation: u64, reason: Ended },
+    Ended { incarnation: u64, reason: Termination },
     Stop,
 }
 
 impl Node {
     /// Starts a node and blocks until it has joined or bootstrapped a cluster.
-    pub fn start(config: NodeConfig, hooks: Arc<dyn Upper>) -> Result<Self, NodeError> {
+    pub fn start(config: NodeConfig, hooks: Arc<dyn MembershipHooks>) -> Result<Self, NodeError> {
         config.check()?;
         raise_descriptor_limit();
         let memory = Memory::new(config.memory_bytes)?;
         let registry = Registry::new();
-        memory.show(&registry);
+        memory.register_metrics(&registry);
         let (to_supervisor, events) = unbounded();
         let resources = Resources { memory, registry, hooks };
-        let incarnation = Life::launch(&config, &resources, 0, to_supervisor.clone())?;
+        let incarnation = Incarnation::launch(&config, &resources, 0, to_supervisor.clone())?;
         if let Err(error) = incarnation.wait_until_member() {
             incarnation.end();
             return Err(error);
@@ -99,8 +99,7 @@ impl Node {
     }
 
     /// Returns the current incarnation, which changes whenever the node rejoins.
-    // RENAME: incarnation
-    pub fn life(&self) -> Arc<Life> {
+    pub fn incarnation(&self) -> Arc<Incarnation> {
         Arc::clone(&self.shared.incarnation.read())
     }
 
@@ -117,13 +116,13 @@ impl Node {
     }
 
     pub fn status(&self) -> NodeStatus {
-        status::collect(&self.shared.config, &self.life(), &self.shared.resources.memory)
+        status::collect(&self.shared.config, &self.incarnation(), &self.shared.resources.memory)
     }
 
     /// Leaves the cluster gracefully and stops. Returns false if the removal was not confirmed in time.
     pub fn leave(&self) -> bool {
         let handed_over_at = self.shared.resources.hooks.before_leave();
-        let incarnation = self.life();
+        let incarnation = self.incarnation();
         let orderly = incarnation.leave_and_wait(handed_over_at);
         self.stop();
         orderly
@@ -137,7 +136,7 @@ impl Node {
         {
             tracing::error!("the supervisor thread panicked");
         }
-        self.life().end();
+        self.incarnation().end();
     }
 }
 
@@ -183,7 +182,7 @@ fn supervise(shared: &Shared, events: &Receiver<SupervisorEvent>) {
     while let Ok(event) = events.recv() {
         match event {
             SupervisorEvent::Stop => return,
-            SupervisorEvent::Ended { reason: Ended::Left { .. }, .. } => {}
+            SupervisorEvent::Ended { reason: Termination::Left { .. }, .. } => {}
             SupervisorEvent::Ended { incarnation, reason } => {
                 let ended = Arc::clone(&shared.incarnation.read());
                 if ended.number() != incarnation {
@@ -191,13 +190,13 @@ fn supervise(shared: &Shared, events: &Receiver<SupervisorEvent>) {
                 }
                 tracing::warn!(?reason, "membership ended; rejoining the cluster");
                 ended.end();
-                if ended.age() >= Duration::from_millis(RESTLESS_LIFE_MS) {
+                if ended.age() >= Duration::from_millis(FLAP_THRESHOLD_MS) {
                     backoff_ms = 0;
                 }
                 if !pause(events, backoff_ms) || !rejoin(shared, &ended, events) {
                     return;
                 }
-                backoff_ms = (backoff_ms * 2).clamp(1_000, RESTLESS_PAUSE_MAX_MS);
+                backoff_ms = (backoff_ms * 2).clamp(1_000, FLAP_BACKOFF_MAX_MS);
             }
         }
     }
@@ -216,13 +215,13 @@ fn pause(events: &Receiver<SupervisorEvent>, ms: u64) -> bool {
 }
 
 /// Retries joining with exponential backoff. Returns false if the node is stopped first.
-fn rejoin(shared: &Shared, ended: &Life, events: &Receiver<SupervisorEvent>) -> bool {
+fn rejoin(shared: &Shared, ended: &Incarnation, events: &Receiver<SupervisorEvent>) -> bool {
     let mut config = shared.config.clone();
     config.join = ended.peer_addresses();
     config.join.extend(shared.config.join.iter().cloned());
     let mut pause_ms = REJOIN_PAUSE_MAX_MS / 16;
     for number in ended.number() + 1.. {
-        let started = Life::launch(&config, &shared.resources, number, shared.to_supervisor.clone());
+        let started = Incarnation::launch(&config, &shared.resources, number, shared.to_supervisor.clone());
         match started.and_then(|incarnation| {
             incarnation
                 .wait_until_member()

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Sender, bounded};
 use parking_lot::{Condvar, Mutex};
 
-use super::Life;
+use super::Incarnation;
 use crate::cluster::Member;
 use crate::limits::PAGE_BYTES;
 use crate::memory::{MemoryError, Region};
@@ -85,7 +85,7 @@ impl Pinger {
     }
 
     /// Pings every other member in turn. Blocks, so it must not run on a receive thread.
-    pub fn ping_all(&self, incarnation: &Life) -> Vec<RoundTrips> {
+    pub fn ping_all(&self, incarnation: &Incarnation) -> Vec<RoundTrips> {
         let (view, own) = (incarnation.cluster().view(), incarnation.id());
         view.members()
             .filter(|member| member.id != own)
@@ -93,7 +93,7 @@ impl Pinger {
             .collect()
     }
 
-    fn ping(&self, incarnation: &Life, member: &Member) -> RoundTrips {
+    fn ping(&self, incarnation: &Incarnation, member: &Member) -> RoundTrips {
         let name = member.name.clone();
         let series = |bytes| {
             self.connect(incarnation, member).and_then(|()| median_us(incarnation.rpc(), member.id, bytes))
@@ -107,7 +107,7 @@ impl Pinger {
     }
 
     /// Waits for a connection to `member`, dialing it if necessary.
-    fn connect(&self, incarnation: &Life, member: &Member) -> Result<(), String> {
+    fn connect(&self, incarnation: &Incarnation, member: &Member) -> Result<(), String> {
         let mut up = self.up.lock();
         if !up.contains(&member.id) {
             incarnation

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::Life;
+use super::Incarnation;
 use super::config::NodeConfig;
 use crate::cluster::Quorum;
 use crate::memory::{Memory, MemoryStatus};
@@ -44,7 +44,7 @@ pub struct MemberStatus {
     pub leads: bool,
 }
 
-pub(super) fn collect(config: &NodeConfig, incarnation: &Life, memory: &Memory) -> NodeStatus {
+pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &Memory) -> NodeStatus {
     let cluster = incarnation.cluster().status();
     let memory = memory.status();
     let announced = |id| cluster.announcements.iter().find(|a| a.member == id);

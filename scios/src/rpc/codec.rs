@@ -52,8 +52,7 @@ pub use reader::Reader;
 pub use writer::Writer;
 
 /// The first message kind available to higher layers. Lower kinds are reserved for SciOS.
-// RENAME: FIRST_APPLICATION_KIND
-pub const KIND_FIRST_ABOVE: u16 = 256;
+pub const FIRST_APPLICATION_KIND: u16 = 256;
 
 /// A type that can be sent to a peer, as encoded fields followed by an optional raw body.
 pub trait Message: Sized {

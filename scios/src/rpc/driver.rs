@@ -18,7 +18,7 @@ mod peer;
 mod responder;
 
 pub use call::CallId;
-pub use peer::Way;
+pub use peer::SendOrder;
 pub use responder::Responder;
 
 use super::error::{CallError, Violation};
@@ -113,7 +113,7 @@ impl Rpc {
     /// Starts connecting like [`Fabric::connect`], but does not block on name resolution. If the attempt
     /// cannot be started, `failed` is called, either inline or later on another thread.
     pub fn dial(self: &Arc<Self>, address: &str, failed: impl FnOnce(FabricError) + Send + 'static) {
-        if !self.fabric.looks_up(address) {
+        if !self.fabric.needs_name_lookup(address) {
             return self.fabric.connect(address).unwrap_or_else(failed);
         }
         // Coalesce concurrent lookups of the same address.

@@ -16,7 +16,7 @@ pub mod service;
 pub mod session;
 
 pub use codec::{Bounded, DecodeError, Message, Reader, Request, Writer};
-pub use driver::{CallId, Responder, Rpc, Way};
+pub use driver::{CallId, Responder, Rpc, SendOrder};
 pub use error::{CallError, Refusal};
 pub use service::{Incoming, Listener, Response, Service};
 pub use session::CallSpec;

@@ -39,7 +39,7 @@ use thiserror::Error;
 use crate::memory::{MemoryError, Region, RegionId, RegionSlice};
 use crate::{Nanos, NodeId};
 
-pub use poll_hook::Aside;
+pub use poll_hook::PollHook;
 use poll_hook::PollHookSlot;
 
 /// Wire protocol version. The handshake rejects a peer with a different version and reports both versions.
@@ -65,8 +65,7 @@ pub trait Fabric: Send + Sync + 'static {
     fn connect(&self, address: &str) -> Result<(), FabricError>;
 
     /// Returns true if `connect` may block on name resolution for this address.
-    // RENAME: needs_name_lookup
-    fn looks_up(&self, address: &str) -> bool {
+    fn needs_name_lookup(&self, address: &str) -> bool {
         address.parse::<std::net::SocketAddr>().is_err()
     }
 
@@ -78,8 +77,7 @@ pub trait Fabric: Send + Sync + 'static {
 
     /// Deregisters a region and revokes its grants. Must be called before its memory is hole-punched or
     /// unmapped.
-    // RENAME: deregister
-    fn forget(&self, region: RegionId);
+    fn deregister(&self, region: RegionId);
 
     /// Grants `peer` access to `slice`. The grant expires at `until` or when the peer goes down.
     fn grant(
@@ -102,21 +100,18 @@ pub trait Fabric: Send + Sync + 'static {
     ///
     /// This saves a system call and a wakeup at the peer. A deferred message is flushed by the next tick at
     /// the latest. Only `send_urgent` can overtake it.
-    // RENAME: send_piggybacked
-    fn send_along(&self, peer: NodeId, head: &[u8]) -> Result<(), SendError> {
+    fn send_piggybacked(&self, peer: NodeId, head: &[u8]) -> Result<(), SendError> {
         self.send(peer, head, &[])
     }
 
     /// Sends a message ahead of those deferred by `send_piggybacked`. A small backlog stays deferred; a large
     /// one is appended to this message.
-    // RENAME: send_urgent
-    fn send_first(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
+    fn send_urgent(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
         self.send(peer, head, body)
     }
 
     /// Sends all messages deferred by `send_piggybacked` immediately.
-    // RENAME: flush_piggybacked
-    fn hurry(&self) {}
+    fn flush_piggybacked(&self) {}
 
     /// Posts a one-sided operation, which completes with an `Event::Done` carrying `op`. Operations and
     /// messages to one peer take effect in submission order, except that a read may observe later writes.
@@ -124,8 +119,7 @@ pub trait Fabric: Send + Sync + 'static {
 
     /// Installs a hook for the receive threads to poll. Only the first call has an effect, and a backend may
     /// ignore the hook.
-    // RENAME: set_poll_hook
-    fn look_after(&self, _hook: Weak<dyn Aside>) {}
+    fn set_poll_hook(&self, _hook: Weak<dyn PollHook>) {}
 
     /// Closes all connections and stops the threads. No events are delivered after this returns.
     fn stop(&self);
@@ -244,8 +238,7 @@ pub enum DownReason {
     /// Either side called `disconnect` or `stop`.
     Closed,
     /// Nothing was received within the liveness timeout.
-    // RENAME: TimedOut
-    Silent { timeout_ms: u64 },
+    TimedOut { timeout_ms: u64 },
     /// The underlying transport failed.
     Lost(String),
     /// The peer violated the protocol or accessed memory without a valid grant.
@@ -258,7 +251,7 @@ impl fmt::Display for DownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed => f.write_str("closed"),
-            Self::Silent { timeout_ms } => write!(f, "nothing received for {timeout_ms} ms"),
+            Self::TimedOut { timeout_ms } => write!(f, "nothing received for {timeout_ms} ms"),
             Self::Lost(what) => write!(f, "connection lost: {what}"),
             Self::Protocol(what) => write!(f, "protocol violation: {what}"),
             Self::Denied => f.write_str("remote memory access denied"),
@@ -315,8 +308,7 @@ pub enum FabricError {
         "listen={address} is a wildcard address, which peers cannot connect to; \
          specify a reachable address, such as listen=10.0.0.1:7000"
     )]
-    // RENAME: WildcardAddress
-    Everywhere { address: String },
+    WildcardAddress { address: String },
     #[error("peer {0} is not connected")]
     NotConnected(NodeId),
     #[error("limit of {max} active grants reached; revoke some first")]
@@ -338,8 +330,7 @@ pub enum SendError {
     #[error("{bytes} bytes exceed the limit of {max} per operation")]
     TooLong { bytes: usize, max: usize },
     #[error("local and remote lengths differ, or an atomic does not target an aligned 8-byte word")]
-    // RENAME: InvalidRange
-    Shape,
+    InvalidRange,
 }
 
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]

@@ -8,11 +8,9 @@ use std::sync::{Arc, OnceLock, Weak};
 ///
 /// Handling these events on the thread that also receives the responses is cheaper than waking a second
 /// thread.
-// RENAME: PollHook
-pub trait Aside: Send + Sync + 'static {
+pub trait PollHook: Send + Sync + 'static {
     /// Handles pending events without blocking. Returns false if there were none.
-    // RENAME: poll
-    fn look(&self) -> bool;
+    fn poll(&self) -> bool;
 
     /// Returns a descriptor that is readable when events are pending, or `None` if the source is not assigned
     /// to the calling thread. Once given a descriptor, the thread must serve the source until it calls
@@ -21,26 +19,25 @@ pub trait Aside: Send + Sync + 'static {
 
     /// Ends the calling thread's responsibility for the source. The implementation must hand it to another
     /// thread.
-    // RENAME: release
-    fn leave(&self);
+    fn release(&self);
 }
 
 /// Holds a fabric's poll hook. Calls are no-ops if no hook is installed or it has been dropped.
 #[derive(Default)]
-pub(super) struct PollHookSlot(OnceLock<Weak<dyn Aside>>);
+pub(super) struct PollHookSlot(OnceLock<Weak<dyn PollHook>>);
 
 impl PollHookSlot {
     /// Installs the hook. Only the first call has an effect.
-    pub(super) fn set(&self, hook: Weak<dyn Aside>) {
+    pub(super) fn set(&self, hook: Weak<dyn PollHook>) {
         self.0.get_or_init(|| hook);
     }
 
-    fn get(&self) -> Option<Arc<dyn Aside>> {
+    fn get(&self) -> Option<Arc<dyn PollHook>> {
         self.0.get()?.upgrade()
     }
 
     pub(super) fn poll(&self) -> bool {
-        self.get().is_some_and(|hook| hook.look())
+        self.get().is_some_and(|hook| hook.poll())
     }
 
     pub(super) fn watch(&self) -> Option<Arc<dyn AsFd + Send + Sync>> {
@@ -49,7 +46,7 @@ impl PollHookSlot {
 
     pub(super) fn release(&self) {
         if let Some(hook) = self.get() {
-            hook.leave();
+            hook.release();
         }
     }
 }

@@ -197,7 +197,7 @@ impl World {
         let host = self.pick();
         let staying = self.nodes.iter().filter(|n| n.has_lease() && !n.leaving).count();
         let node = &self.nodes[host];
-        if !node.is_live() || node.paused || node.leaving || staying < 4 || !node.cluster.may_act() {
+        if !node.is_live() || node.paused || node.leaving || staying < 4 || !node.cluster.has_lease() {
             return;
         }
         self.trace(|| format!("{} leaves", self.nodes[host].id));
@@ -210,7 +210,7 @@ impl World {
         let host = self.pick();
         let departures = self.nodes[host].cluster.view().departures;
         let late = self.rng.between(0, 2).min(departures);
-        self.nodes[host].cluster.report_break(departures - late);
+        self.nodes[host].cluster.report_message_loss(departures - late);
     }
 
     /// Makes one member keep a connection to another, as the upper layers do.
@@ -218,7 +218,7 @@ impl World {
         let (from, to) = (self.pick(), self.pick());
         let to = self.nodes[to].id;
         if self.nodes[from].is_live() && !self.nodes[from].paused {
-            self.nodes[from].cluster.reach(to);
+            self.nodes[from].cluster.keep_connected(to);
         }
     }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use scios::cluster::Machine;
+use scios::cluster::StateMachine;
 
 /// The state digest after each log index, shared by all replicas in a run.
 #[derive(Clone, Debug, Default)]
@@ -57,7 +57,7 @@ impl CommandList {
     }
 }
 
-impl Machine for CommandList {
+impl StateMachine for CommandList {
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
         let command = command.try_into().map_or(0, u64::from_le_bytes);
         self.commands.push(command);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use scios::NodeId;
-use scios::cluster::{ClusterNode, Config, Ended, Outcome, ProposeError, Timing, View, Watcher};
+use scios::cluster::{ClusterNode, Config, Outcome, ProposeError, Termination, Timing, View, Watcher};
 use scios::rpc::Rpc;
 use scios::verbs::sim::SimFabric;
 use scios::verbs::{Fabric, FabricConfig};
@@ -42,7 +42,7 @@ pub struct Call {
 struct Recorder {
     id: NodeId,
     journal: Journal,
-    ended: Arc<Mutex<Option<Ended>>>,
+    ended: Arc<Mutex<Option<Termination>>>,
 }
 
 impl Watcher for Recorder {
@@ -50,7 +50,7 @@ impl Watcher for Recorder {
         lock(&self.journal.views).push((self.id, Arc::clone(view)));
     }
 
-    fn on_ended(&self, end: &Ended) {
+    fn on_ended(&self, end: &Termination) {
         *lock(&self.ended) = Some(end.clone());
     }
 }
@@ -86,7 +86,7 @@ pub struct SimNode {
     pub cluster: Arc<ClusterNode<CommandList>>,
     rpc: Arc<Rpc>,
     journal: Journal,
-    ended: Arc<Mutex<Option<Ended>>>,
+    ended: Arc<Mutex<Option<Termination>>>,
     pub crashed: bool,
     pub paused: bool,
     /// The node was asked to leave.
@@ -133,7 +133,7 @@ impl SimNode {
     }
 
     /// Returns how the membership ended, if it has.
-    pub fn end(&self) -> Option<Ended> {
+    pub fn end(&self) -> Option<Termination> {
         lock(&self.ended).clone()
     }
 
@@ -144,7 +144,7 @@ impl SimNode {
 
     /// Returns whether the node believes that its lease is valid.
     pub fn has_lease(&self) -> bool {
-        self.is_live() && self.cluster.may_act()
+        self.is_live() && self.cluster.has_lease()
     }
 
     /// Proposes a command and records its result in the journal.

@@ -176,7 +176,7 @@ impl World {
         let Some(first) = live.first() else { return false };
         let view = first.cluster.view();
         view.len() == live.len()
-            && live.iter().all(|n| view.contains(n.id) && n.cluster.may_act())
+            && live.iter().all(|n| view.contains(n.id) && n.cluster.has_lease())
             && live.iter().all(|n| n.cluster.view() == view)
             && live.iter().all(|n| n.cluster.with(|c| c.standing(n.fabric.now())) == Standing::Serving)
     }

@@ -1,18 +1,18 @@
 //! Generates the random waits, notifications and barrier arrivals of simulated application threads.
 
-use scifs::sync::futex::{BarrierName, Word};
+use scifs::sync::futex::{BarrierName, FutexWord};
 
 use crate::model::random::Random;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Call {
     Wait {
-        word: Word,
+        word: FutexWord,
         expected: u64,
     },
     /// `written` is the value that the thread stored to the futex word beforehand, if any.
     Notify {
-        word: Word,
+        word: FutexWord,
         count: u32,
         written: Option<u64>,
     },
@@ -25,7 +25,7 @@ pub(super) enum Call {
 /// The distribution of calls in one run.
 #[derive(Debug)]
 pub(super) struct CallMix {
-    pub(super) words: Vec<Word>,
+    pub(super) words: Vec<FutexWord>,
     pub(super) barriers: Vec<(BarrierName, u32)>,
     pub(super) barrier_percent: u64,
     pub(super) notify_percent: u64,
@@ -35,11 +35,11 @@ pub(super) struct CallMix {
 
 impl CallMix {
     pub(super) fn generate(random: &mut Random) -> Self {
-        let barrier = |n: u64| (BarrierName::of_text(&format!("b{n}")).unwrap_or_else(|| unreachable!()), n);
+        let barrier = |n: u64| (BarrierName::new(&format!("b{n}")).unwrap_or_else(|| unreachable!()), n);
         let count = random.between(1, 3);
         let barriers = (0..count).map(barrier).map(|(name, _)| (name, random.between(2, 5) as u32)).collect();
         Self {
-            words: (0..random.between(1, 4)).map(|n| Word { inode: 7, offset: n * 8 }).collect(),
+            words: (0..random.between(1, 4)).map(|n| FutexWord { inode: 7, offset: n * 8 }).collect(),
             barriers,
             barrier_percent: *random.pick(&[0, 30, 60, 100]),
             notify_percent: *random.pick(&[20, 40, 60]),
@@ -47,7 +47,7 @@ impl CallMix {
         }
     }
 
-    pub(super) fn next(&self, random: &mut Random, value: impl Fn(Word) -> u64) -> Call {
+    pub(super) fn next(&self, random: &mut Random, value: impl Fn(FutexWord) -> u64) -> Call {
         if random.percent(self.barrier_percent) {
             let (name, parties) = *random.pick(&self.barriers);
             let more = u32::from(self.mismatched_parties && random.percent(20));

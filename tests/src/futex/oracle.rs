@@ -3,24 +3,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scifs::sync::futex::{Key, Queue, Round, WaiterId, WaiterState, Word};
+use scifs::sync::futex::{FutexWord, Key, Queue, Round, WaiterId, WaiterState};
 
 use super::calls::Call;
 use super::violation::Violation;
 
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
-    woken: BTreeMap<Word, u64>,
+    woken: BTreeMap<FutexWord, u64>,
     /// The sum of the `count` arguments of all notifications.
-    allowed: BTreeMap<Word, u64>,
+    allowed: BTreeMap<FutexWord, u64>,
     /// The sum of the results of all notifications.
-    reported: BTreeMap<Word, u64>,
+    reported: BTreeMap<FutexWord, u64>,
     /// For each pending notification, the waiters that were asleep when it started.
-    asleep_at_notify: BTreeMap<WaiterId, (Word, Vec<WaiterId>)>,
+    asleep_at_notify: BTreeMap<WaiterId, (FutexWord, Vec<WaiterId>)>,
     /// Waiters that were asleep before a notification that emptied their queue.
-    must_wake: BTreeMap<WaiterId, Word>,
+    must_wake: BTreeMap<WaiterId, FutexWord>,
     /// The latest stored value whose notification emptied the queue.
-    broadcast_value: BTreeMap<Word, u64>,
+    broadcast_value: BTreeMap<FutexWord, u64>,
     /// The parties of each round that appeared in a message.
     rounds: BTreeMap<(Key, Round), BTreeSet<WaiterId>>,
     /// The round and return value of each party that passed such a round.
@@ -28,7 +28,13 @@ pub(super) struct Oracle {
 }
 
 impl Oracle {
-    pub(super) fn on_notify(&mut self, notifier: WaiterId, word: Word, count: u32, asleep: Vec<WaiterId>) {
+    pub(super) fn on_notify(
+        &mut self,
+        notifier: WaiterId,
+        word: FutexWord,
+        count: u32,
+        asleep: Vec<WaiterId>,
+    ) {
         *self.allowed.entry(word).or_default() += u64::from(count);
         self.asleep_at_notify.insert(notifier, (word, asleep));
     }
@@ -83,7 +89,7 @@ impl Oracle {
 
     /// Checks that a notification dequeued only sleeping waiters, in FIFO order.
     pub(super) fn check_wake_order(
-        word: Word,
+        word: FutexWord,
         before: &Queue,
         after: Option<&Queue>,
     ) -> Result<(), Violation> {
@@ -109,7 +115,7 @@ impl Oracle {
     pub(super) fn check_waiting(
         &self,
         waiting: &BTreeMap<WaiterId, Call>,
-        value: impl Fn(Word) -> u64,
+        value: impl Fn(FutexWord) -> u64,
     ) -> Result<(), Violation> {
         for (id, word) in &self.must_wake {
             if waiting.contains_key(id) {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use scifs::coherence::{Epoch, MemberNo};
 use scifs::sync::common::{Effect, Event};
 use scifs::sync::futex::{
-    Body, FutexProtocol, Input, Key, Looked, Message, Mutation, QueueOp, Round, Token, WaitError, WaitResult,
-    WaiterId, Word,
+    Body, CheckResult, FutexProtocol, FutexWord, Input, Key, Message, Mutation, QueueOp, Round, Token,
+    WaitError, WaitResult, WaiterId,
 };
 
 use super::calls::{Call, CallMix};
@@ -57,7 +57,7 @@ struct FutexWorkload {
     /// The threads that are inside a call.
     pending: BTreeMap<WaiterId, Thread>,
     /// The coherent shared memory.
-    values: BTreeMap<Word, u64>,
+    values: BTreeMap<FutexWord, u64>,
     /// The releases that each node has received, by the message's epoch. The engine acts on a message from a
     /// future epoch in a later step.
     received: BTreeMap<(MemberNo, Epoch), Vec<Release>>,
@@ -143,7 +143,7 @@ fn releases_in(message: &Message) -> Vec<Release> {
 }
 
 /// Returns the futex word that `event` notifies, unless it is a retry.
-fn notified_word(event: &Event<FutexProtocol>) -> Option<Word> {
+fn notified_word(event: &Event<FutexProtocol>) -> Option<FutexWord> {
     match event {
         Event::Local(Input::Notify { word, .. }) => Some(*word),
         Event::Message { message, .. } => match message.body {
@@ -155,7 +155,7 @@ fn notified_word(event: &Event<FutexProtocol>) -> Option<Word> {
 }
 
 /// Returns the waiters on all nodes that are asleep on `word`.
-fn sleepers(cluster: &Cluster, word: Word) -> Vec<WaiterId> {
+fn sleepers(cluster: &Cluster, word: FutexWord) -> Vec<WaiterId> {
     let mut sleepers = Vec::new();
     for (node, engine) in cluster.engines() {
         let on_word = engine.protocol.asleep().filter(|(key, _)| *key == Key::Word(word));
@@ -165,7 +165,7 @@ fn sleepers(cluster: &Cluster, word: Word) -> Vec<WaiterId> {
 }
 
 impl FutexWorkload {
-    fn value(&self, word: Word) -> u64 {
+    fn value(&self, word: FutexWord) -> u64 {
         self.values.get(&word).copied().unwrap_or_default()
     }
 
@@ -259,8 +259,7 @@ impl Workload<FutexProtocol> for FutexWorkload {
             Action::Start(thread) => Some(self.start_call(cluster, node, thread)),
             Action::Read { token, check } => {
                 if let Call::Wait { word, expected } = self.pending.get(&WaiterId { node, token })?.call {
-                    let result =
-                        if self.value(word) == expected { Looked::AsExpected } else { Looked::Other };
+                    let result = if self.value(word) == expected { CheckResult::Match } else { CheckResult::Mismatch };
                     let delay = cluster.random.between(100, 50_000);
                     cluster.schedule(delay, node, Action::Input(Input::Checked { token, check, result }));
                 }

@@ -1,22 +1,22 @@
 //! Invariant violations specific to the futex protocol.
 
-use scifs::sync::futex::{Key, Round, WaitError, WaiterId, Word};
+use scifs::sync::futex::{FutexWord, Key, Round, WaitError, WaiterId};
 use thiserror::Error;
 
 #[derive(Debug, Error)]
 pub(super) enum Violation {
     #[error("{1:?} was woken on {0:?} before the earlier waiter {2:?}")]
-    Overtaken(Word, WaiterId, WaiterId),
+    Overtaken(FutexWord, WaiterId, WaiterId),
     #[error("{1:?} was woken on {0:?} while still checking the value")]
-    WokenWhileChecking(Word, WaiterId),
+    WokenWhileChecking(FutexWord, WaiterId),
     #[error("{1} waiters were woken on {0:?}, but notifications allowed only {2}")]
-    TooMany(Word, u64, u64),
+    TooMany(FutexWord, u64, u64),
     #[error("{1} waiters were woken on {0:?}, but notifications reported {2}")]
-    Miscounted(Word, u64, u64),
+    Miscounted(FutexWord, u64, u64),
     #[error("{1:?} slept through a notification of all waiters on {0:?}")]
-    LostWakeup(Word, WaiterId),
+    LostWakeup(FutexWord, WaiterId),
     #[error("{1:?} still waits on {0:?} although the value changed and all waiters were notified")]
-    MissedUpdate(Word, WaiterId),
+    MissedUpdate(FutexWord, WaiterId),
     #[error("{0:?} of {1:?} released some parties but not {2:?}")]
     PartialRelease(Round, Key, WaiterId),
     #[error("{0:?} of {1:?} was released with {2} of {3} parties")]

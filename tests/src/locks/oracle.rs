@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scifs::coherence::Epoch;
-use scifs::sync::locks::{Kind, Owner, Range, Ranges, Space, Table, Waiter, WaiterId};
+use scifs::sync::locks::{Kind, LockSpace, Owner, Range, Ranges, Table, Waiter, WaiterId};
 
 use super::violation::Violation;
 
@@ -131,7 +131,7 @@ impl Oracle {
         inode: u64,
         table: &Table,
     ) -> Result<(), Violation> {
-        let flock = |owner: &Owner| owner.local.space == Space::Flock;
+        let flock = |owner: &Owner| owner.local.space == LockSpace::Flock;
         let holders: BTreeMap<Owner, Kind> = (table.held())
             .filter(|(owner, _)| flock(owner))
             .filter_map(|(owner, ranges)| Some((owner, ranges.iter().next()?.1)))
@@ -191,9 +191,9 @@ fn waiters_in_cycles(tables: &[(u64, &Table)], extra: Option<(u64, Waiter)>) -> 
     for (inode, table) in tables {
         let extra = extra.iter().filter(|(file, _)| file == inode).map(|(_, waiter)| waiter);
         let waiters = table.waiters().chain(extra);
-        for waiter in waiters.filter(|w| w.acquire.owner.space == Space::Posix) {
+        for waiter in waiters.filter(|w| w.acquire.owner.space == LockSpace::Posix) {
             let blockers: BTreeSet<Owner> = (table.held())
-                .filter(|(owner, _)| *owner != waiter.owner() && owner.local.space == Space::Posix)
+                .filter(|(owner, _)| *owner != waiter.owner() && owner.local.space == LockSpace::Posix)
                 .filter(|(_, held)| held.conflict(waiter.acquire.range, waiter.acquire.kind).is_some())
                 .map(|(owner, _)| owner)
                 .collect();

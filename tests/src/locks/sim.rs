@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use scifs::coherence::{Epoch, MemberNo};
 use scifs::sync::common::{Effect, Envelope, Event};
 use scifs::sync::locks::{
-    Acquire, Body, Conflict, Input, Kind, LocalOwner, LockError, LockProtocol, Mutation, Owner, Space, Table,
-    Token, Waiter, WaiterId,
+    Acquire, Body, Conflict, Input, Kind, LocalOwner, LockError, LockProtocol, LockSpace, Mutation, Owner,
+    Table, Token, Waiter, WaiterId,
 };
 
 use super::oracle::{Oracle, Tables};
@@ -87,10 +87,10 @@ impl LockWorkload {
         let all_files: Vec<u64> = (1..=self.config.files).collect();
         // A `flock` owner is an open file description, so it can lock only one file.
         let (space, files) = match random.percent(40) {
-            true => (Space::Flock, vec![*random.pick(&all_files)]),
-            false => (Space::Posix, all_files),
+            true => (LockSpace::Flock, vec![*random.pick(&all_files)]),
+            false => (LockSpace::Posix, all_files),
         };
-        let id = if self.config.multithreaded && space == Space::Posix { index / 2 } else { index };
+        let id = if self.config.multithreaded && space == LockSpace::Posix { index / 2 } else { index };
         Thread::new(LocalOwner { space, id }, files, self.config.calls_per_thread)
     }
 
@@ -106,7 +106,7 @@ impl LockWorkload {
         thread.current = Some((token, call));
         let owner = Owner { node, local: thread.owner };
         self.oracle.on_request(call.inode, owner, call.wait);
-        if !call.test && (call.kind != Some(Kind::Write) || owner.local.space == Space::Flock) {
+        if !call.test && (call.kind != Some(Kind::Write) || owner.local.space == LockSpace::Flock) {
             // Upgrading a `flock` releases the old lock first, whereas a downgrade is atomic.
             let to = call.kind.filter(|kind| *kind == Kind::Read);
             self.oracle.on_downgrade(WaiterId { node, token }, call.inode, owner, call.range, to);

@@ -1,6 +1,6 @@
 //! A simulated application thread that issues random lock requests and finally releases all its locks.
 
-use scifs::sync::locks::{Input, Kind, LocalOwner, Range, Request, Space, Token};
+use scifs::sync::locks::{Input, Kind, LocalOwner, LockSpace, Range, Request, Token};
 
 use crate::model::random::Random;
 
@@ -40,7 +40,7 @@ impl Thread {
             return Some((Input::ReleaseOwner { inode, owner: self.owner, token }, call));
         }
         self.remaining -= 1;
-        let flock = self.owner.space == Space::Flock;
+        let flock = self.owner.space == LockSpace::Flock;
         let inode = *random.pick(&self.files);
         let (a, b) = (random.between(0, BYTES), random.between(0, BYTES));
         let end = if random.percent(10) { u64::MAX } else { a.max(b) };

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scifs::coherence::{
-    Body, Data, Effect, Effects, Engine, Fault, Grant, Input, MapperId, MemberNo, Message, Mode, PageId,
-    Stays, Token,
+    Body, Data, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId, MemberNo, Message,
+    Mode, PageId, Token,
 };
 use scios::Nanos;
 
@@ -78,7 +78,7 @@ pub struct Host {
     /// Disables the checks for stale reads and reused versions.
     pub skip_value_checks: bool,
     /// During a graceful leave: the successor, and the pages already offered, evicted or found busy.
-    handover: Option<(MemberNo, BTreeMap<PageId, Stays>)>,
+    handover: Option<(MemberNo, BTreeMap<PageId, HandoverState>)>,
 }
 
 /// The last write to each page, cluster-wide. Every access is checked against it.
@@ -118,14 +118,20 @@ impl Host {
         last_writes: &mut LastWrites,
         out: &mut Output,
     ) -> Result<(), Violation> {
-        let (page, mode, fresh) = op.parts();
+        let (page, mode, overwrite) = op.parts();
         let mapper = self.threads[thread].mapper;
         self.threads[thread].current_op = Some(op);
         if self.maps.get(&(page, mapper)).is_some_and(|held| *held >= mode) {
             return self.access(thread, page, last_writes, out);
         }
         let token = Token(thread as u64);
-        self.feed(now, Input::Fault(Fault { page, mapper, mode, fresh, run, token }), &[], last_writes, out)
+        self.feed(
+            now,
+            Input::Fault(Fault { page, mapper, mode, overwrite, run, token }),
+            &[],
+            last_writes,
+            out,
+        )
     }
 
     /// Looks up a page's home without fetching the page.
@@ -136,7 +142,8 @@ impl Host {
         out: &mut Output,
     ) -> Result<(), Violation> {
         let token = Token(u64::MAX);
-        let fault = Fault { page, mapper: MapperId::DIRECT, mode: Mode::Read, fresh: false, run: 1, token };
+        let fault =
+            Fault { page, mapper: MapperId::DIRECT, mode: Mode::Read, overwrite: false, run: 1, token };
         if self.engine.home(page).is_none() {
             self.feed(Nanos::ZERO, Input::Fault(fault), &[], last_writes, out)?;
             self.feed(Nanos::ZERO, Input::Cancel { page, token }, &[], last_writes, out)?;
@@ -195,9 +202,9 @@ impl Host {
         let inputs: Vec<_> = new
             .into_iter()
             .filter_map(|(page, state)| match state {
-                Stays::OnlyHere => Some(Input::Offer { page: *page, run: 1, to: successor }),
-                Stays::Away => Some(Input::Evict { page: *page }),
-                Stays::Busy => None,
+                HandoverState::SoleCopy => Some(Input::Offer { page: *page, run: 1, to: successor }),
+                HandoverState::RemoteHome => Some(Input::Evict { page: *page }),
+                HandoverState::Busy => None,
             })
             .collect();
         *handled = all;
@@ -258,13 +265,13 @@ impl Host {
     ) -> Result<(), Violation> {
         let Some(left) = self.revoking.remove(&(page, mapper)) else { return Ok(()) };
         let held = self.maps.remove(&(page, mapper));
-        if mapper.copies()
+        if mapper.has_private_copy()
             && let Some(value) = self.cache.remove(&page)
             && held == Some(Mode::Write)
         {
             self.frames.insert(page, value);
         }
-        let left = left.filter(|_| !mapper.copies() && held.is_some());
+        let left = left.filter(|_| !mapper.has_private_copy() && held.is_some());
         if let Some(left) = left {
             self.maps.insert((page, mapper), left);
         }
@@ -321,8 +328,10 @@ impl Host {
                     out.timers.push((page, at));
                 }
                 // The model delays acks in the network, so there is nothing to flush.
-                Effect::Urge { .. } => {}
-                Effect::Distrust { peer, page, why } => return Err(Violation::Protocol { peer, page, why }),
+                Effect::FlushAcks { .. } => {}
+                Effect::ProtocolViolation { peer, page, why } => {
+                    return Err(Violation::Protocol { peer, page, why });
+                }
                 Effect::Rejoin => return Err(Violation::Rejoin),
             }
         }
@@ -333,7 +342,7 @@ impl Host {
         if !matches!(message.body, Body::Grant(Grant { data: Data::Carried, .. })) {
             return Ok(Vec::new());
         }
-        let pages = (0..u32::from(message.run)).filter_map(|n| message.page.ahead(n));
+        let pages = (0..u32::from(message.run)).filter_map(|n| message.page.offset_in_extent(n));
         pages.map(|page| self.frames.get(&page).copied().ok_or(Violation::MissingData(page))).collect()
     }
 
@@ -344,7 +353,7 @@ impl Host {
         }
         let held = self.maps.entry((page, mapper)).or_insert(mode);
         *held = (*held).max(mode);
-        if mapper.copies() {
+        if mapper.has_private_copy() {
             self.cache.entry(page).or_insert(value);
         }
         Ok(())
@@ -375,7 +384,7 @@ impl Host {
         out: &mut Output,
     ) -> Result<(), Violation> {
         let Thread { mapper, current_op: Some(op), .. } = self.threads[thread] else { return Ok(()) };
-        let bytes = if mapper.copies() { &mut self.cache } else { &mut self.frames };
+        let bytes = if mapper.has_private_copy() { &mut self.cache } else { &mut self.frames };
         let value = bytes.get_mut(&page).ok_or(Violation::MissingData(page))?;
         let last = last_writes.entry(page).or_default();
         // A partial write preserves the rest of the page, so it needs current contents just like a read.

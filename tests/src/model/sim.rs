@@ -408,7 +408,7 @@ impl Sim {
         let before = link.acks.iter().filter(|(ack, _)| !packet.message.may_overtake(*ack));
         let earliest = before.map(|(_, arrives)| *arrives).fold(link.last, u64::max);
         let arrives = (self.now + self.random.between(2_000, delay)).max(earliest + 1);
-        if packet.message.is_word() {
+        if packet.message.is_deferrable_ack() {
             link.acks.push(((packet.message.page, packet.message.run), arrives));
         } else {
             link.last = arrives;

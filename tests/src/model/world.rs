@@ -178,7 +178,7 @@ impl World {
             let before = || self.net[..at].iter().filter(|(a, b, _)| (a, b) == (from, to));
             let comes_first = before().all(|(_, _, earlier)| {
                 let earlier = &earlier.1.message;
-                earlier.is_word() && message.may_overtake((earlier.page, earlier.run))
+                earlier.is_deferrable_ack() && message.may_overtake((earlier.page, earlier.run))
             });
             if comes_first && (scope.mixed_epochs || Some(message.epoch) == self.epoch(*to)) {
                 steps.push(Step::Deliver { from: *from, to: *to, overtaken: before().count() });

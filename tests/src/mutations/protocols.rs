@@ -1,7 +1,7 @@
 //! Deliberately broken variants of the `strict` protocol.
 
 use scifs::coherence::{
-    GetRequest, Holders, MapperId, MemberNo, Mode, Plan, Protocol, Revocation, Strict, Task,
+    ForwardKind, GetRequest, Holders, MapperId, MemberNo, Mode, Plan, Protocol, Revocation, Strict,
 };
 
 /// Lets the page cache and local processes write to a page concurrently.
@@ -17,7 +17,7 @@ impl Protocol for IgnoreLocalConflicts {
         Strict.plan(holders, home, request)
     }
 
-    fn revoke_for_forward(&self, held: Mode, task: Task) -> Revocation {
+    fn revoke_for_forward(&self, held: Mode, task: ForwardKind) -> Revocation {
         Strict.revoke_for_forward(held, task)
     }
 
@@ -31,8 +31,8 @@ impl Protocol for ShareWithoutDowngrade {
         Strict.plan(holders, home, request)
     }
 
-    fn revoke_for_forward(&self, held: Mode, task: Task) -> Revocation {
-        if task == Task::Lend { Revocation::Nothing } else { Strict.revoke_for_forward(held, task) }
+    fn revoke_for_forward(&self, held: Mode, task: ForwardKind) -> Revocation {
+        if task == ForwardKind::FwdGetShared { Revocation::Nothing } else { Strict.revoke_for_forward(held, task) }
     }
 
     fn revoke_for_local(&self, holder: (MapperId, Mode), wanted: (MapperId, Mode)) -> Revocation {

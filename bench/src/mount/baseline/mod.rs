@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use scifs::fuse::{MountSetting, Session};
+use scifs::fuse::{KernelMountOptions, Session};
 
 use self::files::{Files, NAME};
 use self::link::Link;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::supervisor::node_config;
 use super::{CliError, command_names};
 use crate::daemon::MountConfig;
-use crate::fuse::MountSetting;
+use crate::fuse::KernelMountOptions;
 use crate::options::{Access, HostPort, Options};
 use crate::tools::SELF_EXE;
 
@@ -76,7 +76,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
     let options = Options::load(lists, source)?;
     let mount = &options.mount;
     let default_fsname = source.filter(|source| !source.is_empty()).unwrap_or("scifs");
-    let setting = MountSetting {
+    let setting = KernelMountOptions {
         source: mount.fsname.clone().unwrap_or_else(|| default_fsname.to_owned()),
         read_only: mount.read_only,
         nosuid: !mount.suid,

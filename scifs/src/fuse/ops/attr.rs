@@ -10,7 +10,7 @@ use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::size::truncate::truncate;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::limits::NAME_BYTES_MAX;
-use crate::namespace::{Changes, Found, Inode, Query};
+use crate::namespace::{AttrChanges, Inode, Query, QueryResult};
 
 /// Replies with the attributes that `query` finds. Uses a pool thread only if the asynchronous query fails.
 pub(crate) fn query<R: SendValue<Value = FileAttr>>(state: &Arc<MountState>, query: Query, reply: Reply<R>) {
@@ -19,12 +19,12 @@ pub(crate) fn query<R: SendValue<Value = FileAttr>>(state: &Arc<MountState>, que
         Err(errno) => return reply.error(errno),
     };
     let (state, retry) = (Arc::downgrade(state), query.clone());
-    backend.names.ask_then(&query, move |result| {
+    backend.namespace.query_async(&query, move |result| {
         let Some(state) = state.upgrade() else { return reply.error(Errno::IO) };
         match result {
             Some(result) => reply.send(queried_attr(result).map(|attr| file_attr(&attr, &state.files))),
             None => state.reply_from(Pool::Namespace, reply, move |state, backend| {
-                Ok(file_attr(&queried_attr(backend.names.ask(&retry))?, &state.files))
+                Ok(file_attr(&queried_attr(backend.namespace.query(&retry))?, &state.files))
             }),
         }
     });
@@ -35,10 +35,10 @@ pub(crate) fn query<R: SendValue<Value = FileAttr>>(state: &Arc<MountState>, que
 pub(crate) fn set(
     state: &Arc<MountState>,
     inode: Inode,
-    changes: impl Fn() -> Changes + Send + 'static,
+    changes: impl Fn() -> AttrChanges + Send + 'static,
     reply: Reply<ReplyAttr>,
 ) {
-    let Changes { size, mtime, .. } = changes();
+    let AttrChanges { size, mtime, .. } = changes();
     if size.is_some() {
         return truncate(state, inode, changes, reply);
     }
@@ -48,7 +48,7 @@ pub(crate) fn set(
         if mtime.is_some()
             && let Some(file) = state.files.get(inode).filter(|file| file.has_writers())
         {
-            backend.pages.write_stores_back(&file);
+            backend.pager.flush_page_cache(&file);
         }
         let superseded = mtime.and(state.mtimes.get(inode));
         let (attr, _) = backend.set_attr(inode, changes())?;
@@ -63,7 +63,7 @@ pub(crate) fn set(
 pub(crate) fn statfs(state: &Arc<MountState>, reply: Reply<ReplyStatfs>) {
     state.defer(Pool::Namespace, |state| {
         let usage = state.backends.current().and_then(|backend| match backend.query(&Query::StatFs)? {
-            Found::Totals(totals) => Ok((totals, backend.cluster_memory())),
+            QueryResult::Totals(totals) => Ok((totals, backend.cluster_memory())),
             _ => Err(unexpected_response("statfs")),
         });
         match usage {

@@ -8,9 +8,10 @@ use rustix::fs::FileType;
 use rustix::io::Errno;
 
 use crate::fuse::convert::{file_type, namespace_errno, now, unexpected_response};
-use crate::fuse::state::Present;
+use crate::fuse::state::Backend;
 use crate::namespace::{
-    Attr, Command, Consistency, Found, Inode, Make, NameError, Query, Refusal, Renaming, Special,
+    Attr, Command, Consistency, FsError, Inode, NamespaceError, NewInode, Query, QueryResult, RenameMode,
+    Special,
 };
 
 /// Entries per namespace query; roughly what fits in one READDIR reply.
@@ -31,23 +32,23 @@ impl Entry {
 
 /// Creates an inode of any type.
 pub(crate) fn create(
-    backend: &Present,
+    backend: &Backend,
     entry: Entry,
-    kind: Make,
+    kind: NewInode,
     mode: u32,
     owner: Owner,
 ) -> Result<Attr, Errno> {
     let (Entry { parent, name }, Owner { uid, gid }) = (entry, owner);
-    let command = Command::Make { parent, name, what: kind, mode: mode & 0o7777, uid, gid, now: now() };
+    let command = Command::Create { parent, name, kind, mode: mode & 0o7777, uid, gid, now: now() };
     Ok(backend.commit_inode(&command)?.0)
 }
 
 /// Decodes the file type in the `mode` of mknod(2).
-pub(crate) fn mknod_kind(mode: u32, device: u32, consistency: Consistency) -> Result<Make, Errno> {
-    let special = |kind| Ok(Make::Special { kind, device });
+pub(crate) fn mknod_kind(mode: u32, device: u32, consistency: Consistency) -> Result<NewInode, Errno> {
+    let special = |kind| Ok(NewInode::Special { kind, device });
     // The VFS has already replaced a type of 0 with S_IFREG.
     match FileType::from_raw_mode(mode) {
-        FileType::RegularFile => Ok(Make::File { consistency, address: None, size: 0, author: None }),
+        FileType::RegularFile => Ok(NewInode::File { consistency, address: None, size: 0, delegate: None }),
         FileType::Fifo => special(Special::Fifo),
         FileType::Socket => special(Special::Socket),
         FileType::CharacterDevice => special(Special::CharDevice),
@@ -57,50 +58,50 @@ pub(crate) fn mknod_kind(mode: u32, device: u32, consistency: Consistency) -> Re
     }
 }
 
-pub(crate) fn link(backend: &Present, inode: Inode, Entry { parent, name }: Entry) -> Result<Attr, Errno> {
+pub(crate) fn link(backend: &Backend, inode: Inode, Entry { parent, name }: Entry) -> Result<Attr, Errno> {
     Ok(backend.commit_inode(&Command::Link { inode, parent, name, now: now() })?.0)
 }
 
-pub(crate) fn unlink(backend: &Present, Entry { parent, name }: Entry) -> Result<(), Errno> {
+pub(crate) fn unlink(backend: &Backend, Entry { parent, name }: Entry) -> Result<(), Errno> {
     backend.commit(&Command::Unlink { parent, name, now: now() }).map(drop)
 }
 
-pub(crate) fn rmdir(backend: &Present, Entry { parent, name }: Entry) -> Result<(), Errno> {
+pub(crate) fn rmdir(backend: &Backend, Entry { parent, name }: Entry) -> Result<(), Errno> {
     backend.commit(&Command::RmDir { parent, name, now: now() }).map(drop)
 }
 
-pub(crate) fn rename(backend: &Present, from: Entry, to: Entry, flags: RenameFlags) -> Result<(), Errno> {
+pub(crate) fn rename(backend: &Backend, from: Entry, to: Entry, flags: RenameFlags) -> Result<(), Errno> {
     let mode = match flags {
-        RenameFlags::RENAME_NOREPLACE => Renaming::NoReplace,
-        RenameFlags::RENAME_EXCHANGE => Renaming::Exchange,
-        _ if flags.is_empty() => Renaming::Replace,
+        RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
+        RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
+        _ if flags.is_empty() => RenameMode::Replace,
         _ => return Err(Errno::INVAL),
     };
     let (Entry { parent, name }, Entry { parent: new_parent, name: new_name }) = (from, to);
-    backend.commit(&Command::Rename { parent, name, new_parent, new_name, how: mode, now: now() }).map(drop)
+    backend.commit(&Command::Rename { parent, name, new_parent, new_name, mode, now: now() }).map(drop)
 }
 
-pub(crate) fn readlink(backend: &Present, inode: Inode) -> Result<Vec<u8>, Errno> {
+pub(crate) fn readlink(backend: &Backend, inode: Inode) -> Result<Vec<u8>, Errno> {
     match backend.query(&Query::ReadLink { inode })? {
-        Found::Target(target) => Ok(target),
+        QueryResult::Target(target) => Ok(target),
         _ => Err(unexpected_response("readlink")),
     }
 }
 
 /// Fills `buffer` with the entries that follow the cookie `after`.
 pub(crate) fn readdir(
-    backend: &Present,
+    backend: &Backend,
     inode: Inode,
     mut after: u64,
     buffer: &mut ReplyDirectory,
 ) -> Result<(), Errno> {
     loop {
-        let entries = match backend.names.ask(&Query::ReadDir { inode, after, max: READDIR_BATCH }) {
-            Ok(Found::Entries(entries)) if entries.is_empty() => return Ok(()),
-            Ok(Found::Entries(entries)) => entries,
+        let entries = match backend.namespace.query(&Query::ReadDir { inode, after, max: READDIR_BATCH }) {
+            Ok(QueryResult::Entries(entries)) if entries.is_empty() => return Ok(()),
+            Ok(QueryResult::Entries(entries)) => entries,
             Ok(_) => return Err(unexpected_response("readdir")),
             // A directory that was removed while open reads as empty.
-            Err(NameError::Refused(Refusal::Gone)) => return Ok(()),
+            Err(NamespaceError::Fs(FsError::Stale)) => return Ok(()),
             Err(error) => return Err(namespace_errno(error)),
         };
         for entry in &entries {

@@ -8,8 +8,8 @@ use rustix::io::Errno;
 use scifs_client::abi;
 
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Handle, MountState, Pool, Present};
-use crate::sync::futex::{BarrierName, Looked, Looking, Word};
+use crate::fuse::state::{Backend, Handle, MountState, Pool};
+use crate::sync::futex::{BarrierName, CheckResult, FutexWord, ValueChecker};
 
 pub(super) fn wait(state: &Arc<MountState>, fh: u64, input: &[u8], reply: Reply<ReplyIoctl>) {
     let Some(wait) = abi::Wait::from_bytes(input).ok().filter(is_valid) else {
@@ -37,7 +37,7 @@ pub(super) fn notify(state: &MountState, fh: u64, input: &[u8], reply: Reply<Rep
     };
     state.with_handle(fh, reply, |backend, handle, reply| match backend.futexes() {
         Ok(futexes) => {
-            let word = Word { inode: handle.inode, offset: notify.offset };
+            let word = FutexWord { inode: handle.inode, offset: notify.offset };
             futexes.notify(word, notify.count, move |result| reply.send(result));
         }
         Err(errno) => reply.error(errno),
@@ -46,7 +46,7 @@ pub(super) fn notify(state: &MountState, fh: u64, input: &[u8], reply: Reply<Rep
 
 pub(super) fn barrier(state: &MountState, input: &[u8], reply: Reply<ReplyIoctl>) {
     let barrier = abi::Barrier::from_bytes(input).ok().filter(|barrier| barrier.reserved == 0);
-    let name = barrier.as_ref().and_then(|barrier| BarrierName::of_text(abi::text_of(&barrier.name)?));
+    let name = barrier.as_ref().and_then(|barrier| BarrierName::new(abi::text_of(&barrier.name)?));
     let (Some(barrier), Some(name)) = (barrier, name) else { return reply.error(Errno::INVAL) };
     let timeout = timeout(barrier.timeout_ns);
     match state.backends.current().and_then(|backend| backend.futexes().cloned()) {
@@ -69,22 +69,22 @@ fn timeout(nanos: u64) -> Option<Duration> {
     (nanos != abi::FOREVER).then(|| Duration::from_nanos(nanos))
 }
 
-fn start_wait(backend: &Present, handle: &Handle, wait: abi::Wait, reply: Reply<ReplyIoctl>) {
+fn start_wait(backend: &Backend, handle: &Handle, wait: abi::Wait, reply: Reply<ReplyIoctl>) {
     let futexes = match backend.futexes() {
         Ok(futexes) => futexes,
         Err(errno) => return reply.error(errno),
     };
-    let (pager, file) = (Arc::clone(&backend.pages), Arc::clone(&handle.file));
-    let compare: Arc<Looking> = Arc::new(move |done| {
+    let (pager, file) = (Arc::clone(&backend.pager), Arc::clone(&handle.file));
+    let compare: Arc<ValueChecker> = Arc::new(move |done| {
         pager.read(&file, wait.offset, wait.width as usize, move |bytes| {
             done(match bytes.as_deref().map(|bytes| has_value(bytes, wait.expected)) {
-                Ok(true) => Looked::AsExpected,
-                Ok(false) => Looked::Other,
-                Err(_) => Looked::Failed,
+                Ok(true) => CheckResult::Match,
+                Ok(false) => CheckResult::Mismatch,
+                Err(_) => CheckResult::Failed,
             });
         });
     });
-    let word = Word { inode: handle.inode, offset: wait.offset };
+    let word = FutexWord { inode: handle.inode, offset: wait.offset };
     futexes.wait(word, compare, timeout(wait.timeout_ns), reply.id(), |result| reply.send(result));
 }
 

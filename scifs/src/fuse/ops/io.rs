@@ -8,14 +8,14 @@ use rustix::io::Errno;
 use crate::fuse::convert::{PAGE, pager_errno};
 use crate::fuse::reply::Reply;
 use crate::fuse::size::extend::{self, WriteRequest};
-use crate::fuse::state::{Handle, MountState, Pool, Present};
+use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::limits::FILE_BYTES_MAX;
 
 /// Serves read(2). A read that crosses the cached EOF refreshes the size, unless it is delegated to this
 /// node.
 pub(crate) fn read(
     state: &Arc<MountState>,
-    backend: Arc<Present>,
+    backend: Arc<Backend>,
     handle: Arc<Handle>,
     offset: u64,
     bytes: u32,
@@ -23,7 +23,7 @@ pub(crate) fn read(
 ) {
     let available = move |size: u64| size.saturating_sub(offset).min(bytes.into()) as usize;
     let size = handle.file.size();
-    let is_delegated = || state.delegations.is_held(handle.inode) && backend.cluster.may_act();
+    let is_delegated = || state.delegations.is_held(handle.inode) && backend.cluster.has_lease();
     if available(size) == bytes as usize || is_delegated() {
         return read_range(&backend, &handle, offset, available(size), reply);
     }
@@ -33,15 +33,15 @@ pub(crate) fn read(
     });
 }
 
-fn read_range(backend: &Present, handle: &Handle, offset: u64, bytes: usize, reply: Reply<ReplyData>) {
+fn read_range(backend: &Backend, handle: &Handle, offset: u64, bytes: usize, reply: Reply<ReplyData>) {
     if bytes == 0 {
         return reply.finish().data(&[]);
     }
-    let pager = Arc::clone(&backend.pages);
-    backend.pages.read(&handle.file, offset, bytes, move |result| match result {
+    let pager = Arc::clone(&backend.pager);
+    backend.pager.read(&handle.file, offset, bytes, move |result| match result {
         Ok(data) => {
             reply.finish().data(&data);
-            pager.give_back(data);
+            pager.recycle_buffer(data);
         }
         Err(error) => reply.error(pager_errno(error)),
     });
@@ -50,14 +50,14 @@ fn read_range(backend: &Present, handle: &Handle, offset: u64, bytes: usize, rep
 /// Serves a page fault on a mapping. The kernel holds the page lock until it has the reply.
 pub(crate) fn fill(
     state: &Arc<MountState>,
-    backend: Arc<Present>,
+    backend: Arc<Backend>,
     handle: Arc<Handle>,
     offset: u64,
     bytes: u32,
     reply: Reply<ReplyData>,
 ) {
     if let Some(fast_path) = state.fast_path.get() {
-        fast_path.kernel_fills(reply.started());
+        fast_path.on_page_cache_fill(reply.started());
     }
     state.page_cache.on_fill(&handle.file);
     // Reject multi-page readahead. It would keep one page locked while waiting for the owner of another,
@@ -77,8 +77,8 @@ pub(crate) fn fill(
     });
 }
 
-fn fill_page(backend: &Present, handle: &Handle, page: u32, reply: Reply<ReplyData>) {
-    backend.pages.map_read(&handle.file, page, reply.started(), move |result| match result {
+fn fill_page(backend: &Backend, handle: &Handle, page: u32, reply: Reply<ReplyData>) {
+    backend.pager.cache_fault(&handle.file, page, reply.started(), move |result| match result {
         Ok(data) => reply.finish().data(data),
         Err(error) => {
             tracing::warn!(%error, page, "failed to fetch a mapped page");
@@ -97,7 +97,7 @@ pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], 
         return reply.send(Ok(data.len()));
     };
     reply.send(state.live_handle(fh).and_then(|handle| {
-        backend.pages.write_back(&handle.file, offset, data).map_err(pager_errno)?;
+        backend.pager.write_back(&handle.file, offset, data).map_err(pager_errno)?;
         state.mtimes.touch(handle.inode);
         Ok(data.len())
     }));
@@ -106,7 +106,7 @@ pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], 
 /// Serves write(2).
 pub(crate) fn write(
     state: &Arc<MountState>,
-    backend: Arc<Present>,
+    backend: Arc<Backend>,
     request: WriteRequest,
     mut data: Vec<u8>,
 ) {
@@ -124,8 +124,8 @@ pub(crate) fn write(
         return extend::write(state, backend, request, data);
     }
     state.mtimes.touch(file.inode());
-    let (state, pager) = (Arc::clone(state), Arc::clone(&backend.pages));
-    pager.write_kept(&file, offset, data, move |result, data| {
+    let (state, pager) = (Arc::clone(state), Arc::clone(&backend.pager));
+    pager.write_returning_buffer(&file, offset, data, move |result, data| {
         let file = &request.handle.file;
         // A concurrent truncation may have discarded part of the data, so repeat the write after it.
         // Repeating it in any other case could overwrite newer data.

@@ -10,10 +10,10 @@ use super::futex;
 use crate::coherence::Mode;
 use crate::fuse::convert::namespace_errno;
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Handle, MountState, Pool, Present};
+use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::{Attr, Inode};
-use crate::pager::Later;
-use crate::vm::Wanted;
+use crate::pager::PrefetchExecutor;
+use crate::vm::AttachRequest;
 
 const PREFETCH_READ: u32 = 0;
 const PREFETCH_WRITE: u32 = 1;
@@ -52,16 +52,16 @@ fn send_output(reply: Reply<ReplyIoctl>, output: Result<impl AsRef<[u8]>, Errno>
 
 fn info(state: &MountState) -> Result<abi::Info, Errno> {
     let backend = state.backends.current()?;
-    let counts = backend.pages.counts();
+    let counts = backend.pager.counts();
     let memory = backend.memory.status();
     let saturate = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     Ok(abi::Info {
         version: abi::VERSION,
-        node: backend.names.member().ok_or(Errno::IO)?,
+        node: backend.namespace.member().ok_or(Errno::IO)?,
         nodes: saturate(backend.cluster.view().len()),
-        attached: state.fast_path.get().map_or(0, |fast_path| saturate(fast_path.programs())),
+        attached: state.fast_path.get().map_or(0, |fast_path| saturate(fast_path.process_count())),
         faults: counts.faults,
-        faults_remote: counts.faults_elsewhere,
+        faults_remote: counts.remote_faults,
         pages_received: counts.received,
         pages_sent: counts.sent,
         pages_revoked: counts.revoked,
@@ -88,7 +88,7 @@ impl Drop for InodeRef {
 /// Issues a ticket with which the caller can map the file through the fast path.
 fn attach(
     state: &Arc<MountState>,
-    backend: &Present,
+    backend: &Backend,
     caller: Owner,
     fh: u64,
     handle: &Handle,
@@ -96,9 +96,9 @@ fn attach(
     let fast_path = state.fast_path.get().ok_or(Errno::NOTTY)?;
     state.open_files.add_ref(handle.inode)?;
     let open = Arc::new(InodeRef { state: Arc::downgrade(state), inode: handle.inode });
-    let address = backend.names.address(handle.inode).map_err(namespace_errno)?;
+    let address = backend.namespace.address(handle.inode).map_err(namespace_errno)?;
     let attr = backend.attr(handle.inode)?;
-    fast_path.attach(Wanted {
+    fast_path.attach(AttachRequest {
         file: Arc::clone(&handle.file),
         handle: fh,
         address,
@@ -139,13 +139,13 @@ fn prefetch(state: &Arc<MountState>, fh: u64, input: &[u8], reply: Reply<ReplyIo
                 return reply.error(errno);
             }
             let state = Arc::downgrade(state);
-            let executor: Arc<Later> = Arc::new(move |next_window| {
+            let executor: Arc<PrefetchExecutor> = Arc::new(move |next_window| {
                 if let Some(state) = state.upgrade() {
                     // If the pool is full, the rest of the hint is ignored.
                     state.pools.execute(Pool::Namespace, next_window);
                 }
             });
-            backend.pages.prefetch(&handle.file, (hint.offset, hint.bytes), mode, &executor);
+            backend.pager.prefetch(&handle.file, (hint.offset, hint.bytes), mode, &executor);
             reply.send(Ok(0));
         });
     });

@@ -10,10 +10,10 @@ use super::dir::{self, Entry};
 use crate::fuse::convert::file_attr;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::publish;
-use crate::fuse::state::{Handle, MountState, Pool, Present};
-use crate::namespace::{Attr, FileInfo, Inode, Make};
+use crate::fuse::state::{Backend, Handle, MountState, Pool};
+use crate::namespace::{Attr, FileInfo, Inode, NewInode};
 use crate::pager::File;
-use crate::sync::locks::Space;
+use crate::sync::locks::LockSpace;
 
 fn is_readable(flags: i32) -> bool {
     flags & O_ACCMODE != O_WRONLY
@@ -43,8 +43,8 @@ pub(crate) fn create(
     reply: Reply<ReplyCreate>,
 ) {
     state.reply_from(pool_for(flags), reply, move |state, backend| {
-        let delegate = is_writable(flags).then(|| backend.names.member()).flatten();
-        let kind = Make::File { consistency: state.consistency, address: None, size: 0, author: delegate };
+        let delegate = is_writable(flags).then(|| backend.namespace.member()).flatten();
+        let kind = NewInode::File { consistency: state.consistency, address: None, size: 0, delegate };
         let inode = match dir::create(backend, entry.clone(), kind, mode, owner) {
             // Another node created the file first. Opening it here would bypass the permission check, which
             // the kernel skips after CREATE. ESTALE makes the kernel repeat the lookup.
@@ -54,7 +54,7 @@ pub(crate) fn create(
         // The local replica suffices: any change by another node is ordered after this open.
         let opened = open_handle(state, backend, inode, flags, || backend.refresh_local(inode));
         if opened.is_ok() && delegate.is_some() {
-            state.delegations.accept(inode, || backend.names.is_author(inode));
+            state.delegations.accept(inode, || backend.namespace.holds_delegation(inode));
         }
         if let Err(errno) = opened
             && let Err(error) = dir::unlink(backend, entry)
@@ -67,7 +67,7 @@ pub(crate) fn create(
 
 fn open_handle(
     state: &MountState,
-    backend: &Present,
+    backend: &Backend,
     inode: Inode,
     flags: i32,
     refresh: impl FnOnce() -> Result<(Arc<File>, FileInfo), Errno>,
@@ -77,7 +77,7 @@ fn open_handle(
     let handle = Handle::new(file, is_readable(flags), is_writable(flags));
     if handle.allows_writable_mapping() {
         // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
-        backend.pages.begin_writing(&handle.file);
+        backend.pager.begin_writing(&handle.file);
     }
     Ok((info.attr, FileHandle(state.open_files.insert(handle))))
 }
@@ -95,7 +95,7 @@ pub(crate) fn flush(
     let state = Arc::clone(state);
     let sync = move || sync_metadata(&state, inode, true, reply);
     match backend.as_ref().and_then(|backend| backend.locks.get()) {
-        Some(locks) => locks.release_owner(inode, Space::Posix, lock_owner, sync),
+        Some(locks) => locks.release_owner(inode, LockSpace::Posix, lock_owner, sync),
         None => sync(),
     }
 }
@@ -126,7 +126,7 @@ pub(crate) fn sync_metadata(
 pub(crate) fn release(state: &MountState, inode: Inode, fh: u64, may_hold_flock: bool) {
     let Some(handle) = state.open_files.remove(fh) else { return };
     if let Some(fast_path) = state.fast_path.get() {
-        fast_path.released(fh);
+        fast_path.on_release(fh);
     }
     if handle.allows_writable_mapping() {
         state.page_cache.remove_writer(&handle.file);
@@ -135,7 +135,7 @@ pub(crate) fn release(state: &MountState, inode: Inode, fh: u64, may_hold_flock:
         && let Ok(locks) = backend.locks()
     {
         if may_hold_flock {
-            locks.release_owner(inode, Space::Flock, fh, || {});
+            locks.release_owner(inode, LockSpace::Flock, fh, || {});
         }
         // The kernel sends no unlock request for OFD locks.
         locks.release_handle(inode, fh);

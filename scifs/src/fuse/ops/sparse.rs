@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use crate::fuse::convert::{PAGE, namespace_errno, pager_errno};
 use crate::fuse::reply::Reply;
 use crate::fuse::size::extend;
-use crate::fuse::state::{Handle, MountState, Pool, Present, block_on};
+use crate::fuse::state::{Backend, Handle, MountState, Pool, block_on};
 use crate::namespace::Inode;
 use crate::namespace::limits::FILE_BYTES_MAX;
 
@@ -18,7 +18,7 @@ const ZEROED_PAGES_MAX: u64 = 512;
 
 pub(crate) fn fallocate(
     state: &Arc<MountState>,
-    backend: Arc<Present>,
+    backend: Arc<Backend>,
     handle: Arc<Handle>,
     offset: u64,
     bytes: u64,
@@ -37,7 +37,7 @@ pub(crate) fn fallocate(
     });
 }
 
-fn apply_mode(backend: &Present, handle: &Handle, offset: u64, end: u64, mode: i32) -> Result<(), Errno> {
+fn apply_mode(backend: &Backend, handle: &Handle, offset: u64, end: u64, mode: i32) -> Result<(), Errno> {
     match mode & !FALLOC_FL_KEEP_SIZE {
         // Memory is not reserved, but a range that cannot fit fails now rather than at a later store.
         0 => {
@@ -53,7 +53,7 @@ fn apply_mode(backend: &Present, handle: &Handle, offset: u64, end: u64, mode: i
 }
 
 /// Zeroes a byte range and frees the pages that it covers completely.
-fn zero(backend: &Present, handle: &Handle, offset: u64, end: u64) -> Result<(), Errno> {
+fn zero(backend: &Backend, handle: &Handle, offset: u64, end: u64) -> Result<(), Errno> {
     if offset >= end {
         return Ok(());
     }
@@ -75,7 +75,7 @@ fn zero(backend: &Present, handle: &Handle, offset: u64, end: u64) -> Result<(),
     if count == 0 {
         return Ok(());
     }
-    match block_on(|done| backend.pages.zero(&handle.file, first_page..first_page + count_32, done)) {
+    match block_on(|done| backend.pager.zero(&handle.file, first_page..first_page + count_32, done)) {
         // Zeroing needs memory, whereas a layout change does not.
         Err(Errno::NOSPC) => punch(backend, handle.inode, first_page, count_32),
         zeroed => zeroed,
@@ -83,20 +83,20 @@ fn zero(backend: &Present, handle: &Handle, offset: u64, end: u64) -> Result<(),
 }
 
 /// Discards pages through a layout change and waits until every node has applied it.
-fn punch(backend: &Present, inode: Inode, first_page: u32, pages: u32) -> Result<(), Errno> {
+fn punch(backend: &Backend, inode: Inode, first_page: u32, pages: u32) -> Result<(), Errno> {
     let index = backend.discard_pages(inode, first_page, pages)?;
-    backend.names.settle(index).map_err(namespace_errno)
+    backend.namespace.barrier(index).map_err(namespace_errno)
 }
 
 /// Zeroes part of one page. This works even when memory is full, since punching holes is a way to free it.
-fn write_zeros(backend: &Present, handle: &Handle, from: u64, to: u64) -> Result<(), Errno> {
+fn write_zeros(backend: &Backend, handle: &Handle, from: u64, to: u64) -> Result<(), Errno> {
     if from >= to {
         return Ok(());
     }
-    block_on(|done| backend.pages.clear(&handle.file, from, (to - from) as usize, done))
+    block_on(|done| backend.pager.zero_past_eof(&handle.file, from, (to - from) as usize, done))
 }
 
-pub(crate) fn seek(backend: &Present, handle: &Handle, offset: u64, whence: i32) -> Result<u64, Errno> {
+pub(crate) fn seek(backend: &Backend, handle: &Handle, offset: u64, whence: i32) -> Result<u64, Errno> {
     let size = backend.attr(handle.inode)?.size;
     if offset >= size {
         return Err(Errno::NXIO);
@@ -106,13 +106,13 @@ pub(crate) fn seek(backend: &Present, handle: &Handle, offset: u64, whence: i32)
     // The result is never before the starting offset.
     let position = |page: u64| offset.max(page * PAGE);
     match whence {
-        SEEK_DATA => match backend.pages.next_data(&handle.file, page, last).map_err(pager_errno)? {
+        SEEK_DATA => match backend.pager.next_data(&handle.file, page, last).map_err(pager_errno)? {
             Some(page) => Ok(position(u64::from(page))),
             None => Err(Errno::NXIO),
         },
         // Every file has an implicit hole at EOF.
         SEEK_HOLE => {
-            let hole = backend.pages.next_hole(&handle.file, page, last).map_err(pager_errno)?;
+            let hole = backend.pager.next_hole(&handle.file, page, last).map_err(pager_errno)?;
             Ok(position(hole).min(size))
         }
         _ => Err(Errno::INVAL),

@@ -7,8 +7,8 @@ use rustix::io::Errno;
 use serde_json::{Value, json};
 
 use crate::fuse::convert::{self, namespace_errno, unexpected_response};
-use crate::fuse::state::Present;
-use crate::namespace::{Command, Consistency, Found, Inode, Query, Setting, address_text};
+use crate::fuse::state::Backend;
+use crate::namespace::{Command, Consistency, Inode, Query, QueryResult, XattrMode, address_text};
 use crate::pager::FileStat;
 
 const RESERVED_PREFIX: &[u8] = b"user.scifs.";
@@ -24,17 +24,17 @@ pub(crate) fn is_unsupported(name: &[u8]) -> bool {
     !(name.starts_with(b"user.") || name.starts_with(b"trusted."))
 }
 
-pub(crate) fn get(backend: &Present, inode: Inode, name: Vec<u8>) -> Result<Vec<u8>, Errno> {
+pub(crate) fn get(backend: &Backend, inode: Inode, name: Vec<u8>) -> Result<Vec<u8>, Errno> {
     match name.as_slice() {
-        ADDRESS => Ok(address_text(backend.names.address(inode).map_err(namespace_errno)?).into_bytes()),
+        ADDRESS => Ok(address_text(backend.namespace.address(inode).map_err(namespace_errno)?).into_bytes()),
         CONSISTENCY => match backend.query(&Query::File { inode })? {
-            Found::File(info) => Ok(info.consistency.name().into()),
+            QueryResult::File(info) => Ok(info.consistency.name().into()),
             _ => Err(unexpected_response("file")),
         },
         HOME | REPLICAS | STATS => stats(backend, inode, &name),
         reserved if reserved.starts_with(RESERVED_PREFIX) => Err(Errno::INVAL),
         _ => match backend.query(&Query::GetXattr { inode, name })? {
-            Found::Value(value) => Ok(value),
+            QueryResult::Value(value) => Ok(value),
             _ => Err(unexpected_response("getxattr")),
         },
     }
@@ -44,7 +44,7 @@ pub(crate) fn get(backend: &Present, inode: Inode, name: Vec<u8>) -> Result<Vec<
 const NODES_SHOWN_MAX: usize = 128;
 
 /// Collects residency statistics from all members.
-fn stats(backend: &Present, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errno> {
+fn stats(backend: &Backend, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errno> {
     // This also checks that the inode is a regular file.
     let (file, _) = backend.refresh(inode)?;
     if name == REPLICAS {
@@ -53,7 +53,7 @@ fn stats(backend: &Present, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errno>
     }
     let view = backend.cluster.view();
     let name_of = |node| view.member(node).map_or_else(|| "?".into(), |member| member.name.clone());
-    let by_node = backend.pages.stat(&file).into_iter().map(|(node, stat)| (name_of(node), stat));
+    let by_node = backend.pager.stat(&file).into_iter().map(|(node, stat)| (name_of(node), stat));
     let by_node: BTreeMap<String, Option<FileStat>> = by_node.collect();
     let value = if name == HOME { homes(&by_node) } else { pages(&by_node) };
     Ok(value.to_string().into())
@@ -90,7 +90,7 @@ fn pages(by_node: &BTreeMap<String, Option<FileStat>>) -> Value {
 }
 
 pub(crate) fn set(
-    backend: &Present,
+    backend: &Backend,
     inode: Inode,
     name: Vec<u8>,
     value: Vec<u8>,
@@ -110,20 +110,20 @@ pub(crate) fn set(
         reserved if reserved.starts_with(RESERVED_PREFIX) => return Err(Errno::INVAL),
         _ => {}
     }
-    let setting = match flags {
-        0 => Setting::Either,
-        XATTR_CREATE => Setting::Create,
-        XATTR_REPLACE => Setting::Replace,
+    let mode = match flags {
+        0 => XattrMode::Either,
+        XATTR_CREATE => XattrMode::Create,
+        XATTR_REPLACE => XattrMode::Replace,
         _ => return Err(Errno::INVAL),
     };
-    let command = Command::SetXattr { inode, name, value, setting, now: convert::now() };
+    let command = Command::SetXattr { inode, name, value, mode, now: convert::now() };
     backend.commit(&command).map(drop)
 }
 
 /// Returns the NUL-terminated names. As on other file systems, only root sees `trusted.` attributes.
-pub(crate) fn list(backend: &Present, inode: Inode, is_root: bool) -> Result<Vec<u8>, Errno> {
+pub(crate) fn list(backend: &Backend, inode: Inode, is_root: bool) -> Result<Vec<u8>, Errno> {
     match backend.query(&Query::ListXattr { inode })? {
-        Found::XattrNames(names) => {
+        QueryResult::XattrNames(names) => {
             let visible = names.iter().filter(|name| is_root || !name.starts_with(b"trusted."));
             Ok(visible.flat_map(|name| name.iter().copied().chain([0])).collect())
         }
@@ -131,7 +131,7 @@ pub(crate) fn list(backend: &Present, inode: Inode, is_root: bool) -> Result<Vec
     }
 }
 
-pub(crate) fn remove(backend: &Present, inode: Inode, name: Vec<u8>) -> Result<(), Errno> {
+pub(crate) fn remove(backend: &Backend, inode: Inode, name: Vec<u8>) -> Result<(), Errno> {
     if name.starts_with(RESERVED_PREFIX) {
         return Err(Errno::PERM);
     }

@@ -13,20 +13,20 @@ use rustix::io::Errno;
 use super::resize::AttemptError;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::fuse::convert::PAGE;
-use crate::fuse::state::{PAGER_TIMEOUT, PagerCallback, Present, block_on, block_on_or_cancel, start};
-use crate::pager::{Begun, File, PageFault};
+use crate::fuse::state::{Backend, PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
+use crate::pager::{File, PagerError, PendingWrite};
 
 const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * PAGE;
 
 /// Prepares the range after `eof` to become a hole in the file.
 pub(super) fn prepare_hole(
-    backend: &Present,
+    backend: &Backend,
     file: &Arc<File>,
     eof: u64,
     timeout: Duration,
 ) -> Result<(), AttemptError> {
     let bytes = (eof.next_multiple_of(PAGE) - eof) as usize;
-    zero_tail(eof, timeout, |done| backend.pages.clear(file, eof, bytes, done))?;
+    zero_tail(eof, timeout, |done| backend.pager.zero_past_eof(file, eof, bytes, done))?;
     Ok(reset_lost_pages(backend, file, eof)?)
 }
 
@@ -34,7 +34,7 @@ pub(super) fn prepare_hole(
 pub(super) fn zero_tail(
     eof: u64,
     timeout: Duration,
-    zero: impl FnOnce(PagerCallback<()>) -> Option<Begun>,
+    zero: impl FnOnce(PagerCallback<()>) -> Option<PendingWrite>,
 ) -> Result<(), AttemptError> {
     if !eof.is_multiple_of(PAGE) {
         block_on_or_cancel(timeout, zero).ok_or(AttemptError::Stalled(None))??;
@@ -44,19 +44,19 @@ pub(super) fn zero_tail(
 
 /// Replaces pages beyond `eof` that were marked lost when their home failed, although they held no data. Only
 /// the extent that contains `eof` can be affected: later ones have no home in this generation.
-pub(super) fn reset_lost_pages(backend: &Present, file: &Arc<File>, eof: u64) -> Result<(), Errno> {
+pub(super) fn reset_lost_pages(backend: &Backend, file: &Arc<File>, eof: u64) -> Result<(), Errno> {
     let boundary = eof.next_multiple_of(PAGE);
     if boundary.is_multiple_of(EXTENT_BYTES) || backend.cluster.view().departures == 0 {
         return Ok(());
     }
-    match start(|done| backend.pages.read(file, boundary, 1, done)).recv_timeout(PAGER_TIMEOUT) {
-        Ok(Err(PageFault::Lost)) => discard_from(backend, file, boundary),
+    match start(|done| backend.pager.read(file, boundary, 1, done)).recv_timeout(PAGER_TIMEOUT) {
+        Ok(Err(PagerError::Lost)) => discard_from(backend, file, boundary),
         _ => Ok(()),
     }
 }
 
 /// Discards all pages from `boundary` on, which must be page-aligned and at or beyond EOF.
-pub(super) fn discard_from(backend: &Present, file: &File, boundary: u64) -> Result<(), Errno> {
+pub(super) fn discard_from(backend: &Backend, file: &File, boundary: u64) -> Result<(), Errno> {
     let first = u32::try_from(boundary / PAGE).map_err(|_| Errno::FBIG)?;
     backend.discard_pages(file.inode(), first, 0).map(drop)
 }
@@ -64,7 +64,7 @@ pub(super) fn discard_from(backend: &Present, file: &File, boundary: u64) -> Res
 /// Removes the data that a failed write left beyond `eof`. Whole pages are discarded rather than zeroed,
 /// because the write may have failed for lack of memory.
 pub(super) fn roll_back(
-    backend: &Present,
+    backend: &Backend,
     file: &Arc<File>,
     eof: u64,
     written: Range<u64>,
@@ -77,5 +77,5 @@ pub(super) fn roll_back(
     if tail.is_empty() {
         return Ok(());
     }
-    block_on(|done| backend.pages.clear(file, tail.start, (tail.end - tail.start) as usize, done))
+    block_on(|done| backend.pager.zero_past_eof(file, tail.start, (tail.end - tail.start) as usize, done))
 }

@@ -10,9 +10,9 @@ use super::eof;
 use super::resize::{AttemptError, AttemptResult, Resize};
 use crate::fuse::convert::{self, PAGE, pager_errno};
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Handle, MountState, Present, block_on, block_on_or_cancel, start};
+use crate::fuse::state::{Backend, Handle, MountState, block_on, block_on_or_cancel, start};
 use crate::namespace::limits::FILE_BYTES_MAX;
-use crate::namespace::{Changes, Command, Inode};
+use crate::namespace::{AttrChanges, Command, Inode};
 use crate::pager::File;
 
 /// A write is repeated if a hole punch changes the layout under it. After this many attempts, the punch is
@@ -31,7 +31,7 @@ pub(crate) struct WriteRequest {
 }
 
 /// Performs a write that may change the size or mode, under a size delegation if possible.
-pub(crate) fn write(state: &Arc<MountState>, backend: Arc<Present>, request: WriteRequest, data: Vec<u8>) {
+pub(crate) fn write(state: &Arc<MountState>, backend: Arc<Backend>, request: WriteRequest, data: Vec<u8>) {
     let (inode, file) = (request.handle.inode, Arc::clone(&request.handle.file));
     if request.clear_setid && backend.is_setid(inode) {
         return write_with_lock(state, backend, request, data);
@@ -47,11 +47,11 @@ pub(crate) fn write(state: &Arc<MountState>, backend: Arc<Present>, request: Wri
         return write_with_lock(state, backend, request, data);
     }
     let layout = file.runs(offset, data.len());
-    let (state, pager) = (Arc::clone(state), Arc::clone(&backend.pages));
-    pager.write_kept(&file, offset, data, move |result, data| {
+    let (state, pager) = (Arc::clone(state), Arc::clone(&backend.pager));
+    pager.write_returning_buffer(&file, offset, data, move |result, data| {
         let file = &request.handle.file;
         if result.is_ok() && file.runs(offset, data.len()) == layout {
-            file.lengthen(end);
+            file.extend_locally(end);
             state.mtimes.touch(inode);
             drop(guard);
             return request.reply.send(Ok(data.len()));
@@ -65,12 +65,12 @@ pub(crate) fn write(state: &Arc<MountState>, backend: Arc<Present>, request: Wri
 /// Extends a file with zeros to at least `size` bytes.
 pub(crate) fn to_size(
     state: &Arc<MountState>,
-    backend: Arc<Present>,
+    backend: Arc<Backend>,
     inode: Inode,
     size: u64,
     reply: Reply<ReplyEmpty>,
 ) {
-    let attempt = move |_: &MountState, backend: &Present, timeout| {
+    let attempt = move |_: &MountState, backend: &Backend, timeout| {
         let (file, info) = backend.refresh(inode)?;
         if size > info.attr.size {
             eof::prepare_hole(backend, &file, info.attr.size, timeout)?;
@@ -80,12 +80,12 @@ pub(crate) fn to_size(
     Resize::new(inode, reply.id(), attempt, |_, result| reply.send(result)).submit(state, backend);
 }
 
-fn write_with_lock(state: &Arc<MountState>, backend: Arc<Present>, request: WriteRequest, data: Vec<u8>) {
+fn write_with_lock(state: &Arc<MountState>, backend: Arc<Backend>, request: WriteRequest, data: Vec<u8>) {
     let WriteRequest { handle, offset, append, clear_setid, reply } = request;
     let inode = handle.inode;
-    let attempt = move |state: &MountState, backend: &Present, timeout| {
+    let attempt = move |state: &MountState, backend: &Backend, timeout| {
         if clear_setid && backend.is_setid(inode) {
-            backend.set_attr(inode, Changes { drop_privileges: true, ..Changes::default() })?;
+            backend.set_attr(inode, AttrChanges { drop_privileges: true, ..AttrChanges::default() })?;
         }
         let result = attempt_write(backend, &handle, (!append).then_some(offset), &data, timeout);
         state.mtimes.touch(inode);
@@ -96,7 +96,7 @@ fn write_with_lock(state: &Arc<MountState>, backend: Arc<Present>, request: Writ
 
 /// Writes at `offset`, or at EOF if it is `None`, and then commits the new size.
 fn attempt_write(
-    backend: &Present,
+    backend: &Backend,
     handle: &Handle,
     offset: Option<u64>,
     data: &[u8],
@@ -119,7 +119,7 @@ fn attempt_write(
     }
     // A write within one page is atomic.
     let may_have_written = written.is_ok() || offset / PAGE != end.saturating_sub(1) / PAGE;
-    let delegate = handle.should_request_delegation().then(|| backend.names.member()).flatten();
+    let delegate = handle.should_request_delegation().then(|| backend.namespace.member()).flatten();
     let committed = written.and_then(|()| Ok(commit_size(backend, &file, size, end, delegate)?));
     if let Err(AttemptError::Failed(_)) = &committed
         && may_have_written
@@ -131,7 +131,7 @@ fn attempt_write(
 }
 
 fn write_data(
-    backend: &Present,
+    backend: &Backend,
     file: &Arc<File>,
     size: u64,
     offset: u64,
@@ -151,13 +151,13 @@ fn write_data(
 
 /// Writes data that starts within the file. Its position is fixed, so it may safely complete after a timeout.
 fn write_across_eof(
-    backend: &Present,
+    backend: &Backend,
     file: &Arc<File>,
     offset: u64,
     data: &[u8],
     timeout: Duration,
 ) -> Result<(), AttemptError> {
-    let in_flight = start(|done| backend.pages.write(file, offset, data.to_vec(), done));
+    let in_flight = start(|done| backend.pager.write(file, offset, data.to_vec(), done));
     match in_flight.recv_timeout(timeout) {
         Ok(result) => Ok(result.map_err(pager_errno)?),
         Err(_) => Err(AttemptError::Stalled(Some(in_flight))),
@@ -167,7 +167,7 @@ fn write_across_eof(
 /// Writes data that starts at or beyond EOF. The leading partial page is cancelled on timeout, because EOF
 /// may move before the retry. Later pages cannot stall, since no page cache holds them.
 fn write_beyond_eof(
-    backend: &Present,
+    backend: &Backend,
     file: &Arc<File>,
     offset: u64,
     data: &[u8],
@@ -176,11 +176,11 @@ fn write_beyond_eof(
     let boundary = offset.next_multiple_of(PAGE);
     let (head, rest) = data.split_at_checked((boundary - offset) as usize).unwrap_or((data, &[]));
     if !head.is_empty() {
-        let write = |done| backend.pages.begin_write(file, offset, head.to_vec(), done);
+        let write = |done| backend.pager.begin_write(file, offset, head.to_vec(), done);
         block_on_or_cancel(timeout, write).ok_or(AttemptError::Stalled(None))??;
     }
     if !rest.is_empty() {
-        block_on(|done| backend.pages.write(file, boundary, rest.to_vec(), done))?;
+        block_on(|done| backend.pager.write(file, boundary, rest.to_vec(), done))?;
     }
     Ok(())
 }
@@ -188,7 +188,7 @@ fn write_beyond_eof(
 /// Commits `size` if it exceeds `old_size`, and returns the log index. `delegate` is this node's member
 /// number if it requests the size delegation.
 fn commit_size(
-    backend: &Present,
+    backend: &Backend,
     file: &File,
     old_size: u64,
     size: u64,
@@ -197,8 +197,8 @@ fn commit_size(
     if size <= old_size {
         return Ok(None);
     }
-    let command = Command::Grow { inode: file.inode(), size, author: delegate, now: convert::now() };
+    let command = Command::Grow { inode: file.inode(), size, delegate, now: convert::now() };
     let (attr, index) = backend.commit_inode(&command)?;
-    file.resize(index, attr.size);
+    file.update_size(index, attr.size);
     Ok(Some(index))
 }

@@ -15,9 +15,9 @@ use rustix::io::Errno;
 
 use super::publish;
 use crate::fuse::convert::namespace_errno;
-use crate::fuse::state::{MountState, PAGER_TIMEOUT, Pool, Present, Turn, resize_lock_id};
+use crate::fuse::state::{Backend, ClusterLockGuard, MountState, PAGER_TIMEOUT, Pool, resize_lock_id};
 use crate::namespace::Inode;
-use crate::pager::PageFault;
+use crate::pager::PagerError;
 
 /// How long the first attempt waits for a page; well above the normal transfer time.
 const PAGE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
@@ -32,7 +32,7 @@ const RESIZE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) enum AttemptError {
     Failed(Errno),
     /// A page did not arrive in time. If a write is still in flight, the retry must wait for its result.
-    Stalled(Option<Receiver<Result<(), PageFault>>>),
+    Stalled(Option<Receiver<Result<(), PagerError>>>),
 }
 
 impl From<Errno> for AttemptError {
@@ -44,7 +44,7 @@ impl From<Errno> for AttemptError {
 /// The value to reply with and, if the size changed, the log index that all nodes must apply first.
 pub(super) type AttemptResult<T> = Result<(T, Option<u64>), AttemptError>;
 
-type Attempt<T> = Box<dyn Fn(&MountState, &Present, Duration) -> AttemptResult<T> + Send>;
+type Attempt<T> = Box<dyn Fn(&MountState, &Backend, Duration) -> AttemptResult<T> + Send>;
 type Complete<T> = Box<dyn FnOnce(&MountState, Result<T, Errno>) + Send>;
 
 /// A size change in progress.
@@ -63,7 +63,7 @@ impl<T: Send + 'static> Resize<T> {
     pub(super) fn new(
         inode: Inode,
         request_id: u64,
-        attempt: impl Fn(&MountState, &Present, Duration) -> AttemptResult<T> + Send + 'static,
+        attempt: impl Fn(&MountState, &Backend, Duration) -> AttemptResult<T> + Send + 'static,
         complete: impl FnOnce(&MountState, Result<T, Errno>) + Send + 'static,
     ) -> Self {
         Self {
@@ -77,7 +77,7 @@ impl<T: Send + 'static> Resize<T> {
     }
 
     /// Queues for the resize lock. Does not block.
-    pub(super) fn submit(self, state: &Arc<MountState>, backend: Arc<Present>) {
+    pub(super) fn submit(self, state: &Arc<MountState>, backend: Arc<Backend>) {
         let state = Arc::clone(state);
         Arc::clone(&backend).acquire(resize_lock_id(self.inode), self.request_id, move |guard| match guard {
             Ok(guard) => state.defer(Pool::Resize, |state| self.run(state, backend, guard)),
@@ -94,7 +94,7 @@ impl<T: Send + 'static> Resize<T> {
         (self.complete)(state, result);
     }
 
-    fn run(mut self, state: &Arc<MountState>, backend: Arc<Present>, guard: Turn) {
+    fn run(mut self, state: &Arc<MountState>, backend: Arc<Backend>, guard: ClusterLockGuard) {
         let result = self.attempt_exclusively(state, &backend);
         drop(guard);
         self.page_timeout = PAGE_TIMEOUT_MAX.min(self.page_timeout * BACKOFF_FACTOR);
@@ -102,7 +102,7 @@ impl<T: Send + 'static> Resize<T> {
             Ok((value, None)) => self.finish(state, Ok(value)),
             Ok((value, Some(index))) => state.defer(Pool::Invalidate, move |state| {
                 // Wait until every node has dropped the truncated pages and extended its mappings.
-                let applied = backend.names.settle_file(index, self.inode).map_err(namespace_errno);
+                let applied = backend.namespace.barrier_for_file(index, self.inode).map_err(namespace_errno);
                 if let Ok(is_open_elsewhere) = applied {
                     publish::accept_delegation(state, &backend, self.inode, is_open_elsewhere);
                 }
@@ -122,7 +122,7 @@ impl<T: Send + 'static> Resize<T> {
     }
 
     /// Runs one attempt with delegated appends paused and their size published.
-    fn attempt_exclusively(&self, state: &MountState, backend: &Present) -> AttemptResult<T> {
+    fn attempt_exclusively(&self, state: &MountState, backend: &Backend) -> AttemptResult<T> {
         let _pause = state.delegations.pause(self.inode).ok_or(Errno::IO)?;
         if publish::is_size_dirty(state, self.inode) {
             publish::flush(state, backend, &[self.inode]);

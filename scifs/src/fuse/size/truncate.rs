@@ -13,9 +13,9 @@ use super::eof;
 use super::resize::{AttemptError, AttemptResult, Resize};
 use crate::fuse::convert::file_attr;
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{MountState, Pool, Present};
+use crate::fuse::state::{Backend, MountState, Pool};
 use crate::namespace::limits::FILE_BYTES_MAX;
-use crate::namespace::{Attr, Changes, Inode};
+use crate::namespace::{Attr, AttrChanges, Inode};
 use crate::pager::File;
 
 /// Exceeds the duration of an invalidation that is not blocked.
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_micros(100);
 pub(crate) fn truncate(
     state: &Arc<MountState>,
     inode: Inode,
-    changes: impl Fn() -> Changes + Send + 'static,
+    changes: impl Fn() -> AttrChanges + Send + 'static,
     reply: Reply<ReplyAttr>,
 ) {
     state.open_files.begin_truncation(inode);
@@ -36,7 +36,7 @@ pub(crate) fn truncate(
         move |state, result| complete(state, inode, result, reply),
     );
     // This check also stops new inline invalidations of the file, so it comes as early as possible.
-    let Some(file) = state.files.get(inode).filter(|file| !file.is_resizable()) else {
+    let Some(file) = state.files.get(inode).filter(|file| !file.prepare_resize()) else {
         return submit(state, resize);
     };
     state.defer(Pool::Invalidate, move |state| match wait_for_inline_invalidations(&file) {
@@ -51,7 +51,7 @@ pub(crate) fn truncate(
 /// the cycle. It occurs at most once per file, since later invalidations use a dedicated thread.
 fn wait_for_inline_invalidations(file: &File) -> Result<(), Errno> {
     let started = Instant::now();
-    while !file.is_resizable() {
+    while !file.prepare_resize() {
         if started.elapsed() > INVALIDATION_TIMEOUT {
             return Err(Errno::INTR);
         }
@@ -69,9 +69,9 @@ fn submit(state: &Arc<MountState>, resize: Resize<Attr>) {
 
 fn attempt(
     state: &MountState,
-    backend: &Present,
+    backend: &Backend,
     inode: Inode,
-    changes: Changes,
+    changes: AttrChanges,
     timeout: Duration,
 ) -> AttemptResult<Attr> {
     let (file, info) = backend.refresh(inode)?;
@@ -79,7 +79,7 @@ fn attempt(
     if new != old {
         // The page cannot be revoked from the local page cache now, so only the daemon's frame is zeroed.
         let tail = old.min(new);
-        match eof::zero_tail(tail, timeout, |done| backend.pages.cut_tail(&file, tail, done)) {
+        match eof::zero_tail(tail, timeout, |done| backend.pager.truncate_tail(&file, tail, done)) {
             Err(AttemptError::Stalled(_)) if new < old => {
                 tracing::debug!(inode, "deferred zeroing the last page until the file is extended");
             }
@@ -105,9 +105,9 @@ fn complete(state: &MountState, inode: Inode, mut result: Result<Attr, Errno>, r
     let file = state.files.get(inode);
     if let Some(file) = &file {
         if failed {
-            file.forget_cut_in_kernel();
+            file.cancel_tail_truncation();
         } else if let Some(fast_path) = state.fast_path.get() {
-            fast_path.resized(inode, file.size());
+            fast_path.on_resize(inode, file.size());
         }
     }
     let guard = state.page_cache.lock_size(inode);

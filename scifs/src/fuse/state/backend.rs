@@ -13,82 +13,81 @@ use scios::node::AnyCluster;
 
 use crate::fuse::convert::{self, namespace_errno, pager_errno, pager_layout, unexpected_response};
 use crate::namespace::{
-    Answer, Attr, Changes, Command, FileInfo, Found, Inode, NameError, NamesClient, Query,
+    Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, NamespaceClient, NamespaceError, Query,
+    QueryResult,
 };
-use crate::pager::{Begun, File, PageFault, Pages};
-use crate::sync::futex::Waits;
+use crate::pager::{File, Pager, PagerError, PendingWrite};
+use crate::sync::futex::Futexes;
 use crate::sync::locks::Locks;
 
 /// The services of one incarnation. A request keeps the backend it started with, and fails if that
 /// incarnation ends.
 #[derive(Debug)]
-// RENAME: Backend
-pub struct Present {
-    // RENAME: namespace
-    pub names: Arc<NamesClient>,
-    // RENAME: pager
-    pub pages: Arc<Pages>,
+pub struct Backend {
+    pub namespace: Arc<NamespaceClient>,
+    pub pager: Arc<Pager>,
     /// Set when the first membership view arrives, like `futexes`.
     pub locks: OnceLock<Arc<Locks>>,
-    // RENAME: futexes
-    pub waits: OnceLock<Arc<Waits>>,
+    pub futexes: OnceLock<Arc<Futexes>>,
     pub cluster: Arc<AnyCluster>,
     pub memory: Arc<Memory>,
 }
 
-impl Present {
+impl Backend {
     pub(crate) fn locks(&self) -> Result<&Arc<Locks>, Errno> {
         self.locks.get().ok_or(Errno::IO)
     }
 
-    pub(crate) fn futexes(&self) -> Result<&Arc<Waits>, Errno> {
-        self.waits.get().ok_or(Errno::IO)
+    pub(crate) fn futexes(&self) -> Result<&Arc<Futexes>, Errno> {
+        self.futexes.get().ok_or(Errno::IO)
     }
 
     /// Runs a linearizable namespace query.
-    pub(crate) fn query(&self, query: &Query) -> Result<Found, Errno> {
-        self.names.ask(query).map_err(namespace_errno)
+    pub(crate) fn query(&self, query: &Query) -> Result<QueryResult, Errno> {
+        self.namespace.query(query).map_err(namespace_errno)
     }
 
     /// Commits a namespace command and returns its log index.
     pub(crate) fn commit(&self, command: &Command) -> Result<u64, Errno> {
-        Ok(self.names.run(command).map_err(namespace_errno)?.index)
+        Ok(self.namespace.run(command).map_err(namespace_errno)?.index)
     }
 
     /// Commits a command on one inode and returns the new attributes and the log index.
     pub(crate) fn commit_inode(&self, command: &Command) -> Result<(Attr, u64), Errno> {
-        let applied = self.names.run(command).map_err(namespace_errno)?;
-        match applied.answer {
-            Answer::Attr(attr) => Ok((attr, applied.index)),
+        let applied = self.namespace.run(command).map_err(namespace_errno)?;
+        match applied.result {
+            CommandResult::Attr(attr) => Ok((attr, applied.index)),
             _ => Err(unexpected_response("inode command")),
         }
     }
 
     pub(crate) fn attr(&self, inode: Inode) -> Result<Attr, Errno> {
-        convert::queried_attr(self.names.ask(&Query::GetAttr { inode }))
+        convert::queried_attr(self.namespace.query(&Query::GetAttr { inode }))
     }
 
-    pub(crate) fn set_attr(&self, inode: Inode, changes: Changes) -> Result<(Attr, u64), Errno> {
+    pub(crate) fn set_attr(&self, inode: Inode, changes: AttrChanges) -> Result<(Attr, u64), Errno> {
         self.commit_inode(&Command::SetAttr { inode, changes, now: convert::now() })
     }
 
     /// Checks the local replica for set-user-ID and set-group-ID bits, which another node may have set since
     /// the file was opened.
     pub(crate) fn is_setid(&self, inode: Inode) -> bool {
-        let result = self.names.local(&Query::GetAttr { inode });
-        matches!(result, Ok(Found::Attr(attr)) if attr.mode & 0o6000 != 0)
+        let result = self.namespace.query_local(&Query::GetAttr { inode });
+        matches!(result, Ok(QueryResult::Attr(attr)) if attr.mode & 0o6000 != 0)
     }
 
     /// Queries the current size and layout of a regular file and applies them to the pager.
     pub(crate) fn refresh(&self, inode: Inode) -> Result<(Arc<File>, FileInfo), Errno> {
         let query = Query::File { inode };
-        let (index, Found::File(info)) = self.names.ask_at(&query).map_err(namespace_errno)? else {
+        let (index, QueryResult::File(info)) =
+            self.namespace.query_with_index(&query).map_err(namespace_errno)?
+        else {
             return Err(unexpected_response("file"));
         };
-        let file = self.pages.file(inode).map_err(pager_errno)?;
+        let file = self.pager.file(inode).map_err(pager_errno)?;
         // Events were ignored until the pager knew the file, so the local replica may have newer changes.
-        match self.names.local_at(&query) {
-            Ok((newer, Found::File(info))) if newer > index => self.apply(&file, newer, &info),
+        match self.namespace.query_local_with_index(&query) {
+            Ok((newer, QueryResult::File(info))) if newer > index => self.apply(&file, newer, &info),
             _ => self.apply(&file, index, &info),
         }
         Ok((file, info))
@@ -102,9 +101,11 @@ impl Present {
     /// Refreshes a file from the local replica, which includes every command that this node has committed.
     pub(crate) fn refresh_local(&self, inode: Inode) -> Result<(Arc<File>, FileInfo), Errno> {
         // Register the file first, so that no event after the query is missed.
-        let file = self.pages.file(inode).map_err(pager_errno)?;
+        let file = self.pager.file(inode).map_err(pager_errno)?;
         let query = Query::File { inode };
-        let (index, Found::File(info)) = self.names.local_at(&query).map_err(namespace_errno)? else {
+        let (index, QueryResult::File(info)) =
+            self.namespace.query_local_with_index(&query).map_err(namespace_errno)?
+        else {
             return Err(unexpected_response("file"));
         };
         self.apply(&file, index, &info);
@@ -113,15 +114,15 @@ impl Present {
 
     /// Applies changes to a file, or its deletion, after the event thread has stopped.
     pub fn catch_up(&self, inode: Inode) {
-        match (self.names.local_at(&Query::File { inode }), self.pages.files().get(inode)) {
-            (Ok((index, Found::File(info))), Some(file)) => self.apply(&file, index, &info),
-            (Err(NameError::Refused(_)), _) => self.pages.forget(inode),
+        match (self.namespace.query_local_with_index(&Query::File { inode }), self.pager.files().get(inode)) {
+            (Ok((index, QueryResult::File(info))), Some(file)) => self.apply(&file, index, &info),
+            (Err(NamespaceError::Fs(_)), _) => self.pager.delete_file(inode),
             _ => {}
         }
     }
 
     fn apply(&self, file: &Arc<File>, index: u64, info: &FileInfo) {
-        self.pages.relayout(file, &pager_layout(&info.layout), (index, info.attr.size));
+        self.pager.apply_layout(file, &pager_layout(&info.layout), (index, info.attr.size));
     }
 
     /// Discards `pages` pages by changing the file's layout, which needs no free memory. A count of 0 means
@@ -152,11 +153,11 @@ impl Present {
         let status = self.cluster.status();
         for announcement in &status.announcements {
             if let Some(member) = status.view.member(announcement.member) {
-                self.pages.free_memory().set(member.number, announcement.free);
+                self.pager.free_memory().set(member.number, announcement.free);
             }
         }
         if let Some(local) = status.view.member(status.id) {
-            self.pages.free_memory().set(local.number, self.memory.status().free_bytes);
+            self.pager.free_memory().set(local.number, self.memory.status().free_bytes);
         }
     }
 }
@@ -164,21 +165,21 @@ impl Present {
 /// The backends of all incarnations that have not ended.
 #[derive(Default)]
 pub(crate) struct Backends {
-    by_incarnation: RwLock<BTreeMap<u64, Arc<Present>>>,
-    current: ArcSwapOption<Present>,
+    by_incarnation: RwLock<BTreeMap<u64, Arc<Backend>>>,
+    current: ArcSwapOption<Backend>,
 }
 
 impl Backends {
     /// Returns the backend for new requests. Fails with EIO while the node is rejoining the cluster.
-    pub(crate) fn current(&self) -> Result<Arc<Present>, Errno> {
+    pub(crate) fn current(&self) -> Result<Arc<Backend>, Errno> {
         self.current.load_full().ok_or(Errno::IO)
     }
 
-    pub(crate) fn get(&self, incarnation: u64) -> Option<Arc<Present>> {
+    pub(crate) fn get(&self, incarnation: u64) -> Option<Arc<Backend>> {
         self.by_incarnation.read().get(&incarnation).cloned()
     }
 
-    pub(crate) fn insert(&self, incarnation: u64, backend: Arc<Present>) {
+    pub(crate) fn insert(&self, incarnation: u64, backend: Arc<Backend>) {
         self.by_incarnation.write().insert(incarnation, backend);
     }
 
@@ -198,12 +199,12 @@ impl Backends {
 /// Exceeds all of the pager's internal timeouts.
 pub(crate) const PAGER_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) type PagerCallback<T> = Box<dyn FnOnce(Result<T, PageFault>) + Send>;
+pub(crate) type PagerCallback<T> = Box<dyn FnOnce(Result<T, PagerError>) + Send>;
 
 /// Starts a pager operation and returns a channel for its result.
 pub(crate) fn start<T: Send + 'static, R>(
     operation: impl FnOnce(PagerCallback<T>) -> R,
-) -> Receiver<Result<T, PageFault>> {
+) -> Receiver<Result<T, PagerError>> {
     let (sender, receiver) = bounded(1);
     operation(Box::new(move |result| {
         // The caller may have timed out.
@@ -222,12 +223,12 @@ pub(crate) fn block_on<T: Send + 'static, R>(
 /// Runs a cancellable write. Returns `None` on timeout, after which the write can no longer take effect.
 pub(crate) fn block_on_or_cancel(
     timeout: Duration,
-    write: impl FnOnce(PagerCallback<()>) -> Option<Begun>,
+    write: impl FnOnce(PagerCallback<()>) -> Option<PendingWrite>,
 ) -> Option<Result<(), Errno>> {
     let mut pending = None;
     let result = start(|done| pending = write(done)).recv_timeout(timeout).ok();
     if result.is_none() {
-        pending?.give_up();
+        pending?.cancel();
     }
     result.map(|result| result.map_err(pager_errno))
 }

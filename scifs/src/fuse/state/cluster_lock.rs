@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{RecvTimeoutError, bounded};
 use rustix::io::Errno;
 
-use super::backend::Present;
+use super::backend::Backend;
 use crate::namespace::Inode;
-use crate::sync::locks::{Kind, LockRequest, Locks, Range, Space};
+use crate::sync::locks::{Kind, LockRequest, LockSpace, Locks, Range};
 
 /// Distinguishes internal lock IDs from inode numbers.
 const INTERNAL: u64 = 1 << 62;
@@ -30,32 +30,31 @@ pub(crate) fn resize_lock_id(inode: Inode) -> u64 {
 }
 
 /// Holds an internal cluster-wide lock until it is dropped.
-// RENAME: ClusterLockGuard
-pub struct Turn {
+pub struct ClusterLockGuard {
     locks: Arc<Locks>,
     lock_id: u64,
     owner: u64,
 }
 
-impl fmt::Debug for Turn {
+impl fmt::Debug for ClusterLockGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterLockGuard").field("lock_id", &self.lock_id).finish_non_exhaustive()
     }
 }
 
-impl Drop for Turn {
+impl Drop for ClusterLockGuard {
     fn drop(&mut self) {
-        self.locks.release_owner(self.lock_id, Space::Flock, self.owner, || ());
+        self.locks.release_owner(self.lock_id, LockSpace::Flock, self.owner, || ());
     }
 }
 
-impl Present {
+impl Backend {
     /// Acquires an internal lock for a FUSE request and passes the guard to `done`. Does not block.
     pub(crate) fn acquire(
         &self,
         lock_id: u64,
         request_id: u64,
-        done: impl FnOnce(Result<Turn, Errno>) + Send + 'static,
+        done: impl FnOnce(Result<ClusterLockGuard, Errno>) + Send + 'static,
     ) {
         let locks = match self.locks() {
             Ok(locks) => locks,
@@ -64,7 +63,7 @@ impl Present {
         // FUSE request IDs are even, so an odd ID makes the wait uninterruptible.
         let owner = request_id | 1;
         let request = LockRequest {
-            space: Space::Flock,
+            space: LockSpace::Flock,
             owner,
             pid: 0,
             start: Range::ALL.start,
@@ -73,21 +72,20 @@ impl Present {
             wait: true,
             handle: 0,
         };
-        let guard = Turn { locks: Arc::clone(locks), lock_id, owner };
+        let guard = ClusterLockGuard { locks: Arc::clone(locks), lock_id, owner };
         locks.set(lock_id, request, owner, move |result| done(result.map(|()| guard)));
     }
 
     /// Blocks until no other node is leaving, so that pages are not handed over to a departing node. The lock
     /// ends with this node's membership. Returns `None` on timeout or loss of quorum.
-    // RENAME: acquire_leave_lock
-    pub fn wait_to_leave(&self) -> Option<Turn> {
+    pub fn acquire_leave_lock(&self) -> Option<ClusterLockGuard> {
         let (sender, receiver) = bounded(1);
         self.acquire(LEAVE_LOCK_ID, u64::MAX, move |guard| {
             // If the caller has timed out, dropping the guard releases the lock.
             let _ = sender.send(guard);
         });
         let started = Instant::now();
-        let keep_waiting = || self.cluster.may_act() && started.elapsed() < LEAVE_TIMEOUT;
+        let keep_waiting = || self.cluster.has_lease() && started.elapsed() < LEAVE_TIMEOUT;
         loop {
             match receiver.recv_timeout(LEASE_CHECK_INTERVAL) {
                 Err(RecvTimeoutError::Timeout) if keep_waiting() => {}

@@ -12,9 +12,9 @@ use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
 
-pub use self::backend::Present;
+pub use self::backend::Backend;
 pub(super) use self::backend::{Backends, PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
-pub use self::cluster_lock::Turn;
+pub use self::cluster_lock::ClusterLockGuard;
 pub(super) use self::cluster_lock::resize_lock_id;
 pub(super) use self::delegations::{DelegationPause, Delegations};
 use self::mtimes::Mtimes;
@@ -25,26 +25,26 @@ pub(super) use self::pools::Pool;
 use self::pools::Pools;
 use super::reply::{Reply, SendError, SendValue};
 use crate::namespace::Consistency;
-use crate::pager::{File, Files};
-use crate::vm::Attaching;
+use crate::pager::{File, FileTable};
+use crate::vm::FastPath;
 
 pub(super) struct MountState {
     /// The consistency model of new files.
     pub(super) consistency: Consistency,
-    pub(super) files: Arc<Files>,
+    pub(super) files: Arc<FileTable>,
     pub(super) backends: Backends,
     pub(super) open_files: OpenFiles,
     pub(super) page_cache: Arc<PageCache>,
     pub(super) pools: Pools,
     pub(super) mtimes: Mtimes,
     pub(super) delegations: Arc<Delegations>,
-    pub(super) fast_path: OnceLock<Arc<dyn Attaching>>,
+    pub(super) fast_path: OnceLock<Arc<dyn FastPath>>,
 }
 
 impl MountState {
     pub(super) fn new(
         consistency: Consistency,
-        files: Arc<Files>,
+        files: Arc<FileTable>,
         fuse_workers: usize,
         threads_per_pool: usize,
     ) -> Self {
@@ -79,7 +79,7 @@ impl MountState {
         self: &Arc<Self>,
         pool: Pool,
         reply: Reply<R>,
-        operation: impl FnOnce(&Self, &Present) -> Result<R::Value, Errno> + Send + 'static,
+        operation: impl FnOnce(&Self, &Backend) -> Result<R::Value, Errno> + Send + 'static,
     ) {
         self.defer(pool, |state| {
             reply.send(state.backends.current().and_then(|backend| operation(state, &backend)));
@@ -91,7 +91,7 @@ impl MountState {
         &self,
         fh: u64,
         reply: Reply<R>,
-        operation: impl FnOnce(Arc<Present>, Arc<Handle>, Reply<R>),
+        operation: impl FnOnce(Arc<Backend>, Arc<Handle>, Reply<R>),
     ) {
         match (self.backends.current(), self.live_handle(fh)) {
             (Ok(backend), Ok(handle)) => operation(backend, handle, reply),
@@ -102,13 +102,13 @@ impl MountState {
     /// Looks up an open file. Fails with ESTALE if the cluster has deleted it.
     pub(super) fn live_handle(&self, fh: u64) -> Result<Arc<Handle>, Errno> {
         let handle = self.open_files.get(fh)?;
-        if handle.file.is_gone() { Err(Errno::STALE) } else { Ok(handle) }
+        if handle.file.is_deleted() { Err(Errno::STALE) } else { Ok(handle) }
     }
 
     /// Lets fast-path and FUSE-path mappings reach the current end of the file.
     pub(super) fn extend_mappings(&self, file: &File) {
         if let Some(fast_path) = self.fast_path.get() {
-            fast_path.resized(file.inode(), file.size());
+            fast_path.on_resize(file.inode(), file.size());
         }
         let _guard = self.page_cache.lock_size(file.inode());
         self.page_cache.extend(file.inode(), file.size());

@@ -14,7 +14,7 @@ use fuser::{INodeNo, Notifier};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::fuse::workarounds::{SizeExtender, StoreNotifier, WritebackBarrier};
-use crate::pager::{File, ForKernel, KernelCache};
+use crate::pager::{File, KernelCache, PrefillPages};
 
 /// Inodes are hashed onto this many locks. A collision causes only a short wait.
 const LOCK_STRIPES: usize = 64;
@@ -92,7 +92,7 @@ impl PageCache {
 
     pub(crate) fn invalidate_file(&self, inode: u64) {
         // A length of 0 extends to the end of the file.
-        self.drop_pages(inode, 0, 0);
+        self.invalidate(inode, 0, 0);
     }
 
     /// Prepares the writeback barrier when a page of a writable file enters the cache.
@@ -125,7 +125,7 @@ fn stripe<T>(locks: &[T; LOCK_STRIPES], inode: u64) -> &T {
 }
 
 impl KernelCache for PageCache {
-    fn drop_pages(&self, inode: u64, offset: u64, bytes: u64) {
+    fn invalidate(&self, inode: u64, offset: u64, bytes: u64) {
         self.notify("inval_inode", inode, |connection| {
             // Wait for pages that have been granted but not yet stored.
             drop(stripe(&self.prefill_locks, inode).write());
@@ -133,14 +133,14 @@ impl KernelCache for PageCache {
         });
     }
 
-    fn take_pages(&self, file: &Arc<File>, offset: u64, bytes: u64) {
-        self.drop_pages(file.inode(), offset, bytes);
+    fn invalidate_writable(&self, file: &Arc<File>, offset: u64, bytes: u64) {
+        self.invalidate(file.inode(), offset, bytes);
         if let Some(barrier) = self.barrier.get() {
             barrier.wait(file.inode(), offset, bytes);
         }
     }
 
-    fn give(&self, inode: u64, grant: &mut dyn FnMut() -> Option<ForKernel>) {
+    fn prefill(&self, inode: u64, grant: &mut dyn FnMut() -> Option<PrefillPages>) {
         self.notify("store", inode, |connection| {
             // A pending invalidation has priority.
             let Some(_guard) = stripe(&self.prefill_locks, inode).try_read() else { return Ok(()) };

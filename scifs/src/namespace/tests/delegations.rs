@@ -4,17 +4,17 @@ use super::*;
 
 const PAGE: u64 = 4096;
 
-fn delegated_file(author: u32) -> Make {
-    Make::File { consistency: Consistency::Strict, address: None, size: 0, author: Some(author) }
+fn delegated_file(delegate: u32) -> NewInode {
+    NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: Some(delegate) }
 }
 
-fn report(inode: Inode, size: u64, stays: bool) -> Wrote {
-    Wrote { inode, written: None, size, index: u64::MAX, stays }
+fn report(inode: Inode, size: u64, keep_delegation: bool) -> WriteReport {
+    WriteReport { inode, written: None, size, index: u64::MAX, keep_delegation }
 }
 
-fn query_size(log: &Log, inode: Inode, member: u32) -> Result<u64, Refusal> {
+fn query_size(log: &Log, inode: Inode, member: u32) -> Result<u64, FsError> {
     match log.namespace.query_for(&Query::GetAttr { inode }, || Some(member))? {
-        Found::Attr(attr) => Ok(attr.size),
+        QueryResult::Attr(attr) => Ok(attr.size),
         other => panic!("{other:?}"),
     }
 }
@@ -24,12 +24,12 @@ fn only_the_holder_can_query_a_delegated_size() {
     let mut log = Log::new();
     let inode = log.create_in(ROOT, "f", delegated_file(1));
     assert_eq!(query_size(&log, inode, 1), Ok(0));
-    let rejected = Err(Refusal::SizeDelegated { holder: 1, inode });
+    let rejected = Err(FsError::SizeDelegated { holder: 1, inode });
     assert_eq!(query_size(&log, inode, 2), rejected);
-    log.run(&Command::Wrote { member: 1, files: vec![report(inode, 100, true)] }).unwrap();
+    log.run(&Command::ReportWrites { member: 1, files: vec![report(inode, 100, true)] }).unwrap();
     assert_eq!(log.events, [Event::Grown { inode, size: 100 }]);
     assert_eq!(query_size(&log, inode, 2), rejected);
-    log.run(&Command::Wrote { member: 1, files: vec![report(inode, 70, false)] }).unwrap();
+    log.run(&Command::ReportWrites { member: 1, files: vec![report(inode, 70, false)] }).unwrap();
     assert_eq!(query_size(&log, inode, 2), Ok(100));
 }
 
@@ -37,8 +37,11 @@ fn only_the_holder_can_query_a_delegated_size() {
 fn size_report_from_a_non_holder_is_ignored() {
     let mut log = Log::new();
     let inode = log.create_in(ROOT, "f", delegated_file(1));
-    log.run(&Command::Wrote { member: 2, files: vec![report(inode, 100, false), report(77, 1, false)] })
-        .unwrap();
+    log.run(&Command::ReportWrites {
+        member: 2,
+        files: vec![report(inode, 100, false), report(77, 1, false)],
+    })
+    .unwrap();
     assert_eq!(query_size(&log, inode, 1), Ok(0));
     assert!(log.namespace.holds_delegation(inode, 1));
 }
@@ -47,13 +50,13 @@ fn size_report_from_a_non_holder_is_ignored() {
 fn address_and_delegation_are_mutually_exclusive() {
     let mut log = Log::new();
     let inode = log.create_in(ROOT, "f", delegated_file(1));
-    let rejected = Err(Refusal::SizeDelegated { holder: 1, inode });
+    let rejected = Err(FsError::SizeDelegated { holder: 1, inode });
     assert_eq!(log.run(&Command::AssignAddress { inode }), rejected);
     assert_eq!(log.set_xattr(inode, XATTR_CONSISTENCY, b"lazy"), rejected);
-    log.run(&Command::Wrote { member: 1, files: vec![report(inode, 0, false)] }).unwrap();
+    log.run(&Command::ReportWrites { member: 1, files: vec![report(inode, 0, false)] }).unwrap();
     log.run(&Command::AssignAddress { inode }).unwrap();
     let now = log.now();
-    log.attr(&Command::Grow { inode, size: 1, author: Some(1), now });
+    log.attr(&Command::Grow { inode, size: 1, delegate: Some(1), now });
     assert!(!log.namespace.holds_delegation(inode, 1));
 }
 
@@ -62,11 +65,11 @@ fn unreported_writes_of_a_failed_holder_are_discarded() {
     let mut log = Log::new();
     let inode = log.file("f");
     let now = log.now();
-    log.attr(&Command::Grow { inode, size: PAGE + 1, author: Some(2), now });
+    log.attr(&Command::Grow { inode, size: PAGE + 1, delegate: Some(2), now });
     let other = log.create_in(ROOT, "g", delegated_file(1));
     let events = log.namespace.set_members([1].into());
     let layout = Layout { pieces: pieces(&[(0, 0), (2, 1)]) };
-    assert_eq!(events, [Event::Relaid { inode, size: PAGE + 1, layout }]);
+    assert_eq!(events, [Event::LayoutChanged { inode, size: PAGE + 1, layout }]);
     assert_eq!(query_size(&log, inode, 1), Ok(PAGE + 1));
     assert!(log.namespace.holds_delegation(other, 1));
 }
@@ -75,13 +78,13 @@ fn unreported_writes_of_a_failed_holder_are_discarded() {
 fn size_report_older_than_a_truncate_is_ignored() {
     let mut log = Log::new();
     let inode = log.create_in(ROOT, "f", delegated_file(1));
-    let late = Wrote { index: log.index, ..report(inode, 100, true) };
-    log.run(&Command::Wrote { member: 1, files: vec![late] }).unwrap();
+    let late = WriteReport { index: log.index, ..report(inode, 100, true) };
+    log.run(&Command::ReportWrites { member: 1, files: vec![late] }).unwrap();
     log.resize(inode, 0).unwrap();
-    log.run(&Command::Wrote { member: 1, files: vec![late] }).unwrap();
+    log.run(&Command::ReportWrites { member: 1, files: vec![late] }).unwrap();
     assert_eq!(query_size(&log, inode, 1), Ok(0));
-    let next = Wrote { index: log.index, ..late };
-    log.run(&Command::Wrote { member: 1, files: vec![next] }).unwrap();
+    let next = WriteReport { index: log.index, ..late };
+    log.run(&Command::ReportWrites { member: 1, files: vec![next] }).unwrap();
     assert_eq!(query_size(&log, inode, 1), Ok(100));
 }
 
@@ -90,12 +93,12 @@ fn delegation_request_does_not_displace_the_holder() {
     let mut log = Log::new();
     let inode = log.create_in(ROOT, "f", delegated_file(1));
     let now = log.now();
-    log.attr(&Command::Grow { inode, size: 0, author: Some(2), now });
+    log.attr(&Command::Grow { inode, size: 0, delegate: Some(2), now });
     assert!(log.namespace.holds_delegation(inode, 1));
     let punch = Command::Punch { inode, first_page: 0, pages: 0, now };
     assert_eq!(
         log.run(&punch),
-        Err(Refusal::SizeDelegated { holder: 1, inode }),
+        Err(FsError::SizeDelegated { holder: 1, inode }),
         "the holder may have written past EOF"
     );
 }
@@ -106,7 +109,7 @@ fn deletion_ends_the_delegation() {
     let inode = log.create_in(ROOT, "f", delegated_file(1));
     log.unlink("f").unwrap();
     for member in [1, 2] {
-        log.run(&Command::LetGo { member, inodes: vec![inode] }).unwrap();
+        log.run(&Command::ReleaseOrphans { member, inodes: vec![inode] }).unwrap();
     }
     assert!(!log.namespace.holds_delegation(inode, 1));
 }

@@ -14,7 +14,7 @@ fn truncate_starts_a_new_generation_past_eof() {
     log.resize(inode, 3 * PAGE + 1).unwrap();
     assert_eq!(log.info(inode).layout.pieces, pieces(&[(0, 0), (4, 1)]));
     let layout = log.info(inode).layout;
-    assert_eq!(log.events, [Event::Relaid { inode, size: 3 * PAGE + 1, layout }]);
+    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 3 * PAGE + 1, layout }]);
     log.resize(inode, 10 * PAGE).unwrap();
     log.resize(inode, PAGE).unwrap();
     assert_eq!(log.info(inode).layout.pieces, pieces(&[(0, 0), (1, 2)]));
@@ -29,7 +29,7 @@ fn truncate_within_the_last_page_keeps_the_layout_but_emits_an_event() {
     log.resize(inode, 5000).unwrap();
     log.resize(inode, 4097).unwrap();
     let layout = Layout::default();
-    assert_eq!(log.events, [Event::Relaid { inode, size: 4097, layout }]);
+    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 4097, layout }]);
 }
 
 #[test]
@@ -72,10 +72,10 @@ fn layout_matches_a_per_page_model() {
     let (mut model, mut size, mut seed) = (vec![0u32; 64], 0u64, 7u64);
     for _ in 0..2000 {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        let (what, a, b) = (seed >> 62, (seed >> 40) % 64, (seed >> 20) % 64);
+        let (kind, a, b) = (seed >> 62, (seed >> 40) % 64, (seed >> 20) % 64);
         let before = log.info(inode).layout;
         let mut fresh = [false; 64];
-        if what < 2 {
+        if kind < 2 {
             if a < size {
                 fresh[a as usize..].fill(true);
             }
@@ -113,7 +113,7 @@ fn layout_is_bounded_and_truncate_to_zero_resets_it() {
             .answer
             .err()
     });
-    assert_eq!(full, Some(Refusal::LayoutFull));
+    assert_eq!(full, Some(FsError::LayoutFull));
     assert!(log.info(inode).layout.pieces.len() <= PIECES_MAX);
     log.resize(inode, 0).unwrap();
     assert_eq!(log.info(inode).layout.pieces.len(), 1);
@@ -124,10 +124,10 @@ fn grow_never_shrinks_a_file() {
     let mut log = Log::new();
     let inode = log.file("f");
     let now = log.now();
-    assert_eq!(log.attr(&Command::Grow { inode, size: 100, author: None, now }).size, 100);
-    assert_eq!(log.attr(&Command::Grow { inode, size: 50, author: None, now }).size, 100);
+    assert_eq!(log.attr(&Command::Grow { inode, size: 100, delegate: None, now }).size, 100);
+    assert_eq!(log.attr(&Command::Grow { inode, size: 50, delegate: None, now }).size, 100);
     assert!(log.events.is_empty());
-    assert_eq!(log.attr(&Command::Grow { inode, size: 111, author: None, now }).size, 111);
+    assert_eq!(log.attr(&Command::Grow { inode, size: 111, delegate: None, now }).size, 111);
     assert_eq!(log.events, [Event::Grown { inode, size: 111 }]);
 }
 
@@ -138,24 +138,24 @@ fn file_size_is_limited() {
     let now = log.now();
     log.resize(inode, FILE_BYTES_MAX).unwrap();
     assert_eq!(
-        log.run(&Command::Grow { inode, size: FILE_BYTES_MAX + 1, author: None, now }),
-        Err(Refusal::FileTooLarge)
+        log.run(&Command::Grow { inode, size: FILE_BYTES_MAX + 1, delegate: None, now }),
+        Err(FsError::FileTooLarge)
     );
-    assert_eq!(log.resize(inode, u64::MAX), Err(Refusal::FileTooLarge));
+    assert_eq!(log.resize(inode, u64::MAX), Err(FsError::FileTooLarge));
 }
 
 #[test]
 fn only_regular_files_can_be_resized() {
     let mut log = Log::new();
-    let directory = log.create_in(ROOT, "d", Make::Directory);
-    let link = log.create_in(ROOT, "l", Make::SymLink { target: b"f".to_vec() });
-    assert_eq!(log.resize(directory, 0), Err(Refusal::IsDirectory));
-    assert_eq!(log.resize(link, 0), Err(Refusal::WrongKind));
+    let directory = log.create_in(ROOT, "d", NewInode::Directory);
+    let link = log.create_in(ROOT, "l", NewInode::SymLink { target: b"f".to_vec() });
+    assert_eq!(log.resize(directory, 0), Err(FsError::IsDirectory));
+    assert_eq!(log.resize(link, 0), Err(FsError::WrongKind));
 }
 
 fn report(log: &mut Log, inode: Inode, written: Time) -> Attr {
-    let report = Wrote { inode, written: Some(written), size: 0, index: 0, stays: false };
-    log.run(&Command::Wrote { member: 1, files: vec![report] }).unwrap();
+    let report = WriteReport { inode, written: Some(written), size: 0, index: 0, keep_delegation: false };
+    log.run(&Command::ReportWrites { member: 1, files: vec![report] }).unwrap();
     log.get_attr(inode).unwrap()
 }
 
@@ -167,7 +167,7 @@ fn late_write_report_does_not_override_newer_timestamps() {
     let attr = report(&mut log, inode, written);
     assert_eq!((attr.mtime, attr.ctime), (written, written));
     let (set, now) = (Time { seconds: 5, nanos: 5 }, Time { seconds: START + 60, nanos: 0 });
-    let changes = Changes { mtime: Some(set), ..Changes::default() };
+    let changes = AttrChanges { mtime: Some(set), ..AttrChanges::default() };
     log.attr(&Command::SetAttr { inode, changes, now });
     let attr = report(&mut log, inode, Time { seconds: START + 55, nanos: 0 });
     assert_eq!((attr.mtime, attr.ctime), (set, now));
@@ -175,7 +175,7 @@ fn late_write_report_does_not_override_newer_timestamps() {
     let (written, later) = [65, 70].map(|after| Time { seconds: START + after, nanos: 0 }).into();
     log.attr(&Command::SetAttr {
         inode,
-        changes: Changes { mode: Some(0o600), ..Changes::default() },
+        changes: AttrChanges { mode: Some(0o600), ..AttrChanges::default() },
         now: later,
     });
     let attr = report(&mut log, inode, written);
@@ -189,20 +189,20 @@ fn link_count_is_limited() {
     log.namespace.node_mut(inode).unwrap().links = LINKS_MAX;
     let now = log.now();
     let link = Command::Link { inode, parent: ROOT, name: b"g".to_vec(), now };
-    assert_eq!(log.run(&link), Err(Refusal::TooManyLinks));
+    assert_eq!(log.run(&link), Err(FsError::TooManyLinks));
 }
 
 #[test]
 fn full_snapshot_budget_rejects_additions_until_a_file_is_deleted() {
     let mut log = Log::new();
-    log.create_in(ROOT, "old", Make::SymLink { target: vec![b't'; TARGET_BYTES_MAX] });
+    log.create_in(ROOT, "old", NewInode::SymLink { target: vec![b't'; TARGET_BYTES_MAX] });
     // Simulate a nearly full namespace.
     log.namespace.weight = STATE_BYTES_MAX - 1000;
     let (name, now, target) = (b"new".to_vec(), log.now(), vec![b't'; 1000]);
-    let what = Make::SymLink { target };
-    let create = Command::Make { parent: ROOT, name, what, mode: 0o777, uid: 0, gid: 0, now };
-    assert_eq!(log.run(&create), Err(Refusal::StateFull));
-    assert_eq!(log.set_xattr(ROOT, b"trusted.a", &[0; 1000]), Err(Refusal::StateFull));
+    let kind = NewInode::SymLink { target };
+    let create = Command::Create { parent: ROOT, name, kind, mode: 0o777, uid: 0, gid: 0, now };
+    assert_eq!(log.run(&create), Err(FsError::StateFull));
+    assert_eq!(log.set_xattr(ROOT, b"trusted.a", &[0; 1000]), Err(FsError::StateFull));
     log.unlink("old").unwrap();
     log.namespace.set_members([].into());
     log.attr(&create);

@@ -21,7 +21,7 @@ const START: i64 = 1000;
 impl Log {
     fn new() -> Self {
         let now = Time { seconds: START, nanos: 0 };
-        let mut namespace = Namespace::new(&Founding { uid: 0, gid: 0, mode: 0o755, now });
+        let mut namespace = Namespace::new(&RootAttrs { uid: 0, gid: 0, mode: 0o755, now });
         assert!(namespace.set_members([1, 2].into()).is_empty());
         Self { namespace, index: 0, events: Vec::new() }
     }
@@ -31,7 +31,7 @@ impl Log {
         Time { seconds: START + 1 + self.index as i64, nanos: 0 }
     }
 
-    fn run(&mut self, command: &Command) -> Result<Answer, Refusal> {
+    fn run(&mut self, command: &Command) -> Result<CommandResult, FsError> {
         self.index += 1;
         let before = self.namespace.clone();
         let done = self.namespace.apply(self.index, command);
@@ -47,52 +47,52 @@ impl Log {
 
     fn attr(&mut self, command: &Command) -> Attr {
         match self.run(command) {
-            Ok(Answer::Attr(attr)) => attr,
+            Ok(CommandResult::Attr(attr)) => attr,
             other => panic!("{command:?}: {other:?}"),
         }
     }
 
-    fn create_in(&mut self, parent: Inode, name: &str, what: Make) -> Inode {
+    fn create_in(&mut self, parent: Inode, name: &str, kind: NewInode) -> Inode {
         let (name, now) = (name.into(), self.now());
-        self.attr(&Command::Make { parent, name, what, mode: 0o644, uid: 1, gid: 1, now }).inode
+        self.attr(&Command::Create { parent, name, kind, mode: 0o644, uid: 1, gid: 1, now }).inode
     }
 
     fn file(&mut self, name: &str) -> Inode {
         self.create_in(ROOT, name, empty_file())
     }
 
-    fn resize(&mut self, inode: Inode, size: u64) -> Result<Answer, Refusal> {
-        let (changes, now) = (Changes { size: Some(size), ..Changes::default() }, self.now());
+    fn resize(&mut self, inode: Inode, size: u64) -> Result<CommandResult, FsError> {
+        let (changes, now) = (AttrChanges { size: Some(size), ..AttrChanges::default() }, self.now());
         self.run(&Command::SetAttr { inode, changes, now })
     }
 
-    fn unlink(&mut self, name: &str) -> Result<Answer, Refusal> {
+    fn unlink(&mut self, name: &str) -> Result<CommandResult, FsError> {
         let (name, now) = (name.into(), self.now());
         self.run(&Command::Unlink { parent: ROOT, name, now })
     }
 
-    fn set_xattr(&mut self, inode: Inode, name: &[u8], value: &[u8]) -> Result<Answer, Refusal> {
+    fn set_xattr(&mut self, inode: Inode, name: &[u8], value: &[u8]) -> Result<CommandResult, FsError> {
         let (name, value, now) = (name.to_vec(), value.to_vec(), self.now());
-        self.run(&Command::SetXattr { inode, name, value, setting: Setting::Either, now })
+        self.run(&Command::SetXattr { inode, name, value, mode: XattrMode::Either, now })
     }
 
-    fn get_attr(&self, inode: Inode) -> Result<Attr, Refusal> {
+    fn get_attr(&self, inode: Inode) -> Result<Attr, FsError> {
         match self.namespace.query(&Query::GetAttr { inode })? {
-            Found::Attr(attr) => Ok(attr),
+            QueryResult::Attr(attr) => Ok(attr),
             other => panic!("{other:?}"),
         }
     }
 
     fn info(&self, inode: Inode) -> FileInfo {
         match self.namespace.query(&Query::File { inode }) {
-            Ok(Found::File(info)) => info,
+            Ok(QueryResult::File(info)) => info,
             other => panic!("{other:?}"),
         }
     }
 }
 
-fn empty_file() -> Make {
-    Make::File { consistency: Consistency::Strict, address: None, size: 0, author: None }
+fn empty_file() -> NewInode {
+    NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: None }
 }
 
 fn pieces(list: &[(u32, u32)]) -> Vec<Piece> {

@@ -7,17 +7,17 @@ fn orphan_survives_until_every_member_releases_it() {
     let mut log = Log::new();
     let inode = log.file("f");
     let attr = log.unlink("f").unwrap();
-    assert!(matches!(attr, Answer::Attr(attr) if attr.links == 0));
+    assert!(matches!(attr, CommandResult::Attr(attr) if attr.links == 0));
     assert_eq!(log.events, [Event::Orphaned { inode }]);
     log.resize(inode, 5000).unwrap();
-    let release_orphans = |member| Command::LetGo { member, inodes: vec![inode] };
+    let release_orphans = |member| Command::ReleaseOrphans { member, inodes: vec![inode] };
     log.run(&release_orphans(2)).unwrap();
     log.run(&release_orphans(2)).unwrap();
     assert!(log.events.is_empty());
     assert_eq!(log.namespace.held_by(1).collect::<Vec<_>>(), [inode]);
     log.run(&release_orphans(1)).unwrap();
     assert_eq!(log.events, [Event::Deleted { inode }]);
-    assert_eq!(log.get_attr(inode), Err(Refusal::Gone));
+    assert_eq!(log.get_attr(inode), Err(FsError::Stale));
     log.run(&release_orphans(1)).unwrap();
 }
 
@@ -27,7 +27,7 @@ fn departed_and_new_members_hold_no_orphans() {
     let inode = log.file("f");
     log.unlink("f").unwrap();
     assert!(log.namespace.set_members([1, 2, 3].into()).is_empty());
-    log.run(&Command::LetGo { member: 1, inodes: vec![inode] }).unwrap();
+    log.run(&Command::ReleaseOrphans { member: 1, inodes: vec![inode] }).unwrap();
     assert_eq!(log.namespace.set_members([1, 3].into()), [Event::Deleted { inode }]);
 }
 
@@ -36,7 +36,7 @@ fn releasing_a_linked_inode_has_no_effect() {
     let mut log = Log::new();
     let inode = log.file("f");
     for member in [1, 2] {
-        log.run(&Command::LetGo { member, inodes: vec![inode, 99] }).unwrap();
+        log.run(&Command::ReleaseOrphans { member, inodes: vec![inode, 99] }).unwrap();
     }
     assert_eq!(log.get_attr(inode).map(|attr| attr.links), Ok(1));
 }
@@ -48,7 +48,7 @@ fn orphan_cannot_be_relinked() {
     log.unlink("f").unwrap();
     let now = log.now();
     let link = Command::Link { inode, parent: ROOT, name: b"g".to_vec(), now };
-    assert_eq!(log.run(&link), Err(Refusal::NotFound));
+    assert_eq!(log.run(&link), Err(FsError::NotFound));
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn rename_orphans_the_replaced_inode() {
     let (new, old) = (log.file("new"), log.file("old"));
     let now = log.now();
     let (name, new_name) = (b"new".to_vec(), b"old".to_vec());
-    let how = Renaming::Replace;
-    let rename = Command::Rename { parent: ROOT, name, new_parent: ROOT, new_name, how, now };
+    let mode = RenameMode::Replace;
+    let rename = Command::Rename { parent: ROOT, name, new_parent: ROOT, new_name, mode, now };
     assert_eq!(log.attr(&rename).inode, new);
     assert_eq!(log.events, [Event::Orphaned { inode: old }]);
 }
@@ -66,14 +66,14 @@ fn rename_orphans_the_replaced_inode() {
 #[test]
 fn removed_directory_is_readable_but_rejects_creation() {
     let mut log = Log::new();
-    let directory = log.create_in(ROOT, "d", Make::Directory);
+    let directory = log.create_in(ROOT, "d", NewInode::Directory);
     let now = log.now();
     log.attr(&Command::RmDir { parent: ROOT, name: b"d".to_vec(), now });
     let list = log.namespace.query(&Query::ReadDir { inode: directory, after: 0, max: 9 });
-    assert_eq!(list, Ok(Found::Entries(Vec::new())));
-    let (name, what) = (b"x".to_vec(), empty_file());
-    let create = Command::Make { parent: directory, name, what, mode: 0, uid: 0, gid: 0, now };
-    assert_eq!(log.run(&create), Err(Refusal::NotFound));
+    assert_eq!(list, Ok(QueryResult::Entries(Vec::new())));
+    let (name, kind) = (b"x".to_vec(), empty_file());
+    let create = Command::Create { parent: directory, name, kind, mode: 0, uid: 0, gid: 0, now };
+    assert_eq!(log.run(&create), Err(FsError::NotFound));
 }
 
 #[test]

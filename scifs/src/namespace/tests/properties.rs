@@ -5,17 +5,18 @@ use crate::namespace::limits::*;
 
 const AT: u64 = ADDRESS_FIRST + (1 << 40);
 
-fn assign_address(log: &mut Log, inode: Inode) -> Result<u64, Refusal> {
+fn assign_address(log: &mut Log, inode: Inode) -> Result<u64, FsError> {
     match log.run(&Command::AssignAddress { inode })? {
-        Answer::Address(address) => Ok(address),
+        CommandResult::Address(address) => Ok(address),
         other => panic!("{other:?}"),
     }
 }
 
-fn create_at(log: &mut Log, name: &str, address: u64, size: u64) -> Result<Answer, Refusal> {
-    let what = Make::File { consistency: Consistency::Lazy, address: Some(address), size, author: None };
+fn create_at(log: &mut Log, name: &str, address: u64, size: u64) -> Result<CommandResult, FsError> {
+    let kind =
+        NewInode::File { consistency: Consistency::Lazy, address: Some(address), size, delegate: None };
     let (name, now) = (name.into(), log.now());
-    log.run(&Command::Make { parent: ROOT, name, what, mode: 0o600, uid: 0, gid: 0, now })
+    log.run(&Command::Create { parent: ROOT, name, kind, mode: 0o600, uid: 0, gid: 0, now })
 }
 
 #[test]
@@ -38,11 +39,11 @@ fn create_at_a_fixed_address_reserves_the_full_size() {
     let inode = 2;
     assert_eq!(
         create_at(&mut log, "g", end - ADDRESS_UNIT, 1),
-        Err(Refusal::Overlaps { address: AT, inode })
+        Err(FsError::Overlaps { address: AT, inode })
     );
     create_at(&mut log, "g", end, 1).unwrap();
     let refused = log.resize(inode, (1 << 30) + 1);
-    assert_eq!(refused, Err(Refusal::GrowthBlocked { address: end, inode: 3 }));
+    assert_eq!(refused, Err(FsError::GrowthBlocked { address: end, inode: 3 }));
     assert_eq!(refused.map_err(|error| error.errno()), Err(rustix::io::Errno::FBIG));
 }
 
@@ -75,8 +76,8 @@ fn properties_change_only_while_a_file_is_empty() {
     log.set_xattr(inode, XATTR_ADDRESS, (AT + ADDRESS_UNIT).to_string().as_bytes()).unwrap();
     assert_eq!(assign_address(&mut log, inode), Ok(AT + ADDRESS_UNIT));
     log.resize(inode, 1).unwrap();
-    assert_eq!(log.set_xattr(inode, XATTR_CONSISTENCY, b"strict"), Err(Refusal::NotEmptyFile));
-    assert_eq!(log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes()), Err(Refusal::NotEmptyFile));
+    assert_eq!(log.set_xattr(inode, XATTR_CONSISTENCY, b"strict"), Err(FsError::NotEmptyFile));
+    assert_eq!(log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes()), Err(FsError::NotEmptyFile));
     log.resize(inode, 0).unwrap();
     log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes()).unwrap();
 }
@@ -88,13 +89,13 @@ fn invalid_properties_are_rejected() {
     for bad in
         [&b""[..], b"0x", b"-1", b"0x1", b"nonsense", b"0x200000001000", b"0xffffffffffffffffff", b"+0x1"]
     {
-        assert_eq!(log.set_xattr(inode, XATTR_ADDRESS, bad), Err(Refusal::BadAddress), "{bad:?}");
+        assert_eq!(log.set_xattr(inode, XATTR_ADDRESS, bad), Err(FsError::BadAddress), "{bad:?}");
     }
-    assert_eq!(log.set_xattr(inode, XATTR_CONSISTENCY, b"loose"), Err(Refusal::BadConsistency));
-    assert_eq!(log.set_xattr(inode, b"user.scifs.colour", b"red"), Err(Refusal::UnknownProperty));
+    assert_eq!(log.set_xattr(inode, XATTR_CONSISTENCY, b"loose"), Err(FsError::BadConsistency));
+    assert_eq!(log.set_xattr(inode, b"user.scifs.colour", b"red"), Err(FsError::UnknownProperty));
     create_at(&mut log, "g", AT, 1).unwrap();
     let taken = log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes());
-    assert_eq!(taken, Err(Refusal::Overlaps { address: AT, inode: 3 }));
+    assert_eq!(taken, Err(FsError::Overlaps { address: AT, inode: 3 }));
     assert_eq!(log.info(inode).address, None);
 }
 
@@ -102,21 +103,24 @@ fn invalid_properties_are_rejected() {
 fn xattr_sizes_and_namespaces_are_restricted() {
     let mut log = Log::new();
     let inode = log.file("f");
-    assert_eq!(log.set_xattr(inode, b"system.posix_acl_access", b"x"), Err(Refusal::XattrUnsupported));
-    assert_eq!(log.set_xattr(inode, b"other.x", b"x"), Err(Refusal::XattrUnsupported));
+    assert_eq!(log.set_xattr(inode, b"system.posix_acl_access", b"x"), Err(FsError::XattrUnsupported));
+    assert_eq!(log.set_xattr(inode, b"other.x", b"x"), Err(FsError::XattrUnsupported));
     let long = vec![0; XATTR_VALUE_BYTES_MAX + 1];
-    assert_eq!(log.set_xattr(inode, b"user.a", &long), Err(Refusal::XattrTooLong));
+    assert_eq!(log.set_xattr(inode, b"user.a", &long), Err(FsError::XattrTooLong));
     for name in [b"user.a", b"user.b"] {
         log.set_xattr(inode, name, &long[1..]).unwrap();
     }
-    assert_eq!(log.set_xattr(inode, b"user.c", &long[1..]), Err(Refusal::XattrsFull));
+    assert_eq!(log.set_xattr(inode, b"user.c", &long[1..]), Err(FsError::XattrsFull));
     log.set_xattr(inode, b"user.a", b"short").unwrap();
     log.set_xattr(inode, b"security.c", &long[1..]).unwrap();
     let names = log.namespace.query(&Query::ListXattr { inode });
-    assert_eq!(names, Ok(Found::XattrNames(vec![b"security.c".into(), b"user.a".into(), b"user.b".into()])));
+    assert_eq!(
+        names,
+        Ok(QueryResult::XattrNames(vec![b"security.c".into(), b"user.a".into(), b"user.b".into()]))
+    );
     let now = log.now();
     let remove = Command::RemoveXattr { inode, name: XATTR_ADDRESS.to_vec(), now };
-    assert_eq!(log.run(&remove), Err(Refusal::XattrFixed));
+    assert_eq!(log.run(&remove), Err(FsError::XattrFixed));
 }
 
 #[test]
@@ -124,12 +128,12 @@ fn overlong_and_invalid_names_are_rejected() {
     let mut log = Log::new();
     let long = vec![b'x'; NAME_BYTES_MAX + 1];
     for (name, error) in [
-        (&long[..], Refusal::NameTooLong),
-        (b"", Refusal::BadName),
-        (b".", Refusal::BadName),
-        (b"..", Refusal::BadName),
-        (b"a/b", Refusal::BadName),
-        (b"a\0", Refusal::BadName),
+        (&long[..], FsError::NameTooLong),
+        (b"", FsError::BadName),
+        (b".", FsError::BadName),
+        (b"..", FsError::BadName),
+        (b"a/b", FsError::BadName),
+        (b"a\0", FsError::BadName),
     ] {
         let (name, now) = (name.to_vec(), log.now());
         assert_eq!(log.run(&Command::Unlink { parent: ROOT, name, now }), Err(error));

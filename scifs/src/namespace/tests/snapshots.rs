@@ -6,7 +6,7 @@ use crate::namespace::limits::*;
 /// Builds a namespace with various inode types, orphans and a delegation.
 fn sample() -> Log {
     let mut log = Log::new();
-    let directory = log.create_in(ROOT, "d", Make::Directory);
+    let directory = log.create_in(ROOT, "d", NewInode::Directory);
     let file = log.create_in(directory, "f", empty_file());
     log.resize(file, 100_000).unwrap();
     log.resize(file, 5000).unwrap();
@@ -14,19 +14,19 @@ fn sample() -> Log {
     log.set_xattr(file, b"user.a", b"value").unwrap();
     let now = log.now();
     log.attr(&Command::Link { inode: file, parent: ROOT, name: b"second".to_vec(), now });
-    log.create_in(ROOT, "l", Make::SymLink { target: b"d/f".to_vec() });
+    log.create_in(ROOT, "l", NewInode::SymLink { target: b"d/f".to_vec() });
     for (name, kind) in [("p", Special::Fifo), ("s", Special::Socket), ("c", Special::CharDevice)] {
-        log.create_in(ROOT, name, Make::Special { kind, device: 0x0103 });
+        log.create_in(ROOT, name, NewInode::Special { kind, device: 0x0103 });
     }
     log.file("orphan");
     log.unlink("orphan").unwrap();
-    log.run(&Command::LetGo { member: 1, inodes: vec![8] }).unwrap();
+    log.run(&Command::ReleaseOrphans { member: 1, inodes: vec![8] }).unwrap();
     log.create_in(
         directory,
         "delegated",
-        Make::File { consistency: Consistency::Strict, address: None, size: 0, author: Some(2) },
+        NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: Some(2) },
     );
-    let gone = log.create_in(directory, "gone", Make::Directory);
+    let gone = log.create_in(directory, "gone", NewInode::Directory);
     log.attr(&Command::RmDir { parent: directory, name: b"gone".to_vec(), now });
     assert!(gone > 8);
     log
@@ -38,7 +38,7 @@ fn restored_state_is_equal_and_behaves_identically() {
     let mut copy = Namespace::from_snapshot(&log.namespace.snapshot()).unwrap();
     assert_eq!(copy, log.namespace);
     let (name, now) = (b"next".to_vec(), log.now());
-    let create = Command::Make { parent: ROOT, name, what: empty_file(), mode: 0, uid: 0, gid: 0, now };
+    let create = Command::Create { parent: ROOT, name, kind: empty_file(), mode: 0, uid: 0, gid: 0, now };
     assert_eq!(copy.apply(100, &create), log.namespace.apply(100, &create));
     assert_eq!(copy, log.namespace);
 }
@@ -66,8 +66,8 @@ fn corrupted_snapshot_is_rejected_or_consistent() {
             // Any accepted state must be usable.
             let now = Time { seconds: 1, nanos: 0 };
             let (name, new_name) = (b"d".to_vec(), b"e".to_vec());
-            let how = Renaming::Replace;
-            let rename = Command::Rename { parent: ROOT, name, new_parent: 2, new_name, how, now };
+            let mode = RenameMode::Replace;
+            let rename = Command::Rename { parent: ROOT, name, new_parent: 2, new_name, mode, now };
             let _ = namespace.apply(1000, &rename);
             namespace.set_members([].into());
             assert_eq!(Namespace::from_snapshot(&namespace.snapshot()).as_ref(), Ok(&namespace));
@@ -79,11 +79,16 @@ fn corrupted_snapshot_is_rejected_or_consistent() {
 #[test]
 fn encoding_matches_golden_bytes() {
     let now = Time { seconds: 3, nanos: 4 };
-    let mut namespace = Namespace::new(&Founding { uid: 1, gid: 2, mode: 0o700, now });
+    let mut namespace = Namespace::new(&RootAttrs { uid: 1, gid: 2, mode: 0o700, now });
     namespace.set_members([1].into());
-    let what =
-        Make::File { consistency: Consistency::Lazy, address: Some(ADDRESS_FIRST), size: 300, author: None };
-    let create = Command::Make { parent: ROOT, name: b"ab".to_vec(), what, mode: 0o644, uid: 5, gid: 6, now };
+    let kind = NewInode::File {
+        consistency: Consistency::Lazy,
+        address: Some(ADDRESS_FIRST),
+        size: 300,
+        delegate: None,
+    };
+    let create =
+        Command::Create { parent: ROOT, name: b"ab".to_vec(), kind, mode: 0o644, uid: 5, gid: 6, now };
     namespace.apply(9, &create).answer.unwrap();
     let golden: Vec<u8> = [
         // Version, applied index, next inode, members {1}, no orphans, no delegations, two inodes.
@@ -104,8 +109,8 @@ fn encoding_matches_golden_bytes() {
 #[test]
 fn unreachable_directory_cycle_is_rejected() {
     let mut log = Log::new();
-    let a = log.create_in(ROOT, "a", Make::Directory);
-    let b = log.create_in(a, "b", Make::Directory);
+    let a = log.create_in(ROOT, "a", NewInode::Directory);
+    let b = log.create_in(a, "b", NewInode::Directory);
     // Detach a from the root, and make a and b contain each other.
     let now = log.now();
     log.namespace.edit(ROOT, now, |root| root.remove(b"a"));
@@ -120,11 +125,11 @@ fn unreachable_directory_cycle_is_rejected() {
 fn snapshot_is_compact_and_a_million_files_fit() {
     let made = std::env::var("SCIFS_FILES").map_or(100_000, |files| files.parse().unwrap());
     let now = Time { seconds: 1_700_000_000, nanos: 123_456_789 };
-    let mut namespace = Namespace::new(&Founding { uid: 0, gid: 0, mode: 0o755, now });
+    let mut namespace = Namespace::new(&RootAttrs { uid: 0, gid: 0, mode: 0o755, now });
     for number in 0..made {
         let name = format!("file-{number:06}").into_bytes();
         let create =
-            Command::Make { parent: ROOT, name, what: empty_file(), mode: 0o644, uid: 0, gid: 0, now };
+            Command::Create { parent: ROOT, name, kind: empty_file(), mode: 0o644, uid: 0, gid: 0, now };
         namespace.apply(number, &create).answer.unwrap();
     }
     let bytes = namespace.snapshot();
@@ -143,7 +148,7 @@ fn inode_with_the_widest_varints_fits_its_weight() {
     // Users can set only atime and mtime freely. The other times come from a clock.
     let time = |seconds| Time { seconds, nanos: 999_999_999 };
     (node.atime, node.mtime) = (time(i64::MIN), time(i64::MAX));
-    [node.ctime, node.birth, node.dated] = [1, 2, 3].map(|n| time((1 << 34) - n));
+    [node.ctime, node.birth, node.mtime_set_at] = [1, 2, 3].map(|n| time((1 << 34) - n));
     (node.mode, node.uid, node.gid, node.links) = (0o7777, u32::MAX, u32::MAX, LINKS_MAX);
     let file = node.file_mut().unwrap();
     (file.size, file.address, file.generation) = (FILE_BYTES_MAX, Some(ADDRESS_FIRST), GENERATION_MAX);

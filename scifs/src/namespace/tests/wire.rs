@@ -10,41 +10,41 @@ use crate::namespace::*;
 const NOW: Time = Time { seconds: 0x0102_0304, nanos: 5 };
 
 /// All errors, in the order of their wire codes.
-const ERRORS: [Refusal; 34] = [
-    Refusal::NotFound,
-    Refusal::Gone,
-    Refusal::Exists,
-    Refusal::NotDirectory,
-    Refusal::IsDirectory,
-    Refusal::NotEmpty,
-    Refusal::BadName,
-    Refusal::NameTooLong,
-    Refusal::TargetTooLong,
-    Refusal::IntoItself,
-    Refusal::WrongKind,
-    Refusal::LinkToDirectory,
-    Refusal::TooManyLinks,
-    Refusal::TooManyInodes,
-    Refusal::StateFull,
-    Refusal::FileTooLarge,
-    Refusal::LayoutFull,
-    Refusal::NoXattr,
-    Refusal::XattrExists,
-    Refusal::XattrUnsupported,
-    Refusal::XattrName,
-    Refusal::XattrTooLong,
-    Refusal::XattrsFull,
-    Refusal::XattrFixed,
-    Refusal::UnknownProperty,
-    Refusal::BadConsistency,
-    Refusal::BadAddress,
-    Refusal::NotEmptyFile,
-    Refusal::Overlaps { address: 1, inode: 2 },
-    Refusal::GrowthBlocked { address: 1, inode: 2 },
-    Refusal::EndOfAddresses,
-    Refusal::NoAddress,
-    Refusal::SizeDelegated { holder: 1, inode: 2 },
-    Refusal::Malformed,
+const ERRORS: [FsError; 34] = [
+    FsError::NotFound,
+    FsError::Stale,
+    FsError::Exists,
+    FsError::NotDirectory,
+    FsError::IsDirectory,
+    FsError::NotEmpty,
+    FsError::BadName,
+    FsError::NameTooLong,
+    FsError::TargetTooLong,
+    FsError::IntoItself,
+    FsError::WrongKind,
+    FsError::LinkToDirectory,
+    FsError::TooManyLinks,
+    FsError::TooManyInodes,
+    FsError::StateFull,
+    FsError::FileTooLarge,
+    FsError::LayoutFull,
+    FsError::NoXattr,
+    FsError::XattrExists,
+    FsError::XattrUnsupported,
+    FsError::XattrName,
+    FsError::XattrTooLong,
+    FsError::XattrsFull,
+    FsError::XattrFixed,
+    FsError::UnknownProperty,
+    FsError::BadConsistency,
+    FsError::BadAddress,
+    FsError::NotEmptyFile,
+    FsError::Overlaps { address: 1, inode: 2 },
+    FsError::GrowthBlocked { address: 1, inode: 2 },
+    FsError::EndOfAddresses,
+    FsError::NoAddress,
+    FsError::SizeDelegated { holder: 1, inode: 2 },
+    FsError::Malformed,
 ];
 
 fn attr() -> Attr {
@@ -60,75 +60,76 @@ fn attr() -> Attr {
         atime: NOW,
         mtime: Time { seconds: -1, nanos: 999_999_999 },
         ctime: NOW,
-        dated: NOW,
+        mtime_set_at: NOW,
         birth: NOW,
     }
 }
 
 fn commands() -> Vec<Command> {
     let (name, now) = (b"name".to_vec(), NOW);
-    let changes = Changes {
+    let changes = AttrChanges {
         mode: Some(0o644),
         uid: Some(7),
         size: Some(8),
         mtime: Some(NOW),
         drop_privileges: true,
-        ..Changes::default()
+        ..AttrChanges::default()
     };
-    let file = Make::File {
+    let file = NewInode::File {
         consistency: Consistency::Lazy,
         address: Some(ADDRESS_FIRST),
         size: 1 << 40,
-        author: Some(3),
+        delegate: Some(3),
     };
-    let device = Make::Special { kind: Special::BlockDevice, device: 0x0803 };
-    let kinds = [file, Make::Directory, Make::SymLink { target: b"to".to_vec() }, device];
+    let device = NewInode::Special { kind: Special::BlockDevice, device: 0x0803 };
+    let kinds = [file, NewInode::Directory, NewInode::SymLink { target: b"to".to_vec() }, device];
     let create =
-        |what| Command::Make { parent: 1, name: name.clone(), what, mode: 0o644, uid: 1, gid: 2, now };
+        |kind| Command::Create { parent: 1, name: name.clone(), kind, mode: 0o644, uid: 1, gid: 2, now };
     let mut all: Vec<Command> = kinds.into_iter().map(create).collect();
     // The lists use the widest varints, so that the size checks cover the worst case.
     let written = Some(Time { seconds: i64::MIN, nanos: 999_999_999 });
-    let report = Wrote { inode: INODE_MAX - 1, written, size: u64::MAX, index: u64::MAX, stays: true };
-    for how in [Renaming::Replace, Renaming::NoReplace, Renaming::Exchange] {
+    let report =
+        WriteReport { inode: INODE_MAX - 1, written, size: u64::MAX, index: u64::MAX, keep_delegation: true };
+    for mode in [RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange] {
         let (name, new_name) = (name.clone(), b"other".to_vec());
-        all.push(Command::Rename { parent: 1, name, new_parent: 2, new_name, how, now });
+        all.push(Command::Rename { parent: 1, name, new_parent: 2, new_name, mode, now });
     }
     all.extend([
         Command::Link { inode: 3, parent: 1, name: name.clone(), now },
         Command::Unlink { parent: 1, name: name.clone(), now },
         Command::RmDir { parent: 1, name: name.clone(), now },
         Command::SetAttr { inode: 3, changes, now },
-        Command::Grow { inode: 3, size: 4097, author: Some(2), now },
+        Command::Grow { inode: 3, size: 4097, delegate: Some(2), now },
         Command::Punch { inode: 3, first_page: 4, pages: 600, now },
         Command::SetXattr {
             inode: 3,
             name: b"user.a".to_vec(),
             value: vec![1; XATTR_VALUE_BYTES_MAX],
-            setting: Setting::Create,
+            mode: XattrMode::Create,
             now,
         },
         Command::RemoveXattr { inode: 3, name: b"user.a".to_vec(), now },
         Command::AssignAddress { inode: 3 },
-        Command::LetGo { member: 2, inodes: vec![INODE_MAX - 1; LET_GO_MAX] },
-        Command::Wrote { member: 2, files: vec![report; WROTE_MAX] },
+        Command::ReleaseOrphans { member: 2, inodes: vec![INODE_MAX - 1; RELEASE_ORPHANS_MAX] },
+        Command::ReportWrites { member: 2, files: vec![report; WRITE_REPORTS_MAX] },
     ]);
     all
 }
 
-fn query_results() -> Vec<Found> {
+fn query_results() -> Vec<QueryResult> {
     let entry =
         Entry { cookie: u64::MAX, inode: INODE_MAX - 1, kind: Kind::Fifo, name: vec![b'n'; NAME_BYTES_MAX] };
     let piece = |offset: u32| Piece { first_page: offset, generation: offset };
     let layout = Layout { pieces: (0..PIECES_MAX as u32).map(piece).collect() };
     let info = FileInfo { attr: attr(), layout, consistency: Consistency::Lazy, address: Some(1 << 45) };
     vec![
-        Found::Attr(attr()),
-        Found::Entries(vec![entry; ENTRIES_MAX]),
-        Found::Target(vec![b't'; TARGET_BYTES_MAX]),
-        Found::Value(vec![7; XATTR_VALUE_BYTES_MAX]),
-        Found::XattrNames(vec![b"user.a".to_vec(), b"user.b".to_vec()]),
-        Found::Totals(Totals { inodes: 5, inodes_max: 6 }),
-        Found::File(info),
+        QueryResult::Attr(attr()),
+        QueryResult::Entries(vec![entry; ENTRIES_MAX]),
+        QueryResult::Target(vec![b't'; TARGET_BYTES_MAX]),
+        QueryResult::Value(vec![7; XATTR_VALUE_BYTES_MAX]),
+        QueryResult::XattrNames(vec![b"user.a".to_vec(), b"user.b".to_vec()]),
+        QueryResult::Totals(Totals { inodes: 5, inodes_max: 6 }),
+        QueryResult::File(info),
     ]
 }
 
@@ -180,8 +181,11 @@ fn commands_round_trip_and_fit_in_a_log_entry() {
 
 #[test]
 fn outcomes_round_trip_and_fit_in_a_result() {
-    let mut outcomes: Vec<Result<Answer, Refusal>> =
-        vec![Ok(Answer::Done), Ok(Answer::Attr(attr())), Ok(Answer::Address(ADDRESS_FIRST))];
+    let mut outcomes: Vec<Result<CommandResult, FsError>> = vec![
+        Ok(CommandResult::Done),
+        Ok(CommandResult::Attr(attr())),
+        Ok(CommandResult::Address(ADDRESS_FIRST)),
+    ];
     outcomes.extend(ERRORS.map(Err));
     for outcome in outcomes {
         let bytes = encode_outcome(77, &outcome).unwrap();
@@ -202,16 +206,16 @@ fn invalid_fields_are_rejected() {
     for command in [
         Command::AssignAddress { inode: 0 },
         Command::AssignAddress { inode: INODE_MAX },
-        Command::LetGo { member: 1, inodes: vec![1, 0] },
+        Command::ReleaseOrphans { member: 1, inodes: vec![1, 0] },
         Command::Unlink { parent: 1, name: b"a".to_vec(), now: Time { seconds: 0, nanos: 1_000_000_000 } },
     ] {
         assert!(Command::decode(&command.encode().unwrap()).is_err(), "{command:?}");
     }
     let file = |pieces: &[_]| {
         let layout = Layout { pieces: super::pieces(pieces) };
-        Found::File(FileInfo { attr: attr(), layout, consistency: Consistency::Strict, address: None })
+        QueryResult::File(FileInfo { attr: attr(), layout, consistency: Consistency::Strict, address: None })
     };
-    let long_name = Found::XattrNames(vec![vec![b'n'; XATTR_NAME_BYTES_MAX + 1]]);
+    let long_name = QueryResult::XattrNames(vec![vec![b'n'; XATTR_NAME_BYTES_MAX + 1]]);
     for found in [file(&[]), file(&[(1, 0)]), file(&[(0, 0), (0, 1)]), long_name] {
         let reply = QueryReply::Found { index: 1, found };
         assert!(decode::<QueryReply>(&bytes_of(&reply)).is_err(), "{reply:?}");
@@ -242,7 +246,7 @@ fn queries_and_replies_round_trip_and_fit_in_a_message() {
         assert_eq!(decode::<QueryReply>(&bytes).unwrap(), reply);
     }
     assert_eq!(decode::<QueryReply>(&bytes_of(&QueryReply::NotLeader)).unwrap(), QueryReply::NotLeader);
-    let failed = QueryReply::Failed(Refusal::NotFound);
+    let failed = QueryReply::Failed(FsError::NotFound);
     assert_eq!(decode::<QueryReply>(&bytes_of(&failed)).unwrap(), failed);
 }
 
@@ -251,7 +255,7 @@ fn corrupted_input_never_panics() {
     for command in commands() {
         fuzz(&command.encode().unwrap(), |bytes| drop(Command::decode(bytes)));
     }
-    let outcome = encode_outcome(1, &Ok(Answer::Attr(attr()))).unwrap();
+    let outcome = encode_outcome(1, &Ok(CommandResult::Attr(attr()))).unwrap();
     fuzz(&outcome, |bytes| drop(decode_outcome(bytes)));
     for query in queries() {
         fuzz(&bytes_of(&QueryRequest(query)), |bytes| drop(QueryRequest::decode(&mut Reader::new(bytes))));
@@ -265,10 +269,10 @@ fn corrupted_input_never_panics() {
 
 #[test]
 fn encodings_match_golden_bytes() {
-    let create = Command::Make {
+    let create = Command::Create {
         parent: 2,
         name: b"ab".to_vec(),
-        what: Make::File { consistency: Consistency::Strict, address: None, size: 3, author: Some(9) },
+        kind: NewInode::File { consistency: Consistency::Strict, address: None, size: 3, delegate: Some(9) },
         mode: 0o644,
         uid: 4,
         gid: 5,
@@ -286,8 +290,8 @@ fn encodings_match_golden_bytes() {
     assert_eq!(create.encode().unwrap(), golden);
     let variants: Vec<_> = commands().iter().map(|command| command.encode().unwrap()[0]).collect();
     assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8]);
-    assert_eq!(encode_outcome(258, &Ok(Answer::Done)).unwrap(), [0x82, 2, 0, 0]);
-    assert_eq!(encode_outcome(1, &Err(Refusal::Exists)).unwrap(), [1, 1, 2]);
+    assert_eq!(encode_outcome(258, &Ok(CommandResult::Done)).unwrap(), [0x82, 2, 0, 0]);
+    assert_eq!(encode_outcome(1, &Err(FsError::Exists)).unwrap(), [1, 1, 2]);
     assert_eq!(bytes_of(&QueryRequest(Query::ReadDir { inode: 1, after: 2, max: 3 })), [2, 1, 2, 3]);
     assert_eq!(bytes_of(&Barrier { index: 4, inode: 5 }), [4, 5]);
     assert_eq!(bytes_of(&BarrierAck { is_open: true }), [1]);

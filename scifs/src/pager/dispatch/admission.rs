@@ -8,7 +8,7 @@ use scios::memory::Memory;
 use scios::verbs::Fabric;
 
 use crate::coherence::{Engine, Mode, PageId};
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::{File, Run};
 use crate::pager::memory::{FreeMemory, ReclaimQueue, watermarks};
 use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
@@ -112,7 +112,7 @@ impl Admission {
             PageRequest::Process(fault) if fault.file.memory().is_resident(fault.range.page.into()) => {
                 self.submit_process_fault(fault, deferred);
             }
-            request => deferred.fail(request, PageFault::Full),
+            request => deferred.fail(request, PagerError::Full),
         }
     }
 
@@ -151,7 +151,7 @@ impl Admission {
         deferred: &mut DeferredActions,
     ) {
         if let Some(rejected) = self.queue.park(page, mode, started_at, request) {
-            deferred.fail(rejected, PageFault::Full);
+            deferred.fail(rejected, PagerError::Full);
         }
     }
 

@@ -13,8 +13,8 @@ use scios::limits::PAGE_BYTES;
 use smallvec::SmallVec;
 
 use crate::coherence::PageId;
-use crate::pager::file::{File, Files, Run, coalesce, inode_of};
-use crate::pager::host::{ForKernel, KernelCache};
+use crate::pager::file::{File, FileTable, Run, coalesce, inode_of};
+use crate::pager::host::{KernelCache, PrefillPages};
 use crate::pager::metrics::Metrics;
 use crate::pager::shard::{DeferredActions, Shards};
 
@@ -31,7 +31,7 @@ impl Drop for Permit<'_> {
 
 pub(crate) struct CacheRevoker {
     shards: Arc<Shards>,
-    files: Arc<Files>,
+    files: Arc<FileTable>,
     cache: Arc<dyn KernelCache>,
     metrics: Arc<Metrics>,
     permits: AtomicUsize,
@@ -41,7 +41,7 @@ pub(crate) struct CacheRevoker {
 impl CacheRevoker {
     pub(crate) fn new(
         shards: &Arc<Shards>,
-        files: &Arc<Files>,
+        files: &Arc<FileTable>,
         cache: &Arc<dyn KernelCache>,
         metrics: &Arc<Metrics>,
     ) -> Self {
@@ -108,8 +108,8 @@ impl CacheRevoker {
         let (offset, bytes) = (u64::from(run.first.index), u64::from(run.pages));
         let [offset, bytes] = [offset, bytes].map(|pages| pages * PAGE_BYTES as u64);
         match file.filter(|file| file.has_writers()) {
-            Some(file) => self.cache.take_pages(file, offset, bytes),
-            None => self.cache.drop_pages(inode_of(run.first), offset, bytes),
+            Some(file) => self.cache.invalidate_writable(file, offset, bytes),
+            None => self.cache.invalidate(inode_of(run.first), offset, bytes),
         }
     }
 
@@ -122,12 +122,12 @@ impl CacheRevoker {
     ///
     /// Like an invalidation, this waits for pending READs of the pages and needs a permit. A receive thread
     /// never prefills, because such a READ may depend on a message that it has yet to receive.
-    pub(crate) fn try_prefill(&self, file: &File, mut grant: impl FnMut() -> Option<ForKernel>) {
+    pub(crate) fn try_prefill(&self, file: &File, mut grant: impl FnMut() -> Option<PrefillPages>) {
         if !self.cache.is_worker() {
             return;
         }
         if let Some(_permit) = self.try_acquire_permit() {
-            file.try_revoke_inline(|| self.cache.give(file.inode(), &mut grant));
+            file.try_revoke_inline(|| self.cache.prefill(file.inode(), &mut grant));
         }
     }
 }

@@ -8,16 +8,16 @@ use std::time::Instant;
 
 use crate::coherence::{Mode, PageId};
 use crate::pager::file::{Run, coalesce, inode_of};
-use crate::pager::host::Programs;
+use crate::pager::host::ProcessMappings;
 use crate::pager::shard::{DeferredActions, ProcessRevocation, Shards, shard_of};
 
 pub(crate) struct ProcessRevoker {
     shards: Arc<Shards>,
-    processes: Arc<dyn Programs>,
+    processes: Arc<dyn ProcessMappings>,
 }
 
 impl ProcessRevoker {
-    pub(crate) fn new(shards: &Arc<Shards>, processes: &Arc<dyn Programs>) -> Self {
+    pub(crate) fn new(shards: &Arc<Shards>, processes: &Arc<dyn ProcessMappings>) -> Self {
         Self { shards: Arc::clone(shards), processes: Arc::clone(processes) }
     }
 
@@ -25,7 +25,7 @@ impl ProcessRevoker {
     pub(super) fn revoke(&self, mut revocations: Vec<ProcessRevocation>, deferred: &mut DeferredActions) {
         revocations.sort_unstable_by_key(|revocation| revocation.page);
         let can_merge = |a: &ProcessRevocation, b: &ProcessRevocation| {
-            a.page.ahead(1) == Some(b.page) && a.retained == b.retained && a.writable == b.writable
+            a.page.offset_in_extent(1) == Some(b.page) && a.retained == b.retained && a.writable == b.writable
         };
         for run in revocations.chunk_by(can_merge) {
             let Some(first) = run.first() else { continue };
@@ -33,7 +33,11 @@ impl ProcessRevoker {
             let start = tracing::enabled!(target: "scifs::fault", tracing::Level::TRACE).then(Instant::now);
             let protected = first.retained.is_none()
                 || !first.writable
-                || self.processes.protect(inode_of(first.page), first.page.index, u32::from(pages.pages));
+                || self.processes.write_protect(
+                    inode_of(first.page),
+                    first.page.index,
+                    u32::from(pages.pages),
+                );
             let protect = start.map(|start| start.elapsed());
             self.release(pages, first.retained, protected, deferred);
             if let (Some(start), Some(protect)) = (start, protect) {
@@ -69,7 +73,7 @@ impl ProcessRevoker {
             stuck
         });
         if !stuck.is_empty() {
-            stuck.iter().for_each(|page| self.processes.end(inode_of(*page), page.index));
+            stuck.iter().for_each(|page| self.processes.kill_mappers(inode_of(*page), page.index));
             self.shards.with(index, deferred, |shard| shard.finish_unmap(run, retained));
         }
     }

@@ -9,8 +9,8 @@ mod table;
 
 pub use layout::{Layout, Piece};
 pub(super) use layout::{generation_of, inode_of, segment, segments};
-pub(crate) use mru::Recent;
+pub(crate) use mru::MruList;
 pub(super) use run::{Run, coalesce, message_runs};
 pub(super) use state::{FILE_PAGES, Frames, page_range};
 pub use state::{File, Runs};
-pub use table::Files;
+pub use table::FileTable;

@@ -4,16 +4,15 @@
 const CAPACITY: usize = 16;
 
 #[derive(Clone, Debug)]
-// RENAME: MruList
-pub(crate) struct Recent<T>(Vec<T>);
+pub(crate) struct MruList<T>(Vec<T>);
 
-impl<T> Default for Recent<T> {
+impl<T> Default for MruList<T> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<T> Recent<T> {
+impl<T> MruList<T> {
     /// Moves the most recent matching entry to the front and returns it.
     pub(crate) fn find(&mut self, matches: impl Fn(&T) -> bool) -> Option<&mut T> {
         let at = self.0.iter().position(matches)?;
@@ -40,7 +39,7 @@ mod tests {
 
     #[test]
     fn least_recently_used_entry_is_evicted() {
-        let mut recent = Recent::default();
+        let mut recent = MruList::default();
         (0..CAPACITY).for_each(|n| recent.put(n));
         assert_eq!(recent.find(|n| *n == 0), Some(&mut 0));
         recent.put(CAPACITY);

@@ -2,12 +2,12 @@
 
 use std::ops::RangeInclusive;
 
-use super::mru::Recent;
+use super::mru::MruList;
 use crate::pager::limits::READAHEAD_PAGES_MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct Readahead {
-    streams: Recent<Stream>,
+    streams: MruList<Stream>,
     /// The number of reads for which readahead stays disabled after it proved useless.
     backoff: u32,
     /// The length of the latest backoff. The next one is twice as long.

@@ -20,7 +20,7 @@ impl Run {
     }
 
     pub(crate) fn iter(self) -> impl Iterator<Item = PageId> {
-        (0..u32::from(self.pages)).filter_map(move |n| self.first.ahead(n))
+        (0..u32::from(self.pages)).filter_map(move |n| self.first.offset_in_extent(n))
     }
 
     /// Returns the run's frame indexes within its file.
@@ -35,7 +35,7 @@ impl Run {
 }
 
 fn are_adjacent(a: &PageId, b: &PageId) -> bool {
-    a.ahead(1) == Some(*b)
+    a.offset_in_extent(1) == Some(*b)
 }
 
 /// Sorts pages and merges them into runs.

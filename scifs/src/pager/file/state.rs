@@ -137,8 +137,7 @@ impl File {
         self.inode
     }
 
-    // RENAME: is_deleted
-    pub fn is_gone(&self) -> bool {
+    pub fn is_deleted(&self) -> bool {
         self.deleted.load(Ordering::Acquire)
     }
 
@@ -156,8 +155,7 @@ impl File {
     }
 
     /// Records the size as of Raft log index `index`, unless a newer size is known.
-    // RENAME: update_size
-    pub fn resize(&self, index: u64, size: u64) {
+    pub fn update_size(&self, index: u64, size: u64) {
         let mut size_state = self.size_state.lock();
         size_state.update(index, size);
         self.size.store(size_state.size(), Ordering::Release);
@@ -170,8 +168,7 @@ impl File {
     }
 
     /// Extends the file without a commit. This node must hold the size delegation.
-    // RENAME: extend_locally
-    pub fn lengthen(&self, size: u64) {
+    pub fn extend_locally(&self, size: u64) {
         let mut size_state = self.size_state.lock();
         if size > self.size() {
             size_state.uncommitted = Some(size);
@@ -180,15 +177,13 @@ impl File {
     }
 
     /// Returns the log index on which an uncommitted extension is based, and the extended size.
-    // RENAME: uncommitted_size
-    pub fn untold_size(&self) -> Option<(u64, u64)> {
+    pub fn uncommitted_size(&self) -> Option<(u64, u64)> {
         let size_state = self.size_state.lock();
         size_state.uncommitted.map(|size| (size_state.index, size))
     }
 
     /// Records the result of committing the size `proposed`. A later extension remains uncommitted.
-    // RENAME: on_size_committed
-    pub fn told_size(&self, proposed: u64, (index, size): (u64, u64)) {
+    pub fn on_size_committed(&self, proposed: u64, (index, size): (u64, u64)) {
         let mut size_state = self.size_state.lock();
         size_state.update(index, size);
         size_state.uncommitted = size_state.uncommitted.filter(|uncommitted| *uncommitted != proposed);
@@ -209,14 +204,12 @@ impl File {
     }
 
     /// Clears the recorded offset after a failed truncation.
-    // RENAME: cancel_tail_truncation
-    pub fn forget_cut_in_kernel(&self) {
+    pub fn cancel_tail_truncation(&self) {
         self.tail_truncation.store(NO_TRUNCATION, Ordering::SeqCst);
     }
 
     /// Drains the inclusive ranges of stale pages that the caller must invalidate in the page cache.
-    // RENAME: take_stale_ranges
-    pub fn take_undropped(&self) -> Vec<(u32, u32)> {
+    pub fn take_stale_ranges(&self) -> Vec<(u32, u32)> {
         std::mem::take(&mut self.generations.write().stale_ranges)
     }
 
@@ -254,8 +247,7 @@ impl File {
     ///
     /// Returns false while an inline revocation is running. If that persists, the revoking thread is waiting
     /// for the reply, which may depend on that thread. The caller must then make the kernel retry.
-    // RENAME: prepare_resize
-    pub fn is_resizable(&self) -> bool {
+    pub fn prepare_resize(&self) -> bool {
         self.resizing.store(true, Ordering::SeqCst);
         self.inline_revocations.try_write().is_some()
     }
@@ -290,7 +282,7 @@ impl File {
     /// Closes the memfd until its next use, if the file has only a few frames. Returns whether it did.
     pub(in crate::pager) fn close_idle_memfd(&mut self) -> bool {
         self.memory
-            .rest()
+            .close_memfd()
             .inspect_err(|error| tracing::warn!(%error, inode = self.inode, "failed to close idle memfd"))
             .unwrap_or(false)
     }
@@ -420,7 +412,7 @@ impl File {
     /// the frames (`Memory::hold`), because a truncation can free them after this returns.
     pub(in crate::pager) fn gather(&self, first: PageId, run: u16, zeros: &RegionSlice) -> Option<Frames> {
         let _generations = self.generations.read_recursive();
-        let pages = || (0..u32::from(run)).map_while(|n| first.ahead(n));
+        let pages = || (0..u32::from(run)).map_while(|n| first.offset_in_extent(n));
         if pages().all(|page| self.is_current(page)) {
             let mut frames = Frames::new();
             self.memory.run(first.index.into(), run.into(), |piece| frames.push(piece)).ok()?;
@@ -467,10 +459,10 @@ impl File {
             return Ok(0);
         }
         let mut bytes = vec![0; pages as usize * PAGE_BYTES];
-        let punched = self.memory.take_out(first.index.into(), &mut bytes)? as u32;
+        let punched = self.memory.extract(first.index.into(), &mut bytes)? as u32;
         let mut result = Ok(punched);
         for (n, bytes) in (0..punched).zip(bytes.chunks(PAGE_BYTES)) {
-            if !first.ahead(n).is_some_and(|page| keep(page, bytes))
+            if !first.offset_in_extent(n).is_some_and(|page| keep(page, bytes))
                 && let Err(error) = self.memory.fill(u64::from(first.index + n), bytes)
             {
                 // Continue, because this buffer holds the only copy of the remaining pages.
@@ -507,7 +499,7 @@ impl File {
 
     /// Drops the accounting for a page that was punched out and has left this node.
     pub(in crate::pager) fn forget(&self, page: PageId) {
-        self.while_current(page, 1, |_| self.memory.forget(page.index.into()));
+        self.while_current(page, 1, |_| self.memory.uncharge(page.index.into()));
     }
 
     /// Read-locks the generation map, unless the page is stale.
@@ -534,7 +526,7 @@ impl File {
         self.update_generations(|generations| {
             if generations.generation(page.index) < generation {
                 if self.memory.is_resident(page.index.into())
-                    && let Err(error) = self.memory.take_out(page.index.into(), &mut [0; PAGE_BYTES])
+                    && let Err(error) = self.memory.extract(page.index.into(), &mut [0; PAGE_BYTES])
                 {
                     tracing::error!(%error, ?page, "failed to release frame");
                 }

@@ -11,15 +11,14 @@ use rustix::process::{Resource, getrlimit};
 use scios::memory::Memory;
 
 use super::state::File;
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::limits::{DELETED_FILES_MAX, DESCRIPTOR_RESERVE, MEMFD_CLOSE_BATCH};
 
 /// The number of lock stripes, chosen to exceed the number of concurrent lookups.
 const STRIPES: usize = 16;
 
 #[derive(Debug)]
-// RENAME: FileTable
-pub struct Files {
+pub struct FileTable {
     memory: Arc<Memory>,
     stripes: [RwLock<FxHashMap<u64, Arc<File>>>; STRIPES],
     /// The stripe at which the next search for idle memfds starts.
@@ -46,14 +45,14 @@ fn close_idle_memfds(stripe: &mut FxHashMap<u64, Arc<File>>) -> bool {
     let mut closed = 0;
     stripe.retain(|_, file| {
         let Some(file) = Arc::get_mut(file).filter(|_| closed < MEMFD_CLOSE_BATCH) else { return true };
-        let is_empty = file.memory().resident_pages() == 0 && file.untold_size().is_none();
+        let is_empty = file.memory().resident_pages() == 0 && file.uncommitted_size().is_none();
         closed += usize::from(file.close_idle_memfd());
         !is_empty
     });
     closed > 0
 }
 
-impl Files {
+impl FileTable {
     pub fn new(memory: &Arc<Memory>) -> Arc<Self> {
         let stripes = std::array::from_fn(|_| RwLock::default());
         let memory = Arc::clone(memory);
@@ -69,31 +68,30 @@ impl Files {
     }
 
     /// Returns the file with its memfd open, creating the entry if needed.
-    // RENAME: get_or_create
-    pub fn get_or_make(&self, inode: u64) -> Result<Arc<File>, PageFault> {
+    pub fn get_or_create(&self, inode: u64) -> Result<Arc<File>, PagerError> {
         let memfd_error = |error| {
             tracing::error!(%error, inode, "failed to create memfd");
-            PageFault::Memory
+            PagerError::NoMemfd
         };
         if let Some(file) = self.get(inode) {
             if file.memory().file().is_none() {
-                self.reclaim_descriptors(file.memory().wake().map_err(memfd_error)?);
+                self.reclaim_descriptors(file.memory().open_memfd().map_err(memfd_error)?);
             }
             return Ok(file);
         }
         if self.was_recently_deleted(inode) {
-            return Err(PageFault::Gone);
+            return Err(PagerError::Deleted);
         }
         let memory = self.memory.segment(&format!("scifs-{inode}")).map_err(memfd_error)?;
-        let newest = memory.wake().map_err(memfd_error)?;
+        let newest = memory.open_memfd().map_err(memfd_error)?;
         if !self.reclaim_descriptors(newest) && is_near_fd_limit(newest, 4) {
             tracing::error!(inode, "failed to create memfd: the open file limit (ulimit -n) is reached");
-            return Err(PageFault::Memory);
+            return Err(PagerError::NoMemfd);
         }
         let mut stripe = self.stripe(inode).write();
         // Recheck under the lock, in case of a concurrent deletion.
         if self.was_recently_deleted(inode) {
-            return Err(PageFault::Gone);
+            return Err(PagerError::Deleted);
         }
         Ok(Arc::clone(stripe.entry(inode).or_insert_with(|| Arc::new(File::new(inode, memory)))))
     }

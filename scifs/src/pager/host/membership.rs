@@ -29,11 +29,9 @@ pub trait Membership: Send + Sync + 'static {
     /// Returns whether this node holds a valid lease at `now`, on the fabric's clock.
     fn may_act(&self, now: Nanos) -> bool;
     /// Reports lost messages between two live members. Starts a new epoch if `departures` is still current.
-    // RENAME: report_message_loss
-    fn report_break(&self, departures: u64);
+    fn report_message_loss(&self, departures: u64);
     /// Reports that messages are waiting for an unreachable member. Must not block.
-    // RENAME: report_unreachable
-    fn reach(&self, member: NodeId);
+    fn report_unreachable(&self, member: NodeId);
     /// Discards this node's state by ending its membership and joining again. Must not block.
     fn rejoin(&self, why: &str);
 }

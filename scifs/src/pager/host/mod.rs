@@ -4,7 +4,7 @@ mod kernel_cache;
 mod membership;
 mod processes;
 
-pub use kernel_cache::{ForKernel, KernelCache};
+pub use kernel_cache::{KernelCache, PrefillPages};
 pub use membership::{Membership, NodeMember, NodeView};
 pub(super) use processes::NoProcesses;
-pub use processes::Programs;
+pub use processes::ProcessMappings;

@@ -5,6 +5,6 @@ mod prefetch;
 mod requests;
 pub(super) mod truncate;
 
-pub use prefetch::Later;
+pub use prefetch::PrefetchExecutor;
 pub(super) use prefetch::prefetch;
 pub(super) use requests::PageIo;

@@ -14,12 +14,11 @@ use crate::pager::request::Access;
 
 /// Schedules a job outside the current call stack. Local pages complete synchronously, so starting the next
 /// window from a completion would recurse without bound.
-// RENAME: PrefetchExecutor
-pub type Later = dyn Fn(Box<dyn FnOnce() + Send>) + Send + Sync;
+pub type PrefetchExecutor = dyn Fn(Box<dyn FnOnce() + Send>) + Send + Sync;
 
 struct Prefetch {
     io: Arc<PageIo>,
-    executor: Arc<Later>,
+    executor: Arc<PrefetchExecutor>,
     file: Arc<File>,
     mode: Mode,
     /// The pages `next..=last` have not been requested yet.
@@ -33,7 +32,7 @@ pub(crate) fn prefetch(
     file: &Arc<File>,
     (offset, bytes): (u64, u64),
     mode: Mode,
-    executor: &Arc<Later>,
+    executor: &Arc<PrefetchExecutor>,
 ) {
     let bytes = bytes.min(file.size().saturating_sub(offset));
     let Some((first, last)) = page_range(offset, bytes) else { return };

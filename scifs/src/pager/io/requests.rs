@@ -10,12 +10,12 @@ use super::buffer_pool::BufferPool;
 use crate::coherence::limits::RUN_PAGES_MAX;
 use crate::coherence::{MapperId, Mode};
 use crate::pager::dispatch::{Admission, CacheRevoker, Dispatcher};
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::{File, Run, page_range, segments};
-use crate::pager::host::ForKernel;
+use crate::pager::host::PrefillPages;
 use crate::pager::limits::{ACCESS_PAGES_MAX, PREFILL_PAGES_MAX, READAHEAD_WRITE_PAGES_MAX};
 use crate::pager::membership::Gate;
-use crate::pager::request::{Access, AccessDone, Begun, CacheFault, ProcessFault};
+use crate::pager::request::{Access, AccessDone, CacheFault, PendingWrite, ProcessFault};
 use crate::pager::shard::{DeferredActions, shard_of};
 
 /// How readahead for a writer treats pages that are known to be holes.
@@ -84,7 +84,7 @@ impl PageIo {
         offset: u64,
         bytes: Vec<u8>,
         done: AccessDone,
-    ) -> Option<Begun> {
+    ) -> Option<PendingWrite> {
         if bytes.is_empty() {
             done(Ok(()), bytes);
             return None;
@@ -92,7 +92,7 @@ impl PageIo {
         let range = page_range(offset, bytes.len() as u64);
         let range = range.filter(|(first, last)| u64::from(last - first) < ACCESS_PAGES_MAX);
         let Some((first, last)) = range else {
-            done(Err(PageFault::Range), bytes);
+            done(Err(PagerError::Range), bytes);
             return None;
         };
         let pages = last - first + 1;
@@ -107,7 +107,7 @@ impl PageIo {
         } else {
             None
         };
-        let handle = Begun(Arc::clone(&access));
+        let handle = PendingWrite(Arc::clone(&access));
         self.when_admitted(self.gate.now(), move |this| match this {
             Some(this) => this.submit(&access, first, last),
             None => access.abort(),
@@ -134,7 +134,7 @@ impl PageIo {
             (state.on_read(fault.page, 1), state.window())
         };
         self.when_admitted(fault.started_at, move |this| {
-            let Some(this) = this else { return (fault.done)(Err(PageFault::Ended)) };
+            let Some(this) = this else { return (fault.done)(Err(PagerError::MembershipEnded)) };
             if window > 0 {
                 // The reply wakes the process, so prepare the pages that it will touch next before replying.
                 this.read_ahead(&fault.file, readahead, fault.mode(), Holes::Fetch);
@@ -167,7 +167,7 @@ impl PageIo {
             Some(this) => {
                 this.dispatcher.run(|deferred| this.admission.submit_process_fault(fault, deferred))
             }
-            None => (fault.done)(Err(PageFault::Ended)),
+            None => (fault.done)(Err(PagerError::MembershipEnded)),
         });
         self.read_ahead(&file, readahead, mode, Holes::Fetch);
     }
@@ -217,19 +217,19 @@ impl PageIo {
         page: u32,
         pages: u32,
         deferred: &mut DeferredActions,
-    ) -> Option<ForKernel> {
+    ) -> Option<PrefillPages> {
         // Storing a partial last page would extend the kernel's `i_size`.
         let whole_pages = u32::try_from(file.size() / PAGE_BYTES as u64).unwrap_or(u32::MAX);
         let last = page.saturating_add(pages.min(PREFILL_PAGES_MAX)).min(whole_pages.checked_sub(1)?);
         let first = page.checked_add(1).filter(|first| *first <= last)?;
         let (first, count) = file.chunk(first, last);
         // A concurrent truncation must not let another page reuse the frames while the kernel copies them.
-        let pin = self.memory.hold();
+        let pin = self.memory.defer_reuse();
         let (granted, frames) = self.dispatcher.shards().with(shard_of(first), deferred, |shard| {
             if self.gate.is_open() { shard.grant_prefill(file, first, count) } else { None }
         })?;
         file.readahead().on_mapped(page, granted + 1);
-        Some(ForKernel {
+        Some(PrefillPages {
             offset: u64::from(first.index) * PAGE_BYTES as u64,
             frames: frames.into_vec(),
             _pin: pin,

@@ -7,8 +7,8 @@ use scios::limits::PAGE_BYTES;
 
 use crate::coherence::{Mode, PageId, SegmentId};
 use crate::pager::dispatch::Dispatcher;
-use crate::pager::error::PageFault;
-use crate::pager::file::{File, Files, Layout, page_range, segment, segments};
+use crate::pager::error::PagerError;
+use crate::pager::file::{File, FileTable, Layout, page_range, segment, segments};
 use crate::pager::limits::SHARDS;
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
 
@@ -22,10 +22,10 @@ pub(crate) fn apply_layout(
     // Shrink before the layout changes and grow after it, so that a write to a range that was truncated and
     // extended again always lands in the new generation.
     if size < file.size() {
-        file.resize(index, size);
+        file.update_size(index, size);
     }
     let (before, changes) = file.relayout(layout);
-    file.resize(index, size);
+    file.update_size(index, size);
     if changes.is_empty() {
         return;
     }
@@ -55,14 +55,14 @@ pub(crate) fn discard(
 }
 
 /// Fails the requests for a deleted file and frees its frames.
-pub(crate) fn delete(dispatcher: &Arc<Dispatcher>, files: &Files, inode: u64) {
+pub(crate) fn delete(dispatcher: &Arc<Dispatcher>, files: &FileTable, inode: u64) {
     let file = files.remove(inode);
     file.iter().for_each(|file| file.mark_deleted());
     dispatcher.run(|deferred| {
         for index in 0..SHARDS {
             dispatcher
                 .shards()
-                .with(index, deferred, |shard| shard.forget(segments(inode), Some(PageFault::Gone)));
+                .with(index, deferred, |shard| shard.forget(segments(inode), Some(PagerError::Deleted)));
         }
         // Do not wait for the last reference to be dropped, or the next write could still find memory full.
         file.iter().for_each(|file| file.reset());

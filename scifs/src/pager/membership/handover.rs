@@ -12,7 +12,7 @@ use rustc_hash::FxHashMap;
 use scios::limits::PAGE_BYTES;
 
 use super::gate::Gate;
-use crate::coherence::{Input, MemberNo, PageId, Stays};
+use crate::coherence::{HandoverState, Input, MemberNo, PageId};
 use crate::pager::dispatch::Dispatcher;
 use crate::pager::file::{Run, inode_of, message_runs};
 use crate::pager::limits::{
@@ -134,7 +134,8 @@ impl<'a> Handover<'a> {
             for group in offers.chunk_by(|a, b| shard_of(a.page) == shard_of(b.page)) {
                 self.dispatcher.shards().with(shard_of(group[0].page), deferred, |shard| {
                     let Some(engine) = shard.engine() else { return };
-                    self.in_flight.extend(group.iter().filter(|offer| engine.stays(offer.page).is_some()));
+                    self.in_flight
+                        .extend(group.iter().filter(|offer| engine.handover_state(offer.page).is_some()));
                 });
             }
         });
@@ -214,11 +215,11 @@ impl<'a> Handover<'a> {
 /// Evicts pages to their remote home. Pages homed here, or not accepted by their home, are offered to `to`.
 fn offer_run(shard: &mut ShardContext<'_>, run: Run, to: Option<MemberNo>, retries: usize) {
     let remaining: Vec<_> =
-        run.iter().filter_map(|page| Some((page, shard.engine()?.stays(page)?))).collect();
-    let needs_recipient = |entry: &&(PageId, Stays)| match entry.1 {
-        Stays::OnlyHere => true,
-        Stays::Away => retries > 0,
-        Stays::Busy => false,
+        run.iter().filter_map(|page| Some((page, shard.engine()?.handover_state(page)?))).collect();
+    let needs_recipient = |entry: &&(PageId, HandoverState)| match entry.1 {
+        HandoverState::SoleCopy => true,
+        HandoverState::RemoteHome => retries > 0,
+        HandoverState::Busy => false,
     };
     let offered: Vec<_> = remaining.iter().filter(needs_recipient).map(|(page, _)| *page).collect();
     if let Some(to) = to {
@@ -226,7 +227,7 @@ fn offer_run(shard: &mut ShardContext<'_>, run: Run, to: Option<MemberNo>, retri
             shard.input(Input::Offer { page: run.first, run: run.pages, to });
         }
     }
-    for (page, _) in remaining.into_iter().filter(|(_, status)| *status == Stays::Away) {
+    for (page, _) in remaining.into_iter().filter(|(_, status)| *status == HandoverState::RemoteHome) {
         shard.input(Input::Evict { page });
     }
 }

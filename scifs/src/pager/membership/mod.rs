@@ -14,7 +14,7 @@ pub(super) use self::handover::Handover;
 pub(super) use self::watchdog::StallWatchdog;
 use crate::coherence::{Config, MemberNo};
 use crate::pager::dispatch::{BackgroundThread, Dispatcher};
-use crate::pager::file::{FILE_PAGES, Files};
+use crate::pager::file::{FILE_PAGES, FileTable};
 use crate::pager::host::{KernelCache, NodeView};
 use crate::pager::limits::SHARDS;
 use crate::pager::memory::ReclaimQueue;
@@ -100,10 +100,10 @@ impl Lifecycle {
     }
 
     /// Ends the membership, empties the page cache and frees all frames.
-    pub(super) fn wipe(&self, files: &Files) {
+    pub(super) fn wipe(&self, files: &FileTable) {
         self.end();
         for file in files.all() {
-            self.cache.drop_pages(file.inode(), 0, FILE_PAGES * PAGE_BYTES as u64);
+            self.cache.invalidate(file.inode(), 0, FILE_PAGES * PAGE_BYTES as u64);
             file.reset();
         }
         self.dispatcher.stop_threads();

@@ -59,8 +59,7 @@ impl FreeMemory {
     }
 
     /// Records a member's budget, which counts as free until its first announcement.
-    // RENAME: add_member
-    pub fn begin(&self, member: u32, memory_bytes: u64) {
+    pub fn add_member(&self, member: u32, memory_bytes: u64) {
         let all = Estimate { budget: memory_bytes, announced: memory_bytes, ..Estimate::default() };
         self.0.lock().entry(member).or_insert(all).budget = memory_bytes;
     }
@@ -97,8 +96,7 @@ impl FreeMemory {
         self.0.lock().get(&member.0).map_or(u64::MAX, |free| free.announced)
     }
 
-    // RENAME: remove_member
-    pub fn forget(&self, member: u32) {
+    pub fn remove_member(&self, member: u32) {
         self.0.lock().remove(&member);
     }
 }
@@ -158,7 +156,7 @@ mod tests {
         assert_eq!(home(), 1);
         free.set(1, HEADROOM_BYTES_MIN as u64 - 1);
         assert_eq!(home(), 2);
-        free.forget(2);
+        free.remove_member(2);
         assert_eq!(home(), 1);
     }
 
@@ -170,7 +168,7 @@ mod tests {
             |index| placement.home(ExtentId { segment: SegmentId(1), index }, MemberNo(1), MemberNo(0)).0;
         let extents = 20;
         let memory = HEADROOM_BYTES_MIN as u64 + extents * 2 * EXTENT_BYTES;
-        let begin = |member| free.begin(member, memory + memory / (READ_RESERVE_DIVISOR - 1));
+        let begin = |member| free.add_member(member, memory + memory / (READ_RESERVE_DIVISOR - 1));
         (1..=2).for_each(begin);
         let own = (0..).take_while(|index| home(*index) == 1).count() as u64;
         assert_eq!(own, extents + 1, "each member is the registrar of half the extents");

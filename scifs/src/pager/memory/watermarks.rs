@@ -37,5 +37,5 @@ pub(crate) fn is_critical(memory: &Memory) -> bool {
 /// pages into those would fill its read reserve for good.
 pub(crate) fn is_already_charged(file: &File, engine: &Engine, page: PageId) -> bool {
     let resident = file.memory().is_resident(u64::from(page.index)) && engine.page(page).is_some();
-    resident && engine.has_to_keep(page)
+    resident && engine.must_retain(page)
 }

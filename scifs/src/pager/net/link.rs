@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use scios::memory::RegionSlice;
 use scios::rpc::codec::{Message, Writer};
-use scios::rpc::{CallError, Rpc, Way};
+use scios::rpc::{CallError, Rpc, SendOrder};
 use scios::{Nanos, NodeId};
 
 use crate::pager::limits::LINK_QUEUE_BYTES_MAX;
@@ -44,7 +44,7 @@ struct State {
 pub(crate) struct OutgoingMessage<'a, M> {
     pub(crate) message: &'a M,
     pub(crate) body: &'a [RegionSlice],
-    pub(crate) way: Way,
+    pub(crate) way: SendOrder,
 }
 
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Link {
         }
         if self.open.load(Ordering::Acquire) {
             self.mark_used();
-            match rpc.one_way_by(way, self.node, message, body) {
+            match rpc.one_way_with_order(way, self.node, message, body) {
                 Ok(()) => return false,
                 Err(CallError::Full) => {}
                 Err(error) => {

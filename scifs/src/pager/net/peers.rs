@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use scios::rpc::codec::{Message, Request};
-use scios::rpc::{CallError, Rpc, Way};
+use scios::rpc::{CallError, Rpc, SendOrder};
 use scios::{Nanos, NodeId};
 
 use super::link::{Link, OutgoingMessage};
@@ -94,7 +94,7 @@ impl Peers {
 
     /// Sends all messages that are waiting to be piggybacked.
     pub(crate) fn flush(&self) {
-        self.rpc.fabric().hurry();
+        self.rpc.fabric().flush_piggybacked();
     }
 
     /// Updates the links for a new view. Must be called before any shard sees the view.
@@ -136,7 +136,7 @@ impl Peers {
     pub(crate) fn send_to(&self, to: MemberNo, epoch: u64, message: &impl Message) -> bool {
         let roster = self.roster();
         let Some(link) = roster.link(to) else { return false };
-        self.send(link, epoch, OutgoingMessage { message, body: &[], way: Way::InOrder });
+        self.send(link, epoch, OutgoingMessage { message, body: &[], way: SendOrder::InOrder });
         self.dial_pending();
         true
     }

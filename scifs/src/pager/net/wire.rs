@@ -6,8 +6,8 @@ use scios::rpc::codec::{DecodeError, Message as Wire, Reader, Writer};
 
 use crate::coherence::limits::{CARRIED_PAGES_MAX, REPORT_ITEMS_MAX};
 use crate::coherence::{
-    Body, Confirm, Data, Epoch, ExtentId, ExtentReport, Grant, HeldAs, MemberNo, Message, Mode, Order,
-    PageId, PageReport, Report, SegmentId, Task,
+    Body, Confirm, Data, Epoch, ExtentId, ExtentReport, ForwardKind, ForwardedRequest, Grant, HeldAs,
+    MemberNo, Message, Mode, PageId, PageReport, Report, SegmentId,
 };
 
 #[cfg(test)]
@@ -98,16 +98,16 @@ fn decode_tag<T: Copy>(what: &'static str, number: u8, values: &[T]) -> Result<T
 
 fn put_body(to: &mut Writer, body: &Body) {
     match body {
-        Body::Where => to.u8(0),
-        Body::Here { home } => put_home(to, 1, *home),
-        Body::Note { home } => put_home(to, 2, *home),
-        Body::Noted => to.u8(3),
-        Body::Get { mode, fresh } => {
+        Body::HomeLookup => to.u8(0),
+        Body::HomeReply { home } => put_home(to, 1, *home),
+        Body::HomeBackup { home } => put_home(to, 2, *home),
+        Body::HomeBackupAck => to.u8(3),
+        Body::Get { mode, overwrite } => {
             to.u8(4);
             put_mode(to, *mode);
-            to.bool(*fresh);
+            to.bool(*overwrite);
         }
-        Body::Order(order) => {
+        Body::Forward(order) => {
             to.u8(5);
             put_order(to, order);
         }
@@ -115,47 +115,47 @@ fn put_body(to: &mut Writer, body: &Body) {
             to.u8(6);
             put_grant(to, grant);
         }
-        Body::Refuse => to.u8(7),
-        Body::Ack => to.u8(8),
-        Body::Got => to.u8(9),
-        Body::Done => to.u8(10),
+        Body::PageLost => to.u8(7),
+        Body::InvAck => to.u8(8),
+        Body::GrantAck => to.u8(9),
+        Body::Unblock => to.u8(10),
         Body::Put => to.u8(11),
         Body::Report(report) => {
             to.u8(12);
             put_report(to, report);
         }
-        Body::Settle { keep } => {
+        Body::Resolve { keep } => {
             to.u8(13);
             to.bool(*keep);
         }
-        Body::Take => to.u8(14),
-        Body::Farewell(report) => {
+        Body::Offer => to.u8(14),
+        Body::Leave(report) => {
             to.u8(15);
             put_report(to, report);
         }
-        Body::Heard => to.u8(16),
+        Body::LeaveAck => to.u8(16),
     }
 }
 
 fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
     Ok(match from.u8()? {
-        0 => Body::Where,
-        1 => Body::Here { home: MemberNo(from.u32()?) },
-        2 => Body::Note { home: MemberNo(from.u32()?) },
-        3 => Body::Noted,
-        4 => Body::Get { mode: get_mode(from)?, fresh: from.bool()? },
-        5 => Body::Order(get_order(from)?),
+        0 => Body::HomeLookup,
+        1 => Body::HomeReply { home: MemberNo(from.u32()?) },
+        2 => Body::HomeBackup { home: MemberNo(from.u32()?) },
+        3 => Body::HomeBackupAck,
+        4 => Body::Get { mode: get_mode(from)?, overwrite: from.bool()? },
+        5 => Body::Forward(get_order(from)?),
         6 => Body::Grant(get_grant(from)?),
-        7 => Body::Refuse,
-        8 => Body::Ack,
-        9 => Body::Got,
-        10 => Body::Done,
+        7 => Body::PageLost,
+        8 => Body::InvAck,
+        9 => Body::GrantAck,
+        10 => Body::Unblock,
         11 => Body::Put,
         12 => Body::Report(Box::new(get_report(from)?)),
-        13 => Body::Settle { keep: from.bool()? },
-        14 => Body::Take,
-        15 => Body::Farewell(Box::new(get_report(from)?)),
-        16 => Body::Heard,
+        13 => Body::Resolve { keep: from.bool()? },
+        14 => Body::Offer,
+        15 => Body::Leave(Box::new(get_report(from)?)),
+        16 => Body::LeaveAck,
         other => return Err(DecodeError::Invalid { what: "coherence message", value: u64::from(other) }),
     })
 }
@@ -165,21 +165,30 @@ fn put_home(to: &mut Writer, tag: u8, home: MemberNo) {
     to.u32(home.0);
 }
 
-fn put_order(to: &mut Writer, order: &Order) {
-    to.u8(match order.task {
-        Task::Lend => 0,
-        Task::Cede => 1,
-        Task::Invalidate => 2,
-        Task::Expel => 3,
+fn put_order(to: &mut Writer, order: &ForwardedRequest) {
+    to.u8(match order.kind {
+        ForwardKind::FwdGetShared => 0,
+        ForwardKind::FwdGetExclusive => 1,
+        ForwardKind::Invalidate => 2,
+        ForwardKind::Evict => 3,
     });
     to.u32(order.to.0);
     to.u16(order.acks);
     to.u64(order.version);
 }
 
-fn get_order(from: &mut Reader<'_>) -> Result<Order, DecodeError> {
-    Ok(Order {
-        task: decode_tag("task", from.u8()?, &[Task::Lend, Task::Cede, Task::Invalidate, Task::Expel])?,
+fn get_order(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
+    Ok(ForwardedRequest {
+        kind: decode_tag(
+            "task",
+            from.u8()?,
+            &[
+                ForwardKind::FwdGetShared,
+                ForwardKind::FwdGetExclusive,
+                ForwardKind::Invalidate,
+                ForwardKind::Evict,
+            ],
+        )?,
         to: MemberNo(from.u32()?),
         acks: from.u16()?,
         version: from.u64()?,
@@ -189,15 +198,15 @@ fn get_order(from: &mut Reader<'_>) -> Result<Order, DecodeError> {
 fn put_grant(to: &mut Writer, grant: &Grant) {
     put_mode(to, grant.mode);
     to.u8(match grant.data {
-        Data::Kept => 0,
+        Data::Upgrade => 0,
         Data::Zero => 1,
         Data::Carried => 2,
     });
     to.u16(grant.acks);
     to.u64(grant.version);
     to.u8(match grant.confirm {
-        Confirm::Nobody => 0,
-        Confirm::Giver => 1,
+        Confirm::None => 0,
+        Confirm::PreviousOwner => 1,
         Confirm::Home => 2,
     });
 }
@@ -205,10 +214,14 @@ fn put_grant(to: &mut Writer, grant: &Grant) {
 fn get_grant(from: &mut Reader<'_>) -> Result<Grant, DecodeError> {
     Ok(Grant {
         mode: get_mode(from)?,
-        data: decode_tag("kind of data", from.u8()?, &[Data::Kept, Data::Zero, Data::Carried])?,
+        data: decode_tag("kind of data", from.u8()?, &[Data::Upgrade, Data::Zero, Data::Carried])?,
         acks: from.u16()?,
         version: from.u64()?,
-        confirm: decode_tag("confirmation", from.u8()?, &[Confirm::Nobody, Confirm::Giver, Confirm::Home])?,
+        confirm: decode_tag(
+            "confirmation",
+            from.u8()?,
+            &[Confirm::None, Confirm::PreviousOwner, Confirm::Home],
+        )?,
     })
 }
 
@@ -225,8 +238,8 @@ fn put_report(to: &mut Writer, report: &Report) {
         to.u8(match held.held {
             HeldAs::Shared => 0,
             HeldAs::Exclusive => 1,
-            HeldAs::Ceded { taker_lives: false } => 2,
-            HeldAs::Ceded { taker_lives: true } => 3,
+            HeldAs::InTransfer { recipient_alive: false } => 2,
+            HeldAs::InTransfer { recipient_alive: true } => 3,
         });
         to.u64(held.version);
     });
@@ -235,8 +248,8 @@ fn put_report(to: &mut Writer, report: &Report) {
 const HELD_AS: [HeldAs; 4] = [
     HeldAs::Shared,
     HeldAs::Exclusive,
-    HeldAs::Ceded { taker_lives: false },
-    HeldAs::Ceded { taker_lives: true },
+    HeldAs::InTransfer { recipient_alive: false },
+    HeldAs::InTransfer { recipient_alive: true },
 ];
 
 fn get_report(from: &mut Reader<'_>) -> Result<Report, DecodeError> {

@@ -3,7 +3,7 @@
 use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
 
 use crate::coherence::{Holders, PageId, SegmentId};
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::{File, segment};
 use crate::pager::net::Peers;
 use crate::pager::shard::Shards;
@@ -83,7 +83,7 @@ impl<'a> Seeker<'a> {
     }
 
     /// Returns the first page in `page..=last` that holds data.
-    pub(crate) fn next_data(&self, file: &File, page: u32, last: u32) -> Result<Option<u32>, PageFault> {
+    pub(crate) fn next_data(&self, file: &File, page: u32, last: u32) -> Result<Option<u32>, PagerError> {
         let (mut at, mut window) = (page, WINDOW_PAGES);
         loop {
             let (runs, complete_to) = self.data_ranges(file, at, last.min(at.saturating_add(window)))?;
@@ -99,7 +99,7 @@ impl<'a> Seeker<'a> {
     }
 
     /// Returns the first hole in `page..=last`, or `last + 1` if there is none.
-    pub(crate) fn next_hole(&self, file: &File, page: u32, last: u32) -> Result<u64, PageFault> {
+    pub(crate) fn next_hole(&self, file: &File, page: u32, last: u32) -> Result<u64, PagerError> {
         let (mut at, mut window) = (page, WINDOW_PAGES);
         loop {
             let (runs, complete_to) = self.data_ranges(file, at, last.min(at.saturating_add(window)))?;
@@ -119,7 +119,7 @@ impl<'a> Seeker<'a> {
     }
 
     /// Merges the data ranges of all members. Also returns the last page that all replies cover.
-    fn data_ranges(&self, file: &File, page: u32, last: u32) -> Result<(Vec<(u32, u32)>, u32), PageFault> {
+    fn data_ranges(&self, file: &File, page: u32, last: u32) -> Result<(Vec<(u32, u32)>, u32), PagerError> {
         let layout = file.layout();
         let query = DataQuery {
             segment: segment(file.inode(), layout.generation(page)),
@@ -129,7 +129,7 @@ impl<'a> Seeker<'a> {
         let local = query.evaluate(self.shards);
         let (mut runs, mut complete_to) = (local.runs, local.complete_to);
         for (_, reply) in self.peers.query_all(&query) {
-            let reply = reply.ok_or(PageFault::Ended)?;
+            let reply = reply.ok_or(PagerError::MembershipEnded)?;
             runs.extend(reply.runs);
             complete_to = complete_to.min(reply.complete_to);
         }

@@ -10,12 +10,12 @@ use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, RegionSlice};
 
 use crate::coherence::Mode;
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::File;
 use crate::pager::limits::LONG_READ_BYTES;
 
 /// A completion callback. It receives the buffer that was written from or read into.
-pub(crate) type AccessDone = Box<dyn FnOnce(Result<(), PageFault>, Vec<u8>) + Send>;
+pub(crate) type AccessDone = Box<dyn FnOnce(Result<(), PagerError>, Vec<u8>) + Send>;
 
 /// An in-flight read or write of a byte range.
 pub(crate) struct Access {
@@ -28,7 +28,7 @@ pub(crate) struct Access {
     bytes: Mutex<Vec<u8>>,
     /// The number of unfinished pages, plus one until all pages have been submitted.
     remaining: AtomicUsize,
-    failed: Mutex<Option<PageFault>>,
+    failed: Mutex<Option<PagerError>>,
     done: Mutex<Option<AccessDone>>,
     pub(crate) started_at: Instant,
 }
@@ -90,13 +90,13 @@ impl Access {
         self.mode == Mode::Read && self.length >= LONG_READ_BYTES
     }
 
-    pub(crate) fn fail(&self, error: PageFault) {
+    pub(crate) fn fail(&self, error: PagerError) {
         self.failed.lock().get_or_insert(error);
     }
 
     /// Fails the access without waiting for its outstanding pages. The caller must hold no lock.
     pub(crate) fn abort(&self) {
-        self.fail(PageFault::Ended);
+        self.fail(PagerError::MembershipEnded);
         self.finish();
     }
 
@@ -116,14 +116,12 @@ impl Access {
 
 /// A handle for cancelling an in-flight write.
 #[derive(Debug)]
-// RENAME: PendingWrite
-pub struct Begun(pub(in crate::pager) Arc<Access>);
+pub struct PendingWrite(pub(in crate::pager) Arc<Access>);
 
-impl Begun {
+impl PendingWrite {
     /// Discards the data that has not been written yet. Do not cancel a write that covers a whole page: such
     /// a page is fetched without its old contents.
-    // RENAME: cancel
-    pub fn give_up(&self) {
+    pub fn cancel(&self) {
         self.0.bytes.lock().clear();
     }
 }

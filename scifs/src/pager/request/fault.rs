@@ -5,11 +5,11 @@ use std::sync::Arc;
 use scios::Nanos;
 
 use crate::coherence::{Mode, PageId};
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::File;
 
-type CacheFaultDone = Box<dyn FnOnce(Result<&[u8], PageFault>) + Send>;
-type ProcessFaultDone = Box<dyn FnOnce(Result<Granted<'_>, PageFault>) + Send>;
+type CacheFaultDone = Box<dyn FnOnce(Result<&[u8], PagerError>) + Send>;
+type ProcessFaultDone = Box<dyn FnOnce(Result<MapGrant<'_>, PagerError>) + Send>;
 
 /// A FUSE READ that fills one page of the page cache.
 pub(crate) struct CacheFault {
@@ -32,7 +32,7 @@ impl CacheFault {
 /// A page fault reported through userfaultfd.
 pub(crate) struct ProcessFault {
     pub(crate) file: Arc<File>,
-    pub(crate) range: Touched,
+    pub(crate) range: FaultRange,
     pub(crate) mode: Mode,
     pub(crate) started_at: Nanos,
     /// Cleared if the fault cannot be served immediately from local state.
@@ -42,8 +42,7 @@ pub(crate) struct ProcessFault {
 
 /// The faulting page and the fault-around limits, which include that page.
 #[derive(Clone, Copy, Debug)]
-// RENAME: FaultRange
-pub struct Touched {
+pub struct FaultRange {
     pub page: u32,
     /// The limit for pages that are available locally.
     pub pages_max: u32,
@@ -53,26 +52,24 @@ pub struct Touched {
 
 /// Permission to map a run that starts at the faulting page.
 #[derive(Debug)]
-// RENAME: MapGrant
-pub struct Granted<'a> {
+pub struct MapGrant<'a> {
     pub mode: Mode,
     pub pages: u32,
     /// The contents of the page, if it has just arrived and has no frame yet.
-    pub arrived: Option<Arrived<'a>>,
+    pub arrived: Option<ReceivedPage<'a>>,
     /// Whether the fault was served without another node.
     pub local: bool,
 }
 
 /// A received page that has no frame yet. Dropping it stores the contents in a new frame.
 #[derive(Debug)]
-// RENAME: ReceivedPage
-pub struct Arrived<'a> {
+pub struct ReceivedPage<'a> {
     file: &'a File,
     page: PageId,
     bytes: &'a [u8],
 }
 
-impl<'a> Arrived<'a> {
+impl<'a> ReceivedPage<'a> {
     pub(in crate::pager) fn new(file: &'a File, page: PageId, bytes: &'a [u8]) -> Self {
         Self { file, page, bytes }
     }
@@ -82,13 +79,12 @@ impl<'a> Arrived<'a> {
     }
 
     /// Records that the caller has created the frame with these contents.
-    // RENAME: mark_stored
-    pub fn has_frame(self) {
+    pub fn mark_stored(self) {
         std::mem::forget(self);
     }
 }
 
-impl Drop for Arrived<'_> {
+impl Drop for ReceivedPage<'_> {
     fn drop(&mut self) {
         if !self.file.put(self.page, self.bytes) && self.file.is_current(self.page) {
             tracing::error!(page = ?self.page, "failed to allocate a frame for a received page");

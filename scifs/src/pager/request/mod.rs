@@ -5,10 +5,10 @@ mod fault;
 
 use std::sync::Arc;
 
-pub use access::Begun;
+pub use access::PendingWrite;
 pub(super) use access::{Access, AccessDone, part_of};
-pub use fault::{Arrived, Granted, Touched};
 pub(super) use fault::{CacheFault, ProcessFault};
+pub use fault::{FaultRange, MapGrant, ReceivedPage};
 
 /// A request for one page, while it waits for memory or for the engine.
 pub(crate) enum PageRequest {

@@ -32,7 +32,7 @@ impl IncomingAcks {
 
     /// Returns whether any ack concerns `scope`, where `None` means the whole shard.
     pub(super) fn overlaps(&self, scope: Option<Run>) -> bool {
-        self.0.iter().any(|(_, ack)| scope.is_none_or(|run| !ack.is_apart(run.first, run.pages)))
+        self.0.iter().any(|(_, ack)| scope.is_none_or(|run| !ack.is_disjoint(run.first, run.pages)))
     }
 
     pub(super) fn drain(&mut self) -> impl Iterator<Item = (NodeId, Message)> {
@@ -66,7 +66,7 @@ impl OutgoingAcks {
         let is_independent = |(member, page, run): &(MemberNo, PageId, u16)| {
             *member != to || message.may_overtake((*page, *run))
         };
-        let overtakes = message.hurries() && !self.is_full() && self.delayed.iter().all(is_independent);
+        let overtakes = message.is_urgent() && !self.is_full() && self.delayed.iter().all(is_independent);
         if !overtakes {
             self.delayed.retain(|(member, ..)| *member != to);
         }
@@ -102,20 +102,20 @@ mod tests {
             let page = PageId { segment: SegmentId(1), index };
             Message { epoch: Epoch(1), page, run: 2, body }
         };
-        let get = |index| message(index, Body::Get { mode: Mode::Read, fresh: false });
+        let get = |index| message(index, Body::Get { mode: Mode::Read, overwrite: false });
         let [near, far] = [MemberNo(1), MemberNo(2)];
         let mut acks = OutgoingAcks::default();
-        acks.delay(near, &message(10, Body::Got));
+        acks.delay(near, &message(10, Body::GrantAck));
         assert!(acks.try_overtake(far, &get(11)), "the ack is for another member");
         assert!(!acks.try_overtake(near, &get(11)));
         assert!(acks.try_overtake(near, &get(11)), "the ack was flushed");
-        acks.delay(near, &message(10, Body::Done));
+        acks.delay(near, &message(10, Body::Unblock));
         assert!(acks.try_overtake(near, &get(8)) && acks.try_overtake(near, &get(12)));
         assert!(!acks.try_overtake(near, &get(10)), "the ack is still delayed");
-        acks.delay(near, &message(10, Body::Done));
-        assert!(!acks.try_overtake(near, &message(20, Body::Ack)), "the message is not urgent");
+        acks.delay(near, &message(10, Body::Unblock));
+        assert!(!acks.try_overtake(near, &message(20, Body::InvAck)), "the message is not urgent");
         while !acks.is_full() {
-            acks.delay(near, &message(10, Body::Done));
+            acks.delay(near, &message(10, Body::Unblock));
         }
         assert!(!acks.try_overtake(near, &get(12)), "a full list forces a flush");
         assert!(acks.try_overtake(near, &get(10)), "all acks were flushed");

@@ -6,7 +6,7 @@ use scios::{Nanos, NodeId};
 use smallvec::SmallVec;
 
 use crate::coherence::{Mode, PageId};
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::File;
 use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
 
@@ -72,7 +72,7 @@ impl DeferredActions {
     }
 
     /// Fails a request. A fault completes immediately, because its callback may run under a shard lock.
-    pub(crate) fn fail(&mut self, request: PageRequest, error: PageFault) {
+    pub(crate) fn fail(&mut self, request: PageRequest, error: PagerError) {
         match request {
             PageRequest::Access(access, _) => {
                 access.fail(error);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::ShardContext;
 use crate::coherence::{Fault, Input, MapperId, Mode, PageId, PageState, PageView};
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::{Run, message_runs};
 use crate::pager::request::{Access, PageRequest};
 
@@ -14,11 +14,11 @@ impl ShardContext<'_> {
         let mut missing = Vec::new();
         for page in run.iter() {
             let Some(engine) = self.engine() else {
-                access.fail(PageFault::Ended);
+                access.fail(PagerError::MembershipEnded);
                 self.deferred.finish_part(access);
                 continue;
             };
-            if engine.is_open(page, MapperId::DIRECT, access.mode) {
+            if engine.is_accessible(page, MapperId::DIRECT, access.mode) {
                 self.copy_page(page, access);
             } else if !access.file.is_current(page)
                 || !access.file.memory().is_resident(u64::from(page.index))
@@ -40,7 +40,7 @@ impl ShardContext<'_> {
                 page,
                 mapper: MapperId::DIRECT,
                 mode: access.mode,
-                fresh: access.covers(page.index),
+                overwrite: access.covers(page.index),
                 run: if page == run.first { run.pages } else { 1 },
                 token,
             }));
@@ -78,10 +78,10 @@ impl ShardContext<'_> {
             mode == Mode::Write
                 && known.state == PageState::Shared
                 && !known.busy
-                && known.mappers.iter().all(|(mapper, _)| !mapper.copies())
+                && known.mappers.iter().all(|(mapper, _)| !mapper.has_private_copy())
         };
         let (first, count) = (run.first, u32::from(run.pages));
-        let last = first.ahead(count.saturating_sub(1)).unwrap_or(first.extent().last());
+        let last = first.offset_in_extent(count.saturating_sub(1)).unwrap_or(first.extent().last());
         let known = engine.pages_in(first..=last).filter(|known| !may_be_upgraded(known));
         let mut known = known.map(|known| known.page).peekable();
         let missing: Vec<_> = run.iter().filter(|page| known.next_if_eq(page).is_none()).collect();

@@ -13,7 +13,7 @@ use crate::coherence::{
     Config, Effect, Effects, Engine, Fault, Input, MapperId, MemberNo, Message, Mode, PageId, SegmentId,
     Token, View,
 };
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::Run;
 use crate::pager::net::Roster;
 use crate::pager::request::{Access, PageRequest};
@@ -73,7 +73,7 @@ impl ShardContext<'_> {
     fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Send { to, message } => self.send(to, message),
-            Effect::Urge { member, page } => self.request_ack_flush(member, page),
+            Effect::FlushAcks { member, page } => self.request_ack_flush(member, page),
             Effect::Fill { page } => self.fill(page),
             Effect::Zero { page } => self.zero(page),
             Effect::Install { page, mapper, mode, token } => self.install(page, mapper, mode, token),
@@ -87,7 +87,9 @@ impl ShardContext<'_> {
                 self.freed.push(page);
             }
             Effect::SetTimer { page, at } => self.deferred.timers.push((at, self.index, page)),
-            Effect::Distrust { peer, page, why } => self.on_protocol_violation(peer, page, &why.to_string()),
+            Effect::ProtocolViolation { peer, page, why } => {
+                self.on_protocol_violation(peer, page, &why.to_string())
+            }
             Effect::Rejoin => self.deferred.rejoin = true,
         }
     }
@@ -106,7 +108,7 @@ impl ShardContext<'_> {
                 page,
                 mapper,
                 mode: Mode::Write,
-                fresh: false,
+                overwrite: false,
                 run: 1,
                 token,
             }));
@@ -145,7 +147,7 @@ impl ShardContext<'_> {
             self.follow_ups.back_mut()
             && (*last_mapper, *last_left) == (mapper, left)
             && *run < RUN_PAGES_MAX
-            && first.ahead(u32::from(*run)) == Some(page)
+            && first.offset_in_extent(u32::from(*run)) == Some(page)
         {
             *run += 1;
         } else {
@@ -163,7 +165,7 @@ impl ShardContext<'_> {
     pub(super) fn fault(&mut self, page: PageId, mapper: MapperId, mode: Mode, request: PageRequest) -> bool {
         self.env.metrics.faults.increment();
         let token = self.shard.waiting.put(Some(request));
-        self.input(Input::Fault(Fault { page, mapper, mode, fresh: false, run: 1, token }));
+        self.input(Input::Fault(Fault { page, mapper, mode, overwrite: false, run: 1, token }));
         match self.shard.waiting.get_mut(token) {
             Some(Some(PageRequest::Cache(fault))) => fault.local = false,
             Some(Some(PageRequest::Process(fault))) => fault.local = false,
@@ -179,7 +181,7 @@ impl ShardContext<'_> {
             page: run.first,
             mapper,
             mode,
-            fresh: false,
+            overwrite: false,
             run: run.pages,
             token,
         }));
@@ -207,7 +209,7 @@ impl ShardContext<'_> {
     }
 
     /// Discards all state for `segments`. Pending requests fail with `error`, or are retried if it is `None`.
-    pub(crate) fn forget(&mut self, segments: RangeInclusive<SegmentId>, error: Option<PageFault>) {
+    pub(crate) fn forget(&mut self, segments: RangeInclusive<SegmentId>, error: Option<PagerError>) {
         let waiting = self.shard.engine.as_mut().map(|engine| engine.forget(segments)).unwrap_or_default();
         self.cancel(waiting, error);
     }
@@ -221,7 +223,7 @@ impl ShardContext<'_> {
         self.cancel(waiting, None);
     }
 
-    fn cancel(&mut self, waiting: Vec<(PageId, Token)>, error: Option<PageFault>) {
+    fn cancel(&mut self, waiting: Vec<(PageId, Token)>, error: Option<PagerError>) {
         for (_, token) in waiting {
             let Some(request) = self.shard.waiting.take(token).flatten() else { continue };
             match error {
@@ -255,7 +257,7 @@ impl ShardContext<'_> {
 
     fn fail_requests(&mut self, matches: impl Fn(&Option<PageRequest>) -> bool) {
         for request in self.shard.waiting.extract(matches).into_iter().flatten() {
-            self.deferred.fail(request, PageFault::Ended);
+            self.deferred.fail(request, PagerError::MembershipEnded);
         }
     }
 }

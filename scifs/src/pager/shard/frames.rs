@@ -13,7 +13,7 @@ use super::ShardContext;
 use crate::coherence::{Body, Effect, Grant, Input, MapperId, Message, Mode, PageId};
 use crate::pager::file::{File, Frames, coalesce, inode_of};
 use crate::pager::limits::{SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
-use crate::pager::request::Arrived;
+use crate::pager::request::ReceivedPage;
 
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
@@ -45,7 +45,7 @@ impl<'a> ShardContext<'a> {
         let inode = inode_of(page);
         let is_open = |file: &&Arc<File>| file.inode() == inode && file.memory().file().is_some();
         if self.file.as_ref().filter(is_open).is_none() {
-            self.file = self.env.files.get_or_make(inode).ok();
+            self.file = self.env.files.get_or_create(inode).ok();
         }
         self.file.as_ref()
     }
@@ -73,7 +73,8 @@ impl<'a> ShardContext<'a> {
             _ => None,
         });
         let Some(first) = filled.next() else { return };
-        let pages = 1 + filled.zip(1..).take_while(|(page, n)| first.ahead(*n) == Some(*page)).count();
+        let pages =
+            1 + filled.zip(1..).take_while(|(page, n)| first.offset_in_extent(*n) == Some(*page)).count();
         let bytes = self.payload_bytes(first, pages).filter(|_| pages >= BATCH_PAGES_MIN);
         let (Some(bytes), Some(file)) = (bytes, self.file(first)) else { return };
         if file.fill(first, bytes) {
@@ -88,7 +89,7 @@ impl<'a> ShardContext<'a> {
         let Some((page, in_payload)) = single_waiter_fill(effects) else { return false };
         let bytes = if in_payload { self.payload_bytes(page, 1) } else { Some(ZEROS.as_slice()) };
         let (Some(bytes), Some(file)) = (bytes, self.open_file(page)) else { return false };
-        let reserved = file.memory().populate_obliged(u64::from(page.index)).is_ok();
+        let reserved = file.memory().populate_from_reserve(u64::from(page.index)).is_ok();
         if reserved {
             self.env.metrics.pages_received.add(u64::from(in_payload));
             self.unstored = Some((page, bytes));
@@ -102,7 +103,7 @@ impl<'a> ShardContext<'a> {
         if let Some((page, bytes)) = self.unstored.take()
             && let Some(file) = self.file(page)
         {
-            drop(Arrived::new(&file, page, bytes));
+            drop(ReceivedPage::new(&file, page, bytes));
         }
     }
 
@@ -128,7 +129,7 @@ impl<'a> ShardContext<'a> {
 
     fn store(&mut self, page: PageId, bytes: &[u8]) {
         let Some(file) = self.file(page) else { return };
-        if let Err(error) = file.memory().populate_obliged(u64::from(page.index)) {
+        if let Err(error) = file.memory().populate_from_reserve(u64::from(page.index)) {
             tracing::error!(%error, ?page, "received a page without a reserved frame; exceeding the budget");
             file.force_memfd_frame(page);
         }
@@ -157,7 +158,7 @@ impl<'a> ShardContext<'a> {
             if staging.is_empty() {
                 return file.gather(message.page, message.run, zeros);
             }
-            let pages = (0..u32::from(message.run)).map_while(|n| message.page.ahead(n));
+            let pages = (0..u32::from(message.run)).map_while(|n| message.page.offset_in_extent(n));
             let frame = |page: PageId| match staging.get(page).filter(|_| file.is_current(page)) {
                 Some(bytes) => Some(smallvec![bytes.clone()]),
                 None => file.gather(page, 1, zeros),

@@ -1,7 +1,7 @@
 //! Filters the coherence messages that a shard receives, and sends those that its engine produces.
 
 use scios::NodeId;
-use scios::rpc::Way;
+use scios::rpc::SendOrder;
 
 use super::{Shard, ShardContext};
 use crate::coherence::{Body, Input, MemberNo, Message, PageId};
@@ -13,16 +13,16 @@ use crate::pager::net::wire::FlushAcks;
 
 /// Returns whether a message concerns a whole shard. Its page index then holds the shard index.
 pub(super) fn is_shard_wide(message: &Message) -> bool {
-    matches!(message.body, Body::Report(_) | Body::Farewell(_) | Body::Heard)
+    matches!(message.body, Body::Report(_) | Body::Leave(_) | Body::LeaveAck)
 }
 
 impl Shard {
     /// Returns whether `message` is an ack that nothing waits for and that fits in the current batch.
     pub(super) fn may_queue(&self, message: &Message) -> bool {
-        message.is_word()
+        message.is_deferrable_ack()
             && message.run == 1
             && !self.outgoing_acks.is_urgent(message.page)
-            && self.engine.as_ref().is_some_and(|engine| !engine.awaits_word(message.page))
+            && self.engine.as_ref().is_some_and(|engine| !engine.awaits_ack(message.page))
             && !self.incoming_acks.is_full()
     }
 }
@@ -38,14 +38,14 @@ impl ShardContext<'_> {
         if !link.accept(message.epoch.0) || self.strip_obsolete(&mut message) {
             return;
         }
-        let is_offer = matches!(message.body, Body::Put | Body::Take);
+        let is_offer = matches!(message.body, Body::Put | Body::Offer);
         if is_offer && !self.reserve_offered_frames(from, &message) {
             return;
         }
         let (first, run) = (message.page, u32::from(message.run));
         self.input(Input::Message { from, message });
         if is_offer {
-            self.freed.extend((0..run).filter_map(|n| first.ahead(n)));
+            self.freed.extend((0..run).filter_map(|n| first.offset_in_extent(n)));
         }
     }
 
@@ -83,12 +83,12 @@ impl ShardContext<'_> {
     /// Removes obsolete entries from a report. Returns whether the whole message is obsolete.
     fn strip_obsolete(&mut self, message: &mut Message) -> bool {
         match &mut message.body {
-            Body::Report(report) | Body::Farewell(report) => {
+            Body::Report(report) | Body::Leave(report) => {
                 report.extents.retain(|entry| !self.is_obsolete(entry.extent.first()));
                 report.pages.retain(|entry| !self.is_obsolete(entry.page));
                 false
             }
-            Body::Heard => false,
+            Body::LeaveAck => false,
             _ => self.is_obsolete(message.page),
         }
     }
@@ -106,7 +106,7 @@ impl ShardContext<'_> {
     fn reserve_offered_frames(&mut self, from: MemberNo, offer: &Message) -> bool {
         let Some(file) = self.file(offer.page) else { return false };
         let only_reserve_left = watermarks::only_reserve_left(self.env.files.memory());
-        (0..u32::from(offer.run)).filter_map(|n| offer.page.ahead(n)).all(|page| {
+        (0..u32::from(offer.run)).filter_map(|n| offer.page.offset_in_extent(n)).all(|page| {
             let index = u64::from(page.index);
             if offer.body == Body::Put && self.engine().is_some_and(|engine| engine.can_drop(page, from)) {
                 return true;
@@ -120,7 +120,7 @@ impl ShardContext<'_> {
                 return charged;
             }
             let reserved = if offer.body == Body::Put {
-                file.memory().populate_obliged(index)
+                file.memory().populate_from_reserve(index)
             } else {
                 file.memory().try_populate(index)
             };
@@ -138,7 +138,7 @@ impl ShardContext<'_> {
     pub(super) fn send(&mut self, to: MemberNo, mut message: Message) {
         let has_payload = message.body.carries_pages();
         // A concurrent truncation must not let another page reuse the frames during the send.
-        let _pin = has_payload.then(|| self.env.files.memory().hold());
+        let _pin = has_payload.then(|| self.env.files.memory().defer_reuse());
         let body = if has_payload { self.gather(&message) } else { Frames::new() };
         if is_shard_wide(&message) {
             message.page.index = self.index as u32;
@@ -152,7 +152,7 @@ impl ShardContext<'_> {
     }
 
     /// Decides whether a message is piggybacked, overtakes the delayed acks, or flushes them.
-    fn send_order(&mut self, to: MemberNo, message: &Message) -> Way {
+    fn send_order(&mut self, to: MemberNo, message: &Message) -> SendOrder {
         let may_delay = self.may_delay(message);
         let acks = &mut self.shard.outgoing_acks;
         if may_delay {
@@ -162,20 +162,20 @@ impl ShardContext<'_> {
                 acks.on_flushed();
             }
             acks.delay(to, message);
-            Way::Along
+            SendOrder::Piggybacked
         } else if acks.try_overtake(to, message) {
-            Way::First
+            SendOrder::Urgent
         } else {
-            Way::InOrder
+            SendOrder::InOrder
         }
     }
 
     fn may_delay(&mut self, message: &Message) -> bool {
         let may_delay = match message.body {
-            Body::Done => true,
+            Body::Unblock => true,
             // A page without a hold time was accepted as an eviction, and its previous owner needs the ack to
             // free the frame.
-            Body::Got => {
+            Body::GrantAck => {
                 let now = self.now();
                 let page = self.engine().and_then(|engine| engine.page(message.page));
                 page.is_some_and(|page| page.hold_until > now)
@@ -196,7 +196,7 @@ impl ShardContext<'_> {
             self.env.peers.send(
                 link,
                 epoch,
-                OutgoingMessage { message: &FlushAcks { page }, body: &[], way: Way::InOrder },
+                OutgoingMessage { message: &FlushAcks { page }, body: &[], way: SendOrder::InOrder },
             );
         }
     }

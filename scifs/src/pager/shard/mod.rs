@@ -35,9 +35,9 @@ use self::staging::StagingBuffer;
 use self::tokens::TokenSlab;
 use self::writeback::{Writeback, WritebackQueue};
 use crate::coherence::{Engine, Input, MemberNo, Message, PageId};
-use crate::pager::error::PageFault;
-use crate::pager::file::{File, Files, Run, page_range};
-use crate::pager::host::Programs;
+use crate::pager::error::PagerError;
+use crate::pager::file::{File, FileTable, Run, page_range};
+use crate::pager::host::ProcessMappings;
 use crate::pager::limits::{SHARDS, STAGING_PAGES};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::metrics::Metrics;
@@ -67,9 +67,9 @@ struct Shard {
 
 /// The services that may be used under a shard lock.
 pub(super) struct ShardEnv {
-    pub(super) files: Arc<Files>,
+    pub(super) files: Arc<FileTable>,
     pub(super) peers: Arc<Peers>,
-    pub(super) processes: Arc<dyn Programs>,
+    pub(super) processes: Arc<dyn ProcessMappings>,
     pub(super) reclaim: Arc<ReclaimQueue>,
     pub(super) metrics: Arc<Metrics>,
     /// One page of zeros, sent in place of stale pages.
@@ -216,7 +216,7 @@ impl Shards {
         if shard.may_queue(&message) {
             return shard.incoming_acks.push(node, message);
         }
-        let scope = message.hurries().then_some(Run { first: message.page, pages: message.run });
+        let scope = message.is_urgent().then_some(Run { first: message.page, pages: message.run });
         self.enter(shard, index, scope, Some(payload), deferred, |shard| {
             shard.on_message(node, message, payload)
         });
@@ -232,8 +232,8 @@ impl Shards {
     }
 
     /// Stores data that the kernel wrote back. Waits for a shard lock only if its writeback queue is full.
-    pub(super) fn write_back(&self, file: &Arc<File>, offset: u64, data: &[u8]) -> Result<(), PageFault> {
-        let (first, last) = page_range(offset, data.len() as u64).ok_or(PageFault::Range)?;
+    pub(super) fn write_back(&self, file: &Arc<File>, offset: u64, data: &[u8]) -> Result<(), PagerError> {
+        let (first, last) = page_range(offset, data.len() as u64).ok_or(PagerError::Range)?;
         for index in first..=last {
             let Some(part) = part_of(offset, data.len(), index) else { continue };
             let Some(bytes) = data.get(part.in_range..part.in_range + part.bytes) else { continue };

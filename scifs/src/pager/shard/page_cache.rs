@@ -7,7 +7,7 @@ use scios::limits::PAGE_BYTES;
 
 use super::ShardContext;
 use crate::coherence::{Input, MapperId, Mode, PageId};
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::{File, Frames, Run, inode_of};
 use crate::pager::limits::PREFILL_PAGES_MIN;
 use crate::pager::request::{CacheFault, PageRequest};
@@ -23,7 +23,7 @@ impl ShardContext<'_> {
     /// because the invalidation may be waiting for this READ.
     pub(crate) fn start_cache_fault(&mut self, page: PageId, fault: CacheFault) {
         if self.engine().is_none() {
-            return (fault.done)(Err(PageFault::Ended));
+            return (fault.done)(Err(PagerError::MembershipEnded));
         }
         if self.is_cached(page, Mode::Read) {
             self.complete_cache_fault(page, fault);
@@ -70,13 +70,13 @@ impl ShardContext<'_> {
     /// Grants the cache read access to the leading pages that are available locally. Returns their number and
     /// frames, or `None` if a prefill is not worthwhile.
     pub(crate) fn grant_prefill(&mut self, file: &File, first: PageId, count: u32) -> Option<(u32, Frames)> {
-        let pages = || (0..count).map_while(|n| first.ahead(n));
+        let pages = || (0..count).map_while(|n| first.offset_in_extent(n));
         let is_eligible = |page: &PageId| {
-            self.engine().is_some_and(|engine| engine.is_open(*page, MapperId::FILE, Mode::Read))
+            self.engine().is_some_and(|engine| engine.is_accessible(*page, MapperId::FILE, Mode::Read))
                 && !self.shard.invalidating.contains_key(page)
                 && file.is_current(*page)
 // Revoking a page from processes could punch out its frame while the kernel copies it.
-                && !self.env.processes.have(inode_of(*page), page.index)
+                && !self.env.processes.may_be_mapped(inode_of(*page), page.index)
         };
         let eligible = pages().take_while(is_eligible).count();
         if eligible < PREFILL_PAGES_MIN || file.has_writers() {

@@ -9,10 +9,10 @@ use scios::limits::PAGE_BYTES;
 
 use super::{ProcessRevocation, ShardContext};
 use crate::coherence::{Effect, Engine, Input, MapperId, Mode, PageId, PageState};
-use crate::pager::error::PageFault;
+use crate::pager::error::PagerError;
 use crate::pager::file::{Run, inode_of};
 use crate::pager::limits::PUNCH_PAGES_MAX;
-use crate::pager::request::{Arrived, Granted, PageRequest, ProcessFault, Touched};
+use crate::pager::request::{FaultRange, MapGrant, PageRequest, ProcessFault, ReceivedPage};
 
 impl ShardContext<'_> {
     /// Returns the permission that processes hold for a page.
@@ -22,10 +22,10 @@ impl ShardContext<'_> {
     }
 
     pub(crate) fn start_process_fault(&mut self, page: PageId, fault: ProcessFault) {
-        let Some(engine) = self.engine() else { return (fault.done)(Err(PageFault::Ended)) };
+        let Some(engine) = self.engine() else { return (fault.done)(Err(PagerError::MembershipEnded)) };
         let has_data = engine.page(page).is_some_and(|held| held.state.has_frame());
         fault.file.expose(page, 1, !has_data);
-        if engine.is_open(page, MapperId::VM, fault.mode) {
+        if engine.is_accessible(page, MapperId::VM, fault.mode) {
             self.register_mapping(page, 1, fault.mode);
             return self.map_with_fault_around(page, fault);
         }
@@ -46,9 +46,9 @@ impl ShardContext<'_> {
     /// Maps a granted page together with the following pages that are available locally.
     fn map_with_fault_around(&mut self, page: PageId, fault: ProcessFault) {
         let mode = self.process_mode(page);
-        let Touched { pages_max, shared_max, .. } = fault.range;
+        let FaultRange { pages_max, shared_max, .. } = fault.range;
         let mut pages = 1;
-        if let (Some(next), Some(mode)) = (page.ahead(1), mode) {
+        if let (Some(next), Some(mode)) = (page.offset_in_extent(1), mode) {
             let mappable = self.mappable_pages(next, pages_max.max(shared_max) - 1, &fault);
             let extra = mappable.min(pages_max - 1);
             if extra > 0 {
@@ -65,10 +65,11 @@ impl ShardContext<'_> {
 
     /// Counts the leading pages that can be mapped without waiting.
     fn mappable_pages(&self, first: PageId, pages: u32, fault: &ProcessFault) -> u32 {
-        let open = |engine: &Engine| engine.open_run(first, pages, MapperId::VM, fault.mode);
+        let open = |engine: &Engine| engine.accessible_run(first, pages, MapperId::VM, fault.mode);
         let (open, mut current) = (self.engine().map_or(0, open), 0);
         fault.file.while_current(first, open, |pages| current = pages);
-        let is_unmapping = |n: &u32| first.ahead(*n).is_none_or(|page| self.shard.unmapping.contains(&page));
+        let is_unmapping =
+            |n: &u32| first.offset_in_extent(*n).is_none_or(|page| self.shard.unmapping.contains(&page));
         if self.shard.unmapping.is_empty() {
             current
         } else {
@@ -96,7 +97,7 @@ impl ShardContext<'_> {
         // Registering the neighbouring pages may have revoked this one.
         let Some(mode) = self.process_mode(page) else { return self.deferred.process_retries.push(fault) };
         if self.shard.unmapping.contains(&page) {
-            return (fault.done)(Err(PageFault::Busy));
+            return (fault.done)(Err(PagerError::Busy));
         }
         if pages > 1 {
             self.store_received_page();
@@ -109,8 +110,8 @@ impl ShardContext<'_> {
             if let Some(fault) = fault.take() {
                 self.env.metrics.record_fault(now.since(fault.started_at), fault.local);
                 let unstored = self.unstored.take_if(|(unstored, _)| *unstored == page);
-                let arrived = unstored.map(|(page, bytes)| Arrived::new(&file, page, bytes));
-                (fault.done)(Ok(Granted { mode, pages, arrived, local: fault.local }));
+                let arrived = unstored.map(|(page, bytes)| ReceivedPage::new(&file, page, bytes));
+                (fault.done)(Ok(MapGrant { mode, pages, arrived, local: fault.local }));
             }
         });
         if let Some(fault) = fault {
@@ -125,7 +126,7 @@ impl ShardContext<'_> {
             self.map(page, fault, 1);
         }
         let writable = self.process_mode(page) == Some(Mode::Write);
-        if self.env.processes.have(inode_of(page), page.index) {
+        if self.env.processes.may_be_mapped(inode_of(page), page.index) {
             // If a revocation is already running, its thread will report the release.
             if self.claim_unmap(page) {
                 self.deferred.process_revocations.push(ProcessRevocation { page, retained, writable });
@@ -148,10 +149,10 @@ impl ShardContext<'_> {
         let Some(file) = self.env.files.get(inode) else { return Vec::new() };
         let (mut stuck, mut rest) = (Vec::new(), run);
         while rest.pages > 0 {
-            let may_be_mapped = |page: &PageId| self.env.processes.have(inode, page.index);
+            let may_be_mapped = |page: &PageId| self.env.processes.may_be_mapped(inode, page.index);
             let mapped = rest.iter().take(PUNCH_PAGES_MAX as usize).take_while(may_be_mapped).count() as u32;
             let keep = |page: PageId, bytes: &[u8]| {
-                self.env.processes.forget(inode, page.index);
+                self.env.processes.on_unmapped(inode, page.index);
                 stage && self.shard.staging.put(page, bytes)
             };
             let done = if mapped > 0 { file.punch_out(rest.first, mapped, keep) } else { 1 };
@@ -159,7 +160,7 @@ impl ShardContext<'_> {
                 stuck.push(rest.first);
             }
             let done = done.max(1);
-            let Some(next) = rest.first.ahead(done) else { break };
+            let Some(next) = rest.first.offset_in_extent(done) else { break };
             rest = Run { first: next, pages: rest.pages.saturating_sub(done as u16) };
         }
         self.env.metrics.pages_revoked.add(u64::from(run.pages));
@@ -179,7 +180,7 @@ impl ShardContext<'_> {
         let pages: Vec<PageId> = self.shard.staging.pages().collect();
         for page in pages {
             let state = self.engine().and_then(|engine| engine.page(page)).map(|held| held.state);
-            if matches!(state, Some(PageState::Ceded | PageState::CededAskWrite)) {
+            if matches!(state, Some(PageState::InTransfer | PageState::InTransferWritePending)) {
                 continue;
             }
             let Some(staged) = self.shard.staging.take(page) else { continue };

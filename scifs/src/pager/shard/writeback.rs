@@ -53,12 +53,12 @@ impl WritebackQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pager::file::Files;
+    use crate::pager::file::FileTable;
 
     #[test]
     fn queue_is_fifo_and_bounded() {
         let memory = scios::memory::Memory::new(1 << 20).unwrap();
-        let file = Files::new(&memory).get_or_make(7).unwrap();
+        let file = FileTable::new(&memory).get_or_create(7).unwrap();
         let entry = |n| Writeback { file: Arc::clone(&file), page: file.page(n), offset: 0, bytes: vec![1] };
         let queue = WritebackQueue::default();
         assert!(queue.take().is_empty());

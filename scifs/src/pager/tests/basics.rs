@@ -111,7 +111,7 @@ fn sequential_loads_prefill_the_cache_with_revocable_pages() {
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let number = |page: u32| u64::from(page).to_le_bytes();
     (0..64).for_each(|page| a.write(7, u64::from(page) * PAGE, &number(page)).unwrap());
-    b.file(7).resize(1, 64 * PAGE);
+    b.file(7).update_size(1, 64 * PAGE);
     b.read(7, 0, 64 * PAGE_BYTES).unwrap();
     assert_eq!((b.load(7, 0), b.load(7, 1)), (0, 1));
     assert!(b.kernel.cached() > 2, "no page was prefilled");
@@ -131,7 +131,7 @@ fn unaligned_sequential_reads_trigger_readahead() {
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let data: Vec<u8> = (0..64 * PAGE_BYTES as u32 / 4).flat_map(u32::to_le_bytes).collect();
     a.write(7, 0, &data).unwrap();
-    b.file(7).resize(1, 64 * PAGE);
+    b.file(7).update_size(1, 64 * PAGE);
     for (n, part) in data.chunks(6_000).enumerate() {
         assert_eq!(b.read(7, n as u64 * 6_000, part.len()).unwrap(), part);
     }
@@ -144,7 +144,7 @@ fn sequential_writes_prefetch_remote_pages_but_not_holes() {
     let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let write = |node: &Node, pages: u64| {
-        node.file(7).resize(1, 64 * PAGE);
+        node.file(7).update_size(1, 64 * PAGE);
         (0..pages).for_each(|page| node.write(7, page * PAGE, &[1; PAGE_BYTES]).unwrap());
     };
     write(a, 32);

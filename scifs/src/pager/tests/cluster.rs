@@ -16,12 +16,12 @@ use super::kernel::{Kernel, TIMEOUT};
 use crate::coherence::PageId;
 use crate::pager::host::NoProcesses;
 use crate::pager::shard::{DeferredActions, ShardContext, Shards, shard_of};
-use crate::pager::{File, Files, Membership, NodeMember, NodeView, Pages, PagesConfig, Programs};
+use crate::pager::{File, FileTable, Membership, NodeMember, NodeView, Pager, PagerConfig, ProcessMappings};
 
 pub(super) struct Node {
     pub id: NodeId,
     pub rpc: Arc<Rpc>,
-    pub pager: Arc<Pages>,
+    pub pager: Arc<Pager>,
     pub kernel: Arc<Kernel>,
 }
 
@@ -40,11 +40,11 @@ struct Coordinator {
 
 struct State {
     view: NodeView,
-    listeners: Vec<(NodeId, Weak<Pages>)>,
+    listeners: Vec<(NodeId, Weak<Pager>)>,
 }
 
 enum Event {
-    View(NodeView, Vec<(NodeId, Weak<Pages>)>),
+    View(NodeView, Vec<(NodeId, Weak<Pager>)>),
 }
 
 impl Coordinator {
@@ -62,7 +62,7 @@ impl Membership for FakeMembership {
         true
     }
 
-    fn report_break(&self, departures: u64) {
+    fn report_message_loss(&self, departures: u64) {
         self.0.change(|state| {
             if state.view.departures == departures {
                 state.view.departures += 1;
@@ -71,7 +71,7 @@ impl Membership for FakeMembership {
         });
     }
 
-    fn reach(&self, _: NodeId) {}
+    fn report_unreachable(&self, _: NodeId) {}
 
     fn rejoin(&self, reason: &str) {
         self.0.rejoin_reasons.lock().push(reason.into());
@@ -83,7 +83,7 @@ pub(super) struct ClusterOptions {
     pub memory_bytes: u64,
     pub workers: usize,
     pub hold_min: Duration,
-    pub processes: Arc<dyn Programs>,
+    pub processes: Arc<dyn ProcessMappings>,
     pub isolation_timeout: Duration,
 }
 
@@ -107,7 +107,7 @@ impl Cluster {
             while let Ok(Event::View(view, listeners)) = receiver.recv() {
                 for (_, pager) in listeners {
                     if let Some(pager) = pager.upgrade() {
-                        pager.view(&view);
+                        pager.apply_view(&view);
                     }
                 }
             }
@@ -124,17 +124,17 @@ impl Cluster {
         let id = NodeId::new(IDS.fetch_add(1, Ordering::Relaxed)).unwrap();
         let fabric = TcpFabric::new(FabricConfig::new(id)).unwrap();
         let rpc = Rpc::new(fabric as Arc<dyn Fabric>);
-        let files = Files::new(&Memory::new(options.memory_bytes).unwrap());
+        let files = FileTable::new(&Memory::new(options.memory_bytes).unwrap());
         let kernel = Kernel::new(options.workers);
         let membership = Arc::new(FakeMembership(Arc::clone(&self.coordinator)));
         let cache = Arc::clone(&kernel) as Arc<dyn crate::pager::KernelCache>;
-        let config = PagesConfig {
+        let config = PagerConfig {
             hold_min: options.hold_min,
-            programs: Arc::clone(&options.processes),
-            patience: options.isolation_timeout,
-            ..PagesConfig::new(&rpc, &files, cache, membership)
+            processes: Arc::clone(&options.processes),
+            isolation_timeout: options.isolation_timeout,
+            ..PagerConfig::new(&rpc, &files, cache, membership)
         };
-        let pager = Pages::new(config).unwrap();
+        let pager = Pager::new(config).unwrap();
         kernel.mount(&pager);
         rpc.start().unwrap();
         pager.serve();
@@ -221,7 +221,7 @@ impl Node {
         inode: u64,
         offset: u64,
         bytes: usize,
-    ) -> Result<Vec<u8>, crate::pager::PageFault> {
+    ) -> Result<Vec<u8>, crate::pager::PagerError> {
         let (sender, receiver) = unbounded();
         let file = self.file(inode);
         self.kernel.request(move |pager| {
@@ -230,7 +230,7 @@ impl Node {
         receiver.recv_timeout(TIMEOUT).expect("read timed out")
     }
 
-    pub(super) fn write(&self, inode: u64, offset: u64, data: &[u8]) -> Result<(), crate::pager::PageFault> {
+    pub(super) fn write(&self, inode: u64, offset: u64, data: &[u8]) -> Result<(), crate::pager::PagerError> {
         let (sender, receiver) = unbounded();
         let (file, data) = (self.file(inode), data.to_vec());
         self.kernel.request(move |pager| {

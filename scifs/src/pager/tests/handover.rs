@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use scios::limits::PAGE_BYTES;
 
 use super::cluster::{Cluster, ClusterOptions};
-use crate::pager::PageFault;
+use crate::pager::PagerError;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
@@ -90,8 +90,8 @@ fn concurrently_deleted_file_is_not_handed_over() {
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     b.write(7, 0, b"only here").unwrap();
     a.pager.file(7).unwrap();
-    a.pager.forget(7);
-    assert!(b.pager.hand_over(|inode| b.pager.forget(inode)).is_some());
+    a.pager.delete_file(7);
+    assert!(b.pager.hand_over(|inode| b.pager.delete_file(inode)).is_some());
 }
 
 /// The remaining nodes are nearly full, partly with copies of the same pages.
@@ -131,7 +131,7 @@ fn handover_to_a_full_cluster_fails_and_lost_pages_return_errors() {
                 assert_eq!(bytes, (page + 1).to_le_bytes());
                 kept += 1;
             }
-            Err(fault) => assert_eq!(fault, PageFault::Lost),
+            Err(fault) => assert_eq!(fault, PagerError::Lost),
         }
     }
     assert!((1..1_100).contains(&kept), "{kept} pages fit");

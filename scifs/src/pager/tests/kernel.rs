@@ -12,10 +12,10 @@ use parking_lot::{Mutex, RwLock};
 use scios::limits::PAGE_BYTES;
 use scios::memory::RegionSlice;
 
-use crate::pager::{ForKernel, KernelCache, PageFault, Pages};
+use crate::pager::{KernelCache, Pager, PagerError, PrefillPages};
 
 pub(super) type Bytes = [u8; PAGE_BYTES];
-type Request = Box<dyn FnOnce(&Arc<Pages>) + Send>;
+type Request = Box<dyn FnOnce(&Arc<Pager>) + Send>;
 
 /// Long enough that only a hang exceeds it.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -32,7 +32,7 @@ type Slots = HashMap<(u64, u32), Arc<Mutex<Slot>>>;
 pub(super) struct Kernel {
     slots: Mutex<Slots>,
     requests: Mutex<Option<Sender<Request>>>,
-    pager: RwLock<Weak<Pages>>,
+    pager: RwLock<Weak<Pager>>,
     workers: usize,
     /// Read-locked during a prefill, which invalidations must wait for.
     prefilling: RwLock<()>,
@@ -59,7 +59,7 @@ impl Kernel {
         kernel
     }
 
-    pub(super) fn mount(&self, pager: &Arc<Pages>) {
+    pub(super) fn mount(&self, pager: &Arc<Pager>) {
         *self.pager.write() = Arc::downgrade(pager);
     }
 
@@ -69,7 +69,7 @@ impl Kernel {
     }
 
     /// Runs `request` on a worker.
-    pub(super) fn request(&self, request: impl FnOnce(&Arc<Pages>) + Send + 'static) {
+    pub(super) fn request(&self, request: impl FnOnce(&Arc<Pager>) + Send + 'static) {
         if let Some(requests) = self.requests.lock().as_ref() {
             requests.send(Box::new(request)).unwrap();
         }
@@ -85,7 +85,7 @@ impl Kernel {
         inode: u64,
         page: u32,
         access: impl FnOnce(&mut Bytes) -> (T, bool),
-    ) -> Result<T, PageFault> {
+    ) -> Result<T, PagerError> {
         let slot = self.slot(inode, page);
         let mut slot = slot.lock();
         if slot.bytes.is_none() {
@@ -93,7 +93,7 @@ impl Kernel {
             let (sender, receiver) = bounded(1);
             self.request(move |pager| {
                 let file = pager.file(inode).unwrap();
-                pager.map_read(&file, page, pager.now(), move |result| {
+                pager.cache_fault(&file, page, pager.now(), move |result| {
                     let bytes = result.map(|bytes| Box::new(*bytes.first_chunk::<PAGE_BYTES>().unwrap()));
                     sender.send(bytes).unwrap();
                 });
@@ -145,7 +145,7 @@ impl Kernel {
 }
 
 impl KernelCache for Kernel {
-    fn drop_pages(&self, inode: u64, offset: u64, bytes: u64) {
+    fn invalidate(&self, inode: u64, offset: u64, bytes: u64) {
         drop(self.prefilling.write());
         let first = offset / PAGE_BYTES as u64;
         let range = first..first + bytes.div_ceil(PAGE_BYTES as u64);
@@ -161,7 +161,7 @@ impl KernelCache for Kernel {
         }
     }
 
-    fn give(&self, inode: u64, grant: &mut dyn FnMut() -> Option<ForKernel>) {
+    fn prefill(&self, inode: u64, grant: &mut dyn FnMut() -> Option<PrefillPages>) {
         let Some(_prefilling) = self.prefilling.try_read() else { return };
         let Some(pages) = grant() else { return };
         let first = (pages.offset / PAGE_BYTES as u64) as u32;

@@ -1,7 +1,7 @@
 //! Node failures, broken connections, lease loss and shutdown.
 
 use super::cluster::{Cluster, ClusterOptions, eventually};
-use crate::pager::PageFault;
+use crate::pager::PagerError;
 
 #[test]
 fn crash_loses_only_pages_without_another_copy() {
@@ -12,7 +12,7 @@ fn crash_loses_only_pages_without_another_copy() {
     cluster.kill(2);
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     assert_eq!(b.read(7, 0, 4).unwrap(), b"kept");
-    assert_eq!(a.read(7, 4096, 4), Err(PageFault::Lost));
+    assert_eq!(a.read(7, 4096, 4), Err(PagerError::Lost));
     a.write(7, 4096, &[7; 4096]).unwrap();
     assert_eq!(b.read(7, 4096, 4).unwrap(), [7; 4]);
 }
@@ -62,8 +62,8 @@ fn ending_the_membership_fails_requests_and_frees_all_frames() {
     let (sender, receiver) = crossbeam_channel::unbounded();
     b.pager.read(&b.file(7), 0, 5, move |result| sender.send(result).unwrap());
     b.pager.end();
-    assert_eq!(receiver.recv_timeout(super::kernel::TIMEOUT).unwrap(), Err(PageFault::Ended));
-    b.pager.read(&b.file(7), 0, 5, |result| assert_eq!(result, Err(PageFault::Ended)));
+    assert_eq!(receiver.recv_timeout(super::kernel::TIMEOUT).unwrap(), Err(PagerError::MembershipEnded));
+    b.pager.read(&b.file(7), 0, 5, |result| assert_eq!(result, Err(PagerError::MembershipEnded)));
     a.pager.end();
     a.pager.wipe();
     assert_eq!((a.kernel.cached(), a.pager.memory().status().segments_bytes), (0, 0));

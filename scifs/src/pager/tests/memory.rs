@@ -5,7 +5,7 @@ use scios::limits::PAGE_BYTES;
 use super::cluster::{Cluster, ClusterOptions, eventually};
 use crate::pager::memory::watermarks::is_already_charged;
 use crate::pager::shard::shard_of;
-use crate::pager::{Layout, PageFault, Piece};
+use crate::pager::{Layout, PagerError, Piece};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
@@ -22,7 +22,7 @@ fn full_node_rejects_writes_without_losing_data() {
     let node = &cluster.nodes[0];
     let full = (0..2_000).find(|page| {
         let written = node.write(7, page * PAGE, &page.to_le_bytes());
-        assert!(matches!(written, Ok(()) | Err(PageFault::Full)));
+        assert!(matches!(written, Ok(()) | Err(PagerError::Full)));
         written.is_err()
     });
     let full = full.unwrap();
@@ -32,7 +32,7 @@ fn full_node_rejects_writes_without_losing_data() {
     }
     // A lingering reference, such as the reclaim thread's, must not keep a deleted file's memory allocated.
     let lingering = node.file(7);
-    node.pager.forget(7);
+    node.pager.delete_file(7);
     node.write(8, 0, b"room again").unwrap();
     assert_eq!(lingering.memory().resident_pages(), 0);
 }
@@ -92,7 +92,7 @@ fn reclaim_reports_progress_when_memory_is_already_free() {
 fn fill(node: &super::cluster::Node, inode: u64) -> u64 {
     let full = (0..10_000).find(|page| {
         let written = node.write(inode, page * PAGE, &page.to_le_bytes());
-        assert!(matches!(written, Ok(()) | Err(PageFault::Full)), "{written:?}");
+        assert!(matches!(written, Ok(()) | Err(PagerError::Full)), "{written:?}");
         written.is_err()
     });
     full.expect("never full")
@@ -202,9 +202,9 @@ fn truncated_range_reads_as_zeros_and_can_be_rewritten() {
     b.write(7, 4 * PAGE, &[8; PAGE_BYTES]).unwrap();
     let truncated = layout(&[(0, 0), (3, 1)]);
     // One node applies the layout and writes to the new generation before the other has seen it.
-    a.pager.relayout(&a.file(7), &truncated, (1, 3 * PAGE));
+    a.pager.apply_layout(&a.file(7), &truncated, (1, 3 * PAGE));
     a.write(7, 4 * PAGE, b"new").unwrap();
-    b.pager.relayout(&b.file(7), &truncated, (1, 3 * PAGE));
+    b.pager.apply_layout(&b.file(7), &truncated, (1, 3 * PAGE));
     assert_eq!(b.read(7, 4 * PAGE, 4).unwrap(), b"new\0");
     for node in [a, b] {
         assert_eq!(node.read(7, 3 * PAGE - 1, 2).unwrap(), [7, 0]);
@@ -213,7 +213,7 @@ fn truncated_range_reads_as_zeros_and_can_be_rewritten() {
     // Truncate to zero repeatedly, which drops whole segments.
     for generation in 2..5 {
         for node in [b, a] {
-            node.pager.relayout(&node.file(7), &layout(&[(0, generation)]), (0, 0));
+            node.pager.apply_layout(&node.file(7), &layout(&[(0, generation)]), (0, 0));
         }
         assert_eq!(b.read(7, 0, 2 * PAGE_BYTES).unwrap(), vec![0; 2 * PAGE_BYTES]);
         a.write(7, 1, &[generation as u8]).unwrap();
@@ -230,14 +230,14 @@ fn truncation_waits_for_inline_revocations() {
     let file = a.file(7);
     a.open(7);
     a.increment(7, 0);
-    b.pager.relayout(&b.file(7), &layout(&[(0, 0), (1, 1)]), (1, 2 * PAGE));
+    b.pager.apply_layout(&b.file(7), &layout(&[(0, 0), (1, 1)]), (1, 2 * PAGE));
     b.write(7, PAGE, b"has the new generation").unwrap();
     let blocked = a.kernel.block_invalidations();
     std::thread::scope(|threads| {
         let remote = threads.spawn(|| b.read(7, 0, 1).unwrap());
         eventually("the revocation starts", || file.inline_revocation_state().0);
         let local = threads.spawn(|| {
-            a.pager.relayout(&file, &layout(&[(0, 1)]), (2, PAGE));
+            a.pager.apply_layout(&file, &layout(&[(0, 1)]), (2, PAGE));
             a.kernel.shrink(7, 0);
             a.load(7, 0)
         });
@@ -257,14 +257,14 @@ fn fault_on_a_truncated_page_does_not_wait_for_its_owner() {
     a.open(7);
     b.open(7);
     a.increment(7, 3);
-    assert!(a.file(7).is_resizable());
+    assert!(a.file(7).prepare_resize());
     let blocked = a.kernel.block_invalidations();
     std::thread::scope(|threads| {
         let reader = threads.spawn(|| b.load(7, 3));
         let page = a.file(7).page(3);
         eventually("the revocation starts", || a.with_shard(page, |shard| shard.is_invalidating(page)));
         for node in [a, b] {
-            node.pager.relayout(&node.file(7), &truncated, (1, 100));
+            node.pager.apply_layout(&node.file(7), &truncated, (1, 100));
         }
         assert_eq!(reader.join().unwrap(), 0);
         drop(blocked);
@@ -287,8 +287,8 @@ fn registrar_forgets_stale_segments_of_unopened_files() {
     let before = known();
     for generation in 1..100 {
         let layout = layout(&[(0, generation)]);
-        a.pager.relayout(&a.file(7), &layout, (u64::from(generation), PAGE));
-        b.pager.relayout_unseen(7, &layout);
+        a.pager.apply_layout(&a.file(7), &layout, (u64::from(generation), PAGE));
+        b.pager.discard_stale_segments(7, &layout);
         a.write(7, 0, b"anew").unwrap();
     }
     assert!(known() < before + 10, "{} instead of {before}", known());
@@ -300,7 +300,7 @@ fn cached_tail_page_is_truncated_without_revocation() {
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let truncate = |node: &super::cluster::Node| {
         let (sender, receiver) = crossbeam_channel::unbounded();
-        node.pager.cut_tail(&node.file(7), 100, move |result| sender.send(result).unwrap());
+        node.pager.truncate_tail(&node.file(7), 100, move |result| sender.send(result).unwrap());
         receiver.recv_timeout(super::kernel::TIMEOUT).unwrap().unwrap();
     };
     a.write(7, 0, &[1; PAGE_BYTES]).unwrap();
@@ -322,7 +322,7 @@ fn rereading_the_tail_page_clears_its_pending_truncation() {
     a.increment(7, 0);
     // The kernel reclaims the page without notifying the daemon.
     a.kernel.shrink(7, 0);
-    a.pager.cut_tail(&a.file(7), 100, |result| result.unwrap());
+    a.pager.truncate_tail(&a.file(7), 100, |result| result.unwrap());
     a.kernel.with(7, 0, |bytes| (bytes[200] = 9, true)).unwrap();
     a.kernel.shrink(7, 0);
     assert_eq!(b.read(7, 199, 3).unwrap(), [0, 9, 0]);
@@ -336,14 +336,14 @@ fn deleted_file_leaves_no_state_on_any_node() {
     for inode in 100..200 {
         a.write(inode, 0, &[1; 4 * PAGE_BYTES]).unwrap();
         b.read(inode, 0, 4 * PAGE_BYTES).unwrap();
-        a.pager.forget(inode);
+        a.pager.delete_file(inode);
         // Node b has not seen the deletion and sends a request to a home that has.
         let (sender, receiver) = crossbeam_channel::unbounded();
         let file = b.file(inode);
         b.pager.write(&file, 0, b"late".to_vec(), move |result| sender.send(result).unwrap());
-        b.pager.forget(inode);
+        b.pager.delete_file(inode);
         let late = receiver.recv_timeout(super::kernel::TIMEOUT).expect("late write timed out");
-        assert!(matches!(late, Ok(()) | Err(PageFault::Gone)));
+        assert!(matches!(late, Ok(()) | Err(PagerError::Deleted)));
     }
     let few = 64 * PAGE;
     eventually("the memory is freed", || used(a) < few && used(b) < few);

@@ -13,7 +13,7 @@ use super::kernel::TIMEOUT;
 use crate::coherence::{Input, MapperId, Mode, PageState};
 use crate::pager::file::segments;
 use crate::pager::shard::ShardContext;
-use crate::pager::{PageFault, Programs, Touched};
+use crate::pager::{FaultRange, PagerError, ProcessMappings};
 
 /// Fake process mappings whose write protection can be blocked.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl BlockingMappings {
         self.changed.notify_all();
     }
 
-    fn map(&self, node: &Node, inode: u64) -> Result<Mode, PageFault> {
+    fn map(&self, node: &Node, inode: u64) -> Result<Mode, PagerError> {
         let mode = store(node, inode, 0);
         self.mapped.lock().insert((inode, 0));
         mode
@@ -39,17 +39,17 @@ impl BlockingMappings {
 }
 
 /// Simulates a write fault.
-fn store(node: &Node, inode: u64, page: u32) -> Result<Mode, PageFault> {
+fn store(node: &Node, inode: u64, page: u32) -> Result<Mode, PagerError> {
     let (sender, receiver) = unbounded();
-    let range = Touched { page, pages_max: 1, shared_max: 1 };
-    node.pager.map_for_program(&node.file(inode), range, Mode::Write, move |granted| {
+    let range = FaultRange { page, pages_max: 1, shared_max: 1 };
+    node.pager.process_fault(&node.file(inode), range, Mode::Write, move |granted| {
         sender.send(granted.map(|granted| granted.mode)).unwrap();
     });
     receiver.recv_timeout(TIMEOUT).expect("fault timed out")
 }
 
-impl Programs for BlockingMappings {
-    fn protect(&self, _: u64, _: u32, _: u32) -> bool {
+impl ProcessMappings for BlockingMappings {
+    fn write_protect(&self, _: u64, _: u32, _: u32) -> bool {
         self.revoking.store(true, Ordering::SeqCst);
         let mut blocked = self.blocked.lock();
         while *blocked {
@@ -58,13 +58,13 @@ impl Programs for BlockingMappings {
         true
     }
 
-    fn end(&self, _: u64, _: u32) {}
+    fn kill_mappers(&self, _: u64, _: u32) {}
 
-    fn have(&self, inode: u64, page: u32) -> bool {
+    fn may_be_mapped(&self, inode: u64, page: u32) -> bool {
         self.mapped.lock().contains(&(inode, page))
     }
 
-    fn forget(&self, inode: u64, page: u32) {
+    fn on_unmapped(&self, inode: u64, page: u32) {
         self.mapped.lock().remove(&(inode, page));
     }
 }
@@ -98,7 +98,7 @@ fn only_one_thread_revokes_a_page_at_a_time() {
         }
         processes.set_blocked(false);
     });
-    if !processes.have(7, 0) {
+    if !processes.may_be_mapped(7, 0) {
         processes.map(node, 7).unwrap();
     }
     let (page, _) = node.file(7).chunk(0, 0);
@@ -114,12 +114,16 @@ fn adjacent_releases_are_merged() {
     let (first, _) = node.file(7).chunk(0, 0);
     let releases = node.with_shard(first, |shard| {
         for n in [0, 1, 2, 5, 6] {
-            shard.queue_release(first.ahead(n).unwrap(), MapperId::VM, None);
+            shard.queue_release(first.offset_in_extent(n).unwrap(), MapperId::VM, None);
         }
         shard.take_follow_ups()
     });
-    let run =
-        |n, run| Input::Released { page: first.ahead(n).unwrap(), run, mapper: MapperId::VM, left: None };
+    let run = |n, run| Input::Released {
+        page: first.offset_in_extent(n).unwrap(),
+        run,
+        mapper: MapperId::VM,
+        left: None,
+    };
     assert_eq!(releases, [run(0, 3), run(5, 2)]);
 }
 
@@ -131,7 +135,7 @@ fn sequential_stores_upgrade_shared_pages_in_advance() {
     let data = vec![1; 64 * PAGE_BYTES];
     a.write(7, 0, &data).unwrap();
     assert_eq!(b.read(7, 0, data.len()).unwrap(), data);
-    b.file(7).resize(1, data.len() as u64);
+    b.file(7).update_size(1, data.len() as u64);
     assert!((0..8).all(|page| store(b, 7, page) == Ok(Mode::Write)));
     let (later, _) = b.file(7).chunk(12, 12);
     let state = |shard: &mut ShardContext<'_>| shard.engine().unwrap().page(later).map(|page| page.state);
@@ -146,8 +150,8 @@ fn fault_around_skips_pages_that_are_not_held() {
     let (sender, receiver) = unbounded();
     // On the second fault, the node holds the first page but not the next.
     for _ in 0..2 {
-        let (sender, range) = (sender.clone(), Touched { page: 0, pages_max: 8, shared_max: 8 });
-        node.pager.map_for_program(&node.file(7), range, Mode::Read, move |granted| {
+        let (sender, range) = (sender.clone(), FaultRange { page: 0, pages_max: 8, shared_max: 8 });
+        node.pager.process_fault(&node.file(7), range, Mode::Read, move |granted| {
             sender.send(granted.map(|granted| granted.pages)).unwrap();
         });
         assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(Ok(1)));

@@ -118,7 +118,7 @@ fn sequential_loads_are_never_stale() {
     let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     a.open(INODE);
-    b.file(INODE).resize(1, u64::from(FILE_PAGES) * PAGE_BYTES as u64);
+    b.file(INODE).update_size(1, u64::from(FILE_PAGES) * PAGE_BYTES as u64);
     let numbers: Vec<CounterOracle> = (0..FILE_PAGES).map(|_| CounterOracle::default()).collect();
     let deadline = Instant::now() + Duration::from_secs(2);
     std::thread::scope(|scope| {
@@ -267,7 +267,7 @@ fn truncated_data_never_reappears() {
             };
             let _exclusive = gate.write();
             for node in &cluster.nodes {
-                node.pager.relayout(&node.file(INODE), &layout, (0, 0));
+                node.pager.apply_layout(&node.file(INODE), &layout, (0, 0));
             }
             let applied = generations.iter().skip(from.min(1) as usize);
             applied.for_each(|applied| applied.store(u64::from(generation), Ordering::SeqCst));

@@ -15,16 +15,14 @@ use super::message::Envelope;
 use crate::coherence::{MemberNo, Token, View};
 
 /// The driver's interface to the network and the membership layer.
-// RENAME: Transport
-pub trait Post<M>: Send + Sync {
+pub trait Transport<M>: Send + Sync {
     /// Queues a message, preserving the order per destination. Must not block or re-enter the driver.
     ///
     /// `to` may be a new member that is not in the local view yet. If a message to a live member cannot be
     /// delivered, the implementation must trigger an epoch change.
     fn send(&self, to: MemberNo, message: &M);
     /// Reports that `peer` violated the protocol.
-    // RENAME: report_violation
-    fn distrust(&self, peer: MemberNo, reason: &dyn fmt::Display);
+    fn report_violation(&self, peer: MemberNo, reason: &dyn fmt::Display);
     /// Makes this node rejoin as a new member, because it missed a view.
     fn rejoin(&self);
 }
@@ -44,7 +42,7 @@ pub(crate) trait Frontend: Protocol {
 }
 
 type Callback<T> = Box<dyn FnOnce(Result<T, Errno>) + Send>;
-type SharedTransport<B> = Arc<dyn Post<Envelope<B>>>;
+type SharedTransport<B> = Arc<dyn Transport<Envelope<B>>>;
 
 /// A request of a local process.
 pub(crate) struct Request<P: Frontend> {
@@ -80,7 +78,7 @@ pub(crate) struct State<P: Frontend> {
 /// The driver with its mutex held; see [`Driver::with_lock`].
 pub(crate) struct Locked<'a, P: Frontend> {
     pub(crate) state: &'a mut State<P>,
-    transport: &'a dyn Post<Envelope<P::Body>>,
+    transport: &'a dyn Transport<Envelope<P::Body>>,
     deferred: &'a mut Vec<Deferred<P>>,
 }
 
@@ -111,7 +109,7 @@ impl<P: Frontend> Driver<P> {
             match action {
                 Deferred::Complete(request, result) => (request.done)(result),
                 Deferred::Upcall(token, data, upcall) => P::upcall(self, token, data, upcall),
-                Deferred::Violation(peer, violation) => self.transport.distrust(peer, &violation),
+                Deferred::Violation(peer, violation) => self.transport.report_violation(peer, &violation),
                 Deferred::Rejoin => self.transport.rejoin(),
             }
         }

@@ -10,7 +10,7 @@ mod message;
 #[cfg(test)]
 pub(super) mod testing;
 
-pub use driver::Post;
+pub use driver::Transport;
 pub(super) use driver::{Driver, Frontend, Request};
 pub use engine::{Context, EARLY_MESSAGES_MAX, Effect, Engine, Event, Protocol, Violation};
 pub(super) use engine::{mix, mutant};

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use scios::rpc::codec::decode;
 use scios::rpc::{Message, Writer};
 
-use super::{Engine, Envelope, Event, MessageBody, Post, Protocol};
+use super::{Engine, Envelope, Event, MessageBody, Protocol, Transport};
 use crate::coherence::{Epoch, Member, MemberNo, View};
 
 /// The epoch of the messages in wire format tests.
@@ -33,12 +33,12 @@ struct Endpoint<M> {
     queue: Queue<M>,
 }
 
-impl<M: Clone + Send> Post<M> for Endpoint<M> {
+impl<M: Clone + Send> Transport<M> for Endpoint<M> {
     fn send(&self, to: MemberNo, message: &M) {
         self.queue.lock().push_back((self.me, to, message.clone()));
     }
 
-    fn distrust(&self, peer: MemberNo, reason: &dyn Display) {
+    fn report_violation(&self, peer: MemberNo, reason: &dyn Display) {
         panic!("{peer:?}: {reason}");
     }
 
@@ -50,7 +50,7 @@ impl<M: Clone + Send> Post<M> for Endpoint<M> {
 impl<N, M: Clone + Send + 'static> Network<N, M> {
     pub(crate) fn new(
         count: u32,
-        create: impl Fn(MemberNo, View, Arc<dyn Post<M>>) -> Arc<N>,
+        create: impl Fn(MemberNo, View, Arc<dyn Transport<M>>) -> Arc<N>,
         receive: fn(&N, MemberNo, M),
     ) -> Self {
         let queue = Queue::<M>::default();

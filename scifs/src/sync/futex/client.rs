@@ -3,7 +3,7 @@
 
 use super::delivery::ReleasedRound;
 use super::ids::{BarrierName, Key, Round, Ticket, Token};
-use super::input::{Looked, WaitError, WaitResult};
+use super::input::{CheckResult, WaitError, WaitResult};
 use super::limits::PARTIES_MAX;
 use super::message::{Body, QueueOp, WakeCause};
 use super::pending::{Pending, Phase};
@@ -89,20 +89,20 @@ impl FutexProtocol {
         }
     }
 
-    pub(super) fn on_checked(&mut self, cx: &mut Context, token: Token, check: u64, result: Looked) {
+    pub(super) fn on_checked(&mut self, cx: &mut Context, token: Token, check: u64, result: CheckResult) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
         if pending.phase != (Phase::Checking { check }) && !mutant!(self, AcceptStaleCheck) {
             return;
         }
         match result {
-            Looked::AsExpected if pending.timed_out => self.request_dequeue(cx, token, WaitError::TimedOut),
-            Looked::AsExpected => {
+            CheckResult::Match if pending.timed_out => self.request_dequeue(cx, token, WaitError::TimedOut),
+            CheckResult::Match => {
                 pending.phase = Phase::Waiting;
                 let key = pending.key;
                 cx.submit(key, QueueOp::Sleep { token });
             }
-            Looked::Other => self.request_dequeue(cx, token, WaitError::ValueChanged),
-            Looked::Failed => self.request_dequeue(cx, token, WaitError::Unreadable),
+            CheckResult::Mismatch => self.request_dequeue(cx, token, WaitError::ValueChanged),
+            CheckResult::Failed => self.request_dequeue(cx, token, WaitError::Unreadable),
         }
     }
 

@@ -8,26 +8,24 @@ use rustix::io::Errno;
 use scios::metrics::Registry;
 
 use super::deadlines::Deadlines;
-use super::ids::{BarrierName, Token, Word};
-use super::input::{Input, Looked, WaitError};
+use super::ids::{BarrierName, FutexWord, Token};
+use super::input::{CheckResult, Input, WaitError};
 use super::message::Message;
 use super::metrics::Metrics;
 use super::protocol::FutexProtocol;
 use crate::coherence::{MemberNo, View};
-use crate::sync::common::{Driver, Event, Frontend, Post, Request};
+use crate::sync::common::{Driver, Event, Frontend, Request, Transport};
 
 /// Reads a futex word coherently, compares it with the expected value and passes the result to the callback,
 /// on any thread. Must not block.
-// RENAME: ValueChecker
-pub type Looking = dyn Fn(Box<dyn FnOnce(Looked) + Send>) + Send + Sync;
+pub type ValueChecker = dyn Fn(Box<dyn FnOnce(CheckResult) + Send>) + Send + Sync;
 
 /// The futex and barrier service of one incarnation of a node. It shuts down when dropped.
 ///
 /// Each `done` callback is called exactly once, on any thread, possibly before the method returns. `unique`
 /// is the FUSE request ID, used to interrupt a wait.
 #[derive(Debug)]
-// RENAME: Futexes
-pub struct Waits {
+pub struct Futexes {
     driver: Arc<Driver<FutexProtocol>>,
     metrics: Arc<Metrics>,
     /// Wakes the timer thread for a new earliest deadline and on shutdown.
@@ -37,15 +35,15 @@ pub struct Waits {
 #[derive(Clone, Default)]
 pub(crate) struct WaitData {
     /// Set for futex waits only.
-    checker: Option<Arc<Looking>>,
+    checker: Option<Arc<ValueChecker>>,
     deadline: Option<Instant>,
 }
 
-impl Waits {
+impl Futexes {
     pub fn new(
         me: MemberNo,
         view: View,
-        transport: Arc<dyn Post<Message>>,
+        transport: Arc<dyn Transport<Message>>,
         registry: &Registry,
     ) -> Arc<Self> {
         let driver = Driver::new(me, view, transport);
@@ -63,8 +61,8 @@ impl Waits {
     /// Waits for a notification, provided that `checker` finds the expected value in the futex word.
     pub fn wait(
         &self,
-        word: Word,
-        checker: Arc<Looking>,
+        word: FutexWord,
+        checker: Arc<ValueChecker>,
         timeout: Option<Duration>,
         unique: u64,
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
@@ -74,7 +72,12 @@ impl Waits {
     }
 
     /// Wakes up to `count` waiters and reports how many were woken.
-    pub fn notify(&self, word: Word, count: u32, done: impl FnOnce(Result<u32, Errno>) + Send + 'static) {
+    pub fn notify(
+        &self,
+        word: FutexWord,
+        count: u32,
+        done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
+    ) {
         self.metrics.notified.increment();
         let request = Request { done: Box::new(done), unique: None, data: WaitData::default() };
         self.driver
@@ -104,26 +107,23 @@ impl Waits {
         u64::try_from(self.metrics.waiting.get()).unwrap_or_default()
     }
 
-    // RENAME: on_view
-    pub fn view(&self, view: View) {
+    pub fn on_view(&self, view: View) {
         self.driver.handle(Event::View(view));
     }
 
-    // RENAME: on_message
-    pub fn message(&self, from: MemberNo, message: Message) {
+    pub fn on_message(&self, from: MemberNo, message: Message) {
         self.driver.handle(Event::Message { from, message });
     }
 
     /// Fails all pending and future requests with `EIO` and stops the timer thread.
-    // RENAME: shutdown
-    pub fn end(&self) {
+    pub fn shutdown(&self) {
         self.driver.shutdown();
         self.timer_wakeup.notify_all();
     }
 
     fn start_wait(
         &self,
-        checker: Option<Arc<Looking>>,
+        checker: Option<Arc<ValueChecker>>,
         timeout: Option<Duration>,
         unique: u64,
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
@@ -152,9 +152,9 @@ impl Waits {
     }
 }
 
-impl Drop for Waits {
+impl Drop for Futexes {
     fn drop(&mut self) {
-        self.end();
+        self.shutdown();
     }
 }
 

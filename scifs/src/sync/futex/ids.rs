@@ -15,14 +15,13 @@ pub use crate::sync::common::WaiterId;
 /// Identifies a wait queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Key {
-    Word(Word),
+    Word(FutexWord),
     Barrier(BarrierName),
 }
 
 /// The location of a futex word in a file. The offset is aligned to the word's width.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-// RENAME: FutexWord
-pub struct Word {
+pub struct FutexWord {
     pub inode: u64,
     pub offset: u64,
 }
@@ -52,8 +51,7 @@ pub struct Round {
 
 impl BarrierName {
     /// Returns `None` if the name is empty or too long.
-    // RENAME: new
-    pub fn of_text(text: &str) -> Option<Self> {
+    pub fn new(text: &str) -> Option<Self> {
         Self::from_bytes(text.as_bytes())
     }
 
@@ -84,7 +82,7 @@ impl Key {
     /// protocol.
     pub(super) fn hash(&self) -> u64 {
         match self {
-            Self::Word(Word { inode, offset }) => mix(mix(0x776f_7264, *inode), *offset),
+            Self::Word(FutexWord { inode, offset }) => mix(mix(0x776f_7264, *inode), *offset),
             Self::Barrier(name) => {
                 let words =
                     name.0.chunks(8).map(|chunk| chunk.iter().fold(0, |w, byte| w << 8 | u64::from(*byte)));

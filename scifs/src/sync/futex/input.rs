@@ -3,32 +3,29 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::ids::{BarrierName, Token, Word};
+use super::ids::{BarrierName, FutexWord, Token};
 
 /// An input from this node. `Wait`, `Notify` and `Arrive` each complete exactly once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Sleeps until notified, provided that the futex word has the expected value. The driver checks the
     /// value when it receives an upcall.
-    Wait { word: Word, token: Token },
+    Wait { word: FutexWord, token: Token },
     /// Wakes up to `count` waiters in FIFO order.
-    Notify { word: Word, count: u32, token: Token },
+    Notify { word: FutexWord, count: u32, token: Token },
     /// Waits at a barrier until `parties` waiters have arrived.
     Arrive { name: BarrierName, parties: u32, token: Token },
     /// Delivers the result of the value check that an upcall requested.
-    Checked { token: Token, check: u64, result: Looked },
+    Checked { token: Token, check: u64, result: CheckResult },
     /// Cancels a wait. It fails with `reason` unless a wake-up wins the race.
     Cancel { token: Token, reason: WaitError },
 }
 
 /// The result of comparing a futex word with its expected value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-// RENAME: CheckResult
-pub enum Looked {
-    // RENAME: Match
-    AsExpected,
-    // RENAME: Mismatch
-    Other,
+pub enum CheckResult {
+    Match,
+    Mismatch,
     /// The futex word could not be read.
     Failed,
 }

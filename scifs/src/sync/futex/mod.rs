@@ -22,9 +22,9 @@ mod protocol;
 mod queue;
 mod recovery;
 
-pub use driver::{Looking, Waits};
-pub use ids::{BarrierName, Key, Round, Ticket, Token, WaiterId, Word};
-pub use input::{Input, Looked, WaitError, WaitResult};
+pub use driver::{Futexes, ValueChecker};
+pub use ids::{BarrierName, FutexWord, Key, Round, Ticket, Token, WaiterId};
+pub use input::{CheckResult, Input, WaitError, WaitResult};
 pub use message::{Body, Message, QueueOp, ReleaseReport, WaiterReport, WakeCause};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;

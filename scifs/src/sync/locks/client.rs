@@ -1,7 +1,7 @@
 //! The client role: tracks the lock requests of local processes until they complete. `pending.rs` has the
 //! state diagram.
 
-use super::ids::{Kind, LocalOwner, Range, Space, Token, WaiterId};
+use super::ids::{Kind, LocalOwner, LockSpace, Range, Token, WaiterId};
 use super::input::{Conflict, LockError, Request};
 use super::message::{Acquire, Body, DeadlockCheck, OpResult, TableOp};
 use super::pending::{Pending, Phase};
@@ -21,7 +21,7 @@ impl LockProtocol {
             Some(Kind::Write) if covers(Kind::Write) => self.finish(cx, token, Ok(())),
             // As on Linux, converting a `flock` is not atomic: the old lock is released first, and is lost if
             // acquiring the new one fails.
-            Some(_) if owner.space == Space::Flock => self.downgrade(cx, token, None, true),
+            Some(_) if owner.space == LockSpace::Flock => self.downgrade(cx, token, None, true),
             Some(_) => self.acquire(cx, token),
         }
         debug_assert!(wait || !self.pending.get(&token).is_some_and(|p| p.phase == Phase::Paused));
@@ -42,7 +42,7 @@ impl LockProtocol {
     fn insert(&mut self, cx: &Context, inode: u64, request: Request, token: Token, phase: Phase) -> Pending {
         let Request { space, owner, pid, range, kind, wait } = request;
         let owner = LocalOwner { space, id: owner };
-        let range = if space == Space::Flock { Range::ALL } else { range };
+        let range = if space == LockSpace::Flock { Range::ALL } else { range };
         let pending = Pending {
             inode,
             owner,
@@ -75,7 +75,7 @@ impl LockProtocol {
         else {
             return;
         };
-        let deadlock_check = owner.space == Space::Posix && wait && self.may_block_others(owner, token);
+        let deadlock_check = owner.space == LockSpace::Posix && wait && self.may_block_others(owner, token);
         let acquire = Acquire { owner, pid, range, kind, wait, deadlock_check, since, token };
         self.submit_tracked(cx, token, TableOp::Acquire(acquire));
     }
@@ -199,7 +199,7 @@ impl LockProtocol {
         self.local_locks.upgrade(inode, owner, pid, range, kind);
         let waiting: Vec<_> =
             self.requests_of(owner).filter(|(t, p)| *t != token && p.is_waiting()).map(|(t, _)| t).collect();
-        for token in waiting.into_iter().filter(|_| owner.space == Space::Posix) {
+        for token in waiting.into_iter().filter(|_| owner.space == LockSpace::Posix) {
             let waiter = WaiterId { node: cx.me(), token };
             cx.send(cx.detector_node(), Body::DeadlockCheck(DeadlockCheck { waiter, owner }));
         }

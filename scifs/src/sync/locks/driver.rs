@@ -7,17 +7,17 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 use super::handles::Handles;
-use super::ids::{Kind, LocalOwner, Range, Space, Token};
+use super::ids::{Kind, LocalOwner, LockSpace, Range, Token};
 use super::input::{Conflict, Input, LockError, Request};
 use super::message::Message;
 use super::protocol::LockProtocol;
 use crate::coherence::{MemberNo, View};
-use crate::sync::common::{self, Driver, Event, Frontend, Post};
+use crate::sync::common::{self, Driver, Event, Frontend, Transport};
 
 /// An unvalidated lock request from the kernel.
 #[derive(Clone, Copy, Debug)]
 pub struct LockRequest {
-    pub space: Space,
+    pub space: LockSpace,
     pub owner: u64,
     pub pid: u32,
     pub start: u64,
@@ -46,7 +46,7 @@ pub struct Locks {
 }
 
 impl Locks {
-    pub fn new(me: MemberNo, view: View, transport: Arc<dyn Post<Message>>) -> Arc<Self> {
+    pub fn new(me: MemberNo, view: View, transport: Arc<dyn Transport<Message>>) -> Arc<Self> {
         Arc::new(Self { driver: Driver::new(me, view, transport) })
     }
 
@@ -64,7 +64,7 @@ impl Locks {
             request.wait.then_some(unique),
             move |result| done(result.map(|_| ())),
             |handles, token| {
-                if request.space == Space::Posix && request.kind.is_some() {
+                if request.space == LockSpace::Posix && request.kind.is_some() {
                     handles.insert(inode, request.owner, handle);
                 }
                 Input::Set { inode, request, token }
@@ -89,12 +89,18 @@ impl Locks {
     }
 
     /// Releases all locks of an owner on a file: on any close for POSIX locks, on the last one for `flock`.
-    pub fn release_owner(&self, inode: u64, space: Space, owner: u64, done: impl FnOnce() + Send + 'static) {
+    pub fn release_owner(
+        &self,
+        inode: u64,
+        space: LockSpace,
+        owner: u64,
+        done: impl FnOnce() + Send + 'static,
+    ) {
         self.start(
             None,
             move |_| done(),
             |handles, token| {
-                if space == Space::Posix {
+                if space == LockSpace::Posix {
                     handles.remove_owner(inode, owner);
                 }
                 Input::ReleaseOwner { inode, owner: LocalOwner { space, id: owner }, token }
@@ -109,7 +115,7 @@ impl Locks {
         // must not lose a lock that it takes in between.
         self.driver.with_lock(|locked| {
             for id in locked.state.extra.remove_handle(inode, handle) {
-                let owner = LocalOwner { space: Space::Posix, id };
+                let owner = LocalOwner { space: LockSpace::Posix, id };
                 let request = common::Request { done: Box::new(|_| ()), unique: None, data: () };
                 locked.start(request, |_, token| Input::ReleaseOwner { inode, owner, token });
             }
@@ -121,20 +127,17 @@ impl Locks {
         self.driver.handle(Event::Local(Input::Recall { inode }));
     }
 
-    // RENAME: on_view
-    pub fn view(&self, view: View) {
+    pub fn on_view(&self, view: View) {
         self.driver.handle(Event::View(view));
     }
 
-    // RENAME: on_message
-    pub fn message(&self, from: MemberNo, message: Message) {
+    pub fn on_message(&self, from: MemberNo, message: Message) {
         self.driver.handle(Event::Message { from, message });
     }
 
     /// Fails all pending and future requests with `EIO`. Returns the inodes on which local processes held
     /// locks, which other nodes may now acquire.
-    // RENAME: shutdown
-    pub fn end(&self) -> BTreeSet<u64> {
+    pub fn shutdown(&self) -> BTreeSet<u64> {
         self.driver.shutdown();
         self.driver.state().protocol().locked_files()
     }

@@ -12,8 +12,7 @@ pub use crate::sync::common::WaiterId;
 
 /// The lock space, one per locking API. As on Linux, locks in different spaces never conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-// RENAME: LockSpace
-pub enum Space {
+pub enum LockSpace {
     /// `fcntl` record locks, owned by a process or an open file description (OFD). FUSE does not distinguish
     /// the two.
     Posix,
@@ -38,7 +37,7 @@ pub struct Range {
 /// A lock owner, unique within its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LocalOwner {
-    pub space: Space,
+    pub space: LockSpace,
     pub id: u64,
 }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::ids::{Kind, LocalOwner, Range, Space, Token};
+use super::ids::{Kind, LocalOwner, LockSpace, Range, Token};
 use crate::coherence::MemberNo;
 
 /// An input from this node. `Set`, `Test` and `ReleaseOwner` each complete exactly once.
@@ -23,7 +23,7 @@ pub enum Input {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Request {
-    pub space: Space,
+    pub space: LockSpace,
     /// The kernel's lock owner ID, which identifies a process or an open file description.
     pub owner: u64,
     pub pid: u32,

@@ -26,7 +26,7 @@ mod route;
 mod table;
 
 pub use driver::{LockRequest, Locks};
-pub use ids::{Kind, LocalOwner, Owner, Range, Space, Token, WaiterId};
+pub use ids::{Kind, LocalOwner, LockSpace, Owner, Range, Token, WaiterId};
 pub use input::{Conflict, Input, LockError, Request};
 pub use message::{
     Acquire, Body, DeadlockCheck, Edge, HeldEntry, HeldReport, Message, OpResult, TableOp, TableSnapshot,

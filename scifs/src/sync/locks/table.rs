@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::ids::{Kind, LocalOwner, Owner, Range, Space, WaiterId};
+use super::ids::{Kind, LocalOwner, LockSpace, Owner, Range, WaiterId};
 use super::input::{Conflict, LockError};
 use super::limits::{TRANSFER_ITEMS_MAX, WAITERS_MAX};
 use super::message::{Acquire, Edge, HeldEntry, TableSnapshot, WaitReason, WaiterEntry};
@@ -78,7 +78,7 @@ impl Table {
     }
 
     pub(super) fn holds(&self, node: MemberNo) -> bool {
-        let from = Owner { node, local: LocalOwner { space: Space::Posix, id: 0 } };
+        let from = Owner { node, local: LocalOwner { space: LockSpace::Posix, id: 0 } };
         self.held.range(from..).next().is_some_and(|(owner, _)| owner.node == node)
     }
 

@@ -1,11 +1,11 @@
 //! Detects sequential access, including interleaved streams, to decide how many pages to map per fault.
 
-use crate::pager::Recent;
+use crate::pager::MruList;
 use crate::vm::limits::RUN_PAGES_MAX;
 
 /// The most recent sequential streams of a process, typically one per thread.
 #[derive(Clone, Debug, Default)]
-pub(super) struct FaultAround(Recent<Stream>);
+pub(super) struct FaultAround(MruList<Stream>);
 
 #[derive(Clone, Copy, Debug)]
 struct Stream {

@@ -26,7 +26,7 @@ use super::limits::{POISONED_MAX, RANGES_MAX, STALL_RESET_TIME};
 use super::uffd::proc_maps::{self, Mapping};
 use super::uffd::{Event, PageFault, Span, Userfault, sigbus};
 use crate::failpoint::{self, Step};
-use crate::pager::{Arrived, File};
+use crate::pager::{File, ReceivedPage};
 use crate::vm::host::OpenGuard;
 use fault_around::FaultAround;
 use pidfd::Pidfd;
@@ -301,7 +301,7 @@ impl Process {
         location: FilePage,
         fault: &PageFault,
         (writable, pages, nonblocking): (bool, u32, bool),
-        arrived: Option<Arrived<'_>>,
+        arrived: Option<ReceivedPage<'_>>,
     ) -> MapOutcome {
         let mut state = self.state.lock();
         if state
@@ -320,7 +320,7 @@ impl Process {
         let copied = arrived.is_some_and(|arrived| {
             let copied = self.uffd.copy(fault.address, arrived.bytes(), writable).is_ok();
             if copied {
-                arrived.has_frame();
+                arrived.mark_stored();
             }
             copied
         });

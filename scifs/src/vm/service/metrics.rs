@@ -33,7 +33,7 @@ impl Metrics {
             ),
         ];
         for (name, help, counter) in all {
-            registry.show_counter(name, help, &[], counter);
+            registry.register_counter(name, help, &[], counter);
         }
     }
 }

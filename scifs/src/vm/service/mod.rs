@@ -23,7 +23,7 @@ use scifs_client::abi;
 use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 use scios::metrics::Registry;
-use scios::verbs::Aside;
+use scios::verbs::PollHook;
 use thiserror::Error;
 
 use self::direct_poll::DirectPoll;
@@ -31,7 +31,7 @@ use self::events::{Events, Job};
 use self::metrics::Metrics;
 use super::attach::{self, AttachHandler, Tickets};
 use super::crash_guard::{CrashGuard, Update};
-use super::host::{Attaching, Upward, Wanted};
+use super::host::{AttachRequest, FastPath, Host};
 use super::limits::{
     FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROCESSES_MAX, PROTECT_TIMEOUT, RESTORE_PAGES_MAX,
     RESTORE_TIMEOUT, RETRY_DELAY, SHARED_PAGES_MAX,
@@ -40,7 +40,7 @@ use super::process::{EventBatch, FilePage, MapOutcome, Process, ProcessTable, Sh
 use super::uffd::{self, PageFault, Userfault};
 use crate::coherence::Mode;
 use crate::namespace::Inode;
-use crate::pager::{self, Granted, Programs, Touched};
+use crate::pager::{self, FaultRange, MapGrant, ProcessMappings};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
 
@@ -59,7 +59,7 @@ pub enum VmError {
 
 /// The fast-path service of a node. Its threads exit shortly after it is dropped.
 pub struct Vm {
-    host: Box<dyn Upward>,
+    host: Box<dyn Host>,
     events: Arc<Events>,
     direct_poll: DirectPoll,
     table: ProcessTable,
@@ -73,7 +73,7 @@ pub struct Vm {
 }
 
 impl Vm {
-    pub fn start(host: Box<dyn Upward>) -> Result<Arc<Self>, VmError> {
+    pub fn start(host: Box<dyn Host>) -> Result<Arc<Self>, VmError> {
         let (events, alarm) = Events::new().map_err(VmError::Watch)?;
         let events = Arc::new(events);
         let (listener, name) = attach::listen().map_err(VmError::Socket)?;
@@ -99,8 +99,7 @@ impl Vm {
         Ok(vm)
     }
 
-    // RENAME: register_metrics
-    pub fn show(&self, registry: &Registry) {
+    pub fn register_metrics(&self, registry: &Registry) {
         self.metrics.register(registry);
     }
 
@@ -248,7 +247,7 @@ impl Vm {
                 Err(_) => vm.defer(&process, &fault),
             }
         };
-        if !self.host.ask_size(&file, Box::new(done)) {
+        if !self.host.query_size(&file, Box::new(done)) {
             self.defer(&waiting, &fault);
         }
     }
@@ -269,14 +268,14 @@ impl Vm {
         (location, pages_max): (FilePage, u32),
         shared: SharedFile,
     ) {
-        let Some(pages) = self.host.pages() else { return self.defer(process, &fault) };
+        let Some(pages) = self.host.pager() else { return self.defer(process, &fault) };
         let (vm, process, mode) = (self.this.clone(), Arc::clone(process), mode_of(&fault));
         let file = Arc::clone(&shared.file);
         let shared_max =
             if self.table.is_shared(location.inode) { SHARED_PAGES_MAX.min(location.pages) } else { 1 };
-        let touched = Touched { page: location.page, pages_max, shared_max };
+        let touched = FaultRange { page: location.page, pages_max, shared_max };
         let requested = tracing::enabled!(target: TRACE, tracing::Level::TRACE).then(Instant::now);
-        pages.map_for_program(&file, touched, mode, move |result| {
+        pages.process_fault(&file, touched, mode, move |result| {
             if let Some(vm) = vm.upgrade() {
                 let granted = requested.map(|_| Instant::now());
                 vm.complete_fault(&process, fault, location, &shared, result);
@@ -295,11 +294,11 @@ impl Vm {
         fault: PageFault,
         location: FilePage,
         shared: &SharedFile,
-        result: Result<Granted<'_>, pager::PageFault>,
+        result: Result<MapGrant<'_>, pager::PagerError>,
     ) {
-        use pager::PageFault as FaultError;
+        use pager::PagerError as FaultError;
         match result {
-            Ok(Granted { mode, pages, arrived, local }) => {
+            Ok(MapGrant { mode, pages, arrived, local }) => {
                 let options = (mode == Mode::Write, pages, self.has_fuse_mappings());
                 let mut outcome = process.install(location, &fault, options, arrived);
                 if outcome == MapOutcome::NoFrame && allocate_frame(shared, location.page) {
@@ -310,14 +309,14 @@ impl Vm {
                     outcome = process.install(location, &fault, (true, 1, true), None);
                 }
                 if mode == Mode::Write {
-                    self.host.written(location.inode);
+                    self.host.mark_written(location.inode);
                 }
                 if !local && outcome == MapOutcome::Done {
                     self.direct_poll.propose(process);
                 }
                 self.handle_outcome(process, &fault, outcome);
             }
-            Err(FaultError::Busy | FaultError::Ended) => self.defer(process, &fault),
+            Err(FaultError::Busy | FaultError::MembershipEnded) => self.defer(process, &fault),
             Err(reason) => {
                 tracing::debug!(%reason, ?location, "fault failed; delivering SIGBUS");
                 self.poison(process, &fault, false);
@@ -450,8 +449,8 @@ impl AttachHandler for Vm {
     }
 }
 
-impl Aside for Vm {
-    fn look(&self) -> bool {
+impl PollHook for Vm {
+    fn poll(&self) -> bool {
         let Some(process) = self.polled_process() else { return false };
         let (faults, read) = self.try_read(&process);
         let any = !faults.is_empty();
@@ -468,13 +467,13 @@ impl Aside for Vm {
         Some(self.polled_process()?)
     }
 
-    fn leave(&self) {
+    fn release(&self) {
         self.direct_poll.leave(&self.events);
     }
 }
 
-impl Programs for Vm {
-    fn protect(&self, inode: u64, first: u32, pages: u32) -> bool {
+impl ProcessMappings for Vm {
+    fn write_protect(&self, inode: u64, first: u32, pages: u32) -> bool {
         if self.has_fuse_mappings() {
             return false;
         }
@@ -497,11 +496,11 @@ impl Programs for Vm {
         }
     }
 
-    fn have(&self, inode: u64, page: u32) -> bool {
+    fn may_be_mapped(&self, inode: u64, page: u32) -> bool {
         self.table.any(inode, |process| process.has(inode, page))
     }
 
-    fn end(&self, inode: u64, page: u32) {
+    fn kill_mappers(&self, inode: u64, page: u32) {
         for process in self.table.by_inode(inode).1.iter() {
             if process.has(inode, page) && process.is_alive() {
                 self.kill_process(process, &"failed to remove the frame from the memfd");
@@ -509,13 +508,13 @@ impl Programs for Vm {
         }
     }
 
-    fn forget(&self, inode: u64, page: u32) {
+    fn on_unmapped(&self, inode: u64, page: u32) {
         self.table.by_inode(inode).1.iter().for_each(|process| process.forget(inode, page));
     }
 }
 
-impl Attaching for Vm {
-    fn attach(&self, request: Wanted) -> Result<abi::Attach, Errno> {
+impl FastPath for Vm {
+    fn attach(&self, request: AttachRequest) -> Result<abi::Attach, Errno> {
         if has_huge_pages() {
             tracing::warn!("the fast path is unavailable while {HUGE_PAGES} is always, within_size or force");
             return Err(Errno::OPNOTSUPP);
@@ -535,28 +534,28 @@ impl Attaching for Vm {
         Ok(abi::Attach { version: abi::VERSION, flags, inode, address, size, ticket, socket: self.socket })
     }
 
-    fn released(&self, handle: u64) {
+    fn on_release(&self, handle: u64) {
         self.tickets.revoke(handle);
     }
 
-    fn resized(&self, inode: u64, size: u64) {
+    fn on_resize(&self, inode: u64, size: u64) {
         self.restore_poisoned(inode, size);
     }
 
-    fn lose_locks(&self, inodes: &BTreeSet<Inode>) {
+    fn on_locks_lost(&self, inodes: &BTreeSet<Inode>) {
         for inode in inodes {
             self.table.by_inode(*inode).1.iter().for_each(|process| process.lose_lock(*inode));
         }
     }
 
-    fn kernel_fills(&self, at: Nanos) {
+    fn on_page_cache_fill(&self, at: Nanos) {
         let last = self.last_cache_fill.load(Ordering::Relaxed);
         if last == 0 || at.since(Nanos(last)) > Duration::from_secs(1) {
             self.last_cache_fill.store(at.0, Ordering::Relaxed);
         }
     }
 
-    fn programs(&self) -> usize {
+    fn process_count(&self) -> usize {
         self.table.count()
     }
 }

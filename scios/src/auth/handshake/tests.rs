@@ -91,7 +91,7 @@ fn both_sides_report_a_version_mismatch() {
 
 #[test]
 fn self_connection_is_rejected() {
-    assert_eq!(run(&node(1, SECRET), &node(1, SECRET)).0, Err(HandshakeError::Itself));
+    assert_eq!(run(&node(1, SECRET), &node(1, SECRET)).0, Err(HandshakeError::SelfConnection));
 }
 
 #[test]
@@ -126,8 +126,12 @@ fn unexpected_steps_are_rejected() {
     let hello = Handshake::initiator(&a).unwrap().take_output();
     let mut responder = Handshake::responder(&b);
     feed(&mut responder, &hello).unwrap();
-    assert_eq!(feed(&mut responder, &hello), Err(HandshakeError::OutOfTurn("hello")));
-    assert_eq!(feed(&mut responder, &hello), Err(HandshakeError::OutOfTurn("hello")), "failure is permanent");
+    assert_eq!(feed(&mut responder, &hello), Err(HandshakeError::UnexpectedStep("hello")));
+    assert_eq!(
+        feed(&mut responder, &hello),
+        Err(HandshakeError::UnexpectedStep("hello")),
+        "failure is permanent"
+    );
     let mut fresh = Handshake::responder(&b);
     assert!(fresh.verdict(true).is_err());
     assert!(fresh.confirm(true).is_err());

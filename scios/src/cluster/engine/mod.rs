@@ -6,7 +6,7 @@ mod ticker;
 use std::sync::Arc;
 
 use self::ticker::Ticker;
-use super::api::{Config, Effect, Ended, Input, Standing};
+use super::api::{Config, Effect, Input, Standing, Termination};
 use super::context::Context;
 use super::lease::{
     Announcements, FailureDetector, GrantHandler, LeaderLease, MemberLease, ReadLease, ReadLeaseTable,
@@ -16,7 +16,7 @@ use super::membership::{self, Dialer, Lifecycle, ReconcileHandler, ReconcileSche
 use super::message::{ClusterMessage, Payload};
 use super::raft::{FatalError, RaftNode};
 use super::replication::{self, Origin, Proposals, Replica};
-use super::state::{Command, Machine, View};
+use super::state::{Command, StateMachine, View};
 use super::status::{LeaderMonitor, Quorum, Status};
 use crate::{Nanos, NodeId};
 
@@ -46,7 +46,7 @@ pub struct Cluster<M> {
     reconcile: ReconcileSchedule,
 }
 
-impl<M: Machine> Cluster<M> {
+impl<M: StateMachine> Cluster<M> {
     /// Creates an idle node. [`Input::Start`] starts it.
     pub fn new(config: Config, machine: M) -> Self {
         Self {
@@ -274,7 +274,7 @@ impl<M: Machine> Cluster<M> {
         self.cx.emit(Effect::Joined { cluster, number });
     }
 
-    fn end(&mut self, end: Ended) {
+    fn end(&mut self, end: Termination) {
         if !self.lifecycle.has_ended() {
             self.raft = None;
             self.proposals.close(&mut self.cx);

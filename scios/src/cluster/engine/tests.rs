@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::*;
 use crate::cluster::api::ProposeError;
 use crate::cluster::message::{Cursor, JoinReply, JoinRequest, RenewRequest};
-use crate::cluster::state::{Entry, NoMachine, Rejection};
+use crate::cluster::state::{Entry, NullStateMachine, Rejection};
 use crate::cluster::timing::Timing;
 
 fn id(raw: u64) -> NodeId {
@@ -13,8 +13,8 @@ fn id(raw: u64) -> NodeId {
 }
 
 /// Returns a serving single-node cluster and the current time.
-fn leader() -> (Cluster<NoMachine>, Nanos) {
-    let mut cluster = Cluster::new(Config::new(id(1), "first", "h:1"), NoMachine);
+fn leader() -> (Cluster<NullStateMachine>, Nanos) {
+    let mut cluster = Cluster::new(Config::new(id(1), "first", "h:1"), NullStateMachine);
     let mut now = Nanos(1);
     cluster.handle(now, Input::Start { cluster: 77 });
     for _ in 0..10 {
@@ -25,13 +25,13 @@ fn leader() -> (Cluster<NoMachine>, Nanos) {
     (cluster, now)
 }
 
-fn join(cluster: &mut Cluster<NoMachine>, now: Nanos, from: u64, cluster_id: u64) -> Vec<Effect> {
+fn join(cluster: &mut Cluster<NullStateMachine>, now: Nanos, from: u64, cluster_id: u64) -> Vec<Effect> {
     cluster.handle(now, Input::Up { peer: id(from) });
     request_join(cluster, now, from, cluster_id, Timing::default())
 }
 
 fn request_join(
-    cluster: &mut Cluster<NoMachine>,
+    cluster: &mut Cluster<NullStateMachine>,
     now: Nanos,
     from: u64,
     cluster_id: u64,
@@ -88,7 +88,7 @@ fn joining_is_idempotent() {
 #[test]
 fn node_admitted_before_start_joins_only_once() {
     let config = Config { join: vec!["h:1".into()], ..Config::new(id(2), "second", "h:2") };
-    let mut cluster = Cluster::new(config, NoMachine);
+    let mut cluster = Cluster::new(config, NullStateMachine);
     let payload = Payload::JoinReply(JoinReply::Accepted { number: 2, contacts: Vec::new() });
     let accepted = |at| {
         let message = ClusterMessage { cluster: 77, payload: payload.clone() };
@@ -187,7 +187,7 @@ fn duplicate_and_stale_message_loss_reports_count_once() {
 
 #[test]
 fn local_reads_require_a_leader_lease() {
-    let fresh = Cluster::new(Config::new(id(1), "first", "h:1"), NoMachine);
+    let fresh = Cluster::new(Config::new(id(1), "first", "h:1"), NullStateMachine);
     assert_eq!(fresh.local_reads_until(), Nanos::ZERO, "not started yet");
     let (mut cluster, now) = leader();
     assert!(cluster.local_reads_until() > now && cluster.applied() > 1 && cluster.leader() == Some(id(1)));
@@ -202,7 +202,7 @@ fn abandoning_the_membership_ends_it_immediately_and_permanently() {
     join(&mut cluster, now, 2, 0);
     let effects = cluster.handle(now, Input::Abandon { why: "a view was skipped".into() });
     let expected = |e: &Effect| match e {
-        Effect::Ended(Ended::Expelled { why }) => why.contains("a view was skipped"),
+        Effect::Ended(Termination::Expelled { why }) => why.contains("a view was skipped"),
         _ => false,
     };
     assert_eq!(effects.iter().filter(|e| expected(e)).count(), 1, "{effects:?}");

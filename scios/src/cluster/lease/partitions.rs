@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::context::Context;
 use crate::cluster::state::View;
-use crate::limits::MISSED_MAX;
+use crate::limits::UNREACHABLE_REPORTED_MAX;
 use crate::{Nanos, NodeId};
 
 /// The members that this node needs but has no connection to, with the start of each outage.
@@ -24,7 +24,7 @@ impl UnreachablePeers {
     pub(super) fn report(&self, cx: &Context) -> Vec<NodeId> {
         let persistent =
             self.0.iter().filter(|(_, start)| cx.now().since(**start) >= cx.timing().failure / 2);
-        persistent.map(|(id, _)| *id).take(MISSED_MAX).collect()
+        persistent.map(|(id, _)| *id).take(UNREACHABLE_REPORTED_MAX).collect()
     }
 }
 
@@ -60,6 +60,6 @@ impl PartitionReports {
             }
         }
         let (number, _) = broken.iter().max_by_key(|(number, links)| (links.len(), **number))?;
-        view.numbered(*number).map(|member| member.id)
+        view.member_by_number(*number).map(|member| member.id)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::dialer::Dialer;
-use crate::cluster::api::{Ended, JoinError};
+use crate::cluster::api::{JoinError, Termination};
 use crate::cluster::context::Context;
 use crate::cluster::message::{Contact, JoinReply, JoinRequest, Payload, RetryReason};
 use crate::cluster::raft::RaftNode;
@@ -17,12 +17,12 @@ use crate::{Nanos, NodeId};
 pub(crate) enum Transition {
     Bootstrap { cluster: u64 },
     Join { cluster: u64, number: u32, contacts: Vec<Contact> },
-    End(Ended),
+    End(Termination),
 }
 
 impl From<JoinError> for Transition {
     fn from(error: JoinError) -> Self {
-        Self::End(Ended::JoinFailed(error))
+        Self::End(Termination::JoinFailed(error))
     }
 }
 

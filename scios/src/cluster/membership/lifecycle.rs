@@ -9,7 +9,7 @@
 use super::dialer::Dialer;
 use super::join::{self, Joiner, Transition};
 use crate::Nanos;
-use crate::cluster::api::{Effect, Ended, Standing};
+use crate::cluster::api::{Effect, Standing, Termination};
 use crate::cluster::context::Context;
 use crate::cluster::lease::MemberLease;
 use crate::cluster::replication::{Origin, Proposals};
@@ -95,7 +95,7 @@ impl Lifecycle {
                 Some(join::timed_out(cx, "this node was admitted, but the leader stopped responding".into()))
             }
             Phase::Leaving { deadline } if cx.now() >= *deadline => {
-                Some(Transition::End(Ended::Left { orderly: false }))
+                Some(Transition::End(Termination::Left { orderly: false }))
             }
             _ => None,
         }
@@ -118,7 +118,7 @@ impl Lifecycle {
                 self.phase = Phase::Leaving { deadline: cx.now() + timeout };
                 None
             }
-            Phase::Member | Phase::Joining(_) => Some(Transition::End(Ended::Left { orderly: true })),
+            Phase::Member | Phase::Joining(_) => Some(Transition::End(Termination::Left { orderly: true })),
             Phase::Leaving { .. } | Phase::Ended(_) => None,
         }
     }
@@ -127,24 +127,24 @@ impl Lifecycle {
     pub(crate) fn abandon(&self, reason: &str) -> Option<Transition> {
         let why = format!("this node abandoned its membership: {reason}; it must rejoin as a new node");
         matches!(self.phase, Phase::Member | Phase::Joining(_))
-            .then_some(Transition::End(Ended::Expelled { why }))
+            .then_some(Transition::End(Termination::Expelled { why }))
     }
 
     /// Returns how the membership ends, given that the cluster has removed this node.
-    pub(crate) fn removal_outcome(&self) -> Ended {
+    pub(crate) fn removal_outcome(&self) -> Termination {
         match self.phase {
-            Phase::Leaving { .. } => Ended::Left { orderly: true },
+            Phase::Leaving { .. } => Termination::Left { orderly: true },
             _ => Self::expulsion("it did not respond within the failure timeout"),
         }
     }
 
-    pub(crate) fn expulsion(reason: &str) -> Ended {
+    pub(crate) fn expulsion(reason: &str) -> Termination {
         let why = format!("this node was removed from the cluster: {reason}; it must rejoin as a new node");
-        Ended::Expelled { why }
+        Termination::Expelled { why }
     }
 
-    pub(crate) fn end(&mut self, cx: &mut Context, end: Ended) {
-        let left = matches!(end, Ended::Left { .. });
+    pub(crate) fn end(&mut self, cx: &mut Context, end: Termination) {
+        let left = matches!(end, Termination::Left { .. });
         self.phase = Phase::Ended(if left { Standing::Left } else { Standing::Expelled });
         cx.emit(Effect::Ended(end));
     }

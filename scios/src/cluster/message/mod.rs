@@ -6,8 +6,8 @@ use super::codec::BoundedBytes;
 use super::raft::{Outgoing, RaftNode};
 use super::state::{ENTRY_BYTES_MAX, Member, Rejection, View};
 use crate::limits::{
-    ADDRESS_BYTES_MAX, ANNOUNCEMENTS_PER_REPLY_MAX, MISSED_MAX, NODE_NAME_BYTES_MAX, SNAPSHOT_PART_BYTES_MAX,
-    VOTERS_MAX,
+    ADDRESS_BYTES_MAX, ANNOUNCEMENTS_PER_REPLY_MAX, NODE_NAME_BYTES_MAX, SNAPSHOT_PART_BYTES_MAX,
+    UNREACHABLE_REPORTED_MAX, VOTERS_MAX,
 };
 use crate::rpc::codec::{Bounded, DecodeError, Message, Reader, Writer};
 use crate::{Epoch, Nanos, NodeId};
@@ -161,7 +161,7 @@ pub(super) struct RenewRequest {
     pub(super) load: u32,
     pub(super) cursor: Cursor,
     /// Members that the sender needs but cannot connect to.
-    #[serde(with = "Bounded::<MISSED_MAX>")]
+    #[serde(with = "Bounded::<UNREACHABLE_REPORTED_MAX>")]
     pub(super) unreachable: Vec<NodeId>,
 }
 

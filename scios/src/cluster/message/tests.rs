@@ -5,7 +5,7 @@ use raft::eraftpb::{self, MessageType};
 use super::*;
 use crate::cluster::codec::to_bytes;
 use crate::cluster::raft::Change;
-use crate::cluster::state::{Cause, Command, Entry, NoMachine, State};
+use crate::cluster::state::{Cause, Command, Entry, NullStateMachine, State};
 use crate::rpc::codec::decode;
 
 fn id(raw: u64) -> NodeId {
@@ -145,7 +145,7 @@ fn snapshots_round_trip_and_inconsistent_ones_are_rejected() {
     let golden = [&header[..], &members, &removed, &sessions, &machine].concat();
     let (state, _) = State::decode(&golden).unwrap();
     assert!(state.view().contains(id(5)) && state.was_removed(id(8)) && state.outcome(id(5), 1).is_some());
-    assert_eq!(state.snapshot(&NoMachine).unwrap(), golden);
+    assert_eq!(state.snapshot(&NullStateMachine).unwrap(), golden);
     corrupt(&golden, |bytes| State::decode(bytes).is_ok());
     for (field, offset) in [("voters_max", 4), ("number", 8), ("joined", 16)] {
         let mut invalid = golden.clone();

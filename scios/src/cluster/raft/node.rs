@@ -19,8 +19,8 @@ use super::validate::{self, InvalidMessage};
 use crate::NodeId;
 use crate::cluster::timing::{ELECTION_TICKS, HEARTBEAT_TICKS};
 use crate::limits::{
-    APPEND_BYTES_MAX, APPENDS_IN_FLIGHT_MAX, LOG_ENTRIES_KEPT, LOG_ENTRIES_MAX, LOG_PATIENCE,
-    LOG_STATE_BYTES_PER_ENTRY, UNCOMMITTED_BYTES_MAX,
+    APPEND_BYTES_MAX, APPENDS_IN_FLIGHT_MAX, LOG_ENTRIES_KEPT, LOG_ENTRIES_MAX,
+    LOG_SNAPSHOT_RETENTION_FACTOR, LOG_STATE_BYTES_PER_ENTRY, UNCOMMITTED_BYTES_MAX,
 };
 
 /// An unrecoverable Raft failure. It ends the node's membership.
@@ -331,7 +331,9 @@ impl RaftNode {
     /// need, unless the log has grown too long.
     fn compaction_index(&self, connected: &BTreeSet<NodeId>) -> u64 {
         let index = self.applied().saturating_sub(LOG_ENTRIES_KEPT);
-        if !self.is_leader() || self.node.store().len() > self.compaction_threshold() * LOG_PATIENCE {
+        if !self.is_leader()
+            || self.node.store().len() > self.compaction_threshold() * LOG_SNAPSHOT_RETENTION_FACTOR
+        {
             return index;
         }
         let prs = self

@@ -9,7 +9,7 @@ use crate::cluster::api::Config;
 use crate::cluster::context::Context;
 use crate::cluster::message::Payload;
 use crate::cluster::raft::{Committed, FatalError, RaftNode, SnapshotReceiver, SnapshotSender};
-use crate::cluster::state::{Entry, Machine, Member, Outcome, State, View};
+use crate::cluster::state::{Entry, Member, Outcome, State, StateMachine, View};
 use crate::{Epoch, NodeId};
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct Replica<M> {
     receiver: SnapshotReceiver,
 }
 
-impl<M: Machine> Replica<M> {
+impl<M: StateMachine> Replica<M> {
     pub(crate) fn new(machine: M) -> Self {
         Self {
             state: State::empty(0),
@@ -192,7 +192,13 @@ struct ApplyBatch {
 }
 
 impl ApplyBatch {
-    fn apply(&mut self, local: NodeId, state: &mut State, machine: &mut impl Machine, update: Committed<'_>) {
+    fn apply(
+        &mut self,
+        local: NodeId,
+        state: &mut State,
+        machine: &mut impl StateMachine,
+        update: Committed<'_>,
+    ) {
         match update {
             Committed::Snapshot { data, index } => match restore(machine, data, index) {
                 Ok(restored) => {
@@ -220,7 +226,7 @@ impl ApplyBatch {
     }
 }
 
-fn restore(machine: &mut impl Machine, data: &[u8], index: u64) -> Result<State, String> {
+fn restore(machine: &mut impl StateMachine, data: &[u8], index: u64) -> Result<State, String> {
     let (state, bytes) = State::decode(data).map_err(|error| error.to_string())?;
     machine.restore(bytes)?;
     machine.members_changed(index, state.view());

@@ -6,8 +6,7 @@ use super::view::View;
 
 /// A replicated state machine, such as the namespace. Every replica applies the same commands in the same
 /// order, so implementations must be deterministic.
-// RENAME: StateMachine
-pub trait Machine: Any + Send {
+pub trait StateMachine: Any + Send {
     /// Applies a command and returns a result of at most `RESULT_BYTES_MAX` bytes.
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8>;
 
@@ -21,7 +20,7 @@ pub trait Machine: Any + Send {
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String>;
 }
 
-impl<M: Machine + ?Sized> Machine for Box<M> {
+impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
         (**self).apply(index, command)
     }
@@ -38,10 +37,9 @@ impl<M: Machine + ?Sized> Machine for Box<M> {
 
 /// An empty state machine, for nodes that replicate only the membership.
 #[derive(Clone, Copy, Debug, Default)]
-// RENAME: NullStateMachine
-pub struct NoMachine;
+pub struct NullStateMachine;
 
-impl Machine for NoMachine {
+impl StateMachine for NullStateMachine {
     fn apply(&mut self, _index: u64, _command: &[u8]) -> Vec<u8> {
         Vec::new()
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 pub(super) use self::command::{Cause, Command, ENTRY_BYTES_MAX, Entry};
 pub use self::command::{Outcome, Rejection};
-pub use self::machine::{Machine, NoMachine};
+pub use self::machine::{NullStateMachine, StateMachine};
 pub use self::view::{Member, View};
 use crate::limits::{MEMBERS_MAX, PROPOSALS_IN_FLIGHT_MAX, REMOVED_REMEMBERED_MAX, RESULT_BYTES_MAX};
 use crate::{Epoch, NodeId};
@@ -75,7 +75,7 @@ impl State {
     }
 
     /// Applies an entry. A duplicate changes nothing and returns the original outcome.
-    pub(super) fn apply<M: Machine>(&mut self, machine: &mut M, index: u64, entry: Entry) -> Outcome {
+    pub(super) fn apply<M: StateMachine>(&mut self, machine: &mut M, index: u64, entry: Entry) -> Outcome {
         if !self.view.contains(entry.proposer) {
             return Outcome::Rejected(Rejection::NotMember);
         }
@@ -102,7 +102,7 @@ impl State {
         outcome
     }
 
-    fn execute<M: Machine>(&mut self, machine: &mut M, index: u64, entry: Entry) -> Outcome {
+    fn execute<M: StateMachine>(&mut self, machine: &mut M, index: u64, entry: Entry) -> Outcome {
         let outcome = match entry.command {
             Command::Machine(command) => {
                 let result = machine.apply(index, &command);
@@ -162,7 +162,7 @@ impl State {
         if self.was_removed(id) {
             return Err(Outcome::Rejected(Rejection::NotMember));
         }
-        if let Some(other) = self.view.named(&name) {
+        if let Some(other) = self.view.member_by_name(&name) {
             let address = other.address.clone();
             return Err(Outcome::Rejected(Rejection::NameTaken { name, address }));
         }

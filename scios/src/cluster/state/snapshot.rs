@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Machine, Member, Outcome, Session, State, View};
+use super::{Member, Outcome, Session, State, StateMachine, View};
 use crate::cluster::codec::{self, BoundedBytes};
 use crate::limits::{
     MEMBERS_MAX, PROPOSALS_IN_FLIGHT_MAX, REMOVED_REMEMBERED_MAX, SNAPSHOT_BYTES_MAX, VOTERS_MAX,
@@ -40,7 +40,7 @@ struct SessionRecord {
 
 impl State {
     /// Encodes this state together with the state machine's.
-    pub(crate) fn snapshot(&self, machine: &impl Machine) -> Result<Vec<u8>, EncodeError> {
+    pub(crate) fn snapshot(&self, machine: &impl StateMachine) -> Result<Vec<u8>, EncodeError> {
         let sessions = self.sessions.iter().map(|(proposer, session)| SessionRecord {
             proposer: *proposer,
             low_watermark: session.low_watermark,

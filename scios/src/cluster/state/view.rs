@@ -82,13 +82,11 @@ impl View {
         self.members.get(self.numbers.get(&id)?)
     }
 
-    // RENAME: member_by_number
-    pub fn numbered(&self, number: u32) -> Option<&Member> {
+    pub fn member_by_number(&self, number: u32) -> Option<&Member> {
         self.members.get(&number)
     }
 
-    // RENAME: member_by_name
-    pub fn named(&self, name: &str) -> Option<&Member> {
+    pub fn member_by_name(&self, name: &str) -> Option<&Member> {
         self.members().find(|m| m.name == name)
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Rpc;
 use super::metrics::Waiter;
-use super::peer::Way;
+use super::peer::SendOrder;
 use crate::limits::{RPC_DEADLINE_MAX_MS, RPC_SPARE_BYTES_MAX};
 use crate::memory::RegionSlice;
 use crate::rpc::codec::{DecodeError, Message, Request, Writer};
@@ -113,14 +113,13 @@ impl Rpc {
         message: &M,
         body: &[RegionSlice],
     ) -> Result<(), CallError> {
-        self.one_way_by(Way::InOrder, peer, message, body)
+        self.one_way_with_order(SendOrder::InOrder, peer, message, body)
     }
 
     /// Sends a one-way message with the given ordering.
-    // RENAME: one_way_with_order
-    pub fn one_way_by<M: Message>(
+    pub fn one_way_with_order<M: Message>(
         &self,
-        order: Way,
+        order: SendOrder,
         peer: NodeId,
         message: &M,
         body: &[RegionSlice],
@@ -142,7 +141,7 @@ impl Rpc {
     ) -> Result<(), CallError> {
         with_writer(|writer| {
             writer.raw(payload);
-            self.one_way_written(Way::InOrder, peer, (kind, fenced), writer, body)
+            self.one_way_written(SendOrder::InOrder, peer, (kind, fenced), writer, body)
         })
     }
 
@@ -165,7 +164,7 @@ impl Rpc {
         match to.with(|session| session.call(now, spec, message, body, waiter)) {
             Ok((id, Outgoing::Direct)) => {
                 // Send errors are reported through the completion callback.
-                let _ = to.send(Way::InOrder, message, body);
+                let _ = to.send(SendOrder::InOrder, message, body);
                 CallId { peer, id }
             }
             Ok((id, Outgoing::Queued)) => {
@@ -181,7 +180,7 @@ impl Rpc {
 
     fn one_way_written(
         &self,
-        order: Way,
+        order: SendOrder,
         peer: NodeId,
         (kind, fenced): (u16, bool),
         message: &mut Writer,

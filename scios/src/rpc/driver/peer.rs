@@ -17,16 +17,13 @@ use crate::{Epoch, Nanos, NodeId};
 
 /// The ordering of a message relative to others for the same peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: SendOrder
-pub enum Way {
+pub enum SendOrder {
     /// Sent after all earlier messages.
     InOrder,
     /// May be delayed and sent with the next message, unless it has a body. See `Fabric::send_piggybacked`.
-    // RENAME: Piggybacked
-    Along,
+    Piggybacked,
     /// Sent ahead of messages that are waiting to be piggybacked.
-    // RENAME: Urgent
-    First,
+    Urgent,
 }
 
 pub(super) struct Peer {
@@ -74,12 +71,17 @@ impl Peer {
 
     /// Sends a message for which the session returned `Outgoing::Direct`. Returns an error only for one-way
     /// messages; calls fail through their callback.
-    pub(super) fn send(&self, order: Way, message: &Writer, body: &[RegionSlice]) -> Result<(), CallError> {
+    pub(super) fn send(
+        &self,
+        order: SendOrder,
+        message: &Writer,
+        body: &[RegionSlice],
+    ) -> Result<(), CallError> {
         let (id, frame) = (self.id, message.frame());
         let result = match order {
-            Way::First => self.fabric.send_first(id, frame, body),
-            Way::Along if body.is_empty() => self.fabric.send_along(id, frame),
-            Way::Along | Way::InOrder => self.fabric.send(id, frame, body),
+            SendOrder::Urgent => self.fabric.send_urgent(id, frame, body),
+            SendOrder::Piggybacked if body.is_empty() => self.fabric.send_piggybacked(id, frame),
+            SendOrder::Piggybacked | SendOrder::InOrder => self.fabric.send(id, frame, body),
         };
         let Err(why) = result else { return Ok(()) };
         let now = self.fabric.now();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::call::with_writer;
-use super::peer::{Peer, Way};
+use super::peer::{Peer, SendOrder};
 use crate::NodeId;
 use crate::memory::RegionSlice;
 use crate::rpc::codec::{Message, Writer};
@@ -41,9 +41,8 @@ impl Responder {
     }
 
     /// Returns whether the caller is still waiting for the reply.
-    // RENAME: is_pending
-    pub fn is_wanted(&self) -> bool {
-        self.peer.with(|session| session.is_wanted(self.id))
+    pub fn is_pending(&self) -> bool {
+        self.peer.with(|session| session.is_pending(self.id))
     }
 
     /// Sends a reply and its body in one fabric operation. On error the remote call fails too, so the service
@@ -79,7 +78,7 @@ impl Responder {
         self.replied = true;
         let outgoing = self.peer.with(|session| session.reply(self.id, kind, fenced, message, body));
         match outgoing {
-            Ok(Outgoing::Direct) => self.peer.send(Way::InOrder, message, body),
+            Ok(Outgoing::Direct) => self.peer.send(SendOrder::InOrder, message, body),
             Ok(Outgoing::Queued) => {
                 self.peer.flush();
                 Ok(())

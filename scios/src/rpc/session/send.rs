@@ -147,9 +147,8 @@ impl<C> Session<C> {
     }
 
     /// Returns whether the caller is still waiting for a reply to request `id`.
-    // RENAME: is_pending
-    pub fn is_wanted(&self, id: u64) -> bool {
-        self.served.is_wanted(id)
+    pub fn is_pending(&self, id: u64) -> bool {
+        self.served.is_pending(id)
     }
 
     /// Handles the fabric's failure to send a `Direct` message.
@@ -173,7 +172,7 @@ impl<C> Session<C> {
             SendError::Full => CallError::Full,
             SendError::NotConnected(_) => CallError::PeerLost { may_have_run: false },
             SendError::TooLong { bytes, .. } => CallError::TooLong { bytes },
-            SendError::Shape => CallError::TooLong { bytes: frame_bytes(payload, body) },
+            SendError::InvalidRange => CallError::TooLong { bytes: frame_bytes(payload, body) },
         };
         match header.frame_type {
             FrameType::Request => self.request_not_sent(now, header.id, error),

@@ -39,8 +39,7 @@ impl Served {
         Admission::New
     }
 
-    // RENAME: is_pending
-    pub(super) fn is_wanted(&self, id: u64) -> bool {
+    pub(super) fn is_pending(&self, id: u64) -> bool {
         self.requests.contains_key(&id)
     }
 

@@ -73,8 +73,8 @@ impl Adapter {
 
     pub(super) fn queue_pair(&self) -> Result<QueuePair, VerbsError> {
         let sizes = QueuePairSizes {
-            works: RDMA_SEND_QUEUE_DEPTH,
-            gather: GATHER_SLICES_MAX as u32,
+            send_queue_depth: RDMA_SEND_QUEUE_DEPTH,
+            max_sge: GATHER_SLICES_MAX as u32,
             inline_bytes: RDMA_INLINE_BYTES_MAX as u32,
         };
         QueuePair::new(&self.domain, &self.completions, &self.receives, sizes)

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use super::ffi::{Access, Payload, Registration, VerbsError, Window, Work, WorkKind};
+use super::ffi::{Access, Payload, Registration, VerbsError, Window, WorkKind, WorkRequest};
 use super::grants::Grant;
 use super::link::{InFlightKind, Link, Peer};
 use super::shared::Shared;
@@ -39,7 +39,7 @@ impl Shared {
             return Err(FabricError::Grants { max: GRANTS_MAX });
         }
         let kind = WorkKind::Bind { window: &window, key, range: slice, rights };
-        let work = Work { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
+        let work = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
         self.post(&peer, &mut link, &mut [work], InFlightKind::Other);
         let bind = link.posted;
         link.grants.insert(key, Grant { _window: window, region, until, bind });

@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 
 use super::control::{ControlError, ControlMessage, Endpoint, NUMBER_MASK};
-use super::ffi::{PathToPeer, Payload, VerbsError, Work, WorkKind};
+use super::ffi::{PathToPeer, Payload, VerbsError, WorkKind, WorkRequest};
 use super::inbox::Input;
 use super::link::{Done, InFlightKind, Link, Peer, Phase, Teardown};
 use super::receiver::Receiver;
@@ -144,14 +144,14 @@ impl Receiver {
         queue_pair.connect(&PathToPeer {
             local_port: adapter.port.number,
             local_gid_index: adapter.gid.index,
-            local_packet: link.psn,
+            local_psn: link.psn,
             queue_pair: remote.queue_pair,
-            packet: remote.psn,
+            remote_psn: remote.psn,
             gid: remote.gid,
             lid: remote.lid,
             mtu: adapter.port.mtu.min(remote.mtu),
-            reads_asked: adapter.initiator_depth.min(remote.responder_resources),
-            reads_answered: adapter.responder_resources,
+            initiator_depth: adapter.initiator_depth.min(remote.responder_resources),
+            responder_resources: adapter.responder_resources,
         })?;
         *ready = true;
         link.credit.open(remote.window);
@@ -232,8 +232,12 @@ impl Receiver {
         self.shared.revoke_all_grants(peer, link);
         // Post a drain marker, which completes last. Earlier requests are flushed with a completion even if
         // they were unsignaled.
-        let last =
-            Work { id: 0, signaled: true, kind: WorkKind::Send { imm: 0 }, payload: Payload::Inline(&[]) };
+        let last = WorkRequest {
+            id: 0,
+            signaled: true,
+            kind: WorkKind::Send { imm: 0 },
+            payload: Payload::Inline(&[]),
+        };
         self.shared.post(peer, link, &mut [last], InFlightKind::Other);
     }
 

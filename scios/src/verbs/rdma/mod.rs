@@ -45,7 +45,7 @@ use self::receiver::Receiver;
 use self::shared::Shared;
 use super::tcp::TcpFabric;
 use super::{
-    Aside, Fabric, FabricConfig, FabricError, Handler, OpId, Operation, RemoteKey, Rights, SendError,
+    Fabric, FabricConfig, FabricError, Handler, OpId, Operation, PollHook, RemoteKey, Rights, SendError,
 };
 use crate::limits::CONNECTIONS_MAX;
 use crate::memory::{Region, RegionId, RegionSlice};
@@ -142,7 +142,7 @@ impl Fabric for RdmaFabric {
         self.shared.cache.lock().register(region).map_err(fabric_error)
     }
 
-    fn forget(&self, region: RegionId) {
+    fn deregister(&self, region: RegionId) {
         self.shared.deregister(region);
     }
 
@@ -168,7 +168,7 @@ impl Fabric for RdmaFabric {
         self.shared.submit(peer, op, &operation)
     }
 
-    fn look_after(&self, hook: Weak<dyn Aside>) {
+    fn set_poll_hook(&self, hook: Weak<dyn PollHook>) {
         self.shared.hook.set(hook);
     }
 

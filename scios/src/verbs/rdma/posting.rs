@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::credit::ACK_ONLY;
-use super::ffi::{Payload, VerbsError, Work, WorkKind};
+use super::ffi::{Payload, VerbsError, WorkKind, WorkRequest};
 use super::inbox::Input;
 use super::job::{Job, MESSAGE_COST_BYTES, Operation, OperationKind, Requirements};
 use super::link::{InFlight, InFlightKind, Link, Peer};
@@ -89,7 +89,8 @@ impl Shared {
                 }
             };
             let signaled = should_signal(link);
-            let work = Work { id: 0, signaled, kind: next_send(link), payload: Payload::Inline(payload) };
+            let work =
+                WorkRequest { id: 0, signaled, kind: next_send(link), payload: Payload::Inline(payload) };
             self.post(peer, link, &mut [work], InFlightKind::Message { cost, slot: None });
             return Ok(());
         };
@@ -98,7 +99,7 @@ impl Shared {
         // pool runs low, so that idle connections hold less than half of the pool.
         let every = if slot.is_long() { RDMA_SIGNAL_EVERY_LONG } else { RDMA_SIGNAL_EVERY };
         let signaled = slot.scarce || link.unsignaled + 1 >= every;
-        let work = Work { id: 0, signaled, kind: next_send(link), payload: Payload::Gather(&sges) };
+        let work = WorkRequest { id: 0, signaled, kind: next_send(link), payload: Payload::Gather(&sges) };
         self.post(peer, link, &mut [work], InFlightKind::Message { cost, slot: Some(slot) });
         Ok(())
     }
@@ -127,8 +128,12 @@ impl Shared {
         }
         let bytes = head.as_ref().map_or(0, |head| head.len());
         let in_flight = InFlightKind::Operation { id, atomic, bytes, slot, registrations };
-        let transfer =
-            Work { id: 0, signaled: head.is_none(), kind: kind.work(), payload: Payload::Gather(&sges) };
+        let transfer = WorkRequest {
+            id: 0,
+            signaled: head.is_none(),
+            kind: kind.work(),
+            payload: Payload::Gather(&sges),
+        };
         if head.is_none() {
             if matches!(kind, OperationKind::WriteImm { .. }) {
                 link.credit.on_sent();
@@ -140,7 +145,7 @@ impl Shared {
             Some(sge) => Payload::Gather(std::slice::from_ref(sge)),
             None => Payload::Inline(head_inline),
         };
-        let message = Work { id: 0, signaled: true, kind: next_send(link), payload };
+        let message = WorkRequest { id: 0, signaled: true, kind: next_send(link), payload };
         self.post(peer, link, &mut [transfer, message], in_flight);
         Ok(())
     }
@@ -150,9 +155,9 @@ impl Shared {
         let needs = Requirements { work_requests: 1, message: false, slot_bytes: 0 };
         if link.is_up() && link.credit.ack_due() && self.reserve(peer, link, needs).is_some() {
             // Unsolicited is enough: a peer that is waiting for credit arms its queue for all completions.
-            let kind = WorkKind::SendQuietly { imm: ACK_ONLY | link.credit.take_ack() };
+            let kind = WorkKind::SendUnsolicited { imm: ACK_ONLY | link.credit.take_ack() };
             let signaled = should_signal(link);
-            let work = Work { id: 0, signaled, kind, payload: Payload::Inline(&[]) };
+            let work = WorkRequest { id: 0, signaled, kind, payload: Payload::Inline(&[]) };
             self.post(peer, link, &mut [work], InFlightKind::Other);
         }
     }
@@ -163,7 +168,7 @@ impl Shared {
         &self,
         peer: &Peer,
         link: &mut Link,
-        work_requests: &mut [Work<'_>],
+        work_requests: &mut [WorkRequest<'_>],
         what: InFlightKind,
     ) {
         let first = link.posted + 1;

@@ -282,7 +282,7 @@ impl Receiver {
             && self.transitioning.is_empty()
             && self.shared.try_enter_solicited_only()
         {
-            completions.arm_for_messages()?;
+            completions.arm_solicited()?;
         } else {
             completions.arm()?;
         }
@@ -303,7 +303,7 @@ impl Receiver {
         }
         let [completed, notified, _] = fds.map(|fd| !fd.revents().is_empty());
         if completed {
-            completions.take_wakeups();
+            completions.drain_events();
         }
         if notified {
             self.shared.inbox.take_wakeups();

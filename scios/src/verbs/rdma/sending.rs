@@ -52,7 +52,7 @@ impl Shared {
             }
         }
         let mut copy = vec![0; bytes];
-        copy_out(&mut copy, head, body).map_err(|_| SendError::Shape)?;
+        copy_out(&mut copy, head, body).map_err(|_| SendError::InvalidRange)?;
         link.pending.push_back(Job::Message(copy.into()));
         // Unlock before waking the receive thread, which needs the link.
         drop(link);
@@ -174,7 +174,7 @@ impl<'a> Validated<'a> {
 fn transfer_target(remote: &RemoteSlice, local: &[RegionSlice]) -> Result<Remote, SendError> {
     let bytes = total(local);
     if bytes != remote.bytes {
-        return Err(SendError::Shape);
+        return Err(SendError::InvalidRange);
     }
     if bytes > PLACED_BYTES_MAX {
         return Err(SendError::TooLong { bytes, max: PLACED_BYTES_MAX });
@@ -187,7 +187,7 @@ fn transfer_target(remote: &RemoteSlice, local: &[RegionSlice]) -> Result<Remote
 
 fn atomic_target(at: &RemoteSlice) -> Result<Remote, SendError> {
     let remote = remote_of(at);
-    if at.bytes == 8 && remote.address.is_multiple_of(8) { Ok(remote) } else { Err(SendError::Shape) }
+    if at.bytes == 8 && remote.address.is_multiple_of(8) { Ok(remote) } else { Err(SendError::InvalidRange) }
 }
 
 fn remote_of(slice: &RemoteSlice) -> Remote {

@@ -162,6 +162,6 @@ impl Net {
         }
         let timeout_ms = self.nodes.get(endpoint.node).map_or(0, |n| n.config.liveness_timeout_ms);
         let to_peer = DownReason::Lost("reset by peer after liveness timeout".into());
-        self.close_now(conn, side, DownReason::Silent { timeout_ms }, CloseKind::Reset(to_peer));
+        self.close_now(conn, side, DownReason::TimedOut { timeout_ms }, CloseKind::Reset(to_peer));
     }
 }

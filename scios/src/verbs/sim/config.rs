@@ -45,8 +45,7 @@ impl Default for SimConfig {
 
 impl SimConfig {
     /// Returns a network with high latency and jitter, 2% loss, inaccurate clocks and silent host failures.
-    // RENAME: unreliable
-    pub fn rough() -> Self {
+    pub fn unreliable() -> Self {
         Self {
             delay_min_us: 10,
             delay_max_us: 20_000,

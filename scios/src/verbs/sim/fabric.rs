@@ -37,7 +37,7 @@ impl Fabric for SimFabric {
         self.net.lock().start(self.node, handler)
     }
 
-    fn looks_up(&self, _address: &str) -> bool {
+    fn needs_name_lookup(&self, _address: &str) -> bool {
         false
     }
 
@@ -56,7 +56,7 @@ impl Fabric for SimFabric {
         }
     }
 
-    fn forget(&self, region: RegionId) {
+    fn deregister(&self, region: RegionId) {
         if let Some(node) = self.net.lock().nodes.get_mut(self.node) {
             node.grants.revoke_region(region);
         }

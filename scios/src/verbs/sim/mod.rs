@@ -72,8 +72,7 @@ impl SimNet {
     }
 
     /// Adds a server that does not speak the SciFS protocol and returns its address.
-    // RENAME: add_foreign_server
-    pub fn add_stranger(&self) -> String {
+    pub fn add_foreign_server(&self) -> String {
         let host = self.add_host();
         self.net.lock().hosts[host].address.clone()
     }

@@ -68,7 +68,7 @@ fn within(net: &SimNet, ms: u64, done: impl Fn() -> bool) -> bool {
 
 /// Runs a mixed workload with faults, and returns the node logs and the trace digest.
 fn busy_run(seed: u64) -> (Vec<Vec<String>>, u64) {
-    let net = SimNet::new(seed, SimConfig::rough());
+    let net = SimNet::new(seed, SimConfig::unreliable());
     let mut logs = nodes(&net, 5);
     for a in &logs {
         for b in &logs {

@@ -253,7 +253,7 @@ impl Endpoint {
 
 fn gather_len(slices: &[RegionSlice]) -> Result<usize, SendError> {
     if slices.len() > GATHER_SLICES_MAX {
-        return Err(SendError::Shape);
+        return Err(SendError::InvalidRange);
     }
     Ok(slices.iter().map(RegionSlice::bytes).sum())
 }
@@ -301,7 +301,7 @@ fn validate(operation: &Operation<'_>) -> Result<usize, SendError> {
     let atomic = matches!(operation, Operation::CompareAndSwap { .. } | Operation::FetchAdd { .. });
     let aligned = remote.key.base.wrapping_add(remote.offset).is_multiple_of(8);
     if local != remote.bytes || (atomic && !aligned) {
-        return Err(SendError::Shape);
+        return Err(SendError::InvalidRange);
     }
     let has_payload = !atomic && !matches!(operation, Operation::Read { .. });
     Ok(head + if has_payload { local } else { 0 })

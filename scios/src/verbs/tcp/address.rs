@@ -42,7 +42,7 @@ pub(super) fn listen(address: &str, secret: bool) -> Result<(TcpListener, String
         return Err(FabricError::SecretNeeded { address: address.into() });
     }
     if resolved.iter().any(|socket| socket.ip().is_unspecified()) {
-        return Err(FabricError::Everywhere { address: address.into() });
+        return Err(FabricError::WildcardAddress { address: address.into() });
     }
     let listen_error = |source| FabricError::Listen { address: address.into(), source };
     let listener = TcpListener::bind(resolved.as_slice()).map_err(listen_error)?;
@@ -72,7 +72,7 @@ mod tests {
         assert!(matches!(listen("0.0.0.0:0", false), Err(FabricError::SecretNeeded { .. })));
         assert!(matches!(listen("[::]:0", false), Err(FabricError::SecretNeeded { .. })));
         // Advertising a wildcard address would make peers connect to themselves.
-        assert!(matches!(listen("0.0.0.0:0", true), Err(FabricError::Everywhere { .. })));
+        assert!(matches!(listen("0.0.0.0:0", true), Err(FabricError::WildcardAddress { .. })));
         let (_listener, address) = listen("127.0.0.1:0", false).unwrap();
         assert!(!address.ends_with(":0"), "{address}");
     }

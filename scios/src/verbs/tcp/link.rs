@@ -19,7 +19,7 @@ use crate::auth::Sealer;
 use crate::limits::{
     HEADERS_IN_FLIGHT_BYTES_MAX, PLACED_BYTES_MAX, READ_BYTES_IN_FLIGHT_MAX, SEND_QUEUE_BYTES_MAX,
 };
-use crate::memory::{RegionSlice, in_one_piece, send_gather};
+use crate::memory::{RegionSlice, coalesce, send_gather};
 use crate::verbs::{OpId, SendError};
 
 /// Send queue limit for responses. A peer that respects the in-flight limits never reaches it.
@@ -324,7 +324,7 @@ impl Link {
         let Frames { heads: [first, second], body, tail } = frames;
         let mut short = [0u8; SHORT_FRAME_BYTES];
         if body.is_empty()
-            && let Some(whole) = in_one_piece(&[first, second, tail], &mut short)
+            && let Some(whole) = coalesce(&[first, second, tail], &mut short)
         {
             return rustix::net::send(&*self.socket, whole, SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
         }

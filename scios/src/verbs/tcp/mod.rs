@@ -33,7 +33,7 @@ use self::ops::Expect;
 use self::receiver::Receiver;
 use self::shared::{Command, Shared};
 use super::{
-    Aside, Fabric, FabricConfig, FabricError, Handler, OpId, Operation, RemoteKey, RemoteSlice, Rights,
+    Fabric, FabricConfig, FabricError, Handler, OpId, Operation, PollHook, RemoteKey, RemoteSlice, Rights,
     SendError,
 };
 use crate::auth::Local;
@@ -148,7 +148,7 @@ impl Fabric for TcpFabric {
         Ok(())
     }
 
-    fn forget(&self, region: RegionId) {
+    fn deregister(&self, region: RegionId) {
         self.shared.grants.lock().revoke_region(region);
     }
 
@@ -184,16 +184,16 @@ impl Fabric for TcpFabric {
         self.send_ordered(Order::Fifo, peer, head, body)
     }
 
-    fn send_first(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
+    fn send_urgent(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
         self.send_ordered(Order::Urgent, peer, head, body)
     }
 
-    fn send_along(&self, peer: NodeId, head: &[u8]) -> Result<(), SendError> {
+    fn send_piggybacked(&self, peer: NodeId, head: &[u8]) -> Result<(), SendError> {
         let header = Header::Message { bytes: checked_len(head.len(), MESSAGE_BYTES_MAX)? };
         self.link(peer)?.defer(&header, head)
     }
 
-    fn hurry(&self) {
+    fn flush_piggybacked(&self) {
         self.shared.flush_deferred();
     }
 
@@ -242,7 +242,7 @@ impl Fabric for TcpFabric {
         }
     }
 
-    fn look_after(&self, hook: Weak<dyn Aside>) {
+    fn set_poll_hook(&self, hook: Weak<dyn PollHook>) {
         self.shared.hook.set(hook);
     }
 
@@ -284,21 +284,21 @@ fn target(slice: &RemoteSlice) -> Target {
 /// Checks the size and alignment of an atomic and returns its target.
 fn atomic_target(at: &RemoteSlice) -> Result<Target, SendError> {
     if at.bytes != 8 || !at.offset.is_multiple_of(8) {
-        return Err(SendError::Shape);
+        return Err(SendError::InvalidRange);
     }
     Ok(target(at))
 }
 
 fn gather_len(slices: &[RegionSlice]) -> Result<usize, SendError> {
     if slices.len() > GATHER_SLICES_MAX {
-        return Err(SendError::Shape);
+        return Err(SendError::InvalidRange);
     }
     Ok(body_bytes(slices))
 }
 
 fn transfer_len(local_bytes: usize, remote: &RemoteSlice) -> Result<u32, SendError> {
     let bytes = checked_len(local_bytes, PLACED_BYTES_MAX)?;
-    if local_bytes == remote.bytes { Ok(bytes) } else { Err(SendError::Shape) }
+    if local_bytes == remote.bytes { Ok(bytes) } else { Err(SendError::InvalidRange) }
 }
 
 fn checked_len(bytes: usize, max: usize) -> Result<u32, SendError> {

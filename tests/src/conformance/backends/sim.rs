@@ -68,7 +68,7 @@ impl Backend for SimBackend {
     }
 
     fn foreign_server(&self) -> Endpoint {
-        Endpoint { address: self.net.add_stranger(), guard: Box::new(()) }
+        Endpoint { address: self.net.add_foreign_server(), guard: Box::new(()) }
     }
 
     fn silent_server(&self) -> Endpoint {

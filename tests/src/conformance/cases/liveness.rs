@@ -81,7 +81,7 @@ pub(super) fn a_frozen_peer_is_down_in_bounded_time(harness: &Harness<'_>) {
     let frozen_at = node.fabric.now();
     submit_all_kinds(&node, peer, &key);
     let reason = harness.wait_down(&node, peer);
-    assert_eq!(reason, DownReason::Silent { timeout_ms: TIMEOUT_MS });
+    assert_eq!(reason, DownReason::TimedOut { timeout_ms: TIMEOUT_MS });
     let waited_ms = node.fabric.now().since(frozen_at).as_millis() as u64;
     // The upper bound tolerates a slow host, but is too short for the transport's own timeout.
     assert!((TIMEOUT_MS / 2..10 * TIMEOUT_MS).contains(&waited_ms), "after {waited_ms} ms");
@@ -94,7 +94,7 @@ pub(super) fn a_killed_peer_is_down_in_bounded_time(harness: &Harness<'_>) {
     let killed_at = node.fabric.now();
     submit_all_kinds(&node, peer, &key);
     let reason = harness.wait_down(&node, peer);
-    assert!(matches!(reason, DownReason::Silent { .. } | DownReason::Lost(_)), "{reason:?}");
+    assert!(matches!(reason, DownReason::TimedOut { .. } | DownReason::Lost(_)), "{reason:?}");
     let waited_ms = node.fabric.now().since(killed_at).as_millis() as u64;
     assert!(waited_ms < 10 * TIMEOUT_MS, "after {waited_ms} ms");
     let other = harness.node();

@@ -71,7 +71,7 @@ pub(super) fn an_oversized_gather_list_is_rejected(harness: &Harness<'_>) {
     let (a, b) = harness.pair();
     let slices = vec![filled(b"x"); GATHER_SLICES_MAX + 1];
     let refused = a.fabric.send(b.id, b"", &slices);
-    assert!(matches!(refused, Err(SendError::Shape | SendError::TooLong { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(SendError::InvalidRange | SendError::TooLong { .. })), "{refused:?}");
     harness.round_trip(&a, &b);
 }
 
@@ -134,7 +134,7 @@ pub(super) fn a_handler_can_reenter_the_fabric(harness: &Harness<'_>) {
             let until = fabric.now() + std::time::Duration::from_secs(60);
             let key = fabric.grant(*peer, &memory.whole(), Rights::ALL, until).expect("grant");
             fabric.revoke(*peer, &key);
-            fabric.forget(memory.id());
+            fabric.deregister(memory.id());
             fabric.connect(&elsewhere).expect("connect");
             fabric.send(*peer, b"done", &[]).expect("queue has space");
         }

@@ -88,7 +88,7 @@ pub(super) fn ranges_of_different_length_and_misaligned_atomics_are_refused(harn
         Operation::FetchAdd { at: key.slice(0, 4), add: 1 },
     ];
     for (op, operation) in (0..).zip(wrong) {
-        assert_eq!(a.post(b.id, op, operation.clone()), Err(SendError::Shape), "{operation:?}");
+        assert_eq!(a.post(b.id, op, operation.clone()), Err(SendError::InvalidRange), "{operation:?}");
     }
     harness.round_trip(&a, &b);
 }

@@ -93,10 +93,10 @@ pub(super) fn piggybacked_messages_keep_order_and_are_flushed(harness: &Harness<
     a.set_callback(move |event| {
         let Event::Message { bytes, .. } = event else { return };
         let n = u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes"));
-        let sent = if n % 3 == 0 { fabric.send(to, bytes, &[]) } else { fabric.send_along(to, bytes) };
+        let sent = if n % 3 == 0 { fabric.send(to, bytes, &[]) } else { fabric.send_piggybacked(to, bytes) };
         assert_eq!(sent, Ok(()));
         if n == ANSWERS - 1 {
-            fabric.hurry();
+            fabric.flush_piggybacked();
         }
     });
     for n in 0..ANSWERS {
@@ -116,8 +116,8 @@ pub(super) fn urgent_messages_overtake_only_piggybacked_ones(harness: &Harness<'
     for n in 0..MESSAGES {
         let bytes = numbered(n, 24);
         let send = || match is_piggybacked(n) {
-            true => a.fabric.send_along(b.id, &bytes),
-            false => a.fabric.send_first(b.id, &bytes, &[]),
+            true => a.fabric.send_piggybacked(b.id, &bytes),
+            false => a.fabric.send_urgent(b.id, &bytes, &[]),
         };
         harness.wait("send queue space", || match send() {
             Err(SendError::Full) => false,

@@ -169,7 +169,7 @@ pub(super) fn a_deregistered_region_is_denied(harness: &Harness<'_>) {
         .fabric
         .grant(fixture.offender.id, &other.whole(), Rights::ALL, fixture.owner.grant_expiry())
         .expect("grant");
-    fixture.owner.fabric.forget(other.id());
+    fixture.owner.fabric.deregister(other.id());
     fixture.assert_write_denied(key.slice(0, PAGE_BYTES));
     assert_eq!(other.whole().to_vec(), [0xaa; PAGE_BYTES]);
 }
@@ -241,8 +241,8 @@ pub(super) fn memory_can_be_registered_and_deregistered_repeatedly(harness: &Har
         let write = Operation::Write { from: &[local.whole()], into: key.slice(0, PAGE_BYTES) };
         assert_eq!(harness.run(&a, b.id, op, &write), Ok(0));
         assert!(granted.whole().to_vec() == bytes);
-        a.fabric.forget(local.id());
-        b.fabric.forget(granted.id());
+        a.fabric.deregister(local.id());
+        b.fabric.deregister(granted.id());
         granted.punch(0, PAGE).expect("punch");
         assert!(granted.whole().to_vec() == [0; PAGE_BYTES]);
     }

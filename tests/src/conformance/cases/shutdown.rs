@@ -71,7 +71,7 @@ pub(super) fn a_stopped_fabric_refuses_everything(harness: &Harness<'_>) {
     assert!(matches!(a.fabric.connect(&b.fabric.address()), Err(FabricError::Stopped)));
     let grant = a.fabric.grant(b.id, &memory.whole(), Rights::ALL, a.grant_expiry());
     assert!(matches!(grant, Err(FabricError::Stopped | FabricError::NotConnected(_))), "{grant:?}");
-    a.fabric.forget(memory.id());
+    a.fabric.deregister(memory.id());
     a.fabric.revoke(b.id, &key);
     a.fabric.disconnect(b.id);
     a.fabric.stop();

@@ -8,7 +8,7 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
         if let Some(op) = host.threads.iter().find_map(|t| t.current_op) {
             return Err(Violation::Deadlock(op.parts().0));
         }
-        let held = host.engine.pages().filter(|p| p.busy || p.state.asking()).map(|p| p.page);
+        let held = host.engine.pages().filter(|p| p.busy || p.state.is_pending()).map(|p| p.page);
         if let Some(page) = held.chain(host.engine.homes().filter(|h| h.busy).map(|h| h.page)).next() {
             return Err(Violation::Deadlock(page));
         }

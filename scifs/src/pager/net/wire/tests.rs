@@ -20,13 +20,22 @@ fn bytes(message: &Message) -> Vec<u8> {
 const HEADER: [u8; 22] = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0x0b, 0x0a, 0, 0, 2, 0];
 
 fn golden_messages() -> Vec<(Body, Vec<u8>)> {
-    let order = Order { task: Task::Cede, to: MemberNo(5), acks: 6, version: 7 };
-    let grant =
-        Grant { mode: Mode::Write, data: Data::Carried, acks: 1, version: 2, confirm: Confirm::Giver };
+    let order = ForwardedRequest { kind: ForwardKind::FwdGetExclusive, to: MemberNo(5), acks: 6, version: 7 };
+    let grant = Grant {
+        mode: Mode::Write,
+        data: Data::Carried,
+        acks: 1,
+        version: 2,
+        confirm: Confirm::PreviousOwner,
+    };
     let extent = ExtentId { segment: SegmentId(8), index: 9 };
     let report = Report {
         extents: vec![ExtentReport { extent, home: MemberNo(4), lost: true }],
-        pages: vec![PageReport { page: PAGE, held: HeldAs::Ceded { taker_lives: true }, version: 1 }],
+        pages: vec![PageReport {
+            page: PAGE,
+            held: HeldAs::InTransfer { recipient_alive: true },
+            version: 1,
+        }],
         last: true,
     };
     let leave = Report { pages: Vec::new(), ..report.clone() };
@@ -34,23 +43,23 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
     let mut report_bytes = vec![12, 1, 1, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 4, 0, 0, 0, 1];
     report_bytes.extend([1, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0x0b, 0x0a, 0, 0, 3, 1, 0, 0, 0, 0, 0, 0, 0]);
     vec![
-        (Body::Where, vec![0]),
-        (Body::Here { home: MemberNo(258) }, vec![1, 2, 1, 0, 0]),
-        (Body::Note { home: MemberNo(1) }, vec![2, 1, 0, 0, 0]),
-        (Body::Noted, vec![3]),
-        (Body::Get { mode: Mode::Write, fresh: true }, vec![4, 1, 1]),
-        (Body::Order(order), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0]),
+        (Body::HomeLookup, vec![0]),
+        (Body::HomeReply { home: MemberNo(258) }, vec![1, 2, 1, 0, 0]),
+        (Body::HomeBackup { home: MemberNo(1) }, vec![2, 1, 0, 0, 0]),
+        (Body::HomeBackupAck, vec![3]),
+        (Body::Get { mode: Mode::Write, overwrite: true }, vec![4, 1, 1]),
+        (Body::Forward(order), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0]),
         (Body::Grant(grant), vec![6, 1, 2, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
-        (Body::Refuse, vec![7]),
-        (Body::Ack, vec![8]),
-        (Body::Got, vec![9]),
-        (Body::Done, vec![10]),
+        (Body::PageLost, vec![7]),
+        (Body::InvAck, vec![8]),
+        (Body::GrantAck, vec![9]),
+        (Body::Unblock, vec![10]),
         (Body::Put, vec![11]),
         (Body::Report(Box::new(report)), report_bytes),
-        (Body::Settle { keep: true }, vec![13, 1]),
-        (Body::Take, vec![14]),
-        (Body::Farewell(Box::new(leave)), leave_bytes),
-        (Body::Heard, vec![16]),
+        (Body::Resolve { keep: true }, vec![13, 1]),
+        (Body::Offer, vec![14]),
+        (Body::Leave(Box::new(leave)), leave_bytes),
+        (Body::LeaveAck, vec![16]),
     ]
 }
 
@@ -92,7 +101,7 @@ fn largest_report_fits_in_one_message_and_larger_is_rejected() {
 #[test]
 fn empty_and_oversized_runs_are_rejected() {
     let grant = golden_messages().into_iter().find(|(body, _)| body.carries_pages()).unwrap().0;
-    for (run, body) in [(0, Body::Ack), (65, Body::Ack), (u16::MAX, Body::Ack), (17, grant)] {
+    for (run, body) in [(0, Body::InvAck), (65, Body::InvAck), (u16::MAX, Body::InvAck), (17, grant)] {
         let bytes = bytes(&Message { run, ..message(body) });
         assert!(matches!(decode::<Message>(&bytes), Err(DecodeError::Invalid { what: "run of pages", .. })));
     }

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::*;
 use crate::sync::common::testing::{Network, Slot, completion, view};
 
-const WORD: Word = Word { inode: 5, offset: 8 };
+const WORD: FutexWord = FutexWord { inode: 5, offset: 8 };
 
 struct Cluster {
-    network: Network<Waits, Message>,
+    network: Network<Futexes, Message>,
     word: Arc<AtomicU64>,
     registry: Arc<Registry>,
 }
@@ -18,8 +18,8 @@ impl Cluster {
         let registry = Registry::new();
         let network = Network::new(
             nodes,
-            |me, view, transport| Waits::new(me, view, transport, &registry),
-            Waits::message,
+            |me, view, transport| Futexes::new(me, view, transport, &registry),
+            Futexes::on_message,
         );
         Self { network, word: Arc::default(), registry }
     }
@@ -28,8 +28,8 @@ impl Cluster {
     fn wait(&self, node: usize, unique: u64, timeout: Option<Duration>) -> Slot<u32> {
         let (result, done) = completion();
         let word = Arc::clone(&self.word);
-        let checker: Arc<Looking> = Arc::new(move |reply| {
-            reply(if word.load(Ordering::SeqCst) == 0 { Looked::AsExpected } else { Looked::Other });
+        let checker: Arc<ValueChecker> = Arc::new(move |reply| {
+            reply(if word.load(Ordering::SeqCst) == 0 { CheckResult::Match } else { CheckResult::Mismatch });
         });
         self.network.nodes[node].wait(WORD, checker, timeout, unique, done);
         self.network.deliver();
@@ -45,7 +45,7 @@ impl Cluster {
 
     fn arrive(&self, node: usize, unique: u64, parties: u32) -> Slot<u32> {
         let (result, done) = completion();
-        self.network.nodes[node].arrive(BarrierName::of_text("b").unwrap(), parties, None, unique, done);
+        self.network.nodes[node].arrive(BarrierName::new("b").unwrap(), parties, None, unique, done);
         self.network.deliver();
         result
     }
@@ -83,7 +83,7 @@ fn waits_fail_on_timeout_and_on_shutdown() {
     assert_eq!((*short.lock(), *other.lock()), (Some(Err(Errno::TIMEDOUT)), None));
     let waiting = cluster.registry.gauge("scifs_waiting_count", "", &[]);
     assert_eq!(waiting.get(), 1);
-    cluster.network.nodes[1].end();
+    cluster.network.nodes[1].shutdown();
     assert_eq!((*other.lock(), waiting.get()), (Some(Err(Errno::IO)), 0));
     assert_eq!(*cluster.wait(1, 3, None).lock(), Some(Err(Errno::IO)));
 }
@@ -111,7 +111,7 @@ fn node_failure_removes_only_that_nodes_waiters() {
     let waits: Vec<_> = (0..2).map(|node| cluster.wait(node, 1, None)).collect();
     let parties: Vec<_> = (0..3).map(|node| cluster.arrive(node, 2, 4)).collect();
     for node in 0..2 {
-        cluster.network.nodes[node].view(view(2, 2));
+        cluster.network.nodes[node].on_view(view(2, 2));
     }
     cluster.network.queue.lock().retain(|(_, to, _)| to.0 != 2);
     cluster.network.deliver();

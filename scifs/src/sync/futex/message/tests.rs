@@ -7,11 +7,11 @@ use crate::coherence::{Epoch, MemberNo};
 use crate::sync::common::testing::{
     assert_round_trips, assert_survives_corruption, checksum, encode, rejects,
 };
-use crate::sync::futex::{BarrierName, FutexProtocol, Word};
+use crate::sync::futex::{BarrierName, FutexProtocol, FutexWord};
 
 fn examples() -> Vec<Body> {
-    let barrier = Key::Barrier(BarrierName::of_text("phase").unwrap());
-    let word = Key::Word(Word { inode: 5, offset: 64 });
+    let barrier = Key::Barrier(BarrierName::new("phase").unwrap());
+    let word = Key::Word(FutexWord { inode: 5, offset: 64 });
     let token = Token(9);
     let waiter = WaiterId { node: MemberNo(3), token };
     let other = WaiterId { node: MemberNo(4), token: Token(1) };
@@ -67,7 +67,7 @@ fn messages_round_trip() {
 /// Any change to these bytes requires a new `PROTOCOL_VERSION`.
 #[test]
 fn wire_format_is_stable() {
-    let key = Key::Word(Word { inode: 5, offset: 64 });
+    let key = Key::Word(FutexWord { inode: 5, offset: 64 });
     let op = QueueOp::Notify { token: Token(9), count: 2, retry: false };
     assert_eq!(encode(Body::Request { key, op }), [11, 0, 0, 5, 64, 3, 9, 2, 0]);
     assert_eq!(checksum(examples()), 0x4e3c_5c7c_5737_f1c7);

@@ -9,7 +9,7 @@ type Cluster = Network<Locks, Message>;
 
 impl Cluster {
     fn start(nodes: u32) -> Self {
-        Self::new(nodes, Locks::new, Locks::message)
+        Self::new(nodes, Locks::new, Locks::on_message)
     }
 
     fn set(&self, node: usize, unique: u64, request: LockRequest) -> Slot<()> {
@@ -20,11 +20,11 @@ impl Cluster {
 }
 
 fn flock(owner: u64, kind: Option<Kind>, wait: bool) -> LockRequest {
-    LockRequest { space: Space::Flock, owner, pid: 1, start: 0, end: u64::MAX, kind, wait, handle: owner }
+    LockRequest { space: LockSpace::Flock, owner, pid: 1, start: 0, end: u64::MAX, kind, wait, handle: owner }
 }
 
 fn posix(owner: u64, start: u64, kind: Option<Kind>) -> LockRequest {
-    LockRequest { space: Space::Posix, owner, pid: 1, start, end: start, kind, wait: true, handle: owner }
+    LockRequest { space: LockSpace::Posix, owner, pid: 1, start, end: start, kind, wait: true, handle: owner }
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn relocking_is_local_and_a_handoff_takes_one_message() {
         assert_eq!(*waiting.lock(), None);
         cluster.set(node, 5, flock(1, None, false));
         let (from, to, message) = cluster.queue.lock().pop_front().unwrap();
-        cluster.nodes[to.0 as usize].message(from, message);
+        cluster.nodes[to.0 as usize].on_message(from, message);
         assert_eq!(*waiting.lock(), Some(Ok(())), "the first message is the grant");
         cluster.deliver();
         cluster.set(next, 6, flock(1, None, false));
@@ -68,7 +68,7 @@ fn blocked_requests_fail_on_interrupt_and_on_shutdown() {
     let tried = cluster.set(1, 10, flock(3, Some(Kind::Read), false));
     cluster.deliver();
     assert_eq!((*waiting.lock(), *tried.lock()), (None, Some(Err(Errno::AGAIN))));
-    cluster.nodes[1].end();
+    cluster.nodes[1].shutdown();
     assert_eq!(*waiting.lock(), Some(Err(Errno::IO)));
     assert_eq!(*cluster.set(1, 11, flock(3, None, false)).lock(), Some(Err(Errno::IO)));
 }
@@ -91,7 +91,7 @@ fn request_closing_a_cycle_gets_edeadlk_and_close_unblocks_the_rest() {
     assert_eq!(results, [None, None, Some(Err(Errno::DEADLK))]);
     let closed = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&closed);
-    cluster.nodes[2].release_owner(5, Space::Posix, 1, move || {
+    cluster.nodes[2].release_owner(5, LockSpace::Posix, 1, move || {
         counter.fetch_add(1, Ordering::Relaxed);
     });
     cluster.deliver();

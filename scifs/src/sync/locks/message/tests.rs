@@ -4,9 +4,9 @@ use super::*;
 use crate::sync::common::testing::{
     assert_round_trips, assert_survives_corruption, checksum, encode, rejects,
 };
-use crate::sync::locks::{LockProtocol, Space};
+use crate::sync::locks::{LockProtocol, LockSpace};
 
-const OWNER: LocalOwner = LocalOwner { space: Space::Flock, id: 7 };
+const OWNER: LocalOwner = LocalOwner { space: LockSpace::Flock, id: 7 };
 const RANGE: Range = Range { start: 1, end: 2 };
 
 fn examples() -> Vec<Body> {

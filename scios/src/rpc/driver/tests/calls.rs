@@ -24,7 +24,7 @@ fn service_can_reply_later() {
     let (_, slot) = nodes.call(Park(0), TIMEOUT);
     nodes.run_until(|n| !n.b.recorder.parked.lock().is_empty());
     let responder = nodes.b.recorder.parked.lock().pop().unwrap();
-    assert!(responder.is_wanted());
+    assert!(responder.is_pending());
     responder.reply(&Sum(7), &[]).unwrap();
     assert_eq!(nodes.outcome(&slot), Ok(Sum(7)));
 }
@@ -60,7 +60,7 @@ fn call_without_reply_times_out_on_both_sides() {
     assert_eq!(nodes.outcome(&slot), Err(CallError::TimedOut { may_have_run: true }));
     nodes.run_until(|n| n.b.recorder.has("cancelled 405"));
     let responder = nodes.b.recorder.parked.lock().pop().unwrap();
-    assert!(!responder.is_wanted());
+    assert!(!responder.is_pending());
     assert_eq!(responder.reply(&Sum(1), &[]), Ok(()));
 }
 

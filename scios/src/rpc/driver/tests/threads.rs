@@ -118,7 +118,7 @@ impl Fabric for Arc<Channel> {
     fn register(&self, _: &Arc<Region>) -> Result<(), FabricError> {
         Ok(())
     }
-    fn forget(&self, _: RegionId) {}
+    fn deregister(&self, _: RegionId) {}
     fn grant(&self, _: NodeId, _: &RegionSlice, _: Rights, _: Nanos) -> Result<RemoteKey, FabricError> {
         Err(FabricError::Stopped)
     }

@@ -57,7 +57,7 @@ fn timeout_fails_the_call_and_notifies_the_peer() {
     pair.cancel(A, 0);
     pair.run();
     assert_eq!(pair.take_events(B), [Event::Cancelled { id }]);
-    assert!(!pair.sides[B].session.is_wanted(id));
+    assert!(!pair.sides[B].session.is_pending(id));
 }
 
 #[test]

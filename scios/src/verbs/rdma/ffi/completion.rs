@@ -156,8 +156,7 @@ impl CompletionQueue {
 
     /// Requests a channel event for solicited receives and errors only. soft-RoCE does not raise it for send
     /// errors.
-    // RENAME: arm_solicited
-    pub fn arm_for_messages(&self) -> Result<(), VerbsError> {
+    pub fn arm_solicited(&self) -> Result<(), VerbsError> {
         self.arm_for(1)
     }
 
@@ -169,8 +168,7 @@ impl CompletionQueue {
     }
 
     /// Reads and acknowledges all pending channel events.
-    // RENAME: drain_events
-    pub fn take_wakeups(&self) {
+    pub fn drain_events(&self) {
         let verbs = self.channel.device.library().verbs();
         let (mut cq, mut context) = (std::ptr::null_mut(), std::ptr::null_mut());
         // SAFETY: both out-pointers are valid, and the channel is non-blocking.

@@ -36,4 +36,4 @@ pub use library::Library;
 pub use protection::{Access, ProtectionDomain, Registration, Window};
 pub use queue_pair::{PathToPeer, QueuePair, QueuePairSizes};
 pub use receive::{ReceiveBuffer, ReceiveQueue};
-pub use work::{Payload, Remote, Sge, Work, WorkKind};
+pub use work::{Payload, Remote, Sge, WorkKind, WorkRequest};

@@ -11,7 +11,7 @@ use super::bindings::{
     IBV_QPT_RC,
 };
 use super::protection::unsupported;
-use super::{CompletionQueue, ProtectionDomain, ReceiveQueue, VerbsError, Work};
+use super::{CompletionQueue, ProtectionDomain, ReceiveQueue, VerbsError, WorkRequest};
 
 /// Local ack timeout (4.096 µs << 14 = 67 ms) and retry count. The total of about 0.5 s tolerates 5% packet
 /// loss. Dead peers are detected by the control connection, not by this timeout.
@@ -30,10 +30,8 @@ const CHAIN_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub struct QueuePairSizes {
-    // RENAME: send_queue_depth
-    pub works: u32,
-    // RENAME: max_sge
-    pub gather: u32,
+    pub send_queue_depth: u32,
+    pub max_sge: u32,
     /// Requested inline data size. The device may provide less.
     pub inline_bytes: u32,
 }
@@ -43,18 +41,14 @@ pub struct QueuePairSizes {
 pub struct PathToPeer {
     pub local_port: u8,
     pub local_gid_index: u8,
-    // RENAME: local_psn
-    pub local_packet: u32,
+    pub local_psn: u32,
     pub queue_pair: u32,
-    // RENAME: remote_psn
-    pub packet: u32,
+    pub remote_psn: u32,
     pub gid: [u8; 16],
     pub lid: u16,
     pub mtu: u8,
-    // RENAME: initiator_depth
-    pub reads_asked: u8,
-    // RENAME: responder_resources
-    pub reads_answered: u8,
+    pub initiator_depth: u8,
+    pub responder_resources: u8,
 }
 
 #[derive(Debug)]
@@ -86,8 +80,8 @@ impl QueuePair {
                 recv_cq: completions.raw(),
                 srq: receives.raw(),
                 cap: bindings::ibv_qp_cap {
-                    max_send_wr: sizes.works,
-                    max_send_sge: sizes.gather,
+                    max_send_wr: sizes.send_queue_depth,
+                    max_send_sge: sizes.max_sge,
                     max_inline_data: inline_bytes,
                     ..Default::default()
                 },
@@ -137,8 +131,8 @@ impl QueuePair {
             qp_state: IBV_QPS_RTR,
             path_mtu: path.mtu.into(),
             dest_qp_num: path.queue_pair,
-            rq_psn: path.packet,
-            max_dest_rd_atomic: path.reads_answered,
+            rq_psn: path.remote_psn,
+            max_dest_rd_atomic: path.responder_resources,
             min_rnr_timer: RNR_TIMER,
             ..Default::default()
         };
@@ -162,8 +156,8 @@ impl QueuePair {
             timeout: ACK_TIMEOUT,
             retry_cnt: ACK_RETRIES,
             rnr_retry: RNR_RETRY_INFINITE,
-            sq_psn: path.local_packet,
-            max_rd_atomic: path.reads_asked,
+            sq_psn: path.local_psn,
+            max_rd_atomic: path.initiator_depth,
             ..Default::default()
         };
         let mask = IBV_QP_STATE
@@ -196,7 +190,7 @@ impl QueuePair {
 
     /// Posts a chain of up to [`CHAIN_MAX`] work requests. After an error, part of the chain may have been
     /// posted, so the caller must `fail` the queue pair.
-    pub fn post(&self, works: &[Work<'_>]) -> Result<(), VerbsError> {
+    pub fn post(&self, works: &[WorkRequest<'_>]) -> Result<(), VerbsError> {
         const OPERATION: &str = "posting a work request";
         let post = self.domain.device().ops().post_send.ok_or_else(|| unsupported(OPERATION))?;
         if works.is_empty() || works.len() > CHAIN_MAX {

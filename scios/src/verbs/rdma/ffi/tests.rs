@@ -28,7 +28,7 @@ impl Pair {
         let domain = ProtectionDomain::new(&device).unwrap();
         let completions = CompletionQueue::new(&Channel::new(&device).unwrap(), 64).unwrap();
         let receives = ReceiveQueue::new(&domain, 4, 8192).unwrap();
-        let sizes = QueuePairSizes { works: 16, gather: 4, inline_bytes: 256 };
+        let sizes = QueuePairSizes { send_queue_depth: 16, max_sge: 4, inline_bytes: 256 };
         let create = || QueuePair::new(&domain, &completions, &receives, sizes).unwrap();
         let queue_pairs = [create(), create()];
         let port = device.ports().unwrap().into_iter().find(|port| port.active).unwrap();
@@ -37,14 +37,14 @@ impl Pair {
             let path = PathToPeer {
                 local_port: port.number,
                 local_gid_index: gid.index,
-                local_packet: 100 + near as u32,
+                local_psn: 100 + near as u32,
                 queue_pair: queue_pairs[far].number(),
-                packet: 100 + far as u32,
+                remote_psn: 100 + far as u32,
                 gid: gid.raw,
                 lid: port.lid,
                 mtu: port.mtu,
-                reads_asked: 4,
-                reads_answered: 4,
+                initiator_depth: 4,
+                responder_resources: 4,
             };
             queue_pairs[near].connect(&path).unwrap();
         }
@@ -62,7 +62,7 @@ impl Pair {
     }
 
     fn run(&self, side: usize, kind: WorkKind<'_>, payload: Payload<'_>) -> Outcome {
-        self.queue_pairs[side].post(&[Work { id: 7, signaled: true, kind, payload }]).unwrap();
+        self.queue_pairs[side].post(&[WorkRequest { id: 7, signaled: true, kind, payload }]).unwrap();
         let done = self.next();
         assert_eq!((done.id, done.queue_pair), (7, self.queue_pairs[side].number()));
         done.outcome
@@ -114,10 +114,18 @@ fn messages_arrive_in_shared_buffers_in_order() {
     let (region, registration) = pair.memory(8192);
     region.slice(100, 5).unwrap().write_from(b"large").unwrap();
     let sges = [registration.sge(&region.slice(100, 5000).unwrap()).unwrap()];
-    let small =
-        Work { id: 1, signaled: false, kind: WorkKind::Send { imm: 9 }, payload: Payload::Inline(b"small") };
-    let large =
-        Work { id: 2, signaled: false, kind: WorkKind::Send { imm: 9 }, payload: Payload::Gather(&sges) };
+    let small = WorkRequest {
+        id: 1,
+        signaled: false,
+        kind: WorkKind::Send { imm: 9 },
+        payload: Payload::Inline(b"small"),
+    };
+    let large = WorkRequest {
+        id: 2,
+        signaled: false,
+        kind: WorkKind::Send { imm: 9 },
+        payload: Payload::Gather(&sges),
+    };
     // Send more messages than there are buffers, to exercise reposting.
     for _ in 0..10 {
         pair.queue_pairs[0].post(&[small, large]).unwrap();
@@ -159,7 +167,7 @@ fn a_window_lets_a_peer_read_write_and_do_atomics() {
 
     let write = WorkKind::WriteImm { into: remote, imm: 0xfedc_ba98 };
     let sges = [local.sge(&local_region.slice(0, 6000).unwrap()).unwrap()];
-    let work = Work { id: 3, signaled: false, kind: write, payload: Payload::Gather(&sges) };
+    let work = WorkRequest { id: 3, signaled: false, kind: write, payload: Payload::Gather(&sges) };
     pair.queue_pairs[0].post(&[work]).unwrap();
     let got = pair.next();
     assert_eq!(got.outcome, Outcome::Done(CompletionKind::Written { bytes: 6000, imm: 0xfedc_ba98 }));
@@ -224,7 +232,7 @@ fn an_armed_queue_wakes_its_channel() {
     let pair = Pair::new();
     pair.completions.arm().unwrap();
     pair.queue_pairs[0]
-        .post(&[Work {
+        .post(&[WorkRequest {
             id: 1,
             signaled: false,
             kind: WorkKind::Send { imm: 9 },
@@ -234,7 +242,7 @@ fn an_armed_queue_wakes_its_channel() {
     let limit = Timespec { tv_sec: 20, tv_nsec: 0 };
     let mut files = [PollFd::new(pair.completions.channel(), PollFlags::IN)];
     assert_eq!(poll(&mut files, Some(&limit)).unwrap(), 1);
-    pair.completions.take_wakeups();
+    pair.completions.drain_events();
     assert_eq!(pair.next().outcome, Outcome::Done(CompletionKind::Received { bytes: 1, imm: 9 }));
     let mut files = [PollFd::new(pair.completions.channel(), PollFlags::IN)];
     assert_eq!(poll(&mut files, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).unwrap(), 0);

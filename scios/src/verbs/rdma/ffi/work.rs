@@ -40,8 +40,7 @@ pub enum WorkKind<'a> {
     },
     /// A SEND without the solicited flag. It does not wake a receiver that armed its queue with
     /// `arm_solicited`.
-    // RENAME: SendUnsolicited
-    SendQuietly {
+    SendUnsolicited {
         imm: u32,
     },
     Write {
@@ -82,8 +81,7 @@ pub enum Payload<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-// RENAME: WorkRequest
-pub struct Work<'a> {
+pub struct WorkRequest<'a> {
     pub id: u64,
     /// Requests a completion on success. Errors always generate one.
     pub signaled: bool,
@@ -91,7 +89,7 @@ pub struct Work<'a> {
     pub payload: Payload<'a>,
 }
 
-impl Work<'_> {
+impl WorkRequest<'_> {
     /// Fills in `wr`. For an inline payload, `inline` stores the SGE that `wr` points to.
     pub(super) fn fill(&self, wr: &mut bindings::ibv_send_wr, inline: &mut bindings::ibv_sge) {
         wr.wr_id = self.id;
@@ -117,7 +115,7 @@ impl Work<'_> {
                 wr.send_flags |= IBV_SEND_SOLICITED;
                 wr.__bindgen_anon_1.imm_data = imm.to_be();
             }
-            WorkKind::SendQuietly { imm } => {
+            WorkKind::SendUnsolicited { imm } => {
                 wr.opcode = IBV_WR_SEND_WITH_IMM;
                 wr.__bindgen_anon_1.imm_data = imm.to_be();
             }

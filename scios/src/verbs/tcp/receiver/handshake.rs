@@ -259,11 +259,11 @@ pub(super) fn connect_error(address: &str, error: HandshakeError) -> ConnectErro
         HandshakeError::WrongSecret => ConnectError::WrongSecret { address },
         HandshakeError::SecretRequired => ConnectError::SecretRequired { address },
         HandshakeError::SecretUnexpected => ConnectError::SecretUnexpected { address },
-        HandshakeError::Itself => ConnectError::Itself { address },
+        HandshakeError::SelfConnection => ConnectError::Itself { address },
         HandshakeError::NotSciFs(what) => ConnectError::NotSciFs { address, what: what.into() },
-        error @ (HandshakeError::OutOfTurn(_) | HandshakeError::Unconfirmed | HandshakeError::Crypto(_)) => {
-            ConnectError::NotSciFs { address, what: error.to_string() }
-        }
+        error @ (HandshakeError::UnexpectedStep(_)
+        | HandshakeError::Unconfirmed
+        | HandshakeError::Crypto(_)) => ConnectError::NotSciFs { address, what: error.to_string() },
     }
 }
 

@@ -52,7 +52,7 @@ impl Receiver {
             match timeout {
                 Timeout::Liveness => {
                     let timeout_ms = self.shared.liveness_timeout_ms;
-                    self.close(token, CloseCause::Local(DownReason::Silent { timeout_ms }));
+                    self.close(token, CloseCause::Local(DownReason::TimedOut { timeout_ms }));
                 }
                 Timeout::Deadline => self.on_deadline(token),
             }

@@ -316,7 +316,7 @@ fn an_unresponsive_peer_times_out() {
         });
         let (stream, id) = raw_peer(&node);
         // The socket stays open but sends nothing.
-        node.expect(Recorded::Down(id, DownReason::Silent { timeout_ms: 200 }));
+        node.expect(Recorded::Down(id, DownReason::TimedOut { timeout_ms: 200 }));
         drop(stream);
         assert_still_serves(&node);
     }

@@ -10,7 +10,7 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use super::node::{Mode, Node, Recorded, pair};
 use crate::NodeId;
-use crate::verbs::{Aside, Fabric};
+use crate::verbs::{Fabric, PollHook};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -39,7 +39,7 @@ impl Doorbell {
         let (fabric, owner, released) = (Arc::downgrade(&fabric), Mutex::default(), Condvar::new());
         let bell = Arc::new(Self { eventfd, fabric, peer, owner, released });
         let hook: Weak<Self> = Arc::downgrade(&bell);
-        node.fabric.look_after(hook);
+        node.fabric.set_poll_hook(hook);
         bell
     }
 
@@ -68,8 +68,8 @@ impl Doorbell {
     }
 }
 
-impl Aside for Doorbell {
-    fn look(&self) -> bool {
+impl PollHook for Doorbell {
+    fn poll(&self) -> bool {
         self.watch().is_some() && self.notify_peer()
     }
 
@@ -81,7 +81,7 @@ impl Aside for Doorbell {
         (*owner == me).then(|| Arc::clone(&self.eventfd) as _)
     }
 
-    fn leave(&self) {
+    fn release(&self) {
         let mut owner = self.owner.lock();
         if *owner == Ownership::Thread(std::thread::current().id()) {
             *owner = Ownership::Released;
