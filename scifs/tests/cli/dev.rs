@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Sandbox, is_mounted, is_running, signal};
+use super::support::{Sandbox, is_mounted, is_running, signal};
 
 #[test]
 fn dev_up_starts_a_cluster_and_dev_down_cleans_up() {

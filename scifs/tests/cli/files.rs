@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::support::{NODE_OPTIONS, Sandbox};
+use super::support::{NODE_OPTIONS, Sandbox};
 
 /// Closed files must not hold one of the daemon's descriptors.
 #[test]

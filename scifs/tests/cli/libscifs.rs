@@ -3,10 +3,10 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::programs::{
+use super::programs::{
     Driver, LOCK_READ, LOCK_WRITE, Linkage, NOWAIT, PROT_READ, PROT_READ_WRITE, Pair, compile, libraries,
 };
-use crate::support::{NODE_OPTIONS, Sandbox, TIMEOUT, assert_success, wait_for};
+use super::support::{NODE_OPTIONS, Sandbox, TIMEOUT, assert_success, wait_for};
 
 /// The result of `scifs_how` for a fast-path mapping.
 const FAST: &str = "userfaultfd";

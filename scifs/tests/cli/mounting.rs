@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 
 use rustix::process::Signal;
 
-use crate::support::{
+use super::support::{
     ChildGuard, NODE_OPTIONS, Sandbox, assert_success, is_mounted, is_running, signal, wait_for,
 };
 

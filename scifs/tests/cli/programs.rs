@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 
-use crate::support::{Sandbox, TIMEOUT, assert_success};
+use super::support::{Sandbox, TIMEOUT, assert_success};
 
 pub(crate) const PROT_READ: &str = "1";
 pub(crate) const PROT_READ_WRITE: &str = "3";
@@ -25,6 +25,10 @@ pub(crate) fn libraries() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| {
         let dir = Path::new(env!("CARGO_BIN_EXE_scifs")).parent().unwrap();
+        // `cargo xtask test` has built them already, with the feature set of the whole workspace.
+        if std::env::var_os("SCIFS_PREBUILT").is_some() {
+            return dir.to_path_buf();
+        }
         let mut build = Command::new(env!("CARGO"));
         build.args(["build", "--quiet", "--package", "scifs-c", "--package", "scifs-preload"]);
         if dir.ends_with("release") {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use scifs_client::{Access, Error, Mode, Segment, Woken};
 
-use crate::programs::Pair;
+use super::programs::Pair;
 
 /// Maps the test file through both nodes at arbitrary addresses. The assigned address would collide, because
 /// tests run concurrently and every cluster gives its first file the same one.

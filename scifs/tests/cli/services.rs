@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::support::{ChildGuard, NODE_OPTIONS, Sandbox, TIMEOUT, free_port, is_mounted, signal};
+use super::support::{ChildGuard, NODE_OPTIONS, Sandbox, TIMEOUT, free_port, is_mounted, signal};
 
 fn message(socket: &UnixDatagram) -> String {
     let mut bytes = [0; 1024];

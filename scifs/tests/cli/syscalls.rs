@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::programs::libraries;
-use crate::support::{Sandbox, assert_success};
+use super::programs::libraries;
+use super::support::{Sandbox, assert_success};
 
 /// Known limitations: the case name, its fast-path result and its FUSE-path result.
 const EXCEPTIONS: [(&str, &str, &str); 4] = [

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::support::{Cluster, Map, PAGE, open};
+use super::support::{Cluster, Map, PAGE, open};
 
 fn open_append(path: PathBuf) -> File {
     OpenOptions::new().append(true).create(true).open(path).unwrap()

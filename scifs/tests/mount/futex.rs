@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::program::{EAGAIN, EBADF, EINTR, EINVAL, ENOTTY, ETIMEDOUT, Process, Reply, TIMEOUT, value};
-use crate::support::{Cluster, PAGE};
+use super::process::{EAGAIN, EBADF, EINTR, EINVAL, ENOTTY, ETIMEDOUT, Process, Reply, TIMEOUT, value};
+use super::support::{Cluster, PAGE};
 
 /// Starts a process on each of `nodes` with a zero-filled file open.
 fn start_processes(cluster: &Cluster, nodes: &[usize]) -> Vec<Process> {

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::program::{EBADF, EINVAL, ENOTTY, Process, TIMEOUT};
-use crate::support::Cluster;
+use super::process::{EBADF, EINVAL, ENOTTY, Process, TIMEOUT};
+use super::support::Cluster;
 
 fn info_field(process: &mut Process, file: &str, name: &str) -> u64 {
     let info = process.run(&format!("info {file}"));

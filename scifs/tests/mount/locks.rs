@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::program::{EAGAIN, EDEADLK, EINTR, Process, Reply, TIMEOUT, value};
-use crate::support::Cluster;
+use super::process::{EAGAIN, EDEADLK, EINTR, Process, Reply, TIMEOUT, value};
+use super::support::Cluster;
 
 /// Starts a process on each of `nodes` and opens `file` in it.
 fn start_processes(cluster: &Cluster, nodes: &[usize], file: &str) -> Vec<Process> {

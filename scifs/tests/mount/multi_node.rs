@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use rustix::fs::{FlockOperation, flock};
 
-use crate::program::{Reply, TIMEOUT, value};
-use crate::support::{Cluster, Map, PAGE};
+use super::process::{Reply, TIMEOUT, value};
+use super::support::{Cluster, Map, PAGE};
 
 #[test]
 fn namespace_and_data_changes_are_visible_on_all_nodes() {

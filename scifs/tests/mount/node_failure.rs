@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::program::{EAGAIN, EIO, Process, Reply, SIGBUS, TIMEOUT, value};
-use crate::support::Cluster;
+use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, TIMEOUT, value};
+use super::support::Cluster;
 
 const OPTIONS: &str = "memory=64M,failure_timeout_ms=4000";
 /// An upper bound for accessing a resident page, even on a loaded machine.

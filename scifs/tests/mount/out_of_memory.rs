@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::program::{ENOSPC, Process, Reply, SIGBUS, TIMEOUT, value};
-use crate::support::{Cluster, PAGE};
+use super::process::{ENOSPC, Process, Reply, SIGBUS, TIMEOUT, value};
+use super::support::{Cluster, PAGE};
 
 /// The memory budget of one node.
 const NODE_PAGES: usize = 4096;

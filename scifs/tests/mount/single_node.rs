@@ -5,7 +5,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::support::{Cluster, Map, PAGE};
+use super::support::{Cluster, Map, PAGE};
 
 #[test]
 fn file_can_be_created_written_read_and_removed() {

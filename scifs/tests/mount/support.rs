@@ -15,7 +15,7 @@ use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal, kill_process};
 use scios::memory::{Region, RegionSlice};
 
-use crate::program::{Process, TIMEOUT};
+use super::process::{Process, TIMEOUT};
 
 pub(crate) const PAGE: usize = 4096;
 

@@ -10,8 +10,8 @@ use std::sync::Barrier;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::program::{TIMEOUT, value};
-use crate::support::{Cluster, Map, PAGE};
+use super::process::{TIMEOUT, value};
+use super::support::{Cluster, Map, PAGE};
 
 const ROUNDS: usize = 60;
 

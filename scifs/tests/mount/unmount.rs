@@ -6,8 +6,8 @@ use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 
-use crate::program::{Process, Reply, SIGBUS, TIMEOUT};
-use crate::support::Cluster;
+use super::process::{Process, Reply, SIGBUS, TIMEOUT};
+use super::support::Cluster;
 
 /// Starts a process on node 1 with a dirty mapping of a file whose home is node 0.
 fn start_dirty_mapper(cluster: &Cluster) -> Process {

@@ -61,7 +61,8 @@ pub(crate) fn random(model: &mut Model) -> Operation {
         11 | 12 => Operation::Unlink(location),
         13 => Operation::RmDir(location),
         14..=16 => {
-            let mode = [RenameMode::Replace, RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange];
+            let mode =
+                [RenameMode::Replace, RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange];
             let mode = mode[model.random.below(4) as usize];
             Operation::Rename { from: location, to: at(model), mode }
         }

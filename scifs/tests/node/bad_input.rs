@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use crate::support::Sandbox;
+use super::support::Sandbox;
 use scios::NodeId;
 use scios::verbs::tcp::TcpFabric;
 use scios::verbs::{Event, Fabric, FabricConfig, Handler, PROTOCOL_VERSION};

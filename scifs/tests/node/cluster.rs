@@ -1,6 +1,6 @@
 //! Membership tests with `scifs node` processes that join, leave, die and rejoin.
 
-use crate::support::{Sandbox, wait_for};
+use super::support::{Sandbox, wait_for};
 use rustix::process::Signal;
 
 /// A failure timeout long enough to avoid false positives on a loaded host.

@@ -1,7 +1,7 @@
 //! Misbehaving clients must not affect other processes.
 
-use crate::program::{Process, Reply, value};
-use crate::support::Cluster;
+use crate::mount::process::{Process, Reply, value};
+use crate::mount::support::Cluster;
 
 const CLOSED: &str = "closed";
 const EINVAL: &str = "1600000000000000";

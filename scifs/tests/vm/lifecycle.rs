@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::program::{Process, Reply, SIGBUS, TIMEOUT, value};
-use crate::support::Cluster;
+use crate::mount::process::{Process, Reply, SIGBUS, TIMEOUT, value};
+use crate::mount::support::Cluster;
 
 fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Process {
     let mut program = cluster.spawn(node);

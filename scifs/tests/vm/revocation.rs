@@ -1,7 +1,7 @@
 //! Revocation when the kernel refuses or blocks it. A process must never keep access to a revoked page.
 
-use crate::program::{Process, Reply, TIMEOUT, value};
-use crate::support::Cluster;
+use crate::mount::process::{Process, Reply, TIMEOUT, value};
+use crate::mount::support::Cluster;
 
 /// Terminated by SIGKILL.
 const KILLED: Reply = Reply::Killed(9);

@@ -1,4 +1,4 @@
-"""Fast-path commands for the test process. This file is appended to ../mount/program.py."""
+"""Fast-path commands for the test process. This file is appended to ../mount/process.py."""
 
 import ctypes
 import socket

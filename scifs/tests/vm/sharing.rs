@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use crate::program::{Process, value};
-use crate::support::Cluster;
+use crate::mount::process::{Process, value};
+use crate::mount::support::Cluster;
 
 /// Starts a process that has opened, but not mapped, a file of `pages` pages.
 fn with_file(cluster: &Cluster, node: usize, pages: usize) -> Process {

@@ -259,7 +259,8 @@ impl Workload<FutexProtocol> for FutexWorkload {
             Action::Start(thread) => Some(self.start_call(cluster, node, thread)),
             Action::Read { token, check } => {
                 if let Call::Wait { word, expected } = self.pending.get(&WaiterId { node, token })?.call {
-                    let result = if self.value(word) == expected { CheckResult::Match } else { CheckResult::Mismatch };
+                    let result =
+                        if self.value(word) == expected { CheckResult::Match } else { CheckResult::Mismatch };
                     let delay = cluster.random.between(100, 50_000);
                     cluster.schedule(delay, node, Action::Input(Input::Checked { token, check, result }));
                 }

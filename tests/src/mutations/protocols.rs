@@ -32,7 +32,11 @@ impl Protocol for ShareWithoutDowngrade {
     }
 
     fn revoke_for_forward(&self, held: Mode, task: ForwardKind) -> Revocation {
-        if task == ForwardKind::FwdGetShared { Revocation::Nothing } else { Strict.revoke_for_forward(held, task) }
+        if task == ForwardKind::FwdGetShared {
+            Revocation::Nothing
+        } else {
+            Strict.revoke_for_forward(held, task)
+        }
     }
 
     fn revoke_for_local(&self, holder: (MapperId, Mode), wanted: (MapperId, Mode)) -> Revocation {

@@ -50,7 +50,7 @@ fn licences(_: Scale) -> Result<Tally, Error> {
 
 fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
     let mut command = cargo_tool(NEXTEST.ensure()?, &["nextest", "run", "--workspace", "--color=never"]);
-    count(scale.export(&mut command).args(arguments))
+    count(scale.export(&mut command).env("SCIFS_PREBUILT", "1").args(arguments))
 }
 
 fn host(scale: Scale) -> Result<Tally, Error> {

@@ -235,8 +235,12 @@ fn random_messages_are_rejected_without_panic() {
     let mut rejected = 0;
     for _ in 0..200_000 {
         let mode = if random(2) == 0 { Mode::Read } else { Mode::Write };
-        let kind = [ForwardKind::FwdGetShared, ForwardKind::FwdGetExclusive, ForwardKind::Invalidate, ForwardKind::Evict]
-            [random(4) as usize];
+        let kind = [
+            ForwardKind::FwdGetShared,
+            ForwardKind::FwdGetExclusive,
+            ForwardKind::Invalidate,
+            ForwardKind::Evict,
+        ][random(4) as usize];
         let data = [Data::Upgrade, Data::Zero, Data::Carried][random(3) as usize];
         let confirm = [Confirm::None, Confirm::PreviousOwner, Confirm::Home][random(3) as usize];
         let to = MemberNo(random(70_000) as u32);

@@ -1,5 +1,5 @@
 //! A scripted child process that accesses a mount, so that tests can observe blocking calls and fatal
-//! signals. `program.py` implements the commands. The process is killed on drop.
+//! signals. `process.py` implements the commands. The process is killed on drop.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
@@ -51,7 +51,7 @@ impl Process {
         let mut child = Command::new("python3")
             .args([
                 "-c",
-                &format!("{}{}serve()", include_str!("program.py"), include_str!("../vm/sharing.py")),
+                &format!("{}{}serve()", include_str!("process.py"), include_str!("../vm/sharing.py")),
             ])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -1,0 +1,8 @@
+//! Fast-path tests on real single-node and multi-node mounts.
+
+mod hostile;
+mod lifecycle;
+// Release builds have no failpoints.
+#[cfg(debug_assertions)]
+mod revocation;
+mod sharing;

@@ -1,0 +1,4 @@
+//! Tests of complete nodes over loopback TCP.
+
+mod membership_hooks;
+mod rejoin;

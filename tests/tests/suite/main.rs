@@ -1,0 +1,16 @@
+//! The model checker, simulations and cross-crate tests, in one binary to save link time.
+
+mod cluster_membership;
+mod cluster_mutants;
+mod cluster_sim;
+mod coherence_costs;
+mod coherence_model;
+mod coherence_mutations;
+mod coherence_simulation;
+mod conformance_chaos;
+mod conformance_sim;
+mod conformance_tcp;
+mod futex_simulation;
+mod litmus;
+mod locks_simulation;
+mod mount_hostile;
