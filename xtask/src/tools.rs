@@ -29,7 +29,8 @@ impl Tool {
     pub(crate) fn ensure(&self) -> Result<PathBuf, Error> {
         let root = paths::target().join("tools").join(format!("{}-{}", self.name, self.version));
         let program = root.join("bin").join(self.name);
-        if !program.exists() && !(self.prebuilt && self.download(&root).is_ok()) {
+        let installed = program.exists() || (self.prebuilt && self.download(&root).is_ok());
+        if !installed {
             self.compile(&root)?;
         }
         Ok(program)

@@ -60,8 +60,8 @@ fn timeout(timeout_ns: i64) -> Option<Duration> {
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn scifs_map(name: *const c_char, protection: c_int) -> *mut c_void {
-    // SAFETY: the C API requires a NUL-terminated string.
     ffi_call(null_mut(), || {
+        // SAFETY: the C API requires a NUL-terminated string.
         raw::map(unsafe { path(name) }?, protection).map(|address| address as *mut c_void)
     })
 }

@@ -27,7 +27,7 @@ impl Clock {
     }
 
     /// Converts a duration on this clock to global time.
-    pub(super) fn to_global(&self, ns: u64) -> u64 {
+    pub(super) fn to_global(self, ns: u64) -> u64 {
         if self.drift_ppm == 0 {
             return ns;
         }
