@@ -76,12 +76,12 @@ impl Verbs {
             local_gid_index: gid.index,
             local_psn: 0,
             queue_pair: u32::from_le_bytes(*number),
-            packet: 0,
+            remote_psn: 0,
             gid: remote_gid.try_into().map_err(|_| unexpected("truncated address"))?,
             lid: port.lid,
             mtu: port.mtu,
-            reads_asked: MAX_READS,
-            reads_answered: MAX_READS,
+            initiator_depth: MAX_READS,
+            responder_resources: MAX_READS,
         };
         this.queue_pair.connect(&path).map_err(verbs_error)?;
         // This second exchange is also a barrier: afterwards both queue pairs are ready.
@@ -125,7 +125,8 @@ impl Verbs {
         let domain = ProtectionDomain::new(device)?;
         let completions = CompletionQueue::new(&Channel::new(device)?, RECEIVE_DEPTH + SEND_DEPTH)?;
         let receives = ReceiveQueue::new(&domain, RECEIVE_DEPTH, MESSAGE_BYTES_MAX)?;
-        let sizes = QueuePairSizes { works: SEND_DEPTH, gather: 1, inline_bytes: REQUEST_BYTES as u32 };
+        let sizes =
+            QueuePairSizes { send_queue_depth: SEND_DEPTH, max_sge: 1, inline_bytes: REQUEST_BYTES as u32 };
         let queue_pair = QueuePair::new(&domain, &completions, &receives, sizes)?;
         let region = Region::new("baseline", MESSAGE_BYTES_MAX as u64).map_err(|error| VerbsError::Call {
             operation: "memory",

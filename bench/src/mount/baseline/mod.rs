@@ -31,7 +31,7 @@ struct Mounted {
 impl Mounted {
     fn new(name: &str, node: &Arc<Node>) -> Result<Self, MountBenchError> {
         let dir = MountDir::new(name)?;
-        let setting = MountSetting {
+        let setting = KernelMountOptions {
             source: "scifs-bench".into(),
             read_only: false,
             nosuid: true,
