@@ -1,4 +1,4 @@
-//! `scifs dev launcher`: starts a development cluster, rolling back if any node fails to start.
+//! `scifs dev up`: starts a development cluster, rolling back if any node fails to start.
 
 use std::fs;
 use std::io::{IsTerminal, Read};
@@ -39,7 +39,7 @@ const NODES_MAX: usize = 64;
 /// Passed before the user's options, which therefore override it.
 const DEFAULTS: &str = "memory=256M";
 
-/// Options that `dev launcher` sets per node.
+/// Options that `dev up` sets per node.
 const RESERVED_OPTIONS: [&str; 3] = ["name", "listen", "join"];
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
