@@ -248,7 +248,7 @@ impl Engine {
     }
 
     #[cfg(not(feature = "mutations"))]
-    fn ignores(&self, _: PageId, _: Task) -> bool {
+    fn ignores(&self, _: PageId, _: ForwardKind) -> bool {
         false
     }
 
