@@ -52,6 +52,16 @@ impl WorkerPool {
         Self { name: name.into(), max_threads, max_queued, unfinished: Arc::default(), queue, workers }
     }
 
+    /// Starts all threads now, so that [`Self::execute`] cannot fail with [`PoolError::Spawn`].
+    pub fn prestart(&self) -> std::io::Result<()> {
+        if let Some(Workers { threads, .. }) = self.workers.lock().as_mut() {
+            while threads.len() < self.max_threads {
+                threads.push(self.spawn()?);
+            }
+        }
+        Ok(())
+    }
+
     /// Submits a job without waiting for it.
     pub fn execute(&self, job: impl FnOnce() + Send + 'static) -> Result<(), PoolError> {
         let mut workers = self.workers.lock();

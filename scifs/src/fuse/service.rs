@@ -65,6 +65,7 @@ impl FuseService {
     pub fn start(config: FuseConfig, files: Arc<FileTable>) -> std::io::Result<Self> {
         let state =
             Arc::new(MountState::new(config.consistency, files, config.workers, config.threads_per_pool));
+        state.pools.prestart()?;
         let (events, event_rx) = unbounded();
         let (cache_updates, update_rx) = unbounded();
         let (stop_flusher, stop_rx) = bounded(1);

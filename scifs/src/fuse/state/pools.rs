@@ -28,6 +28,11 @@ impl Pools {
         Self(names.map(|name| WorkerPool::new(name, threads_per_pool, QUEUED_MAX)))
     }
 
+    /// Starts all threads. Failing to start one later would drop a job, possibly in the middle of a resize.
+    pub(crate) fn prestart(&self) -> std::io::Result<()> {
+        self.0.iter().try_for_each(WorkerPool::prestart)
+    }
+
     /// Queues `job`. Drops it and returns false if the pool is full or shut down.
     pub(crate) fn execute(&self, pool: Pool, job: impl FnOnce() + Send + 'static) -> bool {
         let result = self.0[pool as usize].execute(job);
