@@ -7,7 +7,7 @@ const SOURCE: &str = "src/fabric/tcp_baseline.c";
 
 fn main() {
     println!("cargo::rerun-if-changed={SOURCE}");
-    let out = std::env::var("OUT_DIR").expect("cargo sets it");
+    let out = std::env::var("OUT_DIR").expect("set by cargo");
     let program = Path::new(&out).join("tcp-baseline");
     let arguments = ["-O2", "-Wall", "-Wextra", "-Werror", "-pthread", SOURCE, "-o"];
     let status = Command::new("cc").args(arguments).arg(&program).status();

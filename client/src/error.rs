@@ -13,13 +13,13 @@ pub enum Error {
     NotOurs { path: PathBuf },
     #[error("{path} is a directory; pass the path of a file")]
     Folder { path: PathBuf },
-    #[error("{path} is empty; give it a size first with scifs create or ftruncate")]
+    #[error("{path} is empty; set its size first with scifs create or ftruncate")]
     Empty { path: PathBuf },
     #[error("the protection must be PROT_READ or PROT_READ | PROT_WRITE")]
     Protection,
     #[error("{what} must be a multiple of the page size (4096)")]
     Unaligned { what: &'static str },
-    #[error("offset {offset} is past the end of the file ({size} bytes); lower it or make the file longer")]
+    #[error("offset {offset} is past the end of the file ({size} bytes); lower it or extend the file")]
     BehindEnd { offset: u64, size: u64 },
     #[error(
         "address {address:#x} for {path} is already mapped, possibly by the same file; unmap it first, or \
@@ -30,9 +30,9 @@ pub enum Error {
     Map { path: PathBuf, errno: Errno },
     #[error("cannot read the extended attribute user.scifs.address of {path}: {errno}")]
     Address { path: PathBuf, errno: Errno },
-    #[error("{address:#x} is not where a mapping begins; pass the result of scifs_map or scifs_map_at")]
+    #[error("{address:#x} is not the start of a mapping; pass the result of scifs_map or scifs_map_at")]
     NotBegin { address: usize },
-    #[error("the range at {address:#x} does not lie in one mapping created by scifs_map or scifs_map_at")]
+    #[error("the range at {address:#x} is not within a single mapping created by scifs_map or scifs_map_at")]
     NotMapped { address: usize },
     #[error("the range must be at least one byte long")]
     NoLength,

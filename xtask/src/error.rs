@@ -27,7 +27,7 @@ pub(crate) enum Error {
     PackagesMissing(String),
 
     #[error(
-        "this needs a Debian (or derived) machine with apt and dpkg, and `{0}` is not here; \
+        "this needs a Debian (or derived) machine with apt and dpkg, and `{0}` was not found; \
          on another system install the equivalents of: {1}"
     )]
     NotDebian(&'static str, String),

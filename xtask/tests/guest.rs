@@ -110,7 +110,7 @@ fn qemu_dies_with_xtask() {
 
 #[test]
 #[ignore = "boots two virtual machines"]
-fn two_guests_talk_verbs_to_each_other() {
+fn two_guests_communicate_over_verbs() {
     let script = r#"
         if [ $SCIFS_GUEST_NODE = 0 ]; then exec timeout 120 ibv_rc_pingpong -e -g 1 -n 100; fi
         for try in $(seq 100); do

@@ -48,7 +48,7 @@ pub(crate) enum FabricName {
 }
 
 impl FabricName {
-    fn programs(self, encrypted: bool) -> (Transport, Transport) {
+    fn transports(self, encrypted: bool) -> (Transport, Transport) {
         match self {
             Self::Tcp if encrypted => (Transport::TcpBaseline, Transport::TcpEncrypted),
             Self::Tcp => (Transport::TcpBaseline, Transport::Tcp),
@@ -89,7 +89,7 @@ pub(crate) enum BenchError {
 }
 
 pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
-    let (baseline, subject) = options.fabric.programs(options.encrypted);
+    let (baseline, subject) = options.fabric.transports(options.encrypted);
     let (max, min) = options.fabric.targets();
     let affinity = Affinity::halves()?;
     let Common { rounds, effort, .. } = options.common;

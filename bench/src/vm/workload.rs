@@ -123,7 +123,7 @@ impl Workload {
         }
     }
 
-    /// Returns the steps. Each has concurrent `(process, job)` pairs and a flag that says if it is timed.
+    /// Returns the steps. Each has concurrent `(process, job)` pairs and a flag for whether it is timed.
     pub(super) fn steps(self, effort: u32) -> Vec<(Vec<(usize, Job)>, bool)> {
         let all = 0..self.pages(effort);
         let load = |stores| Job::new(Operation::Load, stores, all.clone());

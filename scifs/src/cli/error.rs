@@ -43,7 +43,7 @@ pub(super) enum CliError {
     #[error(transparent)]
     Metrics(#[from] MetricsError),
     #[error("crash guard failed: {0}")]
-    Keeper(io::Error),
+    CrashGuard(io::Error),
     #[error("cannot wait for signals: {0}")]
     Signals(io::Error),
     #[error("cannot start the background process {program}: {source}")]
@@ -108,7 +108,7 @@ impl CliError {
             | Self::Background { .. }
             | Self::Detach(_)
             | Self::MountTable(_)
-            | Self::Keeper(_)
+            | Self::CrashGuard(_)
             | Self::Signals(_) => Exit::System,
         }
     }

@@ -63,8 +63,8 @@ enum Command {
     #[command(hide = true)]
     Guard(mount::GuardArgs),
     /// Run the crash guard, which makes fast-path mappings raise SIGBUS after the daemon exits
-    #[command(hide = true)]
-    Keeper,
+    #[command(name = "keeper", hide = true)]
+    CrashGuard,
 }
 
 /// Builds the complete clap command.
@@ -100,7 +100,7 @@ pub fn run() -> Exit {
         Some(Command::Completions(args)) => completions::run(&args),
         Some(Command::Manual(_)) => manual::run(),
         Some(Command::Guard(args)) => mount::guard(&args),
-        Some(Command::Keeper) => crash_guard::run().map_err(CliError::Keeper),
+        Some(Command::CrashGuard) => crash_guard::run().map_err(CliError::CrashGuard),
     };
     match result {
         Ok(()) => Exit::Success,

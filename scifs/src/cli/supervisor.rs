@@ -167,8 +167,8 @@ fn request_handler(
         Some(match request {
             "status" => status_json(&*running),
             "ping" => {
-                let life = running.node().incarnation();
-                json!({ "round_trips": life.pinger().ping_all(&life) })
+                let incarnation = running.node().incarnation();
+                json!({ "round_trips": incarnation.pinger().ping_all(&incarnation) })
             }
             "leave" => {
                 drop(running);

@@ -16,8 +16,9 @@ pub struct PageView<'a> {
     pub page: PageId,
     pub state: PageState,
     pub version: u64,
+    /// The local users of the page (such as the page cache or the fast path) and their access modes.
     pub mappers: &'a [(MapperId, Mode)],
-    /// End of the hold time.
+    /// Competing requests are delayed until this time, so that the holder makes progress.
     pub hold_until: Nanos,
     /// A local request, forwarded request or revocation is outstanding.
     pub busy: bool,
@@ -145,12 +146,12 @@ impl Engine {
         idle.is_some_and(|entry| entry.is_redundant(member))
     }
 
-    /// Returns the number of extent records, including registrations.
+    /// Returns the number of extent-to-home records, including those kept as the registrar.
     pub fn extents_known(&self) -> usize {
         self.extents.len() + self.registered.len()
     }
 
-    /// Returns whether reports are still outstanding after an epoch change.
+    /// Returns whether recovery from a membership change still awaits state reports from other members.
     pub fn recovering(&self) -> bool {
         self.recovery.is_some()
     }
@@ -205,9 +206,12 @@ mod tests {
                 }),
             );
         }
-        let open = |first, pages| engine.accessible_run(page(first), pages, MapperId::VM, Mode::Read);
+        let accessible = |first, pages| engine.accessible_run(page(first), pages, MapperId::VM, Mode::Read);
         let mapped = |first, mode| engine.mapped_run(page(first), 64, MapperId::VM, |has| has == mode);
-        assert_eq!([open(3, 64), open(3, 2), open(3, 0), open(6, 64), open(last, 64)], [3, 2, 0, 0, 1]);
+        assert_eq!(
+            [accessible(3, 64), accessible(3, 2), accessible(3, 0), accessible(6, 64), accessible(last, 64)],
+            [3, 2, 0, 0, 1]
+        );
         assert_eq!([mapped(3, Mode::Read), mapped(3, Mode::Write), mapped(5, Mode::Write)], [2, 0, 1]);
     }
 }

@@ -50,14 +50,15 @@ impl Donor {
         consistency: Consistency,
         workers: usize,
     ) -> Result<Self, StartError> {
-        let founding = RootAttrs {
+        let root_attrs = RootAttrs {
             uid: rustix::process::getuid().as_raw(),
             gid: rustix::process::getgid().as_raw(),
             mode: ROOT_MODE,
             now: now(),
         };
-        let files = FuseConfig { consistency, threads_per_pool: POOL_THREADS, workers };
-        let hooks = DaemonHooks::new(founding, config.failure_timeout * REQUEST_TIMEOUT_FACTOR, files);
+        let fuse_config = FuseConfig { consistency, threads_per_pool: POOL_THREADS, workers };
+        let hooks =
+            DaemonHooks::new(root_attrs, config.failure_timeout * REQUEST_TIMEOUT_FACTOR, fuse_config);
         let node_hooks = Arc::clone(&hooks);
         let node = Arc::new(Node::start(config, node_hooks)?);
         let donor = Self { node, hooks, left: AtomicBool::new(false) };
@@ -88,14 +89,14 @@ impl Donor {
     pub(super) fn mount(
         &self,
         mountpoint: &Path,
-        setting: &KernelMountOptions,
+        kernel_options: &KernelMountOptions,
     ) -> Result<Session, StartError> {
         let service =
             self.hooks.service().ok_or_else(|| StartError::Services("service not started".into()))?;
-        Ok(service.mount(mountpoint, setting, self.node.registry())?)
+        Ok(service.mount(mountpoint, kernel_options, self.node.registry())?)
     }
 
-    pub(super) fn files_status(&self) -> FuseStatus {
+    pub(super) fn fuse_status(&self) -> FuseStatus {
         self.hooks.service().map(crate::fuse::FuseService::status).unwrap_or_default()
     }
 }

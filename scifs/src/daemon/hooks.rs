@@ -26,7 +26,7 @@ struct SharedServices {
 }
 
 pub(super) struct DaemonHooks {
-    founding: RootAttrs,
+    root_attrs: RootAttrs,
     /// The timeout for namespace and pager requests.
     timeout: Duration,
     config: FuseConfig,
@@ -41,11 +41,11 @@ pub(super) struct DaemonHooks {
 }
 
 impl DaemonHooks {
-    pub(super) fn new(founding: RootAttrs, timeout: Duration, config: FuseConfig) -> Arc<Self> {
+    pub(super) fn new(root_attrs: RootAttrs, timeout: Duration, config: FuseConfig) -> Arc<Self> {
         let (shared, incarnations) = (OnceLock::new(), Mutex::default());
         let (ended, startup_error) = (Mutex::default(), Mutex::default());
         let lost_pages = AtomicBool::new(false);
-        Arc::new(Self { founding, timeout, config, shared, incarnations, ended, startup_error, lost_pages })
+        Arc::new(Self { root_attrs, timeout, config, shared, incarnations, ended, startup_error, lost_pages })
     }
 
     pub(super) fn service(&self) -> Option<&FuseService> {
@@ -73,21 +73,24 @@ impl DaemonHooks {
         Ok(self.shared.get_or_init(|| SharedServices { files, service, vm }))
     }
 
-    fn start_incarnation(&self, parts: &IncarnationContext<'_>) -> Result<Arc<IncarnationServices>, String> {
-        let shared = self.shared(parts.memory)?;
+    fn start_incarnation(
+        &self,
+        context: &IncarnationContext<'_>,
+    ) -> Result<Arc<IncarnationServices>, String> {
+        let shared = self.shared(context.memory)?;
         self.free_ended();
         let cache = shared.service.page_cache();
-        let watch = shared.service.namespace_observer(parts.number);
-        let programs = Arc::clone(&shared.vm) as Arc<dyn ProcessMappings>;
-        shared.vm.register_metrics(parts.registry);
+        let observer = shared.service.namespace_observer(context.number);
+        let processes = Arc::clone(&shared.vm) as Arc<dyn ProcessMappings>;
+        shared.vm.register_metrics(context.registry);
         let poll_hook: Weak<Vm> = Arc::downgrade(&shared.vm);
-        parts.rpc.fabric().set_poll_hook(poll_hook);
+        context.rpc.fabric().set_poll_hook(poll_hook);
         IncarnationServices::new(
-            parts,
+            context,
             &shared.files,
-            (cache, programs),
-            watch,
-            (&self.founding, self.timeout),
+            (cache, processes),
+            observer,
+            (&self.root_attrs, self.timeout),
         )
         .map(Arc::new)
         .map_err(|error| error.to_string())
@@ -112,11 +115,11 @@ impl fmt::Debug for DaemonHooks {
 }
 
 impl MembershipHooks for DaemonHooks {
-    fn on_start(&self, parts: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
-        match self.start_incarnation(parts) {
+    fn on_start(&self, context: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
+        match self.start_incarnation(context) {
             Ok(incarnation) => {
                 let machine = incarnation.machine();
-                self.incarnations.lock().insert(parts.number, incarnation);
+                self.incarnations.lock().insert(context.number, incarnation);
                 machine
             }
             Err(reason) => {

@@ -34,7 +34,7 @@ pub(super) struct IncarnationServices {
     futex_transport: Arc<PeerTransport<Futexes>>,
     registry: Arc<Registry>,
     me: scios::NodeId,
-    handles: OnceLock<Arc<Backend>>,
+    backend: OnceLock<Arc<Backend>>,
     /// Serializes departures cluster-wide. Held until this node has left.
     leave_guard: OnceLock<ClusterLockGuard>,
 }
@@ -42,32 +42,32 @@ pub(super) struct IncarnationServices {
 impl IncarnationServices {
     /// Creates the services and registers them with the RPC endpoint.
     pub(super) fn new(
-        parts: &IncarnationContext<'_>,
+        context: &IncarnationContext<'_>,
         files: &Arc<FileTable>,
-        (cache, programs): (Arc<dyn KernelCache>, Arc<dyn ProcessMappings>),
-        watch: Arc<dyn Observer>,
-        (founding, timeout): (&RootAttrs, Duration),
+        (cache, processes): (Arc<dyn KernelCache>, Arc<dyn ProcessMappings>),
+        observer: Arc<dyn Observer>,
+        (root_attrs, timeout): (&RootAttrs, Duration),
     ) -> Result<Self, MemoryError> {
-        let link = Arc::new(ClusterLink::new(parts.rpc));
+        let link = Arc::new(ClusterLink::new(context.rpc));
         let membership = Arc::clone(&link) as Arc<dyn Membership>;
-        let config = PagerConfig::new(parts.rpc, files, cache, membership);
-        let pager = Pager::new(PagerConfig { processes: programs, isolation_timeout: timeout, ..config })?;
-        pager.register_metrics(parts.registry);
-        let namespace = NamespaceClient::new(parts.rpc, founding, timeout, watch);
+        let config = PagerConfig::new(context.rpc, files, cache, membership);
+        let pager = Pager::new(PagerConfig { processes, isolation_timeout: timeout, ..config })?;
+        pager.register_metrics(context.registry);
+        let namespace = NamespaceClient::new(context.rpc, root_attrs, timeout, observer);
         let (lock_transport, futex_transport) =
             (PeerTransport::new(&pager, &link), PeerTransport::new(&pager, &link));
-        parts.rpc.serve(LOCK_KINDS, Arc::clone(&lock_transport) as Arc<dyn Service>);
-        parts.rpc.serve(FUTEX_KINDS, Arc::clone(&futex_transport) as Arc<dyn Service>);
+        context.rpc.serve(LOCK_KINDS, Arc::clone(&lock_transport) as Arc<dyn Service>);
+        context.rpc.serve(FUTEX_KINDS, Arc::clone(&futex_transport) as Arc<dyn Service>);
         Ok(Self {
             namespace,
             pager,
-            memory: Arc::clone(parts.memory),
+            memory: Arc::clone(context.memory),
             link,
             lock_transport,
             futex_transport,
-            registry: Arc::clone(parts.registry),
-            me: parts.id,
-            handles: OnceLock::new(),
+            registry: Arc::clone(context.registry),
+            me: context.id,
+            backend: OnceLock::new(),
             leave_guard: OnceLock::new(),
         })
     }
@@ -80,7 +80,7 @@ impl IncarnationServices {
     pub(super) fn set_cluster(&self, cluster: &Arc<AnyCluster>) -> Arc<Backend> {
         self.namespace.set_cluster(cluster);
         self.link.set_cluster(cluster);
-        let handles = || Backend {
+        let backend = || Backend {
             namespace: Arc::clone(&self.namespace),
             pager: Arc::clone(&self.pager),
             locks: OnceLock::new(),
@@ -88,7 +88,7 @@ impl IncarnationServices {
             cluster: Arc::clone(cluster),
             memory: Arc::clone(&self.memory),
         };
-        Arc::clone(self.handles.get_or_init(|| Arc::new(handles())))
+        Arc::clone(self.backend.get_or_init(|| Arc::new(backend())))
     }
 
     /// Applies a new membership view. The first view that includes this node starts the lock and futex
@@ -100,31 +100,31 @@ impl IncarnationServices {
         let view = node_view(view);
         self.pager.apply_view(&view);
         let Some(me) = view.members.iter().find(|member| member.node == self.me) else { return };
-        let Some(handles) = self.handles.get() else { return };
+        let Some(backend) = self.backend.get() else { return };
         let me = MemberNo(me.number);
-        match handles.locks.get() {
+        match backend.locks.get() {
             Some(locks) => locks.on_view(engine_view(&view)),
-            None => self.start_locks(handles, me, &view),
+            None => self.start_locks(backend, me, &view),
         }
-        match handles.futexes.get() {
-            Some(waits) => waits.on_view(engine_view(&view)),
-            None => self.start_futexes(handles, me, &view),
+        match backend.futexes.get() {
+            Some(futexes) => futexes.on_view(engine_view(&view)),
+            None => self.start_futexes(backend, me, &view),
         }
         self.lock_transport.deliver_deferred();
         self.futex_transport.deliver_deferred();
     }
 
-    fn start_locks(&self, handles: &Backend, me: MemberNo, view: &NodeView) {
+    fn start_locks(&self, backend: &Backend, me: MemberNo, view: &NodeView) {
         let transport = Arc::clone(&self.lock_transport);
-        let locks = handles.locks.get_or_init(|| Locks::new(me, engine_view(view), transport));
+        let locks = backend.locks.get_or_init(|| Locks::new(me, engine_view(view), transport));
         self.lock_transport.set(locks);
     }
 
-    fn start_futexes(&self, handles: &Backend, me: MemberNo, view: &NodeView) {
+    fn start_futexes(&self, backend: &Backend, me: MemberNo, view: &NodeView) {
         let transport = Arc::clone(&self.futex_transport);
-        let waits =
-            handles.futexes.get_or_init(|| Futexes::new(me, engine_view(view), transport, &self.registry));
-        self.futex_transport.set(waits);
+        let futexes =
+            backend.futexes.get_or_init(|| Futexes::new(me, engine_view(view), transport, &self.registry));
+        self.futex_transport.set(futexes);
     }
 
     pub(super) fn pager(&self) -> &Arc<Pager> {
@@ -133,33 +133,33 @@ impl IncarnationServices {
 
     /// Returns whether this node is the only member.
     pub(super) fn is_last(&self) -> bool {
-        self.handles.get().is_some_and(|handles| handles.cluster.view().len() == 1)
+        self.backend.get().is_some_and(|backend| backend.cluster.view().len() == 1)
     }
 
     /// Waits until no other node is leaving. Returns `false` if there is no quorum to hand pages over to.
     pub(super) fn wait_to_leave(&self) -> bool {
-        let Some(handles) = self.handles.get() else { return false };
-        if let Some(guard) = handles.acquire_leave_lock() {
+        let Some(backend) = self.backend.get() else { return false };
+        if let Some(guard) = backend.acquire_leave_lock() {
             self.leave_guard.get_or_init(|| guard);
         }
-        handles.cluster.has_lease()
+        backend.cluster.has_lease()
     }
 
     /// Hands all pages over to other members. Returns the cluster's departure count at completion, or `None`
     /// if the handover was incomplete.
     pub(super) fn hand_over(&self) -> Option<u64> {
-        let handles = self.handles.get()?;
-        self.pager.hand_over(|inode| handles.catch_up(inode))?.checked_sub(EPOCH_FIRST)
+        let backend = self.backend.get()?;
+        self.pager.hand_over(|inode| backend.catch_up(inode))?.checked_sub(EPOCH_FIRST)
     }
 
     /// Fails all pending operations. Returns the inodes on which local processes held locks.
     pub(super) fn shutdown(&self) -> BTreeSet<u64> {
         self.pager.end();
         self.namespace.end();
-        let locks = self.handles.get().and_then(|handles| handles.locks.get());
+        let locks = self.backend.get().and_then(|backend| backend.locks.get());
         let locked = locks.map(|locks| locks.shutdown()).unwrap_or_default();
-        if let Some(waits) = self.handles.get().and_then(|handles| handles.futexes.get()) {
-            waits.shutdown();
+        if let Some(futexes) = self.backend.get().and_then(|backend| backend.futexes.get()) {
+            futexes.shutdown();
         }
         locked
     }

@@ -26,7 +26,7 @@ pub use donor::{Donor, LeaveOutcome};
 pub struct MountConfig {
     pub node: NodeConfig,
     pub mountpoint: PathBuf,
-    pub setting: KernelMountOptions,
+    pub kernel_options: KernelMountOptions,
     /// The number of FUSE worker threads, or 0 for the default.
     pub workers: usize,
     /// The consistency model of new files.
@@ -72,7 +72,7 @@ impl Mount {
         }
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
         let donor = Donor::start_with(config.node, config.consistency, workers)?;
-        let session = donor.mount(&config.mountpoint, &config.setting)?;
+        let session = donor.mount(&config.mountpoint, &config.kernel_options)?;
         Ok(Self { mountpoint: config.mountpoint, session, donor })
     }
 
@@ -100,6 +100,6 @@ impl Mount {
     }
 
     pub fn status(&self) -> MountStatus {
-        MountStatus { mountpoint: self.mountpoint.clone(), files: self.donor.files_status() }
+        MountStatus { mountpoint: self.mountpoint.clone(), files: self.donor.fuse_status() }
     }
 }

@@ -81,7 +81,7 @@ impl FuseService {
     pub fn mount(
         &self,
         mountpoint: &Path,
-        setting: &KernelMountOptions,
+        kernel_options: &KernelMountOptions,
         registry: &Arc<Registry>,
     ) -> Result<Session, MountError> {
         let filesystem = SciFs {
@@ -90,7 +90,7 @@ impl FuseService {
             mountpoint: mountpoint.into(),
         };
         let cache = &self.state.page_cache;
-        Session::mount(mountpoint, setting, cache.workers(), filesystem, |session| {
+        Session::mount(mountpoint, kernel_options, cache.workers(), filesystem, |session| {
             cache.connect(session.notifier(), session)
         })
     }

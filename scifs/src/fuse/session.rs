@@ -59,12 +59,12 @@ impl Session {
     /// At least two workers are started, so that one can serve the writeback that another is waiting for.
     pub fn mount<F: Filesystem>(
         mountpoint: &Path,
-        setting: &KernelMountOptions,
+        kernel_options: &KernelMountOptions,
         workers: usize,
         filesystem: F,
         prepare: impl FnOnce(&fuser::Session<F>) -> io::Result<()>,
     ) -> Result<Self, MountError> {
-        let device = mount::mount(mountpoint, setting)?;
+        let device = mount::mount(mountpoint, kernel_options)?;
         let mut config = fuser::Config::default();
         config.n_threads = Some(workers.max(2));
         // The kernel enforces `allow_other`, so `fuser` need not filter by user.

@@ -112,13 +112,13 @@ impl NamespaceClient {
         };
         match outcome {
             Ok(Outcome::Value(bytes)) => {
-                let (index, answer) =
+                let (index, result) =
                     decode_outcome(&bytes).map_err(|error| protocol_error(error.to_string()))?;
-                let mut answer = answer?;
-                if let CommandResult::Attr(attr) = &mut answer {
+                let mut result = result?;
+                if let CommandResult::Attr(attr) = &mut result {
                     self.shared.merge_attr(index, attr);
                 }
-                Ok(Applied { index, result: answer })
+                Ok(Applied { index, result })
             }
             Ok(other) => Err(protocol_error(format!("{other:?}"))),
             Err(ProposeError::NotMember) => Err(NamespaceError::NotMember { operation: OPERATION }),
@@ -211,8 +211,8 @@ impl NamespaceClient {
             return done(None);
         };
         let shared = Arc::clone(&self.shared);
-        self.rpc.call(leader, &QueryRequest(query.clone()), &[], self.rpc_timeout(), move |answer| {
-            done(match answer.map(|answer| answer.message) {
+        self.rpc.call(leader, &QueryRequest(query.clone()), &[], self.rpc_timeout(), move |result| {
+            done(match result.map(|reply| reply.message) {
                 Ok(QueryReply::Found { index, found }) => Some(Ok(shared.merge_result(index, found))),
                 Ok(QueryReply::Failed(FsError::SizeDelegated { .. }) | QueryReply::NotLeader) | Err(_) => {
                     None
@@ -283,8 +283,8 @@ impl NamespaceClient {
     }
 
     fn assign_address(&self, inode: Inode) -> Result<(u64, u64), NamespaceError> {
-        let Applied { index, result: answer } = self.run(&Command::AssignAddress { inode })?;
-        match answer {
+        let Applied { index, result } = self.run(&Command::AssignAddress { inode })?;
+        match result {
             CommandResult::Address(address) => Ok((index, address)),
             other => {
                 Err(NamespaceError::Protocol { operation: "assign address", error: format!("{other:?}") })

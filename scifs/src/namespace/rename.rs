@@ -15,12 +15,12 @@ impl Namespace {
         &mut self,
         from: Entry<'_>,
         to: Entry<'_>,
-        how: RenameMode,
+        mode: RenameMode,
         now: Time,
     ) -> Result<CommandResult, FsError> {
         let moved = self.directory(from.0)?.get(from.1).ok_or(FsError::NotFound)?;
         let other = self.directory(to.0)?.get(to.1);
-        match how {
+        match mode {
             RenameMode::NoReplace if other.is_some() => return Err(FsError::Exists),
             RenameMode::Exchange if other.is_none() => return Err(FsError::NotFound),
             _ => {}
@@ -31,7 +31,7 @@ impl Namespace {
         if let Some(other) = other
             && self.is_within(from.0, other)
         {
-            let exchange = how == RenameMode::Exchange;
+            let exchange = mode == RenameMode::Exchange;
             return Err(if exchange { FsError::IntoItself } else { FsError::NotEmpty });
         }
         // POSIX: if both names refer to the same inode, rename does nothing.
@@ -39,7 +39,7 @@ impl Namespace {
             return self.attr(moved);
         }
         match other {
-            Some(other) if how == RenameMode::Exchange => self.exchange((from, moved), (to, other), now),
+            Some(other) if mode == RenameMode::Exchange => self.exchange((from, moved), (to, other), now),
             Some(other) => {
                 self.check_replace(moved, other)?;
                 self.move_over(from, to, moved, other, now)

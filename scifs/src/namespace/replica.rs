@@ -1,4 +1,4 @@
-//! Adapts the state machine to the cluster's byte-oriented [`Machine`] trait and dispatches its events.
+//! Adapts the namespace to the cluster's byte-oriented [`StateMachine`] trait and dispatches its events.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,13 +39,13 @@ impl Shared {
     }
 
     /// Merges this node's unreported writes into a query result that reflects the log up to `index`.
-    pub(super) fn merge_result(&self, index: u64, mut found: QueryResult) -> QueryResult {
-        match &mut found {
+    pub(super) fn merge_result(&self, index: u64, mut result: QueryResult) -> QueryResult {
+        match &mut result {
             QueryResult::Attr(attr) => self.merge_attr(index, attr),
             QueryResult::File(info) => self.merge_attr(index, &mut info.attr),
             _ => {}
         }
-        found
+        result
     }
 
     pub(super) fn merge_attr(&self, index: u64, attr: &mut Attr) {
@@ -60,10 +60,10 @@ pub(super) struct Replica(pub(super) Arc<Shared>);
 
 impl StateMachine for Replica {
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
-        let (answer, events) = match Command::decode(command) {
+        let (result, events) = match Command::decode(command) {
             Ok(command) => {
                 let done = self.0.namespace.write().apply(index, &command);
-                (done.answer, done.events)
+                (done.result, done.events)
             }
             // Decoding is deterministic, so every member skips the same commands.
             Err(error) => {
@@ -74,7 +74,7 @@ impl StateMachine for Replica {
         };
         self.0.emit(index, events);
         // Cannot fail: an outcome has no length-limited fields.
-        encode_outcome(index, &answer).unwrap_or_default()
+        encode_outcome(index, &result).unwrap_or_default()
     }
 
     fn members_changed(&mut self, index: u64, view: &View) {

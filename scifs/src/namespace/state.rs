@@ -43,7 +43,7 @@ pub struct Namespace {
 /// The result and events of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyResult {
-    pub answer: Result<CommandResult, FsError>,
+    pub result: Result<CommandResult, FsError>,
     pub events: Vec<Event>,
 }
 
@@ -84,8 +84,8 @@ impl Namespace {
     /// Applies the command at log index `index`.
     pub fn apply(&mut self, index: u64, command: &Command) -> ApplyResult {
         self.applied = index;
-        let answer = command.check().and_then(|()| self.execute(command));
-        ApplyResult { answer, events: std::mem::take(&mut self.events) }
+        let result = command.check().and_then(|()| self.execute(command));
+        ApplyResult { result, events: std::mem::take(&mut self.events) }
     }
 
     /// Skips a log entry that could not be decoded.
@@ -100,21 +100,21 @@ impl Namespace {
 
     fn execute(&mut self, command: &Command) -> Result<CommandResult, FsError> {
         match command {
-            Command::Create { parent, name, kind: what, mode, uid, gid, now } => {
-                let new = super::tree::CreateArgs { what, mode: *mode, uid: *uid, gid: *gid };
+            Command::Create { parent, name, kind, mode, uid, gid, now } => {
+                let new = super::tree::CreateArgs { kind, mode: *mode, uid: *uid, gid: *gid };
                 self.create(*parent, name, &new, *now)
             }
             Command::Link { inode, parent, name, now } => self.link(*inode, *parent, name, *now),
             Command::Unlink { parent, name, now } => self.unlink(*parent, name, *now),
             Command::RmDir { parent, name, now } => self.remove_directory(*parent, name, *now),
-            Command::Rename { parent, name, new_parent, new_name, mode: how, now } => {
-                self.rename((*parent, name), (*new_parent, new_name), *how, *now)
+            Command::Rename { parent, name, new_parent, new_name, mode, now } => {
+                self.rename((*parent, name), (*new_parent, new_name), *mode, *now)
             }
             Command::SetAttr { inode, changes, now } => self.set_attr(*inode, changes, *now),
             Command::Grow { inode, size, delegate, now } => self.grow(*inode, *size, *delegate, *now),
             Command::Punch { inode, first_page, pages, now } => self.punch(*inode, *first_page, *pages, *now),
-            Command::SetXattr { inode, name, value, mode: setting, now } => {
-                self.set_xattr(*inode, name, value, *setting, *now)
+            Command::SetXattr { inode, name, value, mode, now } => {
+                self.set_xattr(*inode, name, value, *mode, *now)
             }
             Command::RemoveXattr { inode, name, now } => self.remove_xattr(*inode, name, *now),
             Command::AssignAddress { inode } => self.assign_address(*inode),

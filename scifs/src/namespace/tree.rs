@@ -13,7 +13,7 @@ use super::state::Namespace;
 
 /// The type, mode and owner of an inode to create.
 pub(super) struct CreateArgs<'a> {
-    pub(super) what: &'a NewInode,
+    pub(super) kind: &'a NewInode,
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) gid: u32,
@@ -31,14 +31,14 @@ impl Namespace {
             return Err(FsError::Exists);
         }
         self.check_inode_limit()?;
-        let extra = if let NewInode::SymLink { target } = new.what { target.len() } else { 0 };
+        let extra = if let NewInode::SymLink { target } = new.kind { target.len() } else { 0 };
         self.check_budget(2 * INODE_WEIGHT + entry_weight(name) + extra)?;
         let inode = self.next_inode;
         if inode >= INODE_MAX {
             return Err(FsError::TooManyInodes);
         }
         // This may reserve an address range, so it must be the last step that can fail.
-        let body = self.body(inode, parent, new.what)?;
+        let body = self.body(inode, parent, new.kind)?;
         let mut node = InodeData {
             mode: new.mode & MODE_BITS,
             uid: new.uid,
@@ -61,14 +61,14 @@ impl Namespace {
         }
         self.inodes.insert(inode, node);
         self.edit(parent, now, |directory| directory.add(name, inode));
-        if let NewInode::File { delegate, .. } = new.what {
+        if let NewInode::File { delegate, .. } = new.kind {
             self.grant_delegation(inode, *delegate);
         }
         self.attr(inode)
     }
 
-    fn body(&mut self, inode: Inode, parent: Inode, what: &NewInode) -> Result<Body, FsError> {
-        Ok(match what {
+    fn body(&mut self, inode: Inode, parent: Inode, kind: &NewInode) -> Result<Body, FsError> {
+        Ok(match kind {
             NewInode::File { consistency, address, size, delegate: _ } => {
                 if *size > FILE_BYTES_MAX {
                     return Err(FsError::FileTooLarge);

@@ -11,9 +11,9 @@ use super::query::Query;
 impl Command {
     pub fn check(&self) -> Result<(), FsError> {
         match self {
-            Self::Create { name, kind: what, .. } => {
+            Self::Create { name, kind, .. } => {
                 check_name(name)?;
-                if let NewInode::SymLink { target } = what {
+                if let NewInode::SymLink { target } = kind {
                     check_target(target)?;
                 }
                 Ok(())

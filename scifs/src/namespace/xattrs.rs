@@ -35,16 +35,16 @@ impl Namespace {
         inode: Inode,
         name: &[u8],
         value: &[u8],
-        setting: XattrMode,
+        mode: XattrMode,
         now: Time,
     ) -> Result<CommandResult, FsError> {
         let node = self.node(inode)?;
         check_namespace(name)?;
         if name.starts_with(PROPERTY_PREFIX) {
-            return self.set_property(inode, name, value, setting, now);
+            return self.set_property(inode, name, value, mode, now);
         }
         let before = node.xattrs.get(name).map(|old| xattr_weight(name, old));
-        check_mode(before.is_some(), setting)?;
+        check_mode(before.is_some(), mode)?;
         let (before, after) = (before.unwrap_or(0), xattr_weight(name, value));
         if total_xattr_weight(node) - before + after > XATTRS_BYTES_MAX {
             return Err(FsError::XattrsFull);
@@ -81,7 +81,7 @@ impl Namespace {
         inode: Inode,
         name: &[u8],
         value: &[u8],
-        setting: XattrMode,
+        mode: XattrMode,
         now: Time,
     ) -> Result<CommandResult, FsError> {
         let file = self.node(inode)?.file()?;
@@ -91,7 +91,7 @@ impl Namespace {
         match name {
             XATTR_ADDRESS => {
                 let address = parse_address(value).ok_or(FsError::BadAddress)?;
-                check_mode(old.is_some(), setting)?;
+                check_mode(old.is_some(), mode)?;
                 require_empty?;
                 self.addresses.check(address, 0, old)?;
                 if let Some(old) = old {
@@ -102,7 +102,7 @@ impl Namespace {
             }
             XATTR_CONSISTENCY => {
                 let consistency = Consistency::from_name(value).ok_or(FsError::BadConsistency)?;
-                check_mode(true, setting)?;
+                check_mode(true, mode)?;
                 require_empty?;
                 self.file_mut(inode)?.consistency = consistency;
                 self.emit(Event::Consistency { inode, consistency });
@@ -137,8 +137,8 @@ pub(super) fn check_namespace(name: &[u8]) -> Result<(), FsError> {
     }
 }
 
-fn check_mode(exists: bool, setting: XattrMode) -> Result<(), FsError> {
-    match (exists, setting) {
+fn check_mode(exists: bool, mode: XattrMode) -> Result<(), FsError> {
+    match (exists, mode) {
         (true, XattrMode::Create) => Err(FsError::XattrExists),
         (false, XattrMode::Replace) => Err(FsError::NoXattr),
         _ => Ok(()),

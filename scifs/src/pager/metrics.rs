@@ -48,10 +48,10 @@ pub struct PageCounts {
 impl Metrics {
     pub(super) fn counts(&self) -> PageCounts {
         let faults = |cell: &OnceLock<Histogram>| cell.get().map_or(0, |histogram| histogram.summary().count);
-        let faults_elsewhere = faults(&self.remote_latency);
+        let remote_faults = faults(&self.remote_latency);
         PageCounts {
-            faults: faults(&self.local_latency) + faults_elsewhere,
-            remote_faults: faults_elsewhere,
+            faults: faults(&self.local_latency) + remote_faults,
+            remote_faults,
             received: self.pages_received.get(),
             sent: self.pages_sent.get(),
             revoked: self.pages_revoked.get(),

@@ -35,10 +35,10 @@ impl Observer for Recorder {
 }
 
 impl MembershipHooks for Hooks {
-    fn on_start(&self, life: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
+    fn on_start(&self, context: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
         let root_attrs = RootAttrs { uid: 0, gid: 0, mode: 0o755, now: NOW };
         let client = NamespaceClient::new(
-            life.rpc,
+            context.rpc,
             &root_attrs,
             TIMEOUT,
             Arc::clone(&self.observer) as Arc<dyn Observer>,
@@ -197,9 +197,11 @@ fn concurrent_address_requests_get_the_same_address() {
     let members = start_cluster();
     let inode = members[0].create("f");
     let addresses: Vec<u64> = std::thread::scope(|scope| {
-        let ask = |namespace: Arc<NamespaceClient>| namespace.address(inode).expect("assign address");
+        let assign_address =
+            |namespace: Arc<NamespaceClient>| namespace.address(inode).expect("assign address");
         let clients = members.iter().map(|member| Arc::clone(&member.namespace));
-        let threads: Vec<_> = clients.map(|namespace| scope.spawn(move || ask(namespace))).collect();
+        let threads: Vec<_> =
+            clients.map(|namespace| scope.spawn(move || assign_address(namespace))).collect();
         threads.into_iter().map(|thread| thread.join().expect("join thread")).collect()
     });
     assert!(addresses.iter().all(|address| *address == addresses[0]), "{addresses:x?}");

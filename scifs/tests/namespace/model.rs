@@ -75,7 +75,7 @@ impl Model {
         self.index += 1;
         let decoded = Command::decode(&command.encode().expect("encode command"));
         assert_eq!(decoded.as_ref(), Ok(command), "command must round-trip");
-        self.namespace.apply(self.index, command).answer.map_err(|error| error.errno())
+        self.namespace.apply(self.index, command).result.map_err(|error| error.errno())
     }
 
     pub(crate) fn query(&self, query: &Query) -> Result<QueryResult, Errno> {

@@ -8,11 +8,11 @@ const EINVAL: &str = "1600000000000000";
 const ESTALE: &str = "7400000000000000";
 
 fn attached_process(cluster: &Cluster) -> Process {
-    let mut program = cluster.spawn(0);
-    program.open("file");
-    program.run("truncate file 65536");
-    program.run("share file 16");
-    program
+    let mut process = cluster.spawn(0);
+    process.open("file");
+    process.run("truncate file 65536");
+    process.run("share file 16");
+    process
 }
 
 #[test]

@@ -8,11 +8,11 @@ use crate::mount::process::{Process, Reply, SIGBUS, TIMEOUT, value};
 use crate::mount::support::Cluster;
 
 fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Process {
-    let mut program = cluster.spawn(node);
-    program.open("file");
-    program.run(&format!("truncate file {}", pages * 4096));
-    program.run(&format!("share file {pages}"));
-    program
+    let mut process = cluster.spawn(node);
+    process.open("file");
+    process.run(&format!("truncate file {}", pages * 4096));
+    process.run(&format!("share file {pages}"));
+    process
 }
 
 #[test]

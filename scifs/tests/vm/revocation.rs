@@ -7,11 +7,11 @@ use crate::mount::support::Cluster;
 const KILLED: Reply = Reply::Killed(9);
 
 fn attached_process(cluster: &Cluster, node: usize) -> Process {
-    let mut program = cluster.spawn(node);
-    program.open("file");
-    program.run("truncate file 65536");
-    program.run("share file 16");
-    program
+    let mut process = cluster.spawn(node);
+    process.open("file");
+    process.run("truncate file 65536");
+    process.run("share file 16");
+    process
 }
 
 fn cluster_with_failpoints(failpoints: &str) -> Cluster {
@@ -61,10 +61,10 @@ fn mixing_both_paths_with_mapping_changes_does_not_deadlock() {
     let cluster = Cluster::new(2);
     let rounds = scios::sample_size(800, 4000);
     let mut both = [attached_process(&cluster, 0), attached_process(&cluster, 1)];
-    for (index, program) in both.iter_mut().enumerate() {
-        program.send(&format!("mix file {index} {rounds}"));
+    for (index, process) in both.iter_mut().enumerate() {
+        process.send(&format!("mix file {index} {rounds}"));
     }
-    for program in &mut both {
-        assert_eq!(program.recv(TIMEOUT), value(rounds));
+    for process in &mut both {
+        assert_eq!(process.recv(TIMEOUT), value(rounds));
     }
 }

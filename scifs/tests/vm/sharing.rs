@@ -7,22 +7,22 @@ use crate::mount::support::Cluster;
 
 /// Starts a process that has opened, but not mapped, a file of `pages` pages.
 fn with_file(cluster: &Cluster, node: usize, pages: usize) -> Process {
-    let mut program = cluster.spawn(node);
-    program.open("file");
-    if program.run("size file") == "0" {
-        program.run(&format!("truncate file {}", pages * 4096));
+    let mut process = cluster.spawn(node);
+    process.open("file");
+    if process.run("size file") == "0" {
+        process.run(&format!("truncate file {}", pages * 4096));
     }
-    program
+    process
 }
 
 fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Process {
-    let mut program = with_file(cluster, node, pages);
-    program.run(&format!("share file {pages}"));
-    program
+    let mut process = with_file(cluster, node, pages);
+    process.run(&format!("share file {pages}"));
+    process
 }
 
-fn counts(program: &mut Process) -> HashMap<String, u64> {
-    let info = program.run("info file");
+fn counts(process: &mut Process) -> HashMap<String, u64> {
+    let info = process.run("info file");
     let pair = |pair: &str| pair.split_once('=').map(|(name, count)| (name.into(), count.parse().unwrap()));
     info.split(' ').filter_map(pair).collect()
 }
@@ -45,16 +45,16 @@ fn three_nodes_read_a_writable_page_without_further_faults() {
     let cluster = Cluster::new(3);
     let mut all: Vec<_> = (0..3).map(|node| attached_process(&cluster, node, 4)).collect();
     all[0].run("store file 1 42");
-    for program in &mut all {
-        assert_eq!(program.try_run("load file 1"), value(42));
+    for process in &mut all {
+        assert_eq!(process.try_run("load file 1"), value(42));
     }
-    let before: Vec<_> = all.iter_mut().map(|program| counts(program)["faults"]).collect();
+    let before: Vec<_> = all.iter_mut().map(|process| counts(process)["faults"]).collect();
     for _ in 0..10 {
-        for program in &mut all {
-            assert_eq!(program.try_run("load file 1"), value(42));
+        for process in &mut all {
+            assert_eq!(process.try_run("load file 1"), value(42));
         }
     }
-    let after: Vec<_> = all.iter_mut().map(|program| counts(program)["faults"]).collect();
+    let after: Vec<_> = all.iter_mut().map(|process| counts(process)["faults"]).collect();
     assert_eq!(before, after);
 }
 
@@ -73,11 +73,11 @@ fn fast_path_fuse_path_and_file_io_are_coherent() {
     for round in 0..6 {
         for writer in 0..accessors.len() {
             number += 1;
-            let (program, _, store) = &mut accessors[writer];
-            program.run(&format!("{store} file 5 {number}"));
+            let (process, _, store) = &mut accessors[writer];
+            process.run(&format!("{store} file 5 {number}"));
             for reader in 0..accessors.len() {
-                let (program, load, _) = &mut accessors[(reader + round) % 6];
-                assert_eq!(program.try_run(&format!("{load} file 5")), value(number), "{writer} wrote");
+                let (process, load, _) = &mut accessors[(reader + round) % 6];
+                assert_eq!(process.try_run(&format!("{load} file 5")), value(number), "{writer} wrote");
             }
         }
     }
@@ -89,8 +89,8 @@ fn local_and_remote_processes_share_a_page() {
     let mut all: Vec<_> = [0, 0, 1].into_iter().map(|node| attached_process(&cluster, node, 2)).collect();
     for number in 0..60 {
         all[number % 3].run(&format!("store file 0 {number}"));
-        for program in &mut all {
-            assert_eq!(program.try_run("load file 0"), value(number));
+        for process in &mut all {
+            assert_eq!(process.try_run("load file 0"), value(number));
         }
     }
 }
@@ -266,8 +266,8 @@ fn sequential_fault_around_is_coherent() {
 #[test]
 fn concurrent_munmap_and_mmap_keep_the_process_attached() {
     let cluster = Cluster::new(2);
-    let mut program = with_file(&cluster, 0, 1);
-    program.run(&format!("open remote {} r", cluster.path(1, "file").display()));
+    let mut process = with_file(&cluster, 0, 1);
+    process.run(&format!("open remote {} r", cluster.path(1, "file").display()));
     let rounds = scios::sample_size(300, 1500);
-    assert_eq!(program.try_run(&format!("race_remap file remote {rounds}")), value(rounds));
+    assert_eq!(process.try_run(&format!("race_remap file remote {rounds}")), value(rounds));
 }

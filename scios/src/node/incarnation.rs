@@ -156,7 +156,7 @@ impl Incarnation {
 
 impl fmt::Debug for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Life")
+        f.debug_struct("Incarnation")
             .field("Incarnation", &self.number)
             .field("id", &self.id())
             .finish_non_exhaustive()

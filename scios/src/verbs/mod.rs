@@ -268,7 +268,7 @@ pub enum ConnectError {
         "{address} closed the connection during the handshake ({what}); is a SciFS node listening there?"
     )]
     HungUp { address: String, what: String },
-    #[error("{address} does not answer as a SciFS node ({what}); check the address and port")]
+    #[error("{address} is not a SciFS node ({what}); check the address and port")]
     NotSciFs { address: String, what: String },
     #[error(
         "{address} speaks protocol version {theirs}, this node speaks {ours}; \

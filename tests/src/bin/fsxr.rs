@@ -59,8 +59,8 @@ struct Options {
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     processes: Option<bool>,
     /// Timeout for one operation, in seconds
-    #[arg(long, default_value_t = 120)]
-    patience_s: u64,
+    #[arg(long = "patience-s", default_value_t = 120)]
+    timeout_s: u64,
 }
 
 fn main() -> ExitCode {
@@ -87,7 +87,7 @@ fn exercise(options: &Options) -> std::io::Result<usize> {
     }
     let processes = options.processes.unwrap_or(dirs.len() > 1);
     let mut exerciser =
-        Exerciser::new(&dirs, &options.modes, Duration::from_secs(options.patience_s), processes)?;
+        Exerciser::new(&dirs, &options.modes, Duration::from_secs(options.timeout_s), processes)?;
     let mut failed = Vec::new();
     for seed in options.seed..options.seed.saturating_add(options.seeds) {
         let (count, maps) = (options.ops, !options.no_mmap);

@@ -83,8 +83,8 @@ struct Options {
     #[arg(long)]
     undisturbed: bool,
     /// Seconds a process may overrun before it is reported as hung
-    #[arg(long, default_value_t = 120)]
-    patience_s: u64,
+    #[arg(long = "patience-s", default_value_t = 120)]
+    timeout_s: u64,
 }
 
 fn main() -> ExitCode {
@@ -125,7 +125,7 @@ fn run_cases(options: &Options) -> std::io::Result<usize> {
         modes: options.modes.clone(),
         place: options.place,
         duration: Duration::from_millis(options.milliseconds),
-        timeout: Duration::from_secs(options.patience_s),
+        timeout: Duration::from_secs(options.timeout_s),
         seed: options.seed,
         undisturbed: options.undisturbed,
     };

@@ -69,8 +69,8 @@ struct Options {
     #[arg(long)]
     move_us: Option<u64>,
     /// Timeout for one round (up to a quarter of a test), in seconds
-    #[arg(long, default_value_t = 120)]
-    patience_s: u64,
+    #[arg(long = "patience-s", default_value_t = 120)]
+    timeout_s: u64,
     /// Randomly reverse each thread's accesses, to verify that violations are detected
     #[arg(long)]
     sabotage: bool,
@@ -119,7 +119,7 @@ fn litmus(options: &Options) -> Result<bool, String> {
         seed: options.seed,
         migration_ns: options.move_us.map(|us| us.saturating_mul(1000)),
         sabotage: options.sabotage,
-        timeout: Duration::from_secs(options.patience_s),
+        timeout: Duration::from_secs(options.timeout_s),
     };
     let verdicts = run(&tests, &config, options.json)?;
     let mut failed: Vec<_> = verdicts

@@ -49,8 +49,8 @@ struct Options {
     #[arg(long, default_value_t = 5)]
     stride: u64,
     /// Timeout in seconds
-    #[arg(long, default_value_t = 300)]
-    patience_s: u64,
+    #[arg(long = "patience-s", default_value_t = 300)]
+    timeout_s: u64,
 }
 
 fn main() -> ExitCode {
@@ -79,7 +79,7 @@ fn touch(options: Options) -> std::io::Result<bool> {
         library: options.library,
         pages: options.pages,
         stride: options.stride,
-        timeout: Duration::from_secs(options.patience_s),
+        timeout: Duration::from_secs(options.timeout_s),
     };
     let result = scattered::run(&config);
     let name = format!("{} pages", config.pages);

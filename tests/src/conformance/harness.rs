@@ -176,7 +176,7 @@ impl<'w> Harness<'w> {
 
 impl fmt::Debug for Harness<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lab").field("nodes", &self.nodes.borrow()).finish_non_exhaustive()
+        f.debug_struct("Harness").field("nodes", &self.nodes.borrow()).finish_non_exhaustive()
     }
 }
 

@@ -79,8 +79,10 @@ impl Cluster {
 
     /// Stops a daemon while one of its threads is in uninterruptible sleep, waiting for a stopped thread.
     pub fn stop_in_kernel(&self, node: usize) -> Result<(), ClusterError> {
-        let with_context =
-            |source| ClusterError::Io { operation: format!("catch node {node} in the kernel"), source };
+        let with_context = |source| ClusterError::Io {
+            operation: format!("observe node {node} blocked in the kernel"),
+            source,
+        };
         let pid = self.pids[node].ok_or_else(|| with_context(io::ErrorKind::NotFound.into()))?;
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {

@@ -58,7 +58,7 @@ type Sent = Arc<(u64, Packet)>;
 #[derive(Clone, Debug)]
 pub struct World {
     pub nodes: Vec<Node>,
-    /// In flight, in the order of sending.
+    /// In-flight packets, in send order.
     net: Vec<(MemberNo, MemberNo, Sent)>,
     last_writes: LastWrites,
     views: Arc<Vec<View>>,

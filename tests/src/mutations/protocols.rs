@@ -17,8 +17,8 @@ impl Protocol for IgnoreLocalConflicts {
         Strict.plan(holders, home, request)
     }
 
-    fn revoke_for_forward(&self, held: Mode, task: ForwardKind) -> Revocation {
-        Strict.revoke_for_forward(held, task)
+    fn revoke_for_forward(&self, held: Mode, kind: ForwardKind) -> Revocation {
+        Strict.revoke_for_forward(held, kind)
     }
 
     fn revoke_for_local(&self, _: (MapperId, Mode), _: (MapperId, Mode)) -> Revocation {
@@ -31,11 +31,11 @@ impl Protocol for ShareWithoutDowngrade {
         Strict.plan(holders, home, request)
     }
 
-    fn revoke_for_forward(&self, held: Mode, task: ForwardKind) -> Revocation {
-        if task == ForwardKind::FwdGetShared {
+    fn revoke_for_forward(&self, held: Mode, kind: ForwardKind) -> Revocation {
+        if kind == ForwardKind::FwdGetShared {
             Revocation::Nothing
         } else {
-            Strict.revoke_for_forward(held, task)
+            Strict.revoke_for_forward(held, kind)
         }
     }
 

@@ -140,8 +140,8 @@ fn restarted_node_is_admitted_after_its_old_lease_expires() {
 #[test]
 fn joining_through_a_non_member_fails_with_a_specific_error() {
     let mut world = world(Setup { timeout: Duration::from_secs(5), ..Setup::default() });
-    let stranger = world.net.add_foreign_server();
-    let misled = world.add_named("misled", vec![stranger]);
+    let foreign_server = world.net.add_foreign_server();
+    let misconfigured = world.add_named("misled", vec![foreign_server]);
     let lost = world.add_named("lost", vec!["sim-99:7000".into()]);
     let gone = world.add_named("gone", Vec::new());
     let join = vec![world.node(gone).fabric.address()];
@@ -152,7 +152,7 @@ fn joining_through_a_non_member_fails_with_a_specific_error() {
     let ended = |w: &World| w.nodes.iter().all(|n| n.crashed || n.end().is_some());
     assert!(world.run(LONG, ended).unwrap(), "{world:?}");
     for (id, words) in [
-        (misled, "does not answer as a SciFS node"),
+        (misconfigured, "is not a SciFS node"),
         (lost, "sim-99:7000"),
         (early, "is a node listening there?"),
         (follower, "not a member of a cluster itself; start one node without join= first"),

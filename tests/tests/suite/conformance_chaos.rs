@@ -237,8 +237,8 @@ fn run(seed: u64) -> (u64, u64) {
         chaos.act();
     }
     chaos.converges();
-    let living = chaos.members.iter().map(|member| &member.recorder);
-    for recorder in living.chain(&chaos.dead) {
+    let live_recorders = chaos.members.iter().map(|member| &member.recorder);
+    for recorder in live_recorders.chain(&chaos.dead) {
         recorder.check_invariants().unwrap_or_else(|what| panic!("{what}; saw {recorder:?}"));
         recorder.with(assert_no_gaps);
     }

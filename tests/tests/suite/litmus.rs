@@ -21,7 +21,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn one_machine_shows_nothing_that_x86_forbids() {
+fn single_machine_produces_no_forbidden_outcome() {
     let dir = TestDir::new("litmus");
     for test in ["=MP", "=SB+mfences", "=IRIW", "=WRC+write0", "=2+2W", "=CoRR2", "=inc4", "=halves-word"] {
         let output = dir.run(env!("CARGO_BIN_EXE_litmus"), &["--only", test, "--iterations", "400"]);

@@ -39,13 +39,13 @@ macro_rules! for_each_mode {
 }
 
 for_each_mode! {
-    a_program_killed_while_it_waits_for_a_page_is_gone_and_nobody_minds,
-    programs_killed_while_they_hammer_a_page_do_not_stop_the_others,
-    a_short_stop_of_a_node_costs_nothing_but_time,
-    a_stopped_node_is_given_up_and_comes_back,
-    the_others_go_on_when_a_node_is_killed,
-    the_others_go_on_when_the_founder_is_killed,
-    an_unmount_under_open_mappings_is_refused_or_lazy_and_harms_nobody,
+    killing_a_process_blocked_in_a_fault_does_not_affect_others,
+    killing_contending_processes_does_not_block_others,
+    briefly_stopped_node_only_delays_accesses,
+    stopped_node_is_expelled_and_rejoins,
+    cluster_survives_a_killed_node,
+    cluster_survives_a_killed_founder,
+    unmount_with_live_mappings_fails_or_detaches_safely,
 }
 
 /// Starts three nodes with one client each, all mapping the same file.
@@ -88,7 +88,7 @@ fn check_mounts_usable(cluster: &Cluster, nodes: &[usize], name: &str) -> TestRe
     Ok(())
 }
 
-fn a_program_killed_while_it_waits_for_a_page_is_gone_and_nobody_minds(mode: MapMode) -> TestResult {
+fn killing_a_process_blocked_in_a_fault_does_not_affect_others(mode: MapMode) -> TestResult {
     let (cluster, mut clients) = three_node_cluster(mode)?;
     expect_value(&mut clients[1], "store 5 7");
     cluster.signal(1, Signal::STOP)?;
@@ -105,7 +105,7 @@ fn a_program_killed_while_it_waits_for_a_page_is_gone_and_nobody_minds(mode: Map
     check_mounts_usable(&cluster, &[0, 2], "after")
 }
 
-fn programs_killed_while_they_hammer_a_page_do_not_stop_the_others(mode: MapMode) -> TestResult {
+fn killing_contending_processes_does_not_block_others(mode: MapMode) -> TestResult {
     let (cluster, mut clients) = three_node_cluster(mode)?;
     clients[0].send("increment 3 4000");
     clients[1].send("increment 3 4000");
@@ -127,7 +127,7 @@ fn programs_killed_while_they_hammer_a_page_do_not_stop_the_others(mode: MapMode
     Ok(())
 }
 
-fn a_short_stop_of_a_node_costs_nothing_but_time(mode: MapMode) -> TestResult {
+fn briefly_stopped_node_only_delays_accesses(mode: MapMode) -> TestResult {
     let cluster = Cluster::up(mode, 3, "failure_timeout_ms=30000")?;
     let (mut requester, mut owner) = (cluster.spawn_client(0, "shared")?, cluster.spawn_client(1, "shared")?);
     expect_value(&mut requester, "map");
@@ -142,7 +142,7 @@ fn a_short_stop_of_a_node_costs_nothing_but_time(mode: MapMode) -> TestResult {
     check_mounts_usable(&cluster, &[0, 1, 2], "after")
 }
 
-fn a_stopped_node_is_given_up_and_comes_back(mode: MapMode) -> TestResult {
+fn stopped_node_is_expelled_and_rejoins(mode: MapMode) -> TestResult {
     let (cluster, mut clients) = three_node_cluster(mode)?;
     expect_value(&mut clients[2], "store 5 7");
     expect_value(&mut clients[2], "store 6 8");
@@ -174,11 +174,11 @@ fn wait_for_rejoin(cluster: &Cluster, node: usize) -> TestResult {
     }
 }
 
-fn the_others_go_on_when_a_node_is_killed(mode: MapMode) -> TestResult {
+fn cluster_survives_a_killed_node(mode: MapMode) -> TestResult {
     check_node_kill(mode, 2)
 }
 
-fn the_others_go_on_when_the_founder_is_killed(mode: MapMode) -> TestResult {
+fn cluster_survives_a_killed_founder(mode: MapMode) -> TestResult {
     check_node_kill(mode, 0)
 }
 
@@ -212,7 +212,7 @@ fn check_node_kill(mode: MapMode, victim: usize) -> TestResult {
 /// daemon at that point must not leave it unable to exit, with its mount hung.
 #[test]
 #[ignore = "mounts: cargo xtask test hostile"]
-fn a_node_that_is_killed_while_it_takes_a_page_from_its_kernel_ends_and_so_does_its_mount() -> TestResult {
+fn node_killed_during_invalidation_exits_and_unmounts() -> TestResult {
     let (cluster, mut clients) = three_node_cluster(MapMode::File)?;
     clients[1..].iter_mut().for_each(|client| client.send("increment 3 600000"));
     cluster.stop_in_kernel(2)?;
@@ -239,7 +239,7 @@ fn check_survivors_respond(clients: &mut [Toucher], survivors: &[usize]) {
     }
 }
 
-fn an_unmount_under_open_mappings_is_refused_or_lazy_and_harms_nobody(mode: MapMode) -> TestResult {
+fn unmount_with_live_mappings_fails_or_detaches_safely(mode: MapMode) -> TestResult {
     let (cluster, mut clients) = three_node_cluster(mode)?;
     expect_value(&mut clients[2], "store 5 7");
     let point = cluster.dir(2).display().to_string();

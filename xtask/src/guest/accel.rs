@@ -41,9 +41,9 @@ pub(crate) fn choose(dir: &Path, vmlinux: &Path, initramfs: &Path) -> Result<Acc
     }
     let file = dir.join("accelerator");
     let machine = machine_key()?;
-    let known = fs::read_to_string(&file).unwrap_or_default();
-    if let Some(answer) = known.strip_prefix(&machine) {
-        return Ok(if answer.trim() == "kvm" { Accelerator::Kvm } else { Accelerator::Tcg });
+    let cached = fs::read_to_string(&file).unwrap_or_default();
+    if let Some(choice) = cached.strip_prefix(&machine) {
+        return Ok(if choice.trim() == "kvm" { Accelerator::Kvm } else { Accelerator::Tcg });
     }
     eprintln!("guest: probing KVM ...");
     let works = probe(dir, vmlinux, initramfs)?;
@@ -51,8 +51,8 @@ pub(crate) fn choose(dir: &Path, vmlinux: &Path, initramfs: &Path) -> Result<Acc
         "guest: {}",
         if works { "KVM works" } else { "KVM doesn't work here; using software emulation" }
     );
-    let answer = if works { "kvm" } else { "tcg" };
-    fs::write(&file, format!("{machine}{answer}\n")).context(|| format!("write {}", file.display()))?;
+    let choice = if works { "kvm" } else { "tcg" };
+    fs::write(&file, format!("{machine}{choice}\n")).context(|| format!("write {}", file.display()))?;
     Ok(if works { Accelerator::Kvm } else { Accelerator::Tcg })
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct Kernel {
     package: PathBuf,
 }
 
-/// Returns the kernel in `dir`, fetching it when it is not there yet.
+/// Returns the kernel in `dir`, downloading it if it is missing.
 pub(crate) fn ensure(dir: &Path, debian: Option<&str>) -> Result<Kernel, Error> {
     let release_file = dir.join("release");
     if !release_file.exists() {
@@ -148,7 +148,7 @@ fn find_modules(unpacked: &Path) -> Result<(PathBuf, String), Error> {
 fn unpack_image(image: &Path, vmlinux: &Path) -> Result<(), Error> {
     let bytes = fs::read(image).context(|| format!("read {}", image.display()))?;
     let bad = |reason: &str| Error::KernelImage { path: image.to_path_buf(), reason: reason.into() };
-    let payload = payload_of(&bytes).ok_or_else(|| bad("its header names no payload"))?;
+    let payload = payload_of(&bytes).ok_or_else(|| bad("its header has no payload location"))?;
     let tool = match payload {
         [0xfd, b'7', b'z', b'X', b'Z', ..] => "xz",
         [0x28, 0xb5, 0x2f, 0xfd, ..] => "zstd",

@@ -80,7 +80,8 @@ fn start(
 ) -> Result<Vec<Guest>, Error> {
     let mut wires = vec![None];
     if options.nodes == 2 {
-        let (left, right) = UnixStream::pair().context(|| "create the wire between the guests".into())?;
+        let (left, right) =
+            UnixStream::pair().context(|| "create the network link between the guests".into())?;
         wires = vec![Some(left.into()), Some(right.into())];
     }
     let mut guests = Vec::new();

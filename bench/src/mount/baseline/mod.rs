@@ -31,7 +31,7 @@ struct Mounted {
 impl Mounted {
     fn new(name: &str, node: &Arc<Node>) -> Result<Self, MountBenchError> {
         let dir = MountDir::new(name)?;
-        let setting = KernelMountOptions {
+        let kernel_options = KernelMountOptions {
             source: "scifs-bench".into(),
             read_only: false,
             nosuid: true,
@@ -41,10 +41,11 @@ impl Mounted {
             allow_other: false,
             default_permissions: false,
         };
-        let session = Session::mount(dir.path(), &setting, FUSE_WORKERS, Files::new(node), |session| {
-            node.notifier.get_or_init(|| session.notifier());
-            Ok(())
-        })?;
+        let session =
+            Session::mount(dir.path(), &kernel_options, FUSE_WORKERS, Files::new(node), |session| {
+                node.notifier.get_or_init(|| session.notifier());
+                Ok(())
+            })?;
         Ok(Self { dir, session })
     }
 

@@ -76,7 +76,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
     let options = Options::load(lists, source)?;
     let mount = &options.mount;
     let default_fsname = source.filter(|source| !source.is_empty()).unwrap_or("scifs");
-    let setting = KernelMountOptions {
+    let kernel_options = KernelMountOptions {
         source: mount.fsname.clone().unwrap_or_else(|| default_fsname.to_owned()),
         read_only: mount.read_only,
         nosuid: !mount.suid,
@@ -90,7 +90,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
         mount: MountConfig {
             node: node_config(&options)?,
             mountpoint,
-            setting,
+            kernel_options,
             workers: 0,
             consistency: options.consistency,
         },

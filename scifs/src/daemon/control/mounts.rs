@@ -157,11 +157,11 @@ fn record_name(device: &str) -> String {
 pub fn socket_of(mounted: &MountEntry) -> Option<PathBuf> {
     let dir = runtime_dir();
     let subdirs = std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    latest(std::iter::once(dir.clone()).chain(subdirs), mounted)
+    newest_socket(std::iter::once(dir.clone()).chain(subdirs), mounted)
 }
 
 /// Returns the target of the newest record for a device. Older records were left by killed nodes.
-fn latest(dirs: impl Iterator<Item = PathBuf>, mounted: &MountEntry) -> Option<PathBuf> {
+fn newest_socket(dirs: impl Iterator<Item = PathBuf>, mounted: &MountEntry) -> Option<PathBuf> {
     let records = dirs.filter_map(|node_dir| {
         let record = node_dir.join(record_name(&mounted.device));
         let written = std::fs::symlink_metadata(&record).and_then(|metadata| metadata.modified()).ok()?;
@@ -207,7 +207,7 @@ mod tests {
             kind: MOUNT_TYPE.into(),
             source: "scifs".into(),
         };
-        let found = latest(dirs.into_iter(), &mounted);
+        let found = newest_socket(dirs.into_iter(), &mounted);
         assert_eq!(found, Some(dir.join("alive/n.sock")));
     }
 

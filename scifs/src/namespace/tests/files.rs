@@ -110,7 +110,7 @@ fn layout_is_bounded_and_truncate_to_zero_resets_it() {
         let now = log.now();
         log.namespace
             .apply(at, &Command::Punch { inode, first_page: at as u32 * 2, pages: 1, now })
-            .answer
+            .result
             .err()
     });
     assert_eq!(full, Some(FsError::LayoutFull));

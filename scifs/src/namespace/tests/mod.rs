@@ -35,14 +35,14 @@ impl Log {
         self.index += 1;
         let before = self.namespace.clone();
         let done = self.namespace.apply(self.index, command);
-        if done.answer.is_err() {
+        if done.result.is_err() {
             assert!(done.events.is_empty(), "failed command emitted events");
             self.namespace.applied = before.applied;
             assert_eq!(self.namespace, before, "failed command changed the state: {command:?}");
             self.namespace.applied = self.index;
         }
         self.events = done.events;
-        done.answer
+        done.result
     }
 
     fn attr(&mut self, command: &Command) -> Attr {

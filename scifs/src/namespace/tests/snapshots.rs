@@ -89,7 +89,7 @@ fn encoding_matches_golden_bytes() {
     };
     let create =
         Command::Create { parent: ROOT, name: b"ab".to_vec(), kind, mode: 0o644, uid: 5, gid: 6, now };
-    namespace.apply(9, &create).answer.unwrap();
+    namespace.apply(9, &create).result.unwrap();
     let golden: Vec<u8> = [
         // Version, applied index, next inode, members {1}, no orphans, no delegations, two inodes.
         &[3, 9, 3, 1, 1, 0, 0, 2][..],
@@ -130,7 +130,7 @@ fn snapshot_is_compact_and_a_million_files_fit() {
         let name = format!("file-{number:06}").into_bytes();
         let create =
             Command::Create { parent: ROOT, name, kind: empty_file(), mode: 0o644, uid: 0, gid: 0, now };
-        namespace.apply(number, &create).answer.unwrap();
+        namespace.apply(number, &create).result.unwrap();
     }
     let bytes = namespace.snapshot();
     assert!(bytes.len() < 60 * made as usize, "{} bytes per file", bytes.len() as u64 / made);

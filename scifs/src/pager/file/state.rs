@@ -409,7 +409,7 @@ impl File {
     }
 
     /// Collects the frames of a run for sending, with `zeros` in place of stale pages. The caller must pin
-    /// the frames (`Memory::hold`), because a truncation can free them after this returns.
+    /// the frames (`Memory::defer_reuse`), because a truncation can free them afterwards.
     pub(in crate::pager) fn gather(&self, first: PageId, run: u16, zeros: &RegionSlice) -> Option<Frames> {
         let _generations = self.generations.read_recursive();
         let pages = || (0..u32::from(run)).map_while(|n| first.offset_in_extent(n));

@@ -44,7 +44,7 @@ struct State {
 pub(crate) struct OutgoingMessage<'a, M> {
     pub(crate) message: &'a M,
     pub(crate) body: &'a [RegionSlice],
-    pub(crate) way: SendOrder,
+    pub(crate) order: SendOrder,
 }
 
 #[derive(Debug)]
@@ -92,13 +92,13 @@ impl Link {
         outgoing: OutgoingMessage<'_, M>,
         epoch: u64,
     ) -> bool {
-        let OutgoingMessage { message, body, way } = outgoing;
+        let OutgoingMessage { message, body, order } = outgoing;
         if self.has_lost(message_epoch) {
             return false;
         }
         if self.open.load(Ordering::Acquire) {
             self.mark_used();
-            match rpc.one_way_with_order(way, self.node, message, body) {
+            match rpc.one_way_with_order(order, self.node, message, body) {
                 Ok(()) => return false,
                 Err(CallError::Full) => {}
                 Err(error) => {

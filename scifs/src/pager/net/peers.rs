@@ -136,7 +136,7 @@ impl Peers {
     pub(crate) fn send_to(&self, to: MemberNo, epoch: u64, message: &impl Message) -> bool {
         let roster = self.roster();
         let Some(link) = roster.link(to) else { return false };
-        self.send(link, epoch, OutgoingMessage { message, body: &[], way: SendOrder::InOrder });
+        self.send(link, epoch, OutgoingMessage { message, body: &[], order: SendOrder::InOrder });
         self.dial_pending();
         true
     }

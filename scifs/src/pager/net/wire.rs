@@ -35,7 +35,7 @@ impl Wire for Message {
         let run = from.u16()?;
         let body = get_body(from)?;
         if !(1..=body.run_max()).contains(&run) {
-            return Err(DecodeError::Invalid { what: "run of pages", value: u64::from(run) });
+            return Err(DecodeError::Invalid { what: "page run", value: u64::from(run) });
         }
         Ok(Self { epoch, page, run, body })
     }
@@ -107,9 +107,9 @@ fn put_body(to: &mut Writer, body: &Body) {
             put_mode(to, *mode);
             to.bool(*overwrite);
         }
-        Body::Forward(order) => {
+        Body::Forward(forward) => {
             to.u8(5);
-            put_order(to, order);
+            put_forward(to, forward);
         }
         Body::Grant(grant) => {
             to.u8(6);
@@ -165,16 +165,16 @@ fn put_home(to: &mut Writer, tag: u8, home: MemberNo) {
     to.u32(home.0);
 }
 
-fn put_order(to: &mut Writer, order: &ForwardedRequest) {
-    to.u8(match order.kind {
+fn put_forward(to: &mut Writer, forward: &ForwardedRequest) {
+    to.u8(match forward.kind {
         ForwardKind::FwdGetShared => 0,
         ForwardKind::FwdGetExclusive => 1,
         ForwardKind::Invalidate => 2,
         ForwardKind::Evict => 3,
     });
-    to.u32(order.to.0);
-    to.u16(order.acks);
-    to.u64(order.version);
+    to.u32(forward.to.0);
+    to.u16(forward.acks);
+    to.u64(forward.version);
 }
 
 fn get_order(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
@@ -214,7 +214,7 @@ fn put_grant(to: &mut Writer, grant: &Grant) {
 fn get_grant(from: &mut Reader<'_>) -> Result<Grant, DecodeError> {
     Ok(Grant {
         mode: get_mode(from)?,
-        data: decode_tag("kind of data", from.u8()?, &[Data::Upgrade, Data::Zero, Data::Carried])?,
+        data: decode_tag("data kind", from.u8()?, &[Data::Upgrade, Data::Zero, Data::Carried])?,
         acks: from.u16()?,
         version: from.u64()?,
         confirm: decode_tag(
@@ -227,13 +227,13 @@ fn get_grant(from: &mut Reader<'_>) -> Result<Grant, DecodeError> {
 
 fn put_report(to: &mut Writer, report: &Report) {
     to.bool(report.last);
-    to.list("extents of a report", &report.extents, REPORT_ITEMS_MAX, |to, entry| {
+    to.list("report extents", &report.extents, REPORT_ITEMS_MAX, |to, entry| {
         to.u64(entry.extent.segment.0);
         to.u32(entry.extent.index);
         to.u32(entry.home.0);
         to.bool(entry.lost);
     });
-    to.list("pages of a report", &report.pages, REPORT_ITEMS_MAX, |to, held| {
+    to.list("report pages", &report.pages, REPORT_ITEMS_MAX, |to, held| {
         put_page(to, held.page);
         to.u8(match held.held {
             HeldAs::Shared => 0,
@@ -254,11 +254,11 @@ const HELD_AS: [HeldAs; 4] = [
 
 fn get_report(from: &mut Reader<'_>) -> Result<Report, DecodeError> {
     let last = from.bool()?;
-    let extents = from.list("extents of a report", REPORT_ITEMS_MAX, |from| {
+    let extents = from.list("report extents", REPORT_ITEMS_MAX, |from| {
         let extent = ExtentId { segment: SegmentId(from.u64()?), index: from.u32()? };
         Ok(ExtentReport { extent, home: MemberNo(from.u32()?), lost: from.bool()? })
     })?;
-    let pages = from.list("pages of a report", REPORT_ITEMS_MAX, |from| {
+    let pages = from.list("report pages", REPORT_ITEMS_MAX, |from| {
         let page = get_page(from)?;
         Ok(PageReport { page, held: decode_tag("page state", from.u8()?, &HELD_AS)?, version: from.u64()? })
     })?;

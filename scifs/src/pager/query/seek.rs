@@ -53,7 +53,7 @@ impl Message for DataRanges {
 
     fn encode(&self, to: &mut Writer) {
         to.u32(self.complete_to);
-        to.list("runs of pages", &self.runs, RUNS_MAX, |to, (first, last)| {
+        to.list("page runs", &self.runs, RUNS_MAX, |to, (first, last)| {
             to.u32(*first);
             to.u32(*last);
         });
@@ -61,7 +61,7 @@ impl Message for DataRanges {
 
     fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let complete_to = from.u32()?;
-        let runs = from.list("runs of pages", RUNS_MAX, |from| Ok((from.u32()?, from.u32()?)))?;
+        let runs = from.list("page runs", RUNS_MAX, |from| Ok((from.u32()?, from.u32()?)))?;
         Ok(Self { runs, complete_to })
     }
 }

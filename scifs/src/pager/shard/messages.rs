@@ -143,12 +143,12 @@ impl ShardContext<'_> {
         if is_shard_wide(&message) {
             message.page.index = self.index as u32;
         }
-        let way = self.send_order(to, &message);
+        let order = self.send_order(to, &message);
         let Some(link) = self.shard.roster.link(to) else {
             tracing::debug!(?to, "dropped a message for a former member");
             return;
         };
-        self.env.peers.send(link, message.epoch.0, OutgoingMessage { message: &message, body: &body, way });
+        self.env.peers.send(link, message.epoch.0, OutgoingMessage { message: &message, body: &body, order });
     }
 
     /// Decides whether a message is piggybacked, overtakes the delayed acks, or flushes them.
@@ -196,7 +196,7 @@ impl ShardContext<'_> {
             self.env.peers.send(
                 link,
                 epoch,
-                OutgoingMessage { message: &FlushAcks { page }, body: &[], way: SendOrder::InOrder },
+                OutgoingMessage { message: &FlushAcks { page }, body: &[], order: SendOrder::InOrder },
             );
         }
     }

@@ -350,6 +350,6 @@ fn deleted_file_leaves_no_state_on_any_node() {
     for node in [a, b] {
         let mut pages = 0;
         node.shards().for_each_engine(|engine| pages += engine.pages().count());
-        assert!(pages < 10, "{pages} pages are still known");
+        assert!(pages < 10, "{pages} pages are still tracked");
     }
 }

@@ -226,7 +226,7 @@ fn no_stale_data_under_memory_pressure() {
     };
     assert!((0..PRESSURE_PAGES).all(|_| fill()));
     let kept = c.file(8).memory().resident_pages();
-    assert!(kept < PRESSURE_PAGES, "memory was never short");
+    assert!(kept < PRESSURE_PAGES, "the test caused no memory pressure");
     hammer_with(&cluster, 2, Duration::from_secs(3), 4, fill).check(&cluster);
 }
 

@@ -43,7 +43,7 @@ pub enum Body {
         ack: Option<u64>,
         last: bool,
     },
-    /// Acknowledges a `Wake` or `Release` whose `ack` field was `Some(decision)`.
+    /// Acknowledges a `Wake` or `Release`. `decision` echoes the ID in its `ack` field.
     Ack { decision: u64 },
     /// Replies to `Notify`. Unless `acked` is set, `NotifyAcked` follows.
     NotifyReply { token: Token, woken: u32, acked: bool },

@@ -93,7 +93,7 @@ impl Vm {
             std::thread::Builder::new().name(name.into()).spawn(run).map(drop).map_err(VmError::Thread)
         };
         let this = Arc::downgrade(&vm);
-        spawn("programs", Box::new(move || events::run(&this, &events, alarm)))?;
+        spawn("vm-events", Box::new(move || events::run(&this, &events, alarm)))?;
         let this = Arc::downgrade(&vm);
         spawn("attach", Box::new(move || attach::serve(&this, listener)))?;
         Ok(vm)
@@ -268,14 +268,14 @@ impl Vm {
         (location, pages_max): (FilePage, u32),
         shared: SharedFile,
     ) {
-        let Some(pages) = self.host.pager() else { return self.defer(process, &fault) };
+        let Some(pager) = self.host.pager() else { return self.defer(process, &fault) };
         let (vm, process, mode) = (self.this.clone(), Arc::clone(process), mode_of(&fault));
         let file = Arc::clone(&shared.file);
         let shared_max =
             if self.table.is_shared(location.inode) { SHARED_PAGES_MAX.min(location.pages) } else { 1 };
-        let touched = FaultRange { page: location.page, pages_max, shared_max };
+        let fault_range = FaultRange { page: location.page, pages_max, shared_max };
         let requested = tracing::enabled!(target: TRACE, tracing::Level::TRACE).then(Instant::now);
-        pages.process_fault(&file, touched, mode, move |result| {
+        pager.process_fault(&file, fault_range, mode, move |result| {
             if let Some(vm) = vm.upgrade() {
                 let granted = requested.map(|_| Instant::now());
                 vm.complete_fault(&process, fault, location, &shared, result);

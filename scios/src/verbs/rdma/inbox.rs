@@ -39,7 +39,7 @@ pub(super) enum Input {
     Disconnect {
         peer: NodeId,
     },
-    /// Posting a work request failed.
+    /// Posting a work request on connection `number` failed with the error `what`.
     Broken {
         number: u32,
         what: String,

@@ -98,7 +98,7 @@ impl Shared {
         // Only a completion frees buffers. Signal more often for the few long buffers, and always when the
         // pool runs low, so that idle connections hold less than half of the pool.
         let every = if slot.is_long() { RDMA_SIGNAL_EVERY_LONG } else { RDMA_SIGNAL_EVERY };
-        let signaled = slot.scarce || link.unsignaled + 1 >= every;
+        let signaled = slot.pool_low || link.unsignaled + 1 >= every;
         let work = WorkRequest { id: 0, signaled, kind: next_send(link), payload: Payload::Gather(&sges) };
         self.post(peer, link, &mut [work], InFlightKind::Message { cost, slot: Some(slot) });
         Ok(())

@@ -43,7 +43,7 @@ pub(super) struct Slot {
     class: usize,
     offset: u32,
     /// Less than half of the size class was free at allocation time.
-    pub(super) scarce: bool,
+    pub(super) pool_low: bool,
 }
 
 const COUNTS: [u32; 2] = [RDMA_SEND_BUFFERS_SHORT, RDMA_SEND_BUFFERS_LONG];
@@ -81,7 +81,7 @@ impl SlotPool {
         }
         let mut free = self.free.lock();
         let offsets = free.offsets.get_mut(class)?;
-        let scarce = offsets.len() < *count as usize / 2;
+        let pool_low = offsets.len() < *count as usize / 2;
         let Some(offset) = offsets.pop() else {
             if !free.waiting.contains(&connection) {
                 free.waiting.push_back(connection);
@@ -89,7 +89,7 @@ impl SlotPool {
             return None;
         };
         *holds += 1;
-        Some(Slot { pool: Arc::clone(self), class, offset, scarce })
+        Some(Slot { pool: Arc::clone(self), class, offset, pool_low })
     }
 
     /// Adds a connection that is blocked on a shared resource to the wait list.

@@ -133,7 +133,7 @@ fn access_after_revocation_is_denied_and_closes_the_connection() {
 }
 
 #[test]
-fn without_a_device_the_error_says_what_to_do() {
+fn missing_device_error_suggests_a_fix() {
     let config = FabricConfig::new(NodeId::new(1).unwrap());
     if let Err(error) = RdmaFabric::new(config) {
         let text = error.to_string();

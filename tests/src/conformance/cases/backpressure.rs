@@ -54,7 +54,7 @@ pub(super) fn a_slow_peer_causes_full_and_then_writable(harness: &Harness<'_>) {
     for (n, message) in (0..accepted).zip(messages) {
         assert!(message == pattern(n, MESSAGE_BYTES_MAX), "message {n} does not match");
     }
-    assert_eq!(a.writables(b.id), 1, "one Full, one Writable");
+    assert_eq!(a.writables(b.id), 1, "expected one Writable per Full");
 }
 
 pub(super) fn a_slow_peer_does_not_slow_down_others(harness: &Harness<'_>) {

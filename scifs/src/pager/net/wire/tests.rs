@@ -20,7 +20,8 @@ fn bytes(message: &Message) -> Vec<u8> {
 const HEADER: [u8; 22] = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0x0b, 0x0a, 0, 0, 2, 0];
 
 fn golden_messages() -> Vec<(Body, Vec<u8>)> {
-    let order = ForwardedRequest { kind: ForwardKind::FwdGetExclusive, to: MemberNo(5), acks: 6, version: 7 };
+    let forward =
+        ForwardedRequest { kind: ForwardKind::FwdGetExclusive, to: MemberNo(5), acks: 6, version: 7 };
     let grant = Grant {
         mode: Mode::Write,
         data: Data::Carried,
@@ -48,7 +49,7 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::HomeBackup { home: MemberNo(1) }, vec![2, 1, 0, 0, 0]),
         (Body::HomeBackupAck, vec![3]),
         (Body::Get { mode: Mode::Write, overwrite: true }, vec![4, 1, 1]),
-        (Body::Forward(order), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0]),
+        (Body::Forward(forward), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0]),
         (Body::Grant(grant), vec![6, 1, 2, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
         (Body::PageLost, vec![7]),
         (Body::InvAck, vec![8]),
@@ -103,7 +104,7 @@ fn empty_and_oversized_runs_are_rejected() {
     let grant = golden_messages().into_iter().find(|(body, _)| body.carries_pages()).unwrap().0;
     for (run, body) in [(0, Body::InvAck), (65, Body::InvAck), (u16::MAX, Body::InvAck), (17, grant)] {
         let bytes = bytes(&Message { run, ..message(body) });
-        assert!(matches!(decode::<Message>(&bytes), Err(DecodeError::Invalid { what: "run of pages", .. })));
+        assert!(matches!(decode::<Message>(&bytes), Err(DecodeError::Invalid { what: "page run", .. })));
     }
 }
 

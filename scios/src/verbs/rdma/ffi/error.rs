@@ -42,16 +42,16 @@ pub enum VerbsError {
 }
 
 impl VerbsError {
-    /// For the calls that return NULL and set `errno`.
+    /// Builds the error for a call that returns NULL and sets `errno`.
     pub(super) fn last(operation: &'static str) -> Self {
         Self::Call { operation, source: io::Error::last_os_error() }
     }
 
-    /// For the calls that return 0 or an error number.
+    /// Checks the result of a call that returns 0 or an error number.
     pub(super) fn check(operation: &'static str, ret: i32) -> Result<(), Self> {
         match ret {
             0 => Ok(()),
-            // Some providers return -1 and set errno, others the number, others its negative.
+            // Some providers return -1 and set errno, others return the error number or its negation.
             -1 => Err(Self::last(operation)),
             code => Err(Self::Call { operation, source: io::Error::from_raw_os_error(code.abs()) }),
         }

@@ -2,7 +2,7 @@
 # Regenerates bindings.rs from infiniband/verbs.h. Run it only to add a libibverbs function or type:
 # a normal build does not need this script, libclang or any -dev package.
 #
-#   apt-get install libibverbs-dev libclang-dev      # written with libibverbs-dev 44.0-2 (Debian 12), libclang 14
+#   apt-get install libibverbs-dev libclang-dev  # tested with versions 44.0-2 and 14 (Debian 12)
 #   cargo install bindgen-cli --version 0.73.2
 #   sh scios/src/verbs/rdma/ffi/regenerate.sh
 #

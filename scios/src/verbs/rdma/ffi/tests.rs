@@ -102,7 +102,7 @@ fn first_gid(device: &Device, port: &Port) -> Gid {
 }
 
 #[test]
-fn a_missing_library_says_what_to_install() {
+fn missing_library_error_names_the_packages() {
     let error = Library::load_named("libibverbs-missing.so.9").unwrap_err().to_string();
     assert!(error.contains("apt install libibverbs1 ibverbs-providers"), "{error}");
 }

@@ -235,7 +235,7 @@ struct Existing {
 /// An outbound connection to the same peer that is awaiting its verdict.
 #[derive(Clone, Copy)]
 struct Competing {
-    /// The peer has the lower id.
+    /// The peer has the lower node ID.
     loses_tie_break: bool,
 }
 

@@ -37,10 +37,10 @@ impl Doorbell {
         let eventfd = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).unwrap());
         let fabric: Arc<dyn Fabric> = Arc::clone(&node.fabric) as _;
         let (fabric, owner, released) = (Arc::downgrade(&fabric), Mutex::default(), Condvar::new());
-        let bell = Arc::new(Self { eventfd, fabric, peer, owner, released });
-        let hook: Weak<Self> = Arc::downgrade(&bell);
+        let doorbell = Arc::new(Self { eventfd, fabric, peer, owner, released });
+        let hook: Weak<Self> = Arc::downgrade(&doorbell);
         node.fabric.set_poll_hook(hook);
-        bell
+        doorbell
     }
 
     fn ring(&self) {
@@ -95,26 +95,26 @@ impl PollHook for Doorbell {
 fn receive_threads_serve_the_hook() {
     for spin_us in [0, 20_000_000] {
         let (a, b) = pair(Mode { secret: None, spin_us });
-        let bell = Doorbell::at(&a, b.id());
+        let doorbell = Doorbell::at(&a, b.id());
         for n in 0..10 {
             b.fabric.send(a.id(), &[n], &[]).unwrap();
             a.expect(Recorded::Message(vec![n]));
-            bell.ring();
+            doorbell.ring();
             b.expect(Recorded::Message(b"rung".to_vec()));
         }
         b.fabric.stop();
         a.fabric.stop();
-        bell.wait_until_released();
+        doorbell.wait_until_released();
     }
 }
 
 #[test]
 fn a_reader_thread_releases_an_idle_hook() {
     let (a, b) = pair(Mode { secret: None, spin_us: 0 });
-    let bell = Doorbell::at(&a, b.id());
+    let doorbell = Doorbell::at(&a, b.id());
     for n in 0..100 {
         b.fabric.send(a.id(), &[n], &[]).unwrap();
         a.expect(Recorded::Message(vec![n]));
     }
-    bell.wait_until_released();
+    doorbell.wait_until_released();
 }
