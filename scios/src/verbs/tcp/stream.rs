@@ -97,6 +97,17 @@ impl Stream {
 
     #[inline(always)]
     fn receive_with(&mut self, wait: bool, cx: &Context<'_>) -> Result<bool, CloseCause> {
+        if let Some(Payload { granted: Some((target, bytes)), .. }) = self.payload {
+            // The grant of a partially received write may expire or be revoked while the peer stalls. Wait for
+            // more data without consuming it, and revalidate the grant before the data is placed.
+            if wait
+                && rustix::net::recv(&*self.socket, &mut [0; 1], RecvFlags::PEEK)
+                    .is_err_and(|errno| matches!(errno, Errno::AGAIN | Errno::INTR))
+            {
+                return Ok(false);
+            }
+            authorize(target, bytes, Access::Write, &self.link, cx)?;
+        }
         match self.receive_bytes(wait) {
             Ok(0) => Err(CloseCause::Lost("unexpected EOF".into())),
             Ok(_) => {
@@ -191,10 +202,6 @@ impl Stream {
                 }
                 Frame::Control(header) => handle_control(&header, link, cx)?,
             }
-        }
-        // Revalidate a partially received write, since its grant may have expired or been revoked.
-        if let Some(Payload { granted: Some((target, bytes)), .. }) = payload {
-            authorize(*target, *bytes, Access::Write, link, cx).map(drop)?;
         }
         Ok(())
     }

@@ -385,6 +385,28 @@ fn grants_require_a_connected_peer() {
 }
 
 #[test]
+fn a_stalled_write_cannot_complete_after_its_grant_is_revoked() {
+    for spin_us in [0, 50] {
+        let node = Node::new(Mode { secret: None, spin_us });
+        let (mut stream, id) = raw_peer(&node);
+        let memory = Region::new("test", 4096).unwrap().whole();
+        let contents = || memory.to_vec()[..2].to_vec();
+        let key = node.fabric.grant(id, &memory, crate::verbs::Rights::WRITE, crate::Nanos::MAX).unwrap();
+        let header = Header::Write { tag: 0, target: Target { key: key.key, at: key.base }, bytes: 2 };
+        stream.write_all(&[header.encode().bytes(), &[1]].concat()).unwrap();
+        while contents() != [1, 0] {
+            assert!(node.has_no_events());
+            std::thread::yield_now();
+        }
+        node.fabric.revoke(id, &key);
+        // A polling receiver may have closed the connection already.
+        let _ = stream.write_all(&[2]);
+        assert!(matches!(node.next(), Recorded::Down(_, DownReason::Protocol(_))));
+        assert_eq!(contents(), [1, 0]);
+    }
+}
+
+#[test]
 fn stalled_handshakes_time_out_in_both_directions() {
     let node = Node::new(Mode::PLAIN);
     // The client stalls after one byte of its Hello, and the server never responds.
