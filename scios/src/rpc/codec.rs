@@ -51,6 +51,9 @@ pub use self::serde::{Bounded, DeserializeBounded, Length};
 pub use reader::Reader;
 pub use writer::Writer;
 
+/// The size of a frame header, for which a [`Writer`] reserves space ahead of the message.
+pub const HEADER_BYTES: usize = 24;
+
 /// The first message kind available to higher layers. Lower kinds are reserved for SciOS.
 pub const FIRST_APPLICATION_KIND: u16 = 256;
 

@@ -2,12 +2,11 @@
 //!
 //! When changing the format, increment `PROTOCOL_VERSION` and update `WIRE.md` and the golden tests.
 
+pub use super::codec::HEADER_BYTES;
 use super::codec::{DecodeError, Reader};
 use super::error::Violation;
 use crate::Epoch;
 use crate::limits::{MESSAGE_BYTES_MAX, RPC_DEADLINE_MAX_MS, RPC_ERROR_TEXT_BYTES_MAX};
-
-pub const HEADER_BYTES: usize = 24;
 
 /// The maximum payload of one frame. Longer messages are fragmented.
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - HEADER_BYTES;

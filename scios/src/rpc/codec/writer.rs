@@ -1,8 +1,7 @@
 //! The message encoder.
 
-use super::EncodeError;
 use super::serde::take_exceeded_limit;
-use crate::rpc::frame::{HEADER_BYTES, Header};
+use super::{EncodeError, HEADER_BYTES};
 
 /// Appends postcard values and fixed-width fields to a buffer.
 #[derive(Debug)]
@@ -64,9 +63,9 @@ impl Writer {
         self.bytes.get(HEADER_BYTES..).unwrap_or_default()
     }
 
-    pub(in crate::rpc) fn set_header(&mut self, header: Header) {
+    pub(in crate::rpc) fn set_header(&mut self, header: [u8; HEADER_BYTES]) {
         if let Some(headroom) = self.bytes.first_chunk_mut() {
-            *headroom = header.to_bytes();
+            *headroom = header;
         }
     }
 

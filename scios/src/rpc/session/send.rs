@@ -61,7 +61,7 @@ impl<C> Session<C> {
             id,
             epoch: self.epoch,
         };
-        message.set_header(header);
+        message.set_header(header.to_bytes());
         if may_retransmit {
             self.calls.retain_request(id, message.frame(), body);
         }
@@ -245,7 +245,7 @@ impl<C> Session<C> {
         message: &mut Writer,
         body: &[RegionSlice],
     ) {
-        message.set_header(header);
+        message.set_header(header.to_bytes());
         if outgoing == Outgoing::Queued {
             self.outbox.push(header, message.payload(), body, None);
         }
