@@ -114,7 +114,8 @@ pub fn segment_span(segment: impl Display) -> Span {
 }
 
 fn filter(debug: bool, text: Option<&str>) -> Result<EnvFilter, LoggingError> {
-    let default = if debug { "debug" } else { "info" };
+    // fuser warns about every optional operation that a file system does not implement.
+    let default = if debug { "fuser=error,debug" } else { "fuser=error,info" };
     match text.map(str::trim) {
         None | Some("") => Ok(EnvFilter::new(default)),
         Some(text) => EnvFilter::builder()
@@ -149,8 +150,8 @@ mod tests {
 
     #[test]
     fn filter_is_parsed_and_errors_explain_the_syntax() {
-        assert_eq!(filter(false, None).unwrap().to_string(), "info");
-        assert_eq!(filter(true, Some(" ")).unwrap().to_string(), "debug");
+        assert_eq!(filter(false, None).unwrap().to_string(), "fuser=error,info");
+        assert_eq!(filter(true, Some(" ")).unwrap().to_string(), "fuser=error,debug");
         assert_eq!(filter(true, Some("warn")).unwrap().to_string(), "warn");
         let text = filter(false, Some("warn,scios::verbs=debug")).unwrap().to_string();
         assert!(text.contains("scios::verbs=debug") && text.contains("warn"), "{text}");

@@ -3,11 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 
 use super::Scale;
 use super::mounts::{Mounts, with_timeout};
-use super::tally::{Tally, check, count};
+use super::tally::{Tally, check, concurrently, count};
 use crate::error::{Context, Error};
 use crate::paths;
 use crate::setup::{self, Capability};
@@ -56,19 +55,11 @@ pub(super) fn fsx_arguments(command: &mut Command, dir: &Path, seed: u64) -> Res
 /// Runs one batch of seeds concurrently.
 fn fsx(dir: &Path, batch: u64) -> Result<Tally, Error> {
     let program = FSX.ensure()?;
-    let run = |index| {
-        let mut command = with_timeout(&program);
-        fsx_arguments(&mut command, dir, batch * FSX_PROCESSES + index)?;
-        check(&mut command)
-    };
-    thread::scope(|scope| {
-        let workers: Vec<_> = (1..=FSX_PROCESSES).map(|index| scope.spawn(move || run(index))).collect();
-        let mut tally = Tally::default();
-        for worker in workers {
-            tally += worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        }
-        Ok(tally)
-    })
+    let mut commands = Vec::new();
+    for index in 1..=FSX_PROCESSES {
+        fsx_arguments(commands.push_mut(with_timeout(&program)), dir, batch * FSX_PROCESSES + index)?;
+    }
+    concurrently(&mut commands, check)
 }
 
 /// Runs mixed I/O on single nodes, then writes on one node and verifies on another with each engine pair.

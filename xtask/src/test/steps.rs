@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::tally::{Tally, check, count};
+use super::tally::{Tally, check, concurrently, count};
 use super::{Scale, Step, mounts, posix, vm};
 use crate::cargo::{cargo, cargo_tool};
 use crate::error::{Error, output_of};
@@ -38,7 +38,11 @@ fn format(_: Scale) -> Result<Tally, Error> {
 
 fn lint(_: Scale) -> Result<Tally, Error> {
     setup::ensure(&[Capability::Languages])?;
-    check(&mut cargo(&["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"]))
+    let clippy = |scope| check(&mut cargo(&["clippy", "--quiet", "--workspace", scope, "--", "-Dwarnings"]));
+    let mut tally = clippy("--all-targets")?;
+    // The test crate enables the `mutations` feature. Check the production configuration too.
+    tally += clippy("--exclude=scifs-tests")?;
+    Ok(tally)
 }
 
 fn licences(_: Scale) -> Result<Tally, Error> {
@@ -95,8 +99,11 @@ fn verbs(scale: Scale) -> Result<Tally, Error> {
     let suite = paths::debug().join("conformance");
     let filter = ["verbs::rdma", "--include-ignored", "--test-threads=1"];
     let mut tally = count(in_guest(scale, &[]).arg(unit_test_binary("scios")?).args(filter))?;
-    tally += count(in_guest(scale, &[]).arg(&suite).arg("rdma"))?;
-    tally += count(in_guest(scale, &["--wire", "veth"]).arg(&suite).args(["rdma", "--loss", "5"]))?;
+    let (mut reliable, mut lossy) = (in_guest(scale, &[]), in_guest(scale, &["--wire", "veth"]));
+    reliable.arg(&suite).arg("rdma");
+    lossy.arg(&suite).args(["rdma", "--loss", "5"]);
+    // Each of these guests has one CPU.
+    tally += concurrently(&mut [reliable, lossy], count)?;
     Ok(tally)
 }
 

@@ -79,6 +79,21 @@ pub(crate) fn count(command: &mut Command) -> Result<Tally, Error> {
     Ok(tally)
 }
 
+/// Runs all commands at the same time, each through `run`.
+pub(crate) fn concurrently(
+    commands: &mut [Command],
+    run: fn(&mut Command) -> Result<Tally, Error>,
+) -> Result<Tally, Error> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = commands.iter_mut().map(|command| scope.spawn(move || run(command))).collect();
+        let mut tally = Tally::default();
+        for thread in threads {
+            tally += thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        }
+        Ok(tally)
+    })
+}
+
 /// Runs a command and echoes its output. Returns whether it succeeded, and a report with its last lines.
 fn run(command: &mut Command, mut on_line: impl FnMut(&str)) -> Result<(bool, String), Error> {
     let words = [command.get_program()].into_iter().chain(command.get_args());

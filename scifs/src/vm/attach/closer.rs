@@ -23,7 +23,7 @@ impl Closer {
         // A rejected job would close its descriptor on the caller's thread. Rule that out by leaving the
         // queue unbounded and starting the thread now.
         let pool = WorkerPool::new("closer", 1, usize::MAX);
-        pool.execute(|| {}).map_err(std::io::Error::other)?;
+        pool.prestart()?;
         Ok(Self { pool, pending: Arc::default() })
     }
 
