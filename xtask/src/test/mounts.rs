@@ -36,7 +36,7 @@ impl Mounts {
             return Self { dirs: given.into_iter().cycle().take(nodes).collect(), cluster: None }
                 .with_test_dir();
         }
-        // Not removed recursively on drop: it contains mounts, and `scifs dev down` removes it.
+        // It will contain mounts, so it must not be removed recursively.
         let cluster =
             tempfile::TempDir::with_prefix("scifs-test-").context(|| "create a directory".into())?.keep();
         fs::set_permissions(&cluster, fs::Permissions::from_mode(0o755))
@@ -77,11 +77,16 @@ impl Drop for Mounts {
             let _broken = fs::remove_dir_all(dir);
         }
         if let Some(cluster) = &self.cluster
-            && let Err(error) = output_of(scifs(&["dev", "down"]).arg(cluster))
+            && let Err(error) = stop_cluster(cluster)
         {
             crate::report(&error);
         }
     }
+}
+
+fn stop_cluster(dir: &Path) -> Result<(), Error> {
+    output_of(scifs(&["dev", "down"]).arg(dir))?;
+    fs::remove_dir(dir).context(|| format!("remove {}", dir.display()))
 }
 
 fn scifs(arguments: &[&str]) -> Command {
