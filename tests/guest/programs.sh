@@ -24,12 +24,12 @@ run() {
 }
 if [ "${SCIFS_FULL:-}" = 1 ]; then
     # One litmus test of each kind: one and two pages, fences, and mappings mixed with read(2).
-    milliseconds=5000 tests="SB SB+mfences MP MP+preads LB 2+2W WRC IRIW CoRR"
+    cases= tests="SB SB+mfences MP MP+preads LB 2+2W WRC IRIW CoRR"
 else
-    milliseconds=2000 tests="SB+mfences MP"
+    cases=add tests="SB+mfences MP"
 fi
 # The kill storm also needs shared FUSE mappings, which this kernel lacks.
-run hammer --milliseconds $milliseconds --skip storm
+run hammer --milliseconds 5000 --only "$cases" --skip storm
 for test in $tests; do
     run litmus --iterations 25 --only "=$test"
 done

@@ -1,4 +1,4 @@
-//! `scattered --dirs A --modes vm --pages 1000000`: writes and verifies non-adjacent pages of one mapped
+//! `scattered --dirs A --surfaces vm --pages 1000000`: writes and verifies non-adjacent pages of one mapped
 //! file. Checks that the VMA count stays bounded and that the node frees the memory afterwards.
 
 use std::path::PathBuf;

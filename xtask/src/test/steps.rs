@@ -38,10 +38,13 @@ fn format(_: Scale) -> Result<Tally, Error> {
 
 fn lint(_: Scale) -> Result<Tally, Error> {
     setup::ensure(&[Capability::Languages])?;
-    let clippy = |scope| check(&mut cargo(&["clippy", "--quiet", "--workspace", scope, "--", "-Dwarnings"]));
-    let mut tally = clippy("--all-targets")?;
+    let clippy = |scope: &[&str]| {
+        check(cargo(&["clippy", "--quiet", "--workspace"]).args(scope).args(["--", "-Dwarnings"]))
+    };
+    let mut tally = clippy(&["--all-targets"])?;
     // The test crate enables the `mutations` feature. Check the production configuration too.
-    tally += clippy("--exclude=scifs-tests")?;
+    // `--examples` keeps the features of dev-dependencies enabled, so other crates are not checked again.
+    tally += clippy(&["--exclude=scifs-tests", "--bins", "--examples"])?;
     Ok(tally)
 }
 
@@ -100,7 +103,8 @@ fn verbs(scale: Scale) -> Result<Tally, Error> {
     let filter = ["verbs::rdma", "--include-ignored", "--test-threads=1"];
     let mut tally = count(in_guest(scale, &[]).arg(unit_test_binary("scios")?).args(filter))?;
     let (mut reliable, mut lossy) = (in_guest(scale, &[]), in_guest(scale, &["--wire", "veth"]));
-    reliable.arg(&suite).arg("rdma");
+    // The lossy run covers ordering and one-sided operations, so the sample here is memory protection.
+    reliable.arg(&suite).args(["rdma", scale.pick("is_denied", "")]);
     lossy.arg(&suite).args(["rdma", "--loss", "5"]);
     // Each of these guests has one CPU.
     tally += concurrently(&mut [reliable, lossy], count)?;
