@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::cargo::build_release;
+use crate::cargo::build_products;
 use crate::error::Error;
 use crate::setup::{self, Capability};
 use crate::{guest, paths};
@@ -60,7 +60,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if wanted.iter().any(|(benchmark, fabric)| *benchmark != Benchmark::Fabric && *fabric == Fabric::Tcp) {
         setup::ensure(&[Capability::Fuse])?;
     }
-    build_release(&["-pscifs-bench"])?;
+    build_products(&["--release", "-pscifs-bench"])?;
     let mut worst = 0;
     for (benchmark, fabric) in wanted {
         worst = worst.max(run_benchmark(command_of(*benchmark, *fabric), &options.arguments)?);

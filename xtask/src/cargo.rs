@@ -35,8 +35,8 @@ pub(crate) fn build(arguments: &[&str]) -> Result<(), Error> {
     Err(Error::Failed { command, status, stderr: "see the compiler's messages above".into() })
 }
 
-/// Builds the command, the client libraries and the Rust example in `target/release`.
-pub(crate) fn build_release(more: &[&str]) -> Result<(), Error> {
+/// Builds the command, the client libraries and the Rust example, passing `more` on to Cargo.
+pub(crate) fn build_products(more: &[&str]) -> Result<(), Error> {
     let packages = ["-pscifs", "-pscifs-c", "-pscifs-preload", "-pscifs-client"];
-    build(&[&["--release", "--lib", "--bins", "--examples"], &packages[..], more].concat())
+    build(&[&["--lib", "--bins", "--examples"], &packages[..], more].concat())
 }

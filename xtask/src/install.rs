@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cargo::build_release;
+use crate::cargo::build_products;
 use crate::error::{Context, Error, output_of};
 use crate::paths;
 use crate::setup::is_root;
@@ -53,7 +53,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         return remove(&prefix);
     }
     println!("Building scifs (a few minutes the first time) ...");
-    build_release(&[])?;
+    build_products(&["--release"])?;
     for (name, origin) in &FILES {
         let path = prefix.join(name);
         write_atomically(&path, &content(name, origin, &prefix)?, mode(name))?;

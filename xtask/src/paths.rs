@@ -34,7 +34,7 @@ pub(crate) fn remove_dir(dir: &Path) -> Result<(), Error> {
     }
 }
 
-/// Returns the directory of the executables that the tests run.
+/// Returns the directory of the executables that the tests and the demo run.
 pub(crate) fn debug() -> PathBuf {
     target().join("debug")
 }

@@ -5,7 +5,7 @@ mod baseline;
 mod cluster;
 mod programs;
 
-use crate::cargo::build_release;
+use crate::cargo::build_products;
 use crate::error::Error;
 use crate::setup::{self, Capability};
 use cluster::Cluster;
@@ -23,7 +23,7 @@ const ROUNDS: u32 = 2_000;
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     setup::ensure(&[Capability::Fuse, Capability::Languages])?;
     println!("Building scifs and the examples (a few minutes the first time) ...");
-    build_release(&[])?;
+    build_products(&[])?;
     let programs = programs::build()?;
 
     println!("\nStarting a three-node cluster on this machine, with one mount per node:");
@@ -51,6 +51,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let migration_us = programs.pingpong(&cluster, ROUNDS)?;
     println!("  {migration_us:>7.1} µs  dirty-page migration between n1 and n2 through FUSE");
     println!("  {baseline_us:>7.1} µs  baseline: fetching a page over raw loopback TCP");
+    println!("This is a development build; `cargo xtask bench` measures a release.");
 
     if options.keep {
         return Ok(cluster.keep());

@@ -26,7 +26,7 @@ pub(super) fn build() -> Result<Programs, Error> {
             (programs.source(&format!("{name}.c")), programs.program(&format!("{name}-c")));
         output_of(Command::new("cc").arg("-O2").arg("-o").args([program, source]))?;
     }
-    let (include, libraries) = (paths::workspace().join("client/include"), paths::target().join("release"));
+    let (include, libraries) = (paths::workspace().join("client/include"), paths::debug());
     let (source, program) = (programs.source("libscifs/board.c"), programs.program("board-c"));
     let mut board = Command::new("cc");
     board
@@ -73,11 +73,11 @@ impl Programs {
     pub(super) fn board(&self, cluster: &Cluster) -> Result<(), Error> {
         let mut python = Command::new("python3");
         python.arg(self.source("libscifs/board.py"));
-        python.env("LIBSCIFS", paths::target().join("release/libscifs.so"));
+        python.env("LIBSCIFS", paths::debug().join("libscifs.so"));
         let processes = [
             (Command::new(self.program("board-c")), "C on n1"),
             (python, "Python on n2"),
-            (Command::new(paths::target().join("release/examples/board")), "Rust on n3"),
+            (Command::new(paths::debug().join("examples/board")), "Rust on n3"),
         ];
         let count = processes.len().to_string();
         let mut running = Vec::new();
