@@ -26,12 +26,17 @@ pub(crate) fn cargo_tool(program: impl AsRef<OsStr>, arguments: &[&str]) -> Comm
 
 /// Runs `cargo build` with its own progress display.
 pub(crate) fn build(arguments: &[&str]) -> Result<(), Error> {
-    let status = cargo(&["build"]).args(arguments).status();
-    let status = status.map_err(|source| Error::Spawn { program: "cargo".into(), source })?;
+    run_build(cargo(&["build"]).args(arguments))
+}
+
+/// Runs a prepared `cargo build` command.
+pub(crate) fn run_build(build: &mut Command) -> Result<(), Error> {
+    let status = build.status().map_err(|source| Error::Spawn { program: "cargo".into(), source })?;
     if status.success() {
         return Ok(());
     }
-    let command = format!("cargo build {}", arguments.join(" "));
+    let arguments: Vec<_> = build.get_args().map(OsStr::to_string_lossy).collect();
+    let command = format!("cargo {}", arguments.join(" "));
     Err(Error::Failed { command, status, stderr: "see the compiler's messages above".into() })
 }
 

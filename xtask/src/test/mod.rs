@@ -35,8 +35,12 @@ impl Scale {
         if self.full { full } else { quick }
     }
 
-    /// Passes the scale on to tests that call `scios::sample_size`.
+    /// Passes the scale on to Cargo, and to tests that call `scios::sample_size`. A full run uses optimized
+    /// code: it repays the longer build, and the fairness thresholds describe a production daemon.
     fn export(self, command: &mut Command) -> &mut Command {
+        if self.full {
+            command.env("CARGO_PROFILE_DEV_OPT_LEVEL", "3").env("CARGO_INCREMENTAL", "0");
+        }
         command.env("SCIFS_FULL", self.pick("0", "1"))
     }
 }
@@ -67,17 +71,18 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         }
         return Ok(0);
     }
+    let scale = Scale { full: options.full };
     let chosen = choose(&options.steps)?;
     let (mut total, mut failed_steps, mut built) = (Tally::default(), Vec::new(), false);
     for (index, step) in chosen.iter().enumerate() {
         if step.needs_build && !built {
             println!("\n=== building the workspace");
-            steps::build()?;
+            steps::build(scale)?;
             built = true;
         }
         println!("\n=== {} ({} of {}): {}", step.name, index + 1, chosen.len(), step.about);
         let start = Instant::now();
-        let tally = (step.run)(Scale { full: options.full }).unwrap_or_else(|error| {
+        let tally = (step.run)(scale).unwrap_or_else(|error| {
             crate::report(&error);
             Tally::failure(error.to_string())
         });

@@ -27,9 +27,10 @@ pub(super) const ALL: &[Step] = &[
 ];
 
 /// Builds everything at once. Selecting single packages would change feature sets and compile crates again.
-pub(super) fn build() -> Result<(), Error> {
+pub(super) fn build(scale: Scale) -> Result<(), Error> {
     setup::ensure(&[Capability::Fuse, Capability::Languages])?;
-    crate::cargo::build(&["--workspace", "--lib", "--bins", "--examples", "--tests"])
+    let mut build = cargo(&["build", "--workspace", "--lib", "--bins", "--examples", "--tests"]);
+    crate::cargo::run_build(scale.export(&mut build))
 }
 
 fn format(_: Scale) -> Result<Tally, Error> {
@@ -62,7 +63,7 @@ fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
 
 fn host(scale: Scale) -> Result<Tally, Error> {
     let mut tally = nextest(scale, &[])?;
-    tally += count(&mut cargo(&["test", "--quiet", "--workspace", "--doc"]))?;
+    tally += count(scale.export(&mut cargo(&["test", "--quiet", "--workspace", "--doc"])))?;
     Ok(tally)
 }
 
@@ -101,7 +102,7 @@ fn rxe(scale: Scale) -> Result<Tally, Error> {
 fn verbs(scale: Scale) -> Result<Tally, Error> {
     let suite = paths::debug().join("conformance");
     let filter = ["verbs::rdma", "--include-ignored", "--test-threads=1"];
-    let mut tally = count(in_guest(scale, &[]).arg(unit_test_binary("scios")?).args(filter))?;
+    let mut tally = count(in_guest(scale, &[]).arg(unit_test_binary(scale, "scios")?).args(filter))?;
     let (mut reliable, mut lossy) = (in_guest(scale, &[]), in_guest(scale, &["--wire", "veth"]));
     // The lossy run covers ordering and one-sided operations, so the sample here is memory protection.
     reliable.arg(&suite).args(["rdma", scale.pick("is_denied", "")]);
@@ -121,9 +122,9 @@ fn guest_mounts(scale: Scale) -> Result<Tally, Error> {
 }
 
 /// Returns the path of the executable that contains a library's unit tests.
-fn unit_test_binary(package: &str) -> Result<String, Error> {
+fn unit_test_binary(scale: Scale, package: &str) -> Result<String, Error> {
     let list = ["nextest", "list", "--workspace", "--list-type=binaries-only", "--message-format=json"];
-    let output = output_of(&mut cargo_tool(NEXTEST.ensure()?, &list))?;
+    let output = output_of(scale.export(&mut cargo_tool(NEXTEST.ensure()?, &list)))?;
     let list: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let path = list["rust-binaries"][package]["binary-path"].as_str().map(str::to_owned);
     path.ok_or_else(|| Error::Usage(format!("nextest lists no unit tests for {package}")))
