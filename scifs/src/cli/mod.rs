@@ -2,6 +2,7 @@
 //!
 //! Every failure is reported as one line on stderr and an [`Exit`] code.
 
+mod check;
 mod completions;
 mod create;
 mod dev;
@@ -50,6 +51,7 @@ enum Command {
     Umount(umount::Args),
     Status(query::StatusArgs),
     Stat(stat::Args),
+    Check(check::Args),
     Create(create::Args),
     Exec(exec::Args),
     Ping(query::PingArgs),
@@ -91,6 +93,7 @@ pub fn run() -> Exit {
         Some(Command::Umount(args)) => umount::run(&args),
         Some(Command::Status(args)) => query::status(&args),
         Some(Command::Stat(args)) => stat::run(&args),
+        Some(Command::Check(args)) => check::run(&args),
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Ping(args)) => query::ping(&args),

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::supervisor::{RunningNode, Supervisor, node_config};
 use super::{CliError, help};
-use crate::daemon::Donor;
 use crate::daemon::notify;
+use crate::daemon::{DamageDetail, DamageReport, Donor};
 use crate::options::Options;
 use scios::node::Node;
 
@@ -32,6 +32,10 @@ pub(super) struct Args {
 impl RunningNode for Donor {
     fn node(&self) -> &Node {
         Donor::node(self)
+    }
+
+    fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
+        Donor::damage(self, detail)
     }
 
     fn mount_status(&self) -> Option<Value> {

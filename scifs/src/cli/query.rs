@@ -28,7 +28,12 @@ pub(super) struct PingArgs {
 }
 
 pub(super) fn status(args: &StatusArgs) -> Result<(), CliError> {
-    let response = request_node(args.node.as_deref(), "status")?;
+    let mut response = request_node(args.node.as_deref(), "status")?;
+    // This request involves the other members. It fails while the node is rejoining, leaving the keys null.
+    let damage = request_node(args.node.as_deref(), "unavailable").unwrap_or_default();
+    for key in ["unavailable_pages", "silent"] {
+        response[key] = damage[key].clone();
+    }
     print(&if args.json { format!("{response:#}") } else { show::status(&response) });
     Ok(())
 }

@@ -54,6 +54,7 @@ pub(super) fn status(status: &Value) -> String {
         optional_bytes(&status["used_bytes"]),
         optional_bytes(&memory["free_bytes"]),
     );
+    unavailable_pages(status, &mut text);
     mount(&status["mount"], &mut text);
     requests(&status["metrics"], &mut text);
     let _ = writeln!(
@@ -80,6 +81,20 @@ pub(super) fn status(status: &Value) -> String {
         );
     }
     text
+}
+
+fn unavailable_pages(status: &Value, text: &mut String) {
+    let pages = status["unavailable_pages"].as_u64();
+    let _ = write!(text, "unavailable pages {}", pages.map_or_else(|| "?".into(), |pages| pages.to_string()));
+    let silent: Vec<_> = status["silent"].as_array().into_iter().flatten().map(optional_str).collect();
+    if !silent.is_empty() {
+        let _ = write!(text, " or more (no answer from {})", silent.join(", "));
+    }
+    if pages.is_some_and(|pages| pages > 0) {
+        let mountpoint = status["mount"]["mountpoint"].as_str().unwrap_or("MOUNTPOINT");
+        let _ = write!(text, "; list the damaged files with: scifs check {mountpoint}");
+    }
+    text.push('\n');
 }
 
 fn mount(mount: &Value, text: &mut String) {

@@ -83,6 +83,9 @@ fn read_info(path: &Path) -> Result<Value, StatError> {
             }
         }
     }
+    if let Some(pages) = info.get("stats").map(|stats| stats["unavailable_pages"].clone()) {
+        info.insert("unavailable_pages".into(), pages);
+    }
     Ok(Value::Object(info))
 }
 

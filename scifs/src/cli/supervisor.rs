@@ -13,9 +13,9 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
 use super::CliError;
-use crate::daemon::LeaveOutcome;
 use crate::daemon::control::{self, Server};
 use crate::daemon::metrics_http::MetricsServer;
+use crate::daemon::{DamageDetail, DamageReport, LeaveOutcome};
 use crate::exit::Exit;
 use crate::options::{HostPort, Options};
 use scios::auth::Secret;
@@ -24,6 +24,7 @@ use scios::node::{Node, NodeConfig};
 /// A running node, with or without a mount.
 pub(super) trait RunningNode: Send + Sync {
     fn node(&self) -> &Node;
+    fn damage(&self, detail: DamageDetail) -> Option<DamageReport>;
     /// Returns the status of the mount, if there is one.
     fn mount_status(&self) -> Option<Value>;
 }
@@ -166,6 +167,8 @@ fn request_handler(
         let running = running.upgrade()?;
         Some(match request {
             "status" => status_json(&*running),
+            "unavailable" => damage_json(running.damage(DamageDetail::Count)),
+            "check" => damage_json(running.damage(DamageDetail::Ranges)),
             "ping" => {
                 let incarnation = running.node().incarnation();
                 json!({ "round_trips": incarnation.pinger().ping_all(&incarnation) })
@@ -203,6 +206,11 @@ fn status_json(running: &dyn RunningNode) -> Value {
         fields.insert("metrics".into(), metrics);
     }
     status
+}
+
+fn damage_json(report: Option<DamageReport>) -> Value {
+    let error = || json!({ "error": "it is rejoining its cluster; retry shortly or use another node" });
+    report.map_or_else(error, |report| json!(report))
 }
 
 pub(super) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {

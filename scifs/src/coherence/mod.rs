@@ -34,6 +34,7 @@ mod rebuild;
 mod recovery;
 mod registry;
 mod strict;
+mod unavailable;
 
 pub use copyset::CopySet;
 pub use effects::Effects;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use scios::node::{Node, NodeConfig};
 
 use super::StartError;
+use super::damage::{DamageDetail, DamageReport};
 use super::hooks::DaemonHooks;
 use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, Session};
 use crate::namespace::{Consistency, RootAttrs, Time};
@@ -94,6 +95,11 @@ impl Donor {
         let service =
             self.hooks.service().ok_or_else(|| StartError::Services("service not started".into()))?;
         Ok(service.mount(mountpoint, kernel_options, self.node.registry())?)
+    }
+
+    /// Asks all members for their unavailable pages. Returns `None` while this node is rejoining.
+    pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
+        Some(DamageReport::collect(&*self.hooks.service()?.backend()?, detail))
     }
 
     pub(super) fn fuse_status(&self) -> FuseStatus {

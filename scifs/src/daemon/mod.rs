@@ -2,6 +2,7 @@
 
 mod cluster_link;
 pub mod control;
+mod damage;
 mod donor;
 mod hooks;
 mod incarnation;
@@ -19,6 +20,7 @@ use thiserror::Error;
 use crate::fuse::{FuseStatus, KernelMountOptions, MountError, Session};
 use crate::namespace::Consistency;
 
+pub use damage::{DamageDetail, DamageReport};
 pub use donor::{Donor, LeaveOutcome};
 
 /// The configuration of a mounted node.
@@ -78,6 +80,10 @@ impl Mount {
 
     pub fn node(&self) -> &Arc<Node> {
         self.donor.node()
+    }
+
+    pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
+        self.donor.damage(detail)
     }
 
     pub fn mountpoint(&self) -> &Path {

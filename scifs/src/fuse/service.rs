@@ -147,6 +147,11 @@ impl FuseService {
         }
     }
 
+    /// Returns the services of the active incarnation, or `None` while the node is rejoining.
+    pub fn backend(&self) -> Option<Arc<Backend>> {
+        self.state.backends.current().ok()
+    }
+
     pub fn status(&self) -> FuseStatus {
         let waiting = self.state.backends.current().and_then(|backend| Ok(backend.futexes()?.waiting()));
         FuseStatus {

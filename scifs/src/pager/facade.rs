@@ -21,12 +21,13 @@ use super::membership::{Gate, Handover, Lifecycle, StallWatchdog};
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::{Metrics, PageCounts};
 use super::net::{Peers, wire};
-use super::query::{self, FileStat, Seeker};
+use super::query::{self, Damage, DirectoryScan, FileStat, Seeker};
 use super::reclaim::Reclaimer;
 use super::request::{CacheFault, FaultRange, MapGrant, PendingWrite, ProcessFault};
 use super::service::PagerService;
 use super::shard::{ShardEnv, Shards};
 use crate::coherence::{Config, MemberNo, Mode, Strict};
+use crate::namespace::FileInfo;
 
 pub struct PagerConfig {
     pub rpc: Arc<Rpc>,
@@ -342,6 +343,17 @@ impl Pager {
     /// Returns each member's page counts for a file, or `None` if it did not reply in time. Blocks.
     pub fn stat(&self, file: &File) -> Vec<(NodeId, Option<FileStat>)> {
         query::residency(self.dispatcher.shards(), &self.peers, file)
+    }
+
+    /// Finds the unavailable pages of one file or of all files, ignoring those for which `file_info` returns
+    /// `None`. Blocks, and gives up on a member that does not reply within `timeout`.
+    pub fn damage(
+        &self,
+        only: Option<u64>,
+        timeout: Duration,
+        file_info: impl Fn(u64) -> Option<FileInfo>,
+    ) -> Damage {
+        query::damage(DirectoryScan::new(self.dispatcher.shards(), &self.peers, timeout), only, file_info)
     }
 
     /// Returns the first page in `page..=last` that holds data. Blocks.

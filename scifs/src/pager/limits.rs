@@ -64,6 +64,20 @@ pub(super) const LONG_READ_BYTES: usize = 128 << 10;
 pub(super) const BUFFER_BYTES: RangeInclusive<usize> = 64 << 10..=1 << 20;
 pub(super) const POOLED_BUFFERS_MAX: usize = 8;
 
+/// The time limit for all replies to a query.
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The delay before a query is repeated because a member was not yet connected or was recovering.
+pub(super) const QUERY_RETRY_DELAY: Duration = Duration::from_millis(5);
+
+/// Page ranges in one directory query.
+pub(super) const SCAN_RANGES_MAX: usize = 4096;
+
+/// The pages and runs that a directory query collects in one pass over a shard, which occupies a receive
+/// thread. The requester asks again for the rest.
+pub(super) const SCAN_PAGES_MAX: usize = 8192;
+pub(super) const SCAN_RUNS_MAX: usize = 256;
+
 /// The largest readahead window.
 pub(super) const READAHEAD_PAGES_MAX: u32 = 512;
 

@@ -12,7 +12,7 @@ use super::host::Membership;
 use super::membership::{Lifecycle, StallWatchdog};
 use super::net::Peers;
 use super::net::wire::{self, FlushAcks};
-use super::query::{DataQuery, ResidencyQuery};
+use super::query::{DirectoryQuery, ResidencyQuery};
 use super::reclaim::Reclaimer;
 use super::shard::shard_of;
 use crate::coherence::Message;
@@ -70,7 +70,7 @@ impl Service for PagerService {
             ResidencyQuery::KIND => {
                 respond(&message, responder, |query: &ResidencyQuery| query.evaluate(shards))
             }
-            _ => respond(&message, responder, |query: &DataQuery| query.evaluate(shards)),
+            _ => respond(&message, responder, |query: &DirectoryQuery| query.evaluate(shards)),
         }
     }
 

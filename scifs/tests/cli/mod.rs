@@ -1,6 +1,7 @@
 //! End-to-end tests of the `scifs` command, using real processes and mounts.
 
 mod bad_input;
+mod check;
 mod dev;
 mod exec;
 mod files;

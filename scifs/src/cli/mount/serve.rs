@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::{Plan, guard::Guard};
 use crate::cli::CliError;
 use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
-use crate::daemon::Mount;
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::notify;
+use crate::daemon::{DamageDetail, DamageReport, Mount};
 use scios::node::Node;
 
 /// How long to wait for open files to be closed after detaching the mount.
@@ -19,6 +19,10 @@ const UNMOUNT_WAIT: Duration = Duration::from_secs(5);
 impl RunningNode for Mount {
     fn node(&self) -> &Node {
         Mount::node(self)
+    }
+
+    fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
+        Mount::damage(self, detail)
     }
 
     fn mount_status(&self) -> Option<Value> {

@@ -1,6 +1,7 @@
 //! Extended attributes. The `user.scifs.` attributes expose a file's address, consistency and placement.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use nix::libc::{XATTR_CREATE, XATTR_REPLACE};
 use rustix::io::Errno;
@@ -43,10 +44,13 @@ pub(crate) fn get(backend: &Backend, inode: Inode, name: Vec<u8>) -> Result<Vec<
 /// Limits per-node lists to keep the value well below XATTR_SIZE_MAX. Totals still cover all nodes.
 const NODES_SHOWN_MAX: usize = 128;
 
+/// How long to wait for a member's unavailable pages.
+const DAMAGE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Collects residency statistics from all members.
 fn stats(backend: &Backend, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errno> {
     // This also checks that the inode is a regular file.
-    let (file, _) = backend.refresh(inode)?;
+    let (file, info) = backend.refresh(inode)?;
     if name == REPLICAS {
         // Pages are not replicated.
         return Ok(b"1".to_vec());
@@ -54,8 +58,14 @@ fn stats(backend: &Backend, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errno>
     let view = backend.cluster.view();
     let name_of = |node| view.member(node).map_or_else(|| "?".into(), |member| member.name.clone());
     let by_node = backend.pager.stat(&file).into_iter().map(|(node, stat)| (name_of(node), stat));
-    let by_node: BTreeMap<String, Option<FileStat>> = by_node.collect();
-    let value = if name == HOME { homes(&by_node) } else { pages(&by_node) };
+    let mut by_node: BTreeMap<String, Option<FileStat>> = by_node.collect();
+    if name == HOME {
+        return Ok(homes(&by_node).to_string().into());
+    }
+    let damage = backend.pager.damage(Some(inode), DAMAGE_TIMEOUT, |_| Some(info.clone()));
+    by_node.extend(damage.silent.iter().map(|node| (name_of(*node), None)));
+    let mut value = pages(&by_node);
+    value["unavailable_pages"] = damage.pages().into();
     Ok(value.to_string().into())
 }
 

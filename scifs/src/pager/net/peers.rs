@@ -19,13 +19,7 @@ use scios::{Nanos, NodeId};
 use super::link::{Link, OutgoingMessage};
 use crate::coherence::MemberNo;
 use crate::pager::host::NodeView;
-use crate::pager::limits::REDIAL_INTERVAL;
-
-/// The time limit for all replies to a query.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Members connect on demand, so a query may have to be retried after this delay.
-const QUERY_RETRY_DELAY: Duration = Duration::from_millis(5);
+use crate::pager::limits::{QUERY_RETRY_DELAY, QUERY_TIMEOUT, REDIAL_INTERVAL};
 
 pub(crate) struct Peers {
     rpc: Arc<Rpc>,
@@ -153,7 +147,20 @@ impl Peers {
     where
         R::Reply: Send + 'static,
     {
-        let deadline = Instant::now() + QUERY_TIMEOUT;
+        self.query(request, &[], QUERY_TIMEOUT)
+    }
+
+    /// Works like `query_all`, but omits the members in `skip`.
+    pub(crate) fn query<R: Request>(
+        &self,
+        request: &R,
+        skip: &[NodeId],
+        timeout: Duration,
+    ) -> Vec<(NodeId, Option<R::Reply>)>
+    where
+        R::Reply: Send + 'static,
+    {
+        let deadline = Instant::now() + timeout;
         let (sender, receiver) = crossbeam_channel::unbounded();
         let call = |node: NodeId| {
             let sender = sender.clone();
@@ -163,7 +170,8 @@ impl Peers {
                 let _ = sender.send((node, reply.map(|reply| reply.message)));
             });
         };
-        let mut replies: Vec<_> = self.roster().others().map(|node| (node, None)).collect();
+        let mut replies: Vec<_> =
+            self.roster().others().filter(|node| !skip.contains(node)).map(|node| (node, None)).collect();
         let mut pending = replies.len();
         replies.iter().for_each(|(node, _)| call(*node));
         while pending > 0 {
@@ -182,7 +190,7 @@ impl Peers {
                 }
                 Err(error) => {
                     pending -= 1;
-                    tracing::warn!(%node, %error, "page query failed");
+                    tracing::debug!(%node, %error, "page query failed");
                 }
             }
         }

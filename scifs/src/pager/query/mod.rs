@@ -1,8 +1,13 @@
 //! Read-only queries that combine the state of all members.
 
+mod damage;
+mod directory;
 mod residency;
 mod seek;
 
+pub use damage::Damage;
+pub(super) use damage::damage;
+pub(super) use directory::{DirectoryQuery, DirectoryScan};
 pub use residency::FileStat;
 pub(super) use residency::{ResidencyQuery, residency};
-pub(super) use seek::{DataQuery, Seeker};
+pub(super) use seek::Seeker;

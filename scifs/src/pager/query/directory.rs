@@ -1,0 +1,271 @@
+//! Scans the page directories of all members. No page moves, and each request does a bounded amount of work.
+
+use std::iter::successors;
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use scios::NodeId;
+use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
+
+use crate::coherence::{Engine, Holders, PageId, SegmentId};
+use crate::pager::limits::{QUERY_RETRY_DELAY, SCAN_PAGES_MAX, SCAN_RANGES_MAX, SCAN_RUNS_MAX, SHARDS};
+use crate::pager::net::Peers;
+use crate::pager::shard::{Shards, shard_of};
+
+pub(super) type Pages = RangeInclusive<PageId>;
+
+/// `Filter::Data` makes two passes over each shard.
+const REPLY_RUNS_MAX: usize = 2 * SHARDS * SCAN_RUNS_MAX;
+
+const LAST_PAGE: PageId = PageId { segment: SegmentId(u64::MAX), index: u32::MAX };
+
+/// Selects the pages that a scan returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Filter {
+    /// Pages that are not known to be holes, which includes the unavailable ones.
+    Data = 0,
+    Unavailable = 1,
+    /// At least one unavailable page of each segment that has any.
+    DamagedSegments = 2,
+}
+
+/// Asks a member for the matching pages whose home it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DirectoryQuery {
+    filter: Filter,
+    /// Disjoint ranges in ascending order.
+    ranges: Vec<Pages>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DirectoryReply {
+    epoch: u64,
+    /// Whether the whole directory was accurate for `epoch`. During recovery it lacks entries.
+    settled: bool,
+    /// The last page that the reply covers.
+    complete_to: PageId,
+    runs: Vec<Pages>,
+}
+
+/// A sequence of queries to all members. A member that misses one deadline is not asked again.
+pub(crate) struct DirectoryScan<'a> {
+    shards: &'a Shards,
+    peers: &'a Peers,
+    timeout: Duration,
+    silent: Vec<NodeId>,
+}
+
+impl<'a> DirectoryScan<'a> {
+    pub(crate) fn new(shards: &'a Shards, peers: &'a Peers, timeout: Duration) -> Self {
+        Self { shards, peers, timeout, silent: Vec::new() }
+    }
+
+    /// Returns the members whose pages are missing from the results.
+    pub(super) fn silent(&self) -> &[NodeId] {
+        &self.silent
+    }
+
+    /// Returns all matching runs within `ranges`, which must be disjoint and ascending. Blocks.
+    pub(super) fn all(&mut self, filter: Filter, ranges: &[Pages]) -> Vec<Pages> {
+        let mut all = Vec::new();
+        for mut ranges in ranges.chunks(SCAN_RANGES_MAX).map(<[Pages]>::to_vec) {
+            while !ranges.is_empty() {
+                let (runs, complete_to) = self.prefix(filter, ranges.clone());
+                all.extend(runs);
+                ranges.retain(|range| *range.end() > complete_to);
+                if let (Some(range), Some(next)) = (ranges.first_mut(), next_page(complete_to)) {
+                    *range = next.max(*range.start())..=*range.end();
+                }
+            }
+        }
+        all
+    }
+
+    /// Returns the first matching runs in ascending order, and the last page that they account for. Blocks.
+    pub(super) fn prefix(&mut self, filter: Filter, ranges: Vec<Pages>) -> (Vec<Pages>, PageId) {
+        let first = ranges.first().map_or(LAST_PAGE, |range| *range.start());
+        let replies = self.settled_replies(&DirectoryQuery { filter, ranges });
+        let complete_to = replies.iter().map(|reply| reply.complete_to).min().unwrap_or(LAST_PAGE).max(first);
+        let runs = replies.into_iter().flat_map(|reply| reply.runs);
+        let clipped = runs.map(|run| first.max(*run.start())..=complete_to.min(*run.end()));
+        let mut runs: Vec<_> = clipped.filter(|run| !run.is_empty()).collect();
+        runs.sort_unstable_by_key(|run| *run.start());
+        (runs, complete_to)
+    }
+
+    /// Repeats a query until all replies describe the current epoch. Extents change homes between epochs, so
+    /// a mix of replies could omit some.
+    fn settled_replies(&mut self, query: &DirectoryQuery) -> Vec<DirectoryReply> {
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            let local = (self.peers.local_id(), Some(query.evaluate(self.shards)));
+            let mut replies = self.peers.query(query, &self.silent, self.timeout);
+            replies.extend(Some(local).filter(|(node, _)| !self.silent.contains(node)));
+            let epoch = self.peers.epoch();
+            let (settled, missing): (Vec<_>, Vec<_>) = replies.into_iter().partition(|(_, reply)| {
+                reply.as_ref().is_some_and(|reply| reply.settled && reply.epoch == epoch)
+            });
+            if missing.is_empty() || Instant::now() >= deadline {
+                self.silent.extend(missing.into_iter().map(|(node, _)| node));
+                return settled.into_iter().filter_map(|(_, reply)| reply).collect();
+            }
+            std::thread::sleep(QUERY_RETRY_DELAY);
+        }
+    }
+}
+
+impl DirectoryQuery {
+    /// Computes this node's reply.
+    pub(crate) fn evaluate(&self, shards: &Shards) -> DirectoryReply {
+        let epoch = shards.inspect(0, |engine| engine.epoch().0).unwrap_or_default();
+        let mut reply = DirectoryReply { epoch, settled: false, complete_to: LAST_PAGE, runs: Vec::new() };
+        let mut by_shard = vec![Vec::new(); SHARDS];
+        for range in &self.ranges {
+            if range.start().extent() == range.end().extent() {
+                by_shard[shard_of(*range.start())].push(range.clone());
+            } else {
+                by_shard.iter_mut().for_each(|ranges| ranges.push(range.clone()));
+            }
+        }
+        reply.settled = by_shard.iter().enumerate().all(|(index, ranges)| {
+            let scan = |engine: &Engine| {
+                let settled = engine.epoch().0 == epoch && !engine.recovering();
+                settled.then(|| reply.scan(engine, self.filter, ranges))
+            };
+            shards.inspect(index, scan).flatten().is_some()
+        });
+        reply
+    }
+}
+
+impl DirectoryReply {
+    fn scan(&mut self, engine: &Engine, filter: Filter, ranges: &[Pages]) {
+        let ranges = || ranges.iter().cloned();
+        if filter == Filter::DamagedSegments {
+            return self.add(ranges().flat_map(|range| first_unavailable_per_segment(engine, range)));
+        }
+        self.add(ranges().flat_map(|range| engine.unavailable_in(range)));
+        if filter == Filter::Data {
+            let homes = ranges().flat_map(|range| engine.homes_in(range));
+            self.add(homes.filter(|home| *home.holders != Holders::Untouched).map(|home| home.page));
+        }
+    }
+
+    /// Appends ascending pages as runs. Lowers `complete_to` if they exceed the limits of one pass.
+    fn add(&mut self, pages: impl Iterator<Item = PageId>) {
+        let (mut runs, complete_to) = (Vec::<Pages>::new(), self.complete_to);
+        for (count, page) in (1..).zip(pages.take_while(|page| *page <= complete_to)) {
+            match runs.last_mut() {
+                Some(run) if run.end().offset_in_extent(1) == Some(page) => *run = *run.start()..=page,
+                _ => runs.push(page..=page),
+            }
+            if count == SCAN_PAGES_MAX || runs.len() == SCAN_RUNS_MAX {
+                self.complete_to = page;
+                break;
+            }
+        }
+        self.runs.extend(runs);
+    }
+}
+
+fn first_unavailable_per_segment(engine: &Engine, range: Pages) -> impl Iterator<Item = PageId> {
+    let last = *range.end();
+    successors(engine.unavailable_in(range).next(), move |page| {
+        let first = next_page(PageId { index: u32::MAX, ..*page }).filter(|first| *first <= last)?;
+        engine.unavailable_in(first..=last).next()
+    })
+}
+
+fn next_page(page: PageId) -> Option<PageId> {
+    let (index, carry) = page.index.overflowing_add(1);
+    Some(PageId { segment: SegmentId(page.segment.0.checked_add(carry.into())?), index })
+}
+
+impl Request for DirectoryQuery {
+    type Reply = DirectoryReply;
+    const IDEMPOTENT: bool = true;
+}
+
+impl Message for DirectoryQuery {
+    const KIND: u16 = 257;
+    const FENCED: bool = false;
+
+    fn encode(&self, to: &mut Writer) {
+        to.u8(self.filter as u8);
+        to.list("page ranges", &self.ranges, SCAN_RANGES_MAX, encode_range);
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let filter = match from.u8()? {
+            0 => Filter::Data,
+            1 => Filter::Unavailable,
+            2 => Filter::DamagedSegments,
+            value => return Err(DecodeError::Invalid { what: "directory filter", value: value.into() }),
+        };
+        Ok(Self { filter, ranges: from.list("page ranges", SCAN_RANGES_MAX, decode_range)? })
+    }
+}
+
+impl Message for DirectoryReply {
+    const KIND: u16 = 258;
+    const FENCED: bool = false;
+
+    fn encode(&self, to: &mut Writer) {
+        to.u64(self.epoch);
+        to.bool(self.settled);
+        encode_page(to, self.complete_to);
+        to.list("page runs", &self.runs, REPLY_RUNS_MAX, encode_range);
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            epoch: from.u64()?,
+            settled: from.bool()?,
+            complete_to: decode_page(from)?,
+            runs: from.list("page runs", REPLY_RUNS_MAX, decode_range)?,
+        })
+    }
+}
+
+fn encode_page(to: &mut Writer, page: PageId) {
+    to.u64(page.segment.0);
+    to.u32(page.index);
+}
+
+fn decode_page(from: &mut Reader<'_>) -> Result<PageId, DecodeError> {
+    Ok(PageId { segment: SegmentId(from.u64()?), index: from.u32()? })
+}
+
+fn encode_range(to: &mut Writer, range: &Pages) {
+    encode_page(to, *range.start());
+    encode_page(to, *range.end());
+}
+
+fn decode_range(from: &mut Reader<'_>) -> Result<Pages, DecodeError> {
+    let range = decode_page(from)?..=decode_page(from)?;
+    if range.is_empty() {
+        return Err(DecodeError::Invalid { what: "end of page range", value: range.end().index.into() });
+    }
+    Ok(range)
+}
+
+#[cfg(test)]
+mod tests {
+    use scios::rpc::codec::decode;
+
+    use super::*;
+
+    #[test]
+    fn query_has_the_documented_format_and_rejects_invalid_fields() {
+        let page = |index| PageId { segment: SegmentId(7), index };
+        let query = DirectoryQuery { filter: Filter::Unavailable, ranges: vec![page(2)..=page(3)] };
+        let bytes = [1, 1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
+        assert_eq!(decode::<DirectoryQuery>(&bytes).unwrap(), query);
+        // An unknown filter, and a range that starts after its end.
+        for position in [0, 13] {
+            let mut invalid = bytes;
+            invalid[position] = 9;
+            assert!(decode::<DirectoryQuery>(&invalid).is_err());
+        }
+    }
+}
