@@ -113,17 +113,18 @@ pub(crate) fn run_worker(options: &Options) -> Result<(), ClusterError> {
     let daemons = daemons(dir.path());
     serve_until_eof(&[&mounts[..], &daemons].concat());
     daemons.iter().filter_map(|pid| pid.parse().ok()).for_each(stop_daemon);
-    run(scifs, &["dev", "down", &path])
+    run(scifs, &["dev", "down", &path]).map(drop)
 }
 
-fn run(scifs: &Path, arguments: &[&str]) -> Result<(), ClusterError> {
+/// Runs `scifs` and returns its standard output.
+pub(crate) fn run(scifs: &Path, arguments: &[&str]) -> Result<Vec<u8>, ClusterError> {
     let output = Command::new(scifs)
         .args(arguments)
         .stdin(Stdio::null())
         .output()
         .map_err(|source| ClusterError::Scifs { path: scifs.into(), source })?;
     if output.status.success() {
-        return Ok(());
+        return Ok(output.stdout);
     }
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     Err(ClusterError::Failed { command: arguments.join(" "), stderr })

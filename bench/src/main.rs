@@ -4,6 +4,7 @@ mod cluster;
 mod comparison;
 mod fabric;
 mod mapped;
+mod membership;
 mod mode;
 mod mount;
 mod report;
@@ -31,6 +32,8 @@ enum Command {
     Mount(mount::Options),
     /// Compare the fast path with a minimal userfaultfd program: faults, migrations and upgrades.
     Vm(vm::Options),
+    /// Measure the longest stall of unrelated I/O while an empty node joins and leaves.
+    Membership(membership::Options),
     /// Internal: the server of the fabric benchmark.
     #[command(hide = true)]
     Serve(fabric::ServeOptions),
@@ -55,6 +58,8 @@ enum Error {
     Cluster(#[from] cluster::ClusterError),
     #[error(transparent)]
     Vm(#[from] vm::VmBenchError),
+    #[error(transparent)]
+    Membership(#[from] membership::MembershipError),
 }
 
 fn main() -> ExitCode {
@@ -74,6 +79,7 @@ fn run(command: &Command) -> Result<ExitCode, Error> {
         Command::Serve(options) => fabric::serve(options)?,
         Command::MountWorker(options) => mount::worker(options)?,
         Command::Vm(options) => vm::compare(options)?,
+        Command::Membership(options) => membership::compare(options)?,
         Command::VmWorker(options) => vm::worker(options)?,
         Command::Cluster(options) => {
             cluster::run_worker(options)?;

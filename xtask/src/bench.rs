@@ -28,6 +28,8 @@ enum Benchmark {
     Mount,
     /// The fast path, compared with a minimal userfaultfd and TCP program
     Vm,
+    /// The longest stall of I/O while a node joins and leaves; holds 12 GiB unless given `-- --size SIZE`
+    Membership,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -37,12 +39,13 @@ enum Fabric {
 }
 
 /// All benchmarks, in the order they run.
-const BENCHMARKS: [(Benchmark, Fabric); 5] = [
+const BENCHMARKS: [(Benchmark, Fabric); 6] = [
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
     (Benchmark::Mount, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Rdma),
+    (Benchmark::Membership, Fabric::Tcp),
 ];
 
 /// Each of the two polling receive threads needs its own CPU.
@@ -55,7 +58,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     };
     let wanted: Vec<_> = BENCHMARKS.iter().filter(is_wanted).collect();
     if wanted.is_empty() {
-        return Err(Error::Usage("the mount benchmark supports only TCP; omit --fabric".into()));
+        return Err(Error::Usage("this benchmark supports only TCP; omit --fabric".into()));
     }
     if wanted.iter().any(|(benchmark, fabric)| *benchmark != Benchmark::Fabric && *fabric == Fabric::Tcp) {
         setup::ensure(&[Capability::Fuse])?;
@@ -77,6 +80,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
         Benchmark::Fabric => "fabric",
         Benchmark::Mount => "mount",
         Benchmark::Vm => "vm",
+        Benchmark::Membership => "membership",
     };
     match fabric {
         Fabric::Tcp => {
