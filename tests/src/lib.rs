@@ -1,5 +1,6 @@
 //! Simulators, checkers and fixtures for tests that span several crates.
 
+pub mod chaos;
 pub mod cluster;
 pub mod conformance;
 pub mod futex;

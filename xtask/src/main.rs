@@ -5,6 +5,7 @@
 mod apt;
 mod bench;
 mod cargo;
+mod chaos;
 mod demo;
 mod error;
 mod guest;
@@ -38,6 +39,8 @@ enum Command {
     Bench(bench::Options),
     /// Run all tests, or selected steps
     Test(test::Options),
+    /// Check that pauses, partitions, joins and leaves lose no data
+    Chaos(chaos::Options),
     /// Install the command, its manual page, completions and systemd units
     Install(install::Options),
     /// Install the Debian packages that the other commands need
@@ -50,6 +53,7 @@ fn main() -> ExitCode {
         Command::Demo(options) => demo::run(&options),
         Command::Bench(options) => bench::run(&options),
         Command::Test(options) => test::run(&options),
+        Command::Chaos(options) => chaos::run(&options),
         Command::Install(options) => install::run(&options),
         Command::Setup(options) => setup::run(&options),
     };

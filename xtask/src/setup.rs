@@ -22,12 +22,11 @@ pub(crate) enum Capability {
     Languages,
     /// Run third-party file system tests
     FileTests,
+    /// Run nodes in network namespaces
+    Namespaces,
 }
 
 impl Capability {
-    pub(crate) const ALL: [Capability; 5] =
-        [Capability::Guest, Capability::Rdma, Capability::Fuse, Capability::Languages, Capability::FileTests];
-
     fn packages(self) -> &'static [&'static str] {
         match self {
             Capability::Guest => &[
@@ -46,6 +45,7 @@ impl Capability {
             Capability::Fuse => &["fuse3"],
             Capability::Languages => &["gcc", "g++", "libc6-dev", "python3"],
             Capability::FileTests => &["fio"],
+            Capability::Namespaces => &["iproute2", "util-linux"],
         }
     }
 }
@@ -63,7 +63,7 @@ pub(crate) struct Options {
 /// `cargo xtask setup`
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let wanted: &[Capability] =
-        if options.capabilities.is_empty() { &Capability::ALL } else { &options.capabilities };
+        if options.capabilities.is_empty() { Capability::value_variants() } else { &options.capabilities };
     let missing = missing_packages(wanted)?;
     if options.dry_run && !missing.is_empty() {
         println!("setup: missing: {}", missing.join(" "));

@@ -16,6 +16,7 @@ pub(super) const ALL: &[Step] = &[
     Step::on_source("licences", "licences and sources of dependencies (cargo-deny)", licences),
     Step::on_build("host", "unit, model-checking, simulation and integration tests", host),
     Step::on_build("hostile", "stopping and killing nodes and processes", hostile),
+    Step::on_build("chaos", "pauses, partitions, joins and leaves under a checksummed workload", chaos),
     Step::on_build("posix", "pjdfstest, fsx and fio on mounts", posix::posix),
     Step::on_build("litmus", "litmus and stress tests on two and four nodes", mounts::litmus),
     Step::on_build("vm", "litmus and stress tests, fsx and kills on the fast path", vm::vm),
@@ -69,6 +70,14 @@ fn host(scale: Scale) -> Result<Tally, Error> {
 
 fn hostile(scale: Scale) -> Result<Tally, Error> {
     nextest(scale, &["--run-ignored=only", "--test-threads=1", "-E", "test(/^mount_hostile::/)"])
+}
+
+/// The quick run injects each kind of fault about once. A kill then shows that the test detects data loss.
+fn chaos(scale: Scale) -> Result<Tally, Error> {
+    let arguments = scale.pick(&["--faults=13", "--seed=1"][..], &["--faults=200"]);
+    let mut tally = count(crate::chaos::command()?.args(arguments))?;
+    tally += nextest(scale, &["--run-ignored=only", "-E", "test(/^chaos::/)"])?;
+    Ok(tally)
 }
 
 /// Runs the targets without coverage feedback. `scios/fuzz/README.md` explains real fuzzing.

@@ -1,0 +1,20 @@
+//! Injects pauses, partitions, joins and leaves into a cluster of real daemons, and checks that no data is
+//! lost. `docs/chaos.md` describes the faults and the rules. Each module uses only those listed after it:
+//!
+//! - `run`: chooses the faults, injects and heals them.
+//! - `workload`: the files, and the threads that access them on every node.
+//! - `oracle`: decides which results a read may return.
+//! - `client`: the processes that perform the accesses.
+//! - `cluster`, `network`: the daemons and their network namespaces.
+//! - `abort`: ends all waits after the first failure or a signal.
+
+mod abort;
+pub mod client;
+mod cluster;
+mod network;
+mod oracle;
+pub mod run;
+mod workload;
+
+/// Every error ends the run and is only printed.
+pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

@@ -1,0 +1,359 @@
+//! The coordinator. Each round injects one fault, heals it, waits for the cluster and verifies the files.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime};
+use std::{fmt, fs};
+
+use clap::{ValueEnum, value_parser};
+use indicatif::{ProgressBar, ProgressStyle};
+use rustix::process::Signal;
+use serde::Serialize;
+
+use super::Result;
+use super::abort::{Abort, POLL_INTERVAL};
+use super::client::Access;
+use super::cluster::{Cluster, Paths};
+use super::network::{self, Host};
+use super::workload::{Counts, Workload, within};
+use crate::cluster::Rng;
+
+/// How long the workload runs on the healthy cluster before each fault.
+const WARM_UP: Duration = Duration::from_millis(300);
+
+/// How long pages may remain unavailable after all nodes have rejoined, in failure timeouts.
+const RESTORE_TIMEOUTS: u32 = 5;
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Number of faults
+    #[arg(long, default_value_t = 200, value_parser = value_parser!(u64).range(1..))]
+    faults: u64,
+    /// Seed for the faults and the workload [default: random]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Initial number of nodes; joins and leaves vary it by one
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u8).range(3..=16))]
+    nodes: u8,
+    /// Failure timeout of the daemons, which also scales the faults; raise it on a busy machine
+    #[arg(long, default_value_t = 1000, value_parser = value_parser!(u64).range(100..=10_000))]
+    failure_timeout_ms: u64,
+    /// Kinds of fault to inject [default: all except kill]
+    #[arg(long, value_delimiter = ',')]
+    kinds: Vec<Kind>,
+    /// The clients on each node
+    #[arg(long, value_delimiter = ',', default_value = "syscall,mmap,fast")]
+    clients: Vec<Access>,
+    /// Path of the scifs binary [default: next to this executable]
+    #[arg(long)]
+    scifs: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    /// Stop a daemon for less than the failure timeout
+    ShortPause,
+    /// Stop a daemon for longer than the failure timeout
+    Pause,
+    LeaderPause,
+    ShortPartition,
+    /// Disconnect a node for longer than the failure timeout
+    Partition,
+    LeaderPartition,
+    /// Block the traffic between two nodes
+    PartialPartition,
+    /// Pause or disconnect two nodes at overlapping times
+    TwoAway,
+    Join,
+    Leave,
+    /// Add a node while another is paused or disconnected
+    JoinWhileAway,
+    LeaveWhileAway,
+    /// Kill a daemon. This loses data, so the run must fail
+    Kill,
+}
+
+/// A fault that lasts until it is healed.
+#[derive(Clone, Copy)]
+enum Outage {
+    Pause(Host),
+    Partition(Host),
+    PartialPartition(Host, Host),
+}
+
+impl Outage {
+    fn set(self, cluster: &Cluster, active: bool) -> Result {
+        match self {
+            Self::Pause(host) => cluster.signal(host, if active { Signal::STOP } else { Signal::CONT }),
+            Self::Partition(host) => host.set_connected(!active),
+            Self::PartialPartition(host, peer) => host.set_reachable(peer, !active),
+        }
+    }
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Pause(host) => write!(f, "pause {host}"),
+            Self::Partition(host) => write!(f, "disconnect {host}"),
+            Self::PartialPartition(host, peer) => write!(f, "separate {host} from {peer}"),
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub struct Event {
+    /// The number of the fault, counted from 1.
+    fault: u64,
+    /// The time of day in UTC, as in the daemons' logs.
+    time: String,
+    action: String,
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} fault {}: {}", self.time, self.fault, self.action)
+    }
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct Report {
+    pub seed: u64,
+    /// The number of faults after which all data was intact.
+    pub faults: u64,
+    pub operations: u64,
+    /// Operations that ended with EIO or SIGBUS during a fault.
+    pub failed_operations: u64,
+    pub seconds: u64,
+    pub failure: Option<String>,
+    /// The directory of the daemons' logs, which is kept only after a failure.
+    pub logs: Option<PathBuf>,
+    pub history: Vec<Event>,
+}
+
+/// Runs the test. The process must be in private mount and network namespaces.
+pub fn run(options: &Options) -> Result<Report> {
+    let (abort, counts, start) = (Abort::default(), Arc::<Counts>::default(), Instant::now());
+    abort.catch_signals()?;
+    let scifs = options.scifs.clone().unwrap_or(std::env::current_exe()?.with_file_name("scifs"));
+    let scifs = scifs.canonicalize().map_err(|error| format!("{}: {error}; see --scifs", scifs.display()))?;
+    let paths = Paths { scifs, dir: tempfile::TempDir::with_prefix("scifs-chaos-")?.keep() };
+    let seed = options.seed.unwrap_or_else(|| unix_time().subsec_micros().into());
+    eprintln!("chaos: {} faults on {} nodes, seed {seed}", options.faults, options.nodes);
+
+    let mut report = Report { seed, ..Report::default() };
+    // The result is recorded before the teardown, which makes the remaining clients fail.
+    match Coordinator::new(options, &paths, &abort, &counts, &mut report) {
+        Ok(mut coordinator) => coordinator.run().unwrap_or_else(|error| abort.fail(error.to_string())),
+        Err(error) => abort.fail(error.to_string()),
+    }
+    report.failure = abort.check().err().map(|error| error.to_string());
+    report.operations = counts.succeeded.load(Ordering::SeqCst);
+    report.failed_operations = counts.failed.load(Ordering::SeqCst);
+    report.seconds = start.elapsed().as_secs();
+    match report.failure {
+        Some(_) => report.logs = Some(paths.dir),
+        None => fs::remove_dir_all(paths.dir)?,
+    }
+    Ok(report)
+}
+
+struct Coordinator<'a> {
+    options: &'a Options,
+    abort: &'a Abort,
+    report: &'a mut Report,
+    /// Dropped before the workload, because clients cannot exit while their daemon is paused.
+    cluster: Cluster,
+    workload: Workload,
+    /// Ordered by the time of their last fault.
+    members: Vec<Host>,
+    spares: Vec<Host>,
+    /// The kinds that remain before any is repeated.
+    deck: Vec<Kind>,
+    rng: Rng,
+    progress: ProgressBar,
+}
+
+impl<'a> Coordinator<'a> {
+    fn new(
+        options: &'a Options,
+        paths: &Paths,
+        abort: &'a Abort,
+        counts: &Arc<Counts>,
+        report: &'a mut Report,
+    ) -> Result<Self> {
+        let mut members: Vec<_> = (0..=options.nodes.into()).map(Host).collect();
+        network::create(&members)?;
+        let mut cluster = Cluster::new(paths, options.failure_timeout_ms, abort)?;
+        for count in 0..options.nodes.into() {
+            cluster.start(members[count], &members[..count])?;
+            cluster.settle()?;
+        }
+        let mut rng = Rng::new(report.seed);
+        let workload = Workload::create(paths, abort, counts, &members, &options.clients, rng.next_u64())?;
+        let spares = members.split_off(options.nodes.into());
+        let style = ProgressStyle::with_template("{bar:30} {pos}/{len} faults, {eta} left: {wide_msg}")?;
+        let progress = ProgressBar::new(options.faults).with_style(style);
+        Ok(Self {
+            options,
+            abort,
+            report,
+            cluster,
+            workload,
+            members,
+            spares,
+            deck: Vec::new(),
+            rng,
+            progress,
+        })
+    }
+
+    fn run(&mut self) -> Result {
+        let timeout = Duration::from_millis(self.options.failure_timeout_ms);
+        while self.report.faults < self.options.faults {
+            self.members.iter().try_for_each(|host| self.workload.start(*host))?;
+            self.abort.sleep(WARM_UP)?;
+            let kind = self.next_kind();
+            self.inject(kind)?;
+            // The clients keep running while nodes rejoin.
+            let deadline = self.cluster.settle().map(|_| Instant::now() + timeout * RESTORE_TIMEOUTS)?;
+            let (cluster, abort, host) = (&mut self.cluster, self.abort, self.members[0]);
+            self.workload.verify(|| {
+                // An expulsion may be committed just after the fault ends, so the view must also be stable.
+                let mut previous = cluster.settle()?;
+                abort.retry(|| {
+                    abort.sleep(POLL_INTERVAL.max(timeout / 8))?;
+                    let state @ (_, unavailable) = cluster.settle()?;
+                    let stable = std::mem::replace(&mut previous, state) == state;
+                    let done = stable && (unavailable == 0 || Instant::now() > deadline);
+                    done.then_some(()).ok_or("the view is still changing".into())
+                })?;
+                cluster.check(host)
+            })?;
+            self.report.faults += 1;
+            self.progress.inc(1);
+        }
+        self.workload.finish()
+    }
+
+    /// Draws a kind of fault, or first returns the join or leave that makes it possible.
+    fn next_kind(&mut self) -> Kind {
+        if self.deck.is_empty() {
+            self.deck.clone_from(&self.options.kinds);
+        }
+        if self.deck.is_empty() {
+            self.deck.extend(Kind::value_variants().iter().filter(|kind| **kind != Kind::Kill));
+        }
+        let index = within(&mut self.rng, 0..self.deck.len());
+        match self.deck[index] {
+            Kind::Join | Kind::JoinWhileAway if self.spares.is_empty() => Kind::Leave,
+            Kind::Leave | Kind::LeaveWhileAway | Kind::TwoAway | Kind::Kill if self.spares.len() > 1 => {
+                Kind::Join
+            }
+            _ => self.deck.swap_remove(index),
+        }
+    }
+
+    fn inject(&mut self, kind: Kind) -> Result {
+        // Preferring the nodes that have been healthy longest avoids the rejoin backoff of flapping nodes.
+        self.members.swap(0, within(&mut self.rng, 0..2));
+        let (victim, second) = (self.members[0], self.members[1]);
+        self.members.rotate_left(1);
+        let (short, long) = (self.percent_of_timeout(10, 100), self.percent_of_timeout(110, 250));
+        let [away, second_away] = [victim, second]
+            .map(|host| if self.rng.one_in(2) { Outage::Pause(host) } else { Outage::Partition(host) });
+        match kind {
+            Kind::ShortPause => self.outage(Outage::Pause(victim), short),
+            Kind::Pause => self.outage(Outage::Pause(victim), long),
+            Kind::LeaderPause => self.outage(Outage::Pause(self.cluster.leader()?), short + long),
+            Kind::ShortPartition => self.outage(Outage::Partition(victim), short),
+            Kind::Partition => self.outage(Outage::Partition(victim), long),
+            Kind::LeaderPartition => self.outage(Outage::Partition(self.cluster.leader()?), short + long),
+            Kind::PartialPartition => self.outage(Outage::PartialPartition(victim, second), 2 * long),
+            Kind::TwoAway => {
+                self.begin(away, 2 * short + long)?;
+                self.abort.sleep(2 * short)?;
+                self.outage(second_away, long)?;
+                away.set(&self.cluster, false)
+            }
+            Kind::Join => self.join(),
+            Kind::JoinWhileAway => {
+                self.begin(away, 2 * short + long / 2)?;
+                self.abort.sleep(2 * short)?;
+                self.join()?;
+                self.abort.sleep(long / 2)?;
+                away.set(&self.cluster, false)
+            }
+            Kind::Leave => {
+                self.retire(victim)?;
+                self.record(format!("{victim} leaves"));
+                self.cluster.leave(victim, |_| Ok(()))
+            }
+            Kind::LeaveWhileAway => {
+                self.retire(second)?;
+                self.begin(away, 2 * short + long / 2)?;
+                self.abort.sleep(2 * short)?;
+                self.record(format!("{second} leaves"));
+                let heal =
+                    |cluster: &Cluster| self.abort.sleep(long / 2).and_then(|()| away.set(cluster, false));
+                self.cluster.leave(second, heal)
+            }
+            Kind::Kill => {
+                self.retire(victim)?;
+                self.record(format!("kill {victim}"));
+                self.workload.allow_errors();
+                self.cluster.kill(victim);
+                Ok(())
+            }
+        }
+    }
+
+    fn outage(&mut self, outage: Outage, duration: Duration) -> Result {
+        self.begin(outage, duration)?;
+        self.abort.sleep(duration)?;
+        outage.set(&self.cluster, false)
+    }
+
+    fn begin(&mut self, outage: Outage, duration: Duration) -> Result {
+        self.record(format!("{outage} for {} ms", duration.as_millis()));
+        self.workload.allow_errors();
+        outage.set(&self.cluster, true)
+    }
+
+    fn join(&mut self) -> Result {
+        let host = self.spares.remove(0);
+        self.record(format!("{host} joins"));
+        self.cluster.start(host, &self.members)?;
+        self.members.insert(0, host);
+        Ok(())
+    }
+
+    /// Stops the clients of a host whose daemon is about to exit.
+    fn retire(&mut self, host: Host) -> Result {
+        self.members.retain(|member| *member != host);
+        self.spares.push(host);
+        self.workload.stop(host)
+    }
+
+    fn percent_of_timeout(&mut self, from: u64, to: u64) -> Duration {
+        Duration::from_millis(self.options.failure_timeout_ms * self.rng.between(from, to) / 100)
+    }
+
+    fn record(&mut self, action: String) {
+        let now = unix_time();
+        let (hours, minutes, seconds) =
+            (now.as_secs() / 3600 % 24, now.as_secs() / 60 % 60, now.as_secs() % 60);
+        let time = format!("{hours:02}:{minutes:02}:{seconds:02}.{:03}", now.subsec_millis());
+        self.progress.set_message(action.clone());
+        let event = Event { fault: self.report.faults + 1, time, action };
+        if self.progress.is_hidden() {
+            eprintln!("{event}");
+        }
+        self.report.history.push(event);
+    }
+}
+
+fn unix_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
