@@ -3,16 +3,18 @@
 //! It has no authentication and exposes only metric values and member names. Concurrent connections, request
 //! size and I/O time are all bounded.
 
+use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use scios::metrics::Registry;
 
-const CONNECTIONS_MAX: usize = 8;
+/// At this limit a new connection evicts the oldest, so that idle clients cannot lock out a scraper.
+const CONNECTIONS_MAX: usize = 32;
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 /// Applies separately to reading the request and writing the response.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,13 +69,13 @@ impl Drop for MetricsServer {
 }
 
 fn serve(listener: &TcpListener, stopping: &AtomicBool, registry: &Arc<Registry>) {
-    let busy = Arc::new(AtomicUsize::new(0));
+    let mut connections: VecDeque<(Weak<TcpStream>, JoinHandle<()>)> = VecDeque::new();
     for stream in listener.incoming() {
         if stopping.load(Ordering::Acquire) {
             return;
         }
-        let mut stream = match stream {
-            Ok(stream) => stream,
+        let stream = match stream {
+            Ok(stream) => Arc::new(stream),
             Err(error) => {
                 // Back off, since errors such as EMFILE persist.
                 tracing::warn!(%error, "cannot accept a metrics connection");
@@ -81,27 +83,28 @@ fn serve(listener: &TcpListener, stopping: &AtomicBool, registry: &Arc<Registry>
                 continue;
             }
         };
-        if busy.fetch_add(1, Ordering::AcqRel) >= CONNECTIONS_MAX {
-            busy.fetch_sub(1, Ordering::AcqRel);
-            continue;
+        connections.retain(|(_, thread)| !thread.is_finished());
+        if connections.len() >= CONNECTIONS_MAX
+            && let Some((oldest, thread)) = connections.pop_front()
+        {
+            // Either failure means that the connection has already ended.
+            let _ = oldest.upgrade().map(|oldest| oldest.shutdown(Shutdown::Both));
+            let _ = thread.join();
         }
-        let (registry, done) = (Arc::clone(registry), Arc::clone(&busy));
+        let (registry, connection) = (Arc::clone(registry), Arc::downgrade(&stream));
         let work = move || {
-            if let Err(error) = exchange(&mut stream, &registry) {
+            if let Err(error) = exchange(&stream, &registry) {
                 tracing::debug!(%error, "metrics connection failed");
             }
-            // Free the slot before closing, so that the client can reconnect immediately.
-            done.fetch_sub(1, Ordering::AcqRel);
-            drop(stream);
         };
-        if let Err(error) = std::thread::Builder::new().name("metrics-reply".into()).spawn(work) {
-            busy.fetch_sub(1, Ordering::AcqRel);
-            tracing::warn!(%error, "cannot spawn a metrics thread");
+        match std::thread::Builder::new().name("metrics-reply".into()).spawn(work) {
+            Ok(thread) => connections.push_back((connection, thread)),
+            Err(error) => tracing::warn!(%error, "cannot spawn a metrics thread"),
         }
     }
 }
 
-fn exchange(stream: &mut TcpStream, registry: &Registry) -> io::Result<()> {
+fn exchange(mut stream: &TcpStream, registry: &Registry) -> io::Result<()> {
     stream.set_write_timeout(Some(EXCHANGE_TIMEOUT))?;
     let head = read_head(stream)?;
     let (status, content_type, body) = respond(&head, registry);
@@ -116,7 +119,7 @@ fn exchange(stream: &mut TcpStream, registry: &Registry) -> io::Result<()> {
 }
 
 /// Reads the request line and headers. No supported request has a body.
-fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+fn read_head(mut stream: &TcpStream) -> io::Result<Vec<u8>> {
     let deadline = Instant::now() + EXCHANGE_TIMEOUT;
     let mut head = Vec::new();
     let mut chunk = [0; 1024];
@@ -193,7 +196,7 @@ mod tests {
         let server = server();
         assert_eq!(request(&server, &vec![b'x'; 100_000]), "");
         let _idle: Vec<_> =
-            (0..CONNECTIONS_MAX - 1).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
+            (0..2 * CONNECTIONS_MAX).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
         assert!(request(&server, b"GET /metrics HTTP/1.1\r\n\r\n").contains("scifs_tests_total 7\n"));
     }
 
