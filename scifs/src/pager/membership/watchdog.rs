@@ -28,13 +28,15 @@ impl StallWatchdog {
     }
 
     /// Samples one shard and returns true once per stall. It only moves to the next shard after finding this
-    /// one unlocked, which soon happens if the shard is merely busy.
+    /// one unlocked or newly entered, so that load alone never counts as a stall.
     pub(crate) fn tick(&self, shards: &Shards) -> bool {
         let index = self.shard.load(Ordering::Relaxed);
-        if shards.is_locked(index) {
+        if !shards.take_entered(index) && shards.is_locked(index) {
             return self.ticks.fetch_add(1, Ordering::Relaxed) == self.ticks_max;
         }
-        self.shard.store((index + 1) % SHARDS, Ordering::Relaxed);
+        let next = (index + 1) % SHARDS;
+        shards.take_entered(next);
+        self.shard.store(next, Ordering::Relaxed);
         self.ticks.store(0, Ordering::Relaxed);
         false
     }

@@ -20,6 +20,7 @@ mod writeback;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -104,6 +105,8 @@ pub(super) struct Shards {
     shards: Box<[Mutex<Shard>]>,
     /// One queue per shard, outside the shard lock.
     writebacks: Box<[WritebackQueue]>,
+    /// Whether each shard was entered since the last call of [`Self::take_entered`].
+    entered: [AtomicBool; SHARDS],
     env: ShardEnv,
 }
 
@@ -120,7 +123,12 @@ impl Shards {
             Ok(Mutex::new(Shard { staging, ..Shard::default() }))
         };
         let shards = (0..SHARDS).map(shard).collect::<Result<_, MemoryError>>()?;
-        Ok(Self { shards, writebacks: (0..SHARDS).map(|_| WritebackQueue::default()).collect(), env })
+        Ok(Self {
+            shards,
+            writebacks: (0..SHARDS).map(|_| WritebackQueue::default()).collect(),
+            entered: [const { AtomicBool::new(false) }; SHARDS],
+            env,
+        })
     }
 
     /// Locks a shard, applies its queued writebacks and acks, and calls `f`.
@@ -153,6 +161,10 @@ impl Shards {
         deferred: &mut DeferredActions,
         f: impl FnOnce(&mut ShardContext<'_>) -> T,
     ) -> T {
+        // Load first, to keep the cache line shared.
+        if !self.entered[index].load(Ordering::Relaxed) {
+            self.entered[index].store(true, Ordering::Relaxed);
+        }
         let mut context = ShardContext {
             env: &self.env,
             index,
@@ -193,6 +205,11 @@ impl Shards {
 
     pub(super) fn local_member(&self) -> Option<MemberNo> {
         self.inspect(0, Engine::me)
+    }
+
+    /// Returns whether a thread has entered the shard since the previous call.
+    pub(super) fn take_entered(&self, index: usize) -> bool {
+        self.entered[index].swap(false, Ordering::Relaxed)
     }
 
     pub(super) fn is_locked(&self, index: usize) -> bool {

@@ -84,3 +84,13 @@ fn stalled_shard_triggers_a_rejoin() {
     });
     assert!(reasons[0].contains("blocked on a process"), "{reasons:?}");
 }
+
+#[test]
+fn a_shard_that_is_busy_at_every_tick_is_not_stalled() {
+    let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
+    let shards = cluster.nodes[0].shards();
+    let watchdog = crate::pager::membership::StallWatchdog::new(std::time::Duration::from_secs(1));
+    for _ in 0..100 {
+        assert!(!shards.with(0, &mut Default::default(), |_| watchdog.tick(shards)));
+    }
+}
