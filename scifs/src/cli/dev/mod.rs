@@ -5,6 +5,7 @@ mod state;
 mod up;
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use clap::Subcommand;
@@ -35,6 +36,8 @@ pub(crate) enum DevError {
     AlreadyRunning { dir: PathBuf },
     #[error("no development cluster in {dir}; start one with: scifs dev up --nodes 3 {dir}")]
     NotRunning { dir: PathBuf },
+    #[error("{path} belongs to user {uid}; run the command as that user, or choose another directory")]
+    Foreign { path: PathBuf, uid: u32 },
     #[error("cannot {operation} {path}: {source}")]
     Io { operation: &'static str, path: PathBuf, source: io::Error },
     #[error("invalid state file {path}: {source}; stop the nodes manually and remove the file")]
@@ -52,6 +55,7 @@ impl CommandError for DevError {
         match self {
             Self::Nodes { .. }
             | Self::Option { .. }
+            | Self::Foreign { .. }
             | Self::AlreadyRunning { .. }
             | Self::NotRunning { .. } => Exit::Usage,
             Self::Io { .. } => Exit::System,
@@ -59,6 +63,14 @@ impl CommandError for DevError {
             Self::Interrupted => Exit::Interrupted,
             Self::State { .. } | Self::StillMounted { .. } => Exit::Failed,
         }
+    }
+}
+
+/// Rejects a file through which another user could redirect what the command mounts, kills or deletes.
+fn check_owner(path: &std::path::Path, metadata: &std::fs::Metadata) -> Result<(), DevError> {
+    match metadata.uid() {
+        uid if uid == 0 || uid == rustix::process::getuid().as_raw() => Ok(()),
+        uid => Err(DevError::Foreign { path: path.into(), uid }),
     }
 }
 

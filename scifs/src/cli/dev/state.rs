@@ -4,11 +4,13 @@
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::{BufReader, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{DevError, IoContext};
+use super::{DevError, IoContext, check_owner};
 use crate::cli::process::Process;
 use crate::daemon::control;
 
@@ -47,13 +49,14 @@ impl State {
 
     pub(super) fn read(dir: &Path) -> Result<Self, DevError> {
         let path = dir.join(FILE);
-        let text = match fs::read(&path) {
+        let file = match fs::File::open(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Err(DevError::NotRunning { dir: dir.into() });
             }
             other => other.context("read", &path)?,
         };
-        serde_json::from_slice(&text).map_err(|source| DevError::State { path, source })
+        check_owner(&path, &file.metadata().context("read", &path)?)?;
+        serde_json::from_reader(BufReader::new(file)).map_err(|source| DevError::State { path, source })
     }
 
     /// Replaces the state file atomically.
@@ -62,7 +65,10 @@ impl State {
         let temp = path.with_extension("json.new");
         let text = serde_json::to_vec_pretty(self)
             .map_err(|source| DevError::State { path: path.clone(), source })?;
-        fs::write(&temp, text).context("write", &temp)?;
+        // Never write through an existing name, which may be a symlink. A failed removal makes the open fail.
+        let _ = fs::remove_file(&temp);
+        let file = fs::File::options().write(true).create_new(true).mode(0o644).open(&temp);
+        file.and_then(|mut file| file.write_all(&text)).context("write", &temp)?;
         fs::rename(&temp, &path).context("write", &path)
     }
 

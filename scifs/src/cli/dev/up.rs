@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{IsTerminal, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::state::{Node, State, runtime};
-use super::{DevError, IoContext, down};
+use super::{DevError, IoContext, check_owner, down};
 use crate::cli::process::Process;
 use crate::cli::{CliError, print};
 use crate::daemon::control;
@@ -56,6 +57,10 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let made_dir = !args.dir.exists();
     fs::create_dir_all(&args.dir).context("create", &args.dir)?;
     let dir = args.dir.canonicalize().context("resolve", &args.dir)?;
+    // Any user could have prepared a directory below a world-writable parent such as /tmp.
+    if dir.join("..").metadata().context("look up", &dir)?.mode() & 0o002 != 0 {
+        check_owner(&dir, &dir.metadata().context("look up", &dir)?)?;
+    }
     if State::exists(&dir) {
         return Err(DevError::AlreadyRunning { dir }.into());
     }
