@@ -94,7 +94,7 @@ void scifs_release(void);
 
 /* Blocks until `parties` threads in the cluster have called it with the same name (1 to 63 bytes). Returns 1
  * in one thread and 0 in the others. The name can be reused immediately. Fails with EINVAL if the callers
- * disagree on `parties`.
+ * disagree on `parties`. Each user ID has its own set of names.
  *
  * Uses the default mount: that of the process's oldest mapping, else $SCIFS_MOUNT, else the machine's only
  * SciFS mount. */

@@ -5,7 +5,8 @@
 //! A process sets up a fast-path mapping as follows:
 //!
 //! 1. [`ATTACH`] on the open file proves access, and returns a ticket and the socket's name.
-//! 2. [`Hello`] passes a new userfaultfd to the daemon, once per process.
+//! 2. [`Hello`] passes a new userfaultfd to the daemon, once per process. Only a user that holds a ticket
+//!    can connect.
 //! 3. [`Segment`] exchanges the ticket for the file's memfd, which the process maps at any address.
 //! 4. [`Map`] asks the daemon to register that range and serve its faults.
 //!
@@ -106,7 +107,7 @@ layout! {
     /// The result of [`ATTACH`].
     Attach {
         version: u32,
-        /// See [`WRITABLE`].
+        /// See [`WRITABLE`] and [`UNTRUSTED`].
         flags: u32,
         inode: u64,
         /// The file's cluster-wide virtual address.
@@ -119,8 +120,10 @@ layout! {
     }
 }
 
-/// The caller has write access to the file, which the fast path requires.
+/// The ticket is valid. This requires a descriptor opened with O_RDWR.
 pub const WRITABLE: u32 = 1;
+/// No ticket was issued because the mount's `fast_path_users=` does not include the caller.
+pub const UNTRUSTED: u32 = 2;
 
 layout! {
     /// The result of [`INFO`]. Counters cover the whole node since it started.

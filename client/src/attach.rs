@@ -2,7 +2,7 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use rustix::fs::{OFlags, StatVfsMountFlags};
+use rustix::fs::OFlags;
 use rustix::io::Errno;
 use thiserror::Error;
 
@@ -16,8 +16,13 @@ use crate::sys::{self, Range, Request};
 pub enum Why {
     #[error("the daemon does not support the fast path ({0}); it may be an older version")]
     NotOffered(Errno),
-    #[error("the fast path requires write permission on the file")]
+    #[error("the fast path requires write permission and a descriptor opened with O_RDWR")]
     ReadOnly,
+    #[error(
+        "this user may not use the fast path; mount with fast_path_users=USER and, as root, run \
+         chmod 666 /dev/userfaultfd"
+    )]
+    Untrusted,
     #[error(
         "this user cannot create a userfaultfd; as root, run chmod 666 /dev/userfaultfd or \
          sysctl vm.unprivileged_userfaultfd=1"
@@ -63,6 +68,9 @@ fn request_ticket(file: BorrowedFd<'_>) -> Result<Attach, Why> {
     if attach.version != abi::VERSION {
         return Err(Why::Version);
     }
+    if attach.flags & abi::UNTRUSTED != 0 {
+        return Err(Why::Untrusted);
+    }
     if attach.flags & abi::WRITABLE == 0 {
         return Err(Why::ReadOnly);
     }
@@ -90,15 +98,7 @@ fn unsupported_reason(request: &Request, file: BorrowedFd<'_>) -> Option<Why> {
     let denied =
         access == OFlags::WRONLY || (request.protection & libc::PROT_WRITE != 0 && access != OFlags::RDWR);
     let invalid = request.length == 0 || !request.offset.is_multiple_of(page_bytes() as u64);
-    if denied || invalid {
-        return Some(Why::Asked("invalid arguments"));
-    }
-    // The daemon checks the file mode but cannot see that this mount is read-only.
-    (access == OFlags::RDONLY && is_read_only(file)).then_some(Why::ReadOnly)
-}
-
-fn is_read_only(file: BorrowedFd<'_>) -> bool {
-    rustix::fs::fstatvfs(file).is_ok_and(|stat| stat.f_flag.contains(StatVfsMountFlags::RDONLY))
+    (denied || invalid).then_some(Why::Asked("invalid arguments"))
 }
 
 pub(crate) fn page_bytes() -> usize {

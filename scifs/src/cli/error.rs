@@ -32,6 +32,10 @@ pub(super) enum CliError {
     Options(#[from] OptionsError),
     #[error(transparent)]
     Secret(#[from] SecretError),
+    #[error(
+        "cannot generate a secret ({0}); pass secret=FILE, or set XDG_RUNTIME_DIR to a private directory"
+    )]
+    GenerateSecret(String),
     #[error(transparent)]
     Logging(#[from] LoggingError),
     #[error(transparent)]
@@ -103,6 +107,7 @@ impl CliError {
             | Self::LeaveTimeout => Exit::Failed,
             Self::Control(ControlError::NameTaken { .. }) => Exit::Usage,
             Self::Control(_)
+            | Self::GenerateSecret(_)
             | Self::Metrics(_)
             | Self::Logging(_)
             | Self::Background { .. }
@@ -117,7 +122,7 @@ impl CliError {
 fn node_exit(error: &NodeError) -> Exit {
     match error {
         NodeError::Name { .. }
-        | NodeError::Fabric(FabricError::Address { .. } | FabricError::SecretNeeded { .. }) => Exit::Usage,
+        | NodeError::Fabric(FabricError::Address { .. } | FabricError::WildcardAddress { .. }) => Exit::Usage,
         NodeError::Join(_) | NodeError::Ended(_) => Exit::Failed,
         _ => Exit::System,
     }

@@ -42,13 +42,14 @@ macro_rules! node_options {
 Node options (-o):
   name=NAME             node name (default: the host name plus four hex digits)
   listen=HOST:PORT      listen address (default: port 7000 on the address that routes to the
-                        join= members, or on 127.0.0.1); requires secret= unless on loopback
+                        join= members, or on 127.0.0.1)
   join=HOST:PORT        member to join; may be repeated. All nodes can share one list: the
                         first node in it creates the cluster if no other responds
   fabric=tcp|verbs      transport (default: tcp); verbs needs rdma-core and an RDMA NIC or
                         soft-RoCE
   memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)
-  secret=FILE           file holding the cluster's shared secret, with mode 600
+  secret=FILE           file holding the cluster's shared secret, with mode 600 (default: a
+                        per-user secret, generated on first use; scifs status shows its path)
   config=FILE           TOML file that uses these option names as keys
   spin_us=N             time to busy-poll for messages before sleeping (default: 200, or 0
                         on a single CPU)
@@ -68,6 +69,10 @@ pub(super) const MOUNT_OPTIONS: &str = concat!(
 Mount options (-o):
   consistency=strict    consistency model of new files (lazy is not implemented yet)
   allow_other           allow access by other users, subject to file permissions
+  fast_path_users=LIST  users besides root and the mount's owner that may use the fast path, as
+                        NAME:NAME:... or all; they are trusted not to stall the node
+  allow_suid, allow_dev honour set-ID bits and device files (default: nosuid,nodev); suid and dev
+                        have no effect, because mount(8) always passes them
   ro, nosuid, nodev, noexec, noatime, fsname=NAME, auto_unmount
                         as in mount(8) and fuse(8)
   defaults, _netdev, nofail, user, x-...
@@ -107,5 +112,6 @@ SCIFS_PRELOAD      overrides the path of the library that scifs exec preloads
 NOTIFY_SOCKET      the socket for systemd readiness and shutdown notifications";
 
 pub(super) const FILES: &str = "\
+/var/lib/scifs/secret the default secret (in ~/.local/state/scifs for non-root users)
 /run/scifs/NAME.sock  a node's control socket (in $XDG_RUNTIME_DIR/scifs for non-root users)
 /run/scifs/NAME.log   a background node's log, if syslog and the journal are unavailable";

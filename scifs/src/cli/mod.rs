@@ -15,6 +15,7 @@ mod mount;
 mod node;
 mod process;
 mod query;
+mod secret;
 mod show;
 mod stat;
 mod supervisor;

@@ -27,11 +27,11 @@ pub(super) fn optional_str(value: &Value) -> &str {
 pub(super) fn status(status: &Value) -> String {
     let mut text = String::new();
     let memory = &status["memory"];
-    let authentication = if status["secret"] == true { "authenticated" } else { "no secret" };
+    let secret = optional_str(&status["secret_file"]);
     // Writing to a String cannot fail.
     let _ = writeln!(
         text,
-        "{} (member {}) at {} over {}, {authentication}",
+        "{} (member {}) at {} over {}, authenticated by {secret}",
         optional_str(&status["name"]),
         status["number"],
         optional_str(&status["address"]),

@@ -214,14 +214,17 @@ fn damage_json(report: Option<DamageReport>) -> Value {
 }
 
 pub(super) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
-    let secret = options.secret.as_deref().map(Secret::load).transpose()?;
+    let secret = match &options.secret {
+        Some(path) => Secret::load(path)?,
+        None => super::secret::load_default()?,
+    };
     Ok(NodeConfig {
         name: options.name.clone().unwrap_or_else(default_name),
         listen: options.listen.as_ref().map(ToString::to_string),
         join: options.join.iter().map(ToString::to_string).collect(),
         fabric: options.fabric,
         memory_bytes: options.memory_bytes,
-        secret,
+        secret: Some(secret),
         spin_us: options.spin_us,
         failure_timeout: Duration::from_millis(options.failure_timeout_ms),
         voters_max: u8::try_from(options.voters).unwrap_or(u8::MAX),

@@ -12,6 +12,7 @@ use super::damage::{DamageDetail, DamageReport};
 use super::hooks::DaemonHooks;
 use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, Session};
 use crate::namespace::{Consistency, RootAttrs, Time};
+use crate::vm::FastPathUsers;
 
 /// Threads in each worker pool for blocking FUSE requests.
 const POOL_THREADS: usize = 8;
@@ -91,10 +92,11 @@ impl Donor {
         &self,
         mountpoint: &Path,
         kernel_options: &KernelMountOptions,
+        fast_path_users: FastPathUsers,
     ) -> Result<Session, StartError> {
         let service =
             self.hooks.service().ok_or_else(|| StartError::Services("service not started".into()))?;
-        Ok(service.mount(mountpoint, kernel_options, self.node.registry())?)
+        Ok(service.mount(mountpoint, kernel_options, fast_path_users, self.node.registry())?)
     }
 
     /// Asks all members for their unavailable pages. Returns `None` while this node is rejoining.

@@ -19,6 +19,7 @@ use thiserror::Error;
 
 use crate::fuse::{FuseStatus, KernelMountOptions, MountError, Session};
 use crate::namespace::Consistency;
+use crate::vm::FastPathUsers;
 
 pub use damage::{DamageDetail, DamageReport};
 pub use donor::{Donor, LeaveOutcome};
@@ -29,6 +30,7 @@ pub struct MountConfig {
     pub node: NodeConfig,
     pub mountpoint: PathBuf,
     pub kernel_options: KernelMountOptions,
+    pub fast_path_users: FastPathUsers,
     /// The number of FUSE worker threads, or 0 for the default.
     pub workers: usize,
     /// The consistency model of new files.
@@ -74,7 +76,7 @@ impl Mount {
         }
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
         let donor = Donor::start_with(config.node, config.consistency, workers)?;
-        let session = donor.mount(&config.mountpoint, &config.kernel_options)?;
+        let session = donor.mount(&config.mountpoint, &config.kernel_options, config.fast_path_users)?;
         Ok(Self { mountpoint: config.mountpoint, session, donor })
     }
 

@@ -27,6 +27,7 @@ use super::state::{Backend, MountState, Pool, mark_fuse_worker};
 use super::workarounds::WritebackBarrier;
 use crate::namespace::{AttrChanges, NewInode, Query};
 use crate::sync::locks::{LockRequest, LockSpace};
+use crate::vm::FastPathUsers;
 
 /// The inclusive end of a lock that covers the whole file.
 const OFFSET_MAX: u64 = i64::MAX as u64;
@@ -35,6 +36,7 @@ pub(super) struct SciFs {
     pub(super) state: Arc<MountState>,
     pub(super) metrics: RequestMetrics,
     pub(super) mountpoint: PathBuf,
+    pub(super) fast_path_users: FastPathUsers,
 }
 
 impl SciFs {
@@ -477,7 +479,8 @@ impl Filesystem for SciFs {
         reply: ReplyIoctl,
     ) {
         // IDs are absent only on idmapped mounts, which are not enabled.
-        let caller = Owner { uid: req.uid().unwrap_or(u32::MAX), gid: req.gid().unwrap_or(u32::MAX) };
+        let uid = req.uid().unwrap_or(u32::MAX);
+        let caller = ioctl::Caller { uid, may_attach: self.fast_path_users.contains(uid) };
         let fh = (!flags.contains(IoctlFlags::FUSE_IOCTL_DIR)).then_some(fh.0);
         ioctl::dispatch(&self.state, caller, fh, command, input, self.begin("ioctl", req, reply));
     }

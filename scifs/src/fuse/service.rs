@@ -23,7 +23,7 @@ use super::vm_host::VmHost;
 use crate::namespace::limits::RELEASE_ORPHANS_MAX;
 use crate::namespace::{Command, Consistency, Inode, Observer};
 use crate::pager::{FileTable, KernelCache};
-use crate::vm::{FastPath, Host};
+use crate::vm::{FastPath, FastPathUsers, Host};
 
 const FIRST_INCARNATION: u64 = 0;
 
@@ -82,12 +82,14 @@ impl FuseService {
         &self,
         mountpoint: &Path,
         kernel_options: &KernelMountOptions,
+        fast_path_users: FastPathUsers,
         registry: &Arc<Registry>,
     ) -> Result<Session, MountError> {
         let filesystem = SciFs {
             state: Arc::clone(&self.state),
             metrics: RequestMetrics::new(registry),
             mountpoint: mountpoint.into(),
+            fast_path_users,
         };
         let cache = &self.state.page_cache;
         Session::mount(mountpoint, kernel_options, cache.workers(), filesystem, |session| {

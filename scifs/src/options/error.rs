@@ -28,6 +28,8 @@ pub enum OptionsError {
          starting with a letter or digit, for example name=n1"
     )]
     NodeName { value: String },
+    #[error("unknown user {user:?} in fast_path_users=; use names or user IDs separated by ':', or all")]
+    User { user: String },
     #[error("invalid address in {name}={value}: {source}")]
     Address { name: &'static str, value: String, source: AddressError },
     #[error(

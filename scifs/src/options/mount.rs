@@ -1,5 +1,7 @@
 //! Generic mount options, as opposed to node settings.
 
+use crate::vm::FastPathUsers;
+
 /// Which users may access the mount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Access {
@@ -18,6 +20,7 @@ pub struct MountOptions {
     pub exec: bool,
     pub atime: bool,
     pub access: Access,
+    pub fast_path_users: FastPathUsers,
     pub auto_unmount: bool,
     pub fsname: Option<String>,
     /// Options that are accepted but have no effect here, such as `_netdev` and `x-systemd.automount`.
@@ -28,11 +31,12 @@ impl Default for MountOptions {
     fn default() -> Self {
         Self {
             read_only: false,
-            dev: true,
-            suid: true,
+            dev: false,
+            suid: false,
             exec: true,
             atime: true,
             access: Access::Owner,
+            fast_path_users: FastPathUsers::Listed(Vec::new()),
             auto_unmount: false,
             fsname: None,
             ignored: Vec::new(),
@@ -41,11 +45,9 @@ impl Default for MountOptions {
 }
 
 impl MountOptions {
-    /// Applies `defaults` as defined by mount(8).
+    /// Applies `defaults` as defined by mount(8), except for `dev` and `suid`.
     pub(super) fn defaults(&mut self) {
         self.read_only = false;
-        self.dev = true;
-        self.suid = true;
         self.exec = true;
     }
 

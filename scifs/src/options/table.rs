@@ -3,6 +3,7 @@
 use scios::limits::{FAILURE_TIMEOUT_MS_MAX, FAILURE_TIMEOUT_MS_MIN, NODE_NAME_BYTES_MAX, SPIN_US_MAX};
 
 use crate::namespace::Consistency;
+use crate::vm::FastPathUsers;
 
 use super::list::Entry;
 use super::{Access, AddressError, FabricKind, HostPort, MountOptions, OptionsBuilder, OptionsError, Size};
@@ -90,11 +91,21 @@ const OPTIONS: &[OptionSpec] = &[
         set(&mut builder.options.metrics, address("metrics", text, HostPort::parse_with_port))
     }),
     value("fsname", "fsname=scifs", |builder, text| set(&mut builder.options.mount.fsname, Ok(text.into()))),
+    value("fast_path_users", "fast_path_users=alice:bob", |builder, text| {
+        builder.options.mount.fast_path_users = match text {
+            "all" => FastPathUsers::All,
+            _ => FastPathUsers::Listed(text.split(':').map(user_id).collect::<Result<_, _>>()?),
+        };
+        Ok(())
+    }),
     flag("rw", |mount| mount.read_only = false),
     flag("ro", |mount| mount.read_only = true),
-    flag("dev", |mount| mount.dev = true),
+    // mount.fuse3 appends these two to every mount, so they do not show that the operator wants them.
+    flag("dev", |_| {}),
+    flag("suid", |_| {}),
+    flag("allow_dev", |mount| mount.dev = true),
     flag("nodev", |mount| mount.dev = false),
-    flag("suid", |mount| mount.suid = true),
+    flag("allow_suid", |mount| mount.suid = true),
     flag("nosuid", |mount| mount.suid = false),
     flag("exec", |mount| mount.exec = true),
     flag("noexec", |mount| mount.exec = false),
@@ -281,6 +292,11 @@ fn number(
         Ok(number) if digits_only && (min..=max).contains(&number) => Ok(number),
         _ => Err(OptionsError::Number { name, value: text.into(), min, max, example }),
     }
+}
+
+fn user_id(user: &str) -> Result<u32, OptionsError> {
+    let by_name = || Some(nix::unistd::User::from_name(user).ok()??.uid.as_raw());
+    user.parse().ok().or_else(by_name).ok_or_else(|| OptionsError::User { user: user.into() })
 }
 
 fn node_name(text: &str) -> Result<String, OptionsError> {

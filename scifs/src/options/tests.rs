@@ -81,10 +81,10 @@ fn applies_every_mount_flag() {
     let cases: [(&str, Check); 18] = [
         ("ro", |m| m.read_only),
         ("ro,rw", |m| !m.read_only),
-        ("nodev", |m| !m.dev),
-        ("nodev,dev", |m| m.dev),
-        ("nosuid", |m| !m.suid),
-        ("nosuid,suid", |m| m.suid),
+        ("allow_dev,nodev,dev", |m| !m.dev),
+        ("allow_dev,defaults,dev", |m| m.dev),
+        ("allow_suid,nosuid,suid", |m| !m.suid),
+        ("allow_suid,defaults,suid", |m| m.suid),
         ("noexec", |m| !m.exec),
         ("noexec,exec", |m| m.exec),
         ("noatime", |m| !m.atime),
@@ -95,7 +95,7 @@ fn applies_every_mount_flag() {
         ("user", |m| !m.dev && !m.suid && !m.exec),
         ("users,exec", |m| !m.dev && !m.suid && m.exec),
         ("owner", |m| !m.dev && !m.suid && m.exec),
-        ("group,dev", |m| m.dev && !m.suid),
+        ("group,allow_dev", |m| m.dev && !m.suid),
         ("ro,nodev,noexec,nosuid,defaults", |m| *m == MountOptions::default()),
     ];
     for (list, check) in cases {
@@ -217,6 +217,7 @@ fn invalid_options_give_a_one_line_error_and_exit_code_1() {
         ("listen=n1:70000", "port \"70000\""),
         ("metrics=n1", "use n1:PORT"),
         ("remount,rw", "unmount, then mount"),
+        ("fast_path_users=root:7:no-such-user", "unknown user \"no-such-user\""),
         ("allow_root", "use allow_other"),
         ("attr_timeout=1", "stale data"),
         ("kernel_cache", "stale data"),

@@ -29,6 +29,28 @@ pub trait Host: Send + Sync + 'static {
     fn mark_written(&self, inode: u64);
 }
 
+/// The users that may attach processes.
+///
+/// An attached process can hold its mmap lock or a memfd's inode lock indefinitely. The daemon needs both and
+/// cannot wait for them with a timeout, so these users are trusted not to stall the node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FastPathUsers {
+    /// These user IDs, root and the daemon's own user.
+    Listed(Vec<u32>),
+    All,
+}
+
+impl FastPathUsers {
+    pub fn contains(&self, uid: u32) -> bool {
+        match self {
+            Self::Listed(uids) => {
+                uid == 0 || uids.contains(&uid) || uid == rustix::process::getuid().as_raw()
+            }
+            Self::All => true,
+        }
+    }
+}
+
 /// An ATTACH ioctl on an open file.
 #[derive(Debug)]
 pub struct AttachRequest {
@@ -38,8 +60,10 @@ pub struct AttachRequest {
     /// The virtual address reserved for the file, which is the same on every node.
     pub address: u64,
     pub size: u64,
-    /// The file is open for writing, or the caller has write permission.
+    /// The kernel opened the file with O_RDWR. Nothing less suffices, since a memfd permits both accesses.
     pub writable: bool,
+    /// The caller is one of the [`FastPathUsers`].
+    pub is_trusted: bool,
     pub uid: u32,
     pub open: OpenGuard,
 }

@@ -5,6 +5,9 @@ use std::time::Duration;
 /// Attached processes, including forked children. Each uses one descriptor.
 pub(super) const PROCESSES_MAX: usize = 4096;
 
+/// Attached processes per non-root user. Forked children count, but cannot be refused.
+pub(super) const PROCESSES_PER_USER_MAX: usize = 1024;
+
 /// Open connections to the attach socket.
 pub(super) const CONNECTIONS_MAX: usize = 4096;
 

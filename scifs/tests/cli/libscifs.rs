@@ -261,7 +261,7 @@ fn futex_waits_and_barriers_work_across_nodes() {
 }
 
 #[test]
-fn users_without_userfaultfd_fall_back_to_fuse_with_a_hint() {
+fn other_users_fall_back_to_fuse_with_a_hint() {
     use std::os::unix::fs::PermissionsExt;
     use std::os::unix::process::CommandExt;
     const NOBODY: u32 = 65534;
@@ -277,13 +277,8 @@ fn users_without_userfaultfd_fall_back_to_fuse_with_a_hint() {
     let (mut user, mut other) = (Driver::start(user), Driver::start(Command::new(&program)));
     let addr = user.number(&format!("map {local} {PROT_READ_WRITE}"));
     other.number(&format!("map {remote} {PROT_READ_WRITE}"));
-    let device =
-        std::fs::metadata("/dev/userfaultfd").is_ok_and(|info| info.permissions().mode() & 0o6 == 0o6);
-    let unprivileged =
-        std::fs::read_to_string("/proc/sys/vm/unprivileged_userfaultfd").is_ok_and(|text| text.trim() == "1");
     let how = user.call(&format!("how {addr}"));
-    let expected = if device || unprivileged { "userfaultfd" } else { "chmod 666 /dev/userfaultfd" };
-    assert!(how.contains(expected), "{how}");
+    assert!(how.contains("fast_path_users=") && how.contains("chmod 666 /dev/userfaultfd"), "{how}");
     for round in 1..10 {
         user.call(&format!("store {addr} {round}"));
         assert_eq!(other.number(&format!("load {addr}")), round);

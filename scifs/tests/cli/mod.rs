@@ -9,6 +9,7 @@ mod libscifs;
 mod manual;
 mod mounting;
 mod programs;
+mod security;
 mod segment;
 mod services;
 mod support;

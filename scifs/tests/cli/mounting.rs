@@ -93,6 +93,7 @@ fn mount_8_works_with_every_source_syntax() {
         mount --bind "$PROGRAM" /usr/local/bin/scifs
         "$@"
         test "$(stat -f -c %T "$POINT")" = fuseblk -o "$(findmnt -no FSTYPE "$POINT")" = fuse.scifs
+        findmnt -no OPTIONS "$POINT" | grep -q nosuid,nodev
         scifs status "$POINT" --json
         scifs umount "$POINT"
     "#;

@@ -36,6 +36,7 @@ fn rejects_out_of_bounds_misaligned_and_read_only_accesses() {
     let pair = Pair::new("segment-refused");
     let file = &pair.files()[0];
     let segment = Segment::map(file, Access::Read).unwrap();
+    assert_eq!(segment.by_kernel(), None, "a reader with write permission uses the fast path");
     let stat: serde_json::Value = serde_json::from_str(&pair.sandbox.ok(&["stat", file, "--json"])).unwrap();
     assert_eq!(stat["address"], format!("{:#x}", segment.address()));
     let end = segment.length();

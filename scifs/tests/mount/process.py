@@ -36,7 +36,7 @@ def pattern(page, seed):
 
 
 def open_file(name, path, mode):
-    flags = {"rw": os.O_RDWR | os.O_CREAT, "r": os.O_RDONLY, "w": os.O_WRONLY}[mode]
+    flags = {"rw": os.O_RDWR | os.O_CREAT, "r": os.O_RDONLY, "w": os.O_WRONLY, "ioctl": 3}[mode]
     files[name] = os.open(path, flags, 0o644)
 
 

@@ -34,7 +34,7 @@ fn rejects_invalid_options() {
     assert_fails(&sandbox, "memory=9999T", USAGE, &["9999T", "machine"]);
     assert_fails(&sandbox, "memory=lots", USAGE, &["lots", "512M"]);
     assert_fails(&sandbox, "listen=127.0.0.1:99999", USAGE, &["99999"]);
-    assert_fails(&sandbox, "memory=64M,listen=0.0.0.0:0", USAGE, &["secret"]);
+    assert_fails(&sandbox, "memory=64M,listen=0.0.0.0:0", USAGE, &["0.0.0.0:0"]);
     assert_fails(&sandbox, &format!("memory=64M,name={}", "n".repeat(65)), USAGE, &["64"]);
 }
 

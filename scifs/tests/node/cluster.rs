@@ -104,7 +104,7 @@ fn joining_requires_the_same_secret() {
     wait_for("two members", || (bee.members() == ["ant", "bee"]).then_some(()));
     for (options, expected) in [
         (format!("{LONG_TIMEOUT},name=cat,memory=64M,secret={other},join={}", ant.address), "another secret"),
-        (format!("{LONG_TIMEOUT},name=cat,memory=64M,join={}", ant.address), "requires a secret"),
+        (format!("{LONG_TIMEOUT},name=cat,memory=64M,join={}", ant.address), "pass secret=FILE"),
     ] {
         let output = sandbox.scifs(&["node", "-o", &options]);
         let stderr = String::from_utf8_lossy(&output.stderr);

@@ -1,5 +1,7 @@
 //! Misbehaving clients must not affect other processes.
 
+use rustix::process::Signal;
+
 use crate::mount::process::{Process, Reply, value};
 use crate::mount::support::Cluster;
 
@@ -50,12 +52,16 @@ fn clients_cannot_truncate_the_memfd() {
 }
 
 #[test]
-fn attach_reports_write_permission_on_a_read_only_descriptor() {
+fn a_user_without_a_ticket_can_neither_attach_nor_block_the_socket() {
     let cluster = Cluster::new(1);
-    let mut good = attached_process(&cluster);
-    good.run("store file 0 3");
-    let mut reader = cluster.spawn(0);
-    reader.open_as("file", "r");
-    // The descriptor is read-only, but the user has write permission, so WRITABLE is set.
-    assert_eq!(reader.try_run("attach file"), value(1));
+    let (mut good, mut bad) = (attached_process(&cluster), cluster.spawn(0));
+    let server = good.run("server file");
+    bad.run("become 65534");
+    assert_eq!(bad.try_run(&format!("fill_slots {server} 10")), value(0));
+    // Make sure that the daemon holds the last reference to the lingering socket.
+    cluster.signal(0, Signal::STOP);
+    bad.run(&format!("send_lingering {server}"));
+    cluster.signal(0, Signal::CONT);
+    attached_process(&cluster).run("store file 0 3");
+    assert_eq!(good.try_run("load file 0"), value(3));
 }

@@ -1,5 +1,6 @@
 """Fast-path commands for the test process. This file is appended to ../mount/process.py."""
 
+import array  # noqa: F401 (socket imports it lazily, which may fail after `become`)
 import ctypes
 import socket
 import threading
@@ -18,6 +19,7 @@ HELLO, SEGMENT, MAP = 1, 2, 3
 MAP_FIXED_NOREPLACE = 0x100000
 MREMAP_MAYMOVE, MREMAP_FIXED = 1, 2
 DONTNEED = 4
+USER_MODE_ONLY = 1
 attach_socket = None
 
 
@@ -57,7 +59,9 @@ def connect_daemon(name):
     global attach_socket
     attach_socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     attach_socket.connect(b"\0" + name)
-    faults = checked(libc.syscall(SYS_USERFAULTFD, os.O_CLOEXEC | os.O_NONBLOCK))
+    # Any user can create a userfaultfd that is limited to user-mode faults.
+    mode = USER_MODE_ONLY if os.geteuid() else 0
+    faults = checked(libc.syscall(SYS_USERFAULTFD, os.O_CLOEXEC | os.O_NONBLOCK | mode))
     socket.send_fds(attach_socket, [struct.pack("=II", HELLO, 1)], [faults])
     os.close(faults)
     return receive_reply("=iI")[0]
@@ -232,7 +236,37 @@ def raw(kind, *words):
     return answer.hex() if answer else "closed"
 
 
+def become(uid):
+    os.setgroups([])
+    os.setgid(int(uid))
+    os.setuid(int(uid))
+
+
+def fill_slots(server, attempts):
+    """Attach repeatedly without redeeming a ticket, and return the number of successes."""
+    for count in range(int(attempts)):
+        try:
+            connect_daemon(server.encode())
+        except (OSError, struct.error):
+            return count
+    return attempts
+
+
+def send_lingering(server):
+    """Queue a TCP socket whose last close blocks for as long as this process lives."""
+    listener = files["listener"] = socket.create_server(("127.0.0.1", 0))
+    with socket.socket() as stuck, socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
+        stuck.connect(listener.getsockname())
+        stuck.send(bytes(16 << 20), socket.MSG_DONTWAIT)
+        stuck.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 600))
+        connection.connect(b"\0" + server.encode())
+        connection.send(b"malformed")
+        socket.send_fds(connection, [b"unread"], [stuck.fileno()])
+
+
 COMMANDS.update({
+    "become": become, "fill_slots": fill_slots, "send_lingering": send_lingering,
+    "server": lambda name: attach(name)[5].decode(),
     "share": share, "unmap": unmap, "move": move, "enlarge": enlarge, "protect": protect, "dontneed": dontneed,
     "msync": sync_mapped, "read_into": read_into, "child": child, "touch": touch_scattered, "sum": sum_scattered,
     "race_remap": race_remap, "mix": mix, "mappings": mappings, "raw": raw, "shrink": shrink, "attach": lambda name: attach(name)[0],

@@ -35,12 +35,15 @@ pub enum SecretError {
 
 /// The secret shared by all nodes of a cluster. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(Vec<u8>);
+pub struct Secret {
+    bytes: Vec<u8>,
+    path: Option<PathBuf>,
+}
 
 impl Secret {
     /// Creates a secret from memory. Unlike [`Secret::load`], this leaves checking the length to the caller.
     pub fn from_bytes(bytes: &[u8]) -> Self {
-        Self(bytes.to_vec())
+        Self { bytes: bytes.to_vec(), path: None }
     }
 
     pub fn load(path: &Path) -> Result<Self, SecretError> {
@@ -66,11 +69,16 @@ impl Secret {
         if !(SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&bytes.len()) {
             return Err(SecretError::Length { path: path.into(), bytes: bytes.len() as u64 });
         }
-        Ok(Self(bytes))
+        Ok(Self { bytes, path: Some(path.into()) })
     }
 
     pub fn bytes(&self) -> &[u8] {
-        &self.0
+        &self.bytes
+    }
+
+    /// Returns the file that the secret was loaded from.
+    pub fn path(&self) -> Option<&Path> {
+        self.path.as_deref()
     }
 }
 

@@ -17,6 +17,8 @@ pub struct NodeStatus {
     pub fabric: &'static str,
     /// Whether traffic is authenticated and, over TCP, encrypted.
     pub secret: bool,
+    /// The file that other nodes need a copy of in order to join.
+    pub secret_file: Option<String>,
     pub cluster: String,
     pub epoch: u64,
     pub standing: String,
@@ -66,6 +68,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         address: incarnation.address(),
         fabric: config.fabric.name(),
         secret: config.secret.is_some(),
+        secret_file: config.secret.as_ref().and_then(|secret| Some(secret.path()?.display().to_string())),
         cluster: format!("{:016x}", cluster.view.cluster),
         epoch: cluster.view.epoch.0,
         standing: format!("{:?}", cluster.standing).to_lowercase(),

@@ -275,7 +275,10 @@ pub enum ConnectError {
          run the same version of scifs on both"
     )]
     Version { address: String, ours: u16, theirs: u16 },
-    #[error("{address} was started with another secret; give every node the same secret=FILE")]
+    #[error(
+        "{address} was started with another secret; run `scifs status` there to find its secret file, copy \
+         that file here with mode 600, and pass secret=FILE"
+    )]
     WrongSecret { address: String },
     #[error("{address} requires a secret; give this node the cluster's secret=FILE")]
     SecretRequired { address: String },

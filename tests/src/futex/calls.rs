@@ -35,7 +35,8 @@ pub(super) struct CallMix {
 
 impl CallMix {
     pub(super) fn generate(random: &mut Random) -> Self {
-        let barrier = |n: u64| (BarrierName::new(&format!("b{n}")).unwrap_or_else(|| unreachable!()), n);
+        let barrier =
+            |n: u64| (BarrierName::new(1000, &format!("b{n}")).unwrap_or_else(|| unreachable!()), n);
         let count = random.between(1, 3);
         let barriers = (0..count).map(barrier).map(|(name, _)| (name, random.between(2, 5) as u32)).collect();
         Self {

@@ -104,8 +104,8 @@ impl Files {
             let writable = !(request.prefer_read_only && read_only);
             let path = file_path(dir, &request.stem, index);
             let with_context = |error: std::io::Error| format!("{}: {error}", path.display());
-            let file = File::options().read(true).write(writable).open(&path).map_err(with_context)?;
             let access = if writable { Access::ReadWrite } else { Access::Read };
+            let file = mode.open(&path, access).map_err(with_context)?;
             let mapped = mode.map(&file, bytes, access).map_err(with_context)?;
             Ok::<_, String>((file, mapped, writable))
         };

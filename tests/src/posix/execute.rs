@@ -138,7 +138,7 @@ struct Writer {
 
 impl OpenFile {
     pub(super) fn open(mode: MapMode, path: PathBuf, size_max: u64) -> io::Result<Self> {
-        let reader = File::open(&path)?;
+        let reader = mode.open(&path, Access::Read)?;
         let read_mapping = mode.map(&reader, size_max as usize, Access::Read)?;
         Ok(Self { mode, path, reader, read_mapping, writer: None })
     }

@@ -28,6 +28,14 @@ impl MapMode {
         }
     }
 
+    /// Opens a file so that it can be mapped in this mode. The fast path always requires O_RDWR.
+    pub fn open(self, path: &std::path::Path, access: Access) -> io::Result<File> {
+        File::options()
+            .read(true)
+            .write(self == MapMode::Vm || matches!(access, Access::ReadWrite))
+            .open(path)
+    }
+
     /// Creates a shared mapping and verifies that it uses this mode.
     pub fn map(self, file: impl AsFd, bytes: usize, access: Access) -> io::Result<Mapped> {
         let mapped = Mapped::shared(file, bytes, access)?;

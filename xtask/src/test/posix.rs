@@ -17,7 +17,7 @@ const FSX_PROCESSES: u64 = 5;
 
 pub(super) fn posix(scale: Scale) -> Result<Tally, Error> {
     setup::ensure(&[Capability::FileTests])?;
-    let mounts = Mounts::up(3, "memory=512M,allow_other")?;
+    let mounts = Mounts::up(3, "memory=512M,allow_other,allow_dev,allow_suid")?;
     let mut tally = pjdfstest(mounts.dir(0))?;
     for batch in 0..scale.pick(1, 4) {
         tally += fsx(mounts.dir(1), batch)?;

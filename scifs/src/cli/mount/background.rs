@@ -144,7 +144,7 @@ fn init_logging(node: &NodeConfig) -> Result<Option<PathBuf>, CliError> {
     }
     let path = control::runtime_dir().join(format!("{}.log", node.name));
     let is_new = !path.exists();
-    if is_new {
+    if is_new && control::is_private_dir(&control::runtime_dir()) {
         prune_logs(&control::runtime_dir());
     }
     // If the file cannot be opened, keep the inherited stderr so that startup errors remain visible.

@@ -52,6 +52,7 @@ pub(super) fn run(args: Args) -> Result<(), CliError> {
         return background::run(|| plan(source, mountpoint, &args.options));
     }
     let plan = plan(source, mountpoint, &args.options)?;
+    warn_about_ignored_flags(&args.options, &plan.mount.kernel_options);
     if args.foreground || args.debug {
         scios::logging::init(args.debug)?;
         return serve::run(plan, |line| {
@@ -60,6 +61,16 @@ pub(super) fn run(args: Args) -> Result<(), CliError> {
         });
     }
     background::start(&plan.mount.mountpoint)
+}
+
+/// Points out `suid` and `dev` if the operator typed them. Lists from mount(8) start with `rw` or `ro`.
+fn warn_about_ignored_flags(lists: &[String], kernel: &KernelMountOptions) {
+    let typed = || lists.iter().filter(|list| !list.starts_with("rw,") && !list.starts_with("ro,"));
+    for (flag, is_off) in [("suid", kernel.nosuid), ("dev", kernel.nodev)] {
+        if is_off && typed().any(|list| list.split(',').any(|option| option == flag)) {
+            eprintln!("scifs: ignoring option {flag}; use allow_{flag} to enable it");
+        }
+    }
 }
 
 fn positional(positional: &[String]) -> Result<(Option<&str>, &Path), CliError> {
@@ -91,6 +102,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
             node: node_config(&options)?,
             mountpoint,
             kernel_options,
+            fast_path_users: mount.fast_path_users.clone(),
             workers: 0,
             consistency: options.consistency,
         },

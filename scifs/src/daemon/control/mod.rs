@@ -1,16 +1,17 @@
 //! The control socket: a Unix socket through which commands talk to a local node.
 //!
-//! Each connection carries one request line and one JSON response. File permissions are the only
-//! authentication, so the socket lives in a directory private to the node's user.
+//! Each connection carries one request line and one JSON response. The socket lives in a directory private
+//! to the node's user, and serves only that user and root.
 
 mod client;
 pub mod mounts;
 mod server;
 
 pub use client::{pid_of, request};
-pub(crate) use server::ensure_private_dir;
 pub use server::{Handler, Server};
+pub(crate) use server::{ensure_private_dir, is_private_dir};
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
@@ -49,7 +50,9 @@ pub fn runtime_dir() -> PathBuf {
     if user.is_root() {
         return PathBuf::from("/run/scifs");
     }
-    match std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
+    // su and sudo may keep the variable of another user.
+    let is_foreign = |dir: &Path| dir.metadata().is_ok_and(|metadata| metadata.uid() != user.as_raw());
+    match std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty() && !is_foreign(dir.as_ref())) {
         Some(dir) => PathBuf::from(dir).join("scifs"),
         None => std::env::temp_dir().join(format!("scifs-{}", user.as_raw())),
     }

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 use serde_json::{Value, json};
 
 use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, socket_path};
@@ -79,13 +81,15 @@ pub(crate) fn ensure_private_dir(dir: &Path) -> Result<(), ControlError> {
         .mode(0o700)
         .create(dir)
         .map_err(|source| ControlError::Listen { path: dir.into(), source })?;
-    let metadata =
-        std::fs::symlink_metadata(dir).map_err(|source| ControlError::Listen { path: dir.into(), source })?;
-    let owned = metadata.uid() == rustix::process::getuid().as_raw();
-    if metadata.is_dir() && owned && metadata.mode() & 0o022 == 0 {
-        return Ok(());
-    }
-    Err(ControlError::InsecureDir { dir: dir.into() })
+    if is_private_dir(dir) { Ok(()) } else { Err(ControlError::InsecureDir { dir: dir.into() }) }
+}
+
+/// Returns whether `dir` is a directory, not a symlink, that only the current user can write to.
+pub(crate) fn is_private_dir(dir: &Path) -> bool {
+    dir.symlink_metadata().is_ok_and(|metadata| {
+        let owned = metadata.uid() == rustix::process::getuid().as_raw();
+        metadata.is_dir() && owned && metadata.mode() & 0o022 == 0
+    })
 }
 
 fn serve(listener: &UnixListener, stopping: &AtomicBool, handler: &Arc<Handler>) {
@@ -101,6 +105,11 @@ fn serve(listener: &UnixListener, stopping: &AtomicBool, handler: &Arc<Handler>)
 }
 
 fn exchange(stream: UnixStream, handler: &Arc<Handler>) -> std::io::Result<()> {
+    // The socket's mode depends on the umask, and an existing directory may be world-readable.
+    let peer = getsockopt(&stream, PeerCredentials)?.uid();
+    if peer != 0 && peer != rustix::process::getuid().as_raw() {
+        return Err(std::io::ErrorKind::PermissionDenied.into());
+    }
     let timeout = Some(Duration::from_secs(EXCHANGE_TIMEOUT_S));
     stream.set_read_timeout(timeout)?;
     stream.set_write_timeout(timeout)?;

@@ -44,9 +44,9 @@ pub(super) fn notify(state: &MountState, fh: u64, input: &[u8], reply: Reply<Rep
     });
 }
 
-pub(super) fn barrier(state: &MountState, input: &[u8], reply: Reply<ReplyIoctl>) {
+pub(super) fn barrier(state: &MountState, uid: u32, input: &[u8], reply: Reply<ReplyIoctl>) {
     let barrier = abi::Barrier::from_bytes(input).ok().filter(|barrier| barrier.reserved == 0);
-    let name = barrier.as_ref().and_then(|barrier| BarrierName::new(abi::text_of(&barrier.name)?));
+    let name = barrier.as_ref().and_then(|barrier| BarrierName::new(uid, abi::text_of(&barrier.name)?));
     let (Some(barrier), Some(name)) = (barrier, name) else { return reply.error(Errno::INVAL) };
     let timeout = timeout(barrier.timeout_ns);
     match state.backends.current().and_then(|backend| backend.futexes().cloned()) {

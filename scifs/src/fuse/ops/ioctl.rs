@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use fuser::{Owner, ReplyIoctl};
+use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_client::abi;
 
@@ -11,17 +11,25 @@ use crate::coherence::Mode;
 use crate::fuse::convert::namespace_errno;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Backend, Handle, MountState, Pool};
-use crate::namespace::{Attr, Inode};
+use crate::namespace::Inode;
 use crate::pager::PrefetchExecutor;
 use crate::vm::AttachRequest;
 
 const PREFETCH_READ: u32 = 0;
 const PREFETCH_WRITE: u32 = 1;
 
+/// The user that issued an ioctl.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller {
+    pub(crate) uid: u32,
+    /// The user is trusted with the fast path.
+    pub(crate) may_attach: bool,
+}
+
 /// Dispatches an ioctl. `fh` is `None` for a directory.
 pub(crate) fn dispatch(
     state: &Arc<MountState>,
-    caller: Owner,
+    caller: Caller,
     fh: Option<u64>,
     command: u32,
     input: &[u8],
@@ -29,7 +37,7 @@ pub(crate) fn dispatch(
 ) {
     match (command, fh) {
         (abi::INFO, _) => send_output(reply, info(state).map(|info| info.to_bytes())),
-        (abi::BARRIER, _) => futex::barrier(state, input, reply),
+        (abi::BARRIER, _) => futex::barrier(state, caller.uid, input, reply),
         (abi::ATTACH, Some(fh)) => state.with_handle(fh, reply, |backend, handle, reply| {
             state.defer(Pool::Namespace, move |state| {
                 let ticket = attach(state, &backend, caller, fh, &handle);
@@ -89,7 +97,7 @@ impl Drop for InodeRef {
 fn attach(
     state: &Arc<MountState>,
     backend: &Backend,
-    caller: Owner,
+    caller: Caller,
     fh: u64,
     handle: &Handle,
 ) -> Result<abi::Attach, Errno> {
@@ -103,21 +111,11 @@ fn attach(
         handle: fh,
         address,
         size: attr.size,
-        writable: handle.writable || has_write_permission(&attr, caller),
+        writable: handle.allows_writable_mapping(),
+        is_trusted: caller.may_attach,
         uid: caller.uid,
         open,
     })
-}
-
-/// Checks the mode bits. FUSE does not report the caller's supplementary groups, so they are ignored.
-fn has_write_permission(attr: &Attr, caller: Owner) -> bool {
-    let bit = match caller {
-        Owner { uid: 0, .. } => return true,
-        Owner { uid, .. } if uid == attr.uid => 0o200,
-        Owner { gid, .. } if gid == attr.gid => 0o020,
-        _ => 0o002,
-    };
-    attr.mode & bit != 0
 }
 
 fn prefetch(state: &Arc<MountState>, fh: u64, input: &[u8], reply: Reply<ReplyIoctl>) {

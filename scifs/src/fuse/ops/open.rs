@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fuser::{FileHandle, Owner, ReplyCreate, ReplyEmpty, ReplyOpen};
-use nix::libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_WRONLY};
+use nix::libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_RDWR, O_WRONLY};
 use rustix::io::Errno;
 
 use super::dir::{self, Entry};
@@ -16,11 +16,12 @@ use crate::pager::File;
 use crate::sync::locks::LockSpace;
 
 fn is_readable(flags: i32) -> bool {
-    flags & O_ACCMODE != O_WRONLY
+    matches!(flags & O_ACCMODE, O_RDONLY | O_RDWR)
 }
 
 fn is_writable(flags: i32) -> bool {
-    flags & O_ACCMODE != O_RDONLY
+    // Access mode 3 permits only ioctls, and the kernel grants it even on a read-only bind mount.
+    matches!(flags & O_ACCMODE, O_WRONLY | O_RDWR)
 }
 
 /// Selects the pool for an open. A read-write open may have to invalidate the page cache.

@@ -26,14 +26,21 @@ pub struct FutexWord {
     pub offset: u64,
 }
 
-/// A non-empty barrier name, padded with zeros.
+/// A non-empty barrier name, padded with zeros. Each user has a separate set of names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "UnpaddedName", try_from = "UnpaddedName")]
-pub struct BarrierName([u8; NAME_BYTES_MAX]);
+pub struct BarrierName {
+    uid: u32,
+    padded: [u8; NAME_BYTES_MAX],
+}
 
 /// The wire format of a [`BarrierName`].
 #[derive(Serialize, Deserialize)]
-struct UnpaddedName(#[serde(with = "Bounded::<NAME_BYTES_MAX>")] Vec<u8>);
+struct UnpaddedName {
+    uid: u32,
+    #[serde(with = "Bounded::<NAME_BYTES_MAX>")]
+    text: Vec<u8>,
+}
 
 /// A waiter's position in the FIFO order. The queue owner assigns it once, and it survives epoch changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -51,21 +58,21 @@ pub struct Round {
 
 impl BarrierName {
     /// Returns `None` if the name is empty or too long.
-    pub fn new(text: &str) -> Option<Self> {
-        Self::from_bytes(text.as_bytes())
+    pub fn new(uid: u32, text: &str) -> Option<Self> {
+        Self::from_bytes(uid, text.as_bytes())
     }
 
-    fn from_bytes(name: &[u8]) -> Option<Self> {
+    fn from_bytes(uid: u32, name: &[u8]) -> Option<Self> {
         let mut padded = [0; NAME_BYTES_MAX];
         padded.get_mut(..name.len())?.copy_from_slice(name);
-        (padded.first() != Some(&0)).then_some(Self(padded))
+        (padded.first() != Some(&0)).then_some(Self { uid, padded })
     }
 }
 
 impl From<BarrierName> for UnpaddedName {
-    fn from(BarrierName(padded): BarrierName) -> Self {
+    fn from(BarrierName { uid, padded }: BarrierName) -> Self {
         let len = padded.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        Self(padded.into_iter().take(len).collect())
+        Self { uid, text: padded.into_iter().take(len).collect() }
     }
 }
 
@@ -73,7 +80,7 @@ impl TryFrom<UnpaddedName> for BarrierName {
     type Error = &'static str;
 
     fn try_from(name: UnpaddedName) -> Result<Self, Self::Error> {
-        Self::from_bytes(&name.0).ok_or("empty barrier name")
+        Self::from_bytes(name.uid, &name.text).ok_or("empty barrier name")
     }
 }
 
@@ -84,8 +91,10 @@ impl Key {
         match self {
             Self::Word(FutexWord { inode, offset }) => mix(mix(0x776f_7264, *inode), *offset),
             Self::Barrier(name) => {
-                let words =
-                    name.0.chunks(8).map(|chunk| chunk.iter().fold(0, |w, byte| w << 8 | u64::from(*byte)));
+                let words = name
+                    .padded
+                    .chunks(8)
+                    .map(|chunk| chunk.iter().fold(0, |w, byte| w << 8 | u64::from(*byte)));
                 words.fold(0x6261_7272, mix)
             }
         }
@@ -94,8 +103,8 @@ impl Key {
 
 impl fmt::Debug for BarrierName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = self.0.split(|byte| *byte == 0).next().unwrap_or_default();
-        write!(f, "{:?}", String::from_utf8_lossy(text))
+        let text = self.padded.split(|byte| *byte == 0).next().unwrap_or_default();
+        write!(f, "{}:{:?}", self.uid, String::from_utf8_lossy(text))
     }
 }
 

@@ -3,11 +3,13 @@
 //! close(2) can block forever, for example on a FUSE file served by a malicious client. It therefore runs on
 //! a thread that is never joined, and users with too many pending closes are refused new connections.
 
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, shutdown, socketpair};
+use scifs_client::packets;
 use scios::WorkerPool;
 
 use crate::vm::limits::PENDING_CLOSES_MAX;
@@ -42,6 +44,25 @@ impl Closer {
     pub(super) fn is_over_limit(&self, uid: u32) -> bool {
         self.pending.lock().get(&uid).is_some_and(|count| *count >= PENDING_CLOSES_MAX)
     }
+}
+
+/// Closes a refused connection without waiting for the descriptors that its peer has queued on it.
+///
+/// Releasing one can block, as for a TCP socket with SO_LINGER, and any user can queue more of them than
+/// there are threads. The last reference therefore goes into an unreachable cycle of sockets, which the
+/// kernel's garbage collector releases, since Linux 6.9 on a thread of its own.
+pub(super) fn discard(socket: OwnedFd) {
+    let cycle = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None).and_then(
+        |(sender, holder)| {
+            shutdown(&socket, Shutdown::Both)?;
+            for file in [&holder, &socket] {
+                packets::send(sender.as_fd(), &[0], Some(file.as_fd()), false)?;
+            }
+            Ok(holder)
+        },
+    );
+    drop(socket);
+    drop(cycle);
 }
 
 /// Checks the descriptor's type through /proc, because any call on an untrusted file could block.

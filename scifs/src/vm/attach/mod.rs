@@ -1,6 +1,6 @@
 //! The attach socket: one connection per process, carrying the packets defined in `scifs_client::abi`.
 //!
-//! Clients are untrusted. The server never blocks on one, and bounds the resources that each can use.
+//! Any local process can connect, but the server reads only from users that hold a ticket.
 
 mod closer;
 mod tickets;
@@ -10,10 +10,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
-use rustix::net::sockopt::socket_peercred;
 use rustix::net::{
     AddressFamily, SocketAddrUnix, SocketFlags, SocketType, accept_with, bind, listen as listen_on,
     socket_with,
@@ -23,7 +24,7 @@ use scifs_client::abi::{self, Done, Hello, Map, Segment, Welcome, kind};
 use scifs_client::packets;
 use scios::limits::{PAGE_BYTES, SEGMENT_BYTES_MAX};
 
-use self::closer::{Closer, is_userfaultfd};
+use self::closer::{Closer, discard, is_userfaultfd};
 pub(super) use self::tickets::Tickets;
 use super::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_USER_MAX, MAP_TIMEOUT, PACKET_BATCH_MAX};
 use super::process::{Process, SharedFile};
@@ -37,8 +38,10 @@ const PAGE: u64 = PAGE_BYTES as u64;
 
 /// The operations that client requests invoke on the fast-path service.
 pub(super) trait AttachHandler {
+    /// Returns whether the user has an unredeemed ticket.
+    fn has_ticket(&self, uid: u32) -> bool;
     /// Starts serving the faults of a new process.
-    fn add_process(&self, uffd: Userfault, thread: u32) -> Result<Arc<Process>, Errno>;
+    fn add_process(&self, uffd: Userfault, thread: u32, uid: u32) -> Result<Arc<Process>, Errno>;
     /// Consumes a ticket and permits the process one more mapping of its file.
     fn redeem(&self, process: &Arc<Process>, ticket: &abi::Ticket) -> Result<SharedFile, Errno>;
     /// Applies the process's pending events and passes any faults to the event thread.
@@ -97,7 +100,7 @@ fn try_serve(weak: &Weak<impl AttachHandler>, listener: &OwnedFd) -> Result<(), 
         let Some(handler) = weak.upgrade() else { return Ok(()) };
         for event in &ready {
             match event.data.u64() {
-                LISTENER => server.accept(listener),
+                LISTENER => server.accept(&*handler, listener),
                 id => server.on_readable(&*handler, id),
             }
         }
@@ -105,15 +108,24 @@ fn try_serve(weak: &Weak<impl AttachHandler>, listener: &OwnedFd) -> Result<(), 
 }
 
 impl Server {
-    fn accept(&mut self, listener: &OwnedFd) {
-        while let Ok(socket) = accept_with(listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK) {
-            let Ok(peer) = socket_peercred(&socket) else { continue };
-            let (uid, pid) = (peer.uid.as_raw(), peer.pid.as_raw_nonzero().get().unsigned_abs());
+    fn accept(&mut self, handler: &impl AttachHandler, listener: &OwnedFd) {
+        // Bound the batch, so that a flood of connections cannot starve the established ones.
+        for _ in 0..BACKLOG {
+            let Ok(socket) = accept_with(listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK) else {
+                return;
+            };
+            let peer = getsockopt(&socket, PeerCredentials).ok();
+            let Some(peer) = peer.filter(|peer| handler.has_ticket(peer.uid())) else {
+                discard(socket);
+                continue;
+            };
+            let (uid, pid) = (peer.uid(), peer.pid().unsigned_abs());
             let user_count = self.connections.values().filter(|known| known.uid == uid).count();
             let too_many =
                 uid != ROOT && user_count >= CONNECTIONS_PER_USER_MAX || self.closer.is_over_limit(uid);
             if self.connections.len() >= CONNECTIONS_MAX || too_many {
                 tracing::warn!(uid, "attach connection refused: limit reached");
+                discard(socket);
                 continue;
             }
             self.last_id += 1;
@@ -166,7 +178,7 @@ impl Connection {
             () if hello.version != abi::VERSION => Err(Errno::PROTONOSUPPORT),
             () if self.process.is_some() => Err(Errno::ALREADY),
             () => Userfault::initialize(file)
-                .and_then(|(uffd, forks)| Ok((handler.add_process(uffd, self.pid)?, forks))),
+                .and_then(|(uffd, forks)| Ok((handler.add_process(uffd, self.pid, self.uid)?, forks))),
         };
         let (errno, flags) = match result {
             Ok((process, forks)) => {

@@ -45,6 +45,11 @@ impl<T> Tickets<T> {
         Ok(ticket)
     }
 
+    /// Returns whether the user has an unredeemed ticket.
+    pub(crate) fn is_held_by(&self, uid: u32) -> bool {
+        self.0.lock().values().any(|issued| issued.uid == uid)
+    }
+
     pub(crate) fn take(&self, ticket: &Ticket) -> Option<T> {
         let issued = self.0.lock().remove(ticket)?;
         (issued.issued_at.elapsed() < TICKET_LIFETIME).then_some(issued.value)

@@ -72,6 +72,8 @@ struct State {
 pub(crate) struct Process {
     /// Assigned by the process table; not a PID.
     pub(super) id: u64,
+    /// The user that attached this process or its ancestor.
+    pub(super) uid: u32,
     uffd: Userfault,
     /// The TID of one of its threads, or 0 if unknown. Only meaningful in the daemon's PID namespace.
     thread: AtomicU32,
@@ -110,8 +112,8 @@ pub(crate) struct EventBatch {
 }
 
 impl Process {
-    pub(super) fn new(id: u64, uffd: Userfault, thread: u32) -> Arc<Self> {
-        let process = Self::with_state(id, uffd, thread, State::default());
+    pub(super) fn new(id: u64, uffd: Userfault, thread: u32, uid: u32) -> Arc<Self> {
+        let process = Self::with_state(id, uffd, thread, uid, State::default());
         // If the process is still alive, its PID cannot have been reused before the lookup.
         if let Some(pidfd) = Pidfd::for_thread(thread).filter(|_| process.is_alive()) {
             process.pidfd.get_or_init(|| pidfd);
@@ -119,9 +121,10 @@ impl Process {
         process
     }
 
-    fn with_state(id: u64, uffd: Userfault, thread: u32, state: State) -> Arc<Self> {
+    fn with_state(id: u64, uffd: Userfault, thread: u32, uid: u32, state: State) -> Arc<Self> {
         Arc::new(Self {
             id,
+            uid,
             uffd,
             thread: AtomicU32::new(thread),
             pidfd: OnceLock::new(),
@@ -182,7 +185,7 @@ impl Process {
                     fault_around: FaultAround::default(),
                     poisoned: state.poisoned.clone(),
                 };
-                batch.children.push(Self::with_state(next_id(), uffd, 0, child));
+                batch.children.push(Self::with_state(next_id(), uffd, 0, self.uid, child));
             }
             Event::Remap { from, to, bytes } => {
                 let gone = state.ranges.relocate(from, to, bytes);

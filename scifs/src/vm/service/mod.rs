@@ -33,8 +33,8 @@ use super::attach::{self, AttachHandler, Tickets};
 use super::crash_guard::{CrashGuard, Update};
 use super::host::{AttachRequest, FastPath, Host};
 use super::limits::{
-    FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROCESSES_MAX, PROTECT_TIMEOUT, RESTORE_PAGES_MAX,
-    RESTORE_TIMEOUT, RETRY_DELAY, SHARED_PAGES_MAX,
+    FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROCESSES_MAX, PROCESSES_PER_USER_MAX,
+    PROTECT_TIMEOUT, RESTORE_PAGES_MAX, RESTORE_TIMEOUT, RETRY_DELAY, SHARED_PAGES_MAX,
 };
 use super::process::{EventBatch, FilePage, MapOutcome, Process, ProcessTable, SharedFile};
 use super::uffd::{self, PageFault, Userfault};
@@ -416,11 +416,16 @@ impl Vm {
 }
 
 impl AttachHandler for Vm {
-    fn add_process(&self, uffd: Userfault, thread: u32) -> Result<Arc<Process>, Errno> {
-        if self.table.count() >= PROCESSES_MAX {
+    fn has_ticket(&self, uid: u32) -> bool {
+        self.tickets.is_held_by(uid)
+    }
+
+    fn add_process(&self, uffd: Userfault, thread: u32, uid: u32) -> Result<Arc<Process>, Errno> {
+        let user_count = || self.table.all().iter().filter(|process| process.uid == uid).count();
+        if self.table.count() >= PROCESSES_MAX || uid != 0 && user_count() >= PROCESSES_PER_USER_MAX {
             return Err(Errno::MFILE);
         }
-        let process = Process::new(self.table.next_id(), uffd, thread);
+        let process = Process::new(self.table.next_id(), uffd, thread, uid);
         self.guard.start()?;
         self.guard.update(Update::AddProcess, process.id, Some(process.as_fd()))?;
         self.events.watch(&process)?;
@@ -520,15 +525,16 @@ impl FastPath for Vm {
             return Err(Errno::OPNOTSUPP);
         }
         let inode = request.file.inode();
-        // Allocate future frames directly in the memfd, so that they need not be moved there.
-        request.file.memory().expose_empty(0..0);
-        let flags = if request.writable { abi::WRITABLE } else { 0 };
-        let shared = SharedFile { file: request.file, _open: request.open, has_lost_lock: false };
-        // userfaultfd cannot register a mapping of a read-only descriptor, so readers get no ticket.
-        let ticket = if request.writable {
-            self.tickets.issue(request.handle, request.uid, shared)?
+        let (flags, ticket) = if !request.writable {
+            // userfaultfd cannot register a mapping of a read-only descriptor, so readers get no ticket.
+            (0, abi::Ticket::default())
+        } else if !request.is_trusted {
+            (abi::UNTRUSTED, abi::Ticket::default())
         } else {
-            abi::Ticket::default()
+            // Allocate future frames directly in the memfd, so that they need not be moved there.
+            request.file.memory().expose_empty(0..0);
+            let shared = SharedFile { file: request.file, _open: request.open, has_lost_lock: false };
+            (abi::WRITABLE, self.tickets.issue(request.handle, request.uid, shared)?)
         };
         let (address, size) = (request.address, request.size);
         Ok(abi::Attach { version: abi::VERSION, flags, inode, address, size, ticket, socket: self.socket })

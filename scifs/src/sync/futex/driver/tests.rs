@@ -45,7 +45,7 @@ impl Cluster {
 
     fn arrive(&self, node: usize, unique: u64, parties: u32) -> Slot<u32> {
         let (result, done) = completion();
-        self.network.nodes[node].arrive(BarrierName::new("b").unwrap(), parties, None, unique, done);
+        self.network.nodes[node].arrive(BarrierName::new(1000, "b").unwrap(), parties, None, unique, done);
         self.network.deliver();
         result
     }

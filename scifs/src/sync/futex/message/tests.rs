@@ -10,7 +10,7 @@ use crate::sync::common::testing::{
 use crate::sync::futex::{BarrierName, FutexProtocol, FutexWord};
 
 fn examples() -> Vec<Body> {
-    let barrier = Key::Barrier(BarrierName::new("phase").unwrap());
+    let barrier = Key::Barrier(BarrierName::new(1000, "phase").unwrap());
     let word = Key::Word(FutexWord { inode: 5, offset: 64 });
     let token = Token(9);
     let waiter = WaiterId { node: MemberNo(3), token };
@@ -70,13 +70,13 @@ fn wire_format_is_stable() {
     let key = Key::Word(FutexWord { inode: 5, offset: 64 });
     let op = QueueOp::Notify { token: Token(9), count: 2, retry: false };
     assert_eq!(encode(Body::Request { key, op }), [11, 0, 0, 5, 64, 3, 9, 2, 0]);
-    assert_eq!(checksum(examples()), 0x4e3c_5c7c_5737_f1c7);
+    assert_eq!(checksum(examples()), 0xeee4_7648_4a97_9b52);
 }
 
 #[test]
 fn empty_and_overlong_barrier_names_are_rejected() {
     for (len, valid) in [(0, false), (1, true), (64, true), (65, false)] {
-        let dequeue = [&[11, 0, 1, len][..], &vec![b'x'; len.into()], &[2, 9]].concat();
+        let dequeue = [&[11, 0, 1, 7, len][..], &vec![b'x'; len.into()], &[2, 9]].concat();
         assert_eq!(decode::<Message>(&dequeue).is_ok(), valid, "{len} bytes");
     }
 }
