@@ -264,9 +264,9 @@ pub const METRIC_SERIES_MAX: usize = 1024;
 /// Maximum backoff between the rejoin attempts of an expelled node.
 pub const REJOIN_PAUSE_MAX_MS: u64 = 5_000;
 
-/// A node whose incarnation lasts less than this is flapping. It backs off exponentially before rejoining,
-/// because each membership change triggers recovery on all other nodes.
-pub const FLAP_THRESHOLD_MS: u64 = 30_000;
+/// A node whose incarnation lasts fewer failure timeouts than this is flapping. It backs off exponentially
+/// before rejoining, because each membership change triggers recovery on all other nodes.
+pub const FLAP_TIMEOUTS: u32 = 10;
 /// Maximum backoff of a flapping node.
 pub const FLAP_BACKOFF_MAX_MS: u64 = 60_000;
 

@@ -28,7 +28,7 @@ pub use status::{MemberStatus, NodeStatus};
 use incarnation::Resources;
 
 use crate::cluster::{JoinError, Termination};
-use crate::limits::{DESCRIPTORS_MAX, FLAP_BACKOFF_MAX_MS, FLAP_THRESHOLD_MS, REJOIN_PAUSE_MAX_MS};
+use crate::limits::{DESCRIPTORS_MAX, FLAP_BACKOFF_MAX_MS, FLAP_TIMEOUTS, REJOIN_PAUSE_MAX_MS};
 use crate::memory::{Memory, MemoryError};
 use crate::metrics::Registry;
 use crate::verbs::FabricError;
@@ -190,7 +190,7 @@ fn supervise(shared: &Shared, events: &Receiver<SupervisorEvent>) {
                 }
                 tracing::warn!(?reason, "membership ended; rejoining the cluster");
                 ended.end();
-                if ended.age() >= Duration::from_millis(FLAP_THRESHOLD_MS) {
+                if ended.age() >= shared.config.failure_timeout * FLAP_TIMEOUTS {
                     backoff_ms = 0;
                 }
                 if !pause(events, backoff_ms) || !rejoin(shared, &ended, events) {
