@@ -1,8 +1,7 @@
 //! Fault injection for tests, compiled into debug builds only.
 //!
-//! `SCIFS_WITHHELD` in the daemon's environment is a comma-separated list of the revocation steps that fail:
-//! `protect`, `punch` or both. This is the only reliable way to test that a process is killed when one of its
-//! pages cannot be revoked.
+//! `SCIFS_WITHHELD` in the daemon's environment is a comma-separated list of the steps that fail, named in
+//! lower case. `punch` fails every time, and `punch:2` only the first two times.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -10,6 +9,16 @@ pub(crate) enum Step {
     Protect,
     /// Punching a frame out of its memfd, which unmaps it from all processes.
     Punch,
+    /// Storing a received or zeroed page in its frame.
+    Store,
+    /// Storing the kernel's writeback in a frame.
+    Writeback,
+    /// Collecting the frames of an outgoing message.
+    Gather,
+    /// Invalidating the page cache.
+    Invalidate,
+    /// Opening a file for the writeback barrier.
+    Barrier,
 }
 
 #[cfg(not(debug_assertions))]
@@ -20,17 +29,33 @@ pub(crate) fn fails(_: Step) -> bool {
 /// Returns whether `step` must fail.
 #[cfg(debug_assertions)]
 pub(crate) fn fails(step: Step) -> bool {
-    use std::sync::OnceLock;
-    static FAILING: OnceLock<Vec<Step>> = OnceLock::new();
-    FAILING.get_or_init(|| parse(&std::env::var("SCIFS_WITHHELD").unwrap_or_default())).contains(&step)
+    use parking_lot::Mutex;
+    use std::sync::LazyLock;
+    static FAILING: LazyLock<Vec<(Step, Mutex<u64>)>> = LazyLock::new(|| {
+        let steps = parse(&std::env::var("SCIFS_WITHHELD").unwrap_or_default());
+        steps.into_iter().map(|(step, times)| (step, Mutex::new(times))).collect()
+    });
+    FAILING.iter().filter(|(failing, _)| *failing == step).any(|(_, times)| {
+        let mut times = times.lock();
+        times.checked_sub(1).inspect(|left| *times = *left).is_some()
+    })
 }
 
 #[cfg(any(debug_assertions, test))]
-fn parse(steps: &str) -> Vec<Step> {
-    let step = |name| match name {
-        "protect" => Some(Step::Protect),
-        "punch" => Some(Step::Punch),
-        _ => None,
+fn parse(steps: &str) -> Vec<(Step, u64)> {
+    let step = |entry: &str| {
+        let (name, times) = entry.split_once(':').unwrap_or((entry, ""));
+        let step = match name {
+            "protect" => Step::Protect,
+            "punch" => Step::Punch,
+            "store" => Step::Store,
+            "writeback" => Step::Writeback,
+            "gather" => Step::Gather,
+            "invalidate" => Step::Invalidate,
+            "barrier" => Step::Barrier,
+            _ => return None,
+        };
+        Some((step, times.parse().unwrap_or(u64::MAX)))
     };
     steps.split(',').filter_map(step).collect()
 }
@@ -42,6 +67,6 @@ mod tests {
     #[test]
     fn only_listed_steps_fail() {
         assert_eq!(parse(""), []);
-        assert_eq!(parse("punch,nonsense"), [Step::Punch]);
+        assert_eq!(parse("punch,nonsense,store:2"), [(Step::Punch, u64::MAX), (Step::Store, 2)]);
     }
 }

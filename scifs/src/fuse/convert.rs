@@ -123,7 +123,7 @@ pub(super) fn pager_errno(error: PagerError) -> Errno {
         PagerError::Range => Errno::FBIG,
         PagerError::Busy => Errno::AGAIN,
         PagerError::NoMemfd => Errno::NFILE,
-        PagerError::Lost | PagerError::MembershipEnded => Errno::IO,
+        PagerError::Lost | PagerError::BadFrame | PagerError::MembershipEnded => Errno::IO,
     }
 }
 

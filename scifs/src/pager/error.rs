@@ -8,6 +8,8 @@ use crate::coherence::PageError;
 pub enum PagerError {
     #[error("the page was lost with the nodes that held it; overwrite the whole page or truncate the file")]
     Lost,
+    #[error("a node failed to store or access the page; see its log, and overwrite the whole page")]
+    BadFrame,
     #[error("too many requests are waiting for this page; retry")]
     Busy,
     #[error("the cluster's memory is full; delete files, or add a node or memory")]

@@ -94,13 +94,16 @@ impl Pager {
         let free = Arc::new(FreeMemory::default());
         let queue = Arc::new(ReclaimQueue::default());
         let metrics = Arc::new(Metrics::default());
+        let constants = Region::new("scifs-constants", 2 * PAGE_BYTES as u64)?.whole();
+        constants.write_at(PAGE_BYTES, &[1])?;
         let shards = Arc::new(Shards::new(ShardEnv {
             files: Arc::clone(&files),
             peers: Arc::clone(&peers),
             processes: Arc::clone(&processes),
             reclaim: Arc::clone(&queue),
             metrics: Arc::clone(&metrics),
-            zeros: Region::new("scifs-zeros", PAGE_BYTES as u64)?.whole(),
+            zeros: constants.part(0, PAGE_BYTES)?,
+            flags: [constants.part(0, 1)?, constants.part(PAGE_BYTES, 1)?],
         })?);
         let engine_config = Arc::new(Config {
             hold_min,

@@ -1,6 +1,9 @@
 //! End-to-end tests of file semantics on real FUSE mounts.
 
 mod append;
+// Release builds have no failpoints.
+#[cfg(debug_assertions)]
+mod failpoints;
 mod futex;
 mod ioctls;
 mod locks;

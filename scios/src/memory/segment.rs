@@ -308,11 +308,12 @@ impl SegmentMemory {
         Ok(self.mapped()?.file.take(first * PAGE_BYTES as u64, bytes)? / PAGE_BYTES)
     }
 
-    /// Unmaps a resident page from every process, including this one, and preserves its contents.
-    pub fn unmap(&self, page: u64) -> Result<(), MemoryError> {
-        let mut bytes = [0; PAGE_BYTES];
-        self.extract(page, &mut bytes)?;
-        self.fill(page, &bytes)
+    /// Unmaps a page from every process and discards its contents. The page stays charged.
+    pub fn discard(&self, page: u64) -> Result<(), MemoryError> {
+        check(page)?;
+        self.mapped
+            .get()
+            .map_or(Ok(()), |mapped| mapped.file.punch(page * PAGE_BYTES as u64, PAGE_BYTES as u64))
     }
 
     /// Releases the charge for a page that was extracted and not refilled.

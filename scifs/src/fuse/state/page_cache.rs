@@ -9,15 +9,20 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use fuser::{INodeNo, Notifier};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
+use crate::failpoint::{self, Step};
 use crate::fuse::workarounds::{SizeExtender, StoreNotifier, WritebackBarrier};
 use crate::pager::{File, KernelCache, PrefillPages};
 
 /// Inodes are hashed onto this many locks. A collision causes only a short wait.
 const LOCK_STRIPES: usize = 64;
+
+/// The delay before a failed invalidation is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 thread_local! {
     static IS_FUSE_WORKER: Cell<bool> = const { Cell::new(false) };
@@ -111,11 +116,24 @@ impl PageCache {
         }
     }
 
-    /// Sends a notification. Failures are only logged: either the mount or the inode is gone, along with its
-    /// cached pages, or the kernel will read the pages on demand.
+    /// Sends a notification whose failure cannot expose stale data, and is therefore only logged.
     fn notify(&self, kind: &str, inode: u64, send: impl FnOnce(&Connection) -> io::Result<()>) {
         if let Some(Err(error)) = self.connection.get().map(send) {
             tracing::debug!(%error, kind, inode, "FUSE notification failed");
+        }
+    }
+}
+
+impl Connection {
+    /// Repeats a step of an invalidation until it succeeds, or the inode or the mount is gone. Giving up would
+    /// let another node have a page that processes can still access here.
+    fn retry(&self, inode: u64, step: impl Fn() -> io::Result<()>) {
+        while let Err(error) = step() {
+            if error.kind() == io::ErrorKind::NotFound || self.store.is_disconnected() {
+                return;
+            }
+            tracing::warn!(%error, inode, "failed to invalidate the page cache; retrying");
+            std::thread::sleep(RETRY_DELAY);
         }
     }
 }
@@ -126,9 +144,13 @@ fn stripe<T>(locks: &[T; LOCK_STRIPES], inode: u64) -> &T {
 
 impl KernelCache for PageCache {
     fn invalidate(&self, inode: u64, offset: u64, bytes: u64) {
-        self.notify("inval_inode", inode, |connection| {
-            // Wait for pages that have been granted but not yet stored.
-            drop(stripe(&self.prefill_locks, inode).write());
+        let Some(connection) = self.connection.get() else { return };
+        // Wait for pages that have been granted but not yet stored.
+        drop(stripe(&self.prefill_locks, inode).write());
+        connection.retry(inode, || {
+            if failpoint::fails(Step::Invalidate) {
+                return Err(io::ErrorKind::OutOfMemory.into());
+            }
             connection.notifier.inval_inode(INodeNo(inode), offset.cast_signed(), bytes.cast_signed())
         });
     }

@@ -6,6 +6,7 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use scios::memory::{RegionSlice, write_gather};
 
 const FUSE_NOTIFY_STORE: i32 = 4;
@@ -16,6 +17,12 @@ pub(crate) struct StoreNotifier(OwnedFd);
 impl StoreNotifier {
     pub(crate) fn new(device: impl AsFd) -> io::Result<Self> {
         device.as_fd().try_clone_to_owned().map(Self)
+    }
+
+    /// Returns whether the connection has ended. The error of a notification then varies between kernels.
+    pub(crate) fn is_disconnected(&self) -> bool {
+        let mut device = [PollFd::new(&self.0, PollFlags::empty())];
+        poll(&mut device, Some(&Timespec::default())) == Ok(1)
     }
 
     /// Copies `data` into the page cache. Blocks while an in-flight READ holds the lock of one of the pages.

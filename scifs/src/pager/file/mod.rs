@@ -2,6 +2,7 @@
 
 mod layout;
 mod mru;
+mod poison;
 mod readahead;
 mod run;
 mod state;

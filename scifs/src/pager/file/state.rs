@@ -14,6 +14,7 @@ use scios::memory::{MemoryError, RegionSlice, SegmentMemory};
 use smallvec::SmallVec;
 
 use super::layout::{self, Layout, Piece, generation_of};
+use super::poison::PoisonedPages;
 use super::readahead::Readahead;
 use crate::coherence::PageId;
 use crate::coherence::limits::EXTENT_PAGES;
@@ -57,6 +58,7 @@ pub struct File {
     inline_revocations: RwLock<()>,
     /// A deleted file can still be open here, through a handle from an earlier membership.
     deleted: AtomicBool,
+    poisoned: PoisonedPages,
 }
 
 /// The inputs from which the cached size is computed.
@@ -130,6 +132,7 @@ impl File {
             resizing: AtomicBool::new(false),
             inline_revocations: RwLock::default(),
             deleted: AtomicBool::new(false),
+            poisoned: PoisonedPages::default(),
         }
     }
 
@@ -336,19 +339,41 @@ impl File {
         (PageId { segment: layout::segment(self.inode, generation), index: page }, end - page + 1)
     }
 
-    /// Calls `with` on the page's frame. Returns `None` if the page is stale or the access fails.
+    /// Returns whether the page's frame lacks its contents and must not be read.
+    pub fn is_poisoned(&self, page: PageId) -> bool {
+        self.poisoned.contains(page)
+    }
+
+    pub(in crate::pager) fn has_poisoned_pages(&self) -> bool {
+        !self.poisoned.is_empty()
+    }
+
+    /// Makes accesses to a page fail, unless it is stale.
+    pub(in crate::pager) fn poison(&self, page: PageId) {
+        if self.is_current(page) {
+            tracing::error!(inode = self.inode, page = page.index, "page is poisoned; overwrite all of it");
+            self.poisoned.insert(page);
+        }
+    }
+
+    /// Clears the poison of a page whose contents are about to be replaced.
+    pub(in crate::pager) fn clear_poison(&self, page: PageId) {
+        self.poisoned.remove(page);
+    }
+
+    /// Calls `with` on the page's frame. Returns `None` if the page is stale or poisoned, or the access fails.
     pub(in crate::pager) fn with_frame<T>(
         &self,
         page: PageId,
         with: impl FnOnce(&RegionSlice) -> Result<T, MemoryError>,
     ) -> Option<T> {
-        let generations = self.lock_if_current(page)?;
+        let generations = self.lock_if_current(page).filter(|_| !self.is_poisoned(page))?;
         let done = self.memory.page(u64::from(page.index)).and_then(|frame| with(&frame));
         drop(generations);
         done.inspect_err(|error| tracing::error!(%error, ?page, "failed to access frame")).ok()
     }
 
-    /// Zeroes a page from file offset `offset` to its end. Returns false if the page is stale.
+    /// Zeroes a page from file offset `offset` to its end. Returns false where `with_frame` fails.
     pub(in crate::pager) fn zero_tail(&self, page: PageId, offset: u64) -> bool {
         let from = (offset % PAGE_BYTES as u64) as usize;
         self.with_frame(page, |frame| frame.write_at(from, &[0; PAGE_BYTES][from..])).is_some()
@@ -366,12 +391,38 @@ impl File {
         same && self.memory.fill(u64::from(index), bytes).is_ok()
     }
 
-    /// Stores a page, allocating its frame if needed. Returns false if that fails or the page is stale.
-    pub(in crate::pager) fn put(&self, page: PageId, bytes: &[u8]) -> bool {
-        self.fill(page, bytes) || {
-            self.force_memfd_frame(page);
-            self.with_frame(page, |frame| frame.write_from(bytes)).is_some()
+    /// Stores a page that probably has no frame yet, or poisons it if that fails.
+    pub(in crate::pager) fn put(&self, page: PageId, bytes: &[u8]) {
+        let stored = !failpoint::fails(Step::Store)
+            && (self.fill(page, bytes) || {
+                self.force_memfd_frame(page);
+                self.with_frame(page, |frame| frame.write_from(bytes)).is_some()
+            });
+        if !stored {
+            self.poison(page);
         }
+    }
+
+    /// Stores `bytes` at `offset` in a page's existing frame, or poisons the page if that fails.
+    pub(in crate::pager) fn store(&self, page: PageId, offset: usize, bytes: &[u8], step: Step) {
+        // Unlike `with_frame`, `fill` does not have to map the memfd.
+        let stored = !failpoint::fails(step)
+            && (self.with_frame(page, |frame| frame.write_at(offset, bytes)).is_some()
+                || (bytes.len() == PAGE_BYTES && self.fill(page, bytes)));
+        if !stored {
+            self.poison(page);
+        }
+    }
+
+    /// Allocates a zero-filled frame if the memfd has a hole at `index`. Returns whether it may be mapped.
+    pub fn allocate_frame(&self, index: u32) -> bool {
+        self.with_frame(self.page(index), |frame| frame.read_to(&mut [0])).is_some()
+    }
+
+    /// Unmaps a page from all processes, preserving its contents. Returns whether it may be mapped again.
+    pub fn unmap_frame(&self, index: u32) -> bool {
+        let page = self.page(index);
+        self.punch_out(page, 1, |_, _| false) == 1 && !self.is_poisoned(page)
     }
 
     /// Prepares to store a page beyond the memory budget. Its frame will be in the memfd, and it must not get
@@ -408,22 +459,19 @@ impl File {
         });
     }
 
-    /// Collects the frames of a run for sending, with `zeros` in place of stale pages. The caller must pin
-    /// the frames (`Memory::defer_reuse`), because a truncation can free them afterwards.
+    /// Collects the frames of a run for sending, with `zeros` in place of stale and poisoned pages. The
+    /// caller must pin the frames (`Memory::defer_reuse`), because a truncation can free them afterwards.
     pub(in crate::pager) fn gather(&self, first: PageId, run: u16, zeros: &RegionSlice) -> Option<Frames> {
         let _generations = self.generations.read_recursive();
         let pages = || (0..u32::from(run)).map_while(|n| first.offset_in_extent(n));
-        if pages().all(|page| self.is_current(page)) {
+        let is_valid = |page| self.is_current(page) && !self.is_poisoned(page);
+        if pages().all(is_valid) {
             let mut frames = Frames::new();
             self.memory.run(first.index.into(), run.into(), |piece| frames.push(piece)).ok()?;
             return Some(frames);
         }
         let frames = pages().map(|page| {
-            if self.is_current(page) {
-                self.memory.page(u64::from(page.index)).ok()
-            } else {
-                Some(zeros.clone())
-            }
+            if is_valid(page) { self.memory.page(u64::from(page.index)).ok() } else { Some(zeros.clone()) }
         });
         frames.collect()
     }
@@ -460,16 +508,13 @@ impl File {
         }
         let mut bytes = vec![0; pages as usize * PAGE_BYTES];
         let punched = self.memory.extract(first.index.into(), &mut bytes)? as u32;
-        let mut result = Ok(punched);
         for (n, bytes) in (0..punched).zip(bytes.chunks(PAGE_BYTES)) {
-            if !first.offset_in_extent(n).is_some_and(|page| keep(page, bytes))
-                && let Err(error) = self.memory.fill(u64::from(first.index + n), bytes)
-            {
-                // Continue, because this buffer holds the only copy of the remaining pages.
-                result = Err(error);
+            let page = PageId { index: first.index + n, ..first };
+            if !keep(page, bytes) {
+                self.put(page, bytes);
             }
         }
-        result
+        Ok(punched)
     }
 
     /// Calls `run` with the number of leading pages that are current, unless that is 0. The layout cannot
@@ -526,7 +571,7 @@ impl File {
         self.update_generations(|generations| {
             if generations.generation(page.index) < generation {
                 if self.memory.is_resident(page.index.into())
-                    && let Err(error) = self.memory.extract(page.index.into(), &mut [0; PAGE_BYTES])
+                    && let Err(error) = self.memory.discard(page.index.into())
                 {
                     tracing::error!(%error, ?page, "failed to release frame");
                 }

@@ -45,7 +45,9 @@ fn close_idle_memfds(stripe: &mut FxHashMap<u64, Arc<File>>) -> bool {
     let mut closed = 0;
     stripe.retain(|_, file| {
         let Some(file) = Arc::get_mut(file).filter(|_| closed < MEMFD_CLOSE_BATCH) else { return true };
-        let is_empty = file.memory().resident_pages() == 0 && file.uncommitted_size().is_none();
+        let is_empty = file.memory().resident_pages() == 0
+            && file.uncommitted_size().is_none()
+            && !file.has_poisoned_pages();
         closed += usize::from(file.close_idle_memfd());
         !is_empty
     });

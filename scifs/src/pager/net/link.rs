@@ -194,7 +194,7 @@ impl Link {
         self.open.store(true, Ordering::Release);
     }
 
-    fn mark_lost(&self, error: &CallError, epoch: u64) {
+    pub(crate) fn mark_lost(&self, error: &dyn fmt::Display, epoch: u64) {
         tracing::warn!(node = %self.node, %error, "lost messages to a member; requesting a new epoch");
         self.mark_lost_locked(&mut self.state.lock(), epoch);
     }

@@ -20,7 +20,7 @@ impl Wire for Message {
     const KIND: u16 = 256;
     /// The engine checks its own epoch.
     const FENCED: bool = false;
-    const BODY_BYTES_MAX: usize = CARRIED_PAGES_MAX as usize * PAGE_BYTES;
+    const BODY_BYTES_MAX: usize = CARRIED_PAGES_MAX as usize * (PAGE_BYTES + 1);
 
     fn encode(&self, to: &mut Writer) {
         to.u64(self.epoch.0);
@@ -64,10 +64,15 @@ impl Wire for FlushAcks {
 /// Checks that the payload length matches the number of pages that the message carries.
 pub(crate) fn check_body(message: &Message, body: &[u8]) -> Result<(), DecodeError> {
     let pages = if message.body.carries_pages() { usize::from(message.run) } else { 0 };
-    if body.len() == pages * PAGE_BYTES {
+    if body.len() == pages * PAGE_BYTES || body.len() == pages * (PAGE_BYTES + 1) {
         return Ok(());
     }
     Err(DecodeError::Invalid { what: "page payload length", value: body.len() as u64 })
+}
+
+/// Returns the flags that follow the pages of a payload: one per page, or none if no page is poisoned.
+pub(crate) fn poison_flags(body: &[u8]) -> &[u8] {
+    body.chunks_exact(PAGE_BYTES).remainder()
 }
 
 fn put_page(to: &mut Writer, page: PageId) {

@@ -57,16 +57,18 @@ impl Access {
         })
     }
 
-    /// Copies between the buffer and the frame of `page`, in the direction given by the mode.
-    pub(crate) fn copy(&self, page: u32, frame: &RegionSlice) -> Result<(), MemoryError> {
-        let Some(part) = part_of(self.offset, self.length, page) else { return Ok(()) };
+    /// Copies between the buffer and the frame of `page`, in the direction given by the mode. Returns false
+    /// if there was nothing to copy, because the access was aborted or cancelled.
+    pub(crate) fn copy(&self, page: u32, frame: &RegionSlice) -> Result<bool, MemoryError> {
+        let Some(part) = part_of(self.offset, self.length, page) else { return Ok(false) };
         let frame = frame.part(part.in_page, part.bytes)?;
         let mut bytes = self.bytes.lock();
-        let Some(bytes) = bytes.get_mut(part.in_range..part.in_range + part.bytes) else { return Ok(()) };
+        let Some(bytes) = bytes.get_mut(part.in_range..part.in_range + part.bytes) else { return Ok(false) };
         match self.mode {
-            Mode::Read => frame.read_to(bytes),
-            Mode::Write => frame.write_from(bytes),
+            Mode::Read => frame.read_to(bytes)?,
+            Mode::Write => frame.write_from(bytes)?,
         }
+        Ok(true)
     }
 
     /// Reads this access's part of `page` from a copy of the page instead of its frame.

@@ -78,6 +78,13 @@ impl<'a> ReceivedPage<'a> {
         self.bytes
     }
 
+    /// Stores the contents now. Returns false if that failed, in which case the frame must not be mapped.
+    pub fn store(self) -> bool {
+        let (file, page) = (self.file, self.page);
+        drop(self);
+        !file.is_poisoned(page)
+    }
+
     /// Records that the caller has created the frame with these contents.
     pub fn mark_stored(self) {
         std::mem::forget(self);
@@ -86,8 +93,6 @@ impl<'a> ReceivedPage<'a> {
 
 impl Drop for ReceivedPage<'_> {
     fn drop(&mut self) {
-        if !self.file.put(self.page, self.bytes) && self.file.is_current(self.page) {
-            tracing::error!(page = ?self.page, "failed to allocate a frame for a received page");
-        }
+        self.file.put(self.page, self.bytes);
     }
 }

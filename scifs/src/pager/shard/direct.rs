@@ -50,12 +50,26 @@ impl ShardContext<'_> {
 
     /// Performs one page of an access that the engine has permitted.
     pub(super) fn copy_page(&mut self, page: PageId, access: &Arc<Access>) {
-        let done = match self.unchanged_payload(page).filter(|_| access.mode == Mode::Read) {
-            Some(bytes) => access.file.with_frame(page, |_| access.read_from(page.index, bytes)),
-            None => access.file.with_frame(page, |frame| access.copy(page.index, frame)),
+        let file = &access.file;
+        // For a full overwrite, the engine grants a lost page as zeros. They must not outlive a failed write.
+        let must_overwrite =
+            access.covers(page.index) && (file.is_poisoned(page) || self.zeroed == Some(page));
+        if must_overwrite {
+            file.clear_poison(page);
+        }
+        let copied = match self.unchanged_payload(page).filter(|_| access.mode == Mode::Read) {
+            Some(bytes) => file.with_frame(page, |_| access.read_from(page.index, bytes).map(|()| true)),
+            None => file.with_frame(page, |frame| access.copy(page.index, frame)),
         };
-        match done {
-            Some(()) => self.deferred.finish_part(access),
+        if must_overwrite && copied != Some(true) {
+            file.poison(page);
+        }
+        self.zeroed = None;
+        match copied {
+            Some(_) => self.deferred.finish_part(access),
+            None if file.is_current(page) => {
+                self.deferred.fail(PageRequest::Access(Arc::clone(access), page.index), PagerError::BadFrame);
+            }
             None => self.deferred.access_retries.push((Arc::clone(access), page.index)),
         }
     }

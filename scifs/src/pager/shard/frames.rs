@@ -11,8 +11,10 @@ use smallvec::smallvec;
 
 use super::ShardContext;
 use crate::coherence::{Body, Effect, Grant, Input, MapperId, Message, Mode, PageId};
-use crate::pager::file::{File, Frames, coalesce, inode_of};
+use crate::failpoint::{self, Step};
+use crate::pager::file::{File, Frames, Run, coalesce, inode_of};
 use crate::pager::limits::{SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
+use crate::pager::net::wire;
 use crate::pager::request::ReceivedPage;
 
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
@@ -40,12 +42,12 @@ impl<'a> ShardContext<'a> {
         self.open_file(page).cloned()
     }
 
-    /// Returns the page's file with its memfd open, creating it if needed.
+    /// Returns the page's file with its memfd open if possible, creating the file if needed.
     pub(super) fn open_file(&mut self, page: PageId) -> Option<&Arc<File>> {
         let inode = inode_of(page);
         let is_open = |file: &&Arc<File>| file.inode() == inode && file.memory().file().is_some();
         if self.file.as_ref().filter(is_open).is_none() {
-            self.file = self.env.files.get_or_create(inode).ok();
+            self.file = self.env.files.get_or_create(inode).ok().or_else(|| self.env.files.get(inode));
         }
         self.file.as_ref()
     }
@@ -63,7 +65,15 @@ impl<'a> ShardContext<'a> {
     /// had no local data that an earlier effect could read.
     pub(super) fn fill_batch(&mut self, effects: &[Effect], read_only: bool) {
         self.filled = Filled::default();
-        if self.postpone_store(effects)
+        for effect in effects {
+            if let Effect::Fill { page } | Effect::Zero { page } = effect
+                && let Some(file) = self.existing_file(*page)
+            {
+                file.clear_poison(*page);
+            }
+        }
+        if self.payload.is_some_and(|(_, body)| !wire::poison_flags(body).is_empty())
+            || self.postpone_store(effects)
             || self.payload.is_none_or(|(_, body)| body.len() < BATCH_PAGES_MIN * PAGE_BYTES)
         {
             return;
@@ -108,6 +118,7 @@ impl<'a> ShardContext<'a> {
     }
 
     pub(super) fn zero(&mut self, page: PageId) {
+        self.zeroed = Some(page);
         if !self.filled.pages.contains(&page.index) {
             self.store(page, &ZEROS);
         }
@@ -122,8 +133,11 @@ impl<'a> ShardContext<'a> {
                 self.env.metrics.pages_received.increment();
                 self.store(page, bytes);
             }
-            // The engine replayed a grant from a then unknown epoch. A correct peer never sends one.
-            None => self.store(page, &ZEROS),
+            // The sender's copy is poisoned.
+            None => {
+                self.store(page, &ZEROS);
+                self.file(page).iter().for_each(|file| file.poison(page));
+            }
         }
     }
 
@@ -133,7 +147,7 @@ impl<'a> ShardContext<'a> {
             tracing::error!(%error, ?page, "received a page without a reserved frame; exceeding the budget");
             file.force_memfd_frame(page);
         }
-        file.with_frame(page, |frame| frame.write_from(bytes));
+        file.store(page, 0, bytes, Step::Store);
     }
 
     /// Returns the page's bytes in the payload if they equal its frame. The payload is still in the CPU
@@ -145,33 +159,35 @@ impl<'a> ShardContext<'a> {
 
     fn payload_bytes(&self, first: PageId, pages: usize) -> Option<&'a [u8]> {
         let (start, body) = self.payload?;
-        let offset = first.index.checked_sub(start.index)? as usize * PAGE_BYTES;
+        let skipped = first.index.checked_sub(start.index)? as usize;
+        if wire::poison_flags(body).iter().skip(skipped).take(pages).any(|flag| *flag != 0) {
+            return None;
+        }
+        let offset = skipped * PAGE_BYTES;
         body.get(offset..offset + pages * PAGE_BYTES).filter(|_| start.segment == first.segment)
     }
 
-    /// Collects the payload of an outgoing message from frames and the staging buffer.
-    pub(super) fn gather(&mut self, message: &Message) -> Frames {
-        self.env.metrics.pages_sent.add(u64::from(message.run));
+    /// Collects the payload of an outgoing message from frames and the staging buffer. Returns `None` if a
+    /// frame is inaccessible.
+    pub(super) fn gather(&mut self, message: &Message) -> Option<Frames> {
         self.open_file(message.page);
+        let file = self.file.as_ref().filter(|_| !failpoint::fails(Step::Gather))?;
         let (zeros, staging) = (&self.env.zeros, &self.shard.staging);
-        let frames = self.file.as_ref().and_then(|file| {
-            if staging.is_empty() {
-                return file.gather(message.page, message.run, zeros);
-            }
-            let pages = (0..u32::from(message.run)).map_while(|n| message.page.offset_in_extent(n));
+        let run = Run { first: message.page, pages: message.run };
+        let mut frames = if staging.is_empty() {
+            file.gather(run.first, run.pages, zeros)?
+        } else {
             let frame = |page: PageId| match staging.get(page).filter(|_| file.is_current(page)) {
                 Some(bytes) => Some(smallvec![bytes.clone()]),
                 None => file.gather(page, 1, zeros),
             };
-            pages
-                .map(frame)
-                .collect::<Option<Vec<Frames>>>()
-                .map(|frames| frames.into_iter().flatten().collect())
-        });
-        frames.unwrap_or_else(|| {
-            tracing::error!(page = ?message.page, "outgoing page has no frame");
-            smallvec![zeros.clone(); usize::from(message.run)]
-        })
+            run.iter().map(frame).collect::<Option<Vec<Frames>>>()?.into_iter().flatten().collect()
+        };
+        if run.iter().any(|page| file.is_poisoned(page)) {
+            frames.extend(run.iter().map(|page| self.env.flags[usize::from(file.is_poisoned(page))].clone()));
+        }
+        self.env.metrics.pages_sent.add(run.pages.into());
+        Some(frames)
     }
 
     pub(super) fn free(&mut self, page: PageId) {

@@ -38,6 +38,9 @@ impl ShardContext<'_> {
         if !link.accept(message.epoch.0) || self.strip_obsolete(&mut message) {
             return;
         }
+        if matches!(message.body, Body::Grant(_)) && self.open_file(message.page).is_none() {
+            return self.abort_transfer(from, message.page);
+        }
         let is_offer = matches!(message.body, Body::Put | Body::Offer);
         if is_offer && !self.reserve_offered_frames(from, &message) {
             return;
@@ -139,7 +142,8 @@ impl ShardContext<'_> {
         let has_payload = message.body.carries_pages();
         // A concurrent truncation must not let another page reuse the frames during the send.
         let _pin = has_payload.then(|| self.env.files.memory().defer_reuse());
-        let body = if has_payload { self.gather(&message) } else { Frames::new() };
+        let body = if has_payload { self.gather(&message) } else { Some(Frames::new()) };
+        let Some(body) = body else { return self.abort_transfer(to, message.page) };
         if is_shard_wide(&message) {
             message.page.index = self.index as u32;
         }
@@ -149,6 +153,16 @@ impl ShardContext<'_> {
             return;
         };
         self.env.peers.send(link, message.epoch.0, OutgoingMessage { message: &message, body: &body, order });
+    }
+
+    /// Treats a grant that cannot be sent or accepted as lost in transit. The previous owner keeps the page,
+    /// and the requester retries in the next epoch.
+    fn abort_transfer(&self, peer: MemberNo, page: PageId) {
+        if let Some(link) = self.shard.roster.link(peer)
+            && !self.env.files.was_recently_deleted(inode_of(page))
+        {
+            link.mark_lost(&"failed to access the frames of a grant", self.env.peers.epoch());
+        }
     }
 
     /// Decides whether a message is piggybacked, overtakes the delayed acks, or flushes them.

@@ -75,6 +75,8 @@ pub(super) struct ShardEnv {
     pub(super) metrics: Arc<Metrics>,
     /// One page of zeros, sent in place of stale pages.
     pub(super) zeros: RegionSlice,
+    /// The bytes 0 and 1, from which the poison flags of a message are gathered.
+    pub(super) flags: [RegionSlice; 2],
 }
 
 /// A locked shard, and the scratch state of that critical section.
@@ -94,6 +96,8 @@ pub(super) struct ShardContext<'a> {
     /// Pages whose frames become spare when the critical section ends.
     freed: SmallVec<[PageId; 2]>,
     filled: frames::Filled,
+    /// The page that was zeroed last, until a direct access uses it.
+    zeroed: Option<PageId>,
     /// A received page that is passed to its only waiter before it is stored in a frame.
     unstored: Option<(PageId, &'a [u8])>,
     /// Granted faults that may map several pages. They complete after all effects of the current step.
@@ -176,6 +180,7 @@ impl Shards {
             follow_ups: VecDeque::new(),
             freed: SmallVec::new(),
             filled: Default::default(),
+            zeroed: None,
             unstored: None,
             fault_arounds: Vec::new(),
         };

@@ -7,6 +7,7 @@ use scios::limits::PAGE_BYTES;
 
 use super::ShardContext;
 use crate::coherence::{Input, MapperId, Mode, PageId};
+use crate::failpoint::Step;
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, Frames, Run, inode_of};
 use crate::pager::limits::PREFILL_PAGES_MIN;
@@ -44,6 +45,7 @@ impl ShardContext<'_> {
         let mut bytes = [0; PAGE_BYTES];
         match fault.file.with_frame(page, |frame| frame.read_to(&mut bytes)) {
             Some(()) => self.reply_to_kernel(page, fault, &bytes),
+            None if fault.file.is_current(page) => (fault.done)(Err(PagerError::BadFrame)),
             None => self.retry_stale_fault(page, fault),
         }
     }
@@ -75,6 +77,7 @@ impl ShardContext<'_> {
             self.engine().is_some_and(|engine| engine.is_accessible(*page, MapperId::FILE, Mode::Read))
                 && !self.shard.invalidating.contains_key(page)
                 && file.is_current(*page)
+                && !file.is_poisoned(*page)
 // Revoking a page from processes could punch out its frame while the kernel copies it.
                 && !self.env.processes.may_be_mapped(inode_of(*page), page.index)
         };
@@ -93,9 +96,9 @@ impl ShardContext<'_> {
         if !self.is_cached(page, Mode::Write) {
             return tracing::debug!(?page, "ignored writeback of a page that the cache no longer owns");
         }
-        file.with_frame(page, |frame| frame.write_at(offset, bytes));
-        if let Some(size) = file.take_tail_truncation(page.index) {
-            file.zero_tail(page, size);
+        file.store(page, offset, bytes, Step::Writeback);
+        if file.take_tail_truncation(page.index).is_some_and(|size| !file.zero_tail(page, size)) {
+            file.poison(page);
         }
     }
 

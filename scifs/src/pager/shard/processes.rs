@@ -68,12 +68,15 @@ impl ShardContext<'_> {
         let open = |engine: &Engine| engine.accessible_run(first, pages, MapperId::VM, fault.mode);
         let (open, mut current) = (self.engine().map_or(0, open), 0);
         fault.file.while_current(first, open, |pages| current = pages);
-        let is_unmapping =
-            |n: &u32| first.offset_in_extent(*n).is_none_or(|page| self.shard.unmapping.contains(&page));
-        if self.shard.unmapping.is_empty() {
+        let is_blocked = |n: &u32| {
+            first
+                .offset_in_extent(*n)
+                .is_none_or(|page| self.shard.unmapping.contains(&page) || fault.file.is_poisoned(page))
+        };
+        if self.shard.unmapping.is_empty() && !fault.file.has_poisoned_pages() {
             current
         } else {
-            (0..current).find(is_unmapping).unwrap_or(current)
+            (0..current).find(is_blocked).unwrap_or(current)
         }
     }
 
@@ -102,6 +105,9 @@ impl ShardContext<'_> {
         if pages > 1 {
             self.store_received_page();
             fault.file.expose(page, pages, false);
+        }
+        if fault.file.is_poisoned(page) {
+            return (fault.done)(Err(PagerError::BadFrame));
         }
         let (file, mut fault) = (Arc::clone(&fault.file), Some(fault));
         let now = self.now();
@@ -192,12 +198,12 @@ impl ShardContext<'_> {
             }
             let mut bytes = [0; PAGE_BYTES];
             if (is_sending || !effects.contains(&Effect::Free { page }))
-                && staged.read_to(&mut bytes).is_ok()
                 && let Some(file) = self.env.files.get(inode_of(page))
-                && !file.put(page, &bytes)
-                && file.is_current(page)
             {
-                tracing::error!(?page, "failed to allocate a frame for a staged page");
+                match staged.read_to(&mut bytes) {
+                    Ok(()) => file.put(page, &bytes),
+                    Err(_) => file.poison(page),
+                }
             }
         }
     }

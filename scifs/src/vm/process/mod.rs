@@ -91,7 +91,7 @@ pub(crate) struct Process {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MapOutcome {
     Done,
-    /// The memfd has a hole at this page.
+    /// The memfd has a hole at this page, or its contents could not be stored.
     NoFrame,
     /// A pending event must be read first.
     Again,
@@ -320,13 +320,15 @@ impl Process {
         let span = Span { bytes: u64::from(pages) * PAGE, ..first };
         (0..pages).for_each(|n| state.presence.add(location.inode, location.page + n));
         // UFFDIO_COPY allocates, fills and maps the frame in one call.
-        let copied = arrived.is_some_and(|arrived| {
-            let copied = self.uffd.copy(fault.address, arrived.bytes(), writable).is_ok();
+        let mut copied = false;
+        if let Some(arrived) = arrived {
+            copied = self.uffd.copy(fault.address, arrived.bytes(), writable).is_ok();
             if copied {
                 arrived.mark_stored();
+            } else if !arrived.store() {
+                return MapOutcome::NoFrame;
             }
-            copied
-        });
+        }
         let unprotect = |span| if nonblocking { Err(Errno::BUSY) } else { self.uffd.protect(span, true) };
         let map = |span| {
             if fault.protected && writable {

@@ -301,10 +301,10 @@ impl Vm {
             Ok(MapGrant { mode, pages, arrived, local }) => {
                 let options = (mode == Mode::Write, pages, self.has_fuse_mappings());
                 let mut outcome = process.install(location, &fault, options, arrived);
-                if outcome == MapOutcome::NoFrame && allocate_frame(shared, location.page) {
+                if outcome == MapOutcome::NoFrame && shared.file.allocate_frame(location.page) {
                     outcome = process.install(location, &fault, options, None);
                 }
-                if outcome == MapOutcome::WriteProtected && unmap(shared, location.page) {
+                if outcome == MapOutcome::WriteProtected && shared.file.unmap_frame(location.page) {
                     let fault = PageFault { protected: false, ..fault };
                     outcome = process.install(location, &fault, (true, 1, true), None);
                 }
@@ -585,16 +585,4 @@ fn is_within_file(page: u32, size: u64) -> bool {
 fn has_huge_pages() -> bool {
     let setting = std::fs::read_to_string(HUGE_PAGES).unwrap_or_default();
     ["[always]", "[within_size]", "[force]"].iter().any(|options| setting.contains(options))
-}
-
-/// Unmaps a page from all processes, preserving its contents.
-fn unmap(shared: &SharedFile, page: u32) -> bool {
-    let unmapped = shared.file.memory().unmap(u64::from(page));
-    unmapped.inspect_err(|error| tracing::error!(%error, page, "failed to unmap a page")).is_ok()
-}
-
-/// Allocates a zero-filled frame if the memfd has a hole at this page.
-fn allocate_frame(shared: &SharedFile, page: u32) -> bool {
-    let frame = shared.file.memory().page(u64::from(page));
-    frame.and_then(|frame| frame.read_to(&mut [0])).is_ok()
 }

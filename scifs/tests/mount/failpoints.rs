@@ -1,0 +1,72 @@
+//! Internal errors must end in a retry, EIO or SIGBUS, and never in wrong data.
+
+use super::process::{EIO, Process, SIGBUS, value};
+use super::support::Cluster;
+
+fn cluster_with(failpoints: &str) -> Cluster {
+    Cluster::in_environment(2, "memory=128M", &[("SCIFS_WITHHELD", failpoints)])
+}
+
+/// Starts a process that maps the file with `map` (the FUSE path) or `share` (the fast path).
+fn mapper(cluster: &Cluster, node: usize, command: &str) -> Process {
+    let mut process = cluster.spawn(node);
+    process.open("file");
+    process.run("truncate file 65536");
+    process.run(&format!("{command} file 16"));
+    process
+}
+
+#[test]
+fn page_that_cannot_be_gathered_is_sent_later() {
+    let cluster = cluster_with("gather:1");
+    let [mut a, mut b] = [0, 1].map(|node| mapper(&cluster, node, "share"));
+    a.run("store file 3 33");
+    b.run("store file 9 99");
+    assert_eq!(b.try_run("pread file 3"), value(33));
+    a.run(&format!("write_ones file {} 1", 9 * 4096 + 8));
+    assert_eq!(a.try_run("load file 9"), value(99));
+}
+
+#[test]
+fn failed_invalidation_is_repeated() {
+    let cluster = cluster_with("invalidate:3");
+    let [mut a, mut b] = [0, 1].map(|node| mapper(&cluster, node, "map"));
+    a.run("store file 3 33");
+    assert_eq!(b.try_run("load file 3"), value(33));
+    b.run("store file 3 34");
+    assert_eq!(a.try_run("load file 3"), value(34));
+}
+
+#[test]
+fn page_that_cannot_be_zeroed_or_stored_is_unreadable() {
+    let cluster = cluster_with("store:1");
+    let [mut a, mut b] = [0, 1].map(|node| mapper(&cluster, node, "map"));
+    assert_eq!(a.try_run("pwrite file 3 33"), EIO);
+    a.run("fill file 3 1 7");
+    assert_eq!(b.try_run("pread file 3"), EIO);
+    assert_eq!(a.try_run("check file 3 1 7"), value(1));
+    a.run("pwrite file 3 34");
+    assert_eq!(b.try_run("pread file 3"), value(34));
+}
+
+#[test]
+fn failed_writeback_poisons_one_page_on_all_nodes_until_it_is_overwritten() {
+    let cluster = cluster_with("writeback:1");
+    let [mut a, mut b] = [0, 1].map(|node| mapper(&cluster, node, "map"));
+    a.run("fill file 0 16 7");
+    a.run("store file 3 33");
+    assert_eq!(a.try_run("pread file 3"), EIO);
+    assert_eq!(b.try_run("check file 0 16 7"), EIO);
+    assert_eq!(b.try_run("check file 0 3 7"), value(3));
+    assert_eq!(b.try_run("check file 4 12 7"), value(12));
+    for (node, command) in [(0, "share"), (1, "share"), (1, "map"), (0, "map")] {
+        let mut process = mapper(&cluster, node, command);
+        // Sequential faults map the following pages too.
+        for page in 1..3 {
+            process.run(&format!("load file {page}"));
+        }
+        assert_eq!(process.try_run("load file 3"), SIGBUS, "{command} on node {node}");
+    }
+    b.run("fill file 3 1 7");
+    assert_eq!(a.try_run("check file 0 16 7"), value(16));
+}
