@@ -2,12 +2,25 @@
 # Tests the writeback barrier with two mounts on a kernel that needs it (Linux 6.6 to 6.15):
 #   cargo xtask guest --debian trixie --wire none --cpus 2 -- tests/guest/mounts.sh SCIFS TEST_PROGRAM_DIR
 set -eu
+[ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest: it opens /dev/fuse to all users" >&2; exit 2; }
 scifs=$1 programs=$2
 uname -r
-here=$(mktemp -d)
-# Emulated guests stall at times; the long failure timeout prevents expulsions.
-"$scifs" dev up --nodes 2 -o memory=64M,failure_timeout_ms=30000 "$here"
+# The build directory may be inaccessible to other users.
+bin=$(mktemp -d)
+cp "$scifs" "$programs/hammer" "$bin"
+chmod -R a+rX "$bin"
+chmod 666 /dev/fuse
 failures=0
-"$programs/hammer" --dirs "$here/n1" "$here/n2" --patience-s 120 --milliseconds 10000 --only synced || failures=1
-"$scifs" dev down "$here"
+# Root and other users obtain the barrier's descriptors in different ways.
+for user in 0 65534; do
+    home=$(mktemp -d)
+    chown "$user:$user" "$home"
+    cd "$home"
+    run="setpriv --reuid=$user --regid=$user --clear-groups env HOME=$home SCIFS_RUNTIME_DIR=$home/run"
+    # Emulated guests stall at times; the long failure timeout prevents expulsions.
+    $run "$bin/scifs" dev up --nodes 2 -o memory=64M,failure_timeout_ms=30000 "$home/dsm"
+    $run "$bin/hammer" --dirs "$home/dsm/n1" "$home/dsm/n2" --patience-s 120 --milliseconds 10000 \
+        --only synced || failures=1
+    $run "$bin/scifs" dev down "$home/dsm"
+done
 exit "$failures"

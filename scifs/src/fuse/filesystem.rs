@@ -85,7 +85,7 @@ impl Filesystem for SciFs {
                 "the kernel is older than Linux 6.6: MAP_SHARED fails with ENODEV, except under \
                  `scifs exec` or through scifs_map"
             );
-        } else if let Some(barrier) = WritebackBarrier::if_needed(config.kernel_abi(), &self.mountpoint) {
+        } else if let Some(barrier) = WritebackBarrier::if_needed(config.kernel_abi(), &self.mountpoint)? {
             self.state.page_cache.set_barrier(barrier);
         }
         Ok(())
@@ -102,14 +102,23 @@ impl Filesystem for SciFs {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let reply = self.begin("lookup", req, reply);
+        if self.state.page_cache.is_barrier_open(req.pid())
+            && let Some(inode) = WritebackBarrier::inode_named(name)
+        {
+            return reply.send(attr::for_barrier(&self.state, inode));
+        }
         let query = Query::Lookup { parent: parent.0, name: name.as_bytes().to_vec() };
-        attr::query(&self.state, query, self.begin("lookup", req, reply));
+        attr::query(&self.state, query, reply);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let reply = self.begin("getattr", req, reply);
         if fh == Some(WritebackBarrier::HANDLE) {
             return reply.error(Errno::IO);
+        }
+        if self.state.page_cache.is_barrier_open(req.pid()) {
+            return reply.send(attr::for_barrier(&self.state, ino.0));
         }
         attr::query(&self.state, Query::GetAttr { inode: ino.0 }, reply);
     }

@@ -70,3 +70,11 @@ fn failed_writeback_poisons_one_page_on_all_nodes_until_it_is_overwritten() {
     b.run("fill file 3 1 7");
     assert_eq!(a.try_run("check file 0 16 7"), value(16));
 }
+
+#[test]
+fn writable_mapping_is_refused_without_the_writeback_barrier() {
+    let environment = [("SCIFS_WITHHELD", "barrier"), ("SCIFS_FORCE_WRITEBACK_BARRIER", "1")];
+    let cluster = Cluster::in_environment(1, "memory=128M", &environment);
+    assert_eq!(mapper(&cluster, 0, "map").try_run("store file 3 33"), SIGBUS);
+    mapper(&cluster, 0, "share").run("store file 3 33");
+}

@@ -30,6 +30,15 @@ pub(crate) fn query<R: SendValue<Value = FileAttr>>(state: &Arc<MountState>, que
     });
 }
 
+/// Returns attributes for the writeback barrier's open, during which a fault keeps its page locked. A receive
+/// thread may be waiting for that page, so this uses the local replica. The kernel is made to ignore the
+/// values, because they may be stale and applying a size can block on the page too.
+pub(crate) fn for_barrier(state: &MountState, inode: Inode) -> Result<FileAttr, Errno> {
+    let attr = queried_attr(state.backends.current()?.namespace.query_local(&Query::GetAttr { inode }))?;
+    state.page_cache.invalidate_attributes(inode).map_err(|_| Errno::IO)?;
+    Ok(file_attr(&attr, &state.files))
+}
+
 /// Changes attributes. `changes` is evaluated again before the commit, so that UTIME_NOW is later than any
 /// write that this request waited for.
 pub(crate) fn set(

@@ -10,6 +10,7 @@ use crate::fuse::reply::Reply;
 use crate::fuse::size::extend::{self, WriteRequest};
 use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::limits::FILE_BYTES_MAX;
+use crate::pager::File;
 
 /// Serves read(2). A read that crosses the cached EOF refreshes the size, unless it is delegated to this
 /// node.
@@ -59,7 +60,6 @@ pub(crate) fn fill(
     if let Some(fast_path) = state.fast_path.get() {
         fast_path.on_page_cache_fill(reply.started());
     }
-    state.page_cache.on_fill(&handle.file);
     // Reject multi-page readahead. It would keep one page locked while waiting for the owner of another,
     // which may be waiting for the first. The kernel falls back to reading single pages on demand.
     let page = match u32::try_from(offset / PAGE) {
@@ -67,18 +67,35 @@ pub(crate) fn fill(
         _ => return reply.error(Errno::AGAIN),
     };
     if offset < handle.file.size() {
-        return fill_page(&backend, &handle, page, reply);
+        return fill_page(state, backend, &handle, page, reply);
     }
-    state.defer(Pool::Namespace, move |_| match backend.current_size(handle.inode) {
-        Ok(size) if offset < size => fill_page(&backend, &handle, page, reply),
+    state.defer(Pool::Namespace, move |state| match backend.current_size(handle.inode) {
+        Ok(size) if offset < size => fill_page(state, backend, &handle, page, reply),
         // The process gets SIGBUS, as for any access beyond EOF.
         Ok(_) => reply.error(Errno::IO),
         Err(errno) => reply.error(errno),
     });
 }
 
-fn fill_page(backend: &Backend, handle: &Handle, page: u32, reply: Reply<ReplyData>) {
-    backend.pager.cache_fault(&handle.file, page, reply.started(), move |result| match result {
+fn fill_page(state: &MountState, backend: Arc<Backend>, handle: &Handle, page: u32, reply: Reply<ReplyData>) {
+    let file = Arc::clone(&handle.file);
+    state.page_cache.prepare_fill(&handle.file, move |prepared| match prepared {
+        Ok(()) => fetch_page(&backend, &file, page, reply),
+        Err(error) => {
+            tracing::error!(
+                %error,
+                inode = file.inode(),
+                "refused to map a page: before Linux 6.16, stores can be lost unless the daemon can open the \
+                 file through its mount point; make the file readable for the daemon's user, or run the \
+                 program with `scifs exec`"
+            );
+            reply.error(Errno::IO);
+        }
+    });
+}
+
+fn fetch_page(backend: &Backend, file: &Arc<File>, page: u32, reply: Reply<ReplyData>) {
+    backend.pager.cache_fault(file, page, reply.started(), move |result| match result {
         Ok(data) => reply.finish().data(data),
         Err(error) => {
             tracing::warn!(%error, page, "failed to fetch a mapped page");

@@ -71,7 +71,7 @@ impl PageCache {
         self.barrier.get_or_init(|| Arc::new(barrier));
     }
 
-    /// Returns whether an OPEN request from `pid` was issued by the writeback barrier.
+    /// Returns whether a request from `pid` was issued by the writeback barrier.
     pub(crate) fn is_barrier_open(&self, pid: u32) -> bool {
         self.barrier.get().is_some_and(|barrier| barrier.is_opener(pid))
     }
@@ -100,12 +100,21 @@ impl PageCache {
         self.invalidate(inode, 0, 0);
     }
 
-    /// Prepares the writeback barrier when a page of a writable file enters the cache.
-    pub(crate) fn on_fill(&self, file: &Arc<File>) {
-        if let Some(barrier) = self.barrier.get().filter(|_| file.has_writers()) {
-            let file = Arc::clone(file);
-            barrier.register(file.inode(), move || file.has_writers());
-        }
+    /// Calls `done` once pages of the file may enter the cache, or with the reason why stores to them would be
+    /// unsafe. Does not block.
+    pub(crate) fn prepare_fill(&self, file: &Arc<File>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+        // A later writer cannot store to this page, because mmap(2) empties the file's page cache.
+        let Some(barrier) = self.barrier.get().filter(|_| file.has_writers()) else { return done(Ok(())) };
+        let file = Arc::clone(file);
+        barrier.register(file.inode(), move || file.has_writers(), done);
+    }
+
+    /// Makes the kernel ignore the attributes in the replies to all pending requests. Does not block.
+    pub(crate) fn invalidate_attributes(&self, inode: u64) -> io::Result<()> {
+        // A negative offset leaves the pages alone.
+        self.connection
+            .get()
+            .map_or(Ok(()), |connection| connection.notifier.inval_inode(INodeNo(inode), -1, 0))
     }
 
     /// Records the release of a handle that allowed writable mappings.
@@ -157,8 +166,8 @@ impl KernelCache for PageCache {
 
     fn invalidate_writable(&self, file: &Arc<File>, offset: u64, bytes: u64) {
         self.invalidate(file.inode(), offset, bytes);
-        if let Some(barrier) = self.barrier.get() {
-            barrier.wait(file.inode(), offset, bytes);
+        if let Some((barrier, connection)) = self.barrier.get().zip(self.connection.get()) {
+            connection.retry(file.inode(), || barrier.wait(file.inode(), offset, bytes));
         }
     }
 

@@ -8,10 +8,14 @@
 //! The kernel does wait for the WRITE before it reads the same page again. The barrier is therefore a
 //! buffered read of each invalidated page, which the daemon issues on its own mount and fails with EIO.
 //!
-//! This needs a descriptor for each file that is mapped writable. Files are opened by handle through a
-//! detached clone of the mount, which requires root. The clone does not make the mount point busy, but it
-//! keeps the connection alive until the descriptors are closed.
+//! This needs a descriptor for each file that is mapped writable, and no page of such a file enters the cache
+//! before it is open. The file may have been renamed or unlinked, so it is opened by inode number:
+//!
+//! - A privileged daemon opens it by handle through a detached clone of the mount. The clone does not make the
+//!   mount point busy, but it keeps the connection alive until the descriptors are closed.
+//! - Any other daemon opens a name in the root directory that exists only for its opener thread.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
@@ -19,24 +23,36 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
+use crossbeam_channel::bounded;
 use fuser::{FileHandle, FopenFlags, Version};
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, makedev, openat, statx};
 use rustix::io::Errno;
 use rustix::mount::{OpenTreeFlags, open_tree};
-use rustix::process::geteuid;
 use rustix::thread::gettid;
 use scios::WorkerPool;
 use scios::limits::PAGE_BYTES;
 
 use super::sys;
+use crate::failpoint::{self, Step};
 
 /// The protocol version of Linux 6.16, which no longer writes back temporary copies.
 const FIXED_IN: Version = Version(7, 44);
 
 const QUEUED_OPENS_MAX: usize = 1 << 16;
+
+/// Faults that wait for a descriptor concurrently. Further ones are queued.
+const WAITERS_MAX: usize = 16;
+
+/// An open can block on an inode lock whose holder waits for the faulting page. Failing the READ after this
+/// long unlocks the page, and the kernel then repeats the READ once.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Precedes the inode number in the name that the opener looks up.
+const NAME_PREFIX: &str = ".scifs-barrier-";
 
 /// Identifies the thread that is opening a file for the barrier, so that its requests can be recognized.
 #[derive(Default)]
@@ -65,10 +81,11 @@ pub(crate) struct WritebackBarrier {
     mountpoint: PathBuf,
     /// The `st_dev` of the mount.
     device: u64,
-    /// Descriptors by inode. `None` while the open is in progress, or after it has failed permanently.
-    files: RwLock<FxHashMap<u64, Option<Arc<File>>>>,
+    /// Descriptors by inode.
+    files: RwLock<FxHashMap<u64, Arc<File>>>,
     opener: Opener,
     pool: WorkerPool,
+    waiters: WorkerPool,
 }
 
 impl WritebackBarrier {
@@ -79,45 +96,48 @@ impl WritebackBarrier {
     /// descriptors without waiting for its own reply.
     pub(crate) const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
 
-    /// Creates the barrier if this kernel needs it. Warns and returns `None` if it is unavailable.
-    pub(crate) fn if_needed(kernel: Version, mountpoint: &Path) -> Option<Self> {
+    /// Creates the barrier if this kernel needs it.
+    pub(crate) fn if_needed(kernel: Version, mountpoint: &Path) -> io::Result<Option<Self>> {
         // Lets tests exercise the barrier on newer kernels.
         let is_forced = cfg!(debug_assertions) && std::env::var_os("SCIFS_FORCE_WRITEBACK_BARRIER").is_some();
         if kernel >= FIXED_IN && !is_forced {
-            return None;
+            return Ok(None);
         }
-        let device = if geteuid().is_root() { device_of(CWD, mountpoint) } else { Err(Errno::PERM.into()) };
-        Some(Self {
-            device: device.inspect_err(warn_unavailable).ok()?,
+        Ok(Some(Self {
+            device: device_of(CWD, mountpoint)?,
             mountpoint: mountpoint.into(),
             files: RwLock::default(),
             opener: Opener::default(),
             pool: WorkerPool::new("fuse-barrier", 1, QUEUED_OPENS_MAX),
-        })
+            waiters: WorkerPool::new("fuse-first-fill", WAITERS_MAX, QUEUED_OPENS_MAX),
+        }))
     }
 
-    /// Returns whether an OPEN request from `pid` was issued by the barrier itself.
+    /// Returns whether a request from `pid` was issued by the barrier itself.
     pub(crate) fn is_opener(&self, pid: u32) -> bool {
         self.opener.matches(pid)
     }
 
-    /// Starts opening a descriptor for `inode` unless there is one. The caller must call [`Self::unregister`]
-    /// after `has_writers` becomes false.
-    pub(crate) fn register(self: &Arc<Self>, inode: u64, has_writers: impl Fn() -> bool + Send + 'static) {
-        if self.files.read().contains_key(&inode) {
-            return;
+    /// Returns the inode that a LOOKUP by the opener refers to.
+    pub(crate) fn inode_named(name: &OsStr) -> Option<u64> {
+        name.to_str()?.strip_prefix(NAME_PREFIX)?.parse().ok()
+    }
+
+    /// Opens a descriptor for `inode` unless there is one, and calls `done` with the result. Does not block.
+    /// The caller must call [`Self::unregister`] after `has_writers` becomes false.
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        inode: u64,
+        has_writers: impl Fn() -> bool + Send + 'static,
+        done: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) {
+        if self.is_open(inode) {
+            return done(Ok(()));
         }
-        let mut files = self.files.write();
-        // Checking under the lock ensures that `unregister` sees the new entry.
-        if !has_writers() || files.contains_key(&inode) {
-            return;
-        }
-        files.insert(inode, None);
-        drop(files);
         let barrier = Arc::clone(self);
-        if let Err(error) = self.pool.execute(move || barrier.open(inode, has_writers)) {
-            self.files.write().remove(&inode);
-            tracing::debug!(%error, inode, "failed to queue an open for the writeback barrier");
+        if let Err(error) = self.waiters.execute(move || done(barrier.open_with_timeout(inode, has_writers)))
+        {
+            tracing::error!(%error, inode, "failed to queue an open for the writeback barrier");
         }
     }
 
@@ -130,52 +150,68 @@ impl WritebackBarrier {
     }
 
     /// Blocks until the daemon has received all in-flight writeback for a range that was just invalidated.
-    pub(crate) fn wait(&self, inode: u64, offset: u64, bytes: u64) {
-        let Some(file) = self.files.read().get(&inode).cloned().flatten() else { return };
+    pub(crate) fn wait(&self, inode: u64, offset: u64, bytes: u64) -> io::Result<()> {
+        // Without a descriptor, the kernel has no writable pages of the file.
+        let Some(file) = self.files.read().get(&inode).cloned() else { return Ok(()) };
         for page in (offset..offset.saturating_add(bytes)).step_by(PAGE_BYTES) {
             // This succeeds only if a process has faulted the page back in, which also waits for the WRITE.
-            let _ = file.read_at(&mut [0], page);
+            if let Err(error) = file.read_at(&mut [0], page)
+                && Errno::from_io_error(&error) != Some(Errno::IO)
+            {
+                return Err(error);
+            }
         }
+        Ok(())
     }
 
-    fn open(&self, inode: u64, has_writers: impl Fn() -> bool) {
-        let file = match self.open_detached(inode) {
-            Ok(file) => Arc::new(file),
-            Err(error) => {
-                let transient = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN];
-                if Errno::from_io_error(&error).is_some_and(|errno| transient.contains(&errno)) {
-                    // Retry on the next fault.
-                    self.files.write().remove(&inode);
-                }
-                return warn_unavailable(&error);
-            }
-        };
+    fn is_open(&self, inode: u64) -> bool {
+        self.files.read().contains_key(&inode)
+    }
+
+    fn open_with_timeout(
+        self: &Arc<Self>,
+        inode: u64,
+        has_writers: impl Fn() -> bool + Send + 'static,
+    ) -> io::Result<()> {
+        let (barrier, (sender, result)) = (Arc::clone(self), bounded(1));
+        self.pool
+            .execute(move || drop(sender.send(barrier.open(inode, has_writers))))
+            .map_err(io::Error::other)?;
+        result.recv_timeout(OPEN_TIMEOUT).map_err(|_| Errno::TIMEDOUT)?
+    }
+
+    fn open(&self, inode: u64, has_writers: impl Fn() -> bool) -> io::Result<()> {
+        if failpoint::fails(Step::Barrier) {
+            return Err(Errno::MFILE.into());
+        }
+        if self.is_open(inode) {
+            return Ok(());
+        }
+        let file = self.opener.run(|| self.open_inode(inode))?;
         // Declared after `file`, so an unneeded descriptor is closed outside the lock.
         let mut files = self.files.write();
+        // Checking under the lock ensures that `unregister` sees the new entry.
         if has_writers() {
-            files.insert(inode, Some(Arc::clone(&file)));
+            files.insert(inode, Arc::new(file));
         }
+        Ok(())
     }
 
-    fn open_detached(&self, inode: u64) -> io::Result<File> {
-        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        let mount = open_tree(CWD, &self.mountpoint, flags)?;
+    fn open_inode(&self, inode: u64) -> io::Result<File> {
+        let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+        let mount = open_tree(CWD, &self.mountpoint, clone)
+            .or_else(|_| openat(CWD, &self.mountpoint, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()))?;
         if device_of(&mount, Path::new(""))? != self.device {
             return Err(io::Error::other("a different file system is at the mount point"));
         }
-        self.opener.run(|| {
-            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-            sys::open_inode(openat(&mount, ".", flags, Mode::empty())?, inode)
-        })
+        let open = |name: &str| -> io::Result<File> {
+            Ok(openat(&mount, name, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?.into())
+        };
+        // Opening by handle is preferred because it does not lock the root directory.
+        open(".")
+            .and_then(|root| sys::open_inode(root, inode))
+            .or_else(|_| open(&format!("{NAME_PREFIX}{inode}")))
     }
-}
-
-fn warn_unavailable(error: &io::Error) {
-    tracing::warn!(
-        %error,
-        "writeback barrier unavailable: before Linux 6.16, stores to a mapped page can be lost if another \
-         node requests it during background writeback; run the node as root with full capabilities"
-    );
 }
 
 /// Returns `st_dev` without causing a FUSE request.
