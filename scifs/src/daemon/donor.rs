@@ -104,6 +104,13 @@ impl Donor {
         Some(DamageReport::collect(&*self.hooks.service()?.backend()?, detail))
     }
 
+    pub(super) fn lease_until(&self) -> scios::Nanos {
+        self.hooks
+            .service()
+            .and_then(|service| Some(service.backend()?.cluster.lease_until()))
+            .unwrap_or_default()
+    }
+
     pub(super) fn fuse_status(&self) -> FuseStatus {
         self.hooks.service().map(crate::fuse::FuseService::status).unwrap_or_default()
     }

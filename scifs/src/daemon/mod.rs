@@ -4,6 +4,7 @@ mod cluster_link;
 pub mod control;
 mod damage;
 mod donor;
+pub(crate) mod fence;
 mod hooks;
 mod incarnation;
 pub mod metrics_http;
@@ -86,6 +87,12 @@ impl Mount {
 
     pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         self.donor.damage(detail)
+    }
+
+    /// Returns the end of the lease under which the mount serves requests. It is zero during a rejoin.
+    /// A new lease lifts the fence, so the mappings of earlier incarnations must have been revoked by then.
+    pub fn lease_until(&self) -> scios::Nanos {
+        self.donor.lease_until()
     }
 
     pub fn mountpoint(&self) -> &Path {

@@ -4,6 +4,7 @@ mod append;
 // Release builds have no failpoints.
 #[cfg(debug_assertions)]
 mod failpoints;
+mod fencing;
 mod futex;
 mod ioctls;
 mod locks;

@@ -35,8 +35,9 @@ pub(super) fn run(plan: Plan, ready: impl FnOnce(&str) -> Result<(), CliError>) 
     let name = plan.mount.node.name.clone();
     let mut supervisor = Supervisor::start(&name)?;
     let guard = Guard::start(plan.auto_unmount.then_some(&plan.mount.mountpoint))?;
+    let failure_timeout = plan.mount.node.failure_timeout;
     let mount = Arc::new(Mount::start(plan.mount)?);
-    guard.watch(mount.mountpoint());
+    guard.watch(&mount, failure_timeout);
     let record = MountRecord::write(mount.mountpoint(), supervisor.socket());
     if let Err(error) = &record {
         tracing::warn!(%error, "cannot record the mountpoint; refer to this node by name in commands");

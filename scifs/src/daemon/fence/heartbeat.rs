@@ -1,0 +1,88 @@
+//! The daemon's side of fencing: tells the guard until when local processes may run.
+
+use std::os::fd::BorrowedFd;
+use std::time::Duration;
+
+use scifs_client::packets;
+use scios::Nanos;
+
+pub(super) const INTERVAL_MAX: Duration = Duration::from_millis(100);
+
+/// Sends deadlines until the guard exits or `lease_until` returns `None`.
+pub(crate) fn send_deadlines(
+    guard: BorrowedFd<'_>,
+    failure_timeout: Duration,
+    lease_until: impl Fn() -> Option<Nanos>,
+) {
+    let mut heartbeat = Heartbeat::new(failure_timeout);
+    while let Some(lease_until) = lease_until() {
+        let deadline = heartbeat.beat(Nanos::monotonic(), lease_until);
+        if packets::send(guard, &deadline.0.to_ne_bytes(), None, true).is_err() {
+            return;
+        }
+        std::thread::sleep(INTERVAL_MAX.min(failure_timeout / 40));
+    }
+}
+
+struct Heartbeat {
+    failure_timeout: Duration,
+    deadline: Nanos,
+    last_beat: Nanos,
+    /// How long the daemon has been running since it missed the deadline.
+    fenced_for: Duration,
+}
+
+impl Heartbeat {
+    fn new(failure_timeout: Duration) -> Self {
+        Self { failure_timeout, deadline: Nanos::MAX, last_beat: Nanos::ZERO, fenced_for: Duration::ZERO }
+    }
+
+    /// Returns the deadline to send.
+    ///
+    /// A daemon that runs without a lease revokes mappings itself, and only has to show that it is running.
+    /// After a missed deadline, processes wait for a new lease, so that they continue without errors. That wait
+    /// is bounded because a partition can last indefinitely.
+    fn beat(&mut self, now: Nanos, lease_until: Nanos) -> Nanos {
+        // Half the time between the end of a lease and the earliest expulsion.
+        let margin = self.failure_timeout / 10;
+        if now >= self.deadline {
+            if self.fenced_for.is_zero() {
+                tracing::warn!("the daemon stalled beyond its lease; processes with mappings were suspended");
+            }
+            self.fenced_for += now.since(self.last_beat).min(margin);
+        }
+        self.last_beat = now;
+        if now < self.deadline || now < lease_until || self.fenced_for > self.failure_timeout * 5 {
+            self.deadline = lease_until.max(now + margin);
+            self.fenced_for = Duration::ZERO;
+        }
+        self.deadline
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_fenced(heartbeat: &mut Heartbeat, now_ms: u64, lease_ms: u64) -> bool {
+        let now = Nanos::from_millis(now_ms);
+        heartbeat.beat(now, Nanos::from_millis(lease_ms)) <= now
+    }
+
+    #[test]
+    fn running_daemon_is_not_fenced_when_its_lease_expires() {
+        let mut heartbeat = Heartbeat::new(Duration::from_secs(1));
+        assert!(!(0..9_000).step_by(25).any(|now| is_fenced(&mut heartbeat, now, 800)));
+    }
+
+    #[test]
+    fn fence_lasts_until_a_new_lease_or_five_timeouts_of_running() {
+        let mut heartbeat = Heartbeat::new(Duration::from_secs(1));
+        assert!(!is_fenced(&mut heartbeat, 0, 800));
+        assert!(is_fenced(&mut heartbeat, 10_000, 800));
+        assert!(is_fenced(&mut heartbeat, 20_000, 800), "a second stop does not count as running");
+        assert!(!is_fenced(&mut heartbeat, 20_025, 20_800));
+        let lifted = (30_000..40_000).step_by(100).find(|now| !is_fenced(&mut heartbeat, *now, 0));
+        assert_eq!(lifted, Some(35_000));
+    }
+}

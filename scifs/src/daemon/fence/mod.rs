@@ -1,0 +1,69 @@
+//! Suspends the processes that map a node's pages while its daemon is stopped beyond the end of its lease.
+//!
+//! A running daemon revokes all mappings when its lease expires. A stopped one cannot, so it continually sends
+//! a deadline to the mount guard, which enforces it.
+//!
+//! The guard suspends processes because it cannot unmap their pages. Invalidating the page cache blocks at the
+//! first dirty page until the daemon accepts the writeback, and punching the memfd removes the only copy of a
+//! frame. Suspension touches no data, and its cost does not depend on how much is mapped.
+
+mod heartbeat;
+mod mappers;
+mod suspension;
+
+use std::os::fd::BorrowedFd;
+use std::time::Duration;
+
+use rustix::process::Pid;
+use scifs_client::packets;
+use scios::Nanos;
+
+pub(crate) use self::heartbeat::send_deadlines;
+use self::mappers::Mappers;
+
+/// How often the guard looks for new processes and threads while it is fencing.
+const SCAN_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The guard's side: receives deadlines and fences once the latest has passed. Dropping it lifts the fence.
+pub(crate) struct Fence {
+    daemon: Pid,
+    /// The minor device number of the mount.
+    minor: u32,
+    deadline: Nanos,
+    mappers: Option<Mappers>,
+}
+
+impl Fence {
+    pub(crate) fn new(daemon: Pid, minor: u32) -> Self {
+        Self { daemon, minor, deadline: Nanos::MAX, mappers: None }
+    }
+
+    /// Enforces the latest deadline on `socket`, and returns the time until the next call is due.
+    pub(crate) fn poll(&mut self, socket: BorrowedFd<'_>) -> Duration {
+        // Read the clock first, so that a delay in the guard is not blamed on the daemon.
+        let now = Nanos::monotonic();
+        let mut bytes = [0; 8];
+        while let Ok((8, _)) = packets::receive(socket, &mut bytes, false) {
+            self.deadline = Nanos(u64::from_ne_bytes(bytes));
+        }
+        if now < self.deadline {
+            self.mappers = None;
+            return self.deadline.since(now).min(heartbeat::INTERVAL_MAX);
+        }
+        self.mappers.get_or_insert_with(|| Mappers::new(self.daemon, self.minor)).suspend();
+        SCAN_INTERVAL
+    }
+}
+
+/// Lists the processes or threads in a directory of `/proc`.
+fn pids_in(directory: &str) -> impl Iterator<Item = Pid> + use<> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
+}
+
+/// Returns the ps(1) state letter of a thread.
+fn state_of(thread: Pid) -> Option<u8> {
+    // Unlike `stat`, this file is readable while the process is blocked in execve(2).
+    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
+    status.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"State:\t"))?.first().copied()
+}
