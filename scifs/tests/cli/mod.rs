@@ -12,5 +12,5 @@ mod programs;
 mod security;
 mod segment;
 mod services;
-mod support;
+pub(crate) mod support;
 mod syscalls;

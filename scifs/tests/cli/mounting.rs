@@ -256,6 +256,7 @@ fn unprivileged_user_mounts_through_fusermount3() {
         as_user() { setpriv --reuid=65534 --regid=65534 --clear-groups "$@"; }
         cd /
         as_user "$TEST_DIR/scifs" "$POINT" -o "$OPTIONS"
+        as_user /usr/bin/python3 -c "$MAPPER"
         findmnt --noheadings --output FSTYPE,OPTIONS "$POINT"
         as_user "$TEST_DIR/scifs" status "$POINT" --json | grep '"standing": "serving"'
         as_user "$TEST_DIR/scifs" umount "$POINT"
@@ -265,6 +266,8 @@ fn unprivileged_user_mounts_through_fusermount3() {
     let output = Command::new("unshare")
         .args(["--mount", "sh", "-c", script])
         .env("TEST_DIR", &sandbox.dir)
+        .env("MAPPER", MAPPER)
+        .env("SCIFS_FORCE_WRITEBACK_BARRIER", "1")
         .env("POINT", &mountpoint)
         .env("OPTIONS", format!("name=ant,{NODE_OPTIONS}"))
         .env("SCIFS_RUNTIME_DIR", sandbox.runtime())
@@ -273,6 +276,21 @@ fn unprivileged_user_mounts_through_fusermount3() {
         .unwrap();
     let printed = assert_success(&output, "as nobody");
     assert!(printed.contains("fuse.scifs") && printed.contains("user_id=65534"), "{printed}");
+    // Only debug builds can be forced to use the writeback barrier.
+    assert!(!cfg!(debug_assertions) || printed.contains("/.scifs-barrier-"), "{printed}");
 }
+
+/// Stores to a mapping of an unlinked file, and lists the daemon's descriptors.
+const MAPPER: &str = r#"
+import json, mmap, os, subprocess, tempfile
+point = os.environ["POINT"]
+status = json.loads(subprocess.check_output([os.environ["TEST_DIR"] + "/scifs", "status", point, "--json"]))
+with tempfile.TemporaryFile(dir=point) as file:
+    file.truncate(4096)
+    with mmap.mmap(file.fileno(), 4096) as mapping:
+        mapping[0] = 7
+        subprocess.run(["ls", "-l", "/proc/%d/fd" % status["pid"]])
+        assert os.pread(file.fileno(), 1, 0) == bytes([7])
+"#;
 
 const NOBODY: u32 = 65534;

@@ -40,8 +40,8 @@ impl Heartbeat {
     /// Returns the deadline to send.
     ///
     /// A daemon that runs without a lease revokes mappings itself, and only has to show that it is running.
-    /// After a missed deadline, processes wait for a new lease, so that they continue without errors. That wait
-    /// is bounded because a partition can last indefinitely.
+    /// After a missed deadline, processes wait for a new lease, so that they continue without errors. That
+    /// wait is bounded because a partition can last indefinitely.
     fn beat(&mut self, now: Nanos, lease_until: Nanos) -> Nanos {
         // Half the time between the end of a lease and the earliest expulsion.
         let margin = self.failure_timeout / 10;

@@ -1,7 +1,7 @@
 //! Finds the processes that map a node's pages. FUSE does not report mappings, so this searches `/proc`.
 //!
-//! Each process is examined once. A mapping created later is harmless: mmap(2) empties the page cache of a file
-//! on the mount, and a new fast-path mapping has no pages until the daemon maps them.
+//! Each process is examined once. A mapping created later is harmless: mmap(2) empties the page cache of a
+//! file on the mount, and a new fast-path mapping has no pages until the daemon maps them.
 
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
@@ -24,7 +24,8 @@ const PROBES_MAX: usize = 4096;
 const PROBE_WAIT: Duration = Duration::from_millis(1);
 
 /// Reading the mappings of a process takes its mmap lock, which one thread can hold while it waits for the
-/// stopped daemon and the others run. After this many scans, the process is suspended until the read finishes.
+/// stopped daemon and the others run. After this many scans, the process is suspended until the read
+/// finishes.
 const BLOCKED_SCANS_MAX: u32 = 5;
 
 /// The files that contain the node's pages, in the notation of `/proc/PID/maps`.

@@ -1,11 +1,11 @@
 //! Suspends the processes that map a node's pages while its daemon is stopped beyond the end of its lease.
 //!
-//! A running daemon revokes all mappings when its lease expires. A stopped one cannot, so it continually sends
-//! a deadline to the mount guard, which enforces it.
+//! A running daemon revokes all mappings when its lease expires. A stopped one cannot, so it continually
+//! sends a deadline to the mount guard, which enforces it.
 //!
-//! The guard suspends processes because it cannot unmap their pages. Invalidating the page cache blocks at the
-//! first dirty page until the daemon accepts the writeback, and punching the memfd removes the only copy of a
-//! frame. Suspension touches no data, and its cost does not depend on how much is mapped.
+//! The guard suspends processes because it cannot unmap their pages. Invalidating the page cache blocks at
+//! the first dirty page until the daemon accepts the writeback, and punching the memfd removes the only copy
+//! of a frame. Suspension touches no data, and its cost does not depend on how much is mapped.
 
 mod heartbeat;
 mod mappers;

@@ -1,7 +1,8 @@
 //! Keeps all threads of a process from running.
 //!
-//! A ptrace stop is invisible to the parent and to job control, SIGCONT does not end it, and the kernel ends it
-//! when the tracing thread exits, even if the guard is killed. SIGSTOP is the fallback if ptrace is denied.
+//! A ptrace stop is invisible to the parent and to job control, SIGCONT does not end it, and the kernel ends
+//! it when the tracing thread exits, even if the guard is killed. SIGSTOP is the fallback if ptrace is
+//! denied.
 
 use std::collections::HashSet;
 use std::io;

@@ -100,8 +100,8 @@ impl PageCache {
         self.invalidate(inode, 0, 0);
     }
 
-    /// Calls `done` once pages of the file may enter the cache, or with the reason why stores to them would be
-    /// unsafe. Does not block.
+    /// Calls `done` once pages of the file may enter the cache, or with the reason why stores to them would
+    /// be unsafe. Does not block.
     pub(crate) fn prepare_fill(&self, file: &Arc<File>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         // A later writer cannot store to this page, because mmap(2) empties the file's page cache.
         let Some(barrier) = self.barrier.get().filter(|_| file.has_writers()) else { return done(Ok(())) };
@@ -134,8 +134,8 @@ impl PageCache {
 }
 
 impl Connection {
-    /// Repeats a step of an invalidation until it succeeds, or the inode or the mount is gone. Giving up would
-    /// let another node have a page that processes can still access here.
+    /// Repeats a step of an invalidation until it succeeds, or the inode or the mount is gone. Giving up
+    /// would let another node have a page that processes can still access here.
     fn retry(&self, inode: u64, step: impl Fn() -> io::Result<()>) {
         while let Err(error) = step() {
             if error.kind() == io::ErrorKind::NotFound || self.store.is_disconnected() {

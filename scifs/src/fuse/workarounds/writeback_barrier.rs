@@ -11,8 +11,8 @@
 //! This needs a descriptor for each file that is mapped writable, and no page of such a file enters the cache
 //! before it is open. The file may have been renamed or unlinked, so it is opened by inode number:
 //!
-//! - A privileged daemon opens it by handle through a detached clone of the mount. The clone does not make the
-//!   mount point busy, but it keeps the connection alive until the descriptors are closed.
+//! - A privileged daemon opens it by handle through a detached clone of the mount. The clone does not make
+//!   the mount point busy, but it keeps the connection alive until the descriptors are closed.
 //! - Any other daemon opens a name in the root directory that exists only for its opener thread.
 
 use std::ffi::OsStr;

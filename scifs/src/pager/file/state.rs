@@ -361,7 +361,8 @@ impl File {
         self.poisoned.remove(page);
     }
 
-    /// Calls `with` on the page's frame. Returns `None` if the page is stale or poisoned, or the access fails.
+    /// Calls `with` on the page's frame. Returns `None` if the page is stale or poisoned, or the access
+    /// fails.
     pub(in crate::pager) fn with_frame<T>(
         &self,
         page: PageId,
