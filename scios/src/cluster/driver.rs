@@ -197,7 +197,8 @@ impl<M: StateMachine> ClusterNode<M> {
     /// Starts a graceful leave, which ends with [`Watcher::on_ended`].
     ///
     /// `handed_over_at` is the value of `View::departures` when the node finished handing over its data. If
-    /// it is `None` or outdated at removal, the other members recover as they would from a crash.
+    /// it is `None`, the other members recover as they would from a crash. If it becomes outdated before the
+    /// removal, the node remains a member until it has repeated the handover and this call.
     pub fn leave(&self, handed_over_at: Option<u64>) {
         self.feed(Input::Leave { handed_over_at });
     }

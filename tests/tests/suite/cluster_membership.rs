@@ -261,6 +261,25 @@ fn successive_leaders_leave_gracefully_down_to_the_last_member() {
 }
 
 #[test]
+fn member_with_an_outdated_handover_stays_until_it_repeats_it() {
+    for host in 0..4 {
+        let mut world = cluster_of(4);
+        let (leaver, other) = (world.nodes[host].id, world.nodes[(host + 1) % 4].id);
+        let view = world.node(leaver).cluster.view();
+        world.node(leaver).cluster.report_message_loss(view.departures);
+        world.node(leaver).cluster.leave(Some(view.departures));
+        let ended = world.run(world.setup.timing.failure * 4, |w| w.node(leaver).end().is_some());
+        assert!(!ended.unwrap() && world.node(other).cluster.view().contains(leaver), "{host}: {world:?}");
+        world.node(leaver).cluster.leave(Some(view.departures + 1));
+        let removed =
+            |w: &World| w.node(leaver).end().is_some() && !w.node(other).cluster.view().contains(leaver);
+        assert!(world.run(LONG, removed).unwrap(), "{host}: {world:?}");
+        assert_eq!(world.node(leaver).end(), Some(Termination::Left { orderly: true }));
+        assert_eq!(world.node(other).cluster.view().handed_over, view.member(leaver).map(|m| m.number));
+    }
+}
+
+#[test]
 fn announcements_reach_every_member() {
     let mut world = cluster_of(5);
     for (at, node) in world.nodes.iter().enumerate() {

@@ -334,6 +334,7 @@ impl<M: StateMachine> Cluster<M> {
             self.announcements.remove(removed);
         }
         self.dialer.forget_removed(self.replica.state());
+        views.iter().for_each(|view| self.lifecycle.on_view(&self.cx, view));
         views.into_iter().for_each(|view| self.cx.emit(Effect::View(view)));
         if !view.contains(self.cx.id()) {
             self.end(self.lifecycle.removal_outcome());

@@ -19,7 +19,11 @@ use crate::cluster::state::{Command, View};
 enum Phase {
     Joining(Joiner),
     Member,
-    Leaving { deadline: Nanos },
+    /// `may_exit` is false while the cluster has not recorded a valid handover that this node needs.
+    Leaving {
+        deadline: Nanos,
+        may_exit: bool,
+    },
     Ended(Standing),
 }
 
@@ -94,14 +98,22 @@ impl Lifecycle {
             Phase::Member if !lease.was_granted() && cx.now() >= self.join_deadline => {
                 Some(join::timed_out(cx, "this node was admitted, but the leader stopped responding".into()))
             }
-            Phase::Leaving { deadline } if cx.now() >= *deadline => {
+            Phase::Leaving { deadline, may_exit: true } if cx.now() >= *deadline => {
                 Some(Transition::End(Termination::Left { orderly: false }))
             }
             _ => None,
         }
     }
 
-    /// Starts a graceful leave. It completes immediately if there is no other member to notify.
+    pub(crate) fn on_view(&mut self, cx: &Context, view: &View) {
+        if let Phase::Leaving { may_exit, .. } = &mut self.phase
+            && view.member(cx.id()).is_some_and(|member| member.leaving)
+        {
+            *may_exit = view.may_leave(cx.id());
+        }
+    }
+
+    /// Starts or repeats a graceful leave. It completes immediately if there is no other member to notify.
     pub(crate) fn leave(
         &mut self,
         cx: &mut Context,
@@ -111,29 +123,30 @@ impl Lifecycle {
         handed_over_at: Option<u64>,
     ) -> Option<Transition> {
         match self.phase {
-            Phase::Member if view.len() > 1 => {
+            Phase::Member | Phase::Leaving { .. } if view.len() > 1 => {
                 let timeout = cx.config().leave_timeout;
                 lease.release(cx);
                 proposals.submit(cx, Origin::Leave, Command::Leave { handed_over_at }, timeout);
-                self.phase = Phase::Leaving { deadline: cx.now() + timeout };
+                let may_exit = handed_over_at.is_none() || view.may_leave(cx.id());
+                self.phase = Phase::Leaving { deadline: cx.now() + timeout, may_exit };
                 None
             }
-            Phase::Member | Phase::Joining(_) => Some(Transition::End(Termination::Left { orderly: true })),
-            Phase::Leaving { .. } | Phase::Ended(_) => None,
+            Phase::Ended(_) => None,
+            _ => Some(Transition::End(Termination::Left { orderly: true })),
         }
     }
 
-    /// Ends the membership without notifying peers, which see a crash. A leaving node just finishes leaving.
+    /// Ends the membership without notifying peers, which see a crash. A node that may exit just leaves.
     pub(crate) fn abandon(&self, reason: &str) -> Option<Transition> {
         let why = format!("this node abandoned its membership: {reason}; it must rejoin as a new node");
-        matches!(self.phase, Phase::Member | Phase::Joining(_))
+        matches!(self.phase, Phase::Member | Phase::Joining(_) | Phase::Leaving { may_exit: false, .. })
             .then_some(Transition::End(Termination::Expelled { why }))
     }
 
     /// Returns how the membership ends, given that the cluster has removed this node.
     pub(crate) fn removal_outcome(&self) -> Termination {
         match self.phase {
-            Phase::Leaving { .. } => Termination::Left { orderly: true },
+            Phase::Leaving { may_exit: true, .. } => Termination::Left { orderly: true },
             _ => Self::expulsion("it did not respond within the failure timeout"),
         }
     }

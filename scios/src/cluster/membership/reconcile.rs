@@ -74,7 +74,8 @@ impl ReconcileHandler<'_> {
         let command = Command::Remove { id, cause };
         let entry = Entry { proposer: self.cx.id(), sequence: 0, low_watermark: 0, command };
         let appended = self.raft.propose(entry.encode().map_err(|error| FatalError(error.to_string()))?)?;
-        if appended {
+        // The removal of a leaving member has no effect if its handover is outdated by then.
+        if appended && cause == Cause::Dead {
             self.detector.mark_removing(id);
         }
         Ok(appended)
@@ -99,7 +100,7 @@ impl ReconcileHandler<'_> {
             return self.raft.propose_change(&changes).map(drop);
         }
         let removable = |id| !self.raft.is_voter(id) && !self.detector.is_removing(id);
-        match self.view.members().find(|member| member.leaving && removable(member.id)) {
+        match self.view.members().find(|member| self.view.may_leave(member.id) && removable(member.id)) {
             Some(member) => self.remove(member.id, Cause::Left).map(drop),
             None => self.transfer_if_leaving(&voters),
         }

@@ -121,12 +121,21 @@ impl State {
             },
             Command::Leave { handed_over_at } => {
                 match Arc::make_mut(&mut self.view).member_mut(entry.proposer) {
-                    Some(member) if !member.leaving => {
+                    // Reports can be reordered. `None` gives up on the handover, and is final.
+                    Some(member)
+                        if !member.leaving
+                            || member
+                                .handed_over_at
+                                .is_some_and(|old| handed_over_at.is_none_or(|new| new > old)) =>
+                    {
                         (member.leaving, member.handed_over_at) = (true, handed_over_at);
                         Outcome::Changed
                     }
                     _ => return Outcome::Changed,
                 }
+            }
+            Command::Remove { id, cause: Cause::Left } if !self.view.may_leave(id) => {
+                return Outcome::Changed;
             }
             Command::Remove { id, .. } => {
                 let view = Arc::make_mut(&mut self.view);

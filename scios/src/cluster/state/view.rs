@@ -25,7 +25,7 @@ pub struct Member {
     /// The member has asked to leave and accepts no new work.
     pub leaving: bool,
     /// `View::departures` when the member finished handing its data over to the others. The handover stays
-    /// valid only until that counter changes.
+    /// valid only until that counter changes; the member then stays until it reports another.
     pub handed_over_at: Option<u64>,
     /// `View::departures` when the member joined.
     pub joined: u64,
@@ -88,6 +88,11 @@ impl View {
 
     pub fn member_by_name(&self, name: &str) -> Option<&Member> {
         self.members().find(|m| m.name == name)
+    }
+
+    /// Returns whether a member has asked to leave, and its handover, if it reported one, is still valid.
+    pub(crate) fn may_leave(&self, id: NodeId) -> bool {
+        self.member(id).is_some_and(|m| m.leaving && m.handed_over_at.is_none_or(|at| at == self.departures))
     }
 
     pub(super) fn insert(&mut self, member: Member) {
