@@ -136,7 +136,7 @@ struct Visitor<'a> {
 impl Drop for Visitor<'_> {
     fn drop(&mut self) {
         // Nothing is mounted unless the benchmark ended in the middle of a round.
-        let _ = cluster::run(self.scifs, &["umount", &self.dir.path().to_string_lossy()]);
+        let _ = cluster::run(self.scifs, &["umount", "--force", &self.dir.path().to_string_lossy()]);
     }
 }
 

@@ -74,23 +74,9 @@ pub(super) enum CliError {
     Refused(String),
     #[error("timed out while leaving the cluster; the other members will declare this node dead")]
     LeaveTimeout,
-    #[error(
-        "the node left, but data was lost because the other members could not take over all its pages; \
-         free memory before removing a node (see df and scifs status)"
-    )]
-    LostPages,
 }
 
 impl CliError {
-    /// Converts the outcome of leaving the cluster to a result. Data loss takes precedence.
-    pub(super) fn check_leave(timed_out: bool, lost: bool) -> Result<(), Self> {
-        match (lost, timed_out) {
-            (true, _) => Err(Self::LostPages),
-            (_, true) => Err(Self::LeaveTimeout),
-            _ => Ok(()),
-        }
-    }
-
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Options(error) => error.exit(),
@@ -103,7 +89,6 @@ impl CliError {
             | Self::NotServed(_)
             | Self::Refused(_)
             | Self::ParentExited
-            | Self::LostPages
             | Self::LeaveTimeout => Exit::Failed,
             Self::Control(ControlError::NameTaken { .. }) => Exit::Usage,
             Self::Control(_)

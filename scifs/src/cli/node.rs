@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::supervisor::{RunningNode, Supervisor, node_config};
 use super::{CliError, help};
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Donor};
+use crate::daemon::{DamageDetail, DamageReport, Departure, Donor};
 use crate::options::Options;
 use scios::node::Node;
 
@@ -38,6 +38,10 @@ impl RunningNode for Donor {
         Donor::damage(self, detail)
     }
 
+    fn departure(&self) -> &Departure {
+        Donor::departure(self)
+    }
+
     fn mount_status(&self) -> Option<Value> {
         None
     }
@@ -51,10 +55,9 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     let donor = Arc::new(Donor::start(config)?);
     supervisor.serve(&donor, options.metrics.as_ref())?;
     announce(Donor::node(&donor));
-    let reason = supervisor.wait();
+    supervisor.wait();
     notify::stopping();
-    let outcome = donor.leave();
-    supervisor.shutdown(reason, outcome)
+    supervisor.leave(donor, None)
 }
 
 /// Reports readiness to systemd and on stdout. Scripts wait for this line.

@@ -50,7 +50,12 @@ pub(super) fn request_node(node: Option<&str>, request: &str) -> Result<Value, C
         Some(node) => resolve_socket(node)?,
         None => only_running_socket()?,
     };
-    let response = control::request(&socket.to_string_lossy(), request)?;
+    request_socket(&socket.to_string_lossy(), request)
+}
+
+/// Sends a request, and converts an error response to an error.
+pub(super) fn request_socket(socket: &str, request: &str) -> Result<Value, CliError> {
+    let response = control::request(socket, request)?;
     match response["error"].as_str() {
         Some(error) => Err(CliError::Refused(error.into())),
         None => Ok(response),
@@ -59,7 +64,7 @@ pub(super) fn request_node(node: Option<&str>, request: &str) -> Result<Value, C
 
 /// Resolves a node argument to a control socket. An argument containing a slash is a path; otherwise a node
 /// name takes precedence over a directory name.
-fn resolve_socket(node: &str) -> Result<PathBuf, CliError> {
+pub(super) fn resolve_socket(node: &str) -> Result<PathBuf, CliError> {
     let path = Path::new(node);
     let socket = control::socket_path(node);
     let named = if node.contains('/') { control::name_of(path).is_some() } else { socket.exists() };
@@ -71,12 +76,20 @@ fn resolve_socket(node: &str) -> Result<PathBuf, CliError> {
             let socket = mounts::socket_of(&mounted).filter(|socket| control::pid_of(socket).is_some());
             socket.ok_or(CliError::NotServed(mounted.mountpoint))
         }
+        Ok(None) if let Some(unmounted) = unmounted_node(path) => Ok(unmounted),
         Ok(None) if node.contains('/') => {
             Err(CliError::NodeSelection(format!("{node} is not on a SciFS mount")))
         }
         // Treat it as a node name, so that the connection error reports it as one.
         _ => Ok(socket),
     }
+}
+
+/// Finds the socket of a node that was unmounted from `mountpoint` and has not left yet.
+pub(super) fn unmounted_node(mountpoint: &Path) -> Option<PathBuf> {
+    mounts::sockets_for(mountpoint).into_iter().find(|socket| {
+        request_socket(&socket.to_string_lossy(), "leave-progress").is_ok_and(|progress| !progress.is_null())
+    })
 }
 
 fn only_running_socket() -> Result<PathBuf, CliError> {

@@ -4,6 +4,8 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
+use crate::daemon::LeaveProgress;
+
 /// Formats a byte count with a binary unit.
 fn bytes(count: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -55,6 +57,7 @@ pub(super) fn status(status: &Value) -> String {
         optional_bytes(&memory["free_bytes"]),
     );
     unavailable_pages(status, &mut text);
+    leaving(&status["leaving"], &mut text);
     mount(&status["mount"], &mut text);
     requests(&status["metrics"], &mut text);
     let _ = writeln!(
@@ -95,6 +98,21 @@ fn unavailable_pages(status: &Value, text: &mut String) {
         let _ = write!(text, "; list the damaged files with: scifs check {mountpoint}");
     }
     text.push('\n');
+}
+
+fn leaving(progress: &Value, text: &mut String) {
+    let Ok(progress) = serde_json::from_value::<LeaveProgress>(progress.clone()) else { return };
+    let _ = match progress.blocker {
+        Some(blocker) => {
+            writeln!(text, "WAITING TO LEAVE: {blocker}, or discard its data with scifs leave --force")
+        }
+        None => writeln!(
+            text,
+            "leaving: {} of {} handed over",
+            bytes(progress.moved_bytes),
+            bytes(progress.total_bytes)
+        ),
+    };
 }
 
 fn mount(mount: &Value, text: &mut String) {

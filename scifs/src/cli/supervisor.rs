@@ -4,18 +4,18 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
 use super::CliError;
+use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::control::{self, Server};
 use crate::daemon::metrics_http::MetricsServer;
-use crate::daemon::{DamageDetail, DamageReport, LeaveOutcome};
+use crate::daemon::{DamageDetail, DamageReport, Departure, LeaveOutcome};
 use crate::exit::Exit;
 use crate::options::{HostPort, Options};
 use scios::auth::Secret;
@@ -25,6 +25,7 @@ use scios::node::{Node, NodeConfig};
 pub(super) trait RunningNode: Send + Sync {
     fn node(&self) -> &Node;
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport>;
+    fn departure(&self) -> &Departure;
     /// Returns the status of the mount, if there is one.
     fn mount_status(&self) -> Option<Value>;
 }
@@ -32,17 +33,10 @@ pub(super) trait RunningNode: Send + Sync {
 /// The reason for shutting down.
 #[derive(Debug)]
 pub(super) enum StopReason {
-    Signal,
+    /// A signal, or a `leave` request on the control socket.
+    Requested,
     Unmounted,
-    /// A `leave` request on the control socket. The outcome is sent back on this channel.
-    LeaveRequested(Sender<LeaveOutcome>),
 }
-
-/// How long one request for the leave outcome may block the single control thread.
-const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Clients waiting for the leave outcome. `None` once the node has left.
-type LeaveWaiters = Arc<Mutex<Option<Vec<Sender<LeaveOutcome>>>>>;
 
 /// Set once the node is ready. The reference is weak so that the main thread controls the node's lifetime.
 type NodeSlot = Arc<OnceLock<Weak<dyn RunningNode>>>;
@@ -51,7 +45,6 @@ pub(super) struct Supervisor {
     running: NodeSlot,
     stop: Sender<StopReason>,
     stopped: Receiver<StopReason>,
-    leave_waiters: LeaveWaiters,
     signals: Handle,
     signal_thread: JoinHandle<()>,
     server: Server,
@@ -65,8 +58,7 @@ impl Supervisor {
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP]).map_err(CliError::Signals)?;
         let (stop, stopped) = unbounded();
         let running = NodeSlot::default();
-        let leave_waiters = LeaveWaiters::new(Mutex::new(Some(Vec::new())));
-        let request_handler = request_handler(Arc::clone(&running), stop.clone(), Arc::clone(&leave_waiters));
+        let request_handler = request_handler(Arc::clone(&running), stop.clone());
         let server = Server::start(name, request_handler)?;
         let handle = signals.handle();
         let (slot, sender, path) = (Arc::clone(&running), stop.clone(), server.path().to_path_buf());
@@ -74,16 +66,7 @@ impl Supervisor {
             .name("signals".into())
             .spawn(move || handle_signals(signals, &slot, &sender, path))
             .map_err(CliError::Signals)?;
-        Ok(Self {
-            running,
-            stop,
-            stopped,
-            leave_waiters,
-            signals: handle,
-            signal_thread,
-            server,
-            metrics: None,
-        })
+        Ok(Self { running, stop, stopped, signals: handle, signal_thread, server, metrics: None })
     }
 
     /// Starts the metrics endpoint and makes the node available to control requests.
@@ -110,12 +93,12 @@ impl Supervisor {
 
     /// Blocks until shutdown is requested.
     pub(super) fn wait(&self) -> StopReason {
-        self.stopped.recv().unwrap_or(StopReason::Signal)
+        self.stopped.recv().unwrap_or(StopReason::Requested)
     }
 
     /// Waits for the unmount to complete. Returns `false` on timeout.
     pub(super) fn wait_until_unmounted(&self, timeout: Duration) -> bool {
-        let deadline = std::time::Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         loop {
             match self.stopped.recv_deadline(deadline) {
                 Ok(StopReason::Unmounted) => return true,
@@ -125,41 +108,44 @@ impl Supervisor {
         }
     }
 
-    /// Reports the leave outcome to waiting clients and stops all services.
-    pub(super) fn shutdown(self, reason: StopReason, outcome: LeaveOutcome) -> Result<(), CliError> {
-        let requester = if let StopReason::LeaveRequested(client) = reason { Some(client) } else { None };
-        for client in requester.into_iter().chain(self.leave_waiters.lock().take().unwrap_or_default()) {
-            // The client may have timed out.
-            let _ = client.send(outcome);
-        }
+    /// Blocks until the node has left its cluster, then reports the outcome and stops all services. The
+    /// process must exit afterwards.
+    pub(super) fn leave(
+        mut self,
+        running: Arc<dyn RunningNode>,
+        record: Option<MountRecord>,
+    ) -> Result<(), CliError> {
+        // A blocked node frees the metrics port for the next mount.
+        let outcome = running.departure().run(|| self.metrics = None);
+        // Stopping the services of a node without a quorum would wait for several timeouts.
+        std::mem::forget(running);
+        drop(record);
+        self.server.report_exit(&json!(outcome));
         drop(self.server);
         drop(self.metrics);
         self.signals.close();
         if self.signal_thread.join().is_err() {
             tracing::error!("the signal thread panicked");
         }
-        CliError::check_leave(outcome == LeaveOutcome::TimedOut, outcome == LeaveOutcome::LostPages)
+        if outcome == LeaveOutcome::TimedOut { Err(CliError::LeaveTimeout) } else { Ok(()) }
     }
 }
 
-/// Requests a graceful shutdown on the first signal. Exits immediately on a second signal or during startup,
-/// because joining and leaving can take a long time.
+/// Requests a graceful shutdown. Exits immediately during startup or on a second Ctrl-C, because joining and
+/// leaving can take a long time. Scripts repeat other signals without meaning to discard data.
 fn handle_signals(mut signals: Signals, running: &NodeSlot, stop: &Sender<StopReason>, socket: PathBuf) {
-    for (count, _) in signals.forever().enumerate() {
-        if count > 0 || running.get().is_none() {
+    let mut interrupted = false;
+    for signal in signals.forever() {
+        if running.get().is_none() || signal == SIGINT && std::mem::replace(&mut interrupted, true) {
             let _ = std::fs::remove_file(&socket);
             std::process::exit(Exit::Interrupted.code().into());
         }
         // The receiver is gone only if the main thread is already exiting.
-        let _ = stop.send(StopReason::Signal);
+        let _ = stop.send(StopReason::Requested);
     }
 }
 
-fn request_handler(
-    running: NodeSlot,
-    stop: Sender<StopReason>,
-    leave_waiters: LeaveWaiters,
-) -> Arc<control::Handler> {
+fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::Handler> {
     Arc::new(move |request| {
         let Some(running) = running.get() else {
             return Some(json!({ "error": "still starting; try again shortly" }));
@@ -174,26 +160,22 @@ fn request_handler(
                 json!({ "round_trips": incarnation.pinger().ping_all(&incarnation) })
             }
             "leave" => {
-                drop(running);
-                let (sender, receiver) = unbounded();
-                stop.send(StopReason::LeaveRequested(sender)).ok()?;
-                outcome_json(receiver.recv().ok()?)
+                stop.send(StopReason::Requested).ok()?;
+                json!({})
             }
-            // Waits for a leave triggered elsewhere. The wait is bounded because the node may stay after all,
-            // and other clients need the control thread.
-            "leave-outcome" => {
-                drop(running);
-                let (sender, receiver) = unbounded();
-                leave_waiters.lock().as_mut()?.push(sender);
-                receiver.recv_timeout(OUTCOME_TIMEOUT).map_or_else(|_| json!({ "left": false }), outcome_json)
+            "leave-force" => {
+                running.departure().force();
+                json!({})
+            }
+            "leave-progress" => json!(running.departure().progress()),
+            // The argument is the time for which the command has been repeating the check.
+            _ if let Some(elapsed_ms) = request.strip_prefix("leave-check ") => {
+                let elapsed = Duration::from_millis(elapsed_ms.parse().ok()?);
+                json!(running.departure().check(Instant::now().checked_sub(elapsed)?))
             }
             _ => return None,
         })
     })
-}
-
-fn outcome_json(outcome: LeaveOutcome) -> Value {
-    json!({ "orderly": outcome != LeaveOutcome::TimedOut, "lost": outcome == LeaveOutcome::LostPages })
 }
 
 fn status_json(running: &dyn RunningNode) -> Value {
@@ -202,7 +184,9 @@ fn status_json(running: &dyn RunningNode) -> Value {
     let mut status = serde_json::to_value(node.status()).unwrap_or_default();
     if let Some(fields) = status.as_object_mut() {
         fields.insert("pid".into(), std::process::id().into());
-        fields.insert("mount".into(), running.mount_status().unwrap_or_default());
+        let leaving = running.departure().progress();
+        fields.insert("mount".into(), json!(running.mount_status().filter(|_| leaving.is_none())));
+        fields.insert("leaving".into(), json!(leaving));
         fields.insert("metrics".into(), metrics);
     }
     status

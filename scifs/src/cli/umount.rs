@@ -1,34 +1,32 @@
-//! `scifs umount`: like umount(8), but also waits for the node to leave its cluster.
+//! `scifs umount`: like umount(8), but refuses to lose data and waits for the node to leave its cluster.
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
-use super::process::Process;
-use super::{CliError, CommandError};
-use crate::daemon::control;
+use super::leave::LocalNode;
+use super::{CliError, CommandError, query};
 use crate::daemon::control::mounts;
 use crate::exit::Exit;
 use crate::tools;
 
-/// Unmount, and wait until the node has left its cluster
+/// Unmount, and wait until the node has handed over its pages and left its cluster
+///
+/// Refuses if data would be lost, for example because the other members lack the memory for its pages.
+/// Unmounting the last node ends the cluster and discards all files.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     mountpoint: PathBuf,
     /// Detach the mount immediately, even if files are still open
     #[arg(short, long)]
     lazy: bool,
+    /// Unmount even if some pages cannot be handed over, and lose them
+    #[arg(short, long)]
+    force: bool,
 }
-
-/// Long enough for a node to leave a cluster that has lost its quorum, at the default failure timeout.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The delay before printing a progress message on a terminal.
-const PROGRESS_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UmountError {
@@ -42,8 +40,6 @@ pub(crate) enum UmountError {
     Helper { path: PathBuf, stderr: String },
     #[error("cannot run fusermount3, which non-root users need to unmount: {0}; install the fuse3 package")]
     NoHelper(io::Error),
-    #[error("unmounted {path}, but its node (PID {pid}) did not exit within {} s; check its log", LEAVE_TIMEOUT.as_secs())]
-    StillRunning { path: PathBuf, pid: u32 },
 }
 
 impl CommandError for UmountError {
@@ -57,45 +53,19 @@ impl CommandError for UmountError {
 }
 
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
-    let mounted = mounts::scifs_at(&args.mountpoint)
-        .map_err(CliError::MountTable)?
-        .ok_or_else(|| UmountError::NotMounted { path: args.mountpoint.clone() })?;
-    let socket = mounts::socket_of(&mounted);
-    let node = socket.as_deref().and_then(control::pid_of).and_then(Process::from_pid);
+    let label = args.mountpoint.to_string_lossy();
+    let Some(mounted) = mounts::scifs_at(&args.mountpoint).map_err(CliError::MountTable)? else {
+        let socket = query::unmounted_node(&args.mountpoint)
+            .ok_or_else(|| UmountError::NotMounted { path: args.mountpoint.clone() })?;
+        return LocalNode::connect(&socket, &label)?.stop(args.force, || Ok(()));
+    };
     let flags = if args.lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
-    unmount(&mounted.mountpoint, flags)?;
-    // After a lazy unmount the node stays until the last file is closed, so do not wait for the outcome.
-    let lost =
-        socket.filter(|_| !args.lazy).is_some_and(|socket| has_lost_pages(&socket.display().to_string()));
-    match node {
-        Some(node) if !wait_for_exit(node) => {
-            Err(UmountError::StillRunning { path: mounted.mountpoint, pid: node.pid() }.into())
-        }
-        _ => CliError::check_leave(false, lost),
+    let unmount = || Ok(unmount(&mounted.mountpoint, flags)?);
+    match mounts::socket_of(&mounted).and_then(|socket| LocalNode::connect(&socket, &label).ok()) {
+        Some(node) => node.stop(args.force, unmount),
+        // The node is dead, or belongs to another user.
+        None => unmount(),
     }
-}
-
-/// Polls for the leave outcome and returns whether data was lost. Returns `false` if the node has already
-/// exited.
-fn has_lost_pages(node: &str) -> bool {
-    let start_time = Instant::now();
-    while start_time.elapsed() < LEAVE_TIMEOUT {
-        match control::request(node, "leave-outcome") {
-            Ok(response) if response["left"] == false => {}
-            response => return response.is_ok_and(|response| response["lost"] == true),
-        }
-    }
-    false
-}
-
-fn wait_for_exit(node: Process) -> bool {
-    if node.wait(PROGRESS_AFTER) {
-        return true;
-    }
-    if io::stderr().is_terminal() {
-        eprintln!("scifs: unmounted; still waiting for the node to leave its cluster ...");
-    }
-    node.wait(LEAVE_TIMEOUT)
 }
 
 /// Detaches the mount immediately, even if it is in use.

@@ -146,6 +146,9 @@ impl Engine {
             Input::Message { from, message } => self.receive(&mut cx, from, message),
             Input::View(view) => self.change_view(&mut cx, view),
             Input::Leave => self.begin_leaving(),
+            Input::CancelLeave => {
+                self.leaving.take_if(|phase| *phase == LeavePhase::HandingOver);
+            }
             Input::Offer { page, run, to } => {
                 for page in (0..u32::from(run)).map_while(|n| page.offset_in_extent(n)) {
                     self.send(&mut cx, to, page, Body::Offer);

@@ -29,6 +29,8 @@ pub enum Input {
     View(View),
     /// Starts a graceful leave (see `leave.rs`). No `Fault` may follow.
     Leave,
+    /// Cancels a graceful leave. Has no effect after `Close`, until the epoch changes.
+    CancelLeave,
     /// Offers `run` pages within one extent to a member that has free memory.
     Offer { page: PageId, run: u16, to: MemberNo },
     /// Ends the handover phase of a graceful leave. Repeated until `Engine::has_handed_over` returns true.

@@ -48,7 +48,7 @@ pub enum HandoverState {
 }
 
 impl Engine {
-    /// Starts the graceful leave, which cannot be cancelled.
+    /// Starts the graceful leave.
     pub(super) fn begin_leaving(&mut self) {
         self.leaving.get_or_insert(LeavePhase::HandingOver);
     }

@@ -3,13 +3,12 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use scios::node::{Node, NodeConfig};
 
-use super::StartError;
 use super::damage::{DamageDetail, DamageReport};
 use super::hooks::DaemonHooks;
+use super::{Departure, StartError};
 use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, Session};
 use crate::namespace::{Consistency, RootAttrs, Time};
 use crate::vm::FastPathUsers;
@@ -23,22 +22,12 @@ const REQUEST_TIMEOUT_FACTOR: u32 = 5;
 /// The root directory of a new cluster is world-writable and sticky, like `/tmp`.
 const ROOT_MODE: u32 = 0o1777;
 
-/// The outcome of leaving the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaveOutcome {
-    Graceful,
-    /// The cluster did not acknowledge the departure in time.
-    TimedOut,
-    /// Some pages held only by this node could not be handed over.
-    LostPages,
-}
-
-/// A running cluster member. Dropping it without calling [`Self::leave`] looks like a crash to its peers.
+/// A running cluster member. Dropping it without running its [`Departure`] looks like a crash to its peers.
 #[derive(Debug)]
 pub struct Donor {
     node: Arc<Node>,
     hooks: Arc<DaemonHooks>,
-    left: AtomicBool,
+    departure: Departure,
 }
 
 impl Donor {
@@ -63,7 +52,7 @@ impl Donor {
             DaemonHooks::new(root_attrs, config.failure_timeout * REQUEST_TIMEOUT_FACTOR, fuse_config);
         let node_hooks = Arc::clone(&hooks);
         let node = Arc::new(Node::start(config, node_hooks)?);
-        let donor = Self { node, hooks, left: AtomicBool::new(false) };
+        let donor = Self { departure: Departure::new(&node, &hooks), node, hooks };
         match donor.hooks.startup_error() {
             None => Ok(donor),
             Some(reason) => Err(StartError::Services(reason)),
@@ -74,17 +63,8 @@ impl Donor {
         &self.node
     }
 
-    /// Hands this node's pages over to other members and leaves the cluster.
-    pub fn leave(&self) -> LeaveOutcome {
-        if let Some(service) = self.hooks.service() {
-            service.shutdown();
-        }
-        self.left.store(true, Ordering::Release);
-        match self.node.leave() {
-            _ if self.hooks.has_lost_pages() => LeaveOutcome::LostPages,
-            true => LeaveOutcome::Graceful,
-            false => LeaveOutcome::TimedOut,
-        }
+    pub fn departure(&self) -> &Departure {
+        &self.departure
     }
 
     /// Mounts the file system and starts serving it.
@@ -118,9 +98,7 @@ impl Donor {
 
 impl Drop for Donor {
     fn drop(&mut self) {
-        if !self.left.load(Ordering::Acquire)
-            && let Some(service) = self.hooks.service()
-        {
+        if let Some(service) = self.hooks.service() {
             service.shutdown();
         }
     }

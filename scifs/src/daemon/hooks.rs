@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View};
 use scios::memory::Memory;
 use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 
+use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
 use crate::fuse::{FuseConfig, FuseService};
 use crate::namespace::RootAttrs;
@@ -36,16 +36,15 @@ pub(super) struct DaemonHooks {
     ended: Mutex<Vec<Arc<IncarnationServices>>>,
     /// The error from the last failed attempt to start an incarnation's services.
     startup_error: Mutex<Option<String>>,
-    /// Set if the handover before leaving was incomplete.
-    lost_pages: AtomicBool,
+    expulsions: Mutex<Expulsions>,
 }
 
 impl DaemonHooks {
     pub(super) fn new(root_attrs: RootAttrs, timeout: Duration, config: FuseConfig) -> Arc<Self> {
         let (shared, incarnations) = (OnceLock::new(), Mutex::default());
         let (ended, startup_error) = (Mutex::default(), Mutex::default());
-        let lost_pages = AtomicBool::new(false);
-        Arc::new(Self { root_attrs, timeout, config, shared, incarnations, ended, startup_error, lost_pages })
+        let expulsions = Mutex::default();
+        Arc::new(Self { root_attrs, timeout, config, shared, incarnations, ended, startup_error, expulsions })
     }
 
     pub(super) fn service(&self) -> Option<&FuseService> {
@@ -56,8 +55,9 @@ impl DaemonHooks {
         self.startup_error.lock().clone()
     }
 
-    pub(super) fn has_lost_pages(&self) -> bool {
-        self.lost_pages.load(Ordering::Acquire)
+    /// Returns the names of the members that were expelled since `start` and have not rejoined.
+    pub(super) fn expelled_since(&self, start: Instant) -> Vec<String> {
+        self.expulsions.lock().since(start)
     }
 
     fn shared(&self, memory: &Arc<Memory>) -> Result<&SharedServices, String> {
@@ -137,6 +137,7 @@ impl MembershipHooks for DaemonHooks {
 
     fn on_view(&self, number: u64, view: &Arc<View>) {
         if let Some(incarnation) = self.incarnation(number) {
+            self.expulsions.lock().on_view(view);
             incarnation.on_view(view);
         }
     }
@@ -150,20 +151,6 @@ impl MembershipHooks for DaemonHooks {
             // New requests are still accepted. They block until the lease is renewed or the incarnation ends.
             incarnation.pager().isolate();
         }
-    }
-
-    fn before_leave(&self) -> Option<u64> {
-        let incarnation =
-            self.incarnations.lock().last_key_value().map(|(_, incarnation)| Arc::clone(incarnation))?;
-        let has_majority = incarnation.wait_to_leave();
-        if incarnation.is_last() || !has_majority {
-            // Neither case is reported as data loss: the last node takes the cluster down with it, and
-            // without a quorum the leave times out instead.
-            return None;
-        }
-        let handed_over = incarnation.hand_over();
-        self.lost_pages.store(handed_over.is_none(), Ordering::Release);
-        handed_over
     }
 
     fn on_ended(&self, number: u64, reason: &Termination) {

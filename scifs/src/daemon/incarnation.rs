@@ -16,7 +16,7 @@ use scios::rpc::Service;
 use super::cluster_link::{ClusterLink, EPOCH_FIRST};
 use super::transport::{FUTEX_KINDS, LOCK_KINDS, PeerTransport};
 use crate::coherence::{self, Epoch, MemberNo};
-use crate::fuse::{Backend, ClusterLockGuard};
+use crate::fuse::Backend;
 use crate::namespace::{NamespaceClient, Observer, RootAttrs};
 use crate::pager::{
     FileTable, KernelCache, Membership, NodeMember, NodeView, Pager, PagerConfig, ProcessMappings,
@@ -35,8 +35,6 @@ pub(super) struct IncarnationServices {
     registry: Arc<Registry>,
     me: scios::NodeId,
     backend: OnceLock<Arc<Backend>>,
-    /// Serializes departures cluster-wide. Held until this node has left.
-    leave_guard: OnceLock<ClusterLockGuard>,
 }
 
 impl IncarnationServices {
@@ -68,7 +66,6 @@ impl IncarnationServices {
             registry: Arc::clone(context.registry),
             me: context.id,
             backend: OnceLock::new(),
-            leave_guard: OnceLock::new(),
         })
     }
 
@@ -129,27 +126,6 @@ impl IncarnationServices {
 
     pub(super) fn pager(&self) -> &Arc<Pager> {
         &self.pager
-    }
-
-    /// Returns whether this node is the only member.
-    pub(super) fn is_last(&self) -> bool {
-        self.backend.get().is_some_and(|backend| backend.cluster.view().len() == 1)
-    }
-
-    /// Waits until no other node is leaving. Returns `false` if there is no quorum to hand pages over to.
-    pub(super) fn wait_to_leave(&self) -> bool {
-        let Some(backend) = self.backend.get() else { return false };
-        if let Some(guard) = backend.acquire_leave_lock() {
-            self.leave_guard.get_or_init(|| guard);
-        }
-        backend.cluster.has_lease()
-    }
-
-    /// Hands all pages over to other members. Returns the cluster's departure count at completion, or `None`
-    /// if the handover was incomplete.
-    pub(super) fn hand_over(&self) -> Option<u64> {
-        let backend = self.backend.get()?;
-        self.pager.hand_over(|inode| backend.catch_up(inode))?.checked_sub(EPOCH_FIRST)
     }
 
     /// Fails all pending operations. Returns the inodes on which local processes held locks.

@@ -3,7 +3,9 @@
 mod cluster_link;
 pub mod control;
 mod damage;
+mod departure;
 mod donor;
+mod expulsions;
 pub(crate) mod fence;
 mod hooks;
 mod incarnation;
@@ -23,7 +25,8 @@ use crate::namespace::Consistency;
 use crate::vm::FastPathUsers;
 
 pub use damage::{DamageDetail, DamageReport};
-pub use donor::{Donor, LeaveOutcome};
+pub use departure::{Blocker, Departure, LeaveOutcome, LeaveProgress};
+pub use donor::Donor;
 
 /// The configuration of a mounted node.
 #[derive(Clone, Debug)]
@@ -109,9 +112,9 @@ impl Mount {
         self.session.unmount()
     }
 
-    /// Hands this node's pages over and leaves the cluster. Call this after [`Self::wait`].
-    pub fn leave(&self) -> LeaveOutcome {
-        self.donor.leave()
+    /// Returns the node's departure, which should run after [`Self::wait`].
+    pub fn departure(&self) -> &Departure {
+        self.donor.departure()
     }
 
     pub fn status(&self) -> MountStatus {

@@ -19,6 +19,11 @@ pub fn stopping() {
     notify("STOPPING=1\n");
 }
 
+/// Replaces the text that `systemctl status` displays.
+pub fn status(status: &str) {
+    notify(&format!("STATUS={status}\n"));
+}
+
 fn notify(text: &str) {
     let Some(socket) = std::env::var_os(SOCKET_ENV).filter(|name| !name.is_empty()) else { return };
     if let Err(error) = send(&socket, text) {

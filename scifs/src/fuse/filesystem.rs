@@ -91,6 +91,13 @@ impl Filesystem for SciFs {
         Ok(())
     }
 
+    /// Releases the handles whose RELEASE the kernel dropped. The node may outlive its mount for a long time.
+    fn destroy(&self) {
+        for (fh, inode) in self.state.open_files.handles() {
+            open::release(&self.state, inode, fh, true);
+        }
+    }
+
     /// Cancels a lock, futex or barrier wait. All other requests complete in bounded time.
     fn interrupt(&self, _: &Request, RequestId(id): RequestId) -> Result<(), fuser::Errno> {
         let cancelled = self.state.backends.current().is_ok_and(|backend| {

@@ -164,6 +164,11 @@ impl FuseService {
         }
     }
 
+    /// Publishes all buffered metadata and returns all size delegations. Blocks.
+    pub fn flush_all(&self) {
+        flush(&self.state, true);
+    }
+
     /// Publishes the remaining metadata and joins the threads. Call this after unmounting.
     pub fn shutdown(&self) {
         self.state.pools.shutdown();

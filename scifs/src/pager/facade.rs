@@ -21,12 +21,14 @@ use super::membership::{Gate, Handover, Lifecycle, StallWatchdog};
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::{Metrics, PageCounts};
 use super::net::{Peers, wire};
-use super::query::{self, Damage, DirectoryScan, FileStat, Seeker};
+use super::query::{
+    self, Capacity, CapacityQuery, CapacityReporter, Damage, DirectoryScan, FileStat, Seeker, Usage,
+};
 use super::reclaim::Reclaimer;
 use super::request::{CacheFault, FaultRange, MapGrant, PendingWrite, ProcessFault};
 use super::service::PagerService;
 use super::shard::{ShardEnv, Shards};
-use crate::coherence::{Config, MemberNo, Mode, Strict};
+use crate::coherence::{Config, Input, MemberNo, Mode, Strict};
 use crate::namespace::FileInfo;
 
 pub struct PagerConfig {
@@ -79,6 +81,7 @@ pub struct Pager {
     peers: Arc<Peers>,
     files: Arc<FileTable>,
     free: Arc<FreeMemory>,
+    capacity: Arc<CapacityReporter>,
     metrics: Arc<Metrics>,
     /// Keeps the reclaim thread alive after the RPC endpoint has stopped.
     _reclaimer: Arc<Reclaimer>,
@@ -130,9 +133,17 @@ impl Pager {
         let lifecycle = Arc::new(Lifecycle::new(&gate, &dispatcher, &peers, &queue, &cache, &engine_config));
         let io = Arc::new(PageIo::new(&gate, &dispatcher, &admission, &cache_revoker, memory));
 
+        let capacity = Arc::new(CapacityReporter::new(&shards, memory));
         let watchdog = StallWatchdog::new(isolation_timeout);
-        let service =
-            Arc::new(PagerService::new(&dispatcher, &peers, &membership, &lifecycle, &reclaimer, watchdog));
+        let service = Arc::new(PagerService::new(
+            &dispatcher,
+            &peers,
+            &membership,
+            &lifecycle,
+            &reclaimer,
+            &capacity,
+            watchdog,
+        ));
         rpc.serve(wire::KINDS, Arc::clone(&service) as _);
         rpc.listen(service);
         memory.set_evictor(queue);
@@ -144,6 +155,7 @@ impl Pager {
             peers,
             files,
             free,
+            capacity,
             metrics,
             _reclaimer: reclaimer,
         }))
@@ -392,12 +404,46 @@ impl Pager {
         self.lifecycle.isolate();
     }
 
-    /// Stops serving requests and moves this node's pages to other members. Blocks for a bounded time.
+    /// Counts this node's pages. Blocks.
+    pub fn usage(&self) -> Usage {
+        query::usage(self.dispatcher.shards())
+    }
+
+    /// Returns whether this node records the home of any extent.
+    pub fn knows_extents(&self) -> bool {
+        let mut extents = 0;
+        self.dispatcher.shards().for_each_engine(|engine| extents += engine.extents_known());
+        extents > 0
+    }
+
+    /// Returns the capacity of each other member, or `None` if it did not reply in time. `reclaimable` adds
+    /// the memory of redundant copies, which is expensive to count. Blocks.
+    pub fn query_capacity(&self, reclaimable: bool) -> Vec<(NodeId, Option<Capacity>)> {
+        self.peers.query_all(&CapacityQuery { reclaimable })
+    }
+
+    /// Tells the members that query this node's capacity that it is waiting to leave.
+    pub fn announce_stopping(&self) {
+        self.capacity.set_stopping();
+    }
+
+    /// Fails all further local requests and moves this node's pages to other members. Blocks, and regularly
+    /// calls `proceed` with the bytes moved since the previous call.
     ///
-    /// Returns the epoch in which the handover completed, or `None` if it failed. `refresh_file` must apply
-    /// any truncation or deletion of the given inode, because peers do not accept stale pages.
-    pub fn hand_over(&self, refresh_file: impl Fn(u64)) -> Option<u64> {
-        Handover::new(&self.dispatcher, &self.peers, &self.free).run(&self.gate, refresh_file)
+    /// Returns the epoch in which the handover completed, or `None` if it stalled or `proceed` returned
+    /// false. The node then keeps serving the other members, and may try again.
+    pub fn hand_over(
+        &self,
+        recipients: &[(NodeId, Capacity)],
+        proceed: &mut dyn FnMut(u64) -> bool,
+    ) -> Option<u64> {
+        Handover::new(&self.dispatcher, &self.peers, recipients, proceed).run(&self.gate)
+    }
+
+    /// Accepts evictions again after an incomplete handover, without which full members could not read this
+    /// node's pages. Must be repeated, because it affects closed shards only in the next epoch.
+    pub fn suspend_handover(&self) {
+        self.dispatcher.with_each_shard(|shard| shard.input(Input::CancelLeave));
     }
 
     /// Ends the membership: all requests fail and the engines stop. `wipe` does the blocking cleanup.

@@ -144,14 +144,17 @@ pub(super) const HANDOVER_PAGES_MAX: usize = 4096;
 /// The interval at which a leaving node checks its progress.
 pub(super) const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// After this time, an unaccepted page is offered to the next member.
+/// After this time without progress, unaccepted pages are offered to the next member.
 pub(super) const HANDOVER_RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// After this time without progress, the other members are assumed to be full.
 pub(super) const HANDOVER_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The time limit for the whole handover.
-pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
+/// Pages that a handover or a page count examines per acquisition of a shard lock.
+pub(super) const HELD_SCAN_PAGES_MAX: usize = 1024;
+
+/// Capacity queries that may wait for a page count. Further ones fail.
+pub(super) const CAPACITY_QUERIES_MAX: usize = 16;
 
 /// The maximum size of one read or write.
 pub(super) const ACCESS_PAGES_MAX: u64 = 65_536;

@@ -17,7 +17,7 @@
 //! - `io`: reads, writes, page faults, readahead and truncation.
 //! - `membership`: view changes, lease loss and the handover before leaving.
 //! - `reclaim`: frees memory by evicting pages.
-//! - `query`: cluster-wide queries for `lseek`, `scifs stat` and `scifs check`.
+//! - `query`: cluster-wide queries for `lseek`, `scifs stat`, `scifs check` and leaving.
 //! - `dispatch`: runs deferred actions, such as revocations, retries, completions and timers.
 //! - `shard`: the engine shards and everything that runs under a shard lock.
 //! - `memory`: watermarks, home placement and the requests that wait for memory.
@@ -54,5 +54,5 @@ pub use host::{KernelCache, Membership, NodeMember, NodeView, PrefillPages, Proc
 pub use io::PrefetchExecutor;
 pub use memory::FreeMemory;
 pub use metrics::PageCounts;
-pub use query::{Damage, FileStat};
+pub use query::{Capacity, Damage, FileStat, Usage};
 pub use request::{FaultRange, MapGrant, PendingWrite, ReceivedPage};

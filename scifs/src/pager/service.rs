@@ -12,7 +12,7 @@ use super::host::Membership;
 use super::membership::{Lifecycle, StallWatchdog};
 use super::net::Peers;
 use super::net::wire::{self, FlushAcks};
-use super::query::{DirectoryQuery, ResidencyQuery};
+use super::query::{CapacityQuery, CapacityReporter, DirectoryQuery, ResidencyQuery};
 use super::reclaim::Reclaimer;
 use super::shard::shard_of;
 use crate::coherence::Message;
@@ -23,6 +23,7 @@ pub(super) struct PagerService {
     membership: Arc<dyn Membership>,
     lifecycle: Arc<Lifecycle>,
     reclaimer: Arc<Reclaimer>,
+    capacity: Arc<CapacityReporter>,
     watchdog: StallWatchdog,
 }
 
@@ -33,6 +34,7 @@ impl PagerService {
         membership: &Arc<dyn Membership>,
         lifecycle: &Arc<Lifecycle>,
         reclaimer: &Arc<Reclaimer>,
+        capacity: &Arc<CapacityReporter>,
         watchdog: StallWatchdog,
     ) -> Self {
         Self {
@@ -41,6 +43,7 @@ impl PagerService {
             membership: Arc::clone(membership),
             lifecycle: Arc::clone(lifecycle),
             reclaimer: Arc::clone(reclaimer),
+            capacity: Arc::clone(capacity),
             watchdog,
         }
     }
@@ -67,6 +70,10 @@ impl Service for PagerService {
     fn request(&self, _: NodeId, message: Incoming<'_>, responder: Responder) {
         let shards = self.dispatcher.shards();
         match message.kind {
+            CapacityQuery::KIND => match message.decode() {
+                Ok(query) => self.capacity.respond(query, responder),
+                Err(error) => responder.malformed(&error.to_string()),
+            },
             ResidencyQuery::KIND => {
                 respond(&message, responder, |query: &ResidencyQuery| query.evaluate(shards))
             }

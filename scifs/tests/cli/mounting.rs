@@ -36,23 +36,6 @@ fn mount_returns_when_ready_and_umount_stops_the_node() {
 }
 
 #[test]
-fn leaving_reports_lost_pages() {
-    let sandbox = Sandbox::new("lost");
-    let last = sandbox.mount("ant", "memory=16M");
-    let join = format!("memory=64M,join={}", sandbox.address("ant"));
-    for command in ["umount", "leave"] {
-        let mountpoint = sandbox.mount("bee", &join);
-        std::fs::write(format!("{mountpoint}/{command}"), vec![1; 40 << 20]).unwrap();
-        let output = sandbox.scifs(&[command, &mountpoint]);
-        assert_eq!(output.status.code(), Some(32), "{command}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("data was lost"), "{output:?}");
-    }
-    // The last node's departure ends the cluster, which is not reported as data loss.
-    std::fs::write(format!("{last}/file"), "content").unwrap();
-    sandbox.ok(&["umount", &last]);
-}
-
-#[test]
 fn umount_and_fusermount3_trigger_a_graceful_leave() {
     let sandbox = Sandbox::new("outside");
     let first = sandbox.mount("ant", "");

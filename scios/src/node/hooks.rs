@@ -35,7 +35,7 @@ impl fmt::Debug for IncarnationContext<'_> {
 /// Implemented by the layers above a [`Node`](super::Node).
 ///
 /// For each incarnation the order is `on_start`, `on_cluster`, any number of `on_view` and `on_standing`,
-/// then `on_ended`. Only `before_leave` may block, because the others can run on receive threads.
+/// then `on_ended`. None may block, because they can run on receive threads.
 pub trait MembershipHooks: Send + Sync + 'static {
     /// Registers RPC services and listeners for a new incarnation, and returns its state machine.
     fn on_start(&self, incarnation: &IncarnationContext<'_>) -> Box<dyn StateMachine>;
@@ -51,13 +51,6 @@ pub trait MembershipHooks: Send + Sync + 'static {
 
     /// Reports the end of the incarnation. Its outstanding requests will never be answered.
     fn on_ended(&self, number: u64, reason: &Termination);
-
-    /// Hands this node's data over to other members before it leaves. May block for a bounded time.
-    ///
-    /// Returns the value of `View::departures` when the handover finished, or `None` if it is incomplete.
-    fn before_leave(&self) -> Option<u64> {
-        None
-    }
 }
 
 /// Hooks that do nothing, for a node without upper layers.

@@ -144,8 +144,8 @@ impl Incarnation {
     }
 
     /// Leaves the cluster. Returns whether the cluster confirmed the removal.
-    pub(super) fn leave_and_wait(&self, handed_over_at: Option<u64>) -> bool {
-        self.cluster.leave(handed_over_at);
+    pub(super) fn leave_and_wait(&self) -> bool {
+        self.cluster.leave(None);
         matches!(self.observer.wait(|state| state.ended.is_some()), Some(Termination::Left { orderly: true }))
     }
 

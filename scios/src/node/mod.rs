@@ -120,10 +120,10 @@ impl Node {
     }
 
     /// Leaves the cluster gracefully and stops. Returns false if the removal was not confirmed in time.
+    ///
+    /// A node with data must first report its handover with [`AnyCluster::leave`] and wait for its removal.
     pub fn leave(&self) -> bool {
-        let handed_over_at = self.shared.resources.hooks.before_leave();
-        let incarnation = self.incarnation();
-        let orderly = incarnation.leave_and_wait(handed_over_at);
+        let orderly = self.incarnation().leave_and_wait();
         self.stop();
         orderly
     }

@@ -38,10 +38,6 @@ impl MembershipHooks for Recorder {
         assert_eq!(*reason, Termination::Left { orderly: true });
         self.record(number, "ended");
     }
-    fn before_leave(&self) -> Option<u64> {
-        self.record(0, "before_leave");
-        Some(0)
-    }
 }
 
 #[test]
@@ -68,5 +64,5 @@ fn hooks_are_called_in_lifecycle_order() {
     assert!(node.leave());
     assert!(!cluster.is_up_to_date());
     let calls = hooks.0.lock().unwrap();
-    assert_eq!(*calls, ["begin", "cluster", "view", "serves", "before_leave", "ended"]);
+    assert_eq!(*calls, ["begin", "cluster", "view", "serves", "ended"]);
 }

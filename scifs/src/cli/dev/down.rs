@@ -67,7 +67,10 @@ fn stop_node(node: &Node, process: Option<Process>) -> Result<(), DevError> {
             reason: error.to_string(),
         })?;
     }
-    if let Some(process) = process {
+    // A node that was mounted here by hand would otherwise wait forever to hand over its pages.
+    let sockets = mounts::sockets_for(&node.mountpoint);
+    let others = sockets.iter().filter_map(|socket| Process::from_pid(control::pid_of(socket)?));
+    for process in process.into_iter().chain(others) {
         process.signal(Signal::KILL);
         process.wait(EXIT_TIMEOUT);
     }

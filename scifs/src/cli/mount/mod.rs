@@ -6,6 +6,7 @@
 mod background;
 mod guard;
 mod mountpoint;
+mod predecessor;
 mod serve;
 
 use std::path::{Path, PathBuf};
@@ -49,9 +50,17 @@ struct Plan {
 pub(super) fn run(args: Args) -> Result<(), CliError> {
     let (source, mountpoint) = positional(&args.positional)?;
     if args.daemon {
-        return background::run(|| plan(source, mountpoint, &args.options));
+        return background::run(|| {
+            let mut plan = plan(source, mountpoint, &args.options)?;
+            predecessor::adapt(&mut plan.mount.node, &plan.mount.mountpoint);
+            Ok(plan)
+        });
     }
-    let plan = plan(source, mountpoint, &args.options)?;
+    let mut plan = plan(source, mountpoint, &args.options)?;
+    predecessor::wait(&plan.mount.mountpoint);
+    for note in predecessor::adapt(&mut plan.mount.node, &plan.mount.mountpoint) {
+        eprintln!("scifs: {note}");
+    }
     warn_about_ignored_flags(&args.options, &plan.mount.kernel_options);
     if args.foreground || args.debug {
         scios::logging::init(args.debug)?;

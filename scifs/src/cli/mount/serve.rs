@@ -10,7 +10,7 @@ use crate::cli::CliError;
 use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Mount};
+use crate::daemon::{DamageDetail, DamageReport, Departure, Mount};
 use scios::node::Node;
 
 /// How long to wait for open files to be closed after detaching the mount.
@@ -23,6 +23,10 @@ impl RunningNode for Mount {
 
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         Mount::damage(self, detail)
+    }
+
+    fn departure(&self) -> &Departure {
+        Mount::departure(self)
     }
 
     fn mount_status(&self) -> Option<Value> {
@@ -39,7 +43,8 @@ pub(super) fn run(plan: Plan, ready: impl FnOnce(&str) -> Result<(), CliError>) 
     let mount = Arc::new(Mount::start(plan.mount)?);
     guard.watch(&mount, failure_timeout);
     let record = MountRecord::write(mount.mountpoint(), supervisor.socket());
-    if let Err(error) = &record {
+    let mountpoint_record = MountRecord::write_mountpoint(mount.mountpoint(), supervisor.socket());
+    if let Err(error) = record.as_ref().and(mountpoint_record.as_ref()) {
         tracing::warn!(%error, "cannot record the mountpoint; refer to this node by name in commands");
     }
     watch_unmount(&mount, &supervisor)?;
@@ -48,7 +53,7 @@ pub(super) fn run(plan: Plan, ready: impl FnOnce(&str) -> Result<(), CliError>) 
         notify::ready(&line);
         ready(&line)
     });
-    let reason = if announced.is_ok() { supervisor.wait() } else { StopReason::Signal };
+    let reason = if announced.is_ok() { supervisor.wait() } else { StopReason::Requested };
     notify::stopping();
     if !matches!(reason, StopReason::Unmounted) {
         if let Err(error) = mount.unmount() {
@@ -58,9 +63,8 @@ pub(super) fn run(plan: Plan, ready: impl FnOnce(&str) -> Result<(), CliError>) 
             tracing::warn!("files are still open; further operations on them will fail");
         }
     }
-    let outcome = mount.leave();
     drop(record);
-    let ended = supervisor.shutdown(reason, outcome);
+    let ended = supervisor.leave(mount, mountpoint_record.ok());
     announced.and(ended)
 }
 

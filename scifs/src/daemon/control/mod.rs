@@ -7,7 +7,7 @@ mod client;
 pub mod mounts;
 mod server;
 
-pub use client::{pid_of, request};
+pub use client::{ExitWatch, pid_of, request};
 pub use server::{Handler, Server};
 pub(crate) use server::{ensure_private_dir, is_private_dir};
 
@@ -22,6 +22,8 @@ const REQUEST_BYTES_MAX: u64 = 256;
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 /// The socket read and write timeout, in seconds.
 const EXCHANGE_TIMEOUT_S: u64 = 10;
+/// The request that is answered only when the node exits.
+const WATCH_EXIT: &str = "watch-exit";
 
 #[derive(Debug, Error)]
 pub enum ControlError {

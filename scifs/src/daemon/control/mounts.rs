@@ -2,14 +2,18 @@
 //!
 //! Each mounted node creates a symlink to its control socket, named after the mount's device number. The
 //! device number identifies a mount across bind mounts and mount namespaces. It is read from
-//! `/proc/self/mountinfo`, because accessing the mount itself would block if its daemon is hung.
+//! `/proc/self/mountinfo`, because accessing the mount itself would block if its daemon is hung. A second
+//! symlink, named after a hash of the mountpoint, identifies a node that has outlived its mount.
 
 use std::ffi::OsString;
+use std::hash::BuildHasher;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-use super::runtime_dir;
+use rustc_hash::FxBuildHasher;
+
+use super::{pid_of, runtime_dir};
 
 /// The file system type of SciFS mounts.
 pub const MOUNT_TYPE: &str = "fuse.scifs";
@@ -114,7 +118,7 @@ fn unescape(field: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The symlink from a mount's device number to its node's control socket. Removed on drop.
+/// A symlink that connects a mount with its node's control socket. Removed on drop.
 #[derive(Debug)]
 pub struct MountRecord {
     path: PathBuf,
@@ -126,8 +130,16 @@ impl MountRecord {
     pub fn write(mountpoint: &Path, socket: &Path) -> io::Result<Self> {
         let mounted = scifs_at(mountpoint)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         let dir = socket.parent().unwrap_or(Path::new("/"));
-        let path = dir.join(record_name(&mounted.device));
-        // Device numbers are reused, so a killed node may have left a stale record.
+        Self::link(dir.join(record_name(&mounted.device)), socket)
+    }
+
+    /// Records the mountpoint for which the node listening on `socket` was started.
+    pub fn write_mountpoint(mountpoint: &Path, socket: &Path) -> io::Result<Self> {
+        Self::link(socket.with_extension(record_extension(mountpoint)), socket)
+    }
+
+    fn link(path: PathBuf, socket: &Path) -> io::Result<Self> {
+        // Names and device numbers are reused, so a killed node may have left a stale record.
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -153,11 +165,36 @@ fn record_name(device: &str) -> String {
     format!("mount-{device}")
 }
 
-/// Finds the control socket for a mount. Also searches subdirectories, which `scifs dev` clusters use.
+/// Lists the runtime directory and its subdirectories, which `scifs dev` clusters use.
+fn record_dirs() -> impl Iterator<Item = PathBuf> {
+    std::iter::once(runtime_dir()).chain(entries(runtime_dir()))
+}
+
+fn entries(dir: PathBuf) -> impl Iterator<Item = PathBuf> {
+    std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// Finds the control socket for a mount.
 pub fn socket_of(mounted: &MountEntry) -> Option<PathBuf> {
-    let dir = runtime_dir();
-    let subdirs = std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    newest_socket(std::iter::once(dir.clone()).chain(subdirs), mounted)
+    newest_socket(record_dirs(), mounted)
+}
+
+/// Finds the running nodes that were started for `mountpoint`, even if they are no longer mounted.
+pub fn sockets_for(mountpoint: &Path) -> Vec<PathBuf> {
+    let Ok(mountpoint) = resolve_outside_scifs(mountpoint) else { return Vec::new() };
+    let extension = record_extension(&mountpoint);
+    let records = record_dirs().flat_map(entries).filter(|path| path.extension() == Some(extension.as_ref()));
+    let modified = |path: &Path| path.symlink_metadata().and_then(|metadata| metadata.modified()).ok();
+    let live_socket = |record: PathBuf| {
+        let socket = std::fs::read_link(&record).ok()?;
+        // A record that predates the socket was left by a killed node of the same name.
+        (modified(&record) >= modified(&socket) && pid_of(&socket).is_some()).then_some(socket)
+    };
+    records.filter_map(live_socket).collect()
+}
+
+fn record_extension(mountpoint: &Path) -> String {
+    format!("path-{:016x}", FxBuildHasher.hash_one(mountpoint))
 }
 
 /// Returns the target of the newest record for a device. Older records were left by killed nodes.

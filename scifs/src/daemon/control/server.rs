@@ -12,18 +12,36 @@ use std::time::Duration;
 
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, socket_path};
+use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, WATCH_EXIT, socket_path};
 
 /// Maps a request to its response, or to `None` if the request is unknown.
 pub type Handler = dyn Fn(&str) -> Option<Value> + Send + Sync;
+
+/// The clients that wait for the node to exit.
+#[derive(Debug, Default)]
+struct Watchers {
+    streams: Vec<UnixStream>,
+    outcome: Option<String>,
+}
+
+impl Watchers {
+    /// Sends the outcome if it is known, and forgets the clients that have hung up.
+    fn notify(&mut self) {
+        // Even an empty write fails on a closed connection.
+        let bytes = self.outcome.as_deref().unwrap_or_default().as_bytes();
+        self.streams.retain(|mut stream| stream.write(bytes).is_ok_and(|written| written == 0));
+    }
+}
 
 /// A node's control socket. Dropping it stops the thread and removes the socket file.
 #[derive(Debug)]
 pub struct Server {
     path: PathBuf,
     stopping: Arc<AtomicBool>,
+    watchers: Arc<Mutex<Watchers>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -45,11 +63,20 @@ impl Server {
         let listener = UnixListener::bind(&path).map_err(listen_error)?;
         let stopping = Arc::new(AtomicBool::new(false));
         let stop = Arc::clone(&stopping);
+        let watchers = Arc::<Mutex<Watchers>>::default();
+        let shared_watchers = Arc::clone(&watchers);
         let thread = std::thread::Builder::new()
             .name("control".into())
-            .spawn(move || serve(&listener, &stop, &handler))
+            .spawn(move || serve(&listener, &stop, &handler, &shared_watchers))
             .map_err(listen_error)?;
-        Ok(Self { path, stopping, thread: Some(thread) })
+        Ok(Self { path, stopping, watchers, thread: Some(thread) })
+    }
+
+    /// Sends `outcome` to every [`ExitWatch`](super::ExitWatch).
+    pub fn report_exit(&self, outcome: &Value) {
+        let mut watchers = self.watchers.lock();
+        watchers.outcome = Some(outcome.to_string());
+        watchers.notify();
     }
 
     pub fn path(&self) -> &Path {
@@ -92,19 +119,19 @@ pub(crate) fn is_private_dir(dir: &Path) -> bool {
     })
 }
 
-fn serve(listener: &UnixListener, stopping: &AtomicBool, handler: &Arc<Handler>) {
+fn serve(listener: &UnixListener, stopping: &AtomicBool, handler: &Arc<Handler>, watchers: &Mutex<Watchers>) {
     for stream in listener.incoming() {
         if stopping.load(Ordering::Acquire) {
             return;
         }
-        let result = stream.and_then(|stream| exchange(stream, handler));
+        let result = stream.and_then(|stream| exchange(stream, handler, watchers));
         if let Err(error) = result {
             tracing::debug!(%error, "control connection failed");
         }
     }
 }
 
-fn exchange(stream: UnixStream, handler: &Arc<Handler>) -> std::io::Result<()> {
+fn exchange(stream: UnixStream, handler: &Arc<Handler>, watchers: &Mutex<Watchers>) -> std::io::Result<()> {
     // The socket's mode depends on the umask, and an existing directory may be world-readable.
     let peer = getsockopt(&stream, PeerCredentials)?.uid();
     if peer != 0 && peer != rustix::process::getuid().as_raw() {
@@ -116,6 +143,12 @@ fn exchange(stream: UnixStream, handler: &Arc<Handler>) -> std::io::Result<()> {
     let mut line = String::new();
     BufReader::new((&stream).take(REQUEST_BYTES_MAX)).read_line(&mut line)?;
     let request = line.trim_end();
+    if request == WATCH_EXIT {
+        let mut watchers = watchers.lock();
+        watchers.streams.push(stream);
+        watchers.notify();
+        return Ok(());
+    }
     let reply =
         handler(request).unwrap_or_else(|| json!({ "error": format!("unknown request {request:?}") }));
     (&stream).write_all(reply.to_string().as_bytes())

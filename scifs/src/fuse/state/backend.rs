@@ -13,8 +13,7 @@ use scios::node::AnyCluster;
 
 use crate::fuse::convert::{self, namespace_errno, pager_errno, pager_layout, unexpected_response};
 use crate::namespace::{
-    Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, NamespaceClient, NamespaceError, Query,
-    QueryResult,
+    Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, NamespaceClient, Query, QueryResult,
 };
 use crate::pager::{File, Pager, PagerError, PendingWrite};
 use crate::sync::futex::Futexes;
@@ -110,15 +109,6 @@ impl Backend {
         };
         self.apply(&file, index, &info);
         Ok((file, info))
-    }
-
-    /// Applies changes to a file, or its deletion, after the event thread has stopped.
-    pub fn catch_up(&self, inode: Inode) {
-        match (self.namespace.query_local_with_index(&Query::File { inode }), self.pager.files().get(inode)) {
-            (Ok((index, QueryResult::File(info))), Some(file)) => self.apply(&file, index, &info),
-            (Err(NamespaceError::Fs(_)), _) => self.pager.delete_file(inode),
-            _ => {}
-        }
     }
 
     fn apply(&self, file: &Arc<File>, index: u64, info: &FileInfo) {

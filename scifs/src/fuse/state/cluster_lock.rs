@@ -5,7 +5,8 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 use rustix::io::Errno;
@@ -20,10 +21,11 @@ const INTERNAL: u64 = 1 << 62;
 /// No file has inode 0, so this is not a resize lock.
 const LEAVE_LOCK_ID: u64 = INTERNAL;
 
-/// How long a departing node waits for the nodes that are leaving before it.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The next owner ID for the leave lock. It is unique, so that a late grant for an abandoned attempt cannot
+/// release the lock of a later one.
+static NEXT_LEAVE_OWNER: AtomicU64 = AtomicU64::new(u64::MAX);
 
-const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const LEAVE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) fn resize_lock_id(inode: Inode) -> u64 {
     inode | INTERNAL
@@ -77,17 +79,15 @@ impl Backend {
     }
 
     /// Blocks until no other node is leaving, so that pages are not handed over to a departing node. The lock
-    /// ends with this node's membership. Returns `None` on timeout or loss of quorum.
-    pub fn acquire_leave_lock(&self) -> Option<ClusterLockGuard> {
+    /// ends with this node's membership. Returns `None` once `keep_waiting` returns false.
+    pub fn acquire_leave_lock(&self, keep_waiting: impl Fn() -> bool) -> Option<ClusterLockGuard> {
         let (sender, receiver) = bounded(1);
-        self.acquire(LEAVE_LOCK_ID, u64::MAX, move |guard| {
+        self.acquire(LEAVE_LOCK_ID, NEXT_LEAVE_OWNER.fetch_sub(2, Ordering::Relaxed), move |guard| {
             // If the caller has timed out, dropping the guard releases the lock.
             let _ = sender.send(guard);
         });
-        let started = Instant::now();
-        let keep_waiting = || self.cluster.has_lease() && started.elapsed() < LEAVE_TIMEOUT;
         loop {
-            match receiver.recv_timeout(LEASE_CHECK_INTERVAL) {
+            match receiver.recv_timeout(LEAVE_POLL_INTERVAL) {
                 Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
                 result => return result.ok()?.ok(),
             }

@@ -291,6 +291,11 @@ impl OpenFiles {
         self.inodes.lock().by_inode.keys().copied().collect()
     }
 
+    /// Returns each open handle with its inode.
+    pub(crate) fn handles(&self) -> Vec<(u64, Inode)> {
+        self.table.read().handles.iter().map(|(fh, handle)| (*fh, handle.inode)).collect()
+    }
+
     pub(crate) fn handle_count(&self) -> usize {
         self.table.read().handles.len()
     }

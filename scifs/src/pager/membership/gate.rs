@@ -51,8 +51,8 @@ impl Gate {
         self.clock.now()
     }
 
-    pub(super) fn timeout(&self) -> Duration {
-        self.timeout
+    pub(super) fn membership(&self) -> &dyn Membership {
+        &*self.membership
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -100,11 +100,13 @@ impl Gate {
         self.resume_held();
     }
 
-    /// Runs the held requests if they are admitted now.
+    /// Runs the held requests if they are admitted now, and fails them if they never will be.
     pub(super) fn resume_held(&self) {
         if self.state.has_held.load(Ordering::Acquire) && self.admits(self.now()) {
             self.state.has_held.store(false, Ordering::Release);
             self.release(true);
+        } else if self.state.leaving.load(Ordering::Acquire) {
+            self.release(false);
         }
     }
 

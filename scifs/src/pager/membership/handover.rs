@@ -1,27 +1,25 @@
 //! Moves every page that only this node holds to other members before a graceful leave.
 //!
 //! The engine decides which pages must move and when the handover is complete. This module polls it, chooses
-//! the recipients, and limits the pages in flight and the total time.
+//! the recipients, and limits the pages in flight.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use rustc_hash::FxHashMap;
+use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 
 use super::gate::Gate;
 use crate::coherence::{HandoverState, Input, MemberNo, PageId};
 use crate::pager::dispatch::Dispatcher;
-use crate::pager::file::{Run, inode_of, message_runs};
+use crate::pager::file::{Run, message_runs};
 use crate::pager::limits::{
-    HANDOVER_PAGES_MAX, HANDOVER_POLL_INTERVAL, HANDOVER_RETRY_AFTER, HANDOVER_STALL_TIMEOUT,
-    HANDOVER_TIMEOUT, SHARDS,
+    HANDOVER_PAGES_MAX, HANDOVER_POLL_INTERVAL, HANDOVER_RETRY_AFTER, HANDOVER_STALL_TIMEOUT, SHARDS,
 };
-use crate::pager::memory::FreeMemory;
 use crate::pager::net::Peers;
-use crate::pager::shard::{DeferredActions, ShardContext, shard_of};
+use crate::pager::query::{Capacity, PageScan};
+use crate::pager::shard::{ShardContext, shard_of};
 
 /// A page that was offered and has not left yet.
 #[derive(Clone, Copy)]
@@ -31,104 +29,125 @@ struct Offer {
     retries: usize,
 }
 
-/// The scan position within one shard.
-#[derive(Clone, Copy)]
-enum Cursor {
-    Start,
-    Past(PageId),
-    End,
-}
-
 pub(crate) struct Handover<'a> {
     dispatcher: &'a Arc<Dispatcher>,
     peers: &'a Peers,
-    free: &'a FreeMemory,
+    /// The capacity of each recipient, less the bytes offered to it.
+    recipients: Vec<(MemberNo, Capacity)>,
+    proceed: &'a mut dyn FnMut(u64) -> bool,
     in_flight: Vec<Offer>,
-    cursors: [Cursor; SHARDS],
-    /// The bytes offered to each member, which are subtracted from its announced free memory.
-    assigned: FxHashMap<MemberNo, u64>,
-    pages_moved: u64,
-    last_progress: Instant,
+    /// The last epoch in which shards were closed.
+    closed_in: Option<u64>,
 }
 
 impl<'a> Handover<'a> {
-    pub(crate) fn new(dispatcher: &'a Arc<Dispatcher>, peers: &'a Peers, free: &'a FreeMemory) -> Self {
-        Self {
-            dispatcher,
-            peers,
-            free,
-            in_flight: Vec::new(),
-            cursors: [Cursor::Start; SHARDS],
-            assigned: FxHashMap::default(),
-            pages_moved: 0,
-            last_progress: Instant::now(),
-        }
+    pub(crate) fn new(
+        dispatcher: &'a Arc<Dispatcher>,
+        peers: &'a Peers,
+        recipients: &[(NodeId, Capacity)],
+        proceed: &'a mut dyn FnMut(u64) -> bool,
+    ) -> Self {
+        let roster = peers.roster();
+        let recipients =
+            recipients.iter().filter_map(|(id, capacity)| Some((roster.number(*id)?, *capacity))).collect();
+        Self { dispatcher, peers, recipients, proceed, in_flight: Vec::new(), closed_in: None }
     }
 
     /// Performs the handover. See `Pager::hand_over`.
-    pub(crate) fn run(mut self, gate: &Gate, refresh_file: impl Fn(u64)) -> Option<u64> {
+    pub(crate) fn run(mut self, gate: &Gate) -> Option<u64> {
         let start = Instant::now();
         gate.close_permanently();
         self.dispatcher.revoke_all();
         self.dispatcher.with_each_shard(|shard| shard.input(Input::Leave));
-        self.last_progress = Instant::now();
-        while start.elapsed() < HANDOVER_TIMEOUT && self.last_progress.elapsed() < HANDOVER_STALL_TIMEOUT {
-            self.remove_accepted();
-            self.retry_expired(&refresh_file);
-            for index in 0..SHARDS {
-                let pages = self.scan(index);
-                self.offer(&pages, 0);
-            }
-            if self.is_drained() {
-                if let Some(epoch) = self.close() {
-                    let seconds = start.elapsed().as_secs_f64();
-                    tracing::info!(pages = self.pages_moved, seconds, "handover complete");
-                    return Some(epoch);
-                }
-                // Keep waiting for unresponsive members, since they will soon be expelled.
-                if start.elapsed() < gate.timeout() {
-                    self.last_progress = Instant::now();
-                }
-            }
-            std::thread::sleep(HANDOVER_POLL_INTERVAL);
+        let completed_in = self.drain_and_close();
+        if completed_in.is_some() {
+            tracing::info!(seconds = start.elapsed().as_secs_f64(), "handover complete");
+        } else if let Some(epoch) = self.closed_in {
+            // A closed home serves no requests until the next epoch.
+            gate.membership().report_message_loss(epoch);
         }
-        let count = |shard: &mut ShardContext<'_>| {
-            shard.engine().map_or(0, |engine| engine.to_hand_over(None).count())
-        };
-        let remaining: usize = self.dispatcher.with_each_shard(count).into_iter().sum();
-        let reason = if remaining > 0 { "the other members are full" } else { "a member did not reply" };
-        tracing::error!(
-            pages = self.pages_moved,
-            remaining,
-            "handover failed: {reason}; data held only by this node will be lost"
-        );
+        completed_in
+    }
+
+    fn drain_and_close(&mut self) -> Option<u64> {
+        let mut pause = HANDOVER_POLL_INTERVAL;
+        while (self.proceed)(0) {
+            let start = Instant::now();
+            // Shards apply a view in order, so all have reached the epoch of the last one.
+            let epoch = self.dispatcher.shards().inspect(SHARDS - 1, |engine| engine.epoch().0)?;
+            if self.move_pages()? > 0 {
+                continue;
+            }
+            if self.close(epoch) {
+                return Some(epoch);
+            }
+            // An unresponsive member either recovers or is expelled, so this needs no timeout.
+            std::thread::sleep(pause.max(start.elapsed()));
+            pause = (pause * 2).min(HANDOVER_RETRY_AFTER);
+        }
         None
     }
 
-    /// Returns the epoch in which all shards are empty and all other members have acknowledged the leave.
-    fn close(&self) -> Option<u64> {
+    /// Scans all shards once and moves the pages that it finds. Returns their number.
+    fn move_pages(&mut self) -> Option<usize> {
+        let mut found = 0;
+        for index in 0..SHARDS {
+            let mut scan = PageScan::new();
+            let mut next_batch = |shard: &mut ShardContext<'_>| {
+                let engine = shard.engine()?;
+                let mut pages = scan.next_batch(engine)?;
+                pages.retain(|page| engine.handover_state(*page).is_some());
+                Some(pages)
+            };
+            while let Some(pages) = self.dispatcher.with_shard(index, &mut next_batch) {
+                found += pages.len();
+                self.wait_for_window(HANDOVER_PAGES_MAX - pages.len())?;
+                self.offer(&pages, 0);
+            }
+        }
+        self.wait_for_window(0).map(|()| found)
+    }
+
+    /// Waits until at most `limit` pages are in flight. Returns `None` on a stall or cancellation.
+    fn wait_for_window(&mut self, limit: usize) -> Option<()> {
+        let mut last_progress = Instant::now();
+        let mut pause = HANDOVER_POLL_INTERVAL;
+        while self.in_flight.len() > limit {
+            std::thread::sleep(pause);
+            let accepted = self.remove_accepted();
+            pause = if accepted > 0 { HANDOVER_POLL_INTERVAL } else { (pause * 2).min(HANDOVER_RETRY_AFTER) };
+            if accepted > 0 {
+                last_progress = Instant::now();
+            }
+            if !(self.proceed)((accepted * PAGE_BYTES) as u64)
+                || last_progress.elapsed() > HANDOVER_STALL_TIMEOUT
+            {
+                return None;
+            }
+            // While pages move, the rest may only be queued. Another offer would move them twice.
+            if last_progress.elapsed() > HANDOVER_RETRY_AFTER {
+                self.retry_expired();
+            }
+        }
+        Some(())
+    }
+
+    /// Closes the shards that were found empty in `epoch`. Returns whether all members have acked the leave.
+    fn close(&mut self, epoch: u64) -> bool {
+        self.closed_in = Some(epoch);
         let closed = self.dispatcher.with_each_shard(|shard| {
+            // A later epoch may have left this node with the only copy of a page.
+            if shard.engine().is_none_or(|engine| engine.epoch().0 != epoch) {
+                return false;
+            }
             shard.input(Input::Close);
-            shard.engine().filter(|engine| engine.has_handed_over()).map(|engine| engine.epoch().0)
+            shard.engine().is_some_and(|engine| engine.has_handed_over())
         });
-        let first = closed.first().copied().flatten()?;
-        closed.iter().all(|epoch| *epoch == Some(first)).then_some(first)
+        !closed.contains(&false)
     }
 
-    /// Returns whether no page is left to move. Restarts the scan if it has ended but missed some.
-    fn is_drained(&mut self) -> bool {
-        if !self.in_flight.is_empty() || self.cursors.iter().any(|cursor| !matches!(cursor, Cursor::End)) {
-            return false;
-        }
-        let remaining = self.dispatcher.with_each_shard(|shard| shard.engine()?.to_hand_over(None).next());
-        let drained = remaining.iter().all(Option::is_none);
-        if !drained {
-            self.cursors.fill(Cursor::Start);
-        }
-        drained
-    }
-
-    fn remove_accepted(&mut self) {
+    /// Returns the number of pages that have left since the last call.
+    fn remove_accepted(&mut self) -> usize {
         let offers = std::mem::take(&mut self.in_flight);
         self.dispatcher.run(|deferred| {
             for group in offers.chunk_by(|a, b| shard_of(a.page) == shard_of(b.page)) {
@@ -139,23 +158,19 @@ impl<'a> Handover<'a> {
                 });
             }
         });
-        if self.in_flight.len() < offers.len() {
-            self.pages_moved += (offers.len() - self.in_flight.len()) as u64;
-            self.last_progress = Instant::now();
-        }
+        offers.len() - self.in_flight.len()
     }
 
-    fn retry_expired(&mut self, refresh_file: impl Fn(u64)) {
-        let (mut expired, pending): (Vec<_>, Vec<_>) =
-            self.in_flight.drain(..).partition(|offer| offer.sent_at.elapsed() > HANDOVER_RETRY_AFTER);
+    fn retry_expired(&mut self) {
+        let (mut expired, pending): (Vec<_>, Vec<_>) = self
+            .in_flight
+            .drain(..)
+            .partition(|offer| offer.sent_at.elapsed() > HANDOVER_RETRY_AFTER * (offer.retries as u32 + 1));
         self.in_flight = pending;
-        if expired.is_empty() {
-            return;
-        }
         // Faults that were in flight when the handover started may have mapped more pages.
-        self.dispatcher.revoke_all();
-        let inodes: BTreeSet<u64> = expired.iter().map(|offer| inode_of(offer.page)).collect();
-        inodes.into_iter().for_each(refresh_file);
+        if expired.iter().any(|offer| self.is_mapped(offer.page)) {
+            self.dispatcher.revoke_all();
+        }
         expired.sort_unstable_by_key(|offer| (offer.retries, offer.page));
         for group in expired.chunk_by(|a, b| a.retries == b.retries) {
             let pages: Vec<_> = group.iter().map(|offer| offer.page).collect();
@@ -164,25 +179,12 @@ impl<'a> Handover<'a> {
         }
     }
 
-    /// Returns the next pages of a shard, as many as the in-flight limit allows.
-    fn scan(&mut self, index: usize) -> Vec<PageId> {
-        let limit = HANDOVER_PAGES_MAX.saturating_sub(self.in_flight.len());
-        let cursor = &mut self.cursors[index];
-        let from = match *cursor {
-            Cursor::Start => None,
-            Cursor::Past(page) => Some(page),
-            Cursor::End => return Vec::new(),
-        };
-        let found = self.dispatcher.shards().with(index, &mut DeferredActions::default(), |shard| {
-            let all = shard.engine().into_iter().flat_map(|engine| engine.to_hand_over(from));
-            all.map(|(page, _)| page).take(limit).collect::<Vec<_>>()
-        });
-        match found.last() {
-            Some(last) => *cursor = Cursor::Past(*last),
-            None if limit > 0 => *cursor = Cursor::End,
-            None => {}
-        }
-        found
+    fn is_mapped(&self, page: PageId) -> bool {
+        let mapped = self
+            .dispatcher
+            .shards()
+            .inspect(shard_of(page), |engine| engine.page(page).is_some_and(|view| !view.mappers.is_empty()));
+        mapped == Some(true)
     }
 
     fn offer(&mut self, pages: &[PageId], retries: usize) {
@@ -198,17 +200,19 @@ impl<'a> Handover<'a> {
         });
     }
 
-    /// Picks the member with the most free memory, or the next in that ranking for each retry.
+    /// Picks the member with the most capacity, or the next in that ranking for each retry. Members that are
+    /// stopping would have to move the pages again, so they are the last resort.
     fn choose_recipient(&mut self, pages: usize, retries: usize) -> Option<MemberNo> {
-        let free_bytes = |member: &MemberNo| {
-            let assigned = self.assigned.get(member).copied().unwrap_or(0);
-            self.free.announced(*member).saturating_sub(assigned)
-        };
-        let mut members: Vec<_> = self.peers.roster().numbers().collect();
-        members.sort_by_cached_key(|member| (Reverse(free_bytes(member)), *member));
-        let chosen = members.get(retries.checked_rem(members.len())?).copied()?;
-        *self.assigned.entry(chosen).or_default() += (pages * PAGE_BYTES) as u64;
-        Some(chosen)
+        let roster = self.peers.roster();
+        self.recipients.retain(|(member, _)| roster.link(*member).is_some());
+        self.recipients
+            .sort_by_key(|(member, left)| (left.bytes == 0, left.stopping, Reverse(left.bytes), *member));
+        let rank = retries.checked_rem(self.recipients.len())?;
+        let (member, left) = self.recipients.get_mut(rank)?;
+        if retries == 0 {
+            left.bytes = left.bytes.saturating_sub((pages * PAGE_BYTES) as u64);
+        }
+        Some(*member)
     }
 }
 

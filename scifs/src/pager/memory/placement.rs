@@ -91,11 +91,6 @@ impl FreeMemory {
         Some(MemberNo(*member))
     }
 
-    /// Returns a member's announced free memory, or `u64::MAX` if there is none yet.
-    pub(in crate::pager) fn announced(&self, member: MemberNo) -> u64 {
-        self.0.lock().get(&member.0).map_or(u64::MAX, |free| free.announced)
-    }
-
     pub fn remove_member(&self, member: u32) {
         self.0.lock().remove(&member);
     }

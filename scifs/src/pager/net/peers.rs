@@ -49,10 +49,6 @@ impl Roster {
         self.by_node.get(&node).map(|(number, link)| (*number, link.as_ref()))
     }
 
-    pub(crate) fn numbers(&self) -> impl Iterator<Item = MemberNo> {
-        self.by_number.keys().copied()
-    }
-
     pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> {
         self.by_number.values().map(|link| link.node)
     }

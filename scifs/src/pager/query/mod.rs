@@ -1,10 +1,13 @@
 //! Read-only queries that combine the state of all members.
 
+mod capacity;
 mod damage;
 mod directory;
 mod residency;
 mod seek;
 
+pub use capacity::{Capacity, Usage};
+pub(super) use capacity::{CapacityQuery, CapacityReporter, PageScan, usage};
 pub use damage::Damage;
 pub(super) use damage::damage;
 pub(super) use directory::{DirectoryQuery, DirectoryScan};

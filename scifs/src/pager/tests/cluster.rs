@@ -157,7 +157,7 @@ impl Cluster {
 
     /// Makes a node leave gracefully. Returns whether its handover succeeded.
     pub(super) fn leave(&mut self, index: usize) -> bool {
-        let handed_over_at = self.nodes[index].pager.hand_over(drop);
+        let handed_over_at = self.nodes[index].hand_over(|| ());
         self.remove_node(index, handed_over_at)
     }
 
@@ -203,6 +203,21 @@ impl Drop for Cluster {
 }
 
 impl Node {
+    /// Hands all pages over, and calls `on_poll` regularly meanwhile.
+    pub(super) fn hand_over(&self, mut on_poll: impl FnMut()) -> Option<u64> {
+        let mut recipients = None;
+        eventually("all members report their capacity", || {
+            let replies = self.pager.query_capacity(true).into_iter();
+            recipients = replies.map(|(id, reply)| Some((id, reply?))).collect::<Option<Vec<_>>>();
+            recipients.is_some()
+        });
+        let deadline = Instant::now() + TIMEOUT;
+        self.pager.hand_over(&recipients?, &mut |_| {
+            on_poll();
+            Instant::now() < deadline
+        })
+    }
+
     pub(super) fn shards(&self) -> &Shards {
         self.pager.dispatcher().shards()
     }

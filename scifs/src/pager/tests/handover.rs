@@ -68,7 +68,7 @@ fn leave_loses_no_concurrent_increments() {
             done
         };
         let others: Vec<_> = cluster.nodes.iter().map(|node| scope.spawn(move || count(node))).collect();
-        let handed_over = leaver.pager.hand_over(drop);
+        let handed_over = leaver.hand_over(|| ());
         assert!(handed_over.is_some());
         assert!(cluster.remove_from_view(leaver, handed_over));
         let before = cluster.nodes[0].load(7, 0);
@@ -91,7 +91,14 @@ fn concurrently_deleted_file_is_not_handed_over() {
     b.write(7, 0, b"only here").unwrap();
     a.pager.file(7).unwrap();
     a.pager.delete_file(7);
-    assert!(b.pager.hand_over(|inode| b.pager.delete_file(inode)).is_some());
+    let mut polls = 0;
+    let delete_after_the_offer = || {
+        polls += 1;
+        if polls == 2 {
+            b.pager.delete_file(7);
+        }
+    };
+    assert!(b.hand_over(delete_after_the_offer).is_some());
 }
 
 /// The remaining nodes are nearly full, partly with copies of the same pages.
@@ -113,6 +120,27 @@ fn peers_evict_redundant_copies_to_accept_a_handover() {
     check(&cluster, 9, 600);
     assert!(cluster.leave(2));
     (7..10).for_each(|inode| check(&cluster, inode, PAGES));
+}
+
+#[test]
+fn stalled_handover_keeps_serving_and_resumes_when_a_node_joins() {
+    let mut cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
+    cluster.add(&ClusterOptions { memory_bytes: 8 << 20, ..ClusterOptions::default() });
+    for page in 0..2_200u64 {
+        cluster.nodes[0].write(7, page * PAGE, &page.to_le_bytes()).unwrap();
+    }
+    let check = |node: &super::cluster::Node| {
+        for page in 0..2_200u64 {
+            assert_eq!(node.read(7, page * PAGE, 8).unwrap(), page.to_le_bytes());
+        }
+    };
+    assert_eq!(cluster.nodes[0].hand_over(|| ()), None);
+    cluster.nodes[0].pager.suspend_handover();
+    assert!(cluster.nodes[0].read(7, 0, 8).is_err(), "local requests must fail rather than hang");
+    check(&cluster.nodes[1]);
+    cluster.add(&ClusterOptions::default());
+    assert!(cluster.leave(0));
+    check(&cluster.nodes[1]);
 }
 
 #[test]

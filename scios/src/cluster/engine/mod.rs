@@ -193,7 +193,7 @@ impl<M: StateMachine> Cluster<M> {
             // Peers send this only after applying the removal, so any sender can be trusted.
             Payload::Expelled { epoch } => {
                 tracing::info!(peer = %from, %epoch, "peer reports that this node was removed");
-                return Ok(Some(Transition::End(self.lifecycle.removal_outcome())));
+                return Ok(Some(Transition::End(self.lifecycle.removal_outcome(cx.now()))));
             }
             _ if state.was_removed(from) => cx.send(from, Payload::Expelled { epoch: state.view().epoch }),
             payload => self.on_member_message(from, payload)?,
@@ -337,7 +337,7 @@ impl<M: StateMachine> Cluster<M> {
         views.iter().for_each(|view| self.lifecycle.on_view(&self.cx, view));
         views.into_iter().for_each(|view| self.cx.emit(Effect::View(view)));
         if !view.contains(self.cx.id()) {
-            self.end(self.lifecycle.removal_outcome());
+            self.end(self.lifecycle.removal_outcome(self.cx.now()));
         }
     }
 

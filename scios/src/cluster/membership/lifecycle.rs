@@ -32,12 +32,19 @@ pub(crate) struct Lifecycle {
     phase: Phase,
     /// Joining fails unless the node has been admitted and granted a lease by this time.
     join_deadline: Nanos,
+    /// When the lease that was released for leaving would have expired. No expulsion can happen earlier.
+    released_lease_end: Nanos,
     reported: Option<Standing>,
 }
 
 impl Lifecycle {
     pub(crate) fn new() -> Self {
-        Self { phase: Phase::Joining(Joiner::default()), join_deadline: Nanos::MAX, reported: None }
+        Self {
+            phase: Phase::Joining(Joiner::default()),
+            join_deadline: Nanos::MAX,
+            released_lease_end: Nanos::ZERO,
+            reported: None,
+        }
     }
 
     /// Returns the join protocol's state if the node has not been admitted yet.
@@ -125,6 +132,7 @@ impl Lifecycle {
         match self.phase {
             Phase::Member | Phase::Leaving { .. } if view.len() > 1 => {
                 let timeout = cx.config().leave_timeout;
+                self.released_lease_end = self.released_lease_end.max(lease.until());
                 lease.release(cx);
                 proposals.submit(cx, Origin::Leave, Command::Leave { handed_over_at }, timeout);
                 let may_exit = handed_over_at.is_none() || view.may_leave(cx.id());
@@ -144,9 +152,11 @@ impl Lifecycle {
     }
 
     /// Returns how the membership ends, given that the cluster has removed this node.
-    pub(crate) fn removal_outcome(&self) -> Termination {
+    pub(crate) fn removal_outcome(&self, now: Nanos) -> Termination {
         match self.phase {
             Phase::Leaving { may_exit: true, .. } => Termination::Left { orderly: true },
+            // The notice of the removal can overtake the log entry that recorded the handover.
+            Phase::Leaving { .. } if now < self.released_lease_end => Termination::Left { orderly: true },
             _ => Self::expulsion("it did not respond within the failure timeout"),
         }
     }

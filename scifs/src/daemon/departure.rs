@@ -1,0 +1,363 @@
+//! Takes a node out of the cluster without losing data.
+//!
+//! Each attempt checks that the pages fit elsewhere, takes the cluster-wide leave lock, hands the pages over
+//! and asks for the node's removal. Between attempts the node is an ordinary member and holds no lock.
+//! Nothing moves until everything fits, so a waiting node does not use up the memory of the others.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use indicatif::HumanBytes;
+use parking_lot::{Condvar, Mutex};
+use scios::NodeId;
+use scios::cluster::{Quorum, Standing};
+use scios::node::Node;
+use serde::{Deserialize, Serialize};
+
+use super::cluster_link::EPOCH_FIRST;
+use super::hooks::DaemonHooks;
+use super::notify;
+use crate::fuse::{Backend, FuseService};
+use crate::pager::Capacity;
+
+/// The interval between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// While memory is missing, page counts are repeated after this multiple of their duration.
+const RECOUNT_IDLE_FACTOR: u32 = 50;
+const RECOUNT_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Exceeds the time from deleting a file until all members have freed its pages.
+const DELETION_DELAY_MAX: Duration = Duration::from_secs(3);
+
+/// The cluster replaces and expels a failed leader within this many failure timeouts.
+const FAILOVER_TIMEOUTS: u32 = 3;
+
+/// Why leaving now would lose data. Part of `scifs status --json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(tag = "reason", rename_all = "snake_case")]
+pub enum Blocker {
+    #[error(
+        "{} of memory is missing on the other members to take over its {}; delete files or add a node",
+        HumanBytes(*missing_bytes),
+        HumanBytes(*needed_bytes)
+    )]
+    NoMemory { needed_bytes: u64, missing_bytes: u64 },
+    #[error(
+        "the other members did not accept the last {} of its pages; delete files or add a node",
+        HumanBytes(*remaining_bytes)
+    )]
+    Stalled { remaining_bytes: u64 },
+    #[error("there is no response from {}; restore the connection", members.join(", "))]
+    Unreachable { members: Vec<String> },
+    #[error("it cannot reach a quorum of its cluster; restore the connection")]
+    NoQuorum,
+}
+
+/// The state of a departure. Field names are part of `scifs status --json`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct LeaveProgress {
+    pub moved_bytes: u64,
+    pub total_bytes: u64,
+    pub blocker: Option<Blocker>,
+    /// How long the blocker may take to clear without the operator's help.
+    pub grace_ms: u64,
+}
+
+/// How a node left its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaveOutcome {
+    Graceful,
+    /// The pages are safe, but the cluster did not confirm the removal in time.
+    TimedOut,
+    /// The operator forced the node out before the handover was complete.
+    Forced {
+        lost_bytes: u64,
+    },
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Set once the departure has started.
+    progress: Option<LeaveProgress>,
+    forced: bool,
+    /// The last shortage of memory, and when to count the pages again.
+    shortage: Option<(Blocker, Instant)>,
+}
+
+/// Where the pages of this node will go.
+enum Plan {
+    HandOver(Vec<(NodeId, Capacity)>),
+    /// Every member is stopping, so the data ends with the cluster.
+    EndCluster,
+}
+
+/// A node's departure. One thread runs it, while others observe or force it.
+#[derive(Debug)]
+pub struct Departure {
+    node: Arc<Node>,
+    hooks: Arc<DaemonHooks>,
+    state: Mutex<State>,
+    retry: Condvar,
+}
+
+impl Departure {
+    pub(super) fn new(node: &Arc<Node>, hooks: &Arc<DaemonHooks>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            hooks: Arc::clone(hooks),
+            state: Mutex::default(),
+            retry: Condvar::new(),
+        }
+    }
+
+    /// Reports what would block a departure that the operator requested at `requested_at`.
+    pub fn check(&self, requested_at: Instant) -> LeaveProgress {
+        self.state.lock().shortage = None;
+        let plan = self.backend().and_then(|backend| self.plan(&backend, requested_at));
+        let blocker = plan.err().filter(|_| !self.is_unused());
+        LeaveProgress { grace_ms: self.grace_ms(blocker.as_ref()), blocker, ..LeaveProgress::default() }
+    }
+
+    /// Returns the state of the departure, if it has started.
+    pub fn progress(&self) -> Option<LeaveProgress> {
+        self.state.lock().progress.clone()
+    }
+
+    /// Lets the departure discard the pages that it cannot hand over.
+    pub fn force(&self) {
+        self.state.lock().forced = true;
+        self.retry.notify_all();
+    }
+
+    /// Blocks until the node has left, however long that takes. Calls `on_blocked` before each wait.
+    pub fn run(&self, mut on_blocked: impl FnMut()) -> LeaveOutcome {
+        let (requested_at, was_unused) = (Instant::now(), self.is_unused());
+        let mut state = self.state.lock();
+        (state.progress, state.shortage) = (Some(LeaveProgress::default()), None);
+        drop(state);
+        loop {
+            let forced = self.is_forced();
+            match self.attempt(requested_at) {
+                Ok(outcome) => return outcome,
+                Err(_) if self.node.incarnation().cluster().status().standing == Standing::Left => {
+                    return self.finish();
+                }
+                // There is nothing to lose, but a failover may have needed this node's vote.
+                Err(_) if was_unused && requested_at.elapsed() > self.failover_time() && self.is_unused() => {
+                    self.leave_if_reachable();
+                    return LeaveOutcome::Graceful;
+                }
+                Err(_) if forced => return self.discard_pages(),
+                Err(blocker) => {
+                    on_blocked();
+                    self.wait(blocker);
+                }
+            }
+        }
+    }
+
+    fn attempt(&self, requested_at: Instant) -> Result<LeaveOutcome, Blocker> {
+        let backend = self.backend()?;
+        backend.pager.announce_stopping();
+        self.plan(&backend, requested_at)?;
+        self.update(|progress| {
+            // A stall is over only when pages move again.
+            progress.blocker.take_if(|blocker| !matches!(blocker, Blocker::Stalled { .. }));
+        });
+        let _lock = backend.acquire_leave_lock(|| has_quorum(&backend)).ok_or(Blocker::NoQuorum)?;
+        // Any epoch change before the removal invalidates the handover.
+        while let Plan::HandOver(recipients) = self.plan(&backend, requested_at)? {
+            let departures = self.hand_over(&backend, &recipients)?;
+            if self.request_removal(&backend, departures) {
+                return Ok(self.finish());
+            }
+        }
+        tracing::info!("every member is stopping, which ends the cluster");
+        Ok(self.finish())
+    }
+
+    fn plan(&self, backend: &Backend, requested_at: Instant) -> Result<Plan, Blocker> {
+        if !has_quorum(backend) {
+            return Err(Blocker::NoQuorum);
+        }
+        let (mut recipients, mut unreachable) = (Vec::new(), Vec::new());
+        for (id, reply) in backend.pager.query_capacity(false) {
+            match reply {
+                Some(capacity) => recipients.push((id, capacity)),
+                None => unreachable.extend(backend.cluster.view().member(id).map(|m| m.name.clone())),
+            }
+        }
+        if unreachable.is_empty() && recipients.iter().all(|(_, capacity)| capacity.stopping) {
+            // The operator expected these members to keep the data, and they may only be paused.
+            unreachable = self.hooks.expelled_since(requested_at);
+            if unreachable.is_empty() {
+                return Ok(Plan::EndCluster);
+            }
+        }
+        if !unreachable.is_empty() && (recipients.is_empty() || !self.is_forced()) {
+            return Err(Blocker::Unreachable { members: unreachable });
+        }
+        if !self.is_forced() {
+            self.check_memory(backend, &mut recipients)?;
+        }
+        Ok(Plan::HandOver(recipients))
+    }
+
+    /// Checks that this node's pages fit. Counts pages, here and then on the recipients, only if necessary.
+    fn check_memory(&self, backend: &Backend, recipients: &mut [(NodeId, Capacity)]) -> Result<(), Blocker> {
+        let missing = |needed: u64, recipients: &[(NodeId, Capacity)]| {
+            recipients.iter().fold(needed, |rest, (_, capacity)| rest.saturating_sub(capacity.bytes))
+        };
+        if missing(backend.memory.status().segments_bytes, recipients) == 0 {
+            return Ok(());
+        }
+        let start = Instant::now();
+        if let Some((blocker, _)) = self.state.lock().shortage.clone().filter(|(_, until)| start < *until) {
+            return Err(blocker);
+        }
+        let needed_bytes = backend.pager.usage().retained_bytes;
+        if missing(needed_bytes, recipients) > 0 {
+            for (id, reply) in backend.pager.query_capacity(true) {
+                if let Some((_, capacity)) = recipients.iter_mut().find(|(member, _)| *member == id) {
+                    *capacity = reply.unwrap_or(*capacity);
+                }
+            }
+        }
+        let missing_bytes = missing(needed_bytes, recipients);
+        if missing_bytes == 0 {
+            return Ok(());
+        }
+        let blocker = Blocker::NoMemory { needed_bytes, missing_bytes };
+        let idle = (start.elapsed() * RECOUNT_IDLE_FACTOR).min(RECOUNT_INTERVAL_MAX);
+        self.state.lock().shortage = Some((blocker.clone(), Instant::now() + idle));
+        Err(blocker)
+    }
+
+    /// Moves all pages and returns the cluster's departure count at completion.
+    fn hand_over(&self, backend: &Backend, recipients: &[(NodeId, Capacity)]) -> Result<u64, Blocker> {
+        let remaining = backend.pager.usage().handover_bytes;
+        self.update(|progress| progress.total_bytes = progress.moved_bytes + remaining);
+        let mut last_progress = Instant::now();
+        let epoch = backend.pager.hand_over(recipients, &mut |bytes| {
+            if bytes > 0 {
+                last_progress = Instant::now();
+                self.update(|progress| {
+                    progress.moved_bytes = progress.total_bytes.min(progress.moved_bytes + bytes);
+                    progress.blocker = None;
+                });
+            }
+            let gives_up = self.is_forced() && last_progress.elapsed() > self.failover_time();
+            !gives_up && has_quorum(backend) && backend.cluster.view().len() > 1
+        });
+        if !has_quorum(backend) {
+            return Err(Blocker::NoQuorum);
+        }
+        // No write can succeed any more, so these sizes are final.
+        if let Some(service) = self.hooks.service() {
+            service.flush_all();
+        }
+        let stalled = || Blocker::Stalled { remaining_bytes: backend.pager.usage().handover_bytes };
+        epoch.map(|epoch| epoch - EPOCH_FIRST).ok_or_else(stalled)
+    }
+
+    /// Returns whether the node was removed while its handover was valid.
+    fn request_removal(&self, backend: &Backend, departures: u64) -> bool {
+        backend.cluster.leave(Some(departures));
+        let deadline = Instant::now() + self.failover_time() + RETRY_INTERVAL;
+        loop {
+            let status = backend.cluster.status();
+            let is_pending = status.standing == Standing::Leaving && status.view.departures == departures;
+            if !is_pending || Instant::now() > deadline {
+                return status.standing == Standing::Left;
+            }
+            std::thread::sleep(REMOVAL_POLL_INTERVAL);
+        }
+    }
+
+    fn finish(&self) -> LeaveOutcome {
+        if self.node.leave() { LeaveOutcome::Graceful } else { LeaveOutcome::TimedOut }
+    }
+
+    fn discard_pages(&self) -> LeaveOutcome {
+        let lost_bytes = match self.backend() {
+            Ok(backend) => backend.pager.usage().retained_bytes,
+            Err(_) => self.node.memory().status().segments_bytes,
+        };
+        tracing::error!(lost_bytes, "forced to leave; data held only by this node is lost");
+        self.leave_if_reachable();
+        LeaveOutcome::Forced { lost_bytes }
+    }
+
+    /// Saves the other members from waiting for the failure timeout.
+    fn leave_if_reachable(&self) {
+        if self.backend().is_ok_and(|backend| has_quorum(&backend)) {
+            self.node.leave();
+        }
+    }
+
+    /// Publishes the blocker and sleeps until the next attempt.
+    fn wait(&self, blocker: Blocker) {
+        if let Ok(backend) = self.backend() {
+            backend.pager.suspend_handover();
+        }
+        let previous = self.progress().and_then(|progress| progress.blocker);
+        if previous.as_ref().map(std::mem::discriminant) != Some(std::mem::discriminant(&blocker)) {
+            let name = &self.node.config().name;
+            let text = format!(
+                "{name} stays in the cluster because {blocker}, or discard its data with: \
+                 scifs leave --force {name}"
+            );
+            tracing::warn!("{text}");
+            notify::status(&text);
+        }
+        let grace_ms = self.grace_ms(Some(&blocker));
+        self.update(|progress| (progress.blocker, progress.grace_ms) = (Some(blocker), grace_ms));
+        self.retry.wait_while_for(&mut self.state.lock(), |state| !state.forced, RETRY_INTERVAL);
+    }
+
+    /// Returns the services of the current incarnation. Fails while the node is rejoining.
+    fn backend(&self) -> Result<Arc<Backend>, Blocker> {
+        let incarnation = self.node.incarnation();
+        let is_current = |backend: &Arc<Backend>| Arc::ptr_eq(&backend.cluster, incarnation.cluster());
+        self.hooks.service().and_then(FuseService::backend).filter(is_current).ok_or(Blocker::NoQuorum)
+    }
+
+    /// Returns whether this node neither stores a page nor knows where any is.
+    fn is_unused(&self) -> bool {
+        self.node.memory().status().segments_bytes == 0
+            && !self.backend().is_ok_and(|backend| backend.pager.knows_extents())
+    }
+
+    fn is_forced(&self) -> bool {
+        self.state.lock().forced
+    }
+
+    fn update(&self, change: impl FnOnce(&mut LeaveProgress)) {
+        change(self.state.lock().progress.get_or_insert_default());
+    }
+
+    fn failover_time(&self) -> Duration {
+        self.node.config().failure_timeout * FAILOVER_TIMEOUTS
+    }
+
+    fn grace_ms(&self, blocker: Option<&Blocker>) -> u64 {
+        let grace = match blocker {
+            None => Duration::ZERO,
+            Some(Blocker::NoMemory { .. }) => DELETION_DELAY_MAX,
+            Some(_) if self.is_unused() => self.failover_time() * 2,
+            Some(_) => self.failover_time(),
+        };
+        grace.as_millis() as u64
+    }
+}
+
+/// Returns whether the cluster can act for this node, which gives up its lease when it asks to be removed.
+fn has_quorum(backend: &Backend) -> bool {
+    backend.cluster.has_lease() || {
+        let status = backend.cluster.status();
+        status.standing == Standing::Leaving && status.quorum == Quorum::Reached
+    }
+}
