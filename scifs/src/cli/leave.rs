@@ -171,6 +171,9 @@ impl LocalNode {
         {
             self.bar.set_style(style);
         }
+        if !is_moving {
+            self.bar.reset_eta();
+        }
         self.bar.update(|state| {
             state.set_len(progress.total_bytes);
             state.set_pos(progress.moved_bytes);
