@@ -54,7 +54,7 @@ Node options (-o):
   spin_us=N             time to busy-poll for messages before sleeping (default: 200, or 0
                         on a single CPU)
   failure_timeout_ms=N  time until an unresponsive member is declared dead; must be the same
-                        on all nodes (default: 2000)
+                        on all nodes (default: 10000)
   voters=3|5            maximum number of voting members (default: 3)
   metrics=HOST:PORT     serve Prometheus metrics, without authentication (default: off)"
     };

@@ -144,7 +144,7 @@ impl OptionsBuilder {
             secret: None,
             consistency: Consistency::Strict,
             spin_us: spin_us_default(),
-            failure_timeout_ms: 2_000,
+            failure_timeout_ms: 10_000,
             voters: 3,
             metrics: None,
             mount: MountOptions::default(),

@@ -66,10 +66,11 @@ impl Timing {
 
     /// Returns the retry interval for connection attempts and unanswered renewals.
     pub(super) fn retry(&self) -> Duration {
-        self.failure / 8
+        RENEW_MAX.min(self.failure / 8)
     }
 }
 
+/// A short failure timeout for simulations. Real nodes take theirs from `NodeConfig`.
 impl Default for Timing {
     fn default() -> Self {
         Self::new(Duration::from_secs(2))

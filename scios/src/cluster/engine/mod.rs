@@ -313,10 +313,11 @@ impl<M: StateMachine> Cluster<M> {
     /// Processes Raft's output and publishes any resulting views.
     fn advance(&mut self) -> Result<(), FatalError> {
         let Some(raft) = &mut self.raft else { return Ok(()) };
-        let was_joint = raft.is_joint();
+        let was_changing = raft.has_pending_change();
         let views = self.replica.advance(&mut self.cx, raft, &mut self.proposals)?;
-        // Leave joint consensus promptly: if either set has a single voter, its death loses the quorum.
-        if raft.is_joint() && !was_joint {
+        // Take the next step without waiting for a tick. Joint consensus, above all, must be brief: if either
+        // set has a single voter, its death loses the quorum.
+        if was_changing && !raft.has_pending_change() {
             self.reconcile.request();
         }
         self.publish_views(views);

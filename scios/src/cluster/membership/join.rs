@@ -1,6 +1,7 @@
 //! Both sides of the join protocol: the joining node, and the member that proposes its admission.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::dialer::Dialer;
 use crate::cluster::api::{JoinError, Termination};
@@ -11,6 +12,13 @@ use crate::cluster::replication::{Origin, Proposals};
 use crate::cluster::state::{Command, Rejection, State};
 use crate::verbs::ConnectError;
 use crate::{Nanos, NodeId};
+
+/// Bounds how long the first seed looks for an existing cluster before it creates one.
+const BOOTSTRAP_DELAY_MAX: Duration = Duration::from_secs(4);
+
+/// How long a node looks for a member, unless the failure timeout is longer. Once a member has answered, the
+/// join timeout applies, which allows for an election and the removal of a previous incarnation.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A change of this node's lifecycle phase. It affects several components, so the engine carries it out.
 #[derive(Debug)]
@@ -36,11 +44,15 @@ pub(crate) struct Joiner {
     failed_seeds: BTreeSet<String>,
     /// When to bootstrap, and with which cluster ID. Cancelled by any evidence of an existing cluster.
     bootstrap: Option<(Nanos, u64)>,
+    /// When the search for a member began. Cleared by any evidence of an existing cluster.
+    searching_since: Option<Nanos>,
 }
 
 impl Joiner {
-    pub(super) fn schedule_bootstrap(&mut self, cx: &Context, cluster: u64) {
-        self.bootstrap = Some((cx.now() + cx.timing().failure * 2, cluster));
+    pub(super) fn start(&mut self, cx: &Context, cluster: u64) {
+        self.searching_since = Some(cx.now());
+        let delay = BOOTSTRAP_DELAY_MAX.min(cx.timing().failure * 2);
+        self.bootstrap = cx.config().may_bootstrap.then_some((cx.now() + delay, cluster));
     }
 
     pub(crate) fn send_request(&self, cx: &mut Context, to: NodeId) {
@@ -69,7 +81,11 @@ impl Joiner {
             }
         }
         let no_response = || format!("no response from {}", cx.config().join.join(", "));
-        (cx.now() >= deadline).then(|| timed_out(cx, self.last_error.take().unwrap_or_else(no_response)))
+        let search_timeout = SEARCH_TIMEOUT.max(cx.timing().failure);
+        let not_found = self.searching_since.is_some_and(|start| cx.now() >= start + search_timeout);
+        let waited = if not_found { search_timeout } else { cx.config().join_timeout };
+        (not_found || cx.now() >= deadline)
+            .then(|| timed_out(waited, self.last_error.take().unwrap_or_else(no_response)))
     }
 
     /// Records a connection error. Joining fails once every seed has failed permanently.
@@ -121,13 +137,13 @@ impl Joiner {
     fn retry_later(&mut self, reason: RetryReason) {
         self.last_error = Some(reason.to_string());
         if reason != RetryReason::NotMember {
-            self.bootstrap = None;
+            (self.bootstrap, self.searching_since) = (None, None);
         }
     }
 }
 
-pub(super) fn timed_out(cx: &Context, why: String) -> Transition {
-    JoinError::TimedOut { waited_ms: cx.config().join_timeout.as_millis() as u64, why }.into()
+pub(super) fn timed_out(waited: Duration, why: String) -> Transition {
+    JoinError::TimedOut { waited_ms: waited.as_millis() as u64, why }.into()
 }
 
 /// Answers a join request, or proposes the node's admission and answers when that completes.
@@ -153,6 +169,9 @@ pub(crate) fn on_join_request(
     } else if request.failure_ms != failure_ms(cx) {
         let (cluster_ms, own_ms) = (failure_ms(cx), request.failure_ms);
         JoinReply::Rejected(Rejection::TimeoutMismatch { cluster_ms, own_ms })
+    } else if proposals.is_pending(Origin::Join(from)) {
+        // Without an answer, the node could conclude that there is no cluster and create another.
+        JoinReply::Retry(RetryReason::NoQuorum)
     } else {
         let JoinRequest { name, address, memory, .. } = request;
         let command = Command::Add { id: from, name, address, memory };

@@ -79,9 +79,7 @@ impl Lifecycle {
     pub(crate) fn start_joining(&mut self, cx: &Context, fallback_cluster: u64) -> bool {
         self.join_deadline = cx.now() + cx.config().join_timeout;
         let Some(joiner) = self.joiner() else { return false };
-        if cx.config().may_bootstrap {
-            joiner.schedule_bootstrap(cx, fallback_cluster);
-        }
+        joiner.start(cx, fallback_cluster);
         true
     }
 
@@ -102,9 +100,10 @@ impl Lifecycle {
     ) -> Option<Transition> {
         match &mut self.phase {
             Phase::Joining(joiner) => joiner.tick(cx, dialer, self.join_deadline),
-            Phase::Member if !lease.was_granted() && cx.now() >= self.join_deadline => {
-                Some(join::timed_out(cx, "this node was admitted, but the leader stopped responding".into()))
-            }
+            Phase::Member if !lease.was_granted() && cx.now() >= self.join_deadline => Some(join::timed_out(
+                cx.config().join_timeout,
+                "this node was admitted, but the leader stopped responding".into(),
+            )),
             Phase::Leaving { deadline, may_exit: true } if cx.now() >= *deadline => {
                 Some(Transition::End(Termination::Left { orderly: false }))
             }

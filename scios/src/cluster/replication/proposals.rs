@@ -95,9 +95,13 @@ impl Proposals {
         self.last_sequence = sequence;
     }
 
+    pub(crate) fn is_pending(&self, origin: Origin) -> bool {
+        self.pending.values().any(|pending| pending.origin == origin)
+    }
+
     /// Submits an internal command, unless one with the same origin is pending.
     pub(crate) fn submit_once(&mut self, cx: &mut Context, origin: Origin, command: Command) {
-        if self.pending.values().all(|pending| pending.origin != origin) {
+        if !self.is_pending(origin) {
             self.submit(cx, origin, command, cx.timing().failure);
         }
     }
