@@ -133,6 +133,11 @@ impl Incarnation {
         view.members().filter(|member| member.id != id).map(|member| member.address.clone()).collect()
     }
 
+    pub(super) fn is_joining(&self) -> bool {
+        let state = self.observer.state.lock();
+        state.ended.is_none() && state.standing != Standing::Serving
+    }
+
     /// Blocks until the node holds a lease or joining has failed. The join timeout bounds the wait.
     pub(super) fn wait_until_member(&self) -> Result<(), NodeError> {
         match self.observer.wait(|state| state.ended.is_some() || state.standing == Standing::Serving) {

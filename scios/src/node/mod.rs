@@ -28,7 +28,7 @@ pub use status::{MemberStatus, NodeStatus};
 use incarnation::Resources;
 
 use crate::cluster::{JoinError, Termination};
-use crate::limits::{DESCRIPTORS_MAX, FLAP_BACKOFF_MAX_MS, FLAP_TIMEOUTS, REJOIN_PAUSE_MAX_MS};
+use crate::limits::{DESCRIPTORS_MAX, FLAP_BACKOFF_MAX_MS, FLAP_TIMEOUTS, REJOIN_PAUSE_MAX_MS, TICK_MS};
 use crate::memory::{Memory, MemoryError};
 use crate::metrics::Registry;
 use crate::verbs::FabricError;
@@ -222,6 +222,15 @@ fn rejoin(shared: &Shared, ended: &Incarnation, events: &Receiver<SupervisorEven
     let mut pause_ms = REJOIN_PAUSE_MAX_MS / 16;
     for number in ended.number() + 1.. {
         let started = Incarnation::launch(&config, &shared.resources, number, shared.to_supervisor.clone());
+        while let Ok(incarnation) = &started
+            && incarnation.is_joining()
+        {
+            if !pause(events, TICK_MS) {
+                incarnation.cluster().abandon("it is stopping");
+                incarnation.end();
+                return false;
+            }
+        }
         match started.and_then(|incarnation| {
             incarnation
                 .wait_until_member()

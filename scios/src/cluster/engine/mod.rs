@@ -300,7 +300,7 @@ impl<M: StateMachine> Cluster<M> {
         self.proposals.flush(cx, raft, readers)?;
         self.advance()?;
         if let Some(raft) = &mut self.raft
-            && self.replica.maybe_snapshot(&self.cx, raft)?
+            && self.replica.maybe_snapshot(raft)?
         {
             self.advance()?;
         }

@@ -164,7 +164,7 @@ fn log_stays_bounded() {
         let effects = cluster.handle(now, propose);
         let done = |e: &Effect| matches!(e, Effect::Decided { token: t, outcome: Ok(_) } if *t == token);
         assert!(effects.iter().any(done), "{effects:?}");
-        assert!(cluster.raft.as_ref().is_some_and(|raft| !raft.needs_compaction(cluster.cx.connected())));
+        assert!(cluster.raft.as_ref().is_some_and(|raft| !raft.needs_compaction()));
     }
 }
 

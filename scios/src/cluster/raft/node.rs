@@ -6,7 +6,6 @@
 //! - It draws election timeouts from the thread-local RNG. They are replaced by values derived from a seed.
 //! - It sends heartbeats to every learner. Heartbeats to up-to-date learners are dropped.
 
-use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft::eraftpb::{ConfState, EntryType, Message, MessageType, Snapshot};
@@ -315,11 +314,10 @@ impl RaftNode {
     }
 
     /// Returns whether enough of the log can be discarded to justify a snapshot.
-    pub(crate) fn needs_compaction(&self, connected: &BTreeSet<NodeId>) -> bool {
+    pub(crate) fn needs_compaction(&self) -> bool {
         let log = self.node.store();
         let threshold = self.compaction_threshold();
-        log.len() > threshold
-            && self.compaction_index(connected) + LOG_ENTRIES_KEPT >= log.base() + threshold as u64
+        log.len() > threshold && self.compaction_index() + LOG_ENTRIES_KEPT >= log.base() + threshold as u64
     }
 
     /// Returns the log length that triggers compaction. It grows with the cost of taking a snapshot.
@@ -327,35 +325,25 @@ impl RaftNode {
         LOG_ENTRIES_MAX.max(self.node.store().snapshot_bytes() / LOG_STATE_BYTES_PER_ENTRY)
     }
 
-    /// Returns the last index that may be discarded. The leader retains entries that connected members still
-    /// need, unless the log has grown too long.
-    fn compaction_index(&self, connected: &BTreeSet<NodeId>) -> u64 {
+    /// Returns the last index that may be discarded. The leader retains entries that members still need, even
+    /// disconnected ones, unless the log has grown too long.
+    fn compaction_index(&self) -> u64 {
         let index = self.applied().saturating_sub(LOG_ENTRIES_KEPT);
         if !self.is_leader()
             || self.node.store().len() > self.compaction_threshold() * LOG_SNAPSHOT_RETENTION_FACTOR
         {
             return index;
         }
-        let prs = self
-            .node
-            .raft
-            .prs()
-            .iter()
-            .filter(|(id, _)| NodeId::new(**id).is_some_and(|id| connected.contains(&id)));
+        let prs = self.node.raft.prs().iter();
         let replicated =
             prs.map(|(_, pr)| pr.matched.max(pr.pending_snapshot)).filter(|replicated| *replicated > 0);
         replicated.min().map_or(index, |replicated| index.min(replicated))
     }
 
     /// Stores `data` as the snapshot at the applied index, and compacts the log if that is due.
-    pub(crate) fn store_snapshot(
-        &mut self,
-        data: Vec<u8>,
-        connected: &BTreeSet<NodeId>,
-    ) -> Result<(), FatalError> {
+    pub(crate) fn store_snapshot(&mut self, data: Vec<u8>) -> Result<(), FatalError> {
         let (applied, wanted) = (self.applied(), self.snapshot_wanted());
-        let (compact, compaction_index) =
-            (self.needs_compaction(connected), self.compaction_index(connected));
+        let (compact, compaction_index) = (self.needs_compaction(), self.compaction_index());
         let log = self.node.mut_store();
         log.set_snapshot(applied, data);
         if compact {

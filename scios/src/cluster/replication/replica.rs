@@ -167,12 +167,12 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Takes a snapshot if a member needs one or the log is due for compaction. Returns whether it did.
-    pub(crate) fn maybe_snapshot(&self, cx: &Context, raft: &mut RaftNode) -> Result<bool, FatalError> {
-        if raft.snapshot_wanted().is_none() && !raft.needs_compaction(cx.connected()) {
+    pub(crate) fn maybe_snapshot(&self, raft: &mut RaftNode) -> Result<bool, FatalError> {
+        if raft.snapshot_wanted().is_none() && !raft.needs_compaction() {
             return Ok(false);
         }
         match self.state.snapshot(&self.machine) {
-            Ok(data) => raft.store_snapshot(data, cx.connected()).map(|()| true),
+            Ok(data) => raft.store_snapshot(data).map(|()| true),
             Err(error) => {
                 tracing::error!("failed to snapshot the replicated state: {error}");
                 Ok(false)

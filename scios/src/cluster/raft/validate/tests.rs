@@ -52,7 +52,7 @@ impl TestCluster {
             };
             node.process_ready(|_| {}, send).unwrap();
             if node.snapshot_wanted().is_some() {
-                node.store_snapshot(vec![1], &Default::default()).unwrap();
+                node.store_snapshot(vec![1]).unwrap();
             }
         }
     }
