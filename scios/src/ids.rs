@@ -1,9 +1,16 @@
 //! Node identifiers and membership epochs.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::num::NonZeroU64;
 
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+
+use crate::limits::NODE_NAMES_MAX;
+
+/// The names of recent members, oldest first. Process-wide, so that even the transports log peers by name.
+static NAMES: RwLock<VecDeque<(NodeId, String)>> = RwLock::new(VecDeque::new());
 
 /// Identifies one incarnation of a node. It is chosen at random on startup, so peers cannot confuse a
 /// restarted node, which has lost its memory, with its previous incarnation.
@@ -31,6 +38,19 @@ impl NodeId {
         }
     }
 
+    /// Makes `Display` print `name` instead of the hexadecimal id.
+    pub(crate) fn set_name(self, name: &str) {
+        let mut names = NAMES.write();
+        if names.len() == NODE_NAMES_MAX {
+            names.pop_front();
+        }
+        names.push_back((self, name.into()));
+    }
+
+    pub(crate) fn to_hex(self) -> String {
+        format!("{:016x}", self.0)
+    }
+
     pub fn get(self) -> u64 {
         self.0.get()
     }
@@ -38,7 +58,10 @@ impl NodeId {
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
+        match NAMES.read().iter().rfind(|(id, _)| id == self) {
+            Some((_, name)) => f.write_str(name),
+            None => f.write_str(&self.to_hex()),
+        }
     }
 }
 

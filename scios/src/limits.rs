@@ -245,6 +245,9 @@ pub const EVICTIONS_MAX: usize = 16;
 /// Maximum configurable busy-poll time. A larger value would effectively dedicate a CPU to polling.
 pub const SPIN_US_MAX: u64 = 1_000_000;
 
+/// Names of current and former members that are kept for log messages.
+pub const NODE_NAMES_MAX: usize = 4 * MEMBERS_MAX;
+
 /// Minimum failure timeout. With less, a busy node would be declared dead.
 pub const FAILURE_TIMEOUT_MS_MIN: u64 = 100;
 

@@ -30,11 +30,12 @@ impl ClusterLink {
         }
     }
 
-    pub(super) fn disconnect(&self, number: MemberNo) {
+    pub(super) fn disconnect(&self, number: MemberNo, reason: &str) {
         let Some(cluster) = self.cluster.get() else { return };
         let view = cluster.view();
         let member = view.members().find(|member| member.number == number.0);
         if let Some(member) = member {
+            tracing::warn!(peer = %member.name, "{reason}; disconnecting the peer");
             self.rpc.fabric().disconnect(member.id);
         }
     }

@@ -98,8 +98,7 @@ impl<P: Protocol> Transport<P::Message> for PeerTransport<P> {
     }
 
     fn report_violation(&self, peer: MemberNo, reason: &dyn Display) {
-        tracing::warn!(?peer, %reason, service = P::NAME, "protocol violation; disconnecting the peer");
-        self.link.disconnect(peer);
+        self.link.disconnect(peer, &format!("{} protocol violation: {reason}", P::NAME));
     }
 
     fn rejoin(&self) {

@@ -53,6 +53,7 @@ impl Incarnation {
         let Resources { memory, registry, hooks } = resources;
         let id = NodeId::random().map_err(NodeError::Random)?;
         let fabric = config.open_fabric(id)?;
+        id.set_name(&config.name);
         let rpc = Rpc::with_metrics(Arc::clone(&fabric), registry);
         let observer = Observer::new(number, to_supervisor, resources);
         let timing = Timing::new(config.failure_timeout);
@@ -175,6 +176,7 @@ struct Observer {
     to_supervisor: Sender<SupervisorEvent>,
     state: Mutex<State>,
     changed: Condvar,
+    view: Mutex<Option<Arc<View>>>,
     members: Gauge,
     epoch: Gauge,
 }
@@ -194,6 +196,7 @@ impl Observer {
             to_supervisor,
             state: Mutex::new(State { standing: Standing::Joining, ended: None }),
             changed: Condvar::new(),
+            view: Mutex::default(),
             members: registry.gauge("scifs_members_count", "Number of members in this node's view", &[]),
             epoch: registry.gauge("scifs_view_count", "Epoch of this node's view", &[]),
         })
@@ -209,6 +212,8 @@ impl Observer {
 
 impl Watcher for Observer {
     fn on_view(&self, view: &Arc<View>) {
+        let previous = self.view.lock().replace(Arc::clone(view));
+        log_changes(previous.as_deref(), view);
         self.members.set(view.len() as i64);
         self.epoch.set(view.epoch.0 as i64);
         let names: Vec<_> = view.members().map(|member| member.name.as_str()).collect();
@@ -231,6 +236,21 @@ impl Watcher for Observer {
         // There is no supervisor during startup and shutdown; the caller then waits on `state` instead.
         let _ =
             self.to_supervisor.send(SupervisorEvent::Ended { incarnation: self.number, reason: end.clone() });
+    }
+}
+
+/// Registers the names of new members, and logs each departure with its cause.
+fn log_changes(previous: Option<&View>, view: &View) {
+    for member in view.members().filter(|member| previous.is_none_or(|old| !old.contains(member.id))) {
+        member.id.set_name(&member.name);
+    }
+    for member in previous.into_iter().flat_map(View::members).filter(|member| !view.contains(member.id)) {
+        let (name, address) = (&member.name, &member.address);
+        if member.leaving {
+            tracing::info!(%address, "{name} left the cluster");
+        } else {
+            tracing::warn!(%address, "{name} was expelled: it was unreachable for the failure timeout");
+        }
     }
 }
 

@@ -53,7 +53,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
     let members = cluster.view.members().map(|member| MemberStatus {
         number: member.number,
         name: member.name.clone(),
-        id: member.id.to_string(),
+        id: member.id.to_hex(),
         address: member.address.clone(),
         memory_bytes: member.memory,
         free_bytes: announced(member.id).map(|a| a.free),
@@ -63,7 +63,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
     });
     NodeStatus {
         name: config.name.clone(),
-        id: cluster.id.to_string(),
+        id: cluster.id.to_hex(),
         number: cluster.view.member(cluster.id).map(|member| member.number),
         address: incarnation.address(),
         fabric: config.fabric.name(),
