@@ -114,6 +114,33 @@ fn leader_can_leave_while_a_voter_and_its_replacement_are_down() {
     }
 }
 
+/// Returns a cluster in which a crash is silent, like a power failure.
+fn cluster_without_resets(nodes: usize) -> World {
+    let config = SimConfig { tick_ms: 10, crash_resets: false, ..SimConfig::default() };
+    formed(World::new(7, config, Setup::default()), nodes)
+}
+
+#[test]
+fn learners_that_just_crashed_are_not_promoted() {
+    let mut world = cluster_without_resets(2);
+    world.crash(world.nodes[1].id);
+    let third = world.add();
+    assert!(world.run(LONG, |w| w.node(third).has_lease()).unwrap());
+    world.run(Duration::from_millis(100), |_| false).unwrap();
+    world.crash(third);
+    assert!(world.run(LONG, World::is_converged).unwrap(), "{world:?}");
+}
+
+#[test]
+fn leaving_leader_does_not_make_a_crashed_member_the_only_voter() {
+    for crashed in [1, 2] {
+        let mut world = cluster_without_resets(3);
+        world.crash(world.nodes[crashed].id);
+        world.nodes[0].cluster.leave(None);
+        assert!(world.run(LONG, World::is_converged).unwrap(), "{world:?}");
+    }
+}
+
 #[test]
 fn duplicate_name_is_rejected_with_a_clear_error() {
     let mut world = cluster_of(2);

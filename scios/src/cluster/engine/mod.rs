@@ -235,7 +235,10 @@ impl<M: StateMachine> Cluster<M> {
                 None => {}
             },
             Payload::Confirm { term, sent_at } => self.promise.on_confirm(cx, raft, from, term, sent_at),
-            Payload::ConfirmAck { term, sent_at } => leader_lease.on_ack(cx, raft, from, term, sent_at),
+            Payload::ConfirmAck { term, sent_at } => {
+                leader_lease.on_ack(cx, raft, from, term, sent_at);
+                self.reconcile.on_confirm_ack();
+            }
             Payload::ReadLeaseRequest { sent_at } => {
                 readers.on_request(cx, raft, view, leader_lease, from, sent_at);
             }

@@ -109,6 +109,11 @@ impl LeaderLease {
         self.confirmed.get(&voter).is_some_and(|sent_at| *sent_at + cx.timing().promise > cx.now())
     }
 
+    /// Returns whether `member` has confirmed a request that was sent at `start` or later.
+    pub(crate) fn confirmed_since(&self, member: NodeId, start: Nanos) -> bool {
+        self.confirmed.get(&member).is_some_and(|sent_at| *sent_at >= start)
+    }
+
     /// Starts a confirmation round if one is due. The leader confirms itself and makes the same promise.
     pub(crate) fn renew(&mut self, cx: &mut Context, raft: &RaftNode, promise: &mut VotePromise) {
         let (now, term) = (cx.now(), raft.term());
@@ -127,11 +132,14 @@ impl LeaderLease {
 
     /// Records a confirmation. The lease runs from the latest send time that a whole quorum has confirmed.
     pub(crate) fn on_ack(&mut self, cx: &Context, raft: &RaftNode, from: NodeId, term: u64, sent_at: Nanos) {
-        if !raft.is_leader() || raft.term() != term || sent_at > cx.now() || self.relinquished {
+        if !raft.is_leader() || raft.term() != term || sent_at > cx.now() {
             return;
         }
         let latest = self.confirmed.entry(from).or_insert(sent_at);
         *latest = sent_at.max(*latest);
+        if self.relinquished {
+            return;
+        }
         let confirmed_since =
             |start| self.confirmed.iter().filter(move |(_, at)| **at >= start).map(|(id, _)| *id);
         let mut starts: Vec<_> = self.confirmed.values().copied().collect();

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::cluster::context::Context;
 use crate::cluster::lease::{FailureDetector, LeaderLease, ReadLeaseTable};
+use crate::cluster::message::Payload;
 use crate::cluster::raft::{Change, FatalError, RaftNode};
 use crate::cluster::state::{Cause, Command, Entry, View};
 use crate::{Nanos, NodeId};
@@ -17,11 +18,17 @@ const LEARNER_CHANGES_MAX: usize = 64;
 pub(crate) struct ReconcileSchedule {
     requested: bool,
     next_transfer: Nanos,
+    /// The intended voters, and when they were asked to show that they are alive.
+    probe: Option<(Vec<NodeId>, Nanos)>,
 }
 
 impl ReconcileSchedule {
     pub(crate) fn request(&mut self) {
         self.requested = true;
+    }
+
+    pub(crate) fn on_confirm_ack(&mut self) {
+        self.requested |= self.probe.is_some();
     }
 }
 
@@ -93,7 +100,11 @@ impl ReconcileHandler<'_> {
         let mut changes = self.changes_towards(&voters);
         // A configuration without a quorum can never be left, so change voters only while all the new ones
         // respond. A silent one soon either recovers or times out and is no longer a target.
-        if !voters.iter().all(|id| self.is_responsive(*id)) {
+        let responsive = voters.iter().all(|id| self.is_responsive(*id));
+        let affects_voters = changes.iter().any(|change| change.affects_voters(self.raft.conf()));
+        let probe = self.schedule.probe.take();
+        let probing = responsive && affects_voters && !self.probe(probe, &voters);
+        if !responsive || probing {
             changes.retain(|change| !change.affects_voters(self.raft.conf()));
         }
         if !changes.is_empty() {
@@ -102,8 +113,28 @@ impl ReconcileHandler<'_> {
         let removable = |id| !self.raft.is_voter(id) && !self.detector.is_removing(id);
         match self.view.members().find(|member| self.view.may_leave(member.id) && removable(member.id)) {
             Some(member) => self.remove(member.id, Cause::Left).map(drop),
+            None if probing => Ok(()),
             None => self.transfer_if_leaving(&voters),
         }
+    }
+
+    /// Returns whether all of `voters` have answered a request sent after they were chosen, and sends one if
+    /// none is outstanding. Earlier messages prove nothing: a crashed node looks responsive for a while.
+    fn probe(&mut self, outstanding: Option<(Vec<NodeId>, Nanos)>, voters: &[NodeId]) -> bool {
+        let (local, now, term) = (self.cx.id(), self.cx.now(), self.raft.term());
+        let peers = || voters.iter().copied().filter(|id| *id != local);
+        let sent_at = match outstanding {
+            Some((probed, sent_at)) if probed == voters && now < sent_at + self.cx.timing().promise => {
+                sent_at
+            }
+            _ => {
+                peers().for_each(|id| self.cx.send(id, Payload::Confirm { term, sent_at: now }));
+                now
+            }
+        };
+        let answered = peers().all(|id| self.leader_lease.confirmed_since(id, sent_at));
+        self.schedule.probe = (!answered).then(|| (voters.to_vec(), sent_at));
+        answered
     }
 
     /// Chooses an odd number of voters: the leader, then the current voters, then caught-up learners in join
