@@ -248,6 +248,9 @@ pub const SPIN_US_MAX: u64 = 1_000_000;
 /// Names of current and former members that are kept for log messages.
 pub const NODE_NAMES_MAX: usize = 4 * MEMBERS_MAX;
 
+/// Forced recoveries whose old clusters a survivor keeps fencing.
+pub const RECOVERIES_REMEMBERED_MAX: usize = 8;
+
 /// Minimum failure timeout. With less, a busy node would be declared dead.
 pub const FAILURE_TIMEOUT_MS_MIN: u64 = 100;
 

@@ -15,6 +15,7 @@ mod mount;
 mod node;
 mod process;
 mod query;
+mod recover;
 mod secret;
 mod show;
 mod stat;
@@ -57,6 +58,7 @@ enum Command {
     Exec(exec::Args),
     Ping(query::PingArgs),
     Leave(leave::Args),
+    Recover(recover::Args),
     Node(node::Args),
     /// Manage a development cluster on this machine
     #[command(subcommand)]
@@ -99,6 +101,7 @@ pub fn run() -> Exit {
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Ping(args)) => query::ping(&args),
         Some(Command::Leave(args)) => leave::run(&args),
+        Some(Command::Recover(args)) => recover::run(&args),
         Some(Command::Node(args)) => node::run(&args),
         Some(Command::Dev(command)) => dev::run(&command),
         Some(Command::Completions(args)) => completions::run(&args),

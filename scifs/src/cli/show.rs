@@ -46,8 +46,13 @@ pub(super) fn status(status: &Value) -> String {
         status["epoch"],
         optional_str(&status["standing"]),
     );
-    if let Some(problem) = status["no_quorum"].as_str() {
+    if let Some(reason) = status["expelled"].as_str() {
+        let _ = writeln!(text, "EXPELLED: {reason}");
+    } else if let Some(problem) = status["no_quorum"].as_str() {
         let _ = writeln!(text, "NO QUORUM: {problem}");
+    } else if let Some(count) = status["failures_tolerated"].as_u64() {
+        let plural = if count == 1 { "" } else { "s" };
+        let _ = writeln!(text, "the quorum tolerates {count} failure{plural}");
     }
     let _ = writeln!(
         text,

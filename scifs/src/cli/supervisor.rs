@@ -155,6 +155,10 @@ fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::
             "status" => status_json(&*running),
             "unavailable" => damage_json(running.damage(DamageDetail::Count)),
             "check" => damage_json(running.damage(DamageDetail::Ranges)),
+            "recover" | "recover-dry-run" => match running.node().recover(request == "recover") {
+                Ok(()) => json!({}),
+                Err(error) => json!({ "error": error.to_string() }),
+            },
             "ping" => {
                 let incarnation = running.node().incarnation();
                 json!({ "round_trips": incarnation.pinger().ping_all(&incarnation) })

@@ -33,6 +33,7 @@ pub const MESSAGE_KINDS: RangeInclusive<u16> = 272..=287;
 
 /// The delay between retries when there is no event to wait for.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
+const APPLY_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// The namespace client of one node incarnation.
 ///
@@ -143,6 +144,7 @@ impl NamespaceClient {
         let started = Instant::now();
         let mut last_error = "there is no leader".to_owned();
         while started.elapsed() < self.timeout {
+            let cluster_id = self.cluster(OPERATION)?.view().cluster;
             let local_id = self.rpc.fabric().id();
             let reply = match self.serve_query(local_id, query) {
                 QueryReply::NotLeader => {
@@ -156,6 +158,11 @@ impl NamespaceClient {
                 reply => Ok(reply),
             };
             match reply {
+                Ok(QueryReply::Found { index, found: QueryResult::File(_) })
+                    if !self.wait_until_applied(cluster_id, index, started) =>
+                {
+                    "the local replica is behind the leader".clone_into(&mut last_error);
+                }
                 Ok(QueryReply::Found { index, found }) => {
                     return Ok((index, self.shared.merge_result(index, found)));
                 }
@@ -176,6 +183,22 @@ impl NamespaceClient {
             waited_ms: started.elapsed().as_millis() as u64,
             error: last_error,
         })
+    }
+
+    /// Waits until the local replica reaches `index` in the given cluster's log, which it normally has. The
+    /// pager cannot undo a size or layout, so it must never see one that a forced recovery could discard.
+    fn wait_until_applied(&self, cluster_id: u64, index: u64, started: Instant) -> bool {
+        while let Ok(cluster) = self.cluster("query namespace")
+            && started.elapsed() < self.timeout
+        {
+            let applied = self.shared.namespace.read().applied() >= index;
+            let same_log = cluster.view().cluster == cluster_id;
+            if applied || !same_log {
+                return same_log;
+            }
+            thread::sleep(APPLY_POLL_INTERVAL);
+        }
+        false
     }
 
     /// Attempts a linearizable query without blocking.

@@ -51,3 +51,9 @@ pub const WRITE_REPORTS_MAX: usize = 512;
 pub const ADDRESS_FIRST: u64 = 0x2000_0000_0000;
 pub const ADDRESS_END: u64 = 0x4000_0000_0000;
 pub const ADDRESS_UNIT: u64 = 2 << 20;
+
+/// The inode numbers that a forced recovery skips.
+pub(super) const RECOVERY_INODE_GAP: u64 = 1 << 24;
+
+/// The generations of each file that a forced recovery skips.
+pub(super) const RECOVERY_GENERATION_GAP: u32 = 1 << 14;

@@ -83,6 +83,10 @@ impl StateMachine for Replica {
         self.0.emit(index, events);
     }
 
+    fn recovered(&mut self) {
+        self.0.namespace.write().skip_identifiers();
+    }
+
     fn snapshot(&self) -> Vec<u8> {
         self.0.namespace.read().snapshot()
     }

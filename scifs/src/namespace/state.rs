@@ -11,7 +11,9 @@ use super::directory::Directory;
 use super::error::FsError;
 use super::event::Event;
 use super::inode::{Body, File, InodeData, MODE_BITS};
-use super::limits::{INODES_MAX, STATE_BYTES_MAX};
+use super::limits::{
+    GENERATION_MAX, INODE_MAX, INODES_MAX, RECOVERY_GENERATION_GAP, RECOVERY_INODE_GAP, STATE_BYTES_MAX,
+};
 
 /// The attributes of a new cluster's root directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +93,15 @@ impl Namespace {
     /// Skips a log entry that could not be decoded.
     pub fn skip(&mut self, index: u64) {
         self.applied = index;
+    }
+
+    /// Skips the inode numbers and generations that commands lost in a forced recovery may have allocated.
+    /// Survivors can hold pages under them, which must not appear in other files.
+    pub(super) fn skip_identifiers(&mut self) {
+        self.next_inode = INODE_MAX.min(self.next_inode + RECOVERY_INODE_GAP);
+        for file in self.inodes.values_mut().filter_map(|node| node.file_mut().ok()) {
+            file.generation = GENERATION_MAX.min(file.generation + RECOVERY_GENERATION_GAP);
+        }
     }
 
     /// Returns the log index of the last applied command.

@@ -10,6 +10,7 @@ mod libscifs;
 mod manual;
 mod mounting;
 mod programs;
+mod recover;
 mod security;
 mod segment;
 mod services;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::message::ClusterMessage;
@@ -105,6 +106,10 @@ pub enum Input {
     Leave {
         handed_over_at: Option<u64>,
     },
+    /// Searches for the survivors of a lost quorum. Given a random ID, re-forms the cluster under that ID.
+    Recover {
+        cluster: Option<u64>,
+    },
     /// Ends the membership immediately, because the node's state can no longer be trusted.
     Abandon {
         why: String,
@@ -140,6 +145,20 @@ pub enum Effect {
     },
     /// The membership is over. Rejoining requires a new `NodeId`.
     Ended(Termination),
+}
+
+/// The progress of the latest [`Input::Recover`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RecoveryState {
+    #[default]
+    Idle,
+    /// Waiting for the survivors to answer and for their leases to expire.
+    Searching,
+    /// Refused, because the cluster does not need it.
+    HasQuorum,
+    /// The search found these members, by name. The recovery is complete when `View::cluster` has changed.
+    Planned { survivors: Vec<String>, missing: Vec<String> },
 }
 
 /// How a membership ended.

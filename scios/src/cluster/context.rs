@@ -44,6 +44,10 @@ impl Context {
         self.now = now;
     }
 
+    pub(super) fn cluster(&self) -> u64 {
+        self.cluster
+    }
+
     pub(super) fn set_cluster(&mut self, cluster: u64) {
         self.cluster = cluster;
     }
@@ -70,7 +74,11 @@ impl Context {
     }
 
     pub(super) fn send(&mut self, to: NodeId, payload: Payload) {
-        self.emit(Effect::Send { to, message: ClusterMessage { cluster: self.cluster, payload } });
+        self.send_as(self.cluster, to, payload);
+    }
+
+    pub(super) fn send_as(&mut self, cluster: u64, to: NodeId, payload: Payload) {
+        self.emit(Effect::Send { to, message: ClusterMessage { cluster, payload } });
     }
 
     pub(super) fn emit(&mut self, effect: Effect) {

@@ -209,6 +209,12 @@ impl<M: StateMachine> ClusterNode<M> {
         self.feed(Input::Abandon { why: why.into() });
     }
 
+    /// Starts a forced recovery under the random ID `cluster`, or a dry run. [`Cluster::recovery`] reports the
+    /// progress.
+    pub fn recover(&self, cluster: Option<u64>) {
+        self.feed(Input::Recover { cluster });
+    }
+
     fn feed(&self, input: Input) {
         {
             let mut cluster = self.cluster.lock();

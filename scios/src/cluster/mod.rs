@@ -14,7 +14,7 @@
 //! | `driver` | [`ClusterNode`]: runs the engine on an RPC endpoint |
 //! | `engine` | [`Cluster`]: dispatches inputs to the components below and orders their work |
 //! | `status` | Status reports and quorum monitoring |
-//! | `membership` | Joining and leaving, voter selection, connection management |
+//! | `membership` | Joining and leaving, voter selection, forced recovery, connection management |
 //! | `replication` | Forwarding proposals and applying the log |
 //! | `lease` | Member, leader and read leases; failure detection (`LEASES.md`) |
 //! | `context`, `api`, `message` | Handler environment; inputs and effects; peer messages (`WIRE.md`) |
@@ -36,7 +36,7 @@ mod state;
 mod status;
 mod timing;
 
-pub use self::api::{Config, Effect, Input, JoinError, ProposeError, Standing, Termination};
+pub use self::api::{Config, Effect, Input, JoinError, ProposeError, RecoveryState, Standing, Termination};
 pub use self::driver::{ClusterNode, Decision, Watcher};
 pub use self::engine::Cluster;
 pub use self::message::{Announcement, ClusterMessage};

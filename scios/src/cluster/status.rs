@@ -30,6 +30,8 @@ pub struct Status {
     /// The voter set has its target size and is not changing. The cluster has its full fault tolerance only
     /// when all members report this; losing a voter earlier can lose the quorum permanently.
     pub voters_settled: bool,
+    /// How many more members can fail at once, whichever they are, without the loss of the quorum.
+    pub failures_tolerated: usize,
     /// The remaining time of the member lease.
     pub lease_left: Duration,
     pub quorum: Quorum,
@@ -99,6 +101,16 @@ impl LeaderMonitor {
         };
         Quorum::Lost { since: now.since(lost_at), detail }
     }
+}
+
+/// Counts the connected voters in excess of a majority.
+pub(super) fn failures_tolerated(cx: &Context, raft: &RaftNode) -> usize {
+    let spare = |voters: Vec<NodeId>| {
+        let up = voters.iter().filter(|id| **id == cx.id() || cx.is_connected(**id)).count();
+        up.saturating_sub(voters.len() / 2 + 1)
+    };
+    let incoming = spare(raft.voters().collect());
+    if raft.is_joint() { incoming.min(spare(raft.outgoing_voters().collect())) } else { incoming }
 }
 
 fn describe_voters(cx: &Context, view: &View, voters: impl Iterator<Item = NodeId>) -> String {

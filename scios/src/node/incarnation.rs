@@ -128,10 +128,12 @@ impl Incarnation {
         &self.pinger
     }
 
-    /// Returns the addresses of the other members in the last known view.
-    pub(super) fn peer_addresses(&self) -> Vec<String> {
-        let (view, id) = (self.cluster.view(), self.id());
-        view.members().filter(|member| member.id != id).map(|member| member.address.clone()).collect()
+    /// Returns why the node was expelled, if it was.
+    pub(super) fn expulsion(&self) -> Option<String> {
+        match &self.observer.state.lock().ended {
+            Some(Termination::Expelled { why }) => Some(why.clone()),
+            _ => None,
+        }
     }
 
     pub(super) fn is_joining(&self) -> bool {

@@ -27,7 +27,7 @@ pub use status::{MemberStatus, NodeStatus};
 
 use incarnation::Resources;
 
-use crate::cluster::{JoinError, Termination};
+use crate::cluster::{Cluster, JoinError, Termination};
 use crate::limits::{DESCRIPTORS_MAX, FLAP_BACKOFF_MAX_MS, FLAP_TIMEOUTS, REJOIN_PAUSE_MAX_MS, TICK_MS};
 use crate::memory::{Memory, MemoryError};
 use crate::metrics::Registry;
@@ -113,6 +113,14 @@ impl Node {
 
     pub fn config(&self) -> &NodeConfig {
         &self.shared.config
+    }
+
+    /// Starts re-forming a cluster that has lost its quorum, or a dry run unless `force` is set.
+    /// [`NodeStatus::recovery`] reports the progress.
+    pub fn recover(&self, force: bool) -> Result<(), NodeError> {
+        let cluster = crate::NodeId::random().map_err(NodeError::Random)?.get();
+        self.incarnation().cluster().recover(force.then_some(cluster));
+        Ok(())
     }
 
     pub fn status(&self) -> NodeStatus {
@@ -217,7 +225,7 @@ fn pause(events: &Receiver<SupervisorEvent>, ms: u64) -> bool {
 /// Retries joining with exponential backoff. Returns false if the node is stopped first.
 fn rejoin(shared: &Shared, ended: &Incarnation, events: &Receiver<SupervisorEvent>) -> bool {
     let mut config = shared.config.clone();
-    config.join = ended.peer_addresses();
+    config.join = ended.cluster().with(Cluster::rejoin_addresses);
     config.join.extend(shared.config.join.iter().cloned());
     let mut pause_ms = REJOIN_PAUSE_MAX_MS / 16;
     for number in ended.number() + 1.. {

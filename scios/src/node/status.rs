@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::Incarnation;
 use super::config::NodeConfig;
-use crate::cluster::Quorum;
+use crate::cluster::{Cluster, Quorum, RecoveryState};
 use crate::memory::{Memory, MemoryStatus};
 
 /// A node's state and its view of the cluster. The field names are the stable keys of `--json` output.
@@ -26,6 +26,11 @@ pub struct NodeStatus {
     pub no_quorum: Option<String>,
     /// See [`Status::voters_settled`](crate::cluster::Status::voters_settled).
     pub voters_settled: bool,
+    /// See [`Status::failures_tolerated`](crate::cluster::Status::failures_tolerated).
+    pub failures_tolerated: usize,
+    pub recovery: RecoveryState,
+    /// Why the node was expelled, until it has rejoined.
+    pub expelled: Option<String>,
     pub lease_left_ms: u64,
     pub members: Vec<MemberStatus>,
     pub memory: MemoryStatus,
@@ -74,9 +79,14 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         standing: format!("{:?}", cluster.standing).to_lowercase(),
         no_quorum: match &cluster.quorum {
             Quorum::Reached => None,
-            lost @ Quorum::Lost { .. } => Some(lost.to_string()),
+            lost @ Quorum::Lost { .. } => {
+                Some(format!("{lost}; if they are gone for good, see: scifs recover {}", config.name))
+            }
         },
         voters_settled: cluster.voters_settled,
+        failures_tolerated: cluster.failures_tolerated,
+        recovery: incarnation.cluster().with(Cluster::recovery),
+        expelled: incarnation.expulsion(),
         lease_left_ms: cluster.lease_left.as_millis() as u64,
         members: members.collect(),
         used_bytes: memory.used_bytes(),

@@ -55,6 +55,7 @@ fn node_rejoins_as_a_new_member_after_abandoning_its_membership() {
         std::thread::yield_now();
     }
     let after = node.incarnation();
+    assert_eq!(before.id().to_string(), "node", "logs must name former members too");
     assert_eq!(after.cluster().view().cluster, cluster);
     assert!(after.cluster().view().members().all(|member| member.id != before.id()));
     let ends = ends.0.lock().unwrap();

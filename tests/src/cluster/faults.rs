@@ -1,7 +1,7 @@
 //! Seeded fault injection: partitions, crashes, restarts, pauses, clock drift, joins and leaves, interleaved
 //! with commands.
 //!
-//! A majority of the voters is never crashed. The log is in memory, so the cluster could not recover.
+//! A majority of the voters is never crashed. That needs a forced recovery, which has its own tests.
 
 use std::time::Duration;
 

@@ -34,6 +34,8 @@ pub struct World {
     pub rng: Rng,
     /// The latest incarnation on each host.
     pub nodes: Vec<SimNode>,
+    /// Running nodes of a cluster that a forced recovery replaces. The invariants do not cover them.
+    pub diverged: Vec<SimNode>,
     pub next_command: u64,
     pub last_crash: Option<Nanos>,
     invariants: Vec<Box<dyn Invariant>>,
@@ -48,6 +50,7 @@ impl World {
             journal: Journal::default(),
             rng: Rng::new(seed ^ 0x5c1f5),
             nodes: Vec::new(),
+            diverged: Vec::new(),
             next_command: 1,
             last_crash: None,
             invariants: all(),
@@ -109,6 +112,9 @@ impl World {
         let moved = self.net.step();
         let views: Vec<InstalledView> = std::mem::take(&mut *lock(&self.journal.views));
         for (node, view) in &views {
+            if self.diverged.iter().any(|diverged| diverged.id == *node) {
+                continue;
+            }
             self.trace(|| {
                 let names: Vec<_> = view.members().map(|m| format!("{}#{}", m.name, m.number)).collect();
                 format!("{node} sees epoch {}: {}", view.epoch, names.join(" "))
@@ -215,7 +221,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        self.nodes.iter().for_each(SimNode::stop);
+        self.nodes.iter().chain(&self.diverged).for_each(SimNode::stop);
     }
 }
 

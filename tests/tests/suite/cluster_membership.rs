@@ -8,18 +8,18 @@ use scios::cluster::{JoinError, ProposeError, Quorum, Rejection, Standing, Termi
 use scios::verbs::Fabric;
 use scios::verbs::sim::SimConfig;
 
-const LONG: Duration = Duration::from_secs(30);
+pub(crate) const LONG: Duration = Duration::from_secs(30);
 
 fn world(setup: Setup) -> World {
     World::new(7, SimConfig { tick_ms: 10, ..SimConfig::default() }, setup)
 }
 
 /// Returns a converged cluster with a settled voter set.
-fn cluster_of(nodes: usize) -> World {
+pub(crate) fn cluster_of(nodes: usize) -> World {
     formed(world(Setup::default()), nodes)
 }
 
-fn formed(mut world: World, nodes: usize) -> World {
+pub(crate) fn formed(mut world: World, nodes: usize) -> World {
     (0..nodes).for_each(|_| {
         world.add();
     });

@@ -3,6 +3,7 @@
 mod chaos;
 mod cluster_membership;
 mod cluster_mutants;
+mod cluster_recovery;
 mod cluster_sim;
 mod coherence_costs;
 mod coherence_model;

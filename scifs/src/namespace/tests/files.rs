@@ -207,3 +207,19 @@ fn full_snapshot_budget_rejects_additions_until_a_file_is_deleted() {
     log.namespace.set_members([].into());
     log.attr(&create);
 }
+
+#[test]
+fn recovery_does_not_reuse_the_identifiers_of_lost_commands() {
+    let truncate = |log: &mut Log, inode| {
+        log.namespace.discard_past_eof(inode).unwrap();
+        log.namespace.file_mut(inode).unwrap().layout.generation(0)
+    };
+    let mut log = Log::new();
+    let shared = log.file("shared");
+    let lagging = log.namespace.clone();
+    let (lost_inode, lost_generation) = (log.file("lost"), truncate(&mut log, shared));
+    log.namespace = lagging;
+    log.namespace.skip_identifiers();
+    assert!(log.file("new") > lost_inode);
+    assert!(truncate(&mut log, shared) > lost_generation);
+}

@@ -6,18 +6,18 @@ mod ticker;
 use std::sync::Arc;
 
 use self::ticker::Ticker;
-use super::api::{Config, Effect, Input, Standing, Termination};
+use super::api::{Config, Effect, Input, RecoveryState, Standing, Termination};
 use super::context::Context;
 use super::lease::{
     Announcements, FailureDetector, GrantHandler, LeaderLease, MemberLease, ReadLease, ReadLeaseTable,
     VotePromise,
 };
-use super::membership::{self, Dialer, Lifecycle, ReconcileHandler, ReconcileSchedule, Transition};
-use super::message::{ClusterMessage, Payload};
+use super::membership::{self, Dialer, Lifecycle, ReconcileHandler, ReconcileSchedule, Recovery, Transition};
+use super::message::{ClusterMessage, Payload, RecoveryMessage, RecoveryPlan};
 use super::raft::{FatalError, RaftNode};
 use super::replication::{self, Origin, Proposals, Replica};
-use super::state::{Command, StateMachine, View};
-use super::status::{LeaderMonitor, Quorum, Status};
+use super::state::{Cause, Command, Entry, StateMachine, View};
+use super::status::{self, LeaderMonitor, Quorum, Status};
 use crate::{Nanos, NodeId};
 
 /// One node's membership. The [module documentation](super) explains how to drive it.
@@ -27,6 +27,7 @@ pub struct Cluster<M> {
     ticker: Ticker,
     lifecycle: Lifecycle,
     dialer: Dialer,
+    recovery: Recovery,
 
     /// Present from admission until the membership ends.
     raft: Option<RaftNode>,
@@ -55,6 +56,7 @@ impl<M: StateMachine> Cluster<M> {
             ticker: Ticker::default(),
             lifecycle: Lifecycle::new(),
             dialer: Dialer::default(),
+            recovery: Recovery::default(),
             raft: None,
             replica: Replica::new(machine),
             proposals: Proposals::default(),
@@ -105,6 +107,7 @@ impl<M: StateMachine> Cluster<M> {
             Input::Message { from, message } => return self.on_message(from, message),
             Input::Up { peer } => {
                 cx.on_connected(peer);
+                self.recovery.announce(cx, peer);
                 lease.on_connected(cx.now());
                 if let Some(joiner) = lifecycle.joiner() {
                     joiner.send_request(cx, peer);
@@ -146,6 +149,7 @@ impl<M: StateMachine> Cluster<M> {
             Input::Leave { handed_over_at } => {
                 return Ok(lifecycle.leave(cx, replica.view(), lease, proposals, handed_over_at));
             }
+            Input::Recover { cluster } => self.recovery.start(cx.now(), cluster),
             Input::Abandon { why } => return Ok(lifecycle.abandon(&why)),
         }
         Ok(None)
@@ -169,7 +173,8 @@ impl<M: StateMachine> Cluster<M> {
         self.proposals.retry_message_loss(cx, view);
         self.lease.set_unreachable(cx.now(), self.dialer.unreachable(cx, view));
         self.dialer.tick(cx, raft, view, &self.lease);
-        Ok(self.lifecycle.tick(cx, &mut self.dialer, &self.lease))
+        let next = self.lifecycle.tick(cx, &mut self.dialer, &self.lease);
+        Ok(next.or_else(|| self.recovery.tick(cx, raft?, view, &self.lease)))
     }
 
     /// Handles join and expulsion messages, and filters out those from other clusters and removed members.
@@ -188,7 +193,16 @@ impl<M: StateMachine> Cluster<M> {
                 let joiner = self.lifecycle.joiner();
                 return Ok(joiner.and_then(|joiner| joiner.on_reply(cx, from, cluster, reply)));
             }
-            _ if raft.is_none() || cluster != state.view().cluster => {}
+            _ if raft.is_none() => {}
+            Payload::Renew(_) if cluster != cx.cluster() => self.recovery.announce(cx, from),
+            _ if cluster != cx.cluster() => {}
+            // A recovery also fences an old cluster that has since removed the survivors.
+            Payload::Recovery(message)
+                if matches!(message, RecoveryMessage::Recovered(_)) || !state.was_removed(from) =>
+            {
+                let Some(raft) = raft else { return Ok(None) };
+                return Ok(self.recovery.on_message(cx, raft, state.view(), &self.lease, from, message));
+            }
             Payload::Expelled { epoch } if epoch < state.view().epoch => {}
             // Peers send this only after applying the removal, so any sender can be trusted.
             Payload::Expelled { epoch } => {
@@ -247,7 +261,7 @@ impl<M: StateMachine> Cluster<M> {
             }
             Payload::ReadLeaseRevoke => self.read_lease.on_revoke(cx, from),
             Payload::ReadLeaseRevokeAck => readers.on_revoke_ack(from),
-            Payload::Join(_) | Payload::JoinReply(_) | Payload::Expelled { .. } => {}
+            Payload::Join(_) | Payload::JoinReply(_) | Payload::Expelled { .. } | Payload::Recovery(_) => {}
         }
         Ok(())
     }
@@ -264,10 +278,30 @@ impl<M: StateMachine> Cluster<M> {
                 self.dialer.set_contacts(contacts);
                 self.on_admitted(cluster, number);
             }
+            Some(Transition::Recover(plan)) => self.lead_recovery(&plan)?,
             Some(Transition::End(end)) => self.end(end),
             None => {}
         }
         Ok(())
+    }
+
+    /// Removes the missing members and takes over as the only voter. Every step is an ordinary log entry, so
+    /// the other survivors just follow the log.
+    fn lead_recovery(&mut self, plan: &RecoveryPlan) -> Result<(), FatalError> {
+        self.raft.as_mut().map_or(Ok(()), RaftNode::force_new_term)?;
+        self.advance()?;
+        let Some(raft) = &mut self.raft else { return Ok(()) };
+        let (proposer, view) = (self.cx.id(), self.replica.view());
+        self.recovery.adopt(&mut self.cx, view, plan.clone());
+        raft.force_sole_voter(proposer)?;
+        let missing = view.members().filter(|member| !plan.includes(member.id));
+        let removals = missing.map(|member| Command::Remove { id: member.id, cause: Cause::Dead });
+        for command in std::iter::once(Command::Recover { cluster: plan.cluster }).chain(removals) {
+            let entry = Entry { proposer, sequence: 0, low_watermark: 0, command };
+            raft.force_command(entry.encode().map_err(|error| FatalError(error.to_string()))?)?;
+        }
+        self.advance()?;
+        self.raft.as_mut().map_or(Ok(()), RaftNode::campaign)
     }
 
     fn on_admitted(&mut self, cluster: u64, number: u32) {
@@ -366,6 +400,16 @@ impl<M: StateMachine> Cluster<M> {
         self.lifecycle.standing(now, &self.lease)
     }
 
+    pub fn recovery(&self) -> RecoveryState {
+        if self.lifecycle.has_ended() { RecoveryState::Idle } else { self.recovery.state().clone() }
+    }
+
+    /// Returns the addresses through which the next incarnation can rejoin.
+    pub fn rejoin_addresses(&self) -> Vec<String> {
+        let peers = self.view().members().filter(|member| member.id != self.cx.id());
+        self.recovery.successors().chain(peers.map(|member| &member.address)).cloned().collect()
+    }
+
     /// Returns the latest applied view.
     pub fn view(&self) -> &Arc<View> {
         self.replica.view()
@@ -426,6 +470,7 @@ impl<M: StateMachine> Cluster<M> {
             voters_outgoing: raft.into_iter().flat_map(RaftNode::outgoing_voters).collect(),
             voters_changing: raft.is_some_and(|raft| raft.is_leader() && changing(raft)),
             voters_settled: raft.is_some_and(|raft| !changing(raft) && raft.voters().count() == target),
+            failures_tolerated: raft.map_or(0, |raft| status::failures_tolerated(&self.cx, raft)),
             lease_left: self.lease.until().since(now),
             quorum: self.monitor.quorum(now, &self.cx, raft, view),
             announcements: view.members().filter_map(|member| self.announcements.get(member.id)).collect(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::dialer::Dialer;
 use crate::cluster::api::{JoinError, Termination};
 use crate::cluster::context::Context;
-use crate::cluster::message::{Contact, JoinReply, JoinRequest, Payload, RetryReason};
+use crate::cluster::message::{Contact, JoinReply, JoinRequest, Payload, RecoveryPlan, RetryReason};
 use crate::cluster::raft::RaftNode;
 use crate::cluster::replication::{Origin, Proposals};
 use crate::cluster::state::{Command, Rejection, State};
@@ -25,6 +25,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum Transition {
     Bootstrap { cluster: u64 },
     Join { cluster: u64, number: u32, contacts: Vec<Contact> },
+    Recover(RecoveryPlan),
     End(Termination),
 }
 

@@ -4,8 +4,10 @@ mod dialer;
 mod join;
 mod lifecycle;
 mod reconcile;
+mod recovery;
 
 pub(super) use self::dialer::Dialer;
 pub(super) use self::join::{Transition, on_join_request};
 pub(super) use self::lifecycle::Lifecycle;
 pub(super) use self::reconcile::{ReconcileHandler, ReconcileSchedule, voter_count};
+pub(super) use self::recovery::Recovery;

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::codec::BoundedBytes;
-use super::raft::{Outgoing, RaftNode};
+use super::raft::{LogPosition, Outgoing, RaftNode};
 use super::state::{ENTRY_BYTES_MAX, Member, Rejection, View};
 use crate::limits::{
-    ADDRESS_BYTES_MAX, ANNOUNCEMENTS_PER_REPLY_MAX, NODE_NAME_BYTES_MAX, SNAPSHOT_PART_BYTES_MAX,
-    UNREACHABLE_REPORTED_MAX, VOTERS_MAX,
+    ADDRESS_BYTES_MAX, ANNOUNCEMENTS_PER_REPLY_MAX, MEMBERS_MAX, NODE_NAME_BYTES_MAX,
+    SNAPSHOT_PART_BYTES_MAX, UNREACHABLE_REPORTED_MAX, VOTERS_MAX,
 };
 use crate::rpc::codec::{Bounded, DecodeError, Message, Reader, Writer};
 use crate::{Epoch, Nanos, NodeId};
@@ -97,6 +97,39 @@ pub(super) enum Payload {
     },
     ReadLeaseRevoke,
     ReadLeaseRevokeAck,
+    Recovery(RecoveryMessage),
+}
+
+/// The messages of a forced recovery. All carry the ID of the cluster that is being replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum RecoveryMessage {
+    Probe,
+    ProbeReply {
+        position: LogPosition,
+        has_lease: bool,
+        #[serde(with = "Bounded::<ADDRESS_BYTES_MAX>")]
+        address: String,
+    },
+    /// Tells the survivor with the most advanced log to carry out the plan.
+    Lead(RecoveryPlan),
+    /// The plan was carried out. Survivors follow it, and all other members stop.
+    Recovered(RecoveryPlan),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RecoveryPlan {
+    /// The new cluster ID.
+    pub(super) cluster: u64,
+    /// The end of the log that the new cluster continues.
+    pub(super) position: LogPosition,
+    #[serde(with = "Bounded::<MEMBERS_MAX>")]
+    pub(super) survivors: Vec<Contact>,
+}
+
+impl RecoveryPlan {
+    pub(super) fn includes(&self, id: NodeId) -> bool {
+        self.survivors.iter().any(|survivor| survivor.id == id)
+    }
 }
 
 impl From<Outgoing> for Payload {

@@ -47,6 +47,9 @@ fn examples() -> Vec<(Payload, &'static [u8])> {
     let announcements = vec![Announcement { member: id(5), free: 6, load: 7 }];
     let contact = Contact { id: id(5), address: "h".into() };
     let accepted = JoinReply::Accepted { number: 2, contacts: vec![contact.clone()] };
+    let position = LogPosition { term: 3, index: 4 };
+    let plan = RecoveryPlan { cluster: 2, position, survivors: vec![contact.clone()] };
+    let probe_reply = RecoveryMessage::ProbeReply { position, has_lease: true, address: "h".into() };
     let renew = RenewRequest { sent_at, free: 6, load: 7, cursor, unreachable: vec![id(8)] };
     vec![
         (join("a", "h"), &[0, 1, b'a', 1, b'h', 4, 0xac, 2]),
@@ -69,6 +72,10 @@ fn examples() -> Vec<(Payload, &'static [u8])> {
         (Payload::ReadLeaseGrant { sent_at, index: 6, duration_ns: 7 }, &[13, 5, 6, 7]),
         (Payload::ReadLeaseRevoke, &[14]),
         (Payload::ReadLeaseRevokeAck, &[15]),
+        (Payload::Recovery(RecoveryMessage::Probe), &[16, 0]),
+        (Payload::Recovery(probe_reply), &[16, 1, 3, 4, 1, 1, b'h']),
+        (Payload::Recovery(RecoveryMessage::Lead(plan.clone())), &[16, 2, 2, 3, 4, 1, 5, 1, b'h']),
+        (Payload::Recovery(RecoveryMessage::Recovered(plan)), &[16, 3, 2, 3, 4, 1, 5, 1, b'h']),
     ]
 }
 
@@ -126,6 +133,7 @@ fn log_entries_match_their_golden_bytes() {
         (Command::Remove { id: id(5), cause: Cause::Left }, &[2, 5, 1]),
         (Command::Machine(vec![5]), &[3, 1, 5]),
         (Command::MessageLoss { departures_seen: 5 }, &[4, 5]),
+        (Command::Recover { cluster: 6 }, &[5, 6]),
     ] {
         let entry = Entry { proposer: id(1), sequence: 3, low_watermark: 2, command };
         let bytes = entry.encode().unwrap();

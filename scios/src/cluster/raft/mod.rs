@@ -8,6 +8,6 @@ mod validate;
 pub(super) mod wire;
 
 pub(super) use self::conf_change::Change;
-pub(super) use self::node::{Committed, FatalError, RaftNode};
+pub(super) use self::node::{Committed, FatalError, LogPosition, RaftNode};
 pub(super) use self::snapshot::{Outgoing, SnapshotReceiver, SnapshotSender};
 pub(super) use self::validate::TRANSFER;

@@ -8,8 +8,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use raft::eraftpb::{ConfState, EntryType, Message, MessageType, Snapshot};
+use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 use raft::{Config, ProgressState, RawNode, StateRole};
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::conf_change::{self, Change};
@@ -21,6 +22,16 @@ use crate::limits::{
     APPEND_BYTES_MAX, APPENDS_IN_FLIGHT_MAX, LOG_ENTRIES_KEPT, LOG_ENTRIES_MAX,
     LOG_SNAPSHOT_RETENTION_FACTOR, LOG_STATE_BYTES_PER_ENTRY, UNCOMMITTED_BYTES_MAX,
 };
+
+/// A forced recovery skips this many terms, to outrank every election that a survivor may have seen.
+const RECOVERY_TERM_GAP: u64 = 1 << 20;
+
+/// The last entry of a log. A greater position is more up to date, as in Raft's elections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LogPosition {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
 
 /// An unrecoverable Raft failure. It ends the node's membership.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -53,7 +64,7 @@ impl RaftNode {
         snapshot.mut_metadata().term = 1;
         snapshot.mut_metadata().mut_conf_state().voters = vec![me.get()];
         let mut consensus = Self::new(me, seed, Log::from_snapshot(snapshot), 1)?;
-        catch_panic(|| consensus.node.campaign()).and_then(|r| r.map_err(fatal))?;
+        consensus.campaign()?;
         Ok(consensus)
     }
 
@@ -191,6 +202,49 @@ impl RaftNode {
         let change = conf_change::to_raft(changes, self.conf());
         let context = conf_change::encode(changes).map_err(fatal)?;
         catch_panic(|| self.node.propose_conf_change(context, change)).map(|r| r.is_ok())
+    }
+
+    pub(crate) fn position(&self) -> LogPosition {
+        let log = &self.node.raft.raft_log;
+        LogPosition { term: log.last_term(), index: log.last_index() }
+    }
+
+    pub(crate) fn campaign(&mut self) -> Result<(), FatalError> {
+        catch_panic(|| self.node.campaign())?.map_err(fatal)
+    }
+
+    /// Starts a forced recovery: enters a new term and commits the whole local log, any entry of which the old
+    /// leader may have committed.
+    pub(crate) fn force_new_term(&mut self) -> Result<(), FatalError> {
+        let term = self.term() + RECOVERY_TERM_GAP;
+        catch_panic(|| self.node.raft.become_follower(term, raft::INVALID_ID))?;
+        self.force_command(Vec::new())
+    }
+
+    /// Commits an entry without a quorum.
+    pub(crate) fn force_command(&mut self, data: Vec<u8>) -> Result<(), FatalError> {
+        self.force(Entry { data: data.into(), ..Entry::default() })
+    }
+
+    /// Commits, without a quorum, the changes that make `me` the only voter. The log must be fully applied.
+    pub(crate) fn force_sole_voter(&mut self, me: NodeId) -> Result<(), FatalError> {
+        let demoted = self.voters().filter(|id| *id != me).map(Change::AddLearner);
+        let enter_joint = std::iter::once(Change::AddVoter(me)).chain(demoted).collect();
+        let leave_joint = Vec::new;
+        for changes in self.is_joint().then(leave_joint).into_iter().chain([enter_joint, leave_joint()]) {
+            let context = conf_change::encode(&changes).map_err(fatal)?.into();
+            self.force(Entry { entry_type: EntryType::EntryConfChangeV2, context, ..Entry::default() })?;
+        }
+        Ok(())
+    }
+
+    fn force(&mut self, entry: Entry) -> Result<(), FatalError> {
+        let (term, index) = (self.term(), self.position().index + 1);
+        let log = &mut self.node.raft.raft_log;
+        catch_panic(|| {
+            log.append(&[Entry { term, index, ..entry }]);
+            log.commit_to(index);
+        })
     }
 
     /// Starts a leadership transfer.

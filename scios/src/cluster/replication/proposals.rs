@@ -219,7 +219,9 @@ pub(crate) fn append_forwarded(
         return Ok(());
     }
     let authorized = Entry::decode(&bytes).is_ok_and(|entry| {
-        entry.proposer == from && entry.sequence > 0 && !matches!(entry.command, Command::Remove { .. })
+        entry.proposer == from
+            && entry.sequence > 0
+            && !matches!(entry.command, Command::Remove { .. } | Command::Recover { .. })
     });
     if !authorized || !view.contains(from) {
         tracing::debug!(peer = %from, "dropped a malformed or unauthorized proposal");

@@ -86,7 +86,9 @@ impl<M: StateMachine> Replica<M> {
         if message.get_msg_type() == MessageType::MsgSnapshot {
             self.receiver.complete(from, &mut message);
             let decoded = State::decode(&message.get_snapshot().data);
-            if !decoded.is_ok_and(|(state, _)| state.view().cluster == self.view().cluster) {
+            // The two differ while this node catches up with a forced recovery.
+            let clusters = [self.view().cluster, cx.cluster()];
+            if !decoded.is_ok_and(|(state, _)| clusters.contains(&state.view().cluster)) {
                 tracing::warn!(peer = %from, "dropped an invalid snapshot");
                 return Ok(());
             }

@@ -52,6 +52,8 @@ pub(crate) enum Command {
     /// Records that messages between live members were lost. Increments `View::departures` if it still equals
     /// `departures_seen`.
     MessageLoss { departures_seen: u64 },
+    /// Gives the cluster a new ID in a forced recovery. Only the leader of the recovery appends this.
+    Recover { cluster: u64 },
 }
 
 /// Why a member is removed.

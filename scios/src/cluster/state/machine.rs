@@ -13,6 +13,10 @@ pub trait StateMachine: Any + Send {
     /// Handles a view change. Called at the same log position on every replica.
     fn members_changed(&mut self, _index: u64, _view: &View) {}
 
+    /// Handles a forced recovery. The last commands of the old cluster may be lost, although survivors have
+    /// seen identifiers that they allocated.
+    fn recovered(&mut self) {}
+
     /// Serializes the whole state.
     fn snapshot(&self) -> Vec<u8>;
 
@@ -26,6 +30,9 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
     }
     fn members_changed(&mut self, index: u64, view: &View) {
         (**self).members_changed(index, view);
+    }
+    fn recovered(&mut self) {
+        (**self).recovered();
     }
     fn snapshot(&self) -> Vec<u8> {
         (**self).snapshot()

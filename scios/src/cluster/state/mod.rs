@@ -147,6 +147,11 @@ impl State {
                 self.forget(id);
                 Outcome::Changed
             }
+            Command::Recover { cluster } => {
+                Arc::make_mut(&mut self.view).cluster = cluster;
+                machine.recovered();
+                Outcome::Changed
+            }
             Command::MessageLoss { departures_seen } => {
                 if departures_seen != self.view.departures {
                     return Outcome::Changed;

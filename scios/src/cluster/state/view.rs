@@ -34,7 +34,7 @@ pub struct Member {
 /// The members of one epoch. All nodes agree on the view of a given epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// The cluster ID, chosen at random by the first node.
+    /// The cluster ID, chosen at random by the first node. A forced recovery replaces it.
     pub cluster: u64,
     pub epoch: Epoch,
     /// Counts events that may have lost messages between members: removals and reported message losses. A

@@ -1,0 +1,83 @@
+//! Tests of `scifs recover` and of the default failure timeout.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::support::{Sandbox, signal, wait_for};
+
+/// Mounts nodes named n0, n1 and so on, and returns their mountpoints.
+fn cluster(sandbox: &Sandbox, nodes: usize) -> Vec<String> {
+    let options = "failure_timeout_ms=3000,voters=5";
+    let mut mounts = vec![sandbox.mount("n0", options)];
+    let options = format!("{options},join={}", sandbox.address("n0"));
+    mounts.extend((1..nodes).map(|node| sandbox.mount(&format!("n{node}"), &options)));
+    let settled = |mount: &String| sandbox.status(mount)["failures_tolerated"] == (nodes - 1) / 2;
+    wait_for("the voters", || mounts.iter().all(settled).then_some(()));
+    mounts
+}
+
+fn assert_refused(sandbox: &Sandbox, arguments: &[&str], reason: &str) {
+    let output = sandbox.scifs(arguments);
+    assert_eq!(output.status.code(), Some(32), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+}
+
+#[test]
+fn survivor_of_two_keeps_its_open_files_and_fences_the_founder() {
+    let sandbox = Sandbox::new("recover-two");
+    let mounts = cluster(&sandbox, 2);
+    let (survivor, data) = (mounts[1].as_str(), vec![7; 100_000]);
+    fs::write(format!("{survivor}/file"), &data).unwrap();
+    fs::write(format!("{}/lost", mounts[0]), "lost").unwrap();
+    let file = File::open(format!("{survivor}/file")).unwrap();
+    assert!(sandbox.ok(&["status", survivor]).contains("tolerates 0 failures"));
+    assert_refused(&sandbox, &["recover", survivor, "--force"], "has a quorum");
+
+    let founder = sandbox.pid("n0").unwrap();
+    signal(founder, Signal::STOP);
+    assert_refused(&sandbox, &["recover", survivor], "would keep n1 and remove n0");
+    assert!(sandbox.ok(&["status", survivor]).contains("scifs recover"));
+    assert!(sandbox.ok(&["recover", survivor, "--force"]).contains("with n1; removed n0"));
+    let mut read = vec![0; data.len()];
+    file.read_exact_at(&mut read, 0).unwrap();
+    assert!(read == data);
+    assert_eq!(fs::read(format!("{survivor}/lost")).unwrap_err().raw_os_error(), Some(5));
+    fs::write(format!("{survivor}/file"), "new").unwrap();
+
+    signal(founder, Signal::CONT);
+    let recovered = sandbox.status(survivor)["cluster"].clone();
+    wait_for("the founder to rejoin", || (sandbox.status("n0")["cluster"] == recovered).then_some(()));
+    assert_eq!(fs::read(format!("{}/file", mounts[0])).unwrap(), b"new");
+}
+
+#[test]
+fn two_survivors_of_five_keep_their_pages() {
+    let sandbox = Sandbox::new("recover-five");
+    let mounts = cluster(&sandbox, 5);
+    for (node, mount) in mounts.iter().enumerate() {
+        fs::write(format!("{mount}/{node}"), vec![node as u8; 100_000]).unwrap();
+    }
+    for pid in ["n0", "n1", "n2"].map(|name| sandbox.pid(name).unwrap()) {
+        signal(pid, Signal::KILL);
+    }
+    assert!(sandbox.ok(&["recover", &mounts[3], "--force"]).contains("with n3, n4; removed n0, n1, n2"));
+    for (reader, writer) in [(3, 4), (4, 3)] {
+        assert!(fs::read(format!("{}/{writer}", mounts[reader])).unwrap() == vec![writer; 100_000]);
+    }
+}
+
+#[test]
+fn three_second_pause_does_not_expel_a_node_by_default() {
+    let sandbox = Sandbox::new("pause");
+    let dir = sandbox.mkdir("cluster");
+    sandbox.ok(&["dev", "up", "--nodes", "2", &dir, "-o", "memory=64M"]);
+    let (founder, paused) = (format!("{dir}/n1"), sandbox.status(&format!("{dir}/n2")));
+    let pid = paused["pid"].as_u64().unwrap() as u32;
+    signal(pid, Signal::STOP);
+    std::thread::sleep(Duration::from_secs(3));
+    signal(pid, Signal::CONT);
+    assert_eq!(sandbox.status(&founder)["members"][1]["id"], paused["id"]);
+}

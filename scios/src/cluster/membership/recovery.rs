@@ -1,0 +1,206 @@
+//! Forced recovery from a lost quorum. See "Forced recovery" in `LEASES.md`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::join::Transition;
+use crate::cluster::api::{Effect, RecoveryState, Termination};
+use crate::cluster::context::Context;
+use crate::cluster::lease::MemberLease;
+use crate::cluster::message::{Contact, Payload, RecoveryMessage, RecoveryPlan};
+use crate::cluster::raft::{LogPosition, RaftNode};
+use crate::cluster::state::View;
+use crate::limits::{DIALS_PER_TICK_MAX, MEMBERS_MAX, RECOVERIES_REMEMBERED_MAX};
+use crate::{Nanos, NodeId};
+
+/// The minimum time that survivors get to connect and answer.
+const SEARCH_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// The initiator's search for survivors.
+#[derive(Debug)]
+struct Search {
+    /// The ID of the recovered cluster, or `None` for a dry run.
+    cluster: Option<u64>,
+    started_at: Nanos,
+    /// When a survivor was last known to hold a lease, or else `started_at`.
+    lease_seen_at: Nanos,
+    /// The time and content of each survivor's latest reply.
+    replies: BTreeMap<NodeId, (Nanos, LogPosition, String)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Recovery {
+    search: Option<Search>,
+    state: RecoveryState,
+    next_round: Nanos,
+    /// The recoveries that this node survived, each with the cluster ID that it replaced.
+    history: VecDeque<(u64, RecoveryPlan)>,
+    /// The addresses of excluded members, which may still be running the old cluster.
+    excluded: VecDeque<String>,
+    /// The survivors of the recovery that excluded this node.
+    successors: Vec<Contact>,
+}
+
+impl Recovery {
+    pub(crate) fn state(&self) -> &RecoveryState {
+        &self.state
+    }
+
+    pub(crate) fn successors(&self) -> impl Iterator<Item = &String> {
+        self.successors.iter().map(|contact| &contact.address)
+    }
+
+    pub(crate) fn start(&mut self, now: Nanos, cluster: Option<u64>) {
+        // A dry run must not cancel a recovery in progress.
+        let cluster = cluster.or(self.search.as_ref().and_then(|search| search.cluster));
+        self.search = Some(Search { cluster, started_at: now, lease_seen_at: now, replies: BTreeMap::new() });
+        (self.state, self.next_round) = (RecoveryState::Searching, now);
+    }
+
+    pub(crate) fn tick(
+        &mut self,
+        cx: &mut Context,
+        raft: &RaftNode,
+        view: &View,
+        lease: &MemberLease,
+    ) -> Option<Transition> {
+        if cx.now() >= self.next_round {
+            self.next_round = cx.now() + cx.timing().renew;
+            self.dial_excluded(cx, view);
+            if self.search.is_some() {
+                broadcast(cx, &RecoveryMessage::Probe);
+            }
+        }
+        self.search.as_ref()?;
+        let own_reply = reply(cx, raft, lease);
+        self.on_message(cx, raft, view, lease, cx.id(), own_reply);
+        let (leader, plan) = self.finish_search(cx, raft, view)?;
+        if leader == cx.id() {
+            return Some(Transition::Recover(plan));
+        }
+        cx.send(leader, Payload::Recovery(RecoveryMessage::Lead(plan)));
+        None
+    }
+
+    /// Ends the search once its outcome is known. Returns the plan to carry out, if any, and its leader.
+    fn finish_search(
+        &mut self,
+        cx: &Context,
+        raft: &RaftNode,
+        view: &View,
+    ) -> Option<(NodeId, RecoveryPlan)> {
+        let (now, failure) = (cx.now(), cx.timing().failure);
+        let search_time = SEARCH_TIME_MIN.max(failure / 4);
+        let search = self.search.as_mut()?;
+        search.replies.retain(|_, (at, ..)| now.since(*at) <= search_time);
+        let lease_was_renewed = search.lease_seen_at > search.started_at + failure;
+        if lease_was_renewed || raft.is_quorum(search.replies.keys().copied()) {
+            (self.search, self.state) = (None, RecoveryState::HasQuorum);
+            return None;
+        }
+        let Search { cluster, replies, .. } =
+            self.search.take_if(|search| now >= search.lease_seen_at + search_time)?;
+        let names = |survived| {
+            view.members()
+                .filter(|m| replies.contains_key(&m.id) == survived)
+                .map(|m| m.name.clone())
+                .collect()
+        };
+        self.state = RecoveryState::Planned { survivors: names(true), missing: names(false) };
+        let (position, leader) = replies.iter().map(|(id, (_, position, _))| (*position, *id)).max()?;
+        let survivors = replies.into_iter().map(|(id, (.., address))| Contact { id, address }).collect();
+        Some((leader, RecoveryPlan { cluster: cluster?, position, survivors }))
+    }
+
+    pub(crate) fn on_message(
+        &mut self,
+        cx: &mut Context,
+        raft: &RaftNode,
+        view: &View,
+        lease: &MemberLease,
+        from: NodeId,
+        message: RecoveryMessage,
+    ) -> Option<Transition> {
+        match message {
+            RecoveryMessage::Probe if view.contains(cx.id()) => {
+                cx.send(from, Payload::Recovery(reply(cx, raft, lease)));
+            }
+            RecoveryMessage::ProbeReply { position, has_lease, address } => {
+                let search = self.search.as_mut().filter(|search| search.replies.len() < MEMBERS_MAX)?;
+                search.replies.insert(from, (cx.now(), position, address));
+                if has_lease {
+                    search.lease_seen_at = cx.now();
+                }
+            }
+            // A lease or a changed log means that the old cluster has come back since the probe.
+            RecoveryMessage::Lead(plan) if plan.position == raft.position() && !lease.is_valid(cx.now()) => {
+                return Some(Transition::Recover(plan));
+            }
+            RecoveryMessage::Recovered(plan)
+                if plan.includes(cx.id()) && raft.position() <= plan.position =>
+            {
+                self.adopt(cx, view, plan);
+            }
+            RecoveryMessage::Recovered(plan) => {
+                self.successors.clone_from(&plan.survivors);
+                // The old cluster may have gained members that the survivors do not know.
+                broadcast(cx, &RecoveryMessage::Recovered(plan));
+                let why = format!(
+                    "{from} reports that scifs recover re-formed the cluster without this node; it must discard \
+                     its data and rejoin as a new node"
+                );
+                return Some(Transition::End(Termination::Expelled { why }));
+            }
+            RecoveryMessage::Probe | RecoveryMessage::Lead(_) => {}
+        }
+        None
+    }
+
+    /// Announces the recovery and switches to its cluster ID, which shuts out the old cluster's messages.
+    pub(crate) fn adopt(&mut self, cx: &mut Context, view: &View, plan: RecoveryPlan) {
+        let (survivors, missing): (Vec<_>, Vec<_>) = view.members().partition(|m| plan.includes(m.id));
+        self.excluded.extend(missing.iter().map(|member| member.address.clone()));
+        self.excluded.truncate(MEMBERS_MAX);
+        let [survivors, missing]: [Vec<_>; 2] =
+            [survivors, missing].map(|members| members.iter().map(|m| m.name.clone()).collect());
+        tracing::warn!("scifs recover is re-forming the cluster without {}", missing.join(", "));
+        (self.search, self.state) = (None, RecoveryState::Planned { survivors, missing });
+        broadcast(cx, &RecoveryMessage::Recovered(plan.clone()));
+        let replaced = cx.cluster();
+        cx.set_cluster(plan.cluster);
+        if self.history.len() == RECOVERIES_REMEMBERED_MAX {
+            self.history.pop_front();
+        }
+        self.history.push_back((replaced, plan));
+    }
+
+    /// Announces past recoveries to a peer, which ignores them unless it belongs to a replaced cluster.
+    pub(crate) fn announce(&self, cx: &mut Context, to: NodeId) {
+        for (replaced, plan) in &self.history {
+            cx.send_as(*replaced, to, Payload::Recovery(RecoveryMessage::Recovered(plan.clone())));
+        }
+    }
+
+    /// Dials excluded members until they rejoin. They may have expelled the survivors and stopped dialing.
+    fn dial_excluded(&mut self, cx: &mut Context, view: &View) {
+        let rejoined =
+            |address: &String| view.members().any(|m| m.address == *address && cx.is_connected(m.id));
+        if view.cluster == cx.cluster() {
+            self.excluded.retain(|address| !rejoined(address));
+        }
+        let count = self.excluded.len().min(DIALS_PER_TICK_MAX);
+        self.excluded.iter().take(count).cloned().for_each(|address| cx.emit(Effect::Connect { address }));
+        self.excluded.rotate_left(count);
+    }
+}
+
+fn reply(cx: &Context, raft: &RaftNode, lease: &MemberLease) -> RecoveryMessage {
+    let address = cx.config().address.clone();
+    RecoveryMessage::ProbeReply { position: raft.position(), has_lease: lease.is_valid(cx.now()), address }
+}
+
+fn broadcast(cx: &mut Context, message: &RecoveryMessage) {
+    for peer in cx.connected().clone() {
+        cx.send(peer, Payload::Recovery(message.clone()));
+    }
+}
