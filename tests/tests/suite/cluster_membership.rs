@@ -123,6 +123,7 @@ fn cluster_without_resets(nodes: usize) -> World {
 #[test]
 fn learners_that_just_crashed_are_not_promoted() {
     let mut world = cluster_without_resets(2);
+    world.run(Duration::from_millis(100), |_| false).unwrap();
     world.crash(world.nodes[1].id);
     let third = world.add();
     assert!(world.run(LONG, |w| w.node(third).has_lease()).unwrap());

@@ -18,6 +18,8 @@ const LEARNER_CHANGES_MAX: usize = 64;
 pub(crate) struct ReconcileSchedule {
     requested: bool,
     next_transfer: Nanos,
+    /// When a leadership transfer counts as failed.
+    transfer_deadline: Nanos,
     /// The intended voters, and when they were asked to show that they are alive.
     probe: Option<(Vec<NodeId>, Nanos)>,
 }
@@ -45,6 +47,10 @@ pub(crate) struct ReconcileHandler<'a> {
 impl ReconcileHandler<'_> {
     /// Runs one reconciliation step if one was requested.
     pub(crate) fn run(mut self) -> Result<(), FatalError> {
+        // Without its lease, this leader can neither serve nor remove a dead successor. Only a new term helps.
+        if self.leader_lease.is_relinquished() && self.cx.now() >= self.schedule.transfer_deadline {
+            return self.raft.step_down();
+        }
         if self.raft.is_ready_leader() && std::mem::take(&mut self.schedule.requested) {
             self.remove_dead()?;
             self.reconfigure()?;
@@ -145,7 +151,8 @@ impl ReconcileHandler<'_> {
         let staying = || self.view.members().filter(|m| !m.leaving && !is_dead(m.id)).map(|m| m.id);
         let count = voter_count(staying().count(), self.view.voters_max);
         let leader = staying().filter(|&id| id == local && raft.is_voter(id));
-        let followers = staying().filter(|&id| id != local && raft.is_voter(id));
+        let mut followers: Vec<_> = staying().filter(|&id| id != local && raft.is_voter(id)).collect();
+        followers.sort_by_key(|id| !self.is_responsive(*id));
         let learners =
             staying().filter(|&id| !raft.is_voter(id) && self.is_responsive(id) && raft.is_caught_up(id));
         let mut voters: Vec<_> = leader.chain(followers).chain(learners).take(count).collect();
@@ -195,13 +202,16 @@ impl ReconcileHandler<'_> {
             return Ok(());
         }
         let staying = |id| self.view.member(id).is_some_and(|member| !member.leaving);
-        let eligible = |id: &NodeId| staying(*id) && self.cx.is_connected(*id) && self.raft.is_voter(*id);
+        let eligible = |id: &NodeId| staying(*id) && self.is_responsive(*id) && self.raft.is_voter(*id);
         let successor = voters.iter().copied().filter(eligible).max_by_key(|id| self.raft.matched(*id));
         // The successor does not know about this leader's read leases, so they must end first.
         if let Some(successor) = successor
             && self.readers.prepare_append(self.cx, local)
         {
             self.schedule.next_transfer = now + self.cx.timing().renew;
+            if !self.leader_lease.is_relinquished() {
+                self.schedule.transfer_deadline = now + self.cx.timing().promise * 2;
+            }
             self.leader_lease.relinquish();
             self.raft.transfer_leadership(successor)?;
         }

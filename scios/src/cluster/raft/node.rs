@@ -247,6 +247,11 @@ impl RaftNode {
         })
     }
 
+    pub(crate) fn step_down(&mut self) -> Result<(), FatalError> {
+        let term = self.term();
+        catch_panic(|| self.node.raft.become_follower(term, raft::INVALID_ID))
+    }
+
     /// Starts a leadership transfer.
     pub(crate) fn transfer_leadership(&mut self, to: NodeId) -> Result<(), FatalError> {
         catch_panic(|| self.node.transfer_leader(to.get()))
@@ -345,8 +350,7 @@ impl RaftNode {
         self.node.mut_store().set_conf(conf);
         // raft-rs does not step down a leader that lost its vote, but later asserts that leaders vote.
         if self.is_leader() && !self.node.raft.promotable() {
-            let term = self.term();
-            self.node.raft.become_follower(term, raft::INVALID_ID);
+            self.step_down()?;
         }
         Ok(())
     }
