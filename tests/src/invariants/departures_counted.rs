@@ -12,7 +12,8 @@ use crate::cluster::World;
 
 #[derive(Debug, Default)]
 pub(super) struct DeparturesCounted {
-    views: BTreeMap<Epoch, Arc<View>>,
+    /// By cluster ID and epoch: a forced recovery discards views that no survivor has seen.
+    views: BTreeMap<(u64, Epoch), Arc<View>>,
 }
 
 impl Invariant for DeparturesCounted {
@@ -22,10 +23,10 @@ impl Invariant for DeparturesCounted {
 
     fn check(&mut self, _world: &World, event: &Event<'_>) -> Result<(), String> {
         let Event::View { view, .. } = event else { return Ok(()) };
-        if self.views.insert(view.epoch, Arc::clone(view)).is_some() {
+        if self.views.insert((view.cluster, view.epoch), Arc::clone(view)).is_some() {
             return Ok(());
         }
-        let view_at = |epoch: u64| self.views.get(&Epoch(epoch));
+        let view_at = |epoch: u64| self.views.get(&(view.cluster, Epoch(epoch)));
         let before = view_at(view.epoch.0 - 1).map_or(Ok(()), |before| check_transition(before, view));
         before.and(view_at(view.epoch.0 + 1).map_or(Ok(()), |after| check_transition(view, after)))
     }

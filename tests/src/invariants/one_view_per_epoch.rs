@@ -11,7 +11,8 @@ use crate::cluster::World;
 
 #[derive(Debug, Default)]
 pub(super) struct OneViewPerEpoch {
-    views: BTreeMap<Epoch, Arc<View>>,
+    /// By cluster ID and epoch: a forced recovery discards views that no survivor has seen.
+    views: BTreeMap<(u64, Epoch), Arc<View>>,
     latest: BTreeMap<NodeId, Epoch>,
 }
 
@@ -22,7 +23,7 @@ impl Invariant for OneViewPerEpoch {
 
     fn check(&mut self, _world: &World, event: &Event<'_>) -> Result<(), String> {
         let Event::View { node, view } = event else { return Ok(()) };
-        let known = self.views.entry(view.epoch).or_insert_with(|| Arc::clone(view));
+        let known = self.views.entry((view.cluster, view.epoch)).or_insert_with(|| Arc::clone(view));
         if *known != **view {
             return Err(format!("epoch {} has two views: {known:?} and, at {node}, {view:?}", view.epoch));
         }

@@ -134,8 +134,9 @@ fn learners_that_just_crashed_are_not_promoted() {
 
 #[test]
 fn leaving_leader_does_not_make_a_crashed_member_the_only_voter() {
-    for crashed in [1, 2] {
+    for (crashed, after_ms) in [(1, 0), (2, 0), (1, 100), (2, 100)] {
         let mut world = cluster_without_resets(3);
+        world.run(Duration::from_millis(after_ms), |_| false).unwrap();
         world.crash(world.nodes[crashed].id);
         world.nodes[0].cluster.leave(None);
         assert!(world.run(LONG, World::is_converged).unwrap(), "{world:?}");
