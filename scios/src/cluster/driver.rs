@@ -209,8 +209,8 @@ impl<M: StateMachine> ClusterNode<M> {
         self.feed(Input::Abandon { why: why.into() });
     }
 
-    /// Starts a forced recovery under the random ID `cluster`, or a dry run. [`Cluster::recovery`] reports the
-    /// progress.
+    /// Starts a forced recovery under the random ID `cluster`, or a dry run. [`Cluster::recovery`] reports
+    /// the progress.
     pub fn recover(&self, cluster: Option<u64>) {
         self.feed(Input::Recover { cluster });
     }

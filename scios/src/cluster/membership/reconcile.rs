@@ -47,7 +47,7 @@ pub(crate) struct ReconcileHandler<'a> {
 impl ReconcileHandler<'_> {
     /// Runs one reconciliation step if one was requested.
     pub(crate) fn run(mut self) -> Result<(), FatalError> {
-        // Without its lease, this leader can neither serve nor remove a dead successor. Only a new term helps.
+        // Without its lease, this leader can neither serve nor remove a dead successor in this term.
         if self.leader_lease.is_relinquished() && self.cx.now() >= self.schedule.transfer_deadline {
             return self.raft.step_down();
         }

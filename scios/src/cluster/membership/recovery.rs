@@ -146,8 +146,8 @@ impl Recovery {
                 // The old cluster may have gained members that the survivors do not know.
                 broadcast(cx, &RecoveryMessage::Recovered(plan));
                 let why = format!(
-                    "{from} reports that scifs recover re-formed the cluster without this node; it must discard \
-                     its data and rejoin as a new node"
+                    "{from} reports that scifs recover re-formed the cluster without this node; it must \
+                     discard its data and rejoin as a new node"
                 );
                 return Some(Transition::End(Termination::Expelled { why }));
             }

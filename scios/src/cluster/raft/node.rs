@@ -213,8 +213,8 @@ impl RaftNode {
         catch_panic(|| self.node.campaign())?.map_err(fatal)
     }
 
-    /// Starts a forced recovery: enters a new term and commits the whole local log, any entry of which the old
-    /// leader may have committed.
+    /// Starts a forced recovery: enters a new term and commits the whole local log, any entry of which the
+    /// old leader may have committed.
     pub(crate) fn force_new_term(&mut self) -> Result<(), FatalError> {
         let term = self.term() + RECOVERY_TERM_GAP;
         catch_panic(|| self.node.raft.become_follower(term, raft::INVALID_ID))?;
