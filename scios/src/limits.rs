@@ -116,6 +116,9 @@ pub const SNAPSHOT_PARTS_IN_FLIGHT_MAX: usize = 8;
 /// Maximum tombstones for removed members. They let any node inform a removed member of its removal.
 pub const REMOVED_REMEMBERED_MAX: usize = 1024;
 
+/// Maximum records of failed members that may still rejoin with their memory.
+pub const ABSENT_MAX: usize = 1024;
+
 /// Maximum memory and load reports of other members in one lease renewal reply.
 pub const ANNOUNCEMENTS_PER_REPLY_MAX: usize = 32;
 

@@ -2,11 +2,23 @@
 
 use std::collections::VecDeque;
 
-use super::ids::MemberNo;
+use super::ids::{Epoch, MemberNo};
 use super::protocol::{GetRequest, Holders};
 
 /// The version of a page that has never had a writer. It reads as zeros even if every copy is dropped.
 pub(super) const NEVER_WRITTEN: u64 = 0;
+
+/// The upper bits of a version hold the epoch of its write grant, so versions keep increasing even if a
+/// failure has erased a page's previous version.
+const VERSION_EPOCH_SHIFT: u32 = 32;
+
+pub(super) fn next_version(version: u64, epoch: Epoch) -> u64 {
+    (epoch.0 << VERSION_EPOCH_SHIFT).max(version.saturating_add(1))
+}
+
+pub(super) fn epoch_of_version(version: u64) -> Epoch {
+    Epoch(version >> VERSION_EPOCH_SHIFT)
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Entry {
@@ -42,10 +54,22 @@ pub(super) struct Transaction {
     pub(super) supplier: Option<MemberNo>,
     /// A lost page is being overwritten. It remains lost unless the transaction completes.
     pub(super) overwrites_lost: bool,
-    /// This is a `Resolve` telling `unblock_from` that its copy from an interrupted transfer is current.
+    /// This is a `Resolve` telling `unblock_from` that its in-transfer or retained copy is current.
     pub(super) restores_copy: bool,
     /// `FlushAcks` has already been emitted for this transaction.
     pub(super) flush_requested: bool,
+}
+
+impl Transaction {
+    pub(super) fn until_unblock_from(unblock_from: MemberNo) -> Self {
+        Self {
+            unblock_from,
+            supplier: None,
+            overwrites_lost: false,
+            restores_copy: false,
+            flush_requested: false,
+        }
+    }
 }
 
 impl Entry {

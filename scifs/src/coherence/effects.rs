@@ -74,7 +74,7 @@ fn extend(run: &mut Message, next: &Message) -> bool {
         && next.run == 1
         && run.epoch == next.epoch
         && run.page.offset_in_extent(u32::from(run.run)) == Some(next.page)
-        && !matches!(next.body, Body::Report(_) | Body::Leave(_))
+        && !matches!(next.body, Body::Report(_) | Body::Leave(_) | Body::PageList(_))
         && run.body == next.body;
     run.run += u16::from(contiguous);
     contiguous

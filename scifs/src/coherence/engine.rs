@@ -14,7 +14,7 @@
 //!
 //! An invalid message from a peer produces `Effect::ProtocolViolation`. It causes no panic or state change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
@@ -30,14 +30,16 @@ use super::input::{Effect, Input, View, Violation};
 use super::leave::LeavePhase;
 use super::limits::FUTURE_MESSAGES_MAX;
 use super::local_page::LocalPage;
-use super::message::{Body, Message};
+use super::message::{Body, Doubt, Message};
 #[cfg(feature = "mutations")]
 use super::mutation::Mutation;
 use super::page_map::PageMap;
 use super::placement::{Placement, Registrars};
 use super::protocol::Protocol;
-use super::recovery::Recovery;
-use super::registry::{Extent, Registration};
+use super::rebuild::Rebuilds;
+use super::recovery::Barrier;
+use super::registry::{Backup, Extent};
+use super::rejoin::Returning;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -58,14 +60,25 @@ pub struct Engine {
     pub(super) registrars: Constant<Registrars>,
     /// Pages that this node holds or has requested.
     pub(super) held: PageMap<LocalPage>,
+    /// The pages in `held` that have transient state. Recovery visits only these.
+    pub(super) active_pages: BTreeSet<PageId>,
     /// Directory entries for the touched pages homed on this node.
     pub(super) directory: PageMap<Entry>,
+    /// The entries in `directory` that have an open transaction or queued requests.
+    pub(super) blocked_entries: BTreeSet<PageId>,
     /// Extents whose home this node knows or is looking up.
     pub(super) extents: BTreeMap<ExtentId, Extent>,
-    /// Extents for which this node is the registrar.
-    pub(super) registered: BTreeMap<ExtentId, Registration>,
-    /// Set from an epoch change until every member has reported.
-    pub(super) recovery: Option<Box<Recovery>>,
+    /// The homes of the extents for which this node is, or was, a witness.
+    pub(super) registered: BTreeMap<ExtentId, MemberNo>,
+    pub(super) backups: BTreeMap<ExtentId, Backup>,
+    /// Set from an epoch change until all members have exchanged their reports.
+    pub(super) barrier: Option<Box<Barrier>>,
+    /// The extents to report in each epoch until a barrier completes.
+    pub(super) unreported: BTreeMap<ExtentId, Option<Doubt>>,
+    pub(super) rebuilds: Rebuilds,
+    /// The extents in which `held` may have retained copies.
+    pub(super) retained_extents: BTreeSet<ExtentId>,
+    pub(super) returning: Returning,
     /// Messages from a future epoch, buffered until its view arrives.
     pub(super) future_messages: Vec<(MemberNo, Message)>,
     /// Set once this member starts a graceful leave.
@@ -97,14 +110,29 @@ impl Engine {
             directory: PageMap::default(),
             extents: BTreeMap::new(),
             registered: BTreeMap::new(),
-            recovery: None,
+            active_pages: BTreeSet::new(),
+            blocked_entries: BTreeSet::new(),
+            backups: BTreeMap::new(),
+            barrier: None,
+            unreported: BTreeMap::new(),
+            rebuilds: Rebuilds::default(),
+            retained_extents: BTreeSet::new(),
+            returning: Returning::default(),
             future_messages: Vec::new(),
             leaving: None,
         };
         let mut effects = Effects::default();
         let mut cx = Context { now: Nanos::ZERO, effects: &mut effects, loopback: SmallVec::new() };
-        engine.report_all(&mut cx);
-        cx.loopback.clear();
+        let joined = engine.view.members.iter().find(|m| m.no == me).map(|m| m.joined).unwrap_or_default();
+        if Epoch(0) < joined && joined < engine.epoch() {
+            // The epoch has changed since the join, so this member already is a registrar.
+            engine.begin_barrier(&mut cx);
+            engine.drain(&mut cx);
+        } else {
+            for peer in engine.view.members.iter().filter(|m| m.no != me) {
+                engine.send_report(&mut cx, peer.no, &[], Body::Report);
+            }
+        }
         (engine, effects)
     }
 
@@ -119,7 +147,7 @@ impl Engine {
             mutation: None,
         };
         let member = |no: &u32| super::Member { no: MemberNo(*no), joined: Epoch(0) };
-        let view = View { epoch: Epoch(1), members: members.iter().map(member).collect(), handed_over: None };
+        let view = View::new(Epoch(1), members.iter().map(member).collect());
         Self::new(MemberNo(0), Arc::new(config), view).0
     }
 
@@ -155,6 +183,8 @@ impl Engine {
                 }
             }
             Input::Close => self.close(&mut cx),
+            Input::ContinueRecovery => self.continue_recovery(&mut cx),
+            Input::Return => self.begin_return(&mut cx),
         }
         self.drain(&mut cx);
     }
@@ -210,6 +240,10 @@ impl Engine {
             Body::GrantAck => self.on_grant_ack(cx, from, page),
             Body::Resolve { keep } => self.on_resolve(cx, from, page, keep),
             Body::Report(report) => self.on_report(cx, from, *report),
+            Body::ReportAck => self.on_report_ack(cx, from),
+            Body::PageQuery => self.on_page_query(cx, from, page.extent()),
+            Body::PageList(pages) => self.on_page_list(cx, from, page.extent(), &pages),
+            Body::Discard => self.on_discard(cx, from, page),
             Body::Offer => self.on_offer(cx, page),
             Body::Leave(report) => self.on_leave(cx, from, *report),
             Body::LeaveAck => self.on_leave_ack(cx, from),

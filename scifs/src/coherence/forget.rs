@@ -25,9 +25,15 @@ impl Engine {
         self.directory.take(pages.clone());
         self.extents.extract_if(extents.clone(), |_, _| true).for_each(drop);
         self.registered.extract_if(extents.clone(), |_, _| true).for_each(drop);
-        if let Some(recovery) = &mut self.recovery {
-            recovery.pages.extract_if(pages, |_, _| true).for_each(drop);
-            recovery.deferred_lookups.retain(|(_, extent)| !extents.contains(extent));
+        self.backups.extract_if(extents.clone(), |_, _| true).for_each(drop);
+        self.unreported.extract_if(extents.clone(), |_, _| true).for_each(drop);
+        self.retained_extents.extract_if(extents.clone(), |_| true).for_each(drop);
+        self.active_pages.extract_if(pages.clone(), |_| true).for_each(drop);
+        self.blocked_entries.extract_if(pages, |_| true).for_each(drop);
+        self.rebuilds.forget(&extents);
+        self.returning.forget(&extents);
+        if let Some(barrier) = &mut self.barrier {
+            barrier.deferred_lookups.retain(|(_, extent)| !extents.contains(extent));
         }
         unanswered
     }

@@ -30,6 +30,7 @@ impl Engine {
     fn prefetch(&mut self, cx: &mut Context, page: PageId, mode: Mode) -> bool {
         let can_prefetch = self.held.get(&page).is_none() && self.home_of(page).is_some();
         if can_prefetch && self.transition(cx, self.me, page, PageEvent::Request(mode)) {
+            self.active_pages.insert(page);
             self.send_home(cx, page, Body::Get { mode, overwrite: false });
         }
         can_prefetch
@@ -124,11 +125,20 @@ impl Engine {
                 break;
             }
         }
-        if let Some(held) = self.held.get_mut(&page) {
-            held.normalize();
-            if held.is_unused() {
-                self.held.remove(&page);
-            }
+        self.tidy(page);
+    }
+
+    /// Drops a page's unused state and updates `active_pages`.
+    pub(super) fn tidy(&mut self, page: PageId) {
+        let Some(held) = self.held.get_mut(&page) else { return };
+        held.normalize();
+        if held.busy.is_some() || held.state.is_pending() {
+            self.active_pages.insert(page);
+            return;
+        }
+        self.active_pages.remove(&page);
+        if held.is_unused() {
+            self.held.remove(&page);
         }
     }
 

@@ -67,7 +67,7 @@ impl Engine {
         busy.acks_expected = Some(grant.acks);
         busy.confirm = Some((grant.confirm, from));
         busy.zero = grant.data == Data::Zero;
-        held.version = grant.version;
+        (held.version, held.retained) = (grant.version, None);
         if grant.data == Data::Carried {
             cx.effects.push(Effect::Fill { page });
             self.transition(cx, from, page, PageEvent::DataWrite);
@@ -118,7 +118,7 @@ impl Engine {
     fn record_grant(&mut self, cx: &mut Context, page: PageId, version: u64) {
         let hold_until = self.hold_until(cx.now);
         let Some(held) = self.held.get_mut(&page) else { return };
-        held.version = version;
+        (held.version, held.retained) = (version, None);
         // A prefetched page has no `busy` state and no waiters.
         let Some(busy) = &mut held.busy else { return };
         busy.grant_unused = !busy.waiters.is_empty();
@@ -151,15 +151,21 @@ impl Engine {
         self.advance(cx, page);
     }
 
-    /// Applies the home's decision about a transfer that an epoch change interrupted.
+    /// Applies the home's decision about an interrupted transfer or a retained copy.
     pub(super) fn on_resolve(&mut self, cx: &mut Context, from: MemberNo, page: PageId, keep: bool) {
         if self.home_of(page) != Some(from) {
             return cx.violation(from, page, Violation::NotHome);
         }
-        let event = if keep { PageEvent::Keep } else { PageEvent::Release };
+        let event = match keep {
+            true if self.held.get(&page).is_some_and(|held| held.retained.is_some()) => PageEvent::Restore,
+            true => PageEvent::Keep,
+            false => PageEvent::Release,
+        };
         if self.transition(cx, from, page, event) {
             if keep {
-                self.held.get_or_default(page).busy().recipient = None;
+                let held = self.held.get_or_default(page);
+                (held.retained, held.is_primary) = (None, true);
+                held.busy().recipient = None;
             } else {
                 self.free_transferred(cx, page);
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::directory::{Entry, Request, Transaction};
+use super::directory::{Entry, Request, Transaction, next_version};
 use super::engine::{Config, Context, Engine, mutant};
 use super::ids::{ExtentId, MapperId, MemberNo, Mode, PageId};
 use super::input::{Effect, Violation};
@@ -11,10 +11,6 @@ use super::message::{Body, Confirm, Data, ForwardKind, ForwardedRequest, Grant};
 use super::page_map::PageMap;
 use super::protocol::{GetRequest, Holders, Plan, Source};
 use super::registry::Extent;
-
-/// The upper bits of a version hold the epoch, so versions keep increasing even if a failure has erased a
-/// page's previous version.
-const VERSION_EPOCH_SHIFT: u32 = 32;
 
 impl Engine {
     pub(super) fn on_get(
@@ -36,29 +32,37 @@ impl Engine {
     }
 
     fn enqueue(&mut self, cx: &mut Context, from: MemberNo, page: PageId, request: Request) {
-        if !self.is_home(page.extent()) {
+        if !self.add_user(page.extent(), from) {
             return cx.violation(from, page, Violation::NotHome);
         }
-        let accepts_requests = self.accepts_requests();
+        let accepts_requests = self.accepts_requests(page);
         let entry = self.entry(page);
         if accepts_requests && entry.busy.is_none() {
             // The entry is idle: avoid allocating a queue.
             return self.begin(cx, page, request);
         }
         entry.enqueue(request);
+        self.blocked_entries.insert(page);
         self.start(cx, page);
     }
 
     /// Completes the open transaction and starts the next one.
     pub(super) fn on_unblock(&mut self, cx: &mut Context, from: MemberNo, page: PageId) {
         let busy = self.directory.get_mut(&page).and_then(|e| e.busy.as_deref_mut());
-        match busy {
-            Some(busy) if busy.transaction.is_some_and(|t| t.unblock_from == from) => {
-                busy.transaction = None;
-                self.start(cx, page);
-            }
-            _ => cx.violation(from, page, Violation::Unsolicited),
+        let completed =
+            busy.and_then(|busy| Some((busy.transaction.take_if(|t| t.unblock_from == from)?, busy)));
+        let Some((transaction, busy)) = completed else {
+            return cx.violation(from, page, Violation::Unsolicited);
+        };
+        if transaction.restores_copy {
+            // The restored copy has replaced the member's request.
+            busy.queue.retain(|request| !matches!(request, Request::Get(get) if get.requester == from));
         }
+        if transaction.overwrites_lost {
+            let users = self.extents.get(&page.extent()).into_iter().flat_map(|extent| extent.users.iter());
+            users.filter(|user| *user != from).for_each(|user| self.send(cx, user, page, Body::Discard));
+        }
+        self.start(cx, page);
     }
 
     /// Returns the directory entry of a page homed on this node, creating it if necessary.
@@ -68,11 +72,14 @@ impl Engine {
 
     /// Starts queued requests until one blocks the entry. Does nothing during recovery or after `Close`.
     pub(super) fn start(&mut self, cx: &mut Context, page: PageId) {
-        if !self.accepts_requests() {
-            return;
+        if !self.accepts_requests(page) {
+            return self.begin_rebuild(cx, page.extent());
         }
         while let Some(request) = self.directory.get_mut(&page).and_then(Entry::next) {
             self.begin(cx, page, request);
+        }
+        if self.directory.get(&page).is_none_or(|entry| entry.busy.is_none()) {
+            self.blocked_entries.remove(&page);
         }
         self.flush_acks(cx, page);
     }
@@ -104,6 +111,7 @@ impl Engine {
         };
         if transaction.is_some() && !mutant!(self, DontWaitForUnblock) {
             self.entry(page).busy().transaction = transaction;
+            self.blocked_entries.insert(page);
         }
     }
 
@@ -117,10 +125,9 @@ impl Engine {
             return None;
         }
         let bump_version = request.mode == Mode::Write && !mutant!(self, ReuseVersion);
-        let first_of_epoch = self.view.epoch.0 << VERSION_EPOCH_SHIFT;
         let was_lost = entry.holders == Holders::Lost;
         if bump_version {
-            entry.version = first_of_epoch.max(entry.version + 1);
+            entry.version = next_version(entry.version, self.view.epoch);
         }
         entry.primary = match (request.mode, plan.source) {
             (Mode::Write, _) => None,
@@ -135,10 +142,10 @@ impl Engine {
                 ForwardedRequest { kind: ForwardKind::Invalidate, to: request.requester, acks: 0, version };
             self.send(cx, sharer, page, Body::Forward(invalidate));
         }
-        let (data, supplier) = match plan.source {
+        let data = match plan.source {
             Source::From(supplier) => return self.forward(cx, page, request, supplier, acks, version),
-            Source::Requester => (Data::Upgrade, None),
-            Source::Zero | Source::Lost => (Data::Zero, None),
+            Source::Requester => Data::Upgrade,
+            Source::Zero | Source::Lost => Data::Zero,
         };
         // Without invalidations, FIFO delivery to the requester makes an `Unblock` unnecessary. The exception
         // is a zero grant for a lost page: the page must remain lost if the grant never arrives.
@@ -147,11 +154,8 @@ impl Engine {
         let grant = Grant { mode: request.mode, data, acks, version, confirm };
         self.send(cx, request.requester, page, Body::Grant(grant));
         wait.then_some(Transaction {
-            unblock_from: request.requester,
-            supplier,
             overwrites_lost: was_lost,
-            restores_copy: false,
-            flush_requested: false,
+            ..Transaction::until_unblock_from(request.requester)
         })
     }
 
@@ -179,13 +183,7 @@ impl Engine {
         );
         let unblock_from =
             if kind == ForwardKind::FwdGetShared && !is_primary { request.requester } else { supplier };
-        Some(Transaction {
-            unblock_from,
-            supplier: Some(supplier),
-            overwrites_lost: false,
-            restores_copy: false,
-            flush_requested: false,
-        })
+        Some(Transaction { supplier: Some(supplier), ..Transaction::until_unblock_from(unblock_from) })
     }
 
     /// Returns whether this home is the primary sharer, in which case its read grants need no `Unblock`.
@@ -216,13 +214,7 @@ impl Engine {
             }
             let request = ForwardedRequest { kind: ForwardKind::Evict, to: me, acks: 0, version };
             self.send(cx, requester, page, Body::Forward(request));
-            return Some(Transaction {
-                unblock_from: requester,
-                supplier: None,
-                overwrites_lost: false,
-                restores_copy: false,
-                flush_requested: false,
-            });
+            return Some(Transaction::until_unblock_from(requester));
         }
         if requester == me {
             return None;
@@ -239,7 +231,7 @@ fn entry<'a>(
     page: PageId,
 ) -> &'a mut Entry {
     directory.get_or_insert_with(page, || {
-        let lost = extents.get(&page.extent()).is_some_and(|extent| extent.lost);
+        let lost = extents.get(&page.extent()).is_some_and(Extent::is_lost);
         Entry { holders: if lost { Holders::Lost } else { Holders::Untouched }, ..Entry::default() }
     })
 }

@@ -11,8 +11,8 @@ use super::limits::EXTENT_PAGES;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberNo(pub u32);
 
-/// The membership epoch. It increases when a member leaves or when a broken connection may have lost
-/// messages. A join does not change it.
+/// The membership epoch. It increases when a member leaves, when a broken connection may have lost
+/// messages, and when a new member takes up its duties. The join itself does not change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
@@ -73,12 +73,22 @@ impl ExtentId {
 
     /// Hashes the extent to select its registrar and shard. Part of the protocol: all nodes must agree on it.
     pub fn hash(self) -> u64 {
-        let mut h = self.segment.0 ^ (u64::from(self.index) << 32 | u64::from(self.index)).rotate_left(17);
-        for shift in [30, 27, 31] {
-            h ^= h >> shift;
-            h = h.wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        }
-        h ^ (h >> 29)
+        mix(self.segment.0 ^ (u64::from(self.index) << 32 | u64::from(self.index)).rotate_left(17))
+    }
+}
+
+/// Scrambles the bits of a key.
+pub(super) fn mix(mut key: u64) -> u64 {
+    for shift in [30, 27, 31] {
+        key ^= key >> shift;
+        key = key.wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    }
+    key ^ (key >> 29)
+}
+
+impl Epoch {
+    pub fn next(self) -> Self {
+        Self(self.0 + 1)
     }
 }
 

@@ -35,6 +35,10 @@ pub enum Input {
     Offer { page: PageId, run: u16, to: MemberNo },
     /// Ends the handover phase of a graceful leave. Repeated until `Engine::has_handed_over` returns true.
     Close,
+    /// Answers `Effect::ContinueRecovery`.
+    ContinueRecovery,
+    /// Looks up the homes of adopted pages (see `rejoin.rs`). May be repeated.
+    Return,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -59,6 +63,20 @@ pub struct View {
     /// The member whose graceful leave started this epoch, if any. `Engine::has_handed_over` was true for all
     /// its shards in the previous epoch.
     pub handed_over: Option<MemberNo>,
+    /// The latest epoch that began with the failure of a member that has not returned with its pages.
+    pub last_absent: Option<Epoch>,
+}
+
+impl View {
+    /// Creates the view of a cluster that no member has left.
+    pub fn new(epoch: Epoch, members: Vec<Member>) -> Self {
+        Self { epoch, members, handed_over: None, last_absent: None }
+    }
+
+    /// Returns whether every member that failed at or after the start of `epoch` has returned.
+    pub(super) fn all_returned_since(&self, epoch: Epoch) -> bool {
+        self.last_absent.is_none_or(|absent| absent < epoch)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -94,6 +112,8 @@ pub enum Effect {
     Failed { page: PageId, token: Token, error: PageError },
     /// Deliver `Input::Timer` at time `at`.
     SetTimer { page: PageId, at: Nanos },
+    /// Deliver `Input::ContinueRecovery` soon, from a thread that no lease or message depends on.
+    ContinueRecovery,
     /// The peer violated the protocol and its message was ignored. Log it and close the connection.
     ProtocolViolation { peer: MemberNo, page: PageId, why: Violation },
     /// A view was skipped, so local pages may be stale. Leave the cluster and rejoin as a new member.
@@ -102,7 +122,7 @@ pub enum Effect {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 pub enum PageError {
-    #[error("page lost: all nodes that held it failed; overwrite the whole page or truncate the file")]
+    #[error("page unavailable: all nodes that held it failed; let them rejoin, or overwrite the whole page")]
     Lost,
     #[error("too many requests are waiting for this page; retry")]
     Busy,

@@ -16,6 +16,8 @@ pub struct PageView<'a> {
     pub page: PageId,
     pub state: PageState,
     pub version: u64,
+    /// The frame holds an inaccessible copy that may be the last one (see `rejoin.rs`).
+    pub is_retained: bool,
     /// The local users of the page (such as the page cache or the fast path) and their access modes.
     pub mappers: &'a [(MapperId, Mode)],
     /// Competing requests are delayed until this time, so that the holder makes progress.
@@ -134,6 +136,9 @@ impl Engine {
 
     /// Returns whether, as far as this node knows, its copy must be retained until another member takes it.
     pub fn must_retain(&self, page: PageId) -> bool {
+        if self.held.get(&page).is_some_and(|held| held.retained.is_some()) {
+            return true;
+        }
         if self.home_of(page) == Some(self.me) {
             return self.directory.get(&page).is_none_or(|entry| !entry.is_redundant(self.me));
         }
@@ -151,14 +156,9 @@ impl Engine {
         self.extents.len() + self.registered.len()
     }
 
-    /// Returns whether recovery from a membership change still awaits state reports from other members.
+    /// Returns whether recovery from an epoch change is incomplete.
     pub fn recovering(&self) -> bool {
-        self.recovery.is_some()
-    }
-
-    /// Returns whether recovery is complete and every registration is backed up on a second member.
-    pub fn is_fully_recovered(&self) -> bool {
-        !self.recovering() && self.registered.values().all(|r| r.awaiting_backup.is_none())
+        self.barrier.is_some() || !self.rebuilds.is_empty()
     }
 }
 
@@ -167,6 +167,7 @@ fn view(page: PageId, held: &LocalPage) -> PageView<'_> {
         page,
         state: held.state,
         version: held.version,
+        is_retained: held.retained.is_some(),
         mappers: &held.mappers,
         hold_until: held.hold_until,
         // A prefetch shows only in the page state.

@@ -10,16 +10,15 @@
 //!    driver informs the membership service. This holds only for the current epoch; an epoch change restarts
 //!    the procedure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::directory::{Entry, Request};
 use super::engine::{Context, Engine, mutant};
-use super::ids::{Epoch, ExtentId, MapperId, MemberNo, Mode, PageId};
+use super::ids::{MapperId, MemberNo, Mode, PageId};
 use super::input::{View, Violation};
-use super::limits::REPORT_ITEMS_MAX;
 use super::local_page::{LocalPage, Waiter};
-use super::message::{Body, ExtentReport, Report};
+use super::message::{Body, Doubt, ExtentReport, Report};
 use super::page_state::PageState;
 use super::placement::Registrars;
 use super::protocol::Holders;
@@ -43,7 +42,7 @@ pub enum HandoverState {
     SoleCopy,
     /// The page is homed elsewhere. Evict it, or offer it to another member first if the home is full.
     RemoteHome,
-    /// An operation on the page is in progress. Wait for it to complete.
+    /// An operation on the page is in progress, or this is a retained copy. Wait.
     Busy,
 }
 
@@ -54,13 +53,14 @@ impl Engine {
     }
 
     /// Returns whether this home may start new transactions.
-    pub(super) fn accepts_requests(&self) -> bool {
+    pub(super) fn accepts_requests(&self, page: PageId) -> bool {
         let closed = matches!(self.leaving, Some(LeavePhase::Closing | LeavePhase::Closed { .. }));
-        self.recovery.is_none() && (!closed || mutant!(self, GrantAfterClose))
+        let recovered = self.barrier.is_none() && self.rebuilds.base(page.extent()).is_none();
+        (recovered || mutant!(self, ServeBeforeReports)) && (!closed || mutant!(self, GrantAfterClose))
     }
 
     pub(super) fn close(&mut self, cx: &mut Context) {
-        if self.recovery.is_some() {
+        if self.recovering() {
             return;
         }
         if self.leaving == Some(LeavePhase::HandingOver) {
@@ -97,59 +97,40 @@ impl Engine {
     }
 
     fn is_quiescent(&self) -> bool {
-        self.directory.values().all(|entry| entry.transaction().is_none())
+        let is_idle = |page: &PageId| self.directory.get(page).is_none_or(|e| e.transaction().is_none());
+        self.blocked_entries.iter().all(is_idle)
             && self.held.iter().all(|(page, held)| {
-                self.home_of(page) == Some(self.me) && held.state != PageState::InTransfer
+                self.home_of(page) == Some(self.me)
+                    && held.state != PageState::InTransfer
+                    && (held.retained.is_none() || mutant!(self, LeaveWithRetainedCopy))
             })
     }
 
-    /// Sends `Leave` to `members`. Each extent homed here is reported to its registrar and backup in the next
-    /// epoch (assuming no other membership change), with a flag for whether it has lost pages.
+    /// Sends `Leave` to `members`. Each extent homed here is reported to its witnesses in the next epoch
+    /// (assuming no other membership change), with a doubt if it has lost pages.
     fn send_leave(&self, cx: &mut Context, members: &BTreeSet<MemberNo>) {
-        let mut after = View { epoch: Epoch(self.epoch().0 + 1), ..(*self.view).clone() };
+        let mut after = View { epoch: self.epoch().next(), ..(*self.view).clone() };
         after.members.retain(|m| m.no != self.me);
         let next_registrars = Registrars::new(&after);
-        for to in members.iter().copied() {
-            let homed_here =
-                self.extents.iter().filter(|(_, known)| known.home == Some(self.me)).filter(|(id, _)| {
-                    next_registrars.registrar(**id) == to || next_registrars.backup(**id) == Some(to)
-                });
-            let mut extents: Vec<_> = homed_here
-                .map(|(id, known)| ExtentReport {
-                    extent: *id,
-                    home: self.me,
-                    lost: known.lost || self.has_lost(*id),
-                })
-                .collect();
-            loop {
-                let rest = extents.split_off(extents.len().min(REPORT_ITEMS_MAX));
-                let last = rest.is_empty();
-                self.send(
-                    cx,
-                    to,
-                    NO_PAGE,
-                    Body::Leave(Box::new(Report { extents, pages: Vec::new(), last })),
-                );
-                if last {
-                    break;
-                }
-                extents = rest;
+        let mut reports: BTreeMap<_, _> = members.iter().map(|to| (*to, Vec::new())).collect();
+        for (&extent, known) in self.extents.iter().filter(|(_, known)| known.home == Some(self.me)) {
+            let doubt = known.doubt.filter(|_| !mutant!(self, HideLostWhenLeaving));
+            let doubt = doubt.map(|doubt| Doubt { lost: true, ..doubt });
+            for to in next_registrars.witnesses(extent).collect::<BTreeSet<_>>() {
+                let report = ExtentReport { extent, home: self.me, doubt, has_pages: false };
+                reports.entry(to).and_modify(|extents| extents.push(report));
             }
         }
-    }
-
-    fn has_lost(&self, extent: ExtentId) -> bool {
-        !mutant!(self, HideLostWhenLeaving)
-            && self.directory.range(extent.first()..=extent.last()).any(|(_, e)| e.holders == Holders::Lost)
+        reports.into_iter().for_each(|(to, extents)| self.send_report(cx, to, &extents, Body::Leave));
     }
 
     pub(super) fn on_leave(&mut self, cx: &mut Context, from: MemberNo, report: Report) {
-        for ExtentReport { extent, home, lost } in report.extents {
+        for ExtentReport { extent, home, doubt, .. } in report.extents {
             let known = self.extents.entry(extent).or_default();
             if home != from || *known.home.get_or_insert(home) != home {
                 return cx.violation(from, extent.first(), Violation::NotHome);
             }
-            known.lost |= lost;
+            known.doubt = doubt;
         }
         if report.last {
             self.send(cx, from, NO_PAGE, Body::LeaveAck);
@@ -187,6 +168,9 @@ impl Engine {
     }
 
     fn handover_state_of(&self, page: PageId, held: &LocalPage) -> Option<HandoverState> {
+        if held.retained.is_some() && !mutant!(self, LeaveWithRetainedCopy) {
+            return Some(HandoverState::Busy);
+        }
         if self.home_of(page) != Some(self.me) {
             let busy = held.busy.is_some()
                 || held.state.is_pending()
@@ -196,7 +180,7 @@ impl Engine {
         }
         let entry = self.directory.get(&page)?;
         match entry.transaction() {
-            _ if self.recovery.is_some() => Some(HandoverState::Busy),
+            _ if self.recovering() => Some(HandoverState::Busy),
             Some(_) => Some(HandoverState::Busy),
             None => (!self.survives_leave(entry)).then_some(HandoverState::SoleCopy),
         }

@@ -9,8 +9,17 @@ pub const CARRIED_PAGES_MAX: u16 = 16;
 /// Maximum pages covered by one message. Bounds the time for which the receiver holds the shard lock.
 pub const RUN_PAGES_MAX: u16 = 64;
 
-/// Maximum pages and extents in one report message, bounded by `MESSAGE_BYTES_MAX`.
+/// Maximum extents in one report message, bounded by `MESSAGE_BYTES_MAX`.
 pub const REPORT_ITEMS_MAX: usize = 1024;
+
+/// Maximum members that record every extent: a majority of the largest voter set.
+pub const ANCHORS_MAX: usize = scios::limits::VOTERS_MAX / 2 + 1;
+
+/// Maximum extents that a shard rebuilds in the background at once. Bounds the work queued before any message.
+pub const REBUILDS_MAX: usize = 1;
+
+/// Maximum home lookups that a shard of a rejoining member has in flight for its retained extents.
+pub const RETURN_LOOKUPS_MAX: usize = 8;
 
 /// Maximum buffered messages from future epochs, across all peers. A correct peer sends only its reports and
 /// outstanding requests.

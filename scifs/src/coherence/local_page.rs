@@ -3,6 +3,8 @@
 //! [`LocalPage::next`] is a pure function that chooses the next step for a page, and `holder.rs` executes it.
 //! Transient state is boxed to keep idle pages small.
 
+use std::num::NonZeroU32;
+
 use scios::Nanos;
 use smallvec::SmallVec;
 
@@ -18,11 +20,17 @@ pub(super) struct LocalPage {
     /// estimate of the directory's `Entry::primary`.
     pub(super) is_primary: bool,
     pub(super) version: u64,
+    /// Set if the frame holds a retained copy: one that cannot be accessed, but may be the last. The copy was
+    /// current until the start of this epoch.
+    pub(super) retained: Option<NonZeroU32>,
     /// End of the hold time. Competing requests are delayed until then, so that the holder makes progress.
     pub(super) hold_until: Nanos,
     pub(super) mappers: SmallVec<[(MapperId, Mode); 2]>,
     pub(super) busy: Option<Box<Busy>>,
 }
+
+/// Marks a retained copy that its recipient may have modified. No epoch precedes the first.
+pub(super) const IN_DOUBT: NonZeroU32 = NonZeroU32::MIN;
 
 /// Transient state of a page with outstanding requests, like a hardware cache's MSHR.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -88,6 +96,7 @@ impl Default for LocalPage {
             state: PageState::Invalid,
             is_primary: false,
             version: 0,
+            retained: None,
             hold_until: Nanos::ZERO,
             mappers: SmallVec::new(),
             busy: None,
@@ -101,7 +110,10 @@ impl LocalPage {
     }
 
     pub(super) fn is_unused(&self) -> bool {
-        self.state == PageState::Invalid && self.busy.is_none() && self.mappers.is_empty()
+        self.state == PageState::Invalid
+            && self.busy.is_none()
+            && self.mappers.is_empty()
+            && self.retained.is_none()
     }
 
     /// Frees the transient state if it is unused and resets the fields that an invalid page does not use.
@@ -109,7 +121,7 @@ impl LocalPage {
         if self.busy.as_deref() == Some(&Busy::default()) {
             self.busy = None;
         }
-        if self.state == PageState::Invalid {
+        if self.state == PageState::Invalid && self.retained.is_none() {
             self.hold_until = Nanos::ZERO;
             self.version = 0;
         }

@@ -25,9 +25,9 @@ pub enum Body {
     HomeLookup,
     /// Registrar to requester: the extent's home.
     HomeReply { home: MemberNo },
-    /// Registrar to backup, if the registrar is also the home: record that the extent is in use.
+    /// Registrar to anchor: record that the extent is in use.
     HomeBackup { home: MemberNo },
-    /// Backup to registrar: the extent has been recorded.
+    /// Anchor to registrar: the extent has been recorded.
     HomeBackupAck,
 
     // Page transactions.
@@ -49,10 +49,18 @@ pub enum Body {
     Put,
 
     // Recovery after an epoch change.
-    /// To a home or registrar: the sender's pages and known extents.
+    /// To every member: the affected extents of which it is the home or a witness.
     Report(Box<Report>),
-    /// Home to the previous owner in an interrupted transfer: its copy is current (`keep`) or stale.
+    /// The reply to a report that listed extents.
+    ReportAck,
+    /// Home to user: list your pages of this extent.
+    PageQuery,
+    /// User to home: the reply to `PageQuery`.
+    PageList(Box<[PageReport]>),
+    /// Home to the holder of an in-transfer or retained copy: the copy is current (`keep`) or stale.
     Resolve { keep: bool },
+    /// Home to user: drop your retained copy, if you have one.
+    Discard,
 
     // Graceful leave.
     /// Invites the receiver to fetch the page. Ignored if the receiver has no free memory.
@@ -116,26 +124,41 @@ pub enum Confirm {
     Home,
 }
 
-/// The part of a member's state that concerns one home or registrar.
+/// One chunk of a list of extents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Report {
     pub extents: Vec<ExtentReport>,
-    pub pages: Vec<PageReport>,
     /// This is the sender's final chunk.
     pub last: bool,
+    /// This is the final chunk of a list that was not empty. The driver may have removed entries since.
+    pub wants_ack: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ExtentReport {
     pub extent: ExtentId,
     pub home: MemberNo,
-    /// A home of this extent has failed, so pages without a holder are lost rather than untouched.
+    /// Set if the home must rebuild the extent.
+    pub doubt: Option<Doubt>,
+    /// The sender holds or has requested pages of the extent.
+    pub has_pages: bool,
+}
+
+/// Why an extent's directory cannot be trusted, or has lost pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Doubt {
+    /// Members that failed before the start of this epoch took no page of the extent with them.
+    pub since: Epoch,
+    /// A directory is missing, so pages without a holder are lost rather than untouched.
     pub lost: bool,
+    /// The epoch in which the extent got a new home, or 0.
+    pub new_home: Epoch,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PageReport {
-    pub page: PageId,
+    /// The page's position in its extent.
+    pub offset: u16,
     pub held: HeldAs,
     pub version: u64,
 }
@@ -144,10 +167,30 @@ pub struct PageReport {
 pub enum HeldAs {
     Shared,
     Exclusive,
-    /// Sent to a new owner but not yet acked. The flag tells whether the recipient is still a member.
-    InTransfer {
-        recipient_alive: bool,
-    },
+    /// Sent to a new owner that is still a member, but not acked.
+    InTransfer,
+    /// Inaccessible, and known to have been current until the start of this epoch.
+    Retained(u32),
+}
+
+impl Report {
+    pub fn new(extents: Vec<ExtentReport>, last: bool) -> Self {
+        Self { wants_ack: last && !extents.is_empty(), extents, last }
+    }
+}
+
+impl Doubt {
+    pub(super) fn since(since: Epoch) -> Self {
+        Self { since, lost: false, new_home: Epoch(0) }
+    }
+
+    pub(super) fn merge(a: Option<Self>, b: Option<Self>) -> Option<Self> {
+        a.into_iter().chain(b).reduce(|a, b| Self {
+            since: a.since.min(b.since),
+            lost: a.lost || b.lost,
+            new_home: a.new_home.max(b.new_home),
+        })
+    }
 }
 
 impl Message {

@@ -7,7 +7,7 @@
 //! 2. `page_state.rs` and `strict.rs`: the transition tables of the holder and the directory.
 //! 3. `holder.rs` and `holder_messages.rs`: the cache controller.
 //! 4. `home.rs` and `registry.rs`: the directory controller and home lookup.
-//! 5. `recovery.rs`, `rebuild.rs` and `leave.rs`: membership changes.
+//! 5. `recovery.rs`, `rebuild.rs`, `resolution.rs`, `rejoin.rs` and `leave.rs`: membership changes.
 
 mod copyset;
 mod directory;
@@ -33,6 +33,8 @@ mod protocol;
 mod rebuild;
 mod recovery;
 mod registry;
+mod rejoin;
+mod resolution;
 mod strict;
 mod unavailable;
 
@@ -44,8 +46,8 @@ pub use input::{Effect, Fault, Input, Member, PageError, View, Violation};
 pub use inspect::{HomeView, PageView};
 pub use leave::HandoverState;
 pub use message::{
-    Body, Confirm, Data, ExtentReport, ForwardKind, ForwardedRequest, Grant, HeldAs, Message, PageReport,
-    Report,
+    Body, Confirm, Data, Doubt, ExtentReport, ForwardKind, ForwardedRequest, Grant, HeldAs, Message,
+    PageReport, Report,
 };
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
@@ -53,4 +55,5 @@ pub use page_state::{IllegalTransition, PageEvent, PageState};
 pub(crate) use placement::Registrars;
 pub use placement::{FirstTouch, Placement, Spread};
 pub use protocol::{GetRequest, Holders, Plan, Protocol, Revocation, Source};
+pub use rejoin::Retained;
 pub use strict::Strict;

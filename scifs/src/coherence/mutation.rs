@@ -78,10 +78,32 @@ pub enum Mutation {
     LeaveWithLastCopy,
     /// Extents inherited from a graceful leave are not marked lost when a member fails before reporting.
     DontMarkInheritedLost,
+    /// The registrar does not have the anchors record a new extent.
+    SkipAnchors,
+    /// A member does not report the extent of a request that an epoch change aborted.
+    IgnoreAbortedRequest,
+    /// The home does not rebuild the extent of an open transaction.
+    IgnoreOpenTransaction,
+    /// The home does not rebuild the extents that a failed member used.
+    IgnoreFailedUser,
+    /// The sender of a page discards its copy when the recipient is expelled.
+    DiscardInDoubt,
+    /// A retained copy is restored although the page has been written since.
+    RestoreOverwritten,
+    /// The oldest of several retained copies is restored.
+    RestoreOldest,
+    /// Lost pages are decided while a member that may hold them is still absent.
+    DontWaitForAbsent,
+    /// A rejoining home does not report failures that it knew of or missed.
+    ForgetEarlierFailures,
+    /// A member counts as returned before it knows where to offer its pages.
+    ReturnBeforeLookups,
+    /// A member leaves gracefully with a retained copy.
+    LeaveWithRetainedCopy,
 }
 
 impl Mutation {
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 45] = [
         Self::AckAndKeep,
         Self::WriteBeforeAcks,
         Self::OneAckLess,
@@ -116,6 +138,17 @@ impl Mutation {
         Self::HideLostWhenLeaving,
         Self::LeaveWithLastCopy,
         Self::DontMarkInheritedLost,
+        Self::SkipAnchors,
+        Self::IgnoreAbortedRequest,
+        Self::IgnoreOpenTransaction,
+        Self::IgnoreFailedUser,
+        Self::DiscardInDoubt,
+        Self::RestoreOverwritten,
+        Self::RestoreOldest,
+        Self::DontWaitForAbsent,
+        Self::ForgetEarlierFailures,
+        Self::ReturnBeforeLookups,
+        Self::LeaveWithRetainedCopy,
     ];
 
     /// Applies the mutations that affect the home's plan.

@@ -100,10 +100,6 @@ impl<T> PageMap<T> {
         self.range(..)
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = PageId> {
-        self.iter().map(|(page, _)| page)
-    }
-
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
         self.iter().map(|(_, value)| value)
     }
@@ -253,7 +249,7 @@ mod tests {
         }
         map.retain(|value| value % 2 == 0);
         tree.retain(|_, value| *value % 2 == 0);
-        assert!(map.keys().eq(tree.keys().copied()) && map.values().eq(tree.values()));
+        assert!(map.iter().map(|(page, _)| page).eq(tree.keys().copied()) && map.values().eq(tree.values()));
     }
 
     #[test]

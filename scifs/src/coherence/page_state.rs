@@ -18,6 +18,7 @@
 //! change    AcksPending, UpgradePending ──Fence──▶ Shared
 //!           InTransferWritePending ──Fence──▶ InTransfer ──Keep──▶ Shared
 //!                                             InTransfer ──Release──▶ Invalid
+//!           Invalid, ReadPending, WritePending ──Restore──▶ Shared   (with a retained copy)
 //! ```
 //!
 //! `InTransfer` protects a page while it is in flight: the previous owner retains its frame, unmapped, until
@@ -67,10 +68,12 @@ pub enum PageEvent {
     Transfer,
     /// The copy is invalidated or evicted.
     Drop,
-    /// The retained copy of a transferred page is no longer needed.
+    /// The frame of a transferred page is no longer needed.
     Release,
-    /// Recovery found that the transfer never arrived, so the retained copy is current.
+    /// Recovery found that the transfer never arrived, so this copy is current.
     Keep,
+    /// Recovery found that a retained copy is current. This cancels an outstanding request.
+    Restore,
     /// The epoch changed.
     Fence,
 }
@@ -120,6 +123,7 @@ impl PageState {
             (S::InTransfer, E::Release) => S::Invalid,
             (S::InTransferWritePending, E::Release) => S::WritePending,
             (S::InTransfer, E::Keep) => S::Shared,
+            (S::Invalid | S::ReadPending | S::WritePending, E::Restore) => S::Shared,
 
             (S::Invalid | S::ReadPending | S::WritePending, E::Fence) => S::Invalid,
             (S::Shared | S::UpgradePending | S::AcksPending, E::Fence) => S::Shared,
@@ -161,7 +165,7 @@ mod tests {
     use PageEvent as E;
     use PageState as S;
 
-    const EVENTS: [PageEvent; 12] = [
+    const EVENTS: [PageEvent; 13] = [
         E::Request(Mode::Read),
         E::Request(Mode::Write),
         E::GrantRead,
@@ -173,11 +177,15 @@ mod tests {
         E::Drop,
         E::Release,
         E::Keep,
+        E::Restore,
         E::Fence,
     ];
 
     /// All legal transitions.
-    const VALID: [(S, E, S); 31] = [
+    const VALID: [(S, E, S); 34] = [
+        (S::Invalid, E::Restore, S::Shared),
+        (S::ReadPending, E::Restore, S::Shared),
+        (S::WritePending, E::Restore, S::Shared),
         (S::Invalid, E::Request(Mode::Read), S::ReadPending),
         (S::Invalid, E::Request(Mode::Write), S::WritePending),
         (S::Invalid, E::Fence, S::Invalid),

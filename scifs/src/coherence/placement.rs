@@ -6,8 +6,9 @@
 
 use std::fmt;
 
-use super::ids::{ExtentId, MemberNo};
-use super::input::View;
+use super::ids::{ExtentId, MemberNo, mix};
+use super::input::{Member, View};
+use super::limits::ANCHORS_MAX;
 
 /// Chooses the home of an extent on first touch.
 pub trait Placement: fmt::Debug + Send + Sync {
@@ -34,14 +35,20 @@ impl Placement for Spread {
     }
 }
 
-/// Maps extents to their registrar and backup with a jump hash, in logarithmic time. Only members that joined
-/// before the current epoch are candidates, because all nodes agree on that set.
-#[derive(Clone, Debug)]
-pub(crate) struct Registrars(Vec<MemberNo>);
+/// Maps extents to their registrars by rendezvous hashing, so that a membership change moves only the extents
+/// of the member concerned. Only members that joined before the current epoch are candidates, because all
+/// nodes agree on that set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Registrars {
+    /// Oldest first.
+    members: Vec<Member>,
+}
 
 impl Registrars {
     pub(crate) fn new(view: &View) -> Self {
-        Self(view.members.iter().filter(|m| m.joined < view.epoch).map(|m| m.no).collect())
+        let mut members: Vec<_> = view.members.iter().filter(|m| m.joined < view.epoch).copied().collect();
+        members.sort_by_key(|m| (m.joined, m.no));
+        Self { members }
     }
 
     pub(super) fn registrar(&self, extent: ExtentId) -> MemberNo {
@@ -50,38 +57,30 @@ impl Registrars {
 
     /// Returns the registrar for an arbitrary key hash.
     pub(crate) fn of_hash(&self, hash: u64) -> MemberNo {
-        self.0.get(jump(hash, self.0.len())).copied().unwrap_or(MemberNo(0))
+        let score = |no: &MemberNo| mix(hash ^ u64::from(no.0).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        self.members.iter().map(|m| m.no).max_by_key(score).unwrap_or(MemberNo(0))
     }
 
-    /// Returns a member other than the registrar, or `None` if there is only one candidate.
-    pub(super) fn backup(&self, extent: ExtentId) -> Option<MemberNo> {
-        let others = self.0.len().checked_sub(1).filter(|others| *others > 0)?;
-        let registrar = jump(extent.hash(), self.0.len());
-        let backup = jump(extent.hash().rotate_left(32), others);
-        self.0.get(if backup < registrar { backup } else { backup + 1 }).copied()
+    /// Iterates over the members that record every extent. The oldest members vote, so these are a majority
+    /// of the voters, and one of them survives any failures that leave a quorum.
+    pub(super) fn anchors(&self) -> impl Iterator<Item = MemberNo> {
+        self.members.iter().take(ANCHORS_MAX.min(self.members.len() / 2 + 1)).map(|m| m.no)
     }
-}
 
-/// Maps `key` uniformly onto `0..buckets` with Lamping and Veach's jump consistent hash.
-fn jump(mut key: u64, buckets: usize) -> usize {
-    let (mut bucket, mut next) = (0u64, 0u64);
-    while next < buckets as u64 {
-        bucket = next;
-        key = key.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
-        next = ((bucket + 1) << 31) / ((key >> 33) + 1);
+    /// Iterates over the members that record an extent's home. One may occur twice.
+    pub(super) fn witnesses(&self, extent: ExtentId) -> impl Iterator<Item = MemberNo> {
+        self.anchors().chain([self.registrar(extent)])
     }
-    bucket as usize
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::ids::{Epoch, SegmentId};
-    use super::super::input::Member;
     use super::*;
 
     fn view(epoch: u64, members: &[u32]) -> View {
         let member = |no: &u32| Member { no: MemberNo(*no), joined: Epoch(0) };
-        View { epoch: Epoch(epoch), members: members.iter().map(member).collect(), handed_over: None }
+        View::new(Epoch(epoch), members.iter().map(member).collect())
     }
 
     fn extents() -> impl Iterator<Item = ExtentId> {
@@ -91,28 +90,28 @@ mod tests {
     #[test]
     fn extents_are_spread_evenly() {
         let registrars = Registrars::new(&view(1, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]));
-        let (mut counts, mut backups) = ([0; 10], [0; 10]);
-        for extent in extents() {
-            counts[registrars.registrar(extent).0 as usize] += 1;
-            backups[registrars.backup(extent).map_or(0, |d| d.0) as usize] += 1;
-        }
-        assert!(counts.iter().chain(&backups).all(|n| (9_000..11_000).contains(n)), "{counts:?} {backups:?}");
+        let mut counts = [0; 10];
+        extents().for_each(|extent| counts[registrars.registrar(extent).0 as usize] += 1);
+        assert!(counts.iter().all(|n| (9_000..11_000).contains(n)), "{counts:?}");
     }
 
     #[test]
-    fn backup_differs_from_registrar() {
-        for members in [&[3, 7][..], &[1, 2, 9], &[0, 1, 2, 3, 4]] {
-            let registrars = Registrars::new(&view(1, members));
-            assert!(extents().all(|e| registrars.backup(e).is_some_and(|d| d != registrars.registrar(e))));
-        }
-        let alone = Registrars::new(&view(1, &[4]));
-        assert!(extents().all(|e| alone.registrar(e) == MemberNo(4) && alone.backup(e).is_none()));
+    fn departure_moves_only_the_extents_of_the_departed_registrar() {
+        let [before, after] =
+            [&[1, 2, 3, 4][..], &[1, 3, 4]].map(|members| Registrars::new(&view(1, members)));
+        assert!(extents().all(|e| [MemberNo(2), after.registrar(e)].contains(&before.registrar(e))));
+    }
+
+    #[test]
+    fn anchors_are_a_majority_of_the_five_oldest_members() {
+        let anchors = |count| Registrars::new(&view(1, &Vec::from_iter(0..count))).anchors().count();
+        assert_eq!([1, 2, 3, 4, 5, 16].map(anchors), [1, 2, 2, 3, 3, 3]);
     }
 
     #[test]
     fn new_members_are_not_registrars_until_the_next_epoch() {
         let mut with = view(1, &[0, 1]);
         with.members.push(Member { no: MemberNo(2), joined: Epoch(1) });
-        assert_eq!(Registrars::new(&with).0, Registrars::new(&view(1, &[0, 1])).0);
+        assert_eq!(Registrars::new(&with), Registrars::new(&view(1, &[0, 1])));
     }
 }

@@ -1,142 +1,182 @@
-//! Rebuilds the directory from the survivors' reports after an epoch change.
+//! The second phase of recovery: the home rebuilds the directory of each affected extent.
 //!
-//! The home runs one transaction per page at a time, and a transfer completes only after the previous owner
-//! has freed its copy. The reports for a page therefore reflect at most one incomplete transaction, so:
-//!
-//! - A shared copy is current, because any later write would have invalidated it.
-//! - An in-transfer copy is current if the recipient is alive and does not report the page. The grant never
-//!   arrived, and epoch fencing ensures that it never will.
-//! - An in-transfer copy may be stale if the recipient has failed. The recipient may have modified the page,
-//!   and other nodes may have observed its later writes. The page is lost.
-//! - A page that never had a writer reads as zeros, whichever nodes held it.
-//! - If a recorded holder is alive but no member reports the page, a zero grant was in flight. Real data
-//!   would have been retained by its sender.
+//! It asks the extent's users for their pages, and `resolution.rs` derives each entry from the replies. Only
+//! a few extents are rebuilt at a time, so other messages are never queued behind much of this work. An extent
+//! that a request is waiting for goes first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use super::copyset::CopySet;
-use super::directory::{Busy, Entry, NEVER_WRITTEN, Transaction};
+use super::directory::{Busy, Transaction};
 use super::engine::{Context, Engine, mutant};
-use super::ids::{Epoch, MemberNo, PageId};
-use super::message::{Body, HeldAs};
+use super::ids::{Epoch, ExtentId, MemberNo, PageId};
+use super::input::Effect;
+use super::limits::REBUILDS_MAX;
+use super::local_page::LocalPage;
+use super::message::{Body, Doubt, HeldAs, PageReport};
+use super::page_state::PageState;
 use super::protocol::Holders;
+use super::resolution::{Evidence, PageCopy};
 
-type Reports = Vec<(MemberNo, HeldAs, u64)>;
+/// The extents homed here whose directory entries cannot be trusted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Rebuilds {
+    /// Maps each extent to the last epoch in which its entries were accurate.
+    bases: BTreeMap<ExtentId, Epoch>,
+    waiting: BTreeSet<ExtentId>,
+    running: BTreeMap<ExtentId, Query>,
+}
 
-/// The result of recovery for one page.
-struct Resolution {
-    holders: Holders,
-    /// The previous owner in an interrupted transfer, and whether its copy is current.
-    resolve: Option<(MemberNo, bool)>,
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Query {
+    awaiting: CopySet,
+    copies: BTreeMap<PageId, Vec<PageCopy>>,
+}
+
+impl Rebuilds {
+    pub(super) fn is_empty(&self) -> bool {
+        self.bases.is_empty()
+    }
+
+    /// Returns the last epoch in which the extent's entries were accurate, if it needs a rebuild.
+    pub(super) fn base(&self, extent: ExtentId) -> Option<Epoch> {
+        self.bases.get(&extent).copied()
+    }
+
+    /// Discards the replies of an epoch that has ended.
+    pub(super) fn restart(&mut self) {
+        self.waiting.extend(std::mem::take(&mut self.running).into_keys());
+    }
+
+    pub(super) fn forget(&mut self, extents: &RangeInclusive<ExtentId>) {
+        self.bases.extract_if(extents.clone(), |_, _| true).for_each(drop);
+        self.waiting.extract_if(extents.clone(), |_| true).for_each(drop);
+        self.running.extract_if(extents.clone(), |_, _| true).for_each(drop);
+    }
 }
 
 impl Engine {
-    pub(super) fn finish_recovery(&mut self, cx: &mut Context) {
-        let Some(recovery) = self.recovery.take() else { return };
-        self.extents.values_mut().for_each(|extent| extent.inherited = false);
-        let mut reports = recovery.pages;
-        for page in self.directory.keys() {
-            reports.entry(page).or_default();
-        }
-        for (page, mut reports) in reports {
-            self.carry_over_resolution(page, &mut reports);
-            self.rebuild(cx, page, &reports, recovery.base);
-        }
-        self.back_up_all(cx);
-        for (from, extent) in recovery.deferred_lookups {
-            self.on_home_lookup(cx, from, extent);
-        }
-        let waiting: Vec<_> =
-            self.directory.iter().filter(|(_, e)| e.busy.is_some()).map(|(page, _)| page).collect();
-        for page in waiting {
-            self.start(cx, page);
+    /// Blocks an extent whose entries have been in doubt since the start of epoch `since`.
+    pub(super) fn schedule_rebuild(&mut self, id: ExtentId, since: Epoch) {
+        let base = Epoch(since.0.saturating_sub(1));
+        self.rebuilds.bases.entry(id).and_modify(|earlier| *earlier = base.min(*earlier)).or_insert(base);
+        self.rebuilds.waiting.insert(id);
+        let extent = self.extents.entry(id).or_default();
+        extent.doubt = Doubt::merge(extent.doubt, Some(Doubt::since(since)));
+    }
+
+    pub(super) fn request_more_rebuilds(&self, cx: &mut Context) {
+        if self.barrier.is_none() && !self.rebuilds.waiting.is_empty() {
+            cx.effects.push(Effect::ContinueRecovery);
         }
     }
 
-    /// Carries over a `Resolve { keep: true }` that another epoch change interrupted. The previous owner's
-    /// copy is still current, even if the recipient has failed since.
-    fn carry_over_resolution(&self, page: PageId, reports: &mut Reports) {
-        let Some(pending) =
-            self.directory.get(&page).and_then(Entry::transaction).filter(|t| t.restores_copy)
+    pub(super) fn continue_recovery(&mut self, cx: &mut Context) {
+        let room = REBUILDS_MAX.saturating_sub(self.rebuilds.running.len());
+        let next: Vec<_> = self.rebuilds.waiting.iter().take(room).copied().collect();
+        next.into_iter().for_each(|extent| self.begin_rebuild(cx, extent));
+    }
+
+    /// Queries the users of an extent, if it is waiting for a rebuild and all members have reported.
+    pub(super) fn begin_rebuild(&mut self, cx: &mut Context, extent: ExtentId) {
+        if self.barrier.is_some() || !self.rebuilds.waiting.remove(&extent) {
+            return;
+        }
+        let mut awaiting = self.extents.get(&extent).map(|extent| extent.users.clone()).unwrap_or_default();
+        awaiting.insert(self.me);
+        awaiting.iter().for_each(|user| self.send(cx, user, extent.first(), Body::PageQuery));
+        self.rebuilds.running.insert(extent, Query { awaiting, copies: BTreeMap::new() });
+    }
+
+    pub(super) fn on_page_query(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
+        let report = |(page, held): (PageId, &LocalPage)| {
+            let offset = (page.index - extent.first().index) as u16;
+            Some(PageReport { offset, held: self.held_as(held)?, version: held.version })
+        };
+        let pages = self.held.range(extent.first()..=extent.last()).filter_map(report).collect();
+        self.send(cx, from, extent.first(), Body::PageList(pages));
+    }
+
+    fn held_as(&self, held: &LocalPage) -> Option<HeldAs> {
+        match held.state {
+            PageState::Shared | PageState::UpgradePending if mutant!(self, HideShared) => None,
+            PageState::Shared | PageState::UpgradePending => Some(HeldAs::Shared),
+            PageState::Exclusive => Some(HeldAs::Exclusive),
+            PageState::InTransfer => Some(HeldAs::InTransfer),
+            _ if mutant!(self, RestoreStaleCopy) => held.retained.map(|_| HeldAs::Retained(u32::MAX)),
+            _ => held.retained.map(|until| HeldAs::Retained(until.get())),
+        }
+    }
+
+    pub(super) fn on_page_list(
+        &mut self,
+        cx: &mut Context,
+        from: MemberNo,
+        extent: ExtentId,
+        pages: &[PageReport],
+    ) {
+        // Without a query, the segment has been discarded since, which also leaves room for another rebuild.
+        if let Some(query) = self.rebuilds.running.get_mut(&extent).filter(|q| q.awaiting.contains(from)) {
+            query.awaiting.remove(from);
+            for &PageReport { offset, held, version } in pages {
+                let Some(page) = extent.first().offset_in_extent(offset.into()) else { continue };
+                let copies = query.copies.entry(page).or_default();
+                copies.push(PageCopy { member: from, held, version });
+                copies.sort_unstable_by_key(|copy| copy.member);
+            }
+            if !query.awaiting.is_empty() {
+                return;
+            }
+            self.finish_rebuild(cx, extent);
+        }
+        self.request_more_rebuilds(cx);
+    }
+
+    fn finish_rebuild(&mut self, cx: &mut Context, id: ExtentId) {
+        let (Some(Query { mut copies, .. }), Some(base), Some(extent)) =
+            (self.rebuilds.running.remove(&id), self.rebuilds.bases.remove(&id), self.extents.get(&id))
         else {
             return;
         };
-        for (member, held, _) in reports.iter_mut().filter(|_| !mutant!(self, ForgetResolution)) {
-            if *member == pending.unblock_from && matches!(held, HeldAs::InTransfer { .. }) {
-                *held = HeldAs::InTransfer { recipient_alive: true };
-            }
+        let (homed_since, doubt) = (extent.homed_since, extent.doubt.unwrap_or(Doubt::since(base.next())));
+        let all_returned = self.view.all_returned_since(doubt.since) || mutant!(self, DontWaitForAbsent);
+        for (page, _) in self.directory.range(id.first()..=id.last()) {
+            copies.entry(page).or_default();
         }
+        let mut has_lost = doubt.lost && !all_returned;
+        for (&page, copies) in &copies {
+            let entry = self.entry(page);
+            if doubt.lost && base < homed_since {
+                // This entry was created for a queued request, possibly before the loss was reported.
+                entry.holders = Holders::Lost;
+            }
+            let evidence = Evidence { copies, base, homed_since, all_returned };
+            has_lost |= self.rebuild_entry(cx, page, &evidence) == Holders::Lost;
+        }
+        self.extents.entry(id).or_default().doubt = has_lost.then_some(doubt);
+        let blocked: Vec<_> = self.blocked_entries.range(id.first()..=id.last()).copied().collect();
+        blocked.into_iter().for_each(|page| self.start(cx, page));
     }
 
-    fn rebuild(&mut self, cx: &mut Context, page: PageId, reports: &Reports, base: Epoch) {
+    /// Replaces a page's entry, and tells the members with undecided copies what to do with them.
+    fn rebuild_entry(&mut self, cx: &mut Context, page: PageId, evidence: &Evidence<'_>) -> Holders {
         let before = self.entry(page).clone();
-        let resolution = from_reports(reports).unwrap_or_else(|| Resolution {
-            holders: match find_in_transfer(reports) {
-                Some(_) if !mutant!(self, ForgetResolution) => Holders::Lost,
-                _ => self.unreported(&before, base),
-            },
-            resolve: find_in_transfer(reports).map(|(supplier, _)| (supplier, false)),
+        let resolution = self.resolve(&before, evidence);
+        let transaction = resolution.resolve.map(|(member, keep)| {
+            self.send(cx, member, page, Body::Resolve { keep });
+            Transaction { restores_copy: keep, ..Transaction::until_unblock_from(member) }
         });
-        let newest = reports.iter().map(|(_, _, version)| *version).max().unwrap_or(0);
-        let transaction = resolution.resolve.map(|(supplier, keep)| {
-            self.send(cx, supplier, page, Body::Resolve { keep });
-            Transaction {
-                unblock_from: supplier,
-                supplier: None,
-                overwrites_lost: false,
-                restores_copy: keep,
-                flush_requested: false,
-            }
-        });
+        resolution.discard.iter().for_each(|member| self.send(cx, member, page, Body::Discard));
         let entry = self.entry(page);
         entry.primary = entry.primary.filter(|primary| resolution.holders.contains(*primary));
-        entry.holders = resolution.holders;
-        entry.version = before.version.max(newest);
+        entry.holders = resolution.holders.clone();
+        entry.version = resolution.version;
         let queue = entry.busy.take().map(|b| b.queue).unwrap_or_default();
         if transaction.is_some() || !queue.is_empty() {
             entry.busy = Some(Box::new(Busy { transaction, queue }));
+            self.blocked_entries.insert(page);
         }
+        resolution.holders
     }
-
-    /// Decides whether a page that no survivor reported is untouched or lost.
-    fn unreported(&self, before: &Entry, base: Epoch) -> Holders {
-        let is_alive = |member: MemberNo| self.survives(member, base);
-        let in_transfer = before
-            .transaction()
-            .is_some_and(|t| t.overwrites_lost || t.supplier.is_some_and(|supplier| !is_alive(supplier)));
-        let grant_in_flight = match &before.holders {
-            Holders::Untouched => return Holders::Untouched,
-            Holders::Lost => false,
-            // Any write grant would have increased the version.
-            Holders::Shared(_) if before.version == NEVER_WRITTEN => return Holders::Untouched,
-            Holders::Shared(set) => set.iter().any(is_alive),
-            Holders::Exclusive(owner) => is_alive(*owner),
-        };
-        if grant_in_flight && !in_transfer || mutant!(self, LostReadsAsZeros) {
-            Holders::Untouched
-        } else {
-            Holders::Lost
-        }
-    }
-}
-
-/// Derives the holders from the reports. Returns `None` if no survivor has a provably current copy.
-fn from_reports(reports: &Reports) -> Option<Resolution> {
-    let members_in =
-        |state: HeldAs| reports.iter().filter(move |(_, held, _)| *held == state).map(|(member, ..)| *member);
-    let stale = find_in_transfer(reports).map(|(supplier, _)| (supplier, false));
-    if let Some(owner) = members_in(HeldAs::Exclusive).next() {
-        return Some(Resolution { holders: Holders::Exclusive(owner), resolve: stale });
-    }
-    let shared: CopySet = members_in(HeldAs::Shared).collect();
-    if !shared.is_empty() {
-        return Some(Resolution { holders: Holders::Shared(shared), resolve: stale });
-    }
-    let (supplier, _) = find_in_transfer(reports).filter(|(_, recipient_alive)| *recipient_alive)?;
-    Some(Resolution { holders: Holders::Shared(CopySet::one(supplier)), resolve: Some((supplier, true)) })
-}
-
-fn find_in_transfer(reports: &Reports) -> Option<(MemberNo, bool)> {
-    reports.iter().find_map(|(member, held, _)| match held {
-        HeldAs::InTransfer { recipient_alive } => Some((*member, *recipient_alive)),
-        _ => None,
-    })
 }

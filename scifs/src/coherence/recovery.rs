@@ -1,29 +1,27 @@
-//! Recovery after an epoch change.
+//! The first phase of recovery after an epoch change: finding the extents that need a rebuild.
 //!
-//! Each member aborts its open transactions, reports its pages to their homes and its known extents to their
-//! registrars, and reissues its outstanding requests. A home waits for the reports of all members and
-//! rebuilds its directory from them (`rebuild.rs`) before it serves requests again.
+//! Each member aborts its open transactions and reports only the extents that the change affects. A home
+//! serves no request until all members have reported. It then rebuilds the affected extents in the background
+//! (`rebuild.rs`), and serves the others at once. Idle pages are not visited.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::copyset::CopySet;
 use super::engine::{Constant, Context, Engine, mutant};
 use super::ids::{Epoch, ExtentId, MemberNo, PageId, SegmentId};
-use super::input::{Effect, Member, View};
+use super::input::{Effect, Member, View, Violation};
 use super::limits::REPORT_ITEMS_MAX;
-use super::local_page::{Busy, LocalPage};
-use super::message::{Body, ExtentReport, HeldAs, PageReport, Report};
+use super::local_page::{Busy, IN_DOUBT};
+use super::message::{Body, Doubt, ExtentReport, Report};
 use super::page_state::{PageEvent, PageState};
 use super::placement::Registrars;
-use super::protocol::Holders;
-use super::registry::{Extent, Registration};
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Recovery {
-    /// The last epoch in which the directory was accurate.
-    pub(super) base: Epoch,
-    awaiting: BTreeSet<MemberNo>,
-    pub(super) pages: BTreeMap<PageId, Vec<(MemberNo, HeldAs, u64)>>,
-    /// Home lookups deferred until recovery completes.
+/// The exchange of reports at the start of an epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Barrier {
+    awaiting_reports: CopySet,
+    awaiting_acks: CopySet,
+    /// Home lookups deferred until the barrier is complete.
     pub(super) deferred_lookups: Vec<(MemberNo, ExtentId)>,
 }
 
@@ -32,39 +30,28 @@ pub(super) const NO_PAGE: PageId = PageId { segment: SegmentId(0), index: 0 };
 
 impl Engine {
     pub(super) fn change_view(&mut self, cx: &mut Context, view: View) {
-        let before = self.epoch();
-        if view.epoch == before {
-            // A new member holds no pages, so a join needs no recovery. It does give a previously single node
-            // a backup for its registrations.
-            let was_alone = self.view.members.len() == 1;
-            let members = std::mem::replace(&mut self.view, view.into());
-            if was_alone {
-                self.back_up_all(cx);
-            }
-            self.notify_new_members(cx, &members);
-            return;
+        if view.epoch == self.epoch() {
+            // A new member holds no pages and has no role until the next epoch.
+            let before = std::mem::replace(&mut self.view, view.into());
+            return self.notify_new_members(cx, &before);
         }
-        if view.epoch.0 != before.0 + 1 {
+        if view.epoch.0 != self.epoch().0 + 1 {
             return cx.effects.push(Effect::Rejoin);
         }
-        self.registrars = Constant::new(Registrars::new(&view));
-        let members = std::mem::replace(&mut self.view, view.into());
+        let registrars = std::mem::replace(&mut self.registrars, Constant::new(Registrars::new(&view)));
+        let before = std::mem::replace(&mut self.view, view.into());
         self.restart_leave();
-        self.mark_inherited_lost(&members);
-        self.fence_pages(before);
-        self.rehome(before);
-        let base = self.recovery.take().map_or(before, |unfinished| unfinished.base);
-        let awaiting = self.view.members.iter().map(|m| m.no).collect();
-        let recovery = Recovery { base, awaiting, pages: BTreeMap::new(), deferred_lookups: Vec::new() };
-        self.recovery = (!mutant!(self, ServeBeforeReports)).then(|| Box::new(recovery));
-        self.report_all(cx);
-        let wanted: Vec<_> =
-            self.held.iter().filter(|(_, h)| h.busy.is_some()).map(|(page, _)| page).collect();
-        for page in wanted {
+        self.fence(before.epoch);
+        self.review_homed_extents(&before);
+        self.reassign(before.epoch, &registrars);
+        self.doubt_retained_extents();
+        self.begin_barrier(cx);
+        for page in self.active_pages.clone() {
             if !mutant!(self, DontReissueRequests) {
                 self.advance(cx, page);
             }
         }
+        self.locate_retained_extents(cx);
         for (from, message) in std::mem::take(&mut self.future_messages) {
             self.receive(cx, from, message);
         }
@@ -75,155 +62,206 @@ impl Engine {
         self.view.members.iter().any(|m| m.no == member && m.joined <= epoch)
     }
 
-    fn fence_pages(&mut self, before: Epoch) {
+    pub(super) fn has_pages_in(&self, extent: ExtentId) -> bool {
+        self.held.range(extent.first()..=extent.last()).next().is_some()
+    }
+
+    /// Queues an extent for reporting to its home and witnesses.
+    pub(super) fn queue_report(&mut self, extent: ExtentId, doubt: Option<Doubt>) {
+        let queued = self.unreported.entry(extent).or_default();
+        *queued = Doubt::merge(*queued, doubt);
+    }
+
+    /// Aborts everything in flight in epoch `before`, and marks the extents concerned for a rebuild.
+    pub(super) fn fence(&mut self, before: Epoch) {
+        self.backups.clone().into_keys().for_each(|extent| self.queue_report(extent, None));
+        self.backups.clear();
+        self.extents.retain(|_, extent| extent.home.is_some());
+        self.rebuilds.restart();
+        for page in self.active_pages.clone() {
+            if self.fence_page(page, before) && !mutant!(self, IgnoreAbortedRequest) {
+                self.queue_report(page.extent(), Some(Doubt::since(before.next())));
+            }
+        }
+        for page in self.blocked_entries.clone() {
+            let entry = self.entry(page);
+            entry.busy().queue.clear();
+            if entry.transaction().is_none() {
+                entry.busy = None;
+                self.blocked_entries.remove(&page);
+            } else if !mutant!(self, IgnoreOpenTransaction) {
+                self.schedule_rebuild(page.extent(), before.next());
+            }
+        }
+    }
+
+    /// Aborts a page's requests. Returns whether the home may now be wrong about this node's copy.
+    fn fence_page(&mut self, page: PageId, before: Epoch) -> bool {
+        let recipient = self.transfer_recipient(page).filter(|to| self.survives(*to, before));
         let free_transferred = mutant!(self, DropInTransferAtFence);
-        let mut held = std::mem::take(&mut self.held);
-        for page in held.values_mut() {
-            if let Ok(state) = page.state.on(PageEvent::Fence) {
-                page.state = state;
-            }
-            if free_transferred && page.state == PageState::InTransfer {
-                page.state = PageState::Invalid;
-            }
-            if let Some(busy) = &mut page.busy {
-                let recipient = busy.recipient.filter(|t| self.survives(*t, before));
-                let (waiters, revoking) =
-                    (std::mem::take(&mut busy.waiters), std::mem::take(&mut busy.revoking));
-                **busy = Busy { waiters, revoking, timer: busy.timer, recipient, ..Busy::default() };
-            }
-            page.normalize();
+        let discard_in_doubt = mutant!(self, DiscardInDoubt);
+        let Some(held) = self.held.get_mut(&page) else { return false };
+        let was_unsettled = held.state.is_pending() || held.state == PageState::InTransfer;
+        held.state = held.state.on(PageEvent::Fence).unwrap_or(held.state);
+        if held.state == PageState::InTransfer && (recipient.is_none() || free_transferred) {
+            // The recipient may or may not have modified the page. That becomes known if it rejoins.
+            held.state = PageState::Invalid;
+            held.retained = Some(IN_DOUBT).filter(|_| !free_transferred && !discard_in_doubt);
+            self.retained_extents.insert(page.extent());
         }
-        held.retain(|page| !page.is_unused());
-        self.held = held;
-        for entry in self.directory.values_mut() {
-            if let Some(busy) = &mut entry.busy {
-                busy.queue.clear();
-            }
+        if let Some(busy) = &mut held.busy {
+            let (waiters, revoking) = (std::mem::take(&mut busy.waiters), std::mem::take(&mut busy.revoking));
+            **busy = Busy { waiters, revoking, timer: busy.timer, recipient, ..Busy::default() };
         }
+        self.tidy(page);
+        was_unsettled
     }
 
-    /// Reassigns the extents of departed homes to their registrars. All nodes compute the same result.
-    fn rehome(&mut self, before: Epoch) {
-        let untouched = mutant!(self, DontMarkExtentLost);
-        for (extent, registration) in std::mem::take(&mut self.registered) {
-            self.extents.entry(extent).or_default().home.get_or_insert(registration.home);
-        }
-        let mut extents = std::mem::take(&mut self.extents);
-        extents.retain(|_, extent| extent.home.is_some());
-        for (id, extent) in &mut extents {
-            if extent.home.is_some_and(|home| !self.survives(home, before)) {
-                let home = self.registrars.registrar(*id);
-                // A graceful leave loses no data, so untouched pages stay untouched.
-                let lost = if extent.home == self.view.handed_over { extent.lost } else { !untouched };
-                *extent = Extent { home: Some(home), lost, inherited: home == self.me };
+    /// Schedules a rebuild of the extents homed here that a failed member used, or whose lost pages can now
+    /// be accounted for.
+    fn review_homed_extents(&mut self, before: &View) {
+        let departed = |m: &&Member| !self.survives(m.no, before.epoch);
+        let departed: Vec<_> = before.members.iter().filter(departed).map(|m| m.no).collect();
+        let failed: Vec<_> = departed.iter().filter(|no| Some(**no) != self.view.handed_over).collect();
+        let ignore_users = mutant!(self, IgnoreFailedUser);
+        let mark_inherited = !failed.is_empty() && !mutant!(self, DontMarkInheritedLost);
+        let mut affected = Vec::new();
+        for (id, extent) in self.extents.iter_mut().filter(|(_, extent)| extent.home == Some(self.me)) {
+            // Until an inherited extent is rebuilt, the failed member may have held any of its pages.
+            if mark_inherited && self.rebuilds.base(*id).is_some_and(|base| base < extent.homed_since) {
+                extent.doubt.iter_mut().for_each(|doubt| doubt.lost = true);
             }
+            let was_used = failed.iter().any(|no| extent.users.contains(**no)) && !ignore_users;
+            if was_used || extent.doubt.is_some_and(|doubt| self.view.all_returned_since(doubt.since)) {
+                affected.push(*id);
+            }
+            departed.iter().for_each(|no| extent.users.remove(*no));
         }
-        self.extents = extents;
+        affected.into_iter().for_each(|extent| self.schedule_rebuild(extent, self.epoch()));
     }
 
-    /// Marks inherited extents lost if a member fails during recovery. It may have held any of their pages
-    /// without having reported them.
-    fn mark_inherited_lost(&mut self, before: &View) {
-        let graceful = self.view.handed_over;
-        let died = |m: &Member| !self.survives(m.no, before.epoch) && Some(m.no) != graceful;
-        if self.recovery.is_none() || !before.members.iter().any(died) || mutant!(self, DontMarkInheritedLost)
-        {
+    /// Moves the extents of a departed home to their registrars, and queues a report for each extent that has
+    /// a new home or witness. All nodes compute the same result.
+    fn reassign(&mut self, before: Epoch, previous: &Registrars) {
+        if *self.registrars == *previous {
             return;
         }
-        let inherited = self.extents.iter().filter(|(_, extent)| extent.inherited).map(|(id, _)| *id);
-        inherited.collect::<Vec<_>>().into_iter().for_each(|extent| self.mark_lost(extent));
-    }
-
-    /// Marks all pages without a holder as lost in an extent homed here.
-    fn mark_lost(&mut self, extent: ExtentId) {
-        self.extents.entry(extent).or_default().lost = true;
-        // Earlier requests may already have created directory entries.
-        let pages: Vec<_> =
-            self.directory.range(extent.first()..=extent.last()).map(|(page, _)| page).collect();
-        for page in pages {
-            let entry = self.entry(page);
-            if entry.holders == Holders::Untouched {
-                entry.holders = Holders::Lost;
+        let new_anchor = self.registrars.anchors().any(|no| previous.anchors().all(|old| old != no));
+        for (id, home) in self.known_homes().collect::<Vec<_>>() {
+            let registrar = self.registrars.registrar(id);
+            if self.survives(home, before) {
+                if new_anchor || registrar != previous.registrar(id) {
+                    self.queue_report(id, None);
+                }
+                continue;
             }
-        }
-    }
-
-    /// Sends a report to every member. Empty reports are sent too, because each member waits for all.
-    pub(super) fn report_all(&mut self, cx: &mut Context) {
-        let mut reports: BTreeMap<MemberNo, Report> =
-            self.view.members.iter().map(|m| (m.no, Report::default())).collect();
-        for (extent, known) in &self.extents {
-            let Some(home) = known.home else { continue };
-            let report = ExtentReport { extent: *extent, home, lost: known.lost };
-            for to in BTreeSet::from([home, self.registrars.registrar(*extent)]) {
-                reports.entry(to).or_default().extents.push(report);
+            let failed = Some(home) != self.view.handed_over && !mutant!(self, DontMarkExtentLost);
+            let mut doubt = Some(Doubt { since: self.epoch(), lost: failed, new_home: self.epoch() });
+            self.registered.entry(id).and_modify(|home| *home = registrar);
+            if let Some(extent) = self.extents.get_mut(&id) {
+                extent.home = Some(registrar);
+                doubt = Doubt::merge(doubt, extent.doubt.take());
             }
-        }
-        for (page, held) in self.held.iter() {
-            if let (Some(home), Some(held_as)) = (self.home_of(page), self.held_as(held)) {
-                let report = PageReport { page, held: held_as, version: held.version };
-                reports.entry(home).or_default().pages.push(report);
-            }
-        }
-        for (to, report) in reports {
-            self.send_report(cx, to, report);
+            self.queue_report(id, doubt);
         }
     }
 
-    fn held_as(&self, held: &LocalPage) -> Option<HeldAs> {
-        match held.state {
-            PageState::Shared if mutant!(self, HideShared) => None,
-            PageState::Shared => Some(HeldAs::Shared),
-            PageState::Exclusive => Some(HeldAs::Exclusive),
-            PageState::InTransfer => {
-                let revive = mutant!(self, RestoreStaleCopy);
-                let recipient_alive = revive || held.busy.as_deref().is_some_and(|b| b.recipient.is_some());
-                Some(HeldAs::InTransfer { recipient_alive })
+    /// Reports the queued extents, and starts waiting for the reports and acks of all members. The extents
+    /// stay queued until then, in case the epoch changes again.
+    pub(super) fn begin_barrier(&mut self, cx: &mut Context) {
+        let mut reports: BTreeMap<_, _> = self.view.members.iter().map(|m| (m.no, Vec::new())).collect();
+        for (&extent, &doubt) in &self.unreported {
+            let Some(home) = self.known_home(extent) else { continue };
+            // A member whose lookup is outstanding becomes a user with its first request.
+            let has_pages = self.home_of(extent.first()).is_some() && self.has_pages_in(extent);
+            for to in self.registrars.witnesses(extent).chain([home]).collect::<BTreeSet<_>>() {
+                reports.entry(to).or_default().push(ExtentReport { extent, home, doubt, has_pages });
             }
-            _ => None,
+        }
+        self.barrier = Some(Box::new(Barrier {
+            awaiting_reports: self.view.members.iter().map(|m| m.no).collect(),
+            awaiting_acks: reports.iter().filter(|(_, list)| !list.is_empty()).map(|(to, _)| *to).collect(),
+            deferred_lookups: Vec::new(),
+        }));
+        for (to, extents) in reports {
+            self.send_report(cx, to, &extents, Body::Report);
         }
     }
 
-    fn send_report(&self, cx: &mut Context, to: MemberNo, report: Report) {
-        let Report { mut extents, mut pages, .. } = report;
+    /// Sends a list of extents in as many messages as it needs, and at least one.
+    pub(super) fn send_report(
+        &self,
+        cx: &mut Context,
+        to: MemberNo,
+        mut extents: &[ExtentReport],
+        body: fn(Box<Report>) -> Body,
+    ) {
         loop {
-            let rest_extents = extents.split_off(extents.len().min(REPORT_ITEMS_MAX));
-            // Send extents first, so that a new home learns of its role before it receives page reports.
-            let room = if rest_extents.is_empty() { REPORT_ITEMS_MAX - extents.len() } else { 0 };
-            let rest_pages = pages.split_off(pages.len().min(room));
-            let last = rest_extents.is_empty() && rest_pages.is_empty();
-            self.send(cx, to, NO_PAGE, Body::Report(Box::new(Report { extents, pages, last })));
-            if last {
+            let (chunk, rest) = extents.split_at(extents.len().min(REPORT_ITEMS_MAX));
+            self.send(cx, to, NO_PAGE, body(Box::new(Report::new(chunk.to_vec(), rest.is_empty()))));
+            if rest.is_empty() {
                 return;
             }
-            (extents, pages) = (rest_extents, rest_pages);
+            extents = rest;
         }
     }
 
     pub(super) fn on_report(&mut self, cx: &mut Context, from: MemberNo, report: Report) {
-        let me = self.me;
-        for ExtentReport { extent, home, lost } in report.extents {
-            if self.registrars.registrar(extent) == me {
-                self.registered.entry(extent).or_insert(Registration { home, awaiting_backup: None });
+        if self.barrier.is_none() && !report.extents.is_empty() {
+            return cx.violation(from, NO_PAGE, Violation::Unsolicited);
+        }
+        for entry in report.extents {
+            if self.registrars.witnesses(entry.extent).any(|no| no == self.me) {
+                self.registered.entry(entry.extent).or_insert(entry.home);
             }
-            if home == me {
-                let known = self.extents.entry(extent).or_default();
-                known.inherited |= known.home != Some(me) && self.recovery.is_some();
-                known.home = Some(me);
-                if lost && !known.lost {
-                    self.mark_lost(extent);
-                }
+            if entry.home == self.me {
+                self.accept_report(from, entry);
             }
         }
-        let Some(recovery) = &mut self.recovery else { return };
-        for PageReport { page, held, version } in report.pages {
-            recovery.pages.entry(page).or_default().push((from, held, version));
+        if report.wants_ack {
+            self.send(cx, from, NO_PAGE, Body::ReportAck);
         }
-        if report.last {
-            recovery.awaiting.remove(&from);
-            if recovery.awaiting.is_empty() {
-                self.finish_recovery(cx);
-            }
+        if let Some(barrier) = self.barrier.as_mut().filter(|_| report.last) {
+            barrier.awaiting_reports.remove(from);
+            self.try_finish_barrier(cx);
         }
+    }
+
+    /// Records a report about an extent that is homed here.
+    fn accept_report(&mut self, from: MemberNo, report: ExtentReport) {
+        let extent = self.extents.entry(report.extent).or_default();
+        extent.home = Some(self.me);
+        if report.has_pages {
+            extent.users.insert(from);
+        }
+        let Some(doubt) = report.doubt else { return };
+        let is_new_home = doubt.new_home > extent.homed_since;
+        extent.homed_since = extent.homed_since.max(doubt.new_home);
+        // A report that is repeated after the first rebuild says nothing new about the previous home.
+        let base = self.rebuilds.base(report.extent);
+        let is_inherited = is_new_home || base.is_some_and(|base| base < extent.homed_since);
+        extent.doubt = Doubt::merge(extent.doubt, Some(Doubt { lost: doubt.lost && is_inherited, ..doubt }));
+        self.schedule_rebuild(report.extent, if is_new_home { doubt.new_home } else { self.epoch() });
+    }
+
+    pub(super) fn on_report_ack(&mut self, cx: &mut Context, from: MemberNo) {
+        match self.barrier.as_mut().filter(|barrier| barrier.awaiting_acks.contains(from)) {
+            Some(barrier) => barrier.awaiting_acks.remove(from),
+            None => return cx.violation(from, NO_PAGE, Violation::Unsolicited),
+        }
+        self.try_finish_barrier(cx);
+    }
+
+    fn try_finish_barrier(&mut self, cx: &mut Context) {
+        let is_complete = |b: &mut Box<Barrier>| b.awaiting_reports.is_empty() && b.awaiting_acks.is_empty();
+        let Some(barrier) = self.barrier.take_if(is_complete) else { return };
+        self.unreported.clear();
+        for (from, extent) in barrier.deferred_lookups {
+            self.on_home_lookup(cx, from, extent);
+        }
+        for page in self.blocked_entries.clone() {
+            self.start(cx, page);
+        }
+        self.request_more_rebuilds(cx);
     }
 }

@@ -1,31 +1,40 @@
 //! Home lookup. A node asks an extent's registrar for the home once and caches the reply.
 //!
-//! Before any page of an extent is granted, two members record that the extent is in use: the home and the
-//! registrar or, if they are the same node, the registrar and its backup. After any single failure, a
-//! survivor therefore knows that the pages may be lost, and they are never mistaken for untouched zero pages.
+//! Before any page of an extent is granted, its *witnesses* (the registrar and the anchors) record that it is
+//! in use. A cluster that keeps its quorum also keeps an anchor, so the pages of failed members are never
+//! mistaken for untouched zero pages.
 
+use super::copyset::CopySet;
 use super::engine::{Context, Engine, mutant};
-use super::ids::{ExtentId, MemberNo, PageId};
+use super::ids::{Epoch, ExtentId, MemberNo, PageId};
 use super::input::Violation;
-use super::message::Body;
+use super::message::{Body, Doubt};
 
-/// A node's cached information about an extent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+/// What a node knows about an extent that it uses or is the home of.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Extent {
     /// `None` while the lookup is outstanding.
     pub(super) home: Option<MemberNo>,
-    /// A home of this extent has failed, so pages without a holder are lost.
-    pub(super) lost: bool,
-    /// This node became the home in an epoch change whose recovery is not yet complete.
-    pub(super) inherited: bool,
+    /// On the home: the epoch in which it inherited the extent, or 0.
+    pub(super) homed_since: Epoch,
+    /// On the home: the members that may hold pages.
+    pub(super) users: CopySet,
+    /// Set while the extent needs a rebuild or has lost pages. Other nodes learn it from a leaving home.
+    pub(super) doubt: Option<Doubt>,
 }
 
-/// The registrar's record of an extent.
+/// A new registration that the anchors are recording.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Registration {
-    pub(super) home: MemberNo,
-    /// Requesters to reply to when the backup acks. `None` if no ack is outstanding.
-    pub(super) awaiting_backup: Option<Vec<MemberNo>>,
+pub(super) struct Backup {
+    awaiting: CopySet,
+    requesters: CopySet,
+}
+
+impl Extent {
+    /// Returns whether pages without a directory entry are lost rather than untouched.
+    pub(super) fn is_lost(&self) -> bool {
+        self.doubt.is_some_and(|doubt| doubt.lost)
+    }
 }
 
 impl Engine {
@@ -33,10 +42,26 @@ impl Engine {
         self.extents.get(&page.extent()).and_then(|e| e.home)
     }
 
-    /// Returns whether this node is the extent's home, assuming that role if no home is known yet. A
-    /// requester may learn the assignment from the registrar before the home does.
-    pub(super) fn is_home(&mut self, extent: ExtentId) -> bool {
-        *self.extents.entry(extent).or_default().home.get_or_insert(self.me) == self.me
+    /// Returns an extent's home, even if this node knows it only as a witness.
+    pub(super) fn known_home(&self, extent: ExtentId) -> Option<MemberNo> {
+        self.home_of(extent.first()).or_else(|| self.registered.get(&extent).copied())
+    }
+
+    pub(super) fn known_homes(&self) -> impl Iterator<Item = (ExtentId, MemberNo)> {
+        let used = self.extents.iter().filter_map(|(id, extent)| Some((*id, extent.home?)));
+        let witnessed = self.registered.iter().filter(|(id, _)| self.home_of(id.first()).is_none());
+        used.chain(witnessed.map(|(id, home)| (*id, *home)))
+    }
+
+    /// Records a user of an extent. Returns whether this node is the home, assuming that role if no home is
+    /// known yet: a requester may learn the assignment from the registrar before the home does.
+    pub(super) fn add_user(&mut self, extent: ExtentId, user: MemberNo) -> bool {
+        let extent = self.extents.entry(extent).or_default();
+        let is_home = *extent.home.get_or_insert(self.me) == self.me;
+        if is_home {
+            extent.users.insert(user);
+        }
+        is_home
     }
 
     pub(super) fn look_up_home(&mut self, cx: &mut Context, extent: ExtentId) {
@@ -50,53 +75,35 @@ impl Engine {
         if self.registrars.registrar(extent) != self.me {
             return cx.violation(from, extent.first(), Violation::NotHome);
         }
-        if let Some(recovery) = &mut self.recovery {
-            return recovery.deferred_lookups.push((from, extent));
+        if let Some(barrier) = &mut self.barrier {
+            return barrier.deferred_lookups.push((from, extent));
         }
-        if !self.registered.contains_key(&extent) {
-            self.register(cx, from, extent);
-        }
-        match self.registered.get_mut(&extent) {
-            Some(Registration { awaiting_backup: Some(waiting), .. }) => waiting.push(from),
-            Some(Registration { home, awaiting_backup: None }) => {
-                let home = *home;
-                self.send(cx, from, extent.first(), Body::HomeReply { home });
-                if mutant!(self, ForgetRegistration) {
-                    self.registered.remove(&extent);
-                }
-            }
-            None => {}
+        let home = self.registered.get(&extent).copied().unwrap_or_else(|| self.register(cx, from, extent));
+        match self.backups.get_mut(&extent) {
+            Some(backup) => backup.requesters.insert(from),
+            None => self.reply_with_home(cx, from, extent, home),
         }
     }
 
-    fn register(&mut self, cx: &mut Context, requester: MemberNo, extent: ExtentId) {
+    fn reply_with_home(&mut self, cx: &mut Context, to: MemberNo, extent: ExtentId, home: MemberNo) {
+        self.send(cx, to, extent.first(), Body::HomeReply { home });
+        if mutant!(self, ForgetRegistration) {
+            self.registered.remove(&extent);
+        }
+    }
+
+    /// Assigns an extent's home and has the anchors record it.
+    fn register(&mut self, cx: &mut Context, requester: MemberNo, extent: ExtentId) -> MemberNo {
         let chosen = self.config.placement.home(extent, requester, self.me);
         let home = if self.view.members.iter().any(|m| m.no == chosen) { chosen } else { self.me };
-        self.registered.insert(extent, Registration { home, awaiting_backup: None });
-        self.back_up(cx, extent);
-    }
-
-    /// Copies a registration to the backup if this node is both the registrar and the home.
-    pub(super) fn back_up(&mut self, cx: &mut Context, extent: ExtentId) {
-        let me = self.me;
-        // Every member reports its known extents during recovery, so a new member can serve as the backup if
-        // there is no other candidate.
-        let newcomer = || self.view.members.iter().map(|m| m.no).find(|no| *no != me);
-        let Some(backup) = self.registrars.backup(extent).or_else(newcomer) else { return };
-        if let Some(registration) = self.registered.get_mut(&extent)
-            && registration.home == me
-        {
-            registration.awaiting_backup.get_or_insert_default();
-            self.send(cx, backup, extent.first(), Body::HomeBackup { home: me });
+        self.registered.insert(extent, home);
+        let anchors = self.registrars.anchors();
+        let awaiting: CopySet = anchors.filter(|no| *no != self.me && !mutant!(self, SkipAnchors)).collect();
+        awaiting.iter().for_each(|anchor| self.send(cx, anchor, extent.first(), Body::HomeBackup { home }));
+        if !awaiting.is_empty() {
+            self.backups.insert(extent, Backup { awaiting, requesters: CopySet::default() });
         }
-    }
-
-    /// Backs up the registrations of all extents for which this node is also the home.
-    pub(super) fn back_up_all(&mut self, cx: &mut Context) {
-        let homed_here = self.registered.iter().filter(|(_, r)| r.home == self.me).map(|(extent, _)| *extent);
-        for extent in homed_here.collect::<Vec<_>>() {
-            self.back_up(cx, extent);
-        }
+        home
     }
 
     pub(super) fn on_home_backup(
@@ -106,17 +113,23 @@ impl Engine {
         extent: ExtentId,
         home: MemberNo,
     ) {
-        self.on_home_reply(cx, from, extent, home);
+        if self.registrars.registrar(extent) != from || *self.registered.entry(extent).or_insert(home) != home
+        {
+            return cx.violation(from, extent.first(), Violation::NotHome);
+        }
         self.send(cx, from, extent.first(), Body::HomeBackupAck);
     }
 
     pub(super) fn on_home_backup_ack(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
-        let Some(registration) = self.registered.get_mut(&extent) else {
+        let (Some(backup), Some(&home)) = (self.backups.get_mut(&extent), self.registered.get(&extent))
+        else {
             return cx.violation(from, extent.first(), Violation::Unsolicited);
         };
-        let home = registration.home;
-        for requester in registration.awaiting_backup.take().unwrap_or_default() {
-            self.send(cx, requester, extent.first(), Body::HomeReply { home });
+        backup.awaiting.remove(from);
+        if backup.awaiting.is_empty()
+            && let Some(backup) = self.backups.remove(&extent)
+        {
+            backup.requesters.iter().for_each(|requester| self.reply_with_home(cx, requester, extent, home));
         }
     }
 
@@ -130,9 +143,10 @@ impl Engine {
         if *self.extents.entry(extent).or_default().home.get_or_insert(home) != home {
             return cx.violation(from, extent.first(), Violation::NotHome);
         }
-        let wanted: Vec<_> = self.held.range(extent.first()..=extent.last()).map(|(page, _)| page).collect();
+        let wanted: Vec<_> = self.active_pages.range(extent.first()..=extent.last()).copied().collect();
         for page in wanted {
             self.advance(cx, page);
         }
+        self.locate_retained_extents(cx);
     }
 }

@@ -16,11 +16,12 @@ impl Engine {
         let extents = self.extents.range(start.extent()..=end.extent());
         extents.filter(|(_, extent)| extent.home == Some(self.me)).flat_map(move |(id, extent)| {
             let (first, last) = (id.first().max(start), id.last().min(end));
-            let damaged = extent.lost || self.directory.range(first..=last).any(|(_, entry)| is_lost(entry));
+            let has_lost = || self.directory.range(first..=last).any(|(_, entry)| is_lost(entry));
+            let damaged = extent.doubt.is_some_and(|doubt| doubt.lost || has_lost());
             let indices = damaged.then_some(first.index..=last.index).into_iter().flatten();
             indices
                 .map(move |index| PageId { index, ..first })
-                .filter(move |page| self.directory.get(page).map_or(extent.lost, is_lost))
+                .filter(move |page| self.directory.get(page).map_or(extent.is_lost(), is_lost))
         })
     }
 }

@@ -52,6 +52,12 @@ pub enum Blocker {
     Stalled { remaining_bytes: u64 },
     #[error("there is no response from {}; restore the connection", members.join(", "))]
     Unreachable { members: Vec<String> },
+    #[error(
+        "it may hold the last copy of a page that was in use when {} failed; let the node rejoin, or overwrite \
+         or delete the files that `scifs check` lists",
+        members.join(", ")
+    )]
+    Undecided { members: Vec<String> },
     #[error("it cannot reach a quorum of its cluster; restore the connection")]
     NoQuorum,
 }
@@ -201,6 +207,10 @@ impl Departure {
             return Err(Blocker::Unreachable { members: unreachable });
         }
         if !self.is_forced() {
+            let members: Vec<_> = backend.cluster.view().absent.iter().map(|old| old.name.clone()).collect();
+            if !members.is_empty() && backend.pager.has_undecided_pages() {
+                return Err(Blocker::Undecided { members });
+            }
             self.check_memory(backend, &mut recipients)?;
         }
         Ok(Plan::HandOver(recipients))

@@ -52,6 +52,7 @@ impl Donor {
             DaemonHooks::new(root_attrs, config.failure_timeout * REQUEST_TIMEOUT_FACTOR, fuse_config);
         let node_hooks = Arc::clone(&hooks);
         let node = Arc::new(Node::start(config, node_hooks)?);
+        hooks.wait_until_ready(node.config().failure_timeout);
         let donor = Self { departure: Departure::new(&node, &hooks), node, hooks };
         match donor.hooks.startup_error() {
             None => Ok(donor),

@@ -13,9 +13,10 @@ use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 
 use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
+use super::rejoin::{History, POLL_INTERVAL};
 use crate::fuse::{FuseConfig, FuseService};
 use crate::namespace::RootAttrs;
-use crate::pager::{FileTable, ProcessMappings};
+use crate::pager::{FileTable, ProcessMappings, RetainedPages};
 use crate::vm::{FastPath, Vm};
 
 /// Services that are created with the first incarnation and shared by all later ones.
@@ -32,8 +33,11 @@ pub(super) struct DaemonHooks {
     config: FuseConfig,
     shared: OnceLock<SharedServices>,
     incarnations: Mutex<BTreeMap<u64, Arc<IncarnationServices>>>,
-    /// Finished incarnations whose pages have not been freed yet.
-    ended: Mutex<Vec<Arc<IncarnationServices>>>,
+    /// The finished incarnation whose pages no later one has taken over yet.
+    ended: Mutex<Option<Arc<IncarnationServices>>>,
+    /// The pages between two incarnations.
+    retained: Mutex<RetainedPages>,
+    history: Arc<Mutex<History>>,
     /// The error from the last failed attempt to start an incarnation's services.
     startup_error: Mutex<Option<String>>,
     expulsions: Mutex<Expulsions>,
@@ -41,10 +45,26 @@ pub(super) struct DaemonHooks {
 
 impl DaemonHooks {
     pub(super) fn new(root_attrs: RootAttrs, timeout: Duration, config: FuseConfig) -> Arc<Self> {
-        let (shared, incarnations) = (OnceLock::new(), Mutex::default());
-        let (ended, startup_error) = (Mutex::default(), Mutex::default());
-        let expulsions = Mutex::default();
-        Arc::new(Self { root_attrs, timeout, config, shared, incarnations, ended, startup_error, expulsions })
+        Arc::new(Self {
+            root_attrs,
+            timeout,
+            config,
+            shared: OnceLock::new(),
+            incarnations: Mutex::default(),
+            ended: Mutex::default(),
+            retained: Mutex::default(),
+            history: Arc::default(),
+            startup_error: Mutex::default(),
+            expulsions: Mutex::default(),
+        })
+    }
+
+    /// Blocks until the first incarnation is ready, has ended or has used up `timeout`.
+    pub(super) fn wait_until_ready(&self, timeout: Duration) {
+        let start = Instant::now();
+        while self.incarnation(0).is_some_and(|first| !first.is_ready()) && start.elapsed() < timeout {
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
 
     pub(super) fn service(&self) -> Option<&FuseService> {
@@ -78,7 +98,7 @@ impl DaemonHooks {
         context: &IncarnationContext<'_>,
     ) -> Result<Arc<IncarnationServices>, String> {
         let shared = self.shared(context.memory)?;
-        self.free_ended();
+        self.retire_ended(&shared.files);
         let cache = shared.service.page_cache();
         let observer = shared.service.namespace_observer(context.number);
         let processes = Arc::clone(&shared.vm) as Arc<dyn ProcessMappings>;
@@ -100,10 +120,39 @@ impl DaemonHooks {
         self.incarnations.lock().get(&number).map(Arc::clone)
     }
 
-    /// Frees the pages of finished incarnations. Blocks on page cache invalidation.
-    fn free_ended(&self) {
-        let ended = std::mem::take(&mut *self.ended.lock());
-        ended.iter().for_each(|incarnation| incarnation.pager().wipe());
+    /// Takes the data from an incarnation that has ended. Blocks until its mappings are revoked.
+    fn retire_ended(&self, files: &FileTable) {
+        // An attempt to join that failed at once has not reported its end.
+        let failed = self.incarnations.lock().pop_first().map(|(_, incarnation)| incarnation);
+        let ended = self.ended.lock().take();
+        if let Some(ended) = ended.or(failed) {
+            *self.retained.lock() = ended.pager().retire();
+            self.history.lock().save_sizes(files);
+        }
+    }
+
+    /// Completes a join in the background. After a rejoin, local requests resume only then.
+    fn complete_join(&self, number: u64, incarnation: Arc<IncarnationServices>) {
+        let (Some(backend), Some(shared)) = (incarnation.on_lease(), self.shared.get()) else { return };
+        let (history, service) = (Arc::clone(&self.history), Arc::clone(&shared.service));
+        let (member, saved) = (backend.namespace.member(), history.lock().clone());
+        let activate = move || {
+            history.lock().on_activated(member);
+            service.activate_incarnation(number);
+        };
+        let activate_later = if number == 0 {
+            activate();
+            None
+        } else {
+            Some(activate)
+        };
+        let complete = move || {
+            saved.complete_join(&backend, || incarnation.is_ready() || incarnation.has_ended());
+            activate_later.filter(|_| !incarnation.has_ended()).into_iter().for_each(|activate| activate());
+        };
+        if let Err(error) = std::thread::Builder::new().name("join".into()).spawn(complete) {
+            tracing::error!(%error, "cannot start a thread to complete the join");
+        }
     }
 }
 
@@ -118,6 +167,7 @@ impl MembershipHooks for DaemonHooks {
     fn on_start(&self, context: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
         match self.start_incarnation(context) {
             Ok(incarnation) => {
+                incarnation.pager().adopt(std::mem::take(&mut self.retained.lock()));
                 let machine = incarnation.machine();
                 self.incarnations.lock().insert(context.number, incarnation);
                 machine
@@ -138,15 +188,19 @@ impl MembershipHooks for DaemonHooks {
     fn on_view(&self, number: u64, view: &Arc<View>) {
         if let Some(incarnation) = self.incarnation(number) {
             self.expulsions.lock().on_view(view);
+            if !self.history.lock().on_view(incarnation.id(), view) {
+                tracing::warn!("this cluster has no record of this node's membership; discarding its pages");
+                incarnation.pager().discard_adopted();
+            }
             incarnation.on_view(view);
         }
     }
 
     fn on_standing(&self, number: u64, standing: Standing) {
-        let (Some(incarnation), Some(service)) = (self.incarnation(number), self.service()) else { return };
+        let Some(incarnation) = self.incarnation(number) else { return };
         if standing == Standing::Serving {
             incarnation.pager().serve();
-            service.activate_incarnation(number);
+            self.complete_join(number, incarnation);
         } else {
             // New requests are still accepted. They block until the lease is renewed or the incarnation ends.
             incarnation.pager().isolate();
@@ -158,12 +212,13 @@ impl MembershipHooks for DaemonHooks {
         if let Some(service) = self.service() {
             service.remove_incarnation(number);
         }
-        if let Some(incarnation) = self.incarnations.lock().remove(&number) {
+        let mut incarnations = self.incarnations.lock();
+        if let Some(incarnation) = incarnations.remove(&number) {
             let locked = incarnation.shutdown();
             if let Some(service) = self.service() {
                 service.on_locks_lost(&locked);
             }
-            self.ended.lock().push(incarnation);
+            *self.ended.lock() = Some(incarnation);
         }
     }
 }

@@ -1,9 +1,10 @@
 //! The services of one incarnation: namespace client, pager, locks and futexes.
 //!
 //! An incarnation lasts from joining the cluster until leaving or being expelled. A node that rejoins starts
-//! a new one with fresh state.
+//! a new one, which takes over only its data (`rejoin.rs`).
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use scios::rpc::Service;
 
 use super::cluster_link::{ClusterLink, EPOCH_FIRST};
 use super::transport::{FUTEX_KINDS, LOCK_KINDS, PeerTransport};
-use crate::coherence::{self, Epoch, MemberNo};
+use crate::coherence::MemberNo;
 use crate::fuse::Backend;
 use crate::namespace::{NamespaceClient, Observer, RootAttrs};
 use crate::pager::{
@@ -35,6 +36,11 @@ pub(super) struct IncarnationServices {
     registry: Arc<Registry>,
     me: scios::NodeId,
     backend: OnceLock<Arc<Backend>>,
+    /// Set when the first lease starts the last step of the join.
+    has_served: AtomicBool,
+    /// Set once all services have applied a view in which this member is ready.
+    ready: AtomicBool,
+    ended: AtomicBool,
 }
 
 impl IncarnationServices {
@@ -66,6 +72,9 @@ impl IncarnationServices {
             registry: Arc::clone(context.registry),
             me: context.id,
             backend: OnceLock::new(),
+            has_served: AtomicBool::new(false),
+            ready: AtomicBool::new(false),
+            ended: AtomicBool::new(false),
         })
     }
 
@@ -94,34 +103,53 @@ impl IncarnationServices {
         for member in view.members() {
             self.pager.free_memory().add_member(member.number, member.memory);
         }
+        let ready = view.member(self.me).is_some_and(|member| member.ready);
         let view = node_view(view);
         self.pager.apply_view(&view);
         let Some(me) = view.members.iter().find(|member| member.node == self.me) else { return };
         let Some(backend) = self.backend.get() else { return };
         let me = MemberNo(me.number);
         match backend.locks.get() {
-            Some(locks) => locks.on_view(engine_view(&view)),
+            Some(locks) => locks.on_view(view.to_engine()),
             None => self.start_locks(backend, me, &view),
         }
         match backend.futexes.get() {
-            Some(futexes) => futexes.on_view(engine_view(&view)),
+            Some(futexes) => futexes.on_view(view.to_engine()),
             None => self.start_futexes(backend, me, &view),
         }
         self.lock_transport.deliver_deferred();
         self.futex_transport.deliver_deferred();
+        self.ready.store(ready, Ordering::Release);
     }
 
     fn start_locks(&self, backend: &Backend, me: MemberNo, view: &NodeView) {
         let transport = Arc::clone(&self.lock_transport);
-        let locks = backend.locks.get_or_init(|| Locks::new(me, engine_view(view), transport));
+        let locks = backend.locks.get_or_init(|| Locks::new(me, view.to_engine(), transport));
         self.lock_transport.set(locks);
     }
 
     fn start_futexes(&self, backend: &Backend, me: MemberNo, view: &NodeView) {
         let transport = Arc::clone(&self.futex_transport);
         let futexes =
-            backend.futexes.get_or_init(|| Futexes::new(me, engine_view(view), transport, &self.registry));
+            backend.futexes.get_or_init(|| Futexes::new(me, view.to_engine(), transport, &self.registry));
         self.futex_transport.set(futexes);
+    }
+
+    pub(super) fn id(&self) -> scios::NodeId {
+        self.me
+    }
+
+    /// Returns the backend when the incarnation gets its first lease, and `None` for later ones.
+    pub(super) fn on_lease(&self) -> Option<Arc<Backend>> {
+        self.backend.get().filter(|_| !self.has_served.swap(true, Ordering::AcqRel)).cloned()
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.ready.load(Ordering::Acquire)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.ended.load(Ordering::Acquire)
     }
 
     pub(super) fn pager(&self) -> &Arc<Pager> {
@@ -130,6 +158,7 @@ impl IncarnationServices {
 
     /// Fails all pending operations. Returns the inodes on which local processes held locks.
     pub(super) fn shutdown(&self) -> BTreeSet<u64> {
+        self.ended.store(true, Ordering::Release);
         self.pager.end();
         self.namespace.end();
         let locks = self.backend.get().and_then(|backend| backend.locks.get());
@@ -152,13 +181,11 @@ fn node_view(view: &View) -> NodeView {
         joined: if member.number == FOUNDER { 0 } else { member.joined + EPOCH_FIRST },
     });
     let members = members.collect();
-    NodeView { departures: view.departures + EPOCH_FIRST, members, handed_over: view.handed_over }
-}
-
-fn engine_view(view: &NodeView) -> coherence::View {
-    let member =
-        |member: &NodeMember| coherence::Member { no: MemberNo(member.number), joined: Epoch(member.joined) };
-    let mut members: Vec<_> = view.members.iter().map(member).collect();
-    members.sort_by_key(|member| member.no);
-    coherence::View { epoch: Epoch(view.departures), members, handed_over: view.handed_over.map(MemberNo) }
+    let last_absent = view.absent.last().map(|absent| absent.since + EPOCH_FIRST);
+    NodeView {
+        departures: view.departures + EPOCH_FIRST,
+        members,
+        handed_over: view.handed_over,
+        last_absent,
+    }
 }

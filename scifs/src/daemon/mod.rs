@@ -11,6 +11,7 @@ mod hooks;
 mod incarnation;
 pub mod metrics_http;
 pub mod notify;
+mod rejoin;
 mod transport;
 
 use std::path::{Path, PathBuf};

@@ -141,6 +141,8 @@ pub struct FileInfo {
     pub consistency: Consistency,
     /// The file's cluster-wide virtual address, assigned on first use.
     pub address: Option<u64>,
+    /// An expelled member may have appended to the file. Discard the pages past EOF before resizing it.
+    pub has_suspended_delegation: bool,
 }
 
 const _: () = assert!(pages(FILE_BYTES_MAX) <= 1 << 32, "page numbers must fit in 32 bits");

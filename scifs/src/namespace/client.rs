@@ -248,7 +248,7 @@ impl NamespaceClient {
     /// Asks the holder to report a file's size and return the delegation. Blocks. The caller then retries.
     fn recall_delegation(&self, holder: u32, inode: Inode) -> Result<(), NamespaceError> {
         let view = self.cluster("recall size delegation")?.view();
-        // If the holder has left, the delegation ends when the replica applies that membership change.
+        // If the holder has left, the delegation is suspended when the replica applies that membership change.
         let Some(holder) = view.members().find(|member| member.number == holder).map(|member| member.id)
         else {
             thread::sleep(RETRY_DELAY);
@@ -335,6 +335,11 @@ impl NamespaceClient {
     /// Returns this node's member number.
     pub fn member(&self) -> Option<u32> {
         number_of(&*self.cluster.read().clone()?, self.rpc.fabric().id())
+    }
+
+    /// Returns the files whose size is delegated to `member`, according to the local replica.
+    pub fn delegated_to(&self, member: u32) -> Vec<Inode> {
+        self.shared.namespace.read().delegated_to(member).collect()
     }
 
     /// Returns whether this node holds the file's size delegation, according to the local replica.

@@ -3,6 +3,10 @@
 //! A member that is the only one to have a file open may hold its size delegation. It can then extend the
 //! file without a consensus round for each write. An operation by another member that needs the size fails
 //! with `SizeDelegated`. That member's client recalls the delegation and retries.
+//!
+//! The delegation of an expelled member is *suspended*. Other members see the last reported size, and the
+//! holder may still report the true size when it rejoins. If another member needs to change the size first,
+//! the delegation ends and the data beyond EOF is discarded.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,16 +24,16 @@ pub(super) struct Delegation {
 }
 
 impl Namespace {
-    /// Returns whether `member` may hold the delegation. A file with an address is never delegated, because a
-    /// neighbouring address range may prevent it from growing.
-    pub(super) fn can_delegate(&self, inode: Inode, member: u32) -> bool {
-        let file = self.node(inode).and_then(|node| node.file());
-        self.members.contains(&member) && file.is_ok_and(|file| file.address.is_none())
+    /// Returns whether a file's size may be delegated. That of a file with an address may not, because a
+    /// neighbouring address range can prevent it from growing.
+    pub(super) fn is_delegable(&self, inode: Inode) -> bool {
+        self.node(inode).and_then(|node| node.file()).is_ok_and(|file| file.address.is_none())
     }
 
     pub(super) fn grant_delegation(&mut self, inode: Inode, delegate: Option<u32>) {
         if let Some(member) = delegate
-            && self.can_delegate(inode, member)
+            && self.members.contains(&member)
+            && self.is_delegable(inode)
         {
             let delegation = Delegation { member, since: self.applied };
             // Never replace an existing holder, which may have an unreported size.
@@ -44,12 +48,27 @@ impl Namespace {
         }
     }
 
-    /// Fails if the size is delegated, in which case the replicated size may be stale.
-    pub(super) fn check_not_delegated(&self, inode: Inode) -> Result<(), FsError> {
+    /// Makes the replicated size final: ends a suspended delegation, and fails if there is an active one.
+    pub(super) fn require_undelegated(&mut self, inode: Inode) -> Result<(), FsError> {
         match self.delegations.get(&inode) {
-            Some(delegation) => Err(FsError::SizeDelegated { holder: delegation.member, inode }),
             None => Ok(()),
+            Some(_) if self.is_suspended(inode) => {
+                // Pages past EOF must read as zeros.
+                self.discard_past_eof(inode)?;
+                self.delegations.remove(&inode);
+                Ok(())
+            }
+            Some(delegation) => Err(FsError::SizeDelegated { holder: delegation.member, inode }),
         }
+    }
+
+    pub(super) fn is_suspended(&self, inode: Inode) -> bool {
+        self.delegations.get(&inode).is_some_and(|delegation| !self.members.contains(&delegation.member))
+    }
+
+    /// Iterates over the files whose size is delegated to `member`, which may have been expelled.
+    pub fn delegated_to(&self, member: u32) -> impl Iterator<Item = Inode> {
+        self.delegations.iter().filter(move |(_, d)| d.member == member).map(|(inode, _)| *inode)
     }
 
     /// Returns whether `member` holds the file's size delegation.
@@ -70,7 +89,7 @@ impl Namespace {
             _ => return Ok(found),
         };
         match self.delegations.get(&inode) {
-            Some(delegation) if requester() != Some(delegation.member) => {
+            Some(delegation) if !self.is_suspended(inode) && requester() != Some(delegation.member) => {
                 Err(FsError::SizeDelegated { holder: delegation.member, inode })
             }
             _ => Ok(found),
@@ -90,7 +109,11 @@ impl Namespace {
                     // A file without an address can fail only by exceeding the maximum size.
                     tracing::error!(%error, inode = report.inode, "delegation holder reported an invalid size");
                 }
-                if !report.keep_delegation {
+                if self.is_suspended(report.inode) {
+                    if let Err(error) = self.require_undelegated(report.inode) {
+                        tracing::warn!(inode = report.inode, %error, "failed to discard writes past EOF");
+                    }
+                } else if !report.keep_delegation {
                     self.delegations.remove(&report.inode);
                 }
             }
@@ -106,22 +129,6 @@ impl Namespace {
             && written > node.mtime_set_at
         {
             node.mark_modified(written);
-        }
-    }
-
-    /// Revokes the delegations of departed members. Each file keeps its last reported size. Data written
-    /// beyond it is discarded, because pages past EOF must read as zeros.
-    pub(super) fn revoke_departed_delegations(&mut self) {
-        let members = &self.members;
-        let revoked: Vec<Inode> = self
-            .delegations
-            .extract_if(.., |_, delegation| !members.contains(&delegation.member))
-            .map(|(inode, _)| inode)
-            .collect();
-        for inode in revoked {
-            if let Err(error) = self.discard_past_eof(inode) {
-                tracing::warn!(inode, %error, "failed to discard a departed member's writes past EOF");
-            }
         }
     }
 }

@@ -67,6 +67,7 @@ impl Namespace {
         let node = self.node(inode)?;
         let file = node.file()?;
         Ok(FileInfo {
+            has_suspended_delegation: self.is_suspended(inode),
             attr: node.attr(inode),
             layout: file.layout.clone(),
             consistency: file.consistency,

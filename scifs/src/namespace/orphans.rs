@@ -21,7 +21,7 @@ impl Namespace {
         }
     }
 
-    /// Updates the member set and releases the orphans and delegations of departed members.
+    /// Updates the member set and releases the orphans of departed members.
     pub fn set_members(&mut self, members: BTreeSet<u32>) -> Vec<Event> {
         self.members = members;
         let mut free = Vec::new();
@@ -34,7 +34,6 @@ impl Namespace {
         for inode in free {
             self.delete_if_free(inode);
         }
-        self.revoke_departed_delegations();
         self.take_events()
     }
 

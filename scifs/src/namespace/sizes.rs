@@ -65,7 +65,7 @@ impl Namespace {
     ) -> Result<CommandResult, FsError> {
         let end_page = u32::try_from(pages(self.node(inode)?.file()?.size)).unwrap_or(u32::MAX);
         if count == 0 {
-            self.check_not_delegated(inode)?;
+            self.require_undelegated(inode)?;
         }
         self.update_layout(inode, |file| match count {
             0 => file.truncate(first_page.max(end_page)),

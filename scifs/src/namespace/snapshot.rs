@@ -149,7 +149,7 @@ impl Namespace {
         if !self.orphans.keys().all(|inode| self.inodes.contains_key(inode)) {
             return Err(invalid("orphans", self.orphans.len() as u64));
         }
-        if !self.delegations.iter().all(|(inode, delegate)| self.can_delegate(*inode, delegate.member)) {
+        if !self.delegations.keys().all(|inode| self.is_delegable(*inode)) {
             return Err(invalid("delegations", self.delegations.len() as u64));
         }
         Ok(())

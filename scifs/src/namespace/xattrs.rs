@@ -85,8 +85,8 @@ impl Namespace {
         now: Time,
     ) -> Result<CommandResult, FsError> {
         let file = self.node(inode)?.file()?;
-        self.check_not_delegated(inode)?;
         let (empty, old) = (file.size == 0, file.address);
+        self.require_undelegated(inode)?;
         let require_empty = if empty { Ok(()) } else { Err(FsError::NotEmptyFile) };
         match name {
             XATTR_ADDRESS => {
@@ -119,8 +119,9 @@ impl Namespace {
         if let Some(address) = file.address {
             return Ok(CommandResult::Address(address));
         }
-        self.check_not_delegated(inode)?;
-        let address = self.addresses.allocate(inode, file.size)?;
+        let size = file.size;
+        self.require_undelegated(inode)?;
+        let address = self.addresses.allocate(inode, size)?;
         self.file_mut(inode)?.address = Some(address);
         Ok(CommandResult::Address(address))
     }

@@ -17,7 +17,7 @@ use super::file::{File, FileTable, Layout};
 use super::host::{KernelCache, Membership, NoProcesses, NodeView, ProcessMappings};
 use super::io::{self, PageIo, PrefetchExecutor, truncate};
 use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT};
-use super::membership::{Gate, Handover, Lifecycle, StallWatchdog};
+use super::membership::{Gate, Handover, Lifecycle, RetainedPages, StallWatchdog};
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::{Metrics, PageCounts};
 use super::net::{Peers, wire};
@@ -446,14 +446,43 @@ impl Pager {
         self.dispatcher.with_each_shard(|shard| shard.input(Input::CancelLeave));
     }
 
-    /// Ends the membership: all requests fail and the engines stop. `wipe` does the blocking cleanup.
+    /// Ends the membership: all requests fail and the engines stop. `retire` does the blocking cleanup.
     pub fn end(&self) {
         self.lifecycle.end();
     }
 
-    /// Empties the page cache and frees all frames, so that the next membership can use the files. Blocks.
-    pub fn wipe(&self) {
-        self.lifecycle.wipe(&self.files);
+    /// Ends the membership, revokes all mappings and returns the pages for the next one. Blocks.
+    pub fn retire(&self) -> RetainedPages {
+        self.lifecycle.retire(&self.files)
+    }
+
+    /// Takes over the pages of an earlier membership, before the first view.
+    pub fn adopt(&self, pages: RetainedPages) {
+        self.lifecycle.adopt(pages);
+    }
+
+    /// Frees the adopted pages, before the first view, because they belong to another cluster.
+    pub fn discard_adopted(&self) {
+        self.lifecycle.adopt(RetainedPages::default());
+        self.files.all().iter().for_each(|file| file.reset());
+    }
+
+    /// Discards the adopted pages of the files and segments that no longer exist according to `layout_of`.
+    pub fn prune_adopted(&self, layout_of: impl Fn(u64) -> Option<Layout>) {
+        self.lifecycle.prune_adopted(layout_of);
+    }
+
+    /// Returns whether the next epoch change will offer all adopted pages to their homes. Must be repeated
+    /// until it does, after `prune_adopted`.
+    pub fn locate_adopted(&self) -> bool {
+        self.lifecycle.locate_adopted()
+    }
+
+    /// Returns whether this node has a copy that cannot be judged until an absent member returns.
+    pub fn has_undecided_pages(&self) -> bool {
+        let mut found = false;
+        self.dispatcher.shards().for_each_engine(|engine| found |= engine.retained_pages().next().is_some());
+        found
     }
 
     /// Sends an unfenced message of another subsystem over the pager's links, without blocking. It arrives

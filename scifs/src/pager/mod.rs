@@ -52,6 +52,7 @@ pub(crate) use file::MruList;
 pub use file::{File, FileTable, Layout, Piece, Runs};
 pub use host::{KernelCache, Membership, NodeMember, NodeView, PrefillPages, ProcessMappings};
 pub use io::PrefetchExecutor;
+pub use membership::RetainedPages;
 pub use memory::FreeMemory;
 pub use metrics::PageCounts;
 pub use query::{Capacity, Damage, FileStat, Usage};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, TIMEOUT, value};
-use super::support::Cluster;
+use super::support::{Cluster, PAGE};
 
 const OPTIONS: &str = "memory=64M,failure_timeout_ms=4000";
 /// An upper bound for accessing a resident page, even on a loaded machine.
@@ -99,6 +99,69 @@ fn expelled_node_rejoins_without_stale_data() {
     all[1].run("store file 6 6");
     assert_eq!([waiter.run("load file 6"), reader.run("load file 6")], ["6", "6"]);
     waiter.run("flock file exclusive try");
+}
+
+#[test]
+fn expelled_node_returns_its_pages_unless_they_were_replaced() {
+    let cluster = Cluster::with_options(3, OPTIONS);
+    let [mut other, mut victim] = [0, 2].map(|node| cluster.spawn(node));
+    let names = ["written", "map", "share", "overwritten", "truncated", "deleted"];
+    for name in names {
+        victim.open(name);
+        victim.run(&format!("truncate {name} {}", 16 * PAGE));
+        if ["map", "share"].contains(&name) {
+            victim.run(&format!("{name} {name} 16"));
+            victim.run(&format!("store_all {name} 0 8 1"));
+        } else {
+            victim.run(&format!("fill {name} 0 8 1"));
+        }
+        other.open(name);
+    }
+    // Only the victim has this file open, so it extends it without telling the cluster.
+    victim.open("appended");
+    (0..8).for_each(|page| drop(victim.run(&format!("fill appended {page} 1 1"))));
+
+    cluster.signal(2, Signal::STOP);
+    // This completes when the victim has been expelled.
+    assert_eq!(other.try_run("pread written 0"), EIO);
+    other.run("fill overwritten 2 1 2");
+    other.run(&format!("truncate truncated {}", 4 * PAGE));
+    other.run(&format!("truncate truncated {}", 16 * PAGE));
+    other.run("close deleted");
+    fs::remove_file(cluster.path(0, "deleted")).unwrap();
+    cluster.signal(2, Signal::CONT);
+    wait_until_rejoined(&cluster, 2);
+
+    for process in [&mut other, &mut victim] {
+        process.open("appended");
+        for name in ["written", "map", "share", "appended"] {
+            assert_eq!(process.run(&format!("check {name} 0 8 1")), "8", "{name}");
+        }
+        assert_eq!(process.run("size appended"), (8 * PAGE).to_string());
+        assert_eq!(process.run(&format!("zeros written {0} {0}", 8 * PAGE)), (8 * PAGE).to_string());
+        assert_eq!(["1", "2"].map(|seed| process.run(&format!("check overwritten 0 8 {seed}"))), ["7", "1"]);
+        assert_eq!(process.run("check truncated 0 8 1"), "4");
+        assert_eq!(process.run(&format!("zeros truncated {0} {0}", 4 * PAGE)), (4 * PAGE).to_string());
+    }
+    victim.run("store map 1 5");
+    victim.run("store share 1 6");
+    assert_eq!([other.run("pread map 1"), other.run("pread share 1")], ["5", "6"]);
+}
+
+#[test]
+fn pages_return_although_another_node_has_crashed_meanwhile() {
+    let mut cluster = Cluster::with_options(5, OPTIONS);
+    let mut all = start_processes(&cluster, 5);
+    all[0].run("store file 0 10");
+    all[3].run("store file 3 13");
+    all[4].run("store file 4 14");
+    cluster.signal(3, Signal::STOP);
+    assert_eq!(all[0].try_run("pread file 3"), EIO);
+    cluster.kill(4);
+    assert_eq!(all[0].try_run("pread file 4"), EIO);
+    cluster.signal(3, Signal::CONT);
+    wait_until_rejoined(&cluster, 3);
+    assert_eq!([3, 4].map(|page| all[3].try_run(&format!("pread file {page}"))), [value(13), EIO]);
 }
 
 #[test]

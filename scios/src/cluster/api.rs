@@ -98,6 +98,10 @@ pub enum Input {
     MessageLoss {
         departures_seen: u64,
     },
+    /// Proposes to mark this node as ready. See `ClusterNode::announce_ready`.
+    Ready {
+        first: u32,
+    },
     /// Keeps a connection to this member open for the upper layers.
     KeepConnected {
         peer: NodeId,

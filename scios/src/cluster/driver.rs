@@ -184,6 +184,12 @@ impl<M: StateMachine> ClusterNode<M> {
         self.feed(Input::MessageLoss { departures_seen });
     }
 
+    /// Announces that this node can take up its duties, and that it has the memory of all its incarnations
+    /// from member number `first` on. Repeat this until the view shows `Member::ready`.
+    pub fn announce_ready(&self, first: u32) {
+        self.feed(Input::Ready { first });
+    }
+
     /// Keeps a connection to `member` open while both nodes are members. By default, members connect only to
     /// the voters and the leader.
     ///

@@ -40,6 +40,6 @@ pub use self::api::{Config, Effect, Input, JoinError, ProposeError, RecoveryStat
 pub use self::driver::{ClusterNode, Decision, Watcher};
 pub use self::engine::Cluster;
 pub use self::message::{Announcement, ClusterMessage};
-pub use self::state::{Member, NullStateMachine, Outcome, Rejection, StateMachine, View};
+pub use self::state::{Absent, Member, NullStateMachine, Outcome, Rejection, StateMachine, View};
 pub use self::status::{Quorum, Status};
 pub use self::timing::{CLOCK_DRIFT_MAX_PERCENT, Timing};

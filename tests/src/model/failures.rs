@@ -1,25 +1,30 @@
-//! Failure injection for the simulator: crashes, graceful leaves, joins that reuse a member number, broken
-//! connections, and delivery of the resulting views.
+//! Failure injection for the simulator: crashes, expulsions, graceful leaves, joins that reuse a member
+//! number, broken connections, and delivery of the resulting views.
 
 use std::cmp::Reverse;
 
-use scifs::coherence::{Epoch, Member, MemberNo, View};
+use scifs::coherence::limits::ANCHORS_MAX;
+use scifs::coherence::{Epoch, MemberNo};
 
+use super::membership::Removal;
 use super::sim::{Action, Node, Sim};
 use super::violation::Violation;
 
 impl Sim {
     pub(super) fn plan_failures(&mut self) {
         let nodes = self.nodes.len();
-        let failures = if self.random.percent(60) { self.random.between(1, 4) } else { 0 };
+        let failures = if self.random.percent(80) { self.random.between(1, 6) } else { 0 };
+        // Without crashes, every page must be available again in the end.
+        let crash: fn() -> Action = if self.random.percent(50) { || Action::Crash } else { || Action::Expel };
         for _ in 0..failures {
             let node = self.random.between(0, nodes as u64) as usize;
             let after = self.random.between(1_000, 800_000);
             let other = self.random.between(0, nodes as u64) as usize;
             let action = match self.random.between(0, 100) {
-                0..35 => Action::Leave,
-                35..80 => Action::Crash,
-                _ if other == node => Action::Crash,
+                0..20 => Action::Leave,
+                20..60 => crash(),
+                60..85 => Action::Expel,
+                _ if other == node => crash(),
                 _ => Action::Break { other },
             };
             self.schedule(after, node, 0, action);
@@ -33,7 +38,7 @@ impl Sim {
     /// Starts a graceful leave and schedules polling for its completion.
     pub(super) fn leave(&mut self, node: usize) -> Result<(), Violation> {
         let stays = self.nodes[node].host.as_ref().is_some_and(|host| !host.is_leaving());
-        if !stays || !self.has_other_survivor(node) {
+        if !stays || self.nodes[node].is_joining || !self.has_other_survivor(node) {
             return Ok(());
         }
         self.schedule(20_000, node, self.nodes[node].incarnation, Action::PollLeave);
@@ -52,7 +57,7 @@ impl Sim {
     /// rarely, gives up and crashes the node.
     pub(super) fn poll_leave(&mut self, node: usize) -> Result<(), Violation> {
         let Some(host) = &self.nodes[node].host else { return Ok(()) };
-        let epoch = self.views[self.views.len() - 1].epoch;
+        let epoch = self.membership.newest().epoch;
         let ready = host.engine.has_handed_over() && host.engine.epoch() == epoch;
         if !ready {
             let incarnation = self.nodes[node].incarnation;
@@ -72,12 +77,12 @@ impl Sim {
 
     /// Removes a node that completed its handover in `epoch`, or retries if the epoch has changed since.
     pub(super) fn commit_leave(&mut self, node: usize, epoch: u64) {
-        if self.views[self.views.len() - 1].epoch != Epoch(epoch) {
+        if self.membership.newest().epoch != Epoch(epoch) {
             self.schedule(20_000, node, self.nodes[node].incarnation, Action::PollLeave);
             return;
         }
         self.summary.departures += 1;
-        self.remove_node(node, Some(MemberNo(node as u32)));
+        self.remove_node(node, Removal::Graceful);
     }
 
     fn has_other_survivor(&self, node: usize) -> bool {
@@ -85,41 +90,54 @@ impl Sim {
         self.nodes.iter().enumerate().any(|(no, n)| no != node && stays(n))
     }
 
-    /// Crashes a node. Some of its in-flight messages are still delivered.
-    pub(super) fn crash(&mut self, node: usize) {
-        if self.nodes[node].host.is_none() || !self.has_other_survivor(node) {
-            return;
+    /// Crashes or expels a node. Some of its in-flight messages are still delivered.
+    pub(super) fn fail(&mut self, node: usize, removal: Removal) -> Result<(), Violation> {
+        let may_fail = self.has_other_survivor(node);
+        let Some(host) = self.nodes[node].host.take_if(|_| may_fail) else { return Ok(()) };
+        if removal == Removal::Expulsion {
+            self.summary.expulsions += 1;
+            self.nodes[node].expelled = Some(host.expel(&mut self.last_writes)?);
+        } else {
+            self.summary.deaths += 1;
         }
-        self.summary.deaths += 1;
-        self.remove_node(node, None);
+        self.remove_node(node, removal);
+        Ok(())
     }
 
-    fn remove_node(&mut self, node: usize, handed_over: Option<MemberNo>) {
+    fn remove_node(&mut self, node: usize, removal: Removal) {
         self.drop_packets(node, None);
         self.nodes[node].host = None;
         self.nodes[node].incarnation += 1;
-        let mut view = self.newest_view();
-        view.members.retain(|m| m.no.0 as usize != node);
-        view.handed_over = handed_over;
-        self.new_epoch(view);
-        if self.random.percent(60) {
+        self.anchors.retain(|anchor| *anchor != node);
+        self.membership.remove(node, removal);
+        self.announce();
+        if removal == Removal::Expulsion || self.random.percent(60) {
             let after = self.random.between(1_000, 500_000);
             let incarnation = self.nodes[node].incarnation;
             self.schedule(after, node, incarnation, Action::Join);
         }
     }
 
-    /// Starts an empty node that reuses a member number.
+    /// Starts a node that reuses a member number. It has its memory if it was expelled.
     pub(super) fn join(&mut self, node: usize) {
         if self.nodes[node].host.is_some() {
             return;
         }
-        let mut view = self.newest_view();
-        view.members.push(Member { no: MemberNo(node as u32), joined: view.epoch });
-        view.members.sort_by_key(|m| m.no);
-        self.announce(view);
-        self.nodes[node].view_at = self.now;
+        self.membership.join(node);
+        self.announce();
+        (self.nodes[node].view_at, self.nodes[node].is_joining) = (self.now, true);
         self.start(node);
+        self.schedule(20_000, node, self.nodes[node].incarnation, Action::PollReady);
+    }
+
+    pub(super) fn poll_ready(&mut self, node: usize) {
+        if self.nodes[node].host.as_ref().is_some_and(|host| host.engine.is_ready_to_return()) {
+            self.nodes[node].is_joining = false;
+            self.membership.set_ready(node);
+            self.announce();
+        } else {
+            self.schedule(20_000, node, self.nodes[node].incarnation, Action::PollReady);
+        }
     }
 
     /// Breaks the connection between two live nodes, dropping some messages, and starts a new epoch.
@@ -130,13 +148,12 @@ impl Sim {
         self.summary.breaks += 1;
         self.drop_packets(node, Some(other));
         self.drop_packets(other, Some(node));
-        let mut view = self.newest_view();
-        view.handed_over = None;
-        let until = Epoch(view.epoch.0 + 1);
+        let until = self.membership.newest().epoch.next();
         let (a, b) = (MemberNo(node as u32), MemberNo(other as u32));
         self.broken.insert((a, b), until);
         self.broken.insert((b, a), until);
-        self.new_epoch(view);
+        self.membership.bump_epoch();
+        self.announce();
     }
 
     /// Drops the in-flight messages that would arrive after a cutoff chosen at random for each link.
@@ -157,23 +174,24 @@ impl Sim {
 
     pub(super) fn recovered(&self) -> bool {
         let alive = || self.nodes.iter().filter(|n| n.host.is_some());
-        alive().all(|n| n.view_at < self.now)
-            && alive().filter_map(|n| n.host.as_ref()).all(|s| s.engine.is_fully_recovered())
+        alive().all(|n| n.view_at <= self.now && !n.is_joining)
+            && alive()
+                .filter_map(|n| n.host.as_ref())
+                .all(|s| s.engine.epoch() == self.membership.newest().epoch && !s.engine.recovering())
     }
 
-    fn newest_view(&self) -> View {
-        self.views[self.views.len() - 1].clone()
+    pub(super) fn update_anchors(&mut self) {
+        if self.recovered() {
+            let mut members = self.membership.newest().members.clone();
+            members.sort_by_key(|m| (m.joined, m.no));
+            members.truncate(ANCHORS_MAX.min(members.len() / 2 + 1));
+            self.anchors = members.iter().map(|m| m.no.0 as usize).collect();
+        }
     }
 
-    fn new_epoch(&mut self, mut view: View) {
-        view.epoch.0 += 1;
-        self.announce(view);
-    }
-
-    /// Schedules a view for delivery to every live node, in order and with a random delay.
-    fn announce(&mut self, view: View) {
-        self.views.push(view);
-        let view = self.views.len() - 1;
+    /// Schedules the newest view for delivery to every live node, in order and with a random delay.
+    fn announce(&mut self) {
+        let view = self.membership.views.len() - 1;
         for node in 0..self.nodes.len() {
             if self.nodes[node].host.is_none() {
                 continue;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scifs::coherence::{
     Body, Data, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId, MemberNo, Message,
-    Mode, PageId, Token,
+    Mode, PageId, Retained, Token,
 };
 use scios::Nanos;
 
@@ -79,6 +79,13 @@ pub struct Host {
     pub skip_value_checks: bool,
     /// During a graceful leave: the successor, and the pages already offered, evicted or found busy.
     handover: Option<(MemberNo, BTreeMap<PageId, HandoverState>)>,
+}
+
+/// The memory of an expelled node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Expelled {
+    retained: Retained,
+    frames: BTreeMap<PageId, Value>,
 }
 
 /// The last write to each page, cluster-wide. Every access is checked against it.
@@ -176,6 +183,28 @@ impl Host {
         self.feed(now, Input::Leave, &[], last_writes, out)
     }
 
+    /// Ends the membership as the pager does, and returns the memory that the node keeps.
+    pub fn expel(mut self, last_writes: &mut LastWrites) -> Result<Expelled, Violation> {
+        self.engine.freeze();
+        for (page, mapper) in self.maps.clone().into_keys() {
+            self.revoking.insert((page, mapper), None);
+            self.finish_revoke(Nanos::ZERO, page, mapper, last_writes, &mut Output::default())?;
+        }
+        Ok(Expelled { retained: self.engine.into_retained(), frames: self.frames })
+    }
+
+    /// Gives a new host the memory of an expelled one, and starts returning it.
+    pub fn adopt(
+        &mut self,
+        memory: Expelled,
+        last_writes: &mut LastWrites,
+        out: &mut Output,
+    ) -> Result<(), Violation> {
+        self.engine.adopt(memory.retained);
+        self.frames = memory.frames;
+        self.feed(Nanos::ZERO, Input::Return, &[], last_writes, out)
+    }
+
     pub fn is_leaving(&self) -> bool {
         self.handover.is_some()
     }
@@ -235,7 +264,11 @@ impl Host {
             _ => None,
         };
         let effects = self.engine.handle(now, input);
+        let continues = effects.as_slice().contains(&Effect::ContinueRecovery);
         let left = self.perform(effects, base, data, last_writes, out)?;
+        if continues {
+            self.handle(now, Input::ContinueRecovery, &[], last_writes, out)?;
+        }
         for (page, mapper) in left {
             self.finish_revoke(now, page, mapper, last_writes, out)?;
         }
@@ -329,6 +362,8 @@ impl Host {
                 }
                 // The model delays acks in the network, so there is nothing to flush.
                 Effect::FlushAcks { .. } => {}
+                // See `handle`.
+                Effect::ContinueRecovery => {}
                 Effect::ProtocolViolation { peer, page, why } => {
                     return Err(Violation::Protocol { peer, page, why });
                 }

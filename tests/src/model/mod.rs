@@ -7,6 +7,7 @@ mod fingerprint;
 pub mod history;
 pub mod host;
 pub mod invariants;
+mod membership;
 pub(crate) mod random;
 pub mod scopes;
 pub mod sim;

@@ -47,6 +47,8 @@ pub fn failure_free(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
         evictions: 0,
         crashes: 0,
         restarts: 0,
+        expulsions: 0,
+        ops_after_rejoin: 0,
         epoch_bumps: 0,
         leaves: 0,
         may_fail: (0..nodes).collect(),
@@ -104,6 +106,18 @@ pub fn overwriting(scope: Scope) -> Scope {
 /// Creates a scope with a crash and a second epoch change, so that a view can arrive during recovery.
 pub fn two_epoch_changes(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
     Scope { epoch_bumps: 1, restarts: 0, ..crash_and_restart(nodes, pages, ops_per_thread) }
+}
+
+/// Allows up to `expulsions` expulsions at any point, after each of which the node rejoins with its memory.
+pub fn expelling(scope: Scope, expulsions: u8) -> Scope {
+    Scope { expulsions, ..scope }
+}
+
+/// Runs threads only on the given nodes, which keeps scopes with several failures small.
+pub fn threads_on(scope: Scope, nodes: &[usize]) -> Scope {
+    let mut threads = scope.threads.clone();
+    threads.iter_mut().enumerate().filter(|(no, _)| !nodes.contains(no)).for_each(|(_, t)| t.clear());
+    Scope { threads, ..scope }
 }
 
 /// Allows one graceful leave at any point.

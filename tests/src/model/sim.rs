@@ -1,7 +1,7 @@
 //! A deterministic discrete-event simulation of a cluster.
 //!
 //! One seed determines message delays, revocation delays, hold times, prefetch runs, evictions, crashes,
-//! joins and broken connections. Links are FIFO, except that deferrable acks may be overtaken.
+//! expulsions, joins and broken connections. Links are FIFO, except that deferrable acks may be overtaken.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -10,14 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::{
-    Config, Engine, Epoch, FirstTouch, Input, MapperId, Member, MemberNo, PageId, Placement, SegmentId,
-    Spread, Strict, View,
+    Config, Engine, Epoch, FirstTouch, Input, MapperId, MemberNo, PageId, Placement, SegmentId, Spread,
+    Strict,
 };
 use scios::Nanos;
 
 use super::history::History;
-use super::host::{Host, LastWrites, Op, Output, Packet};
+use super::host::{Expelled, Host, LastWrites, Op, Output, Packet};
 use super::invariants::{self, ClusterState};
+use super::membership::{Membership, Removal};
 use super::random::Random;
 use super::violation::Violation;
 
@@ -31,6 +32,7 @@ pub struct Summary {
     pub pages_sent: usize,
     pub lost: usize,
     pub deaths: usize,
+    pub expulsions: usize,
     pub breaks: usize,
     pub departures: usize,
 }
@@ -44,6 +46,7 @@ impl Summary {
         self.pages_sent += other.pages_sent;
         self.lost += other.lost;
         self.deaths += other.deaths;
+        self.expulsions += other.expulsions;
         self.breaks += other.breaks;
         self.departures += other.departures;
     }
@@ -58,7 +61,9 @@ pub(super) enum Action {
     View { view: usize },
     Evict,
     Crash,
+    Expel,
     Join,
+    PollReady,
     Break { other: usize },
     Leave,
     PollLeave,
@@ -68,9 +73,12 @@ pub(super) enum Action {
 /// Time, tie-breaking sequence number, node, incarnation and action.
 type ScheduledEvent = Reverse<(u64, u64, usize, u32, Action)>;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Node {
     pub(super) host: Option<Host>,
+    pub(super) expelled: Option<Expelled>,
+    /// The node has joined, but has not taken up its duties yet.
+    pub(super) is_joining: bool,
     /// Counts how often this member number has been vacated.
     pub(super) incarnation: u32,
     /// Delivery time of the last view scheduled for this node. Keeps views in order.
@@ -98,8 +106,10 @@ pub struct Sim {
     links: BTreeMap<(MemberNo, MemberNo), Link>,
     /// Links that drop all messages older than the given epoch.
     pub(super) broken: BTreeMap<(MemberNo, MemberNo), Epoch>,
-    pub(super) views: Vec<View>,
-    last_writes: LastWrites,
+    pub(super) membership: Membership,
+    /// The members that were anchors when the cluster last had recovered, and have not failed since.
+    pub(super) anchors: Vec<usize>,
+    pub(super) last_writes: LastWrites,
     history: History,
     /// Maps (node, incarnation, thread) to the thread's ID in the history.
     thread_ids: BTreeMap<(usize, u32, usize), usize>,
@@ -107,9 +117,9 @@ pub struct Sim {
     /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
     workload: Workload,
-    /// Delays each failure until the cluster has recovered from the previous one. Values are checked only in
-    /// this mode, because overlapping failures can hide a loss (`PROTOCOL.md`, "Limits of recovery").
-    pub(super) serial_failures: bool,
+    /// Values are checked unless all anchors have failed at once, which a cluster with a quorum rules out
+    /// (`PROTOCOL.md`, "Limits of recovery").
+    pub(super) keeps_an_anchor: bool,
     pub(super) summary: Summary,
 }
 
@@ -130,7 +140,7 @@ pub fn run(seed: u64) -> Result<Summary, Violation> {
     let mut sim = Sim::new(random, setup);
     sim.plan_failures();
     sim.run_events()?;
-    if sim.serial_failures {
+    if sim.keeps_an_anchor {
         sim.history.check_each_page()?;
         sim.history.check_all_pages()?;
     }
@@ -151,7 +161,7 @@ pub fn shares(seed: u64, nodes: u32, hold_min: Duration) -> Result<Vec<usize>, V
             only_write: true,
             until_ns: 50_000_000,
         },
-        serial_failures: true,
+        keeps_an_anchor: true,
     };
     let mut sim = Sim::new(Random::new(seed), setup);
     sim.run_events()?;
@@ -171,7 +181,7 @@ struct Setup {
     /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
     workload: Workload,
-    serial_failures: bool,
+    keeps_an_anchor: bool,
 }
 
 fn config(hold_min: Duration, placement: Arc<dyn Placement>) -> Arc<Config> {
@@ -198,14 +208,13 @@ impl Setup {
                 only_write: false,
                 until_ns: u64::MAX,
             },
-            serial_failures: !seed.is_multiple_of(4),
+            keeps_an_anchor: !seed.is_multiple_of(8),
         }
     }
 }
 
 impl Sim {
     fn new(random: Random, setup: Setup) -> Self {
-        let members = (0..setup.nodes).map(|no| Member { no: MemberNo(no), joined: Epoch(0) }).collect();
         let mut sim = Self {
             random,
             config: setup.config,
@@ -216,33 +225,37 @@ impl Sim {
             packets: Vec::new(),
             links: BTreeMap::new(),
             broken: BTreeMap::new(),
-            views: vec![View { epoch: Epoch(1), members, handed_over: None }],
+            membership: Membership::new(setup.nodes as usize),
+            anchors: Vec::new(),
             last_writes: LastWrites::new(),
             history: History::default(),
             thread_ids: BTreeMap::new(),
             pages: setup.pages,
             mappers: setup.mappers,
             workload: setup.workload,
-            serial_failures: setup.serial_failures,
+            keeps_an_anchor: setup.keeps_an_anchor,
             summary: Summary { nodes: setup.nodes as usize, ..Summary::default() },
         };
         for node in 0..setup.nodes as usize {
-            sim.nodes.push(Node { host: None, incarnation: 0, view_at: 0 });
+            sim.nodes.push(Node::default());
             sim.start(node);
         }
+        sim.update_anchors();
         sim
     }
 
     /// Starts a node with the latest view.
     pub(super) fn start(&mut self, node: usize) {
-        let view = self.views[self.views.len() - 1].clone();
+        let view = self.membership.newest().clone();
         let (engine, hello) = Engine::new(MemberNo(node as u32), Arc::clone(&self.config), view);
         let mappers = self.random.pick(&self.mappers).clone();
         let mut host = Host::new(engine, &mappers, false);
-        host.skip_value_checks = !self.serial_failures;
+        host.skip_value_checks = !self.keeps_an_anchor;
         let mut out = Output::default();
         let result = host.perform(hello, None, &[], &mut self.last_writes, &mut out);
-        debug_assert!(result.is_ok());
+        let memory = self.nodes[node].expelled.take();
+        let adopted = memory.map(|memory| host.adopt(memory, &mut self.last_writes, &mut out));
+        assert!(result.is_ok() && adopted.is_none_or(|adopted| adopted.is_ok()));
         let incarnation = self.nodes[node].incarnation;
         self.nodes[node].host = Some(host);
         for thread in 0..mappers.len() {
@@ -266,21 +279,28 @@ impl Sim {
             if self.summary.events > EVENTS_MAX {
                 return Err(Violation::EventLimit(EVENTS_MAX));
             }
-            let is_failure = matches!(action, Action::Crash | Action::Break { .. } | Action::Leave);
+            self.update_anchors();
+            let is_failure = matches!(action, Action::Crash | Action::Expel);
             match action {
-                action if is_failure && self.serial_failures && !self.recovered() => {
+                action if is_failure && self.keeps_an_anchor && self.anchors == [node] => {
+                    if !self.recovered() {
+                        self.schedule(50_000, node, incarnation, action)
+                    }
+                }
+                Action::PollLeave | Action::PollReady if self.nodes[node].incarnation != incarnation => {}
+                Action::PollLeave | Action::CommitLeave { .. }
+                    if self.anchors == [node] && !self.recovered() =>
+                {
                     self.schedule(50_000, node, incarnation, action)
                 }
-                Action::PollLeave if self.nodes[node].incarnation != incarnation => {}
-                Action::PollLeave if self.serial_failures && !self.recovered() => {
-                    self.schedule(50_000, node, incarnation, action)
-                }
+                Action::PollReady => self.poll_ready(node),
                 Action::PollLeave => self.poll_leave(node)?,
                 Action::CommitLeave { epoch } if self.nodes[node].incarnation == incarnation => {
                     self.commit_leave(node, epoch)
                 }
                 Action::Leave => self.leave(node)?,
-                Action::Crash => self.crash(node),
+                Action::Crash => self.fail(node, Removal::Crash)?,
+                Action::Expel => self.fail(node, Removal::Expulsion)?,
                 Action::Join => self.join(node),
                 Action::Break { other } => self.break_connection(node, other),
                 action if self.nodes[node].incarnation == incarnation || action == Action::Evict => {
@@ -302,7 +322,8 @@ impl Sim {
         invariants::check(&ClusterState {
             hosts,
             quiescent,
-            view_changed: self.views.len() > 1,
+            view_changed: self.membership.views.len() > 1,
+            all_returned: self.keeps_an_anchor && self.membership.is_complete(),
             must_survive: &BTreeSet::new(),
         })
     }
@@ -327,7 +348,7 @@ impl Sim {
             Action::Timer { page } => host.feed(now, Input::Timer { page }, &[], last_writes, &mut out)?,
             Action::Evict => host.feed(now, Input::Evict { page: evict }, &[], last_writes, &mut out)?,
             Action::View { view } => {
-                host.feed(now, Input::View(self.views[view].clone()), &[], last_writes, &mut out)?;
+                host.feed(now, Input::View(self.membership.views[view].clone()), &[], last_writes, &mut out)?;
             }
             Action::Deliver { from, packet } => {
                 let Some(packet) = self.packets[packet].take() else { return Ok(()) };
@@ -335,7 +356,9 @@ impl Sim {
                 host.feed(now, input, &packet.data, last_writes, &mut out)?;
             }
             Action::Crash
+            | Action::Expel
             | Action::Join
+            | Action::PollReady
             | Action::Break { .. }
             | Action::Leave
             | Action::PollLeave

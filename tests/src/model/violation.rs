@@ -19,10 +19,14 @@ pub enum Violation {
     FreedWhileMapped(PageId),
     #[error("{0:?}: lost although only survivors held it")]
     SpuriousLoss(PageId),
+    #[error("{0:?}: still undecided although every failed member has returned")]
+    NotRestored(PageId),
     #[error("{0:?}: deadlock: request still pending in a quiescent cluster")]
     Deadlock(PageId),
     #[error("{page:?}: directory mismatch: found {home}, but the holders are {holders}")]
     DirectoryMismatch { page: PageId, home: String, holders: String },
+    #[error("{0:?}: deadlock: recovery is incomplete in a quiescent cluster")]
+    StuckRecovery(MemberNo),
     #[error("livelock: the state graph has a cycle")]
     Cycle,
     #[error("{page:?}: protocol violation reported for correct peer {peer:?}: {why}")]

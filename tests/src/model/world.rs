@@ -7,14 +7,13 @@ use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use scifs::coherence::{
-    Config, Effects, Engine, Epoch, Input, MapperId, Member, MemberNo, PageId, PageState, View,
-};
+use scifs::coherence::{Config, Effects, Engine, Epoch, Input, MapperId, MemberNo, PageId, PageState};
 use scios::Nanos;
 
 use super::fingerprint::fingerprint;
-use super::host::{Host, LastWrites, Op, Output, Packet};
+use super::host::{Expelled, Host, LastWrites, Op, Output, Packet};
 use super::invariants::ClusterState;
+use super::membership::{Membership, Removal};
 use super::violation::Violation;
 
 /// The bounds of an exploration: cluster size, operations and failures.
@@ -26,16 +25,19 @@ pub struct Scope {
     /// The operations that a thread chooses from.
     pub ops: Vec<Op>,
     pub ops_per_thread: u32,
+    pub ops_after_rejoin: u32,
     /// Revocations complete in the step that issues them.
     pub sync_revoke: bool,
     pub evictions: u8,
     pub crashes: u8,
     pub restarts: u8,
+    /// The number of expulsions, after each of which the node rejoins with its memory.
+    pub expulsions: u8,
     /// The number of epoch changes without a departure.
     pub epoch_bumps: u8,
     /// The number of graceful leaves.
     pub leaves: u8,
-    /// The nodes that may crash or leave.
+    /// The nodes that may crash, leave or be expelled.
     pub may_fail: Vec<usize>,
     /// All homes are looked up before exploration starts.
     pub warm: bool,
@@ -44,9 +46,12 @@ pub struct Scope {
     pub mixed_epochs: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Node {
     host: Option<Arc<Host>>,
+    expelled: Option<Arc<Expelled>>,
+    /// The node has rejoined, but still counts as absent.
+    is_returning: bool,
     hash: u64,
     /// The number of views delivered to this node.
     views: u8,
@@ -61,7 +66,8 @@ pub struct World {
     /// In-flight packets, in send order.
     net: Vec<(MemberNo, MemberNo, Sent)>,
     last_writes: LastWrites,
-    views: Arc<Vec<View>>,
+    membership: Arc<Membership>,
+    expulsions: u8,
     evictions: u8,
     crashes: u8,
     restarts: u8,
@@ -109,6 +115,17 @@ pub enum Step {
     Restart {
         node: usize,
     },
+    /// A node is removed, but keeps its memory.
+    Expel {
+        node: usize,
+    },
+    Rejoin {
+        node: usize,
+    },
+    /// A node that has rejoined stops counting as absent.
+    Return {
+        node: usize,
+    },
     /// A node starts a graceful leave.
     Leave {
         node: usize,
@@ -127,14 +144,14 @@ pub enum Step {
 
 impl World {
     pub fn new(scope: &Scope) -> Result<Self, Violation> {
-        let members: Vec<_> =
-            (0..scope.threads.len() as u32).map(|no| Member { no: MemberNo(no), joined: Epoch(0) }).collect();
-        let view = View { epoch: Epoch(1), members, handed_over: None };
+        let membership = Arc::new(Membership::new(scope.threads.len()));
+        let view = membership.newest().clone();
         let mut world = Self {
             nodes: Vec::new(),
             net: Vec::new(),
             last_writes: LastWrites::new(),
-            views: Arc::new(vec![view.clone()]),
+            membership,
+            expulsions: scope.expulsions,
             evictions: scope.evictions,
             crashes: scope.crashes,
             restarts: scope.restarts,
@@ -186,12 +203,14 @@ impl World {
         }
         for (at, node) in self.nodes.iter().enumerate() {
             let Some(host) = &node.host else {
-                if self.restarts > 0 {
+                if node.expelled.is_some() {
+                    steps.push(Step::Rejoin { node: at });
+                } else if self.restarts > 0 {
                     steps.push(Step::Restart { node: at });
                 }
                 continue;
             };
-            if usize::from(node.views) < self.views.len() {
+            if usize::from(node.views) < self.membership.views.len() {
                 steps.push(Step::View { node: at });
             }
             steps.extend(host.revoking.keys().map(|(page, mapper)| Step::Release {
@@ -208,21 +227,29 @@ impl World {
             if self.evictions > 0 {
                 steps.extend(host.engine.pages().map(|p| Step::Evict { node: at, page: p.page }));
             }
+            if node.is_returning && host.engine.is_ready_to_return() {
+                steps.push(Step::Return { node: at });
+            }
             if self.leaves > 0
+                && !node.is_returning
                 && !host.is_leaving()
                 && scope.may_fail.contains(&at)
                 && self.successor(at).is_some()
             {
                 steps.push(Step::Leave { node: at });
             }
-            let epoch = self.views.last().map_or(Epoch(0), |view| view.epoch);
+            let epoch = self.membership.newest().epoch;
             if self.handover_announced == Some((at, epoch)) {
                 steps.push(Step::Depart { node: at });
             } else if host.engine.has_handed_over() && host.engine.epoch() == epoch {
                 steps.push(Step::AnnounceHandover { node: at });
             }
-            if self.crashes > 0 && scope.may_fail.contains(&at) {
+            let may_fail = scope.may_fail.contains(&at) && self.keeps_an_anchor_without(at);
+            if self.crashes > 0 && may_fail {
                 steps.push(Step::Crash { node: at });
+            }
+            if self.expulsions > 0 && may_fail {
+                steps.push(Step::Expel { node: at });
             }
         }
         if self.epoch_bumps > 0 {
@@ -251,8 +278,8 @@ impl World {
                 self.apply_output(node, out);
             }
             Step::View { node } => {
-                let views = Arc::clone(&self.views);
-                for view in views.iter().skip(usize::from(self.nodes[node].views)).cloned() {
+                let membership = Arc::clone(&self.membership);
+                for view in membership.views.iter().skip(usize::from(self.nodes[node].views)).cloned() {
                     self.nodes[node].views += 1;
                     self.with(node, |s, last_writes| {
                         s.feed(now, Input::View(view), &[], last_writes, &mut out)
@@ -274,7 +301,7 @@ impl World {
                 self.apply_output(node, out);
             }
             Step::AnnounceHandover { node } => {
-                self.handover_announced = self.views.last().map(|view| (node, view.epoch));
+                self.handover_announced = Some((node, self.membership.newest().epoch));
             }
             Step::Depart { node } => {
                 let must_survive = if self.crash_free {
@@ -282,11 +309,23 @@ impl World {
                 } else {
                     BTreeSet::new()
                 };
-                self.remove(node, must_survive, Some(MemberNo(node as u32)));
+                self.remove(node, must_survive, Removal::Graceful);
             }
             Step::Crash { node } => self.crash(node),
-            Step::Restart { node } => self.restart(scope, node)?,
-            Step::BumpEpoch => self.bump_epoch(),
+            Step::Restart { node } => {
+                self.restarts -= 1;
+                self.join(scope, node)?;
+            }
+            Step::Expel { node } => self.expel(node)?,
+            Step::Rejoin { node } => self.join(scope, node)?,
+            Step::Return { node } => {
+                self.nodes[node].is_returning = false;
+                Arc::make_mut(&mut self.membership).set_ready(node);
+            }
+            Step::BumpEpoch => {
+                self.epoch_bumps -= 1;
+                Arc::make_mut(&mut self.membership).bump_epoch();
+            }
         }
         if !scope.mixed_epochs && self.crashed() {
             let epochs: Vec<_> = (0..self.nodes.len() as u32).map(|no| self.epoch(MemberNo(no))).collect();
@@ -319,7 +358,26 @@ impl World {
     fn crash(&mut self, node: usize) {
         self.crashes -= 1;
         self.crash_free = false;
-        self.remove(node, self.pages_surviving(node), None);
+        self.remove(node, self.pages_surviving(node), Removal::Crash);
+    }
+
+    fn expel(&mut self, node: usize) -> Result<(), Violation> {
+        self.expulsions -= 1;
+        self.crash_free = false;
+        let Some(host) = self.nodes[node].host.clone() else { return Ok(()) };
+        self.remove(node, BTreeSet::new(), Removal::Expulsion);
+        let memory = Arc::unwrap_or_clone(host).expel(&mut self.last_writes)?;
+        self.nodes[node].hash = fingerprint(&memory);
+        self.nodes[node].expelled = Some(Arc::new(memory));
+        Ok(())
+    }
+
+    /// Returns whether the failure of a node leaves one of the first anchors, as a quorum would. A leave moves
+    /// that role before it completes.
+    fn keeps_an_anchor_without(&self, node: usize) -> bool {
+        let mut anchors = self.membership.newest().members.iter().filter(|m| m.joined == Epoch(0));
+        let has_left = self.membership.views.iter().any(|view| view.handed_over.is_some());
+        anchors.any(|m| m.no.0 as usize != node && (has_left || m.no.0 as usize <= self.nodes.len() / 2))
     }
 
     /// Returns the next live node, which receives the pages that `node` hands over.
@@ -329,36 +387,29 @@ impl World {
         successor.map(|successor| MemberNo(successor as u32))
     }
 
-    fn remove(&mut self, node: usize, must_survive: BTreeSet<PageId>, handed_over: Option<MemberNo>) {
+    fn remove(&mut self, node: usize, must_survive: BTreeSet<PageId>, removal: Removal) {
         self.must_survive = must_survive;
-        self.nodes[node].host = None;
-        self.nodes[node].hash = 0;
-        let gone = MemberNo(node as u32);
-        self.net.retain(|(_, to, _)| *to != gone);
-        let last = self.views[self.views.len() - 1].clone();
-        let members = last.members.iter().filter(|m| m.no != gone).copied().collect();
-        Arc::make_mut(&mut self.views).push(View { epoch: Epoch(last.epoch.0 + 1), members, handed_over });
+        self.nodes[node] = Node::default();
+        self.net.retain(|(_, to, _)| to.0 as usize != node);
+        Arc::make_mut(&mut self.membership).remove(node, removal);
     }
 
-    fn bump_epoch(&mut self) {
-        self.epoch_bumps -= 1;
-        let mut view = self.views[self.views.len() - 1].clone();
-        view.epoch.0 += 1;
-        view.handed_over = None;
-        Arc::make_mut(&mut self.views).push(view);
-    }
-
-    fn restart(&mut self, scope: &Scope, node: usize) -> Result<(), Violation> {
-        self.restarts -= 1;
-        let mut view = self.views[self.views.len() - 1].clone();
-        view.members.push(Member { no: MemberNo(node as u32), joined: view.epoch });
-        view.members.sort_by_key(|m| m.no);
-        Arc::make_mut(&mut self.views).push(view.clone());
+    fn join(&mut self, scope: &Scope, node: usize) -> Result<(), Violation> {
+        Arc::make_mut(&mut self.membership).join(node);
+        let view = self.membership.newest().clone();
         let (engine, hello) = Engine::new(MemberNo(node as u32), Arc::clone(&scope.config), view);
         let mut host = Host::new(engine, &scope.threads[node], scope.sync_revoke);
         let mut out = Output::default();
         self.hello(&mut host, hello, &mut out)?;
-        self.nodes[node] = Node::new(host, self.views.len() as u8);
+        let memory = self.nodes[node].expelled.take();
+        let is_returning = memory.is_some();
+        if let Some(memory) = memory {
+            host.adopt(Arc::unwrap_or_clone(memory), &mut self.last_writes, &mut out)?;
+            host.threads
+                .iter_mut()
+                .for_each(|thread| thread.done = scope.ops_per_thread - scope.ops_after_rejoin);
+        }
+        self.nodes[node] = Node { is_returning, ..Node::new(host, self.membership.views.len() as u8) };
         self.apply_output(node, out);
         Ok(())
     }
@@ -411,7 +462,7 @@ impl World {
     pub fn fingerprint(&self) -> u64 {
         let mut net: Vec<_> = self.net.iter().map(|(from, to, packet)| (*from, *to, packet.0)).collect();
         net.sort_by_key(|(from, to, _)| (*from, *to));
-        let nodes: Vec<_> = self.nodes.iter().map(|n| (n.hash, n.views)).collect();
+        let nodes: Vec<_> = self.nodes.iter().map(|n| (n.hash, n.views, n.is_returning)).collect();
         let failures = (
             self.evictions,
             self.crashes,
@@ -421,8 +472,7 @@ impl World {
             self.crash_free,
             self.handover_announced,
         );
-        let failures =
-            (failures, &self.must_survive, self.views.len(), self.views.last().map(|view| view.handed_over));
+        let failures = (failures, self.expulsions, &self.must_survive, &self.membership);
         fingerprint(&(nodes, net, &self.last_writes, failures))
     }
 
@@ -435,26 +485,30 @@ impl World {
             hosts: self.hosts().collect(),
             quiescent: self.is_quiescent(),
             view_changed: self.crashed(),
+            all_returned: self.membership.is_complete(),
             must_survive: &self.must_survive,
         }
     }
 
     fn is_quiescent(&self) -> bool {
         self.net.is_empty()
-            && self.nodes.iter().all(|n| n.host.is_none() || usize::from(n.views) == self.views.len())
+            && self
+                .nodes
+                .iter()
+                .all(|n| n.host.is_none() || usize::from(n.views) == self.membership.views.len())
             && self.hosts().all(|(_, s)| s.revoking.is_empty() && s.timers.is_empty())
             && !self.hosts().any(|(_, s)| s.engine.has_handed_over())
     }
 
     fn crashed(&self) -> bool {
-        self.views.len() > 1
+        self.membership.views.len() > 1
     }
 }
 
 impl Node {
     fn new(host: Host, views: u8) -> Self {
         let hash = fingerprint(&host);
-        Self { host: Some(Arc::new(host)), hash, views }
+        Self { host: Some(Arc::new(host)), hash, views, ..Self::default() }
     }
 }
 

@@ -8,8 +8,8 @@ use scifs::coherence::Mutation;
 
 use crate::model::explore::{Counterexample, explore};
 use crate::model::scopes::{
-    cold, crash_and_restart, crash_only, evicting, failure_free, leaving, mixed_epochs, overwriting,
-    slow_mappers, two_epoch_changes, with_hold_time,
+    cold, crash_and_restart, crash_only, evicting, expelling, failure_free, leaving, mixed_epochs,
+    overwriting, slow_mappers, threads_on, two_epoch_changes, with_hold_time,
 };
 use crate::model::violation::Violation;
 use crate::model::world::Scope;
@@ -78,7 +78,31 @@ fn scope(mutation: Mutation) -> Scope {
         M::GrantAfterClose | M::DontWaitForLeaveAck => home_fails(leaving(failure_free(3, 1, 1))),
         M::LeaveWithLastCopy => leaving(failure_free(3, 1, 1)),
         M::HideLostWhenLeaving | M::DontMarkInheritedLost => leaving(crash_only(3, 1, 1)),
+        M::SkipAnchors => cold(crash_only(3, 1, 1)),
+        M::IgnoreAbortedRequest | M::IgnoreOpenTransaction => {
+            Scope { epoch_bumps: 1, ..failure_free(3, 1, 1) }
+        }
+        M::IgnoreFailedUser => non_home_fails(crash_only(3, 1, 1)),
+        M::DontWaitForAbsent | M::ReturnBeforeLookups | M::DiscardInDoubt => non_home_fails(one_expulsion()),
+        M::RestoreOldest => non_home_fails(threads_on(expelling(failure_free(3, 1, 2), 1), &[1, 2])),
+        M::RestoreOverwritten => expulsion_and_crash(&[1, 2]),
+        M::ForgetEarlierFailures => expulsion_and_crash(&[0, 2]),
+        M::LeaveWithRetainedCopy => expulsion_and_leave(),
     }
+}
+
+fn one_expulsion() -> Scope {
+    expelling(failure_free(3, 1, 1), 1)
+}
+
+/// Creates a scope in which one of two nodes crashes while the other is expelled.
+fn expulsion_and_crash(nodes: &[usize]) -> Scope {
+    let scope = threads_on(overwriting(expelling(crash_only(3, 1, 1), 1)), &[1, 2]);
+    Scope { may_fail: nodes.to_vec(), ..scope }
+}
+
+fn expulsion_and_leave() -> Scope {
+    Scope { may_fail: vec![1, 2], ..threads_on(leaving(one_expulsion()), &[0, 1, 2]) }
 }
 
 /// Returns the scopes in which the unmodified engine must pass.
@@ -100,5 +124,13 @@ pub fn unmodified_scopes() -> Vec<(&'static str, Scope)> {
         ("evictions, a leave and a crash", leaving(evicting(crash_only(3, 1, 1), 1))),
         ("a leave and a crash", leaving(crash_only(3, 1, 1))),
         ("whole pages overwritten, and a crash", overwriting(crash_and_restart(3, 1, 1))),
+        ("an expulsion", overwriting(one_expulsion())),
+        ("unknown homes and an expulsion", cold(one_expulsion())),
+        ("slow mappers and an expulsion", Scope { may_fail: vec![0], ..expelling(slow_mappers(2, 1), 1) }),
+        ("an access after rejoining", threads_on(Scope { ops_after_rejoin: 1, ..one_expulsion() }, &[1, 2])),
+        ("two expulsions", threads_on(expelling(failure_free(3, 1, 1), 2), &[1, 2])),
+        ("two holders are expelled and crash", expulsion_and_crash(&[1, 2])),
+        ("the home and a holder are expelled and crash", expulsion_and_crash(&[0, 2])),
+        ("an expulsion and a leave", expulsion_and_leave()),
     ]
 }

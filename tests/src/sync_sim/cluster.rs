@@ -92,7 +92,7 @@ impl<P: Protocol, A> Cluster<P, A> {
             nodes: (0..size).map(|_| Node::default()).collect(),
             packets: BTreeMap::new(),
             links: BTreeMap::new(),
-            view: View { epoch: Epoch(1), members, handed_over: None },
+            view: View::new(Epoch(1), members),
         }
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use scifs::coherence::{
     Body, Config, Confirm, Data, Effect, Effects, Engine, Epoch, Fault, FirstTouch, ForwardKind,
-    ForwardedRequest, Grant, Input, MapperId, Member, MemberNo, Message, Mode, PageId, SegmentId, Strict,
-    Token, View,
+    ForwardedRequest, Grant, HeldAs, Input, MapperId, Member, MemberNo, Message, Mode, PageId, PageReport,
+    SegmentId, Strict, Token, View,
 };
 use scios::Nanos;
 
@@ -31,7 +31,7 @@ fn page(index: u32) -> PageId {
 impl Net {
     fn new(nodes: u32) -> Self {
         let members = (0..nodes).map(|no| Member { no: MemberNo(no), joined: Epoch(0) }).collect();
-        let view = View { epoch: Epoch(1), members, handed_over: None };
+        let view = View::new(Epoch(1), members);
         let config = Arc::new(Config {
             hold_min: Duration::ZERO,
             placement: Arc::new(FirstTouch),
@@ -89,6 +89,7 @@ impl Net {
                     }
                     Effect::Revoke { page, mapper } => release(page, mapper, None),
                     Effect::Downgrade { page, mapper } => release(page, mapper, Some(Mode::Read)),
+                    Effect::ContinueRecovery => todo.push_back((node, Input::ContinueRecovery)),
                     Effect::Install { page, .. } => self.installed.push((node, page)),
                     Effect::ProtocolViolation { why, .. } => panic!("{why}"),
                     _ => {}
@@ -112,6 +113,23 @@ impl Net {
             .collect()
     }
 
+    /// Starts the next epoch without the last node, which has failed. Returns the extents and pages reported.
+    fn fail_last_node(&mut self) -> (usize, usize) {
+        self.count();
+        self.engines.pop();
+        let member = |no| Member { no: MemberNo(no), joined: Epoch(0) };
+        let members = (0..self.engines.len() as u32).map(member).collect();
+        let epoch = self.engines[0].epoch().next();
+        let view = View { last_absent: Some(epoch), ..View::new(epoch, members) };
+        (0..self.engines.len()).for_each(|node| self.feed(node, Input::View(view.clone())));
+        assert!(!self.engines.iter().any(Engine::recovering));
+        self.messages.iter().fold((0, 0), |(extents, pages), (.., message)| match &message.body {
+            Body::Report(report) => (extents + report.extents.len(), pages),
+            Body::PageList(list) => (extents, pages + list.len()),
+            _ => (extents, pages),
+        })
+    }
+
     fn count(&mut self) -> usize {
         std::mem::take(&mut self.messages).len()
     }
@@ -127,6 +145,22 @@ fn private_pages_need_no_messages_after_home_lookup() {
         net.fault(1, page(index), Mode::Write, 1);
     }
     assert_eq!(net.count(), 0);
+}
+
+#[test]
+fn departure_costs_only_what_the_departed_node_held_or_managed() {
+    const EXTENTS: u32 = 400;
+    let mut net = Net::new(9);
+    for extent in 0..EXTENTS {
+        net.fault(0, page(extent * 512), Mode::Write, 16);
+        net.fault(1, page(extent * 512), Mode::Read, 16);
+    }
+    net.fault(7, page(0), Mode::Read, 1);
+    // The empty node was the registrar of about a ninth of the extents.
+    let (extents, pages) = net.fail_last_node();
+    assert!((1..4 * 4 * EXTENTS as usize / 7).contains(&extents), "{extents}");
+    assert_eq!(pages, 0);
+    assert_eq!(net.fail_last_node().1, 16, "only the extent that node 7 read is rebuilt");
 }
 
 #[test]
@@ -245,7 +279,7 @@ fn random_messages_are_rejected_without_panic() {
         let confirm = [Confirm::None, Confirm::PreviousOwner, Confirm::Home][random(3) as usize];
         let to = MemberNo(random(70_000) as u32);
         let (acks, version) = (random(70_000) as u16, random(u64::MAX));
-        let body = match random(14) {
+        let body = match random(18) {
             0 => Body::HomeLookup,
             1 => Body::HomeReply { home: to },
             2 => Body::HomeBackup { home: to },
@@ -259,6 +293,10 @@ fn random_messages_are_rejected_without_panic() {
             10 => Body::Unblock,
             11 => Body::Put,
             12 => Body::Resolve { keep: random(2) == 0 },
+            13 => Body::ReportAck,
+            14 => Body::PageQuery,
+            15 => Body::PageList([PageReport { offset: acks, held: HeldAs::Retained(to.0), version }].into()),
+            16 => Body::Discard,
             _ => Body::Report(Default::default()),
         };
         let page =

@@ -37,7 +37,10 @@ fn histories_are_sequentially_consistent_and_requests_terminate() {
     let total = total.into_inner().expect("mutex poisoned");
     println!("{seeds} seeds: {total:?}");
     assert!(
-        total.deaths as u64 > seeds / 4 && total.breaks > 0 && total.lost > 0,
+        total.deaths as u64 > seeds / 4
+            && total.expulsions as u64 > seeds / 4
+            && total.breaks > 0
+            && total.lost > 0,
         "too few failures were injected: {total:?}"
     );
 }

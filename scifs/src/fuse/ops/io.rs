@@ -108,13 +108,8 @@ fn fetch_page(backend: &Backend, file: &Arc<File>, page: u32, reply: Reply<Reply
 ///
 /// The kernel picks any writable handle for writeback, so a lost lock on `fh` does not fail the request.
 pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], reply: Reply<ReplyWrite>) {
-    let Ok(backend) = state.backends.current() else {
-        // The pages were lost with the incarnation. The kernel would report an error to the next reader.
-        tracing::debug!(bytes = data.len(), "discarded writeback from a previous incarnation");
-        return reply.send(Ok(data.len()));
-    };
     reply.send(state.live_handle(fh).and_then(|handle| {
-        backend.pager.write_back(&handle.file, offset, data).map_err(pager_errno)?;
+        state.backends.latest()?.pager.write_back(&handle.file, offset, data).map_err(pager_errno)?;
         state.mtimes.touch(handle.inode);
         Ok(data.len())
     }));

@@ -46,7 +46,7 @@ pub(super) fn zero_tail(
 /// the extent that contains `eof` can be affected: later ones have no home in this generation.
 pub(super) fn reset_lost_pages(backend: &Backend, file: &Arc<File>, eof: u64) -> Result<(), Errno> {
     let boundary = eof.next_multiple_of(PAGE);
-    if boundary.is_multiple_of(EXTENT_BYTES) || backend.cluster.view().departures == 0 {
+    if boundary.is_multiple_of(EXTENT_BYTES) || backend.cluster.view().absent.is_empty() {
         return Ok(());
     }
     match start(|done| backend.pager.read(file, boundary, 1, done)).recv_timeout(PAGER_TIMEOUT) {

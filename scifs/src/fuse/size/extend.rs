@@ -71,7 +71,7 @@ pub(crate) fn to_size(
     reply: Reply<ReplyEmpty>,
 ) {
     let attempt = move |_: &MountState, backend: &Backend, timeout| {
-        let (file, info) = backend.refresh(inode)?;
+        let (file, info) = backend.refresh_for_resize(inode)?;
         if size > info.attr.size {
             eof::prepare_hole(backend, &file, info.attr.size, timeout)?;
         }
@@ -102,7 +102,7 @@ fn attempt_write(
     data: &[u8],
     timeout: Duration,
 ) -> AttemptResult<usize> {
-    let (file, info) = backend.refresh(handle.inode)?;
+    let (file, info) = backend.refresh_for_resize(handle.inode)?;
     let size = info.attr.size;
     let offset = offset.unwrap_or(size);
     let end =

@@ -15,7 +15,7 @@ use crate::fuse::convert::{self, namespace_errno, pager_errno, pager_layout, une
 use crate::namespace::{
     Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, NamespaceClient, Query, QueryResult,
 };
-use crate::pager::{File, Pager, PagerError, PendingWrite};
+use crate::pager::{File, Layout, Pager, PagerError, PendingWrite};
 use crate::sync::futex::Futexes;
 use crate::sync::locks::Locks;
 
@@ -92,6 +92,16 @@ impl Backend {
         Ok((file, info))
     }
 
+    /// Works like `refresh` for the holder of the resize lock, and ensures that no data lies beyond EOF.
+    pub(crate) fn refresh_for_resize(&self, inode: Inode) -> Result<(Arc<File>, FileInfo), Errno> {
+        let (file, info) = self.refresh(inode)?;
+        if !info.has_suspended_delegation {
+            return Ok((file, info));
+        }
+        self.discard_pages(inode, 0, 0)?;
+        self.refresh(inode)
+    }
+
     /// Refreshes a file and returns its size.
     pub(crate) fn current_size(&self, inode: Inode) -> Result<u64, Errno> {
         Ok(self.refresh(inode)?.1.attr.size)
@@ -109,6 +119,14 @@ impl Backend {
         };
         self.apply(&file, index, &info);
         Ok((file, info))
+    }
+
+    /// Returns a file's layout according to the local replica, or `None` if it has been deleted.
+    pub(crate) fn local_layout(&self, inode: Inode) -> Option<Layout> {
+        match self.namespace.query_local(&Query::File { inode }) {
+            Ok(QueryResult::File(info)) => Some(pager_layout(&info.layout)),
+            _ => None,
+        }
     }
 
     fn apply(&self, file: &Arc<File>, index: u64, info: &FileInfo) {
@@ -157,12 +175,18 @@ impl Backend {
 pub(crate) struct Backends {
     by_incarnation: RwLock<BTreeMap<u64, Arc<Backend>>>,
     current: ArcSwapOption<Backend>,
+    latest: ArcSwapOption<Backend>,
 }
 
 impl Backends {
     /// Returns the backend for new requests. Fails with EIO while the node is rejoining the cluster.
     pub(crate) fn current(&self) -> Result<Arc<Backend>, Errno> {
         self.current.load_full().ok_or(Errno::IO)
+    }
+
+    /// Returns the backend that filled the page cache, even if its incarnation has ended.
+    pub(crate) fn latest(&self) -> Result<Arc<Backend>, Errno> {
+        self.latest.load_full().ok_or(Errno::IO)
     }
 
     pub(crate) fn get(&self, incarnation: u64) -> Option<Arc<Backend>> {
@@ -174,7 +198,11 @@ impl Backends {
     }
 
     pub(super) fn activate(&self, incarnation: u64) {
-        self.current.store(self.get(incarnation));
+        // The lock keeps `remove` from running in between.
+        if let Some(backend) = self.by_incarnation.read().get(&incarnation) {
+            self.latest.store(Some(Arc::clone(backend)));
+            self.current.store(Some(Arc::clone(backend)));
+        }
     }
 
     pub(crate) fn remove(&self, incarnation: u64) {

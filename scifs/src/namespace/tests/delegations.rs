@@ -60,18 +60,38 @@ fn address_and_delegation_are_mutually_exclusive() {
     assert!(!log.namespace.holds_delegation(inode, 1));
 }
 
-#[test]
-fn unreported_writes_of_a_failed_holder_are_discarded() {
-    let mut log = Log::new();
+/// Creates a file of `PAGE + 1` bytes whose delegation holder, member 2, has been expelled.
+fn suspended_file(log: &mut Log) -> Inode {
     let inode = log.file("f");
     let now = log.now();
     log.attr(&Command::Grow { inode, size: PAGE + 1, delegate: Some(2), now });
     let other = log.create_in(ROOT, "g", delegated_file(1));
-    let events = log.namespace.set_members([1].into());
+    assert_eq!(log.namespace.set_members([1].into()), []);
+    assert_eq!(query_size(log, inode, 1), Ok(PAGE + 1));
+    assert!(log.info(inode).has_suspended_delegation && log.namespace.holds_delegation(other, 1));
+    inode
+}
+
+#[test]
+fn expelled_holder_can_still_report_its_size() {
+    let mut log = Log::new();
+    let inode = suspended_file(&mut log);
+    log.run(&Command::ReportWrites { member: 2, files: vec![report(inode, 3 * PAGE, false)] }).unwrap();
+    let info = log.info(inode);
+    assert_eq!((info.attr.size, info.has_suspended_delegation), (3 * PAGE, false));
+    assert_eq!(info.layout.pieces, pieces(&[(0, 0), (3, 1)]));
+}
+
+#[test]
+fn unreported_writes_of_an_expelled_holder_are_discarded_for_another_resize() {
+    let mut log = Log::new();
+    let inode = suspended_file(&mut log);
+    let now = log.now();
+    log.attr(&Command::Punch { inode, first_page: 0, pages: 0, now });
     let layout = Layout { pieces: pieces(&[(0, 0), (2, 1)]) };
-    assert_eq!(events, [Event::LayoutChanged { inode, size: PAGE + 1, layout }]);
+    assert_eq!(log.events[0], Event::LayoutChanged { inode, size: PAGE + 1, layout });
+    log.run(&Command::ReportWrites { member: 2, files: vec![report(inode, 3 * PAGE, false)] }).unwrap();
     assert_eq!(query_size(&log, inode, 1), Ok(PAGE + 1));
-    assert!(log.namespace.holds_delegation(other, 1));
 }
 
 #[test]

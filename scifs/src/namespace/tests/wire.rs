@@ -121,7 +121,13 @@ fn query_results() -> Vec<QueryResult> {
         Entry { cookie: u64::MAX, inode: INODE_MAX - 1, kind: Kind::Fifo, name: vec![b'n'; NAME_BYTES_MAX] };
     let piece = |offset: u32| Piece { first_page: offset, generation: offset };
     let layout = Layout { pieces: (0..PIECES_MAX as u32).map(piece).collect() };
-    let info = FileInfo { attr: attr(), layout, consistency: Consistency::Lazy, address: Some(1 << 45) };
+    let info = FileInfo {
+        attr: attr(),
+        layout,
+        consistency: Consistency::Lazy,
+        address: Some(1 << 45),
+        has_suspended_delegation: true,
+    };
     vec![
         QueryResult::Attr(attr()),
         QueryResult::Entries(vec![entry; ENTRIES_MAX]),
@@ -213,7 +219,13 @@ fn invalid_fields_are_rejected() {
     }
     let file = |pieces: &[_]| {
         let layout = Layout { pieces: super::pieces(pieces) };
-        QueryResult::File(FileInfo { attr: attr(), layout, consistency: Consistency::Strict, address: None })
+        QueryResult::File(FileInfo {
+            attr: attr(),
+            layout,
+            consistency: Consistency::Strict,
+            address: None,
+            has_suspended_delegation: false,
+        })
     };
     let long_name = QueryResult::XattrNames(vec![vec![b'n'; XATTR_NAME_BYTES_MAX + 1]]);
     for found in [file(&[]), file(&[(1, 0)]), file(&[(0, 0), (0, 1)]), long_name] {

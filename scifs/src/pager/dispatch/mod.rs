@@ -39,6 +39,8 @@ pub(super) struct Dispatcher {
     revoke_thread: BackgroundThread,
     /// Copies large read replies to the kernel, so that the receive thread can continue.
     reply_thread: BackgroundThread,
+    /// Starts the rebuilds of recovery, one extent at a time, so that no other thread is busy with it for long.
+    recovery_thread: BackgroundThread,
 }
 
 impl Dispatcher {
@@ -68,6 +70,7 @@ impl Dispatcher {
                 timers: Timers::start(Arc::clone(clock), on_expiry),
                 revoke_thread: BackgroundThread::start("revoker"),
                 reply_thread: BackgroundThread::start("read-replies"),
+                recovery_thread: BackgroundThread::start("recovery"),
             }
         })
     }
@@ -118,6 +121,11 @@ impl Dispatcher {
             }
             for node in batch.disconnects {
                 self.peers.disconnect(node);
+            }
+            for index in batch.recoveries {
+                let this = Arc::clone(self);
+                let resume = move || this.with_shard(index, |shard| shard.input(Input::ContinueRecovery));
+                self.recovery_thread.execute(resume);
             }
             if batch.rejoin {
                 self.membership.rejoin("this node missed a membership view");
@@ -241,6 +249,7 @@ impl Dispatcher {
     pub(super) fn stop_threads(&self) {
         self.revoke_thread.stop();
         self.reply_thread.stop();
+        self.recovery_thread.stop();
     }
 }
 

@@ -616,11 +616,17 @@ impl File {
         (before, changes)
     }
 
-    /// Frees all frames and clears the state that belongs to one membership.
+    /// Forgets the cached size at the end of a membership, and returns its uncommitted part.
+    pub fn take_uncommitted_size(&self) -> Option<(u64, u64)> {
+        let size_state = std::mem::take(&mut *self.size_state.lock());
+        size_state.uncommitted.map(|size| (size_state.index, size))
+    }
+
+    /// Frees all frames and clears the state that belongs to one cluster.
     pub(in crate::pager) fn reset(&self) {
         self.update_generations(|generations| {
             generations.newer.clear();
-            // The next membership may have a different Raft log.
+            // Another cluster has a different Raft log.
             *self.size_state.lock() = SizeState::default();
             if let Err(error) = self.memory.release(0..FILE_PAGES) {
                 tracing::error!(%error, inode = self.inode, "failed to release frames");

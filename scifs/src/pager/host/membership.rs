@@ -5,14 +5,16 @@ use scios::{Nanos, NodeId};
 use crate::coherence;
 
 /// One version of the member list.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
-    /// The coherence epoch: the number of departures and reported message losses so far.
+    /// The coherence epoch: the number of departures, completed joins and message losses so far.
     pub departures: u64,
     /// Sorted by member number.
     pub members: Vec<NodeMember>,
     /// The member whose departure started this epoch, if it had handed over all its pages.
     pub handed_over: Option<u32>,
+    /// The latest epoch that began with the failure of a member that has not returned.
+    pub last_absent: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,21 +34,8 @@ pub trait Membership: Send + Sync + 'static {
     fn report_message_loss(&self, departures: u64);
     /// Reports that messages are waiting for an unreachable member. Must not block.
     fn report_unreachable(&self, member: NodeId);
-    /// Discards this node's state by ending its membership and joining again. Must not block.
+    /// Ends this node's membership and joins again. Must not block.
     fn rejoin(&self, why: &str);
-}
-
-impl From<&scios::cluster::View> for NodeView {
-    fn from(view: &scios::cluster::View) -> Self {
-        let member = |member: &scios::cluster::Member| NodeMember {
-            number: member.number,
-            node: member.id,
-            address: member.address.clone(),
-            joined: member.joined,
-        };
-        let handed_over = view.handed_over;
-        Self { departures: view.departures, members: view.members().map(member).collect(), handed_over }
-    }
 }
 
 impl NodeView {
@@ -54,7 +43,7 @@ impl NodeView {
         self.members.iter().find(|member| member.node == node).map(|member| member.number)
     }
 
-    pub(in crate::pager) fn to_engine(&self) -> coherence::View {
+    pub fn to_engine(&self) -> coherence::View {
         let member = |m: &NodeMember| coherence::Member {
             no: coherence::MemberNo(m.number),
             joined: coherence::Epoch(m.joined),
@@ -62,6 +51,7 @@ impl NodeView {
         let mut members: Vec<_> = self.members.iter().map(member).collect();
         members.sort_by_key(|member| member.no);
         let handed_over = self.handed_over.map(coherence::MemberNo);
-        coherence::View { epoch: coherence::Epoch(self.departures), members, handed_over }
+        let last_absent = self.last_absent.map(coherence::Epoch);
+        coherence::View { epoch: coherence::Epoch(self.departures), members, handed_over, last_absent }
     }
 }

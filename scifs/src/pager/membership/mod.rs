@@ -12,9 +12,9 @@ use scios::limits::PAGE_BYTES;
 pub(super) use self::gate::Gate;
 pub(super) use self::handover::Handover;
 pub(super) use self::watchdog::StallWatchdog;
-use crate::coherence::{Config, MemberNo};
+use crate::coherence::{Config, Engine, Input, MemberNo, PageId, Retained};
 use crate::pager::dispatch::{BackgroundThread, Dispatcher};
-use crate::pager::file::{FILE_PAGES, FileTable};
+use crate::pager::file::{FILE_PAGES, FileTable, Layout, generation_of, inode_of};
 use crate::pager::host::{KernelCache, NodeView};
 use crate::pager::limits::SHARDS;
 use crate::pager::memory::ReclaimQueue;
@@ -88,7 +88,7 @@ impl Lifecycle {
         });
     }
 
-    /// Drops the engines and fails all requests. Later calls do nothing.
+    /// Freezes the engines and fails all requests. Later calls do nothing.
     pub(super) fn end(&self) {
         if !self.gate.end() {
             return;
@@ -99,14 +99,50 @@ impl Lifecycle {
         self.dispatcher.stop_timers();
     }
 
-    /// Ends the membership, empties the page cache and frees all frames.
-    pub(super) fn wipe(&self, files: &FileTable) {
+    /// Ends the membership, revokes all mappings and returns the pages, which keep their frames.
+    pub(super) fn retire(&self, files: &FileTable) -> RetainedPages {
         self.end();
+        // This writes the dirty pages of the page cache back to their frames.
+        self.dispatcher.revoke_all();
+        let shards = self.dispatcher.with_each_shard(|shard| shard.retire());
         for file in files.all() {
             self.cache.invalidate(file.inode(), 0, FILE_PAGES * PAGE_BYTES as u64);
-            file.reset();
         }
         self.dispatcher.stop_threads();
         self.isolation_thread.stop();
+        RetainedPages(shards)
+    }
+
+    /// Replaces the pages that the engines will adopt. Must precede the first view.
+    pub(super) fn adopt(&self, pages: RetainedPages) {
+        let mut shards = pages.0.into_iter();
+        self.dispatcher.with_each_shard(|shard| shard.set_retained(shards.next().unwrap_or_default()));
+    }
+
+    /// Discards the adopted state of deleted files and truncated segments.
+    pub(super) fn prune_adopted(&self, layout_of: impl Fn(u64) -> Option<Layout>) {
+        for index in 0..SHARDS {
+            let segments = self.dispatcher.shards().inspect(index, Engine::adopted_segments);
+            for segment in segments.unwrap_or_default() {
+                let page = PageId { segment, index: 0 };
+                let (inode, generation) = (inode_of(page), generation_of(page));
+                if layout_of(inode).is_none_or(|layout| !layout.has(generation)) {
+                    self.dispatcher.with_shard(index, |shard| shard.forget(segment..=segment, None));
+                }
+            }
+        }
+    }
+
+    /// Looks up the homes of the adopted pages. Returns whether all are known.
+    pub(super) fn locate_adopted(&self) -> bool {
+        let is_ready = self.dispatcher.with_each_shard(|shard| {
+            shard.input(Input::Return);
+            shard.engine().is_some_and(Engine::is_ready_to_return)
+        });
+        !is_ready.contains(&false)
     }
 }
+
+/// The pages that a node keeps from one membership to the next.
+#[derive(Debug, Default)]
+pub struct RetainedPages(Vec<Retained>);

@@ -4,9 +4,9 @@
 use scios::limits::PAGE_BYTES;
 use scios::rpc::codec::{DecodeError, Message as Wire, Reader, Writer};
 
-use crate::coherence::limits::{CARRIED_PAGES_MAX, REPORT_ITEMS_MAX};
+use crate::coherence::limits::{CARRIED_PAGES_MAX, EXTENT_PAGES, REPORT_ITEMS_MAX};
 use crate::coherence::{
-    Body, Confirm, Data, Epoch, ExtentId, ExtentReport, ForwardKind, ForwardedRequest, Grant, HeldAs,
+    Body, Confirm, Data, Doubt, Epoch, ExtentId, ExtentReport, ForwardKind, ForwardedRequest, Grant, HeldAs,
     MemberNo, Message, Mode, PageId, PageReport, Report, SegmentId,
 };
 
@@ -139,6 +139,13 @@ fn put_body(to: &mut Writer, body: &Body) {
             put_report(to, report);
         }
         Body::LeaveAck => to.u8(16),
+        Body::ReportAck => to.u8(17),
+        Body::PageQuery => to.u8(18),
+        Body::PageList(pages) => {
+            to.u8(19);
+            to.list("page list", pages, EXTENT_PAGES as usize, put_page_report);
+        }
+        Body::Discard => to.u8(20),
     }
 }
 
@@ -149,7 +156,7 @@ fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
         2 => Body::HomeBackup { home: MemberNo(from.u32()?) },
         3 => Body::HomeBackupAck,
         4 => Body::Get { mode: get_mode(from)?, overwrite: from.bool()? },
-        5 => Body::Forward(get_order(from)?),
+        5 => Body::Forward(get_forward(from)?),
         6 => Body::Grant(get_grant(from)?),
         7 => Body::PageLost,
         8 => Body::InvAck,
@@ -161,6 +168,10 @@ fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
         14 => Body::Offer,
         15 => Body::Leave(Box::new(get_report(from)?)),
         16 => Body::LeaveAck,
+        17 => Body::ReportAck,
+        18 => Body::PageQuery,
+        19 => Body::PageList(from.list("page list", EXTENT_PAGES as usize, get_page_report)?.into()),
+        20 => Body::Discard,
         other => return Err(DecodeError::Invalid { what: "coherence message", value: u64::from(other) }),
     })
 }
@@ -182,10 +193,10 @@ fn put_forward(to: &mut Writer, forward: &ForwardedRequest) {
     to.u64(forward.version);
 }
 
-fn get_order(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
+fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
     Ok(ForwardedRequest {
         kind: decode_tag(
-            "task",
+            "forwarded request",
             from.u8()?,
             &[
                 ForwardKind::FwdGetShared,
@@ -232,40 +243,56 @@ fn get_grant(from: &mut Reader<'_>) -> Result<Grant, DecodeError> {
 
 fn put_report(to: &mut Writer, report: &Report) {
     to.bool(report.last);
+    to.bool(report.wants_ack);
     to.list("report extents", &report.extents, REPORT_ITEMS_MAX, |to, entry| {
         to.u64(entry.extent.segment.0);
         to.u32(entry.extent.index);
         to.u32(entry.home.0);
-        to.bool(entry.lost);
-    });
-    to.list("report pages", &report.pages, REPORT_ITEMS_MAX, |to, held| {
-        put_page(to, held.page);
-        to.u8(match held.held {
-            HeldAs::Shared => 0,
-            HeldAs::Exclusive => 1,
-            HeldAs::InTransfer { recipient_alive: false } => 2,
-            HeldAs::InTransfer { recipient_alive: true } => 3,
-        });
-        to.u64(held.version);
+        to.bool(entry.has_pages);
+        to.bool(entry.doubt.is_some());
+        if let Some(doubt) = entry.doubt {
+            to.u64(doubt.since.0);
+            to.bool(doubt.lost);
+            to.u64(doubt.new_home.0);
+        }
     });
 }
 
-const HELD_AS: [HeldAs; 4] = [
-    HeldAs::Shared,
-    HeldAs::Exclusive,
-    HeldAs::InTransfer { recipient_alive: false },
-    HeldAs::InTransfer { recipient_alive: true },
-];
-
 fn get_report(from: &mut Reader<'_>) -> Result<Report, DecodeError> {
-    let last = from.bool()?;
+    let (last, wants_ack) = (from.bool()?, from.bool()?);
     let extents = from.list("report extents", REPORT_ITEMS_MAX, |from| {
         let extent = ExtentId { segment: SegmentId(from.u64()?), index: from.u32()? };
-        Ok(ExtentReport { extent, home: MemberNo(from.u32()?), lost: from.bool()? })
+        let (home, has_pages) = (MemberNo(from.u32()?), from.bool()?);
+        let doubt = match from.bool()? {
+            true => {
+                Some(Doubt { since: Epoch(from.u64()?), lost: from.bool()?, new_home: Epoch(from.u64()?) })
+            }
+            false => None,
+        };
+        Ok(ExtentReport { extent, home, doubt, has_pages })
     })?;
-    let pages = from.list("report pages", REPORT_ITEMS_MAX, |from| {
-        let page = get_page(from)?;
-        Ok(PageReport { page, held: decode_tag("page state", from.u8()?, &HELD_AS)?, version: from.u64()? })
-    })?;
-    Ok(Report { extents, pages, last })
+    Ok(Report { extents, last, wants_ack })
+}
+
+fn put_page_report(to: &mut Writer, report: &PageReport) {
+    to.u16(report.offset);
+    to.u64(report.version);
+    match report.held {
+        HeldAs::Shared => to.u8(0),
+        HeldAs::Exclusive => to.u8(1),
+        HeldAs::InTransfer => to.u8(2),
+        HeldAs::Retained(valid_until) => {
+            to.u8(3);
+            to.u32(valid_until);
+        }
+    }
+}
+
+fn get_page_report(from: &mut Reader<'_>) -> Result<PageReport, DecodeError> {
+    let (offset, version) = (from.u16()?, from.u64()?);
+    let held = match from.u8()? {
+        3 => HeldAs::Retained(from.u32()?),
+        tag => decode_tag("page state", tag, &[HeldAs::Shared, HeldAs::Exclusive, HeldAs::InTransfer])?,
+    };
+    Ok(PageReport { offset, held, version })
 }

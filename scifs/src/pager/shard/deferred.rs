@@ -36,6 +36,8 @@ pub(crate) struct DeferredActions {
     pub(crate) disconnects: Vec<NodeId>,
     /// The deadline, shard index and page of each timer to set.
     pub(crate) timers: Vec<(Nanos, usize, PageId)>,
+    /// The shards that have more extents to rebuild.
+    pub(crate) recoveries: Vec<usize>,
     /// Whether to flush delayed acks. An invalidation can block on a pending READ, which may in turn depend
     /// on a peer receiving them.
     pub(crate) flush_acks: bool,
@@ -52,6 +54,7 @@ impl DeferredActions {
             && self.process_revocations.is_empty()
             && self.disconnects.is_empty()
             && self.timers.is_empty()
+            && self.recoveries.is_empty()
             && !self.flush_acks
             && !self.rejoin
     }

@@ -13,7 +13,7 @@ impl ShardContext<'_> {
     pub(crate) fn start_access(&mut self, access: &Arc<Access>, run: Run) {
         let mut missing = Vec::new();
         for page in run.iter() {
-            let Some(engine) = self.engine() else {
+            let Some(engine) = self.serving_engine() else {
                 access.fail(PagerError::MembershipEnded);
                 self.deferred.finish_part(access);
                 continue;
@@ -86,7 +86,7 @@ impl ShardContext<'_> {
 
     /// Requests the pages of `run` that are neither held nor in flight.
     pub(crate) fn read_ahead(&mut self, run: Run, mode: Mode) {
-        let Some(engine) = self.engine() else { return };
+        let Some(engine) = self.serving_engine() else { return };
         // For a writer, also upgrade shared pages, unless that would need a page cache invalidation.
         let may_be_upgraded = |known: &PageView<'_>| {
             mode == Mode::Write

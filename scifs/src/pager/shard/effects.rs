@@ -10,8 +10,8 @@ use super::ShardContext;
 use super::frames::{Filled, is_read_grant};
 use crate::coherence::limits::RUN_PAGES_MAX;
 use crate::coherence::{
-    Config, Effect, Effects, Engine, Fault, Input, MapperId, MemberNo, Message, Mode, PageId, SegmentId,
-    Token, View,
+    Config, Effect, Effects, Engine, Fault, Input, MapperId, MemberNo, Message, Mode, PageId, Retained,
+    SegmentId, Token, View,
 };
 use crate::pager::error::PagerError;
 use crate::pager::file::Run;
@@ -23,6 +23,11 @@ impl ShardContext<'_> {
         self.shard.engine.as_ref()
     }
 
+    /// Returns the engine unless the membership has ended, after which it only tracks revocations.
+    pub(super) fn serving_engine(&self) -> Option<&Engine> {
+        self.engine().filter(|_| !self.shard.ended)
+    }
+
     /// Returns the time, which is constant throughout the critical section.
     pub(super) fn now(&mut self) -> Nanos {
         *self.now.get_or_insert_with(|| self.env.peers.now())
@@ -30,6 +35,9 @@ impl ShardContext<'_> {
 
     /// Applies an input and performs its effects, then does the same for all follow-up inputs.
     pub(crate) fn input(&mut self, input: Input) {
+        if self.shard.ended && !matches!(input, Input::Released { .. }) {
+            return;
+        }
         let now = self.now();
         let mut effects = Effects::default();
         let mut next = input;
@@ -90,6 +98,7 @@ impl ShardContext<'_> {
             Effect::ProtocolViolation { peer, page, why } => {
                 self.on_protocol_violation(peer, page, &why.to_string())
             }
+            Effect::ContinueRecovery => self.deferred.recoveries.push(self.index),
             Effect::Rejoin => self.deferred.rejoin = true,
         }
     }
@@ -202,7 +211,8 @@ impl ShardContext<'_> {
         if self.shard.engine.is_some() {
             self.input(Input::View(view));
         } else {
-            let (engine, effects) = Engine::new(me, Arc::clone(config), view);
+            let (mut engine, effects) = Engine::new(me, Arc::clone(config), view);
+            engine.adopt(std::mem::take(&mut self.shard.retained));
             self.shard.engine = Some(engine);
             effects.into_iter().for_each(|effect| self.perform(effect));
         }
@@ -219,7 +229,9 @@ impl ShardContext<'_> {
     /// Waiting on could deadlock: the owner's kernel may not release the page until the truncation completes,
     /// and the truncation waits for the pending READ on this node.
     pub(crate) fn retry_truncated(&mut self, pages: RangeInclusive<PageId>) {
-        let waiting = self.engine().map(|engine| engine.waiting_in(pages).collect()).unwrap_or_default();
+        let Some(engine) = &mut self.shard.engine else { return };
+        engine.forget_retained(pages.clone());
+        let waiting = engine.waiting_in(pages).collect();
         self.cancel(waiting, None);
     }
 
@@ -245,14 +257,28 @@ impl ShardContext<'_> {
         accesses.collect()
     }
 
-    /// Drops the engine and fails all pending requests.
+    /// Freezes the engine and fails all pending requests.
     pub(crate) fn shut_down(&mut self) {
         self.shard.ended = true;
-        self.shard.engine = None;
         self.shard.early_messages.clear();
-        self.shard.spare.clear();
-        self.shard.staging.clear();
+        if let Some(engine) = &mut self.shard.engine {
+            self.freed.extend(engine.freeze());
+        }
         self.fail_requests(|_| true);
+    }
+
+    /// Drops the frozen engine and returns its pages, which keep their frames. None may be mapped.
+    pub(crate) fn retire(&mut self) -> Retained {
+        self.drain_staging(&[]);
+        self.retire_freed_frames();
+        self.release_spare(0);
+        let adopted = std::mem::take(&mut self.shard.retained);
+        self.shard.engine.take().map_or(adopted, Engine::into_retained)
+    }
+
+    /// Sets the pages that the engine will adopt when the first view creates it.
+    pub(crate) fn set_retained(&mut self, retained: Retained) {
+        self.shard.retained = retained;
     }
 
     fn fail_requests(&mut self, matches: impl Fn(&Option<PageRequest>) -> bool) {

@@ -13,7 +13,7 @@ use crate::pager::net::wire::FlushAcks;
 
 /// Returns whether a message concerns a whole shard. Its page index then holds the shard index.
 pub(super) fn is_shard_wide(message: &Message) -> bool {
-    matches!(message.body, Body::Report(_) | Body::Leave(_) | Body::LeaveAck)
+    matches!(message.body, Body::Report(_) | Body::ReportAck | Body::Leave(_) | Body::LeaveAck)
 }
 
 impl Shard {
@@ -88,10 +88,10 @@ impl ShardContext<'_> {
         match &mut message.body {
             Body::Report(report) | Body::Leave(report) => {
                 report.extents.retain(|entry| !self.is_obsolete(entry.extent.first()));
-                report.pages.retain(|entry| !self.is_obsolete(entry.page));
                 false
             }
-            Body::LeaveAck => false,
+            // Every query gets a reply, because that is what starts the next rebuild.
+            Body::ReportAck | Body::LeaveAck | Body::PageQuery | Body::PageList(_) => false,
             _ => self.is_obsolete(message.page),
         }
     }

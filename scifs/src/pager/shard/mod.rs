@@ -35,7 +35,7 @@ use self::spare_frames::SpareFrames;
 use self::staging::StagingBuffer;
 use self::tokens::TokenSlab;
 use self::writeback::{Writeback, WritebackQueue};
-use crate::coherence::{Engine, Input, MemberNo, Message, PageId};
+use crate::coherence::{Engine, Input, MemberNo, Message, PageId, Retained};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, FileTable, Run, page_range};
 use crate::pager::host::ProcessMappings;
@@ -48,8 +48,10 @@ use crate::pager::request::{PageRequest, ProcessFault, part_of};
 /// The state behind one shard lock.
 #[derive(Default)]
 struct Shard {
-    /// Exists from the first view that contains this node until the membership ends.
+    /// Exists from the first view that contains this node until its pages are retired.
     engine: Option<Engine>,
+    /// The pages of earlier memberships, until the engine adopts them.
+    retained: Retained,
     ended: bool,
     /// The faults pending in the engine. A speculative fault has no request.
     waiting: TokenSlab<Option<PageRequest>>,
@@ -197,9 +199,10 @@ impl Shards {
         result
     }
 
-    /// Inspects a shard's engine, if it has one, without applying queued work.
+    /// Inspects a shard's engine, if it is serving, without applying queued work.
     pub(super) fn inspect<T>(&self, index: usize, f: impl FnOnce(&Engine) -> T) -> Option<T> {
-        self.shards[index].lock().engine.as_ref().map(f)
+        let shard = self.shards[index].lock();
+        shard.engine.as_ref().filter(|_| !shard.ended).map(f)
     }
 
     pub(super) fn for_each_engine(&self, mut f: impl FnMut(&Engine)) {

@@ -23,7 +23,7 @@ impl ShardContext<'_> {
     /// Serves or submits a fault. A page that the cache already holds is served even during a revocation,
     /// because the invalidation may be waiting for this READ.
     pub(crate) fn start_cache_fault(&mut self, page: PageId, fault: CacheFault) {
-        if self.engine().is_none() {
+        if self.serving_engine().is_none() {
             return (fault.done)(Err(PagerError::MembershipEnded));
         }
         if self.is_cached(page, Mode::Read) {
@@ -74,7 +74,7 @@ impl ShardContext<'_> {
     pub(crate) fn grant_prefill(&mut self, file: &File, first: PageId, count: u32) -> Option<(u32, Frames)> {
         let pages = || (0..count).map_while(|n| first.offset_in_extent(n));
         let is_eligible = |page: &PageId| {
-            self.engine().is_some_and(|engine| engine.is_accessible(*page, MapperId::FILE, Mode::Read))
+            self.serving_engine().is_some_and(|engine| engine.is_accessible(*page, MapperId::FILE, Mode::Read))
                 && !self.shard.invalidating.contains_key(page)
                 && file.is_current(*page)
                 && !file.is_poisoned(*page)

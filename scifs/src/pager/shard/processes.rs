@@ -22,7 +22,9 @@ impl ShardContext<'_> {
     }
 
     pub(crate) fn start_process_fault(&mut self, page: PageId, fault: ProcessFault) {
-        let Some(engine) = self.engine() else { return (fault.done)(Err(PagerError::MembershipEnded)) };
+        let Some(engine) = self.serving_engine() else {
+            return (fault.done)(Err(PagerError::MembershipEnded));
+        };
         let has_data = engine.page(page).is_some_and(|held| held.state.has_frame());
         fault.file.expose(page, 1, !has_data);
         if engine.is_accessible(page, MapperId::VM, fault.mode) {

@@ -41,11 +41,6 @@ impl SpareFrames {
             }
         }
     }
-
-    pub(super) fn clear(&mut self) {
-        self.queue.clear();
-        self.latest.clear();
-    }
 }
 
 #[cfg(test)]

@@ -48,8 +48,4 @@ impl StagingBuffer {
         self.free_slots.push(bytes.clone());
         Some(bytes)
     }
-
-    pub(super) fn clear(&mut self) {
-        self.free_slots.extend(self.pages.drain(..).map(|(_, slot)| slot));
-    }
 }

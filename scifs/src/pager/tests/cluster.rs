@@ -100,7 +100,7 @@ static IDS: AtomicU64 = AtomicU64::new(1);
 impl Cluster {
     pub(super) fn new(options: &ClusterOptions) -> Self {
         let (events, receiver) = unbounded();
-        let view = NodeView { departures: 1, members: Vec::new(), handed_over: None };
+        let view = NodeView { departures: 1, ..NodeView::default() };
         let state = Mutex::new(State { view, listeners: Vec::new() });
         let coordinator = Arc::new(Coordinator { state, rejoin_reasons: Mutex::default(), events });
         std::thread::spawn(move || {
@@ -179,6 +179,9 @@ impl Cluster {
                 state.view.members.iter().find(|member| member.node == id).map(|member| member.number);
             state.view.handed_over = departed.filter(|_| handover_valid);
             state.view.departures += 1;
+            if !handover_valid {
+                state.view.last_absent = Some(state.view.departures);
+            }
             state.view.members.retain(|member| member.node != id);
         });
         drop(node);
@@ -283,7 +286,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.rpc.stop();
         self.pager.end();
-        self.pager.wipe();
+        self.pager.retire();
         self.kernel.unmount();
     }
 }

@@ -51,7 +51,7 @@ fn isolated_node_holds_requests_and_empties_its_page_cache() {
 }
 
 #[test]
-fn ending_the_membership_fails_requests_and_frees_all_frames() {
+fn ending_the_membership_fails_requests_and_keeps_only_the_frames_with_data() {
     let mut cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
     cluster.nodes[2].write(7, 0, b"alone").unwrap();
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
@@ -65,8 +65,13 @@ fn ending_the_membership_fails_requests_and_frees_all_frames() {
     assert_eq!(receiver.recv_timeout(super::kernel::TIMEOUT).unwrap(), Err(PagerError::MembershipEnded));
     b.pager.read(&b.file(7), 0, 5, |result| assert_eq!(result, Err(PagerError::MembershipEnded)));
     a.pager.end();
-    a.pager.wipe();
-    assert_eq!((a.kernel.cached(), a.pager.memory().status().segments_bytes), (0, 0));
+    a.pager.retire();
+    assert_eq!(a.kernel.cached(), 0);
+    assert!(a.file(8).memory().is_resident(0));
+    b.pager.retire();
+    assert!(!b.file(7).memory().is_resident(0));
+    a.pager.discard_adopted();
+    assert_eq!(a.pager.memory().status().segments_bytes, 0);
     cluster.nodes.clear();
 }
 

@@ -141,6 +141,7 @@ impl<M: StateMachine> Cluster<M> {
             Input::MessageLoss { departures_seen } => {
                 proposals.report_message_loss(cx, replica.view(), departures_seen);
             }
+            Input::Ready { first } => proposals.submit_once(cx, Origin::Ready, Command::Ready { first }),
             Input::KeepConnected { peer } => {
                 if dialer.pin(replica.view(), peer) {
                     dialer.dial(cx, raft.as_ref(), replica.view(), lease);

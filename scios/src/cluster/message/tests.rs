@@ -134,6 +134,7 @@ fn log_entries_match_their_golden_bytes() {
         (Command::Machine(vec![5]), &[3, 1, 5]),
         (Command::MessageLoss { departures_seen: 5 }, &[4, 5]),
         (Command::Recover { cluster: 6 }, &[5, 6]),
+        (Command::Ready { first: 7 }, &[6, 7]),
     ] {
         let entry = Entry { proposer: id(1), sequence: 3, low_watermark: 2, command };
         let bytes = entry.encode().unwrap();
@@ -148,9 +149,10 @@ fn log_entries_match_their_golden_bytes() {
 #[test]
 fn snapshots_round_trip_and_inconsistent_ones_are_rejected() {
     let header = [9, 4, 1, 0, 3, 2];
-    let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0];
+    let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0, 1];
+    let absent = [1, 8, 1, 1, b'b', 1, b'i', 1];
     let (removed, sessions, machine) = ([1, 8], [1, 5, 1, 1, 1, 2], [0]);
-    let golden = [&header[..], &members, &removed, &sessions, &machine].concat();
+    let golden = [&header[..], &members, &absent, &removed, &sessions, &machine].concat();
     let (state, _) = State::decode(&golden).unwrap();
     assert!(state.view().contains(id(5)) && state.was_removed(id(8)) && state.outcome(id(5), 1).is_some());
     assert_eq!(state.snapshot(&NullStateMachine).unwrap(), golden);

@@ -21,6 +21,7 @@ pub(crate) enum Origin {
     Join(NodeId),
     Leave,
     MessageLoss,
+    Ready,
 }
 
 impl Origin {
@@ -35,7 +36,7 @@ impl Origin {
                 };
                 cx.send(peer, Payload::JoinReply(JoinReply::Retry(reason)));
             }
-            Self::Leave | Self::MessageLoss => {}
+            Self::Leave | Self::MessageLoss | Self::Ready => {}
         }
     }
 }

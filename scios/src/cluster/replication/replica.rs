@@ -62,6 +62,7 @@ impl<M: StateMachine> Replica<M> {
             leaving: false,
             handed_over_at: None,
             joined: 0,
+            ready: true,
         };
         self.state = State::bootstrap(cluster, config.voters_max, founder);
         self.machine.members_changed(1, self.state.view());

@@ -54,6 +54,8 @@ pub(crate) enum Command {
     MessageLoss { departures_seen: u64 },
     /// Gives the cluster a new ID in a forced recovery. Only the leader of the recovery appends this.
     Recover { cluster: u64 },
+    /// Marks the proposer as ready. It has the memory of its incarnations from member number `first` on.
+    Ready { first: u32 },
 }
 
 /// Why a member is removed.

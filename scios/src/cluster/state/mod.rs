@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(super) use self::command::{Cause, Command, ENTRY_BYTES_MAX, Entry};
 pub use self::command::{Outcome, Rejection};
 pub use self::machine::{NullStateMachine, StateMachine};
-pub use self::view::{Member, View};
+pub use self::view::{Absent, Member, View};
 use crate::limits::{MEMBERS_MAX, PROPOSALS_IN_FLIGHT_MAX, REMOVED_REMEMBERED_MAX, RESULT_BYTES_MAX};
 use crate::{Epoch, NodeId};
 
@@ -144,12 +144,24 @@ impl State {
                 let handover_valid = member.handed_over_at == Some(view.departures);
                 view.handed_over = handover_valid.then_some(member.number);
                 view.departures += 1;
+                if !handover_valid {
+                    view.record_absence(member);
+                }
                 self.forget(id);
                 Outcome::Changed
             }
             Command::Recover { cluster } => {
                 Arc::make_mut(&mut self.view).cluster = cluster;
                 machine.recovered();
+                Outcome::Changed
+            }
+            Command::Ready { first } => {
+                let view = Arc::make_mut(&mut self.view);
+                if !view.set_ready(entry.proposer, first) {
+                    return Outcome::Changed;
+                }
+                view.departures += 1;
+                view.handed_over = None;
                 Outcome::Changed
             }
             Command::MessageLoss { departures_seen } => {
@@ -187,8 +199,8 @@ impl State {
         self.next_number += 1;
         let view = Arc::make_mut(&mut self.view);
         let joined = view.departures;
-        let (leaving, handed_over_at) = (false, None);
-        view.insert(Member { id, number, name, address, memory, leaving, handed_over_at, joined });
+        let (leaving, handed_over_at, ready) = (false, None, false);
+        view.insert(Member { id, number, name, address, memory, leaving, handed_over_at, joined, ready });
         Ok(number)
     }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Member, Outcome, Session, State, StateMachine, View};
+use super::{Absent, Member, Outcome, Session, State, StateMachine, View};
 use crate::cluster::codec::{self, BoundedBytes};
 use crate::limits::{
-    MEMBERS_MAX, PROPOSALS_IN_FLIGHT_MAX, REMOVED_REMEMBERED_MAX, SNAPSHOT_BYTES_MAX, VOTERS_MAX,
+    ABSENT_MAX, MEMBERS_MAX, PROPOSALS_IN_FLIGHT_MAX, REMOVED_REMEMBERED_MAX, SNAPSHOT_BYTES_MAX, VOTERS_MAX,
 };
 use crate::rpc::codec::{Bounded, DecodeError, EncodeError};
 use crate::{Epoch, NodeId};
@@ -22,6 +22,8 @@ struct Snapshot<'a> {
     next_number: u32,
     #[serde(with = "Bounded::<MEMBERS_MAX>")]
     members: Vec<Member>,
+    #[serde(with = "Bounded::<ABSENT_MAX>")]
+    absent: Vec<Absent>,
     #[serde(with = "Bounded::<REMOVED_REMEMBERED_MAX>")]
     removed: Vec<NodeId>,
     #[serde(with = "Bounded::<MEMBERS_MAX>")]
@@ -54,6 +56,7 @@ impl State {
             voters_max: self.view.voters_max,
             next_number: self.next_number,
             members: self.view.members().cloned().collect(),
+            absent: self.view.absent.clone(),
             removed: self.removed.clone().into(),
             sessions: sessions.collect(),
             machine: &machine.snapshot(),
@@ -69,6 +72,7 @@ impl State {
         }
         let mut view = View::new(cluster, voters_max);
         (view.epoch, view.departures, view.handed_over) = (epoch, departures, handed_over);
+        view.absent = snapshot.absent;
         for member in snapshot.members {
             if member.number >= next_number {
                 return Err(DecodeError::Invalid { what: "member number", value: u64::from(member.number) });

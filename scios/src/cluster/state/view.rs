@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX};
+use crate::limits::{ABSENT_MAX, ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX};
 use crate::rpc::codec::Bounded;
 use crate::{Epoch, NodeId};
 
@@ -29,6 +29,21 @@ pub struct Member {
     pub handed_over_at: Option<u64>,
     /// `View::departures` when the member joined.
     pub joined: u64,
+    /// The member has taken up its duties, and has returned the memory of its earlier incarnations.
+    pub ready: bool,
+}
+
+/// A former member that did not hand over its data, and may still have it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Absent {
+    pub id: NodeId,
+    pub number: u32,
+    #[serde(with = "Bounded::<NODE_NAME_BYTES_MAX>")]
+    pub name: String,
+    #[serde(with = "Bounded::<ADDRESS_BYTES_MAX>")]
+    pub address: String,
+    /// `View::departures` after its removal.
+    pub since: u64,
 }
 
 /// The members of one epoch. All nodes agree on the view of a given epoch.
@@ -37,11 +52,13 @@ pub struct View {
     /// The cluster ID, chosen at random by the first node. A forced recovery replaces it.
     pub cluster: u64,
     pub epoch: Epoch,
-    /// Counts events that may have lost messages between members: removals and reported message losses. A
-    /// member observes every value since it joined, unless it has to catch up from a snapshot.
+    /// Counts the events after which members resynchronize: removals, reported message losses and members
+    /// becoming ready. A member observes every value since it joined, unless it has to catch up from a snapshot.
     pub departures: u64,
     /// The number of the member that caused the latest departure, if it left after a valid handover.
     pub handed_over: Option<u32>,
+    /// Oldest first.
+    pub absent: Vec<Absent>,
     /// Maximum number of voters: 1, 3 or 5.
     pub voters_max: u8,
     members: BTreeMap<u32, Member>,
@@ -55,6 +72,7 @@ impl View {
             epoch: Epoch(0),
             departures: 0,
             handed_over: None,
+            absent: Vec::new(),
             voters_max,
             members: BTreeMap::new(),
             numbers: BTreeMap::new(),
@@ -102,6 +120,27 @@ impl View {
 
     pub(super) fn remove(&mut self, id: NodeId) -> Option<Member> {
         self.members.remove(&self.numbers.remove(&id)?)
+    }
+
+    /// Records that a member was just removed without a valid handover.
+    pub(super) fn record_absence(&mut self, member: Member) {
+        let Member { id, number, name, address, .. } = member;
+        self.absent.push(Absent { id, number, name, address, since: self.departures });
+        if self.absent.len() > ABSENT_MAX {
+            self.absent.remove(0);
+            // The oldest record now also stands for the dropped ones, so no return may remove it.
+            self.absent[0].address.clear();
+        }
+    }
+
+    /// Marks a member as ready, and ends the absence of its incarnations from member number `first` on.
+    /// Returns false if it already was ready.
+    pub(super) fn set_ready(&mut self, id: NodeId, first: u32) -> bool {
+        let Some(member) = self.member_mut(id).filter(|member| !member.ready) else { return false };
+        member.ready = true;
+        let (name, address) = (member.name.clone(), member.address.clone());
+        self.absent.retain(|old| old.number < first || old.name != name || old.address != address);
+        true
     }
 
     pub(super) fn member_mut(&mut self, id: NodeId) -> Option<&mut Member> {

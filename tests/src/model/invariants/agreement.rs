@@ -26,7 +26,8 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
         for (_, host) in cluster.hosts() {
             let state = host.engine.page(page).map_or(PageState::Invalid, |p| p.state);
             let home = host.engine.home(page);
-            if state.has_frame() != host.has_frame(page) {
+            let is_retained = host.engine.page(page).is_some_and(|p| p.is_retained);
+            if (state.has_frame() || is_retained) != host.has_frame(page) {
                 return Err(disagree(format!("a frame inconsistent with state {state:?}")));
             }
             if home.is_some() && entry.is_some_and(|(no, _)| home != Some(no)) {

@@ -21,6 +21,8 @@ pub struct ClusterState<'a> {
     pub quiescent: bool,
     /// The membership has changed or a connection has broken.
     pub view_changed: bool,
+    /// Every member that failed has returned with its memory.
+    pub all_returned: bool,
     /// Pages that must not be lost, because they were idle and held only by survivors.
     pub must_survive: &'a BTreeSet<PageId>,
 }

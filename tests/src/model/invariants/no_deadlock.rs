@@ -4,7 +4,10 @@ use super::ClusterState;
 use crate::model::violation::Violation;
 
 pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
-    for (_, host) in cluster.hosts() {
+    for (no, host) in cluster.hosts() {
+        if host.engine.recovering() || !host.engine.is_ready_to_return() {
+            return Err(Violation::StuckRecovery(no));
+        }
         if let Some(op) = host.threads.iter().find_map(|t| t.current_op) {
             return Err(Violation::Deadlock(op.parts().0));
         }

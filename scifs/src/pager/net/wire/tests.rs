@@ -6,6 +6,13 @@ use super::*;
 
 const PAGE: PageId = PageId { segment: SegmentId(0x0102), index: 0x0a0b };
 
+const EXTENT: ExtentReport = ExtentReport {
+    extent: ExtentId { segment: SegmentId(8), index: 9 },
+    home: MemberNo(4),
+    doubt: None,
+    has_pages: true,
+};
+
 fn message(body: Body) -> Message {
     Message { epoch: Epoch(3), page: PAGE, run: 2, body }
 }
@@ -29,20 +36,17 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         version: 2,
         confirm: Confirm::PreviousOwner,
     };
-    let extent = ExtentId { segment: SegmentId(8), index: 9 };
-    let report = Report {
-        extents: vec![ExtentReport { extent, home: MemberNo(4), lost: true }],
-        pages: vec![PageReport {
-            page: PAGE,
-            held: HeldAs::InTransfer { recipient_alive: true },
-            version: 1,
-        }],
-        last: true,
-    };
-    let leave = Report { pages: Vec::new(), ..report.clone() };
-    let leave_bytes = vec![15, 1, 1, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 4, 0, 0, 0, 1, 0, 0, 0, 0];
-    let mut report_bytes = vec![12, 1, 1, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 4, 0, 0, 0, 1];
-    report_bytes.extend([1, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0x0b, 0x0a, 0, 0, 3, 1, 0, 0, 0, 0, 0, 0, 0]);
+    let doubt = Doubt { since: Epoch(6), lost: true, new_home: Epoch(7) };
+    let report = Report::new(vec![ExtentReport { doubt: Some(doubt), ..EXTENT }], true);
+    let leave = Report::new(vec![EXTENT], false);
+    let extent_bytes = [1, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 4, 0, 0, 0, 1];
+    let doubt_bytes = [1, 6, 0, 0, 0, 0, 0, 0, 0, 1, 7, 0, 0, 0, 0, 0, 0, 0];
+    let report_bytes = [&[12, 1, 1][..], &extent_bytes, &doubt_bytes].concat();
+    let leave_bytes = [&[15, 0, 0][..], &extent_bytes, &[0]].concat();
+    let pages =
+        [HeldAs::InTransfer, HeldAs::Retained(5)].map(|held| PageReport { offset: 258, held, version: 1 });
+    let page_bytes = [2, 1, 1, 0, 0, 0, 0, 0, 0, 0];
+    let list_bytes = [&[19, 2, 0, 0, 0][..], &page_bytes, &[2], &page_bytes, &[3, 5, 0, 0, 0]].concat();
     vec![
         (Body::HomeLookup, vec![0]),
         (Body::HomeReply { home: MemberNo(258) }, vec![1, 2, 1, 0, 0]),
@@ -61,6 +65,10 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::Offer, vec![14]),
         (Body::Leave(Box::new(leave)), leave_bytes),
         (Body::LeaveAck, vec![16]),
+        (Body::ReportAck, vec![17]),
+        (Body::PageQuery, vec![18]),
+        (Body::PageList(pages.into()), list_bytes),
+        (Body::Discard, vec![20]),
     ]
 }
 
@@ -89,8 +97,9 @@ fn payload_length_must_match_the_carried_pages() {
 
 #[test]
 fn largest_report_fits_in_one_message_and_larger_is_rejected() {
-    let item = PageReport { page: PAGE, held: HeldAs::Shared, version: 1 };
-    let report = |items| Report { pages: vec![item; items], ..Report::default() };
+    let item =
+        ExtentReport { doubt: Some(Doubt { since: Epoch(1), lost: true, new_home: Epoch(1) }), ..EXTENT };
+    let report = |items| Report::new(vec![item; items], true);
     let longest = message(Body::Report(Box::new(report(REPORT_ITEMS_MAX))));
     assert!(bytes(&longest).len() < scios::limits::MESSAGE_BYTES_MAX);
     assert_eq!(decode::<Message>(&bytes(&longest)), Ok(longest));

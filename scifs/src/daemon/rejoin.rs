@@ -1,0 +1,96 @@
+//! Carries a node's data from one incarnation to the next, and completes each join.
+//!
+//! An expelled node keeps its pages and the file sizes that it had not published. Its next incarnation
+//! returns them to the cluster before it serves local requests again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use scios::NodeId;
+use scios::cluster::View;
+
+use crate::fuse::Backend;
+use crate::namespace::limits::WRITE_REPORTS_MAX;
+use crate::namespace::{Command, Inode, WriteReport};
+use crate::pager::FileTable;
+
+/// How often a joining node checks its progress and repeats its requests.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// What a process knows about its earlier incarnations.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History {
+    lineage: Option<Lineage>,
+    /// The member number of the last incarnation that served requests, and may hold size delegations.
+    delegate: Option<u32>,
+    /// The log index and size of each file that it had extended without publishing the size.
+    sizes: BTreeMap<Inode, (u64, u64)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Lineage {
+    /// The member number of the first incarnation in this cluster.
+    first: u32,
+    /// The latest incarnation that became a member, and the last `View::departures` that it saw.
+    id: NodeId,
+    departures: u64,
+}
+
+impl History {
+    /// Follows the views of incarnation `id`. Returns false if its first one shows that it has joined a cluster
+    /// in which the data of earlier incarnations has no meaning.
+    pub(super) fn on_view(&mut self, id: NodeId, view: &View) -> bool {
+        let Some(member) = view.member(id) else { return true };
+        let continues = self.lineage.is_none_or(|old| {
+            old.id == id
+                || view.absent.iter().any(|absent| absent.id == old.id && absent.since > old.departures)
+        });
+        if !continues {
+            *self = Self::default();
+        }
+        let first = self.lineage.map_or(member.number, |old| old.first);
+        self.lineage = Some(Lineage { first, id, departures: view.departures });
+        continues
+    }
+
+    /// Saves the unpublished sizes of an incarnation that has ended.
+    pub(super) fn save_sizes(&mut self, files: &FileTable) {
+        let unpublished =
+            files.all().into_iter().filter_map(|f| Some((f.inode(), f.take_uncommitted_size()?)));
+        self.sizes.extend(unpublished);
+    }
+
+    /// Records that an incarnation starts to serve requests.
+    pub(super) fn on_activated(&mut self, member: Option<u32>) {
+        (self.delegate, self.sizes) = (member, BTreeMap::new());
+    }
+
+    /// Returns the saved data to the cluster and makes the incarnation ready. Blocks until `is_done`.
+    pub(super) fn complete_join(&self, backend: &Backend, is_done: impl Fn() -> bool) {
+        let retry = |step: &dyn Fn() -> bool| {
+            while !is_done() && !step() {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        };
+        retry(&|| self.publish_sizes(backend));
+        backend.pager.prune_adopted(|inode| backend.local_layout(inode));
+        retry(&|| backend.pager.locate_adopted());
+        retry(&|| {
+            self.lineage.iter().for_each(|lineage| backend.cluster.announce_ready(lineage.first));
+            false
+        });
+    }
+
+    /// Ends the suspended size delegations. Returns whether that succeeded.
+    fn publish_sizes(&self, backend: &Backend) -> bool {
+        let Some(member) = self.delegate else { return true };
+        let report = |&inode: &Inode| {
+            let (index, size) = self.sizes.get(&inode).copied().unwrap_or((backend.cluster.applied(), 0));
+            WriteReport { inode, written: None, size, index, keep_delegation: false }
+        };
+        backend.namespace.delegated_to(member).chunks(WRITE_REPORTS_MAX).all(|inodes| {
+            let files = inodes.iter().map(report).collect();
+            backend.namespace.run(&Command::ReportWrites { member, files }).is_ok()
+        })
+    }
+}
