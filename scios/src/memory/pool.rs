@@ -16,6 +16,9 @@ use rustc_hash::FxHashMap;
 use super::{Region, RegionSlice};
 use crate::limits::{FREE_FRAME_RETENTION, PAGE_BYTES};
 
+/// A page-to-frame map up to this capacity never shrinks, so that a migrating page causes no reallocation.
+const MAP_CAPACITY_KEPT: usize = 16;
+
 /// A sparse private region as large as the whole budget. Callers charge the budget before taking a frame.
 pub(super) struct FramePool {
     region: Arc<Region>,
@@ -178,7 +181,7 @@ pub(super) struct PooledPages {
     pool: Option<Arc<FramePool>>,
     /// The length of `frames`. Usually 0, which lets lookups skip the lock.
     count: AtomicUsize,
-    frames: Mutex<FxHashMap<u64, u32>>,
+    frames: Mutex<FxHashMap<u32, u32>>,
 }
 
 impl PooledPages {
@@ -194,11 +197,12 @@ impl PooledPages {
         self.count.load(Ordering::Acquire) as u64
     }
 
-    /// Assigns frames to new pages until the pool runs out. The frames contain stale data.
+    /// Assigns frames to new pages, which must lie within the segment, until the pool runs out. The frames
+    /// contain stale data.
     pub(super) fn add(&self, pages: &[u64]) {
         let Some(pool) = &self.pool else { return };
         let mut frames = self.frames.lock();
-        pool.frames.lock().allocate(pages, |page, frame| _ = frames.insert(page, frame));
+        pool.frames.lock().allocate(pages, |page, frame| _ = frames.insert(page as u32, frame));
         self.count.store(frames.len(), Ordering::Release);
     }
 
@@ -206,7 +210,7 @@ impl PooledPages {
         if self.is_empty() {
             return None;
         }
-        let frame = self.frames.lock().get(&page).copied();
+        let frame = self.frames.lock().get(&page.try_into().ok()?).copied();
         self.pool.as_ref()?.frame(frame?)
     }
 
@@ -215,7 +219,11 @@ impl PooledPages {
         let Some(pool) = self.pool.as_ref().filter(|_| !self.is_empty()) else { return 0 };
         let mut frames = self.frames.lock();
         let (before, mut free) = (frames.len(), pool.frames.lock());
-        pages.filter_map(|page| frames.remove(&page)).for_each(|frame| free.free(frame));
+        pages.filter_map(|page| frames.remove(&page.try_into().ok()?)).for_each(|frame| free.free(frame));
+        drop(free);
+        if frames.capacity() > MAP_CAPACITY_KEPT.max(4 * frames.len()) {
+            frames.shrink_to_fit();
+        }
         self.count.store(frames.len(), Ordering::Release);
         (before - frames.len()) as u64
     }

@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use bitvec::prelude::{BitArray, Lsb0};
 
-/// One 4 KiB chunk covers 128 MiB of the segment.
-const CHUNK_PAGES: u64 = 32_768;
+/// A chunk covers 2 MiB of the segment. It is small because even a one-page file needs one.
+const CHUNK_PAGES: u64 = 512;
 type Bits = BitArray<[u64; (CHUNK_PAGES / 64) as usize], Lsb0>;
 
 struct Chunk {
