@@ -11,7 +11,7 @@ const ROUNDS: u64 = 200_000;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let memory = Memory::new(4 << 30)?;
-    let segment = memory.segment("example")?;
+    let segment = memory.segment(0);
     report("populate an untouched page", |n| segment.populate(n * 7).map(drop))?;
     report("populate a resident page", |n| segment.populate(n * 7).map(drop))?;
     report("release an untouched page", |n| segment.release(n * 7..n * 7 + 1).map(drop))?;

@@ -232,8 +232,8 @@ pub const RESERVE_SHARE: u64 = 64;
 /// Minimum value of the `memory=` option.
 pub const BUDGET_BYTES_MIN: u64 = 16 << 20;
 
-/// An idle segment with more pages than this keeps its memfd, because copying them out would take too long.
-pub const IDLE_SEGMENT_PAGES_MAX: u64 = 256;
+/// Pages moved from a memfd to the frame pool in one step, during which the segment cannot be used.
+pub const CLOSE_STEP_PAGES_MAX: u64 = 256;
 
 /// Minimum time that free frames stay in the pool before their memory is returned to the kernel.
 pub const FREE_FRAME_RETENTION: Duration = Duration::from_secs(10);

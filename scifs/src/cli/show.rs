@@ -56,9 +56,10 @@ pub(super) fn status(status: &Value) -> String {
     }
     let _ = writeln!(
         text,
-        "memory {}: {} used, {} free",
+        "memory {}: {} used ({} for metadata), {} free",
         optional_bytes(&memory["budget_bytes"]),
         optional_bytes(&status["used_bytes"]),
+        optional_bytes(&memory["metadata_bytes"]),
         optional_bytes(&memory["free_bytes"]),
     );
     unavailable_pages(status, &mut text);

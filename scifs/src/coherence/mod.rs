@@ -13,6 +13,7 @@ mod copyset;
 mod directory;
 mod effects;
 mod engine;
+mod footprint;
 mod forget;
 mod holder;
 mod holder_messages;

@@ -15,6 +15,9 @@ const CHUNK_PAGES: u32 = u64::BITS;
 /// The number of empty chunks that keep their allocation, so that a migrating page causes no reallocation.
 const SPARE_CHUNKS_MAX: usize = 8;
 
+/// An empty chunk with a larger capacity frees its values, because the map is charged for them.
+const SPARE_CAPACITY_MAX: usize = 4;
+
 /// Mirrors the API and iteration order of `BTreeMap<PageId, T>`.
 #[derive(Clone, Debug)]
 pub(super) struct PageMap<T> {
@@ -25,6 +28,8 @@ pub(super) struct PageMap<T> {
     free: Vec<usize>,
     /// The result of the last mutable lookup.
     cached: Option<Location>,
+    /// The sum of the chunks' capacities.
+    capacity: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +55,13 @@ struct Chunk<T> {
 
 impl<T> Default for PageMap<T> {
     fn default() -> Self {
-        Self { chunk_indices: BTreeMap::new(), chunks: Vec::new(), free: Vec::new(), cached: None }
+        Self {
+            chunk_indices: BTreeMap::new(),
+            chunks: Vec::new(),
+            free: Vec::new(),
+            cached: None,
+            capacity: 0,
+        }
     }
 }
 
@@ -87,13 +98,40 @@ impl<T> PageMap<T> {
         chunk.occupied &= !(1 << slot);
         let value = chunk.values.get_mut(slot)?.take();
         if chunk.present == 0 {
-            if self.free.len() >= SPARE_CHUNKS_MAX {
+            if self.free.len() >= SPARE_CHUNKS_MAX || chunk.capacity() > SPARE_CAPACITY_MAX {
+                self.capacity -= chunk.capacity();
                 chunk.values = Vec::new();
             }
             self.chunk_indices.remove(&chunk_of(*page));
             self.free.push(chunk_index);
+            if self.free.len() > SPARE_CHUNKS_MAX + self.chunk_indices.len() {
+                self.compact();
+            }
         }
         value
+    }
+
+    /// Frees the empty chunks.
+    fn compact(&mut self) {
+        let mut old = std::mem::replace(&mut self.chunks, Vec::with_capacity(self.chunk_indices.len()));
+        for chunk_index in self.chunk_indices.values_mut() {
+            self.chunks.push(std::mem::take(&mut old[*chunk_index]));
+            *chunk_index = self.chunks.len() - 1;
+        }
+        self.free = Vec::new();
+        self.capacity = self.chunks.iter().map(Chunk::capacity).sum();
+    }
+
+    /// Returns the number of entries for which memory is allocated.
+    pub(super) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    /// Estimates the heap memory of the map, excluding any that the values own.
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.capacity * size_of::<Option<T>>()
+            + self.chunks.capacity() * size_of::<Chunk<T>>()
+            + btree_bytes(&self.chunk_indices)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (PageId, &T)> {
@@ -153,7 +191,10 @@ impl<T> PageMap<T> {
         chunk.occupied |= 1 << slot;
         chunk.slot[(page.index % CHUNK_PAGES) as usize] = slot as u8;
         if slot == chunk.values.len() {
+            let before = chunk.capacity();
+            chunk.values.reserve_exact((slot + 1).next_power_of_two() - slot);
             chunk.values.push(None);
+            self.capacity += chunk.capacity() - before;
         }
         Location { page, chunk_index, slot }
     }
@@ -182,6 +223,11 @@ impl<T> Default for Chunk<T> {
 }
 
 impl<T> Chunk<T> {
+    /// Returns the capacity of `values`, which doubles from 1. `Vec::capacity` would change in a clone.
+    fn capacity(&self) -> usize {
+        if self.values.is_empty() { 0 } else { self.values.len().next_power_of_two() }
+    }
+
     /// Returns the page's index in `values`.
     fn find(&self, page: PageId) -> Option<usize> {
         let slot = self.slot.get((page.index % CHUNK_PAGES) as usize)?;
@@ -191,6 +237,11 @@ impl<T> Chunk<T> {
     fn get(&self, slot: usize) -> Option<&T> {
         self.values.get(slot)?.as_ref()
     }
+}
+
+/// Estimates the heap memory of a B-tree. Insertion in key order leaves its nodes half full.
+pub(super) fn btree_bytes<K, V>(map: &BTreeMap<K, V>) -> usize {
+    2 * map.len() * size_of::<(K, V)>()
 }
 
 fn bit_of(page: PageId) -> u64 {
@@ -250,6 +301,18 @@ mod tests {
         map.retain(|value| value % 2 == 0);
         tree.retain(|_, value| *value % 2 == 0);
         assert!(map.iter().map(|(page, _)| page).eq(tree.keys().copied()) && map.values().eq(tree.values()));
+    }
+
+    #[test]
+    fn memory_is_proportional_to_the_entries() {
+        let page = |segment| PageId { segment: SegmentId(segment), index: 0 };
+        let mut map = PageMap::default();
+        (0..1000).for_each(|segment| *map.get_or_default(page(segment)) = segment);
+        assert_eq!(map.capacity(), 1000);
+        let full = map.heap_bytes();
+        (0..1000).filter(|segment| segment % 100 != 7).for_each(|segment| _ = map.remove(&page(segment)));
+        assert!(map.heap_bytes() < full / 20, "{} of {full} bytes remain", map.heap_bytes());
+        assert!(map.values().copied().eq((7..1000).step_by(100)));
     }
 
     #[test]

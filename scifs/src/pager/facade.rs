@@ -83,8 +83,7 @@ pub struct Pager {
     free: Arc<FreeMemory>,
     capacity: Arc<CapacityReporter>,
     metrics: Arc<Metrics>,
-    /// Keeps the reclaim thread alive after the RPC endpoint has stopped.
-    _reclaimer: Arc<Reclaimer>,
+    reclaimer: Arc<Reclaimer>,
 }
 
 impl Pager {
@@ -157,7 +156,7 @@ impl Pager {
             free,
             capacity,
             metrics,
-            _reclaimer: reclaimer,
+            reclaimer,
         }))
     }
 
@@ -172,6 +171,11 @@ impl Pager {
     /// Returns the local state of a file, creating it if needed.
     pub fn file(&self, inode: u64) -> Result<Arc<File>, PagerError> {
         self.files.get_or_create(inode)
+    }
+
+    /// Blocks until this node has memory for more metadata, or fails if none can be freed.
+    pub fn wait_for_metadata_room(&self) -> Result<(), PagerError> {
+        self.reclaimer.wait_for_metadata_room()
     }
 
     /// Returns the estimates of each member's free memory, which drive home placement.
@@ -514,7 +518,7 @@ impl Pager {
     }
 
     pub(super) fn reclaimer(&self) -> &Reclaimer {
-        &self._reclaimer
+        &self.reclaimer
     }
 
     pub(super) fn metrics(&self) -> &Metrics {

@@ -93,12 +93,17 @@ pub(super) const PREFILL_PAGES_MIN: usize = 4;
 pub(super) const PREFETCH_WINDOW_PAGES: u32 = 1024;
 pub(super) const PREFETCH_WINDOWS: usize = 2;
 
-/// Descriptors set aside for connections and attaching processes, capped at the open file limit. Idle memfds
-/// are closed when half of them remain, and new files are refused when a quarter remain.
-pub(super) const DESCRIPTOR_RESERVE: u64 = 1024;
+/// Descriptors that memfds leave for connections and attaching processes, capped at half the open file limit.
+pub(super) const DESCRIPTOR_RESERVE: u64 = 512;
 
-/// Idle memfds closed in one pass.
-pub(super) const MEMFD_CLOSE_BATCH: usize = 128;
+/// Beyond this many memfds, those of idle files are closed. Only files on the fast path have one.
+pub(super) const IDLE_MEMFDS_MAX: usize = 256;
+
+/// The heap memory charged for a `File`, including the indexes of its first frames.
+pub(super) const FILE_HEAP_BYTES: usize = 1024;
+
+/// The heap memory charged for locating one frame: a hash table slot and a free list entry.
+pub(super) const FRAME_INDEX_BYTES: usize = 24;
 
 /// Deleted inodes remembered in order to ignore messages from members that have not seen the deletion.
 pub(super) const DELETED_FILES_MAX: usize = 65_536;
@@ -123,6 +128,9 @@ pub(super) const READ_RESERVE_BYTES_MAX: u64 = 16 << 20;
 /// Written pages that can be evicted to their home may use the read reserve until this fraction of it is
 /// left. They stay here if the home fills up.
 pub(super) const CRITICAL_RESERVE_DIVISOR: u64 = 2;
+
+/// Metadata may use the read reserve until this fraction of it is left.
+pub(super) const METADATA_RESERVE_DIVISOR: u64 = 4;
 
 /// How long a write waits for memory while no eviction is in progress but other members have room.
 pub(super) const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,8 +1,9 @@
 //! The reclaim thread, which frees memory when this node runs low.
 //!
-//! It releases spare frames first. Then it evicts read copies, and pages that can return to a remote home. If
-//! that is not enough, it spills pages to any member with free memory, since a page need not be stored at its
-//! home. Eviction is asynchronous, so requests stay parked for as long as it makes progress.
+//! It releases spare frames and the state of idle, empty files first. Then it evicts read copies, and pages
+//! that can return to a remote home. If that is not enough, it spills pages to any member with free memory,
+//! since a page need not be stored at its home. Eviction is asynchronous, so requests stay parked for as long
+//! as it makes progress. Metadata cannot be evicted, so pages make room for it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,13 +11,14 @@ use std::time::{Duration, Instant};
 use scios::limits::PAGE_BYTES;
 
 use super::dispatch::{Admission, Dispatcher};
+use super::error::PagerError;
 use super::file::{File, FileTable, coalesce};
 use super::limits::{
     FULL_HOME_PROBES_MAX, OFFERED_PAGES_MAX, SHARDS, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP,
-    URGENT_RECLAIM_AFTER,
+    URGENT_RECLAIM_AFTER, WRITE_PARK_TIMEOUT,
 };
-use super::memory::watermarks::{is_low, low_watermark, read_reserve};
-use super::memory::{FreeMemory, Parked, Progress, ReclaimQueue};
+use super::memory::watermarks::{is_exhausted, is_low, low_watermark, read_reserve};
+use super::memory::{FreeMemory, PASS_INTERVAL, Parked, Progress, ReclaimQueue};
 use super::shard::{DeferredActions, ShardContext, Shards, shard_of};
 use crate::coherence::{Input, Mode, PageId, PageState};
 
@@ -60,6 +62,7 @@ impl Reclaimer {
             }
             if work.trim {
                 this.trim(SPARE_FRAMES_MAX);
+                this.files.close_excess_memfds();
                 this.files.memory().trim();
                 queue.set_under_pressure(is_low(this.files.memory()));
             }
@@ -76,12 +79,25 @@ impl Reclaimer {
     /// Triggers background reclaim before any request has to wait for it.
     pub(super) fn tick(&self) {
         let memory = self.files.memory();
-        if memory.needs_trim() {
+        if memory.needs_trim() || self.files.has_excess_memfds() {
             self.queue.request_trim();
         }
         if is_low(memory) {
             self.queue.request_background_pass(memory.available_bytes());
         }
+    }
+
+    /// Blocks until metadata may grow, or fails if reclaim cannot make room in time.
+    pub(super) fn wait_for_metadata_room(&self) -> Result<(), PagerError> {
+        let start = Instant::now();
+        while is_exhausted(self.files.memory()) {
+            if start.elapsed() >= WRITE_PARK_TIMEOUT {
+                return Err(PagerError::Full);
+            }
+            self.queue.request_pass();
+            std::thread::sleep(PASS_INTERVAL);
+        }
+        Ok(())
     }
 
     /// Reclaims memory, then resumes or times out the parked requests.
@@ -149,19 +165,27 @@ impl Reclaimer {
                     progressed |= shard.release_spare(0) > 0;
                 });
             }
+            self.files.remove_disposable();
             for file in self.files.all() {
-                // The frames of evicted pages only count as free after a trim.
-                self.trim(spare_frames);
                 if memory.available_bytes() >= target {
                     // Report progress, so that parked requests keep waiting if new ones take this memory
                     // first.
                     progressed = true;
                     break;
                 }
-                progressed |= self.reclaim_file(&file, &mut scan, deferred);
+                if self.reclaim_file(&file, &mut scan, deferred) {
+                    progressed = true;
+                    // The frames of evicted pages only count as free after a trim.
+                    self.trim(spare_frames);
+                }
             }
-            if waited.is_some() && (urgent || !progressed) {
+            // Other members add metadata without waiting for this one, so no request need be parked.
+            let is_displaced = !scan.copies_only && is_exhausted(memory);
+            if (waited.is_some() || is_displaced) && (urgent || !progressed) {
                 progressed |= self.spill(scan, deferred);
+            }
+            if is_displaced && progressed {
+                self.queue.reset_backoff();
             }
             progressed
         })

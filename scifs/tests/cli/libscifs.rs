@@ -103,7 +103,8 @@ fn errors_set_errno_and_suggest_a_fix() {
 fn failed_second_mapping_does_not_leak_the_file() {
     let pair = Pair::new("lib-twice");
     let [mut ant, _] = pair.programs();
-    let (file, used) = (&pair.files()[0], || pair.sandbox.status(&pair.ant)["used_bytes"].as_u64().unwrap());
+    let (file, used) =
+        (&pair.files()[0], || pair.sandbox.status(&pair.ant)["memory"]["segments_bytes"].as_u64().unwrap());
     let before = used();
     let addr = ant.number(&format!("map {file} {PROT_READ_WRITE}"));
     (0..16).for_each(|page| assert_eq!(ant.call(&format!("store {} 1", addr + page * 4096)), "0"));

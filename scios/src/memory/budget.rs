@@ -1,4 +1,5 @@
-//! Accounts for frames against the node's memory budget, and triggers eviction when it is exhausted.
+//! Accounts for frames and metadata against the node's memory budget, and triggers eviction when it is
+//! exhausted.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -17,7 +18,7 @@ use crate::metrics::{Counter, Registry};
 pub(super) enum Priority {
     /// Must leave the reserve intact.
     Normal,
-    /// May use the reserve, because other nodes depend on this one accepting the page.
+    /// Uses the reserve and then overdraws the budget, because the page would otherwise be lost.
     Mandatory,
 }
 
@@ -29,7 +30,7 @@ pub trait Evictor: Send + Sync + 'static {
     fn evict(&self, frames: u64) -> bool;
 }
 
-/// A snapshot of the budget. Free and used bytes always sum to `budget_bytes`.
+/// A snapshot of the budget. Free and used bytes sum to `budget_bytes`, unless the budget is overdrawn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct MemoryStatus {
     pub budget_bytes: u64,
@@ -38,6 +39,8 @@ pub struct MemoryStatus {
     pub reserve_bytes: u64,
     /// Resident segment pages.
     pub segments_bytes: u64,
+    /// The sum of all [`MetadataCharge`]s, in whole frames.
+    pub metadata_bytes: u64,
     /// Always zero; part of the JSON schema.
     pub pool_bytes: u64,
     /// Always zero; part of the JSON schema.
@@ -50,7 +53,7 @@ pub struct MemoryStatus {
 
 impl MemoryStatus {
     pub fn used_bytes(&self) -> u64 {
-        self.segments_bytes
+        self.segments_bytes + self.metadata_bytes
     }
 
     /// Returns the bytes that can be allocated without eviction or use of the reserve.
@@ -59,10 +62,42 @@ impl MemoryStatus {
     }
 }
 
+/// The part of the budget that one data structure occupies on the heap. Dropping it returns the memory.
+///
+/// A charge never fails, because replicated state cannot be refused. It leaves less room for frames instead.
+#[derive(Debug)]
+pub struct MetadataCharge {
+    budget: Arc<Budget>,
+    bytes: AtomicU64,
+}
+
+impl MetadataCharge {
+    pub(super) fn new(budget: &Arc<Budget>) -> Self {
+        Self { budget: Arc::clone(budget), bytes: AtomicU64::new(0) }
+    }
+
+    /// Changes the charge to `bytes`. Calls must not be concurrent.
+    pub fn set(&self, bytes: usize) {
+        let (before, bytes) = (self.bytes.load(Ordering::Relaxed), bytes as u64);
+        if bytes != before {
+            self.bytes.store(bytes, Ordering::Relaxed);
+            self.budget.metadata_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for MetadataCharge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
 pub(super) struct Budget {
     frames: u64,
     reserve: u64,
-    free: AtomicU64,
+    /// The frames of resident pages.
+    resident: AtomicU64,
+    metadata_bytes: AtomicU64,
     evictor: RwLock<Option<Arc<dyn Evictor>>>,
     evictions: Counter,
     refusals: Counter,
@@ -78,7 +113,8 @@ impl Budget {
         Self {
             frames,
             reserve: RESERVE_FRAMES_MAX.min(frames / RESERVE_SHARE),
-            free: AtomicU64::new(frames),
+            resident: AtomicU64::new(0),
+            metadata_bytes: AtomicU64::new(0),
             evictor: RwLock::new(None),
             evictions: Counter::default(),
             refusals: Counter::default(),
@@ -91,27 +127,35 @@ impl Budget {
 
     /// Reserves frames if enough are free. Never evicts, so it is safe to call with locks held.
     pub(super) fn try_reserve(&self, frames: u64, priority: Priority) -> bool {
-        let min_free = match priority {
-            Priority::Normal => self.reserve,
-            Priority::Mandatory => 0,
+        let limit = match priority {
+            Priority::Normal => (self.frames - self.reserve).saturating_sub(self.metadata_frames()),
+            Priority::Mandatory => u64::MAX,
         };
-        let subtract = |free: u64| free.checked_sub(frames).filter(|left| *left >= min_free);
-        self.free.fetch_update(Ordering::AcqRel, Ordering::Acquire, subtract).is_ok()
+        let add = |resident: u64| resident.checked_add(frames).filter(|total| *total <= limit);
+        self.resident.fetch_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok()
+    }
+
+    fn metadata_frames(&self) -> u64 {
+        self.metadata_bytes.load(Ordering::Relaxed).div_ceil(PAGE_BYTES as u64)
+    }
+
+    fn used(&self) -> u64 {
+        self.resident.load(Ordering::Acquire) + self.metadata_frames()
     }
 
     /// Returns how many frames must be freed to allocate `frames` and also refill the reserve.
     fn missing(&self, frames: u64) -> u64 {
-        (frames + self.reserve).saturating_sub(self.free())
+        (self.used() + frames + self.reserve).saturating_sub(self.frames)
     }
 
     pub(super) fn credit(&self, frames: u64) {
-        let free = self.free.fetch_add(frames, Ordering::AcqRel);
-        debug_assert!(free + frames <= self.frames, "more frames credited than charged");
+        let resident = self.resident.fetch_sub(frames, Ordering::AcqRel);
+        debug_assert!(frames <= resident, "more frames credited than charged");
     }
 
     /// Returns the number of free frames, including the reserve.
     pub(super) fn free(&self) -> u64 {
-        self.free.load(Ordering::Acquire)
+        self.frames.saturating_sub(self.used())
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -123,12 +167,14 @@ impl Budget {
     }
 
     pub(super) fn status(&self) -> MemoryStatus {
-        let free_bytes = self.free() * PAGE_BYTES as u64;
+        let segments_bytes = self.resident.load(Ordering::Acquire) * PAGE_BYTES as u64;
+        let metadata_bytes = self.metadata_frames() * PAGE_BYTES as u64;
         MemoryStatus {
             budget_bytes: self.bytes(),
-            free_bytes,
+            free_bytes: self.bytes().saturating_sub(segments_bytes + metadata_bytes),
             reserve_bytes: self.reserve * PAGE_BYTES as u64,
-            segments_bytes: self.bytes() - free_bytes,
+            segments_bytes,
+            metadata_bytes,
             pool_bytes: 0,
             staging_bytes: 0,
             evictions_total: self.evictions.get(),
@@ -144,8 +190,9 @@ impl Budget {
         };
         gauge("scifs_memory_budget_bytes", "Memory that this node donates.", &[], |s| s.budget_bytes);
         gauge("scifs_memory_free_bytes", "Unused memory in the budget.", &[], |s| s.free_bytes);
-        let classes: [(&str, Part); 3] = [
+        let classes: [(&str, Part); 4] = [
             ("segments", |s| s.segments_bytes),
+            ("metadata", |s| s.metadata_bytes),
             ("pool", |s| s.pool_bytes),
             ("staging", |s| s.staging_bytes),
         ];

@@ -6,6 +6,8 @@
 //!
 //! - the segment's sparse memfd, which client processes can map and the daemon maps in windows;
 //! - the frame pool, private memory that is reused across segments and is cheaper to fill.
+//!
+//! Heap memory that grows with the number of files or pages is charged through a [`MetadataCharge`].
 #![allow(unsafe_code)]
 
 mod budget;
@@ -24,7 +26,7 @@ mod windows;
 
 use std::sync::Arc;
 
-pub use budget::{Evictor, MemoryStatus};
+pub use budget::{Evictor, MemoryStatus, MetadataCharge};
 pub use gather::{coalesce, recv_into, send_gather, write_gather};
 pub use machine::MachineMemory;
 pub use pool::ReuseGuard;
@@ -35,6 +37,7 @@ use crate::limits::{PAGE_BYTES, WINDOW_BYTES, WINDOWS_MAX};
 use crate::metrics::Registry;
 use budget::Budget;
 use pool::FramePool;
+use segment::OpenMemfds;
 use windows::Clock;
 
 /// The memory that a node contributes to the cluster. Thread-safe.
@@ -43,6 +46,7 @@ pub struct Memory {
     budget: Arc<Budget>,
     pool: Option<Arc<FramePool>>,
     windows: Arc<Clock>,
+    memfds: Arc<OpenMemfds>,
 }
 
 impl Memory {
@@ -54,7 +58,8 @@ impl Memory {
             return Err(MemoryError::TooSmall { requested: budget_bytes, min: PAGE_BYTES as u64 });
         }
         let budget = Arc::new(Budget::new(frames));
-        Ok(Arc::new(Self { budget, pool: FramePool::new(frames), windows: Clock::new(WINDOWS_MAX) }))
+        let (pool, windows) = (FramePool::new(frames), Clock::new(WINDOWS_MAX));
+        Ok(Arc::new(Self { budget, pool, windows, memfds: Arc::default() }))
     }
 
     /// Sets or replaces the evictor that is called when the budget is exhausted.
@@ -62,9 +67,26 @@ impl Memory {
         self.budget.set_evictor(evictor);
     }
 
-    /// Creates the backing store for a segment. It costs only a descriptor until pages are populated.
-    pub fn segment(&self, name: &str) -> Result<SegmentMemory, MemoryError> {
-        SegmentMemory::new(Arc::clone(&self.budget), self.pool.clone(), &self.windows, name, WINDOW_BYTES)
+    /// Creates the backing store for a segment. No two segments may have the same `id` at the same time.
+    pub fn segment(&self, id: u64) -> SegmentMemory {
+        SegmentMemory::new(self, id, WINDOW_BYTES)
+    }
+
+    /// Returns the number of segments whose memfd is open.
+    pub fn open_memfd_count(&self) -> usize {
+        self.memfds.lock().len()
+    }
+
+    /// Returns the IDs of the segments whose memfd is open.
+    pub fn open_memfds(&self) -> Vec<u64> {
+        self.memfds.lock().iter().copied().collect()
+    }
+
+    /// Creates a charge of `bytes` for heap memory.
+    pub fn charge_metadata(&self, bytes: usize) -> MetadataCharge {
+        let charge = MetadataCharge::new(&self.budget);
+        charge.set(bytes);
+        charge
     }
 
     /// Defers the reuse of freed pool frames until the guard is dropped, so that a reader racing with a

@@ -1,7 +1,8 @@
 //! Local storage for the resident pages of one segment.
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -10,19 +11,22 @@ use parking_lot::Mutex;
 
 use super::budget::{Budget, Priority, retry_with_eviction};
 use super::file::MemoryFile;
-use super::pool::{FramePool, PooledPages};
+use super::pool::PooledPages;
 use super::resident::ResidentSet;
 use super::windows::{Clock, Windows};
-use super::{MemoryError, RegionSlice};
-use crate::limits::{IDLE_SEGMENT_PAGES_MAX, PAGE_BYTES, RELEASE_RUN_PAGES_MAX, SEGMENT_BYTES_MAX};
+use super::{Memory, MemoryError, RegionSlice};
+use crate::limits::{CLOSE_STEP_PAGES_MAX, PAGE_BYTES, RELEASE_RUN_PAGES_MAX, SEGMENT_BYTES_MAX};
 
 const SEGMENT_PAGES: u64 = SEGMENT_BYTES_MAX / PAGE_BYTES as u64;
+
+/// The IDs of the segments whose memfd is open.
+pub(super) type OpenMemfds = Mutex<BTreeSet<u64>>;
 
 /// A sparse memfd of the maximum segment size, in which offsets equal segment offsets.
 ///
 /// Until a client maps the memfd, frames come from the frame pool instead. This is transparent to callers,
-/// except that pages must be [exposed](Self::expose) before a client accesses them. An idle segment can also
-/// close its memfd to save a descriptor; the next access recreates it.
+/// except that pages must be [exposed](Self::expose) before a client accesses them. The memfd is created on
+/// first use, and an idle segment can [close](Self::close_memfd) it again.
 ///
 /// Memory is charged by [`populate`](Self::populate), not on first touch. The caller must populate a page
 /// before writing it and must not write it after release. A newly populated page may contain stale data from
@@ -30,11 +34,10 @@ const SEGMENT_PAGES: u64 = SEGMENT_BYTES_MAX / PAGE_BYTES as u64;
 pub struct SegmentMemory {
     budget: Arc<Budget>,
     clock: Arc<Clock>,
-    name: Box<str>,
+    memfds: Arc<OpenMemfds>,
+    id: u64,
     window_bytes: u64,
     mapped: OnceLock<Mapped>,
-    /// The memfd's pages while it is closed.
-    saved_pages: Mutex<Vec<(u64, Vec<u8>)>>,
     resident: Mutex<ResidentSet>,
     /// Modified under the `resident` lock, or with exclusive access to the page.
     pooled: PooledPages,
@@ -48,42 +51,27 @@ struct Mapped {
 }
 
 impl SegmentMemory {
-    pub(super) fn new(
-        budget: Arc<Budget>,
-        pool: Option<Arc<FramePool>>,
-        clock: &Arc<Clock>,
-        name: &str,
-        window_bytes: u64,
-    ) -> Result<Self, MemoryError> {
-        let segment = Self {
-            budget,
-            clock: Arc::clone(clock),
-            name: name.into(),
+    pub(super) fn new(memory: &Memory, id: u64, window_bytes: u64) -> Self {
+        Self {
+            budget: Arc::clone(&memory.budget),
+            clock: Arc::clone(&memory.windows),
+            memfds: Arc::clone(&memory.memfds),
+            id,
             window_bytes,
             mapped: OnceLock::new(),
-            saved_pages: Mutex::default(),
             resident: Mutex::default(),
-            pooled: PooledPages::new(pool),
+            pooled: PooledPages::new(memory.pool.clone()),
             exposed: AtomicBool::new(false),
-        };
-        segment.mapped()?;
-        Ok(segment)
+        }
     }
 
     fn mapped(&self) -> Result<&Mapped, MemoryError> {
         if let Some(mapped) = self.mapped.get() {
             return Ok(mapped);
         }
-        let mut saved_pages = self.saved_pages.lock();
-        if let Some(mapped) = self.mapped.get() {
-            return Ok(mapped);
-        }
-        let file = Arc::new(MemoryFile::new(&self.name, SEGMENT_BYTES_MAX)?);
-        for (page, bytes) in &*saved_pages {
-            file.write(page * PAGE_BYTES as u64, bytes)?;
-        }
-        *saved_pages = Vec::new();
+        let file = Arc::new(MemoryFile::new(&format!("scifs-{}", self.id), SEGMENT_BYTES_MAX)?);
         let windows = Windows::new(Arc::clone(&file), self.window_bytes, &self.clock);
+        self.memfds.lock().insert(self.id);
         Ok(self.mapped.get_or_init(|| Mapped { file, windows }))
     }
 
@@ -92,32 +80,44 @@ impl SegmentMemory {
         Some((*self.mapped.get()?.file).as_fd())
     }
 
-    /// Returns the memfd, recreating it if it was closed.
+    /// Returns the memfd, creating it if it is closed.
     pub fn open_memfd(&self) -> Result<BorrowedFd<'_>, MemoryError> {
         Ok((*self.mapped()?.file).as_fd())
     }
 
-    /// Copies the memfd's pages to the heap and closes it. No client may have it mapped. Returns false,
-    /// without changing anything, if it is already closed, a slice of it exists, or it holds too many pages.
-    pub fn close_memfd(&mut self) -> Result<bool, MemoryError> {
-        let Some(Mapped { file, windows }) = self.mapped.get() else { return Ok(false) };
+    /// Takes one step towards closing the memfd, which no client may have mapped: moves the next pages at or
+    /// after `from` to the frame pool.
+    ///
+    /// Continues with the `from` of the next step, or breaks with whether the memfd is closed. It stays open
+    /// if a slice of it exists or the pool is exhausted. The segment may be used between steps.
+    pub fn close_memfd(&mut self, from: u64) -> Result<ControlFlow<bool, u64>, MemoryError> {
+        let Some(Mapped { file, windows }) = self.mapped.get_mut() else {
+            return Ok(ControlFlow::Break(true));
+        };
+        // Once the windows are dropped, only they and slices refer to the file.
+        *windows = Windows::new(Arc::clone(file), self.window_bytes, &self.clock);
+        if Arc::strong_count(file) > 2 {
+            return Ok(ControlFlow::Break(false));
+        }
         let resident = self.resident.get_mut();
-        let in_file = resident.count() - self.pooled.count();
-        if in_file > IDLE_SEGMENT_PAGES_MAX || windows.has_slices() {
-            return Ok(false);
+        if resident.count() == self.pooled.count() {
+            self.mapped.take();
+            self.memfds.lock().remove(&self.id);
+            *self.exposed.get_mut() = false;
+            return Ok(ControlFlow::Break(true));
         }
-        let (mut pages, mut at) = (Vec::new(), 0);
-        while let Some(run) = resident.next_run(at..SEGMENT_PAGES).filter(|_| in_file > 0) {
-            at = run.end;
-            for page in run.filter(|page| self.pooled.page(*page).is_none()) {
-                let mut bytes = vec![0; PAGE_BYTES];
-                file.read(page * PAGE_BYTES as u64, &mut bytes)?;
-                pages.push((page, bytes));
-            }
+        let Some(run) = resident.next_run(from..SEGMENT_PAGES) else { return Ok(ControlFlow::Break(false)) };
+        let run = run.start..run.end.min(run.start + CLOSE_STEP_PAGES_MAX);
+        let mut bytes = [0; PAGE_BYTES];
+        for page in run.clone().filter(|page| self.pooled.page(*page).is_none()) {
+            let offset = page * PAGE_BYTES as u64;
+            file.read(offset, &mut bytes)?;
+            self.pooled.add(&[page]);
+            let Some(frame) = self.pooled.page(page) else { return Ok(ControlFlow::Break(false)) };
+            frame.write_from(&bytes)?;
+            file.punch(offset, PAGE_BYTES as u64)?;
         }
-        *self.saved_pages.get_mut() = pages;
-        self.mapped.take();
-        Ok(true)
+        Ok(ControlFlow::Continue(run.end))
     }
 
     /// Returns the bytes of a page, whether or not it is populated. The slice's region, which is the unit of
@@ -223,11 +223,11 @@ impl SegmentMemory {
         Ok(())
     }
 
-    /// Populates a page that this node must accept, using the emergency reserve instead of evicting. The next
-    /// `populate` refills the reserve.
+    /// Populates a page that this node must accept, without evicting. This uses the emergency reserve and
+    /// then overdraws the budget. The next `populate` refills the reserve.
     pub fn populate_from_reserve(&self, page: u64) -> Result<bool, MemoryError> {
         check(page)?;
-        self.charge(page, Priority::Mandatory).ok_or_else(|| self.budget.refuse(1))
+        Ok(self.charge(page, Priority::Mandatory) == Some(true))
     }
 
     /// Writes consecutive pages, populating them from the reserve if necessary. Each memfd run takes one
@@ -235,9 +235,7 @@ impl SegmentMemory {
     pub fn fill(&self, first: u64, bytes: &[u8]) -> Result<(), MemoryError> {
         let pages = (bytes.len() / PAGE_BYTES) as u64;
         check(first.saturating_add(pages.saturating_sub(1)))?;
-        if !self.charge_run(first..first + pages, Priority::Mandatory) {
-            return Err(self.budget.refuse(pages));
-        }
+        self.charge_run(first..first + pages, Priority::Mandatory);
         if self.pooled.is_empty() {
             return self.mapped()?.file.write(first * PAGE_BYTES as u64, bytes);
         }
@@ -328,7 +326,6 @@ impl SegmentMemory {
 
     /// Discards the resident pages in the range and returns their number.
     pub fn release(&self, pages: Range<u64>) -> Result<u64, MemoryError> {
-        let Some(Mapped { file, .. }) = self.mapped.get() else { return self.release_while_closed(pages) };
         let mut released = 0;
         let mut at = pages.start;
         while at < pages.end {
@@ -338,7 +335,9 @@ impl SegmentMemory {
             let Some(run) = resident.next_run(at..pages.end) else { break };
             let run = run.start..run.end.min(run.start + RELEASE_RUN_PAGES_MAX);
             let count = run.end - run.start;
-            if self.pooled.remove(run.clone()) < count {
+            if self.pooled.remove(run.clone()) < count
+                && let Some(Mapped { file, .. }) = self.mapped.get()
+            {
                 file.punch(run.start * PAGE_BYTES as u64, count * PAGE_BYTES as u64)?;
             }
             at = run.end;
@@ -346,25 +345,6 @@ impl SegmentMemory {
             self.budget.credit(count);
             released += count;
         }
-        Ok(released)
-    }
-
-    fn release_while_closed(&self, pages: Range<u64>) -> Result<u64, MemoryError> {
-        let mut saved_pages = self.saved_pages.lock();
-        if self.mapped.get().is_some() {
-            drop(saved_pages);
-            return self.release(pages);
-        }
-        saved_pages.retain(|(page, _)| !pages.contains(page));
-        let mut resident = self.resident.lock();
-        let before = resident.count();
-        while let Some(run) = resident.next_run(pages.clone()) {
-            let run = run.start..run.end.min(run.start + RELEASE_RUN_PAGES_MAX);
-            self.pooled.remove(run.clone());
-            resident.remove(run);
-        }
-        let released = before - resident.count();
-        self.budget.credit(released);
         Ok(released)
     }
 
@@ -393,13 +373,16 @@ impl Drop for SegmentMemory {
         if let Err(error) = self.release(0..SEGMENT_PAGES) {
             tracing::error!(%error, pages = self.resident_pages(), "failed to free a segment's pages; they stay charged");
         }
+        if self.mapped.get().is_some() {
+            self.memfds.lock().remove(&self.id);
+        }
     }
 }
 
 impl fmt::Debug for SegmentMemory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SegmentMemory")
-            .field("name", &self.name)
+            .field("id", &self.id)
             .field("memfd_closed", &self.mapped.get().is_none())
             .field("resident_pages", &self.resident_pages())
             .finish_non_exhaustive()

@@ -1,6 +1,6 @@
 //! Tests of segments, the frame pool and the budget together, checked against the kernel's block counts.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::os::fd::AsFd;
 use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::testing::Random;
 use super::*;
-use crate::limits::IDLE_SEGMENT_PAGES_MAX;
+use crate::limits::CLOSE_STEP_PAGES_MAX;
 use crate::metrics::Value;
 
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -19,16 +19,31 @@ fn kernel_pages(file: impl AsFd) -> u64 {
     rustix::fs::fstat(file).unwrap().st_blocks as u64 * 512 / PAGE
 }
 
+fn new_segment(memory: &Memory) -> SegmentMemory {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    memory.segment(NEXT_ID.fetch_add(1, Ordering::Relaxed))
+}
+
+fn close_memfd(segment: &mut SegmentMemory) -> bool {
+    let mut from = 0;
+    loop {
+        match segment.close_memfd(from).unwrap() {
+            ControlFlow::Continue(next) => from = next,
+            ControlFlow::Break(closed) => return closed,
+        }
+    }
+}
+
 /// Creates a segment that stores all frames in its memfd.
 fn exposed(memory: &Arc<Memory>) -> SegmentMemory {
-    let segment = memory.segment("test").unwrap();
+    let segment = new_segment(memory);
     segment.expose_empty(0..0);
     segment
 }
 
 /// Creates a segment that occupies `pages` frames of the budget.
 fn occupy(memory: &Memory, pages: u64) -> SegmentMemory {
-    let segment = memory.segment("filler").unwrap();
+    let segment = new_segment(memory);
     (0..pages).for_each(|page| assert!(segment.populate(page).unwrap()));
     segment
 }
@@ -65,23 +80,53 @@ fn a_segment_of_sixteen_tebibytes_costs_nothing_until_pages_are_populated() {
 }
 
 #[test]
-fn a_busy_or_large_segment_keeps_its_memfd_open() {
+fn a_segment_needs_no_memfd_until_it_is_exposed() {
+    let memory = Memory::new(16 << 20).unwrap();
+    let segment = memory.segment(7);
+    segment.fill(0, &[7; 2 * PAGE_BYTES]).unwrap();
+    segment.release(1..2).unwrap();
+    assert_eq!(segment.page(0).unwrap().to_vec(), [7; PAGE_BYTES]);
+    assert!(segment.file().is_none() && memory.open_memfds().is_empty());
+    segment.expose(0..1).unwrap();
+    assert_eq!(memory.open_memfds(), [7]);
+    drop(segment);
+    assert_eq!(memory.open_memfd_count(), 0);
+}
+
+#[test]
+fn closing_a_memfd_moves_its_pages_to_the_pool_unless_a_slice_exists() {
+    const PAGES: u64 = 3 * CLOSE_STEP_PAGES_MAX;
     let memory = Memory::new(16 << 20).unwrap();
     let mut segment = exposed(&memory);
-    segment.fill(7, &[7; PAGE_BYTES]).unwrap();
+    (0..PAGES).for_each(|page| segment.fill(page, &[page as u8; PAGE_BYTES]).unwrap());
     let slice = segment.page(7).unwrap();
-    assert!(!segment.close_memfd().unwrap());
+    assert!(!close_memfd(&mut segment));
+    assert_eq!(slice.to_vec(), [7; PAGE_BYTES]);
     drop(slice);
-    assert!(segment.close_memfd().unwrap());
-    assert_eq!(memory.status().segments_bytes, PAGE);
-    assert_eq!(segment.page(7).unwrap().to_vec(), [7; PAGE_BYTES]);
-    (0..IDLE_SEGMENT_PAGES_MAX).for_each(|page| assert!(segment.populate(page).is_ok()));
-    assert!(segment.close_memfd().unwrap());
-    assert_eq!(segment.release(7..9).unwrap(), 2);
-    assert!(segment.file().is_none(), "releasing pages must not reopen the memfd");
-    assert_eq!(segment.page(7).unwrap().to_vec(), [0; PAGE_BYTES]);
-    (7..=IDLE_SEGMENT_PAGES_MAX).for_each(|page| assert!(segment.populate(page).is_ok()));
-    assert!(!segment.close_memfd().unwrap());
+    let from = segment.close_memfd(0).unwrap().continue_value().unwrap();
+    assert_eq!(kernel_pages(segment.file().unwrap()), PAGES - from);
+    // A page that returns to the memfd between steps must not be dropped.
+    segment.expose(1..2).unwrap();
+    assert_eq!(segment.close_memfd(PAGES).unwrap(), ControlFlow::Break(false));
+    assert!(close_memfd(&mut segment));
+    assert!((0..PAGES).all(|page| segment.page(page).unwrap().to_vec() == [page as u8; PAGE_BYTES]));
+    segment.fill(PAGES, &[1; PAGE_BYTES]).unwrap();
+    assert_eq!((memory.status().segments_bytes, memory.open_memfd_count()), ((PAGES + 1) * PAGE, 0));
+}
+
+#[test]
+fn metadata_displaces_frames_and_may_overdraw_the_budget() {
+    let memory = Memory::new(8 * PAGE).unwrap();
+    let charge = memory.charge_metadata(2 * PAGE_BYTES + 1);
+    let segment = occupy(&memory, 5);
+    assert!(segment.populate(5).is_err());
+    assert_eq!(memory.status().metadata_bytes, 3 * PAGE);
+    assert_adds_up(&memory.status());
+    charge.set(100 * PAGE_BYTES);
+    assert_eq!((memory.status().used_bytes(), memory.status().free_bytes), (105 * PAGE, 0));
+    assert!(segment.populate(5).is_err());
+    drop(charge);
+    assert_eq!(memory.status().free_bytes, 3 * PAGE);
 }
 
 #[test]
@@ -108,10 +153,8 @@ fn runs_are_contiguous_and_offsets_match_in_every_window() {
 fn window_eviction_preserves_data_and_spares_hot_windows() {
     const MAX: usize = 4;
     let budget = Arc::new(Budget::new(1 << 12));
-    let clock = Clock::new(MAX);
-    let segments: Vec<_> = (0..10)
-        .map(|_| SegmentMemory::new(Arc::clone(&budget), None, &clock, "many", 2 * PAGE).unwrap())
-        .collect();
+    let memory = Memory { budget, pool: None, windows: Clock::new(MAX), memfds: Arc::default() };
+    let segments: Vec<_> = (0..10).map(|id| SegmentMemory::new(&memory, id, 2 * PAGE)).collect();
     let slices: Vec<_> = (0..40u64)
         .map(|n| {
             let busy = segments[0].page(0).unwrap();
@@ -128,7 +171,7 @@ fn window_eviction_preserves_data_and_spares_hot_windows() {
         assert_eq!(again.part(0, 8).unwrap().to_vec(), n.to_le_bytes());
     }
     drop(segments);
-    let last = SegmentMemory::new(budget, None, &clock, "last", 2 * PAGE).unwrap();
+    let last = SegmentMemory::new(&memory, 0, 2 * PAGE);
     (0..100).for_each(|page| drop(last.page(page).unwrap()));
     assert!(last.windows_mapped() <= MAX);
 }
@@ -136,19 +179,21 @@ fn window_eviction_preserves_data_and_spares_hot_windows() {
 #[test]
 fn the_reserve_serves_mandatory_pages_and_is_refilled_by_eviction() {
     let memory = Memory::new(128 * PAGE).unwrap();
-    let segment = Arc::new(memory.segment("test").unwrap());
+    let segment = Arc::new(new_segment(&memory));
     assert_eq!(memory.status().reserve_bytes, 2 * PAGE);
     (0..126).for_each(|page| assert!(segment.try_populate(page).unwrap()));
     assert!(segment.try_populate(126).is_err() && segment.populate(126).is_err());
     assert_eq!((memory.status().available_bytes(), memory.status().free_bytes), (0, 2 * PAGE));
     assert!(segment.populate_from_reserve(200).unwrap() && segment.populate_from_reserve(201).unwrap());
     assert!(!segment.populate_from_reserve(200).unwrap(), "charged twice");
-    assert!(matches!(segment.populate_from_reserve(202), Err(MemoryError::Full { .. })));
     assert_adds_up(&memory.status());
+    segment.fill(202, &[7; PAGE_BYTES]).unwrap();
+    assert_eq!(segment.page(202).unwrap().to_vec(), [7; PAGE_BYTES]);
+    assert_eq!((memory.status().segments_bytes, memory.status().free_bytes), (129 * PAGE, 0));
     let evictor = Arc::new(ReleaseOne::of(&memory, &segment));
     memory.set_evictor(evictor.clone());
     assert!(segment.populate(300).unwrap());
-    assert_eq!(evictor.requested.load(Ordering::SeqCst), 3, "eviction must also refill the reserve");
+    assert_eq!(evictor.requested.load(Ordering::SeqCst), 4, "eviction must also refill the reserve");
     assert_eq!(memory.status().free_bytes, 2 * PAGE);
 }
 
@@ -168,21 +213,17 @@ fn dropping_a_segment_frees_its_pages_while_a_client_holds_the_memfd() {
 #[test]
 fn an_exhausted_budget_reports_its_size_and_keeps_resident_data() {
     let memory = Memory::new(4 * PAGE).unwrap();
-    let segment = memory.segment("test").unwrap();
+    let segment = new_segment(&memory);
     let filler = occupy(&memory, 3);
     segment.populate(0).unwrap();
     segment.page(0).unwrap().write_from(b"kept").unwrap();
-    for refused in [
-        segment.populate(1).map(drop),
-        segment.try_populate(1).map(drop),
-        segment.fill(1, &[0; 5 * PAGE_BYTES]),
-    ] {
+    for refused in [segment.populate(1).map(drop), segment.try_populate(1).map(drop)] {
         let message = refused.unwrap_err().to_string();
         assert!(message.contains("memory=16384") && message.contains("larger memory=SIZE"), "{message}");
     }
     assert!(!segment.populate(0).unwrap(), "a resident page needs no new frame");
     assert_eq!(&segment.page(0).unwrap().to_vec()[..4], b"kept");
-    assert_eq!((memory.status().refusals_total, memory.status().free_bytes), (3, 0));
+    assert_eq!((memory.status().refusals_total, memory.status().free_bytes), (2, 0));
     drop(filler);
     assert!(segment.populate(1).unwrap());
 }
@@ -212,7 +253,7 @@ impl Evictor for ReleaseOne {
         let (Some(segment), Some(memory)) = (self.segment.upgrade(), self.memory.upgrade()) else {
             return false;
         };
-        let nested = memory.segment("nested").unwrap().populate(0);
+        let nested = new_segment(&memory).populate(0);
         self.nested_refused.store(matches!(nested, Err(MemoryError::Full { .. })), Ordering::SeqCst);
         let Some(run) = segment.resident_runs(0).next() else { return false };
         segment.release(run.start..run.start + frames).is_ok()
@@ -222,7 +263,7 @@ impl Evictor for ReleaseOne {
 #[test]
 fn the_evictor_frees_frames_and_is_not_called_recursively() {
     let memory = Memory::new(4 * PAGE).unwrap();
-    let segment = Arc::new(memory.segment("test").unwrap());
+    let segment = Arc::new(new_segment(&memory));
     let evictor = Arc::new(ReleaseOne::of(&memory, &segment));
     memory.set_evictor(evictor.clone());
     (0..4).for_each(|page| assert!(segment.populate(page).unwrap()));
@@ -249,13 +290,16 @@ fn the_budget_is_exported_as_metrics() {
     let registry = Registry::new();
     let memory = Memory::new(8 * PAGE).unwrap();
     memory.register_metrics(&registry);
-    let segment = occupy(&memory, 3);
-    assert!(segment.fill(3, &[0; 6 * PAGE_BYTES]).is_err());
+    let (segment, charge) = (occupy(&memory, 3), memory.charge_metadata(5 * PAGE_BYTES));
+    assert!(segment.populate(3).is_err());
+    charge.set(PAGE_BYTES);
     let snapshot = registry.snapshot();
     let free = snapshot.value("scifs_memory_free_bytes", &[]);
     let used = snapshot.value("scifs_memory_used_bytes", &[("class", "segments")]);
     let refusals = snapshot.value("scifs_memory_refusals_total", &[]);
-    assert_eq!(free, Some(&Value::Gauge(5 * PAGE as i64)));
+    let metadata = snapshot.value("scifs_memory_used_bytes", &[("class", "metadata")]);
+    assert_eq!(free, Some(&Value::Gauge(4 * PAGE as i64)));
+    assert_eq!(metadata, Some(&Value::Gauge(PAGE as i64)));
     assert_eq!(used, Some(&Value::Gauge(3 * PAGE as i64)));
     assert_eq!(refusals, Some(&Value::Counter(1)));
 }
@@ -281,7 +325,7 @@ fn the_accounting_agrees_with_a_naive_model_after_each_step() {
             let choice = random.below(100);
             let number = random.below(segments.len().max(1) as u64) as usize;
             match (choice, segments.get_mut(number)) {
-                (0..5, _) => segments.push((memory.segment("model").unwrap(), BTreeMap::new())),
+                (0..5, _) => segments.push((new_segment(&memory), BTreeMap::new())),
                 (5..7, Some(_)) => drop(segments.swap_remove(number)),
                 (7..78, Some((segment, pages))) => match segment.populate(page) {
                     Ok(new) => {
@@ -301,8 +345,7 @@ fn the_accounting_agrees_with_a_naive_model_after_each_step() {
                 }
                 (98, Some((segment, _))) => segment.expose(page..end).unwrap(),
                 (99.., Some((segment, _))) => {
-                    let has_file = segment.file().is_some();
-                    assert_eq!(segment.close_memfd().unwrap(), has_file, "{at}");
+                    assert!(close_memfd(segment), "{at}");
                     assert!(segment.file().is_none(), "{at}");
                 }
                 _ => {}
@@ -338,7 +381,7 @@ fn an_extracted_page_stays_charged_until_it_is_uncharged() {
 #[test]
 fn pool_frames_are_reused_until_the_segment_is_exposed() {
     let memory = Memory::new(64 * PAGE).unwrap();
-    let (first, second) = (memory.segment("first").unwrap(), memory.segment("second").unwrap());
+    let (first, second) = (new_segment(&memory), new_segment(&memory));
     first.fill(0, &[1; 4 * PAGE_BYTES]).unwrap();
     let [before] = run_of(&first, 0, 4).unwrap().try_into().unwrap();
     first.release(0..4).unwrap();
@@ -360,7 +403,7 @@ fn pool_frames_are_reused_until_the_segment_is_exposed() {
 #[test]
 fn a_guard_defers_frame_reuse() {
     let memory = Memory::new(64 * PAGE).unwrap();
-    let segment = memory.segment("test").unwrap();
+    let segment = new_segment(&memory);
     segment.fill(0, &[1; PAGE_BYTES]).unwrap();
     let (page, hold) = (segment.page(0).unwrap(), memory.defer_reuse());
     segment.release(0..1).unwrap();
@@ -375,7 +418,7 @@ fn a_guard_defers_frame_reuse() {
 #[test]
 fn the_pool_is_trimmed_when_memfds_use_the_budget() {
     let memory = Memory::new(64 * PAGE).unwrap();
-    let (segment, others) = (memory.segment("test").unwrap(), exposed(&memory));
+    let (segment, others) = (new_segment(&memory), exposed(&memory));
     segment.fill(0, &[1; 40 * PAGE_BYTES]).unwrap();
     let frames = run_of(&segment, 0, 40).unwrap();
     segment.release(0..40).unwrap();
@@ -413,7 +456,7 @@ fn accounting_stays_consistent_under_contention() {
     const BUDGET: u64 = 48;
     const STEPS: usize = 4_000;
     let memory = Memory::new(BUDGET * PAGE).unwrap();
-    let segments: Vec<_> = (0..2).map(|_| Arc::new(memory.segment("hammer").unwrap())).collect();
+    let segments: Vec<_> = (0..2).map(|_| Arc::new(new_segment(&memory))).collect();
     memory.set_evictor(Arc::new(ReleaseInTurn { segments: Mutex::new(segments.clone()) }));
     let populated = AtomicU64::new(0);
     let working = AtomicBool::new(true);

@@ -86,11 +86,6 @@ impl Windows {
         idle.then(|| mapped.remove(at).region)
     }
 
-    /// Returns whether any window is referenced by a slice.
-    pub(super) fn has_slices(&self) -> bool {
-        self.mapped.read().iter().any(|window| Arc::strong_count(&window.region) > 1)
-    }
-
     #[cfg(test)]
     pub(super) fn count(&self) -> usize {
         self.mapped.read().len()

@@ -154,8 +154,8 @@ impl Drop for Node {
     }
 }
 
-/// Raises `RLIMIT_NOFILE`. Each segment and connection uses a descriptor, and the default of 1,024 exists
-/// only for the sake of `select`.
+/// Raises `RLIMIT_NOFILE`. Each mapped segment and connection uses a descriptor, and the default of 1,024
+/// exists only for the sake of `select`.
 fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
     let all = Rlimit { current: Some(DESCRIPTORS_MAX), maximum: Some(DESCRIPTORS_MAX) };

@@ -8,7 +8,7 @@ use scifs_client::abi;
 
 use super::futex;
 use crate::coherence::Mode;
-use crate::fuse::convert::namespace_errno;
+use crate::fuse::convert::{namespace_errno, pager_errno};
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::Inode;
@@ -106,6 +106,9 @@ fn attach(
     let open = Arc::new(InodeRef { state: Arc::downgrade(state), inode: handle.inode });
     let address = backend.namespace.address(handle.inode).map_err(namespace_errno)?;
     let attr = backend.attr(handle.inode)?;
+    if handle.allows_writable_mapping() && caller.may_attach {
+        state.files.open_memfd(&handle.file).map_err(pager_errno)?;
+    }
     fast_path.attach(AttachRequest {
         file: Arc::clone(&handle.file),
         handle: fh,

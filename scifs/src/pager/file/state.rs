@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use scios::limits::PAGE_BYTES;
-use scios::memory::{MemoryError, RegionSlice, SegmentMemory};
+use scios::memory::{Memory, MemoryError, MetadataCharge, RegionSlice, SegmentMemory};
 use smallvec::SmallVec;
 
 use super::layout::{self, Layout, Piece, generation_of};
@@ -19,7 +20,7 @@ use super::readahead::Readahead;
 use crate::coherence::PageId;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::failpoint::{self, Step};
-use crate::pager::limits::INLINE_REVOCATION_TIMEOUT;
+use crate::pager::limits::{FILE_HEAP_BYTES, INLINE_REVOCATION_TIMEOUT};
 
 /// The maximum file size in pages, limited by the 32-bit page index.
 pub(in crate::pager) const FILE_PAGES: u64 = 1 << 32;
@@ -39,6 +40,8 @@ pub type Runs = Vec<(PageId, u32)>;
 pub struct File {
     inode: u64,
     memory: SegmentMemory,
+    /// Changed under the `generations` lock.
+    charge: MetadataCharge,
     generations: RwLock<GenerationMap>,
     /// The generation shared by all pages, or `MIXED`. Most files are never truncated, so this spares the hot
     /// path the `generations` lock.
@@ -91,9 +94,16 @@ struct GenerationMap {
     newer: BTreeMap<u32, u32>,
     /// Inclusive page ranges that changed generation and still need a page cache invalidation.
     stale_ranges: Vec<(u32, u32)>,
+    /// The file had frames when `stale_ranges` grew, so the page cache may really hold stale pages.
+    has_stale_cache: bool,
 }
 
 impl GenerationMap {
+    /// Estimates the heap memory. The nodes of `newer` are half full.
+    fn heap_bytes(&self) -> usize {
+        size_of_val(self.layout.pieces()) + 2 * self.newer.len() * size_of::<(u32, u32)>()
+    }
+
     fn generation(&self, page: u32) -> u32 {
         let known = self.layout.generation(page);
         if self.newer.is_empty() {
@@ -115,12 +125,17 @@ impl GenerationMap {
 }
 
 impl File {
-    pub(in crate::pager) fn new(inode: u64, memory: SegmentMemory) -> Self {
-        let generations =
-            GenerationMap { layout: Layout::default(), newer: BTreeMap::new(), stale_ranges: Vec::new() };
+    pub(in crate::pager) fn new(inode: u64, memory: &Memory) -> Self {
+        let generations = GenerationMap {
+            layout: Layout::default(),
+            newer: BTreeMap::new(),
+            stale_ranges: Vec::new(),
+            has_stale_cache: false,
+        };
         Self {
             inode,
-            memory,
+            memory: memory.segment(inode),
+            charge: memory.charge_metadata(FILE_HEAP_BYTES),
             generations: RwLock::new(generations),
             generation: AtomicU32::new(0),
             size: AtomicU64::new(0),
@@ -213,7 +228,9 @@ impl File {
 
     /// Drains the inclusive ranges of stale pages that the caller must invalidate in the page cache.
     pub fn take_stale_ranges(&self) -> Vec<(u32, u32)> {
-        std::mem::take(&mut self.generations.write().stale_ranges)
+        let mut generations = self.generations.write();
+        generations.has_stale_cache = false;
+        std::mem::take(&mut generations.stale_ranges)
     }
 
     pub fn layout(&self) -> Layout {
@@ -282,12 +299,21 @@ impl File {
         &self.memory
     }
 
-    /// Closes the memfd until its next use, if the file has only a few frames. Returns whether it did.
-    pub(in crate::pager) fn close_idle_memfd(&mut self) -> bool {
-        self.memory
-            .close_memfd()
-            .inspect_err(|error| tracing::warn!(%error, inode = self.inode, "failed to close idle memfd"))
-            .unwrap_or(false)
+    /// Takes one step of [`SegmentMemory::close_memfd`].
+    pub(super) fn close_memfd(&mut self, from: u64) -> ControlFlow<bool, u64> {
+        self.memory.close_memfd(from).unwrap_or_else(|error| {
+            tracing::warn!(%error, inode = self.inode, "failed to close idle memfd");
+            ControlFlow::Break(false)
+        })
+    }
+
+    /// Returns whether all of this state can be rebuilt from the namespace.
+    pub(super) fn is_disposable(&mut self) -> bool {
+        self.memory.resident_pages() == 0
+            && self.size_state.get_mut().uncommitted.is_none()
+            && !self.has_writers()
+            && !self.has_poisoned_pages()
+            && !self.generations.get_mut().has_stale_cache
     }
 
     pub(in crate::pager) fn page(&self, page: u32) -> PageId {
@@ -308,6 +334,7 @@ impl File {
         let mut generations = self.generations.write();
         self.generation.store(MIXED, Ordering::Release);
         let changed = change(&mut generations);
+        self.charge.set(FILE_HEAP_BYTES + generations.heap_bytes());
         if let ([Piece { generation, .. }], true) =
             (generations.layout.pieces(), generations.newer.is_empty())
         {
@@ -380,8 +407,8 @@ impl File {
         self.with_frame(page, |frame| frame.write_at(from, &[0; PAGE_BYTES][from..])).is_some()
     }
 
-    /// Fills the frames of a run in one call. Returns false without writing if a page may be stale or memory
-    /// is short; the caller then proceeds page by page.
+    /// Fills the frames of a run in one call. Returns false without writing if a page may be stale; the
+    /// caller then proceeds page by page.
     pub(in crate::pager) fn fill(&self, first: PageId, bytes: &[u8]) -> bool {
         let generations = self.generations.read_recursive();
         let (index, pages) = (first.index, bytes.len() / PAGE_BYTES);
@@ -396,7 +423,7 @@ impl File {
     pub(in crate::pager) fn put(&self, page: PageId, bytes: &[u8]) {
         let stored = !failpoint::fails(Step::Store)
             && (self.fill(page, bytes) || {
-                self.force_memfd_frame(page);
+                self.while_current(page, 1, |_| _ = self.memory.populate_from_reserve(page.index.into()));
                 self.with_frame(page, |frame| frame.write_from(bytes)).is_some()
             });
         if !stored {
@@ -424,14 +451,6 @@ impl File {
     pub fn unmap_frame(&self, index: u32) -> bool {
         let page = self.page(index);
         self.punch_out(page, 1, |_, _| false) == 1 && !self.is_poisoned(page)
-    }
-
-    /// Prepares to store a page beyond the memory budget. Its frame will be in the memfd, and it must not get
-    /// a second frame from the pool once memory is available.
-    pub(in crate::pager) fn force_memfd_frame(&self, page: PageId) {
-        if !self.memory.is_resident(page.index.into()) {
-            self.memory.expose_empty(0..0);
-        }
     }
 
     pub(in crate::pager) fn is_current(&self, page: PageId) -> bool {
@@ -600,6 +619,7 @@ impl File {
         }
         let changes = layout.changes(&before);
         generations.stale_ranges.extend(&changes);
+        generations.has_stale_cache |= !changes.is_empty() && self.memory.resident_pages() > 0;
         for (first, last) in &changes {
             // Keep the pages of the new generation that have already arrived.
             let kept: Vec<u32> = generations.newer.range(first..=last).map(|(page, _)| *page).collect();

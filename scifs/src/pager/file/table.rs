@@ -1,28 +1,28 @@
 //! The table of files known to this node, keyed by inode. It outlives a membership because open files do.
 
-use std::collections::VecDeque;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 use rustix::process::{Resource, getrlimit};
 use scios::memory::Memory;
 
 use super::state::File;
 use crate::pager::error::PagerError;
-use crate::pager::limits::{DELETED_FILES_MAX, DESCRIPTOR_RESERVE, MEMFD_CLOSE_BATCH};
+use crate::pager::limits::{DELETED_FILES_MAX, DESCRIPTOR_RESERVE, IDLE_MEMFDS_MAX};
 
 /// The number of lock stripes, chosen to exceed the number of concurrent lookups.
 const STRIPES: usize = 16;
 
+/// Unlike a hash table, a B-tree frees memory as files are removed.
+type Stripe = RwLock<BTreeMap<u64, Arc<File>>>;
+
 #[derive(Debug)]
 pub struct FileTable {
     memory: Arc<Memory>,
-    stripes: [RwLock<FxHashMap<u64, Arc<File>>>; STRIPES],
-    /// The stripe at which the next search for idle memfds starts.
-    next: AtomicUsize,
+    stripes: [Stripe; STRIPES],
     deleted: RwLock<RecentlyDeleted>,
 }
 
@@ -32,33 +32,11 @@ struct RecentlyDeleted {
     in_order: VecDeque<u64>,
 }
 
-/// Returns whether at most `1 / divisor` of the descriptor reserve is left after opening `newest`.
-fn is_near_fd_limit(newest: BorrowedFd<'_>, divisor: u64) -> bool {
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    // The kernel allocates the lowest free number.
-    newest.as_raw_fd() as u64 >= limit - limit.min(DESCRIPTOR_RESERVE) / divisor
-}
-
-/// Closes the memfds of unused files and returns whether there were any. Files without local data are
-/// removed, since their metadata can be fetched again.
-fn close_idle_memfds(stripe: &mut FxHashMap<u64, Arc<File>>) -> bool {
-    let mut closed = 0;
-    stripe.retain(|_, file| {
-        let Some(file) = Arc::get_mut(file).filter(|_| closed < MEMFD_CLOSE_BATCH) else { return true };
-        let is_empty = file.memory().resident_pages() == 0
-            && file.uncommitted_size().is_none()
-            && !file.has_poisoned_pages();
-        closed += usize::from(file.close_idle_memfd());
-        !is_empty
-    });
-    closed > 0
-}
-
 impl FileTable {
     pub fn new(memory: &Arc<Memory>) -> Arc<Self> {
         let stripes = std::array::from_fn(|_| RwLock::default());
         let memory = Arc::clone(memory);
-        Arc::new(Self { memory, stripes, next: AtomicUsize::default(), deleted: RwLock::default() })
+        Arc::new(Self { memory, stripes, deleted: RwLock::default() })
     }
 
     pub fn memory(&self) -> &Arc<Memory> {
@@ -69,43 +47,64 @@ impl FileTable {
         self.stripe(inode).read().get(&inode).cloned()
     }
 
-    /// Returns the file with its memfd open, creating the entry if needed.
     pub fn get_or_create(&self, inode: u64) -> Result<Arc<File>, PagerError> {
-        let memfd_error = |error| {
-            tracing::error!(%error, inode, "failed to create memfd");
-            PagerError::NoMemfd
-        };
         if let Some(file) = self.get(inode) {
-            if file.memory().file().is_none() {
-                self.reclaim_descriptors(file.memory().open_memfd().map_err(memfd_error)?);
-            }
             return Ok(file);
         }
+        let mut stripe = self.stripe(inode).write();
+        // Check under the lock, in case of a concurrent deletion.
         if self.was_recently_deleted(inode) {
             return Err(PagerError::Deleted);
         }
-        let memory = self.memory.segment(&format!("scifs-{inode}")).map_err(memfd_error)?;
-        let newest = memory.open_memfd().map_err(memfd_error)?;
-        if !self.reclaim_descriptors(newest) && is_near_fd_limit(newest, 4) {
+        Ok(Arc::clone(stripe.entry(inode).or_insert_with(|| Arc::new(File::new(inode, &self.memory)))))
+    }
+
+    /// Opens a file's memfd for the fast path. It stays open for as long as the file is referenced.
+    pub fn open_memfd(&self, file: &File) -> Result<(), PagerError> {
+        let (inode, limit) = (file.inode(), getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
+        let memfds_max = limit - DESCRIPTOR_RESERVE.min(limit / 2);
+        if file.memory().file().is_none() && self.memory.open_memfd_count() as u64 >= memfds_max {
             tracing::error!(inode, "failed to create memfd: the open file limit (ulimit -n) is reached");
             return Err(PagerError::NoMemfd);
         }
-        let mut stripe = self.stripe(inode).write();
-        // Recheck under the lock, in case of a concurrent deletion.
-        if self.was_recently_deleted(inode) {
-            return Err(PagerError::Deleted);
-        }
-        Ok(Arc::clone(stripe.entry(inode).or_insert_with(|| Arc::new(File::new(inode, memory)))))
+        file.memory().open_memfd().map(drop).map_err(|error| {
+            tracing::error!(%error, inode, "failed to create memfd");
+            PagerError::NoMemfd
+        })
     }
 
-    /// Closes idle memfds if descriptors are running low. Returns false if that was needed but none was idle.
-    fn reclaim_descriptors(&self, newest: BorrowedFd<'_>) -> bool {
-        if !is_near_fd_limit(newest, 2) {
-            return true;
+    pub(in crate::pager) fn has_excess_memfds(&self) -> bool {
+        self.memory.open_memfd_count() > IDLE_MEMFDS_MAX
+    }
+
+    /// Closes the memfds of idle files while too many are open. This copies their pages, so the smallest
+    /// files go first.
+    pub(in crate::pager) fn close_excess_memfds(&self) {
+        if !self.has_excess_memfds() {
+            return;
         }
-        let first = self.next.fetch_add(1, Ordering::Relaxed) % STRIPES;
-        let (before, after) = self.stripes.split_at(first);
-        after.iter().chain(before).any(|stripe| close_idle_memfds(&mut stripe.write()))
+        let idle = |inode| Some((self.with_idle(inode, |file| file.memory().resident_pages())?, inode));
+        let mut by_size: Vec<_> = self.memory.open_memfds().into_iter().filter_map(idle).collect();
+        by_size.sort_unstable();
+        for (_, inode) in by_size.into_iter().take_while(|_| self.has_excess_memfds()) {
+            let mut from = 0;
+            while let Some(ControlFlow::Continue(next)) = self.with_idle(inode, |file| file.close_memfd(from))
+            {
+                from = next;
+            }
+        }
+    }
+
+    /// Calls `f` if only the table refers to the file. Lookups in its stripe wait meanwhile.
+    fn with_idle<T>(&self, inode: u64, f: impl FnOnce(&mut File) -> T) -> Option<T> {
+        self.stripe(inode).write().get_mut(&inode).and_then(Arc::get_mut).map(f)
+    }
+
+    /// Removes the idle files that have no local data.
+    pub(in crate::pager) fn remove_disposable(&self) {
+        for stripe in &self.stripes {
+            stripe.write().retain(|_, file| !Arc::get_mut(file).is_some_and(File::is_disposable));
+        }
     }
 
     pub fn all(&self) -> Vec<Arc<File>> {
@@ -131,7 +130,7 @@ impl FileTable {
         self.deleted.read().inodes.contains(&inode)
     }
 
-    fn stripe(&self, inode: u64) -> &RwLock<FxHashMap<u64, Arc<File>>> {
+    fn stripe(&self, inode: u64) -> &Stripe {
         let [first, ..] = &self.stripes;
         self.stripes.get(inode as usize % STRIPES).unwrap_or(first)
     }

@@ -6,4 +6,4 @@ pub(super) mod watermarks;
 
 pub(super) use placement::FirstTouchPlacement;
 pub use placement::FreeMemory;
-pub(super) use queue::{Parked, Progress, ReclaimQueue};
+pub(super) use queue::{PASS_INTERVAL, Parked, Progress, ReclaimQueue};

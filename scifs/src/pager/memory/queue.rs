@@ -15,7 +15,7 @@ use crate::pager::limits::{
 use crate::pager::request::PageRequest;
 
 /// The interval between reclaim passes while requests are parked.
-const PASS_INTERVAL: Duration = Duration::from_millis(2);
+pub(crate) const PASS_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The longest interval between background passes, reached when they free nothing.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -142,7 +142,7 @@ impl ReclaimQueue {
         removed.into_iter().map(|parked| parked.request)
     }
 
-    fn request_pass(&self) {
+    pub(crate) fn request_pass(&self) {
         self.state.lock().pass_requested = true;
         self.changed.notify_one();
     }
@@ -152,6 +152,11 @@ impl ReclaimQueue {
         if self.state.lock().background.is_due(free_bytes) {
             self.request_pass();
         }
+    }
+
+    /// Makes the next background pass due immediately.
+    pub(crate) fn reset_backoff(&self) {
+        self.state.lock().background = BackgroundBackoff::default();
     }
 
     /// Requests the eviction of read copies, because a peer offered pages while only the reserve was free.
@@ -165,7 +170,7 @@ impl ReclaimQueue {
         }
     }
 
-    /// Requests the release of excess spare frames.
+    /// Requests the release of excess spare frames and memfds.
     pub(crate) fn request_trim(&self) {
         self.state.lock().trim_requested = true;
         self.changed.notify_one();

@@ -4,7 +4,9 @@ use scios::memory::Memory;
 
 use crate::coherence::{Engine, PageId};
 use crate::pager::file::File;
-use crate::pager::limits::{CRITICAL_RESERVE_DIVISOR, READ_RESERVE_BYTES_MAX, READ_RESERVE_DIVISOR};
+use crate::pager::limits::{
+    CRITICAL_RESERVE_DIVISOR, METADATA_RESERVE_DIVISOR, READ_RESERVE_BYTES_MAX, READ_RESERVE_DIVISOR,
+};
 
 const LOW_WATERMARK_DIVISOR: u64 = 16;
 
@@ -29,6 +31,11 @@ pub(crate) fn only_reserve_left(memory: &Memory) -> bool {
 /// Returns whether the read reserve is too depleted even for written pages that can be evicted to their home.
 pub(crate) fn is_critical(memory: &Memory) -> bool {
     memory.available_bytes() < read_reserve(memory.budget_bytes()) / CRITICAL_RESERVE_DIVISOR
+}
+
+/// Returns whether the read reserve is too depleted even for metadata.
+pub(crate) fn is_exhausted(memory: &Memory) -> bool {
+    memory.available_bytes() < read_reserve(memory.budget_bytes()) / METADATA_RESERVE_DIVISOR
 }
 
 /// Returns whether this node already has to keep the page, so that writing or accepting it costs no memory.

@@ -42,12 +42,11 @@ impl<'a> ShardContext<'a> {
         self.open_file(page).cloned()
     }
 
-    /// Returns the page's file with its memfd open if possible, creating the file if needed.
+    /// Returns the page's file, creating it if needed.
     pub(super) fn open_file(&mut self, page: PageId) -> Option<&Arc<File>> {
         let inode = inode_of(page);
-        let is_open = |file: &&Arc<File>| file.inode() == inode && file.memory().file().is_some();
-        if self.file.as_ref().filter(is_open).is_none() {
-            self.file = self.env.files.get_or_create(inode).ok().or_else(|| self.env.files.get(inode));
+        if self.file.as_ref().is_none_or(|file| file.inode() != inode) {
+            self.file = self.env.files.get_or_create(inode).ok();
         }
         self.file.as_ref()
     }
@@ -143,11 +142,10 @@ impl<'a> ShardContext<'a> {
 
     fn store(&mut self, page: PageId, bytes: &[u8]) {
         let Some(file) = self.file(page) else { return };
-        if let Err(error) = file.memory().populate_from_reserve(u64::from(page.index)) {
-            tracing::error!(%error, ?page, "received a page without a reserved frame; exceeding the budget");
-            file.force_memfd_frame(page);
+        match file.memory().populate_from_reserve(page.index.into()) {
+            Ok(_) => file.store(page, 0, bytes, Step::Store),
+            Err(_) => file.poison(page),
         }
-        file.store(page, 0, bytes, Step::Store);
     }
 
     /// Returns the page's bytes in the payload if they equal its frame. The payload is still in the CPU

@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::{FxHashMap, FxHashSet};
 use scios::limits::PAGE_BYTES;
-use scios::memory::{MemoryError, Region, RegionSlice};
+use scios::memory::{MemoryError, MetadataCharge, Region, RegionSlice};
 use scios::{Nanos, NodeId};
 use smallvec::SmallVec;
 
@@ -39,7 +39,7 @@ use crate::coherence::{Engine, Input, MemberNo, Message, PageId, Retained};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, FileTable, Run, page_range};
 use crate::pager::host::ProcessMappings;
-use crate::pager::limits::{SHARDS, STAGING_PAGES};
+use crate::pager::limits::{FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::metrics::Metrics;
 use crate::pager::net::{Peers, Roster};
@@ -110,6 +110,8 @@ pub(super) struct ShardContext<'a> {
 pub(super) struct Shards {
     shards: Box<[Mutex<Shard>]>,
     /// One queue per shard, outside the shard lock.
+    /// The memory of each engine, updated under its shard lock.
+    charges: Vec<MetadataCharge>,
     writebacks: Box<[WritebackQueue]>,
     /// Whether each shard was entered since the last call of [`Self::take_entered`].
     entered: [AtomicBool; SHARDS],
@@ -131,6 +133,7 @@ impl Shards {
         let shards = (0..SHARDS).map(shard).collect::<Result<_, MemoryError>>()?;
         Ok(Self {
             shards,
+            charges: (0..SHARDS).map(|_| env.files.memory().charge_metadata(0)).collect(),
             writebacks: (0..SHARDS).map(|_| WritebackQueue::default()).collect(),
             entered: [const { AtomicBool::new(false) }; SHARDS],
             env,
@@ -193,6 +196,7 @@ impl Shards {
         context.payload = scope.map(|run| run.first).zip(payload);
         let result = f(&mut context);
         context.retire_freed_frames();
+        self.charges[index].set(context.engine().map_or(0, |engine| engine.heap_bytes(FRAME_INDEX_BYTES)));
         if !context.deferred.invalidations.is_empty() {
             context.deferred.file_hint = context.file.take();
         }
