@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, Weak};
 
 use crossbeam_channel::{Receiver, Sender};
+use scios::memory::MetadataCharge;
 
 use super::convert::{PAGE, pager_layout};
 use super::size::publish;
@@ -40,6 +41,8 @@ pub(super) struct NamespaceObserver {
     pub(super) incarnation: u64,
     pub(super) files: Arc<FileTable>,
     pub(super) state: Weak<MountState>,
+    /// The memory of the replica.
+    pub(super) charge: MetadataCharge,
     /// Disconnected after shutdown, when events no longer matter.
     pub(super) events: Sender<Message>,
 }
@@ -72,6 +75,10 @@ impl Observer for NamespaceObserver {
 
     fn is_open(&self, inode: Inode) -> bool {
         self.state.upgrade().is_some_and(|state| state.open_files.is_open(inode))
+    }
+
+    fn set_heap_bytes(&self, bytes: usize) {
+        self.charge.set(bytes);
     }
 
     fn merge_local_writes(&self, index: u64, attr: &mut Attr) {

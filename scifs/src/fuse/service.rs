@@ -100,7 +100,8 @@ impl FuseService {
     /// Creates the observer to register with the namespace of an incarnation.
     pub fn namespace_observer(&self, incarnation: u64) -> Arc<dyn Observer> {
         let (files, state) = (Arc::clone(&self.state.files), Arc::downgrade(&self.state));
-        Arc::new(NamespaceObserver { incarnation, files, state, events: self.events.clone() })
+        let charge = files.memory().charge_metadata(0);
+        Arc::new(NamespaceObserver { incarnation, files, state, charge, events: self.events.clone() })
     }
 
     /// Returns the pager's interface to the page cache. It is valid before mounting too.

@@ -80,6 +80,11 @@ impl NamespaceClient {
         self.shared.barriers.end();
     }
 
+    /// Estimates the heap memory of the local replica.
+    pub fn heap_bytes(&self) -> usize {
+        self.shared.namespace.read().heap_bytes()
+    }
+
     /// Commits a command, recalling size delegations as needed. Blocks until the local replica has applied
     /// it.
     pub fn run(&self, command: &Command) -> Result<Applied, NamespaceError> {

@@ -36,6 +36,9 @@ pub trait Observer: Send + Sync + 'static {
         false
     }
 
+    /// Reports the replica's estimated heap memory after a change. Calls are not concurrent.
+    fn set_heap_bytes(&self, _bytes: usize) {}
+
     /// Merges this node's unreported writes into attributes that reflect the log up to `index`.
     fn merge_local_writes(&self, _index: u64, _attr: &mut Attr) {}
 }

@@ -142,6 +142,11 @@ impl InodeData {
         }
     }
 
+    /// Returns the number of B-trees that this inode owns.
+    pub(super) fn maps(&self) -> usize {
+        usize::from(self.is_directory()) + usize::from(!self.xattrs.is_empty())
+    }
+
     /// Returns the bytes charged to the snapshot budget for this inode, excluding its directory entries.
     pub(super) fn weight(&self) -> usize {
         let xattrs: usize = self.xattrs.iter().map(|(name, value)| xattr_weight(name, value)).sum();

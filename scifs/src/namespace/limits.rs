@@ -23,6 +23,17 @@ pub const GENERATION_MAX: u32 = (1 << 24) - 1;
 /// The namespace's size budget within a snapshot. The rest is headroom for state that is not counted.
 pub const STATE_BYTES_MAX: usize = SNAPSHOT_BYTES_MAX / 4 * 3;
 
+/// The heap memory charged per byte of snapshot budget. It covers the replica, the snapshot in the Raft log
+/// and the copies made while the next snapshot is encoded.
+pub(super) const HEAP_BYTES_PER_WEIGHT: usize = 5;
+
+/// The heap memory charged for the first B-tree nodes of a directory or of an inode's xattrs.
+pub(super) const MAP_HEAP_BYTES: usize = 768;
+
+/// The namespace may grow to the smallest member's memory divided by this. Every member holds all of it, and
+/// still needs room for its page directory and for the pages that it reads.
+pub const MEMORY_SHARE_DIVISOR: u64 = 2;
+
 /// Maximum file size: 16 TiB.
 pub const FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX;
 

@@ -45,6 +45,7 @@ impl Namespace {
         self.delegations.remove(&inode);
         let Some(node) = self.inodes.remove(&inode) else { return };
         self.weight -= node.weight();
+        self.maps -= node.maps();
         if let Body::File(file) = &node.body
             && let Some(address) = file.address
         {

@@ -25,6 +25,7 @@ pub(super) struct Shared {
 impl Shared {
     /// Delivers the events of an applied log entry and tracks their completion.
     fn emit(&self, index: u64, events: Vec<Event>) {
+        self.observer.set_heap_bytes(self.namespace.read().heap_bytes());
         for event in events {
             self.barriers.begin(index);
             if self.observer.event(index, event) == EventStatus::Done {

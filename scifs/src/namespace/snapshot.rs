@@ -91,7 +91,6 @@ impl Namespace {
     }
 
     fn restore_inode(&mut self, inode: Inode, node: InodeData) -> Result<(), DecodeError> {
-        self.weight += node.weight();
         match &node.body {
             Body::File(File { address: Some(address), size, .. }) => {
                 let claimed = self.addresses.claim(inode, *address, *size);
@@ -102,14 +101,14 @@ impl Namespace {
             }
             _ => {}
         }
-        self.inodes.insert(inode, node);
+        self.insert_inode(inode, node);
         Ok(())
     }
 
     /// Checks the state machine's invariants: a connected tree, correct link counts, and consistent orphans
     /// and delegations.
     fn check(&self) -> Result<(), DecodeError> {
-        if !self.inodes.get(&ROOT).is_some_and(InodeData::is_directory) {
+        if !self.inodes.get(&ROOT).is_some_and(|root| root.is_directory()) {
             return Err(invalid("root", ROOT));
         }
         let mut link_counts: BTreeMap<Inode, u32> = BTreeMap::new();

@@ -12,7 +12,8 @@ use super::error::FsError;
 use super::event::Event;
 use super::inode::{Body, File, InodeData, MODE_BITS};
 use super::limits::{
-    GENERATION_MAX, INODE_MAX, INODES_MAX, RECOVERY_GENERATION_GAP, RECOVERY_INODE_GAP, STATE_BYTES_MAX,
+    GENERATION_MAX, HEAP_BYTES_PER_WEIGHT, INODE_MAX, INODES_MAX, MAP_HEAP_BYTES, RECOVERY_GENERATION_GAP,
+    RECOVERY_INODE_GAP, STATE_BYTES_MAX,
 };
 
 /// The attributes of a new cluster's root directory.
@@ -27,7 +28,8 @@ pub struct RootAttrs {
 /// The namespace state. Identical on all members that have applied the same log entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
-    pub(super) inodes: BTreeMap<Inode, InodeData>,
+    /// Boxed, because ascending inode numbers leave the nodes half empty.
+    pub(super) inodes: BTreeMap<Inode, Box<InodeData>>,
     pub(super) next_inode: Inode,
     pub(super) addresses: Addresses,
     /// Unlinked inodes and the members that may still have them open.
@@ -39,6 +41,8 @@ pub struct Namespace {
     pub(super) applied: u64,
     /// The bytes charged to the snapshot budget, `STATE_BYTES_MAX`.
     pub(super) weight: usize,
+    /// The sum of `InodeData::maps`.
+    pub(super) maps: usize,
     events: Vec<Event>,
 }
 
@@ -64,8 +68,9 @@ impl Namespace {
             xattrs: BTreeMap::new(),
             body: Body::Directory(Directory::new(ROOT)),
         };
-        let weight = root.weight();
-        Self { inodes: BTreeMap::from([(ROOT, root)]), weight, ..Self::empty(ROOT + 1) }
+        let mut namespace = Self::empty(ROOT + 1);
+        namespace.insert_inode(ROOT, root);
+        namespace
     }
 
     /// Creates a namespace without a root, to be filled by the caller.
@@ -79,6 +84,7 @@ impl Namespace {
             delegations: BTreeMap::new(),
             applied: 0,
             weight: 0,
+            maps: 0,
             events: Vec::new(),
         }
     }
@@ -107,6 +113,17 @@ impl Namespace {
     /// Returns the log index of the last applied command.
     pub fn applied(&self) -> u64 {
         self.applied
+    }
+
+    /// Estimates the heap memory that the namespace occupies on each member.
+    pub fn heap_bytes(&self) -> usize {
+        self.weight * HEAP_BYTES_PER_WEIGHT + self.maps * MAP_HEAP_BYTES
+    }
+
+    pub(super) fn insert_inode(&mut self, inode: Inode, node: InodeData) {
+        self.weight += node.weight();
+        self.maps += node.maps();
+        self.inodes.insert(inode, Box::new(node));
     }
 
     fn execute(&mut self, command: &Command) -> Result<CommandResult, FsError> {
@@ -149,11 +166,11 @@ impl Namespace {
     }
 
     pub(super) fn node(&self, inode: Inode) -> Result<&InodeData, FsError> {
-        self.inodes.get(&inode).ok_or(FsError::Stale)
+        self.inodes.get(&inode).map(Box::as_ref).ok_or(FsError::Stale)
     }
 
     pub(super) fn node_mut(&mut self, inode: Inode) -> Result<&mut InodeData, FsError> {
-        self.inodes.get_mut(&inode).ok_or(FsError::Stale)
+        self.inodes.get_mut(&inode).map(Box::as_mut).ok_or(FsError::Stale)
     }
 
     pub(super) fn file_mut(&mut self, inode: Inode) -> Result<&mut File, FsError> {

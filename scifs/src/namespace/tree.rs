@@ -54,12 +54,12 @@ impl Namespace {
         };
         self.inherit(parent, &mut node);
         self.next_inode += 1;
-        self.weight += node.weight() + entry_weight(name);
+        self.weight += entry_weight(name);
         if node.is_directory() {
             node.links = 2;
             self.change_links(parent, 1);
         }
-        self.inodes.insert(inode, node);
+        self.insert_inode(inode, node);
         self.edit(parent, now, |directory| directory.add(name, inode));
         if let NewInode::File { delegate, .. } = new.kind {
             self.grant_delegation(inode, *delegate);

@@ -50,6 +50,7 @@ impl Namespace {
             return Err(FsError::XattrsFull);
         }
         self.check_budget(after.saturating_sub(before))?;
+        self.maps += usize::from(node.xattrs.is_empty());
         self.weight = self.weight + after - before;
         let node = self.node_mut(inode)?;
         node.xattrs.insert(name.to_vec(), value.to_vec());
@@ -70,6 +71,11 @@ impl Namespace {
         }
         let value = node.xattrs.remove(name).ok_or(FsError::NoXattr)?;
         node.ctime = now;
+        if node.xattrs.is_empty() {
+            // An emptied B-tree keeps its root node.
+            node.xattrs.clear();
+            self.maps -= 1;
+        }
         self.weight -= xattr_weight(name, &value);
         Ok(CommandResult::Done)
     }

@@ -12,8 +12,9 @@ use scios::memory::Memory;
 use scios::node::AnyCluster;
 
 use crate::fuse::convert::{self, namespace_errno, pager_errno, pager_layout, unexpected_response};
+use crate::namespace::limits::MEMORY_SHARE_DIVISOR;
 use crate::namespace::{
-    Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, NamespaceClient, Query, QueryResult,
+    Applied, Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, NamespaceClient, Query, QueryResult,
 };
 use crate::pager::{File, Layout, Pager, PagerError, PendingWrite};
 use crate::sync::futex::Futexes;
@@ -46,14 +47,32 @@ impl Backend {
         self.namespace.query(query).map_err(namespace_errno)
     }
 
+    fn run(&self, command: &Command) -> Result<Applied, Errno> {
+        if matches!(command, Command::Create { .. } | Command::Link { .. } | Command::SetXattr { .. }) {
+            self.admit_namespace_growth()?;
+        }
+        self.namespace.run(command).map_err(namespace_errno)
+    }
+
+    /// Fails with ENOSPC unless every member can store a larger namespace. While this node has room, a full
+    /// member can move pages here.
+    fn admit_namespace_growth(&self) -> Result<(), Errno> {
+        let smallest = self.cluster.view().members().map(|member| member.memory).min();
+        if smallest.is_some_and(|memory| self.namespace.heap_bytes() as u64 >= memory / MEMORY_SHARE_DIVISOR)
+        {
+            return Err(Errno::NOSPC);
+        }
+        self.pager.wait_for_metadata_room().map_err(pager_errno)
+    }
+
     /// Commits a namespace command and returns its log index.
     pub(crate) fn commit(&self, command: &Command) -> Result<u64, Errno> {
-        Ok(self.namespace.run(command).map_err(namespace_errno)?.index)
+        Ok(self.run(command)?.index)
     }
 
     /// Commits a command on one inode and returns the new attributes and the log index.
     pub(crate) fn commit_inode(&self, command: &Command) -> Result<(Attr, u64), Errno> {
-        let applied = self.namespace.run(command).map_err(namespace_errno)?;
+        let applied = self.run(command)?;
         match applied.result {
             CommandResult::Attr(attr) => Ok((attr, applied.index)),
             _ => Err(unexpected_response("inode command")),
