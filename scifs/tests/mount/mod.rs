@@ -5,6 +5,7 @@ mod append;
 #[cfg(debug_assertions)]
 mod failpoints;
 mod fencing;
+mod footprint;
 mod futex;
 mod ioctls;
 mod locks;

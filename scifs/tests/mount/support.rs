@@ -71,14 +71,7 @@ impl Cluster {
     fn wait_until_settled(&self, node: usize) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let status = Command::new(env!("CARGO_BIN_EXE_scifs"))
-                .arg("status")
-                .arg(&self.nodes[node].mountpoint)
-                .arg("--json")
-                .env("SCIFS_RUNTIME_DIR", &self.directory)
-                .output()
-                .unwrap();
-            let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
+            let status = self.status(node);
             let members = status["members"].as_array().map(Vec::len);
             if status["voters_settled"] == true && members == Some(self.nodes.len()) {
                 return;
@@ -86,6 +79,28 @@ impl Cluster {
             assert!(Instant::now() < deadline, "node {node} has no stable voter set: {status}");
             std::thread::sleep(Duration::from_millis(2));
         }
+    }
+
+    /// Returns the output of `scifs status --json`, or null if that fails.
+    pub(crate) fn status(&self, node: usize) -> serde_json::Value {
+        let status = Command::new(env!("CARGO_BIN_EXE_scifs"))
+            .arg("status")
+            .arg(&self.nodes[node].mountpoint)
+            .arg("--json")
+            .env("SCIFS_RUNTIME_DIR", &self.directory)
+            .output()
+            .unwrap();
+        serde_json::from_slice(&status.stdout).unwrap_or_default()
+    }
+
+    /// Returns a daemon's directory in /proc.
+    pub(crate) fn proc_dir(&self, node: usize) -> PathBuf {
+        format!("/proc/{}", self.nodes[node].daemon().as_raw_nonzero()).into()
+    }
+
+    /// Replaces the mount options for the nodes that are added from now on.
+    pub(crate) fn set_options(&mut self, options: &str) {
+        self.options = format!("{options},{FAILURE_TIMEOUT}");
     }
 
     /// Starts another node and waits until its mount is ready.
@@ -147,8 +162,7 @@ impl Cluster {
 
     /// Returns whether a daemon has a file of its own mount open.
     pub(crate) fn has_open(&self, node: usize, name: &str) -> bool {
-        let daemon = self.nodes[node].daemon().as_raw_nonzero();
-        let files = std::fs::read_dir(format!("/proc/{daemon}/fd")).unwrap().flatten();
+        let files = std::fs::read_dir(self.proc_dir(node).join("fd")).unwrap().flatten();
         files
             .map(|file| std::fs::read_link(file.path()))
             .any(|at| at.is_ok_and(|at| at == Path::new("/").join(name)))
