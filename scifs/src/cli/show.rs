@@ -102,6 +102,8 @@ fn unavailable_pages(status: &Value, text: &mut String) {
     if pages.is_some_and(|pages| pages > 0) {
         let mountpoint = status["mount"]["mountpoint"].as_str().unwrap_or("MOUNTPOINT");
         let _ = write!(text, "; list the damaged files with: scifs check {mountpoint}");
+        let absent: Vec<_> = status["absent"].as_array().into_iter().flatten().map(optional_str).collect();
+        let _ = write!(text, "\nfailed members that have not returned their pages: {}", absent.join(", "));
     }
     text.push('\n');
 }

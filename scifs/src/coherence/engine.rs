@@ -76,8 +76,8 @@ pub struct Engine {
     /// The extents to report in each epoch until a barrier completes.
     pub(super) unreported: BTreeMap<ExtentId, Option<Doubt>>,
     pub(super) rebuilds: Rebuilds,
-    /// The extents in which `held` may have retained copies.
-    pub(super) retained_extents: BTreeSet<ExtentId>,
+    /// The number of retained copies in each extent that has any.
+    pub(super) retained_counts: BTreeMap<ExtentId, u32>,
     pub(super) returning: Returning,
     /// Messages from a future epoch, buffered until its view arrives.
     pub(super) future_messages: Vec<(MemberNo, Message)>,
@@ -116,7 +116,7 @@ impl Engine {
             barrier: None,
             unreported: BTreeMap::new(),
             rebuilds: Rebuilds::default(),
-            retained_extents: BTreeSet::new(),
+            retained_counts: BTreeMap::new(),
             returning: Returning::default(),
             future_messages: Vec::new(),
             leaving: None,

@@ -27,7 +27,7 @@ impl Engine {
         self.registered.extract_if(extents.clone(), |_, _| true).for_each(drop);
         self.backups.extract_if(extents.clone(), |_, _| true).for_each(drop);
         self.unreported.extract_if(extents.clone(), |_, _| true).for_each(drop);
-        self.retained_extents.extract_if(extents.clone(), |_| true).for_each(drop);
+        self.retained_counts.extract_if(extents.clone(), |_, _| true).for_each(drop);
         self.active_pages.extract_if(pages.clone(), |_| true).for_each(drop);
         self.blocked_entries.extract_if(pages, |_| true).for_each(drop);
         self.rebuilds.forget(&extents);

@@ -45,6 +45,7 @@ impl Engine {
         if !self.transition(cx, from, page, PageEvent::GrantRead) {
             return;
         }
+        self.take_retained(page);
         cx.effects.push(match grant.data {
             Data::Carried => Effect::Fill { page },
             Data::Zero | Data::Upgrade => Effect::Zero { page },
@@ -67,7 +68,8 @@ impl Engine {
         busy.acks_expected = Some(grant.acks);
         busy.confirm = Some((grant.confirm, from));
         busy.zero = grant.data == Data::Zero;
-        (held.version, held.retained) = (grant.version, None);
+        held.version = grant.version;
+        self.take_retained(page);
         if grant.data == Data::Carried {
             cx.effects.push(Effect::Fill { page });
             self.transition(cx, from, page, PageEvent::DataWrite);
@@ -118,7 +120,7 @@ impl Engine {
     fn record_grant(&mut self, cx: &mut Context, page: PageId, version: u64) {
         let hold_until = self.hold_until(cx.now);
         let Some(held) = self.held.get_mut(&page) else { return };
-        (held.version, held.retained) = (version, None);
+        held.version = version;
         // A prefetched page has no `busy` state and no waiters.
         let Some(busy) = &mut held.busy else { return };
         busy.grant_unused = !busy.waiters.is_empty();
@@ -163,8 +165,9 @@ impl Engine {
         };
         if self.transition(cx, from, page, event) {
             if keep {
+                self.take_retained(page);
                 let held = self.held.get_or_default(page);
-                (held.retained, held.is_primary) = (None, true);
+                held.is_primary = true;
                 held.busy().recipient = None;
             } else {
                 self.free_transferred(cx, page);

@@ -86,7 +86,7 @@ pub enum Mutation {
     IgnoreOpenTransaction,
     /// The home does not rebuild the extents that a failed member used.
     IgnoreFailedUser,
-    /// The sender of a page discards its copy when the recipient is expelled.
+    /// The retained copies of a page are discarded although it is still lost.
     DiscardInDoubt,
     /// A retained copy is restored although the page has been written since.
     RestoreOverwritten,

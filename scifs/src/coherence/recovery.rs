@@ -99,15 +99,16 @@ impl Engine {
     fn fence_page(&mut self, page: PageId, before: Epoch) -> bool {
         let recipient = self.transfer_recipient(page).filter(|to| self.survives(*to, before));
         let free_transferred = mutant!(self, DropInTransferAtFence);
-        let discard_in_doubt = mutant!(self, DiscardInDoubt);
         let Some(held) = self.held.get_mut(&page) else { return false };
         let was_unsettled = held.state.is_pending() || held.state == PageState::InTransfer;
         held.state = held.state.on(PageEvent::Fence).unwrap_or(held.state);
         if held.state == PageState::InTransfer && (recipient.is_none() || free_transferred) {
             // The recipient may or may not have modified the page. That becomes known if it rejoins.
             held.state = PageState::Invalid;
-            held.retained = Some(IN_DOUBT).filter(|_| !free_transferred && !discard_in_doubt);
-            self.retained_extents.insert(page.extent());
+            if !free_transferred {
+                held.retained = Some(IN_DOUBT);
+                *self.retained_counts.entry(page.extent()).or_default() += 1;
+            }
         }
         if let Some(busy) = &mut held.busy {
             let (waiters, revoking) = (std::mem::take(&mut busy.waiters), std::mem::take(&mut busy.revoking));

@@ -8,6 +8,7 @@
 //!
 //! [`Input::Return`]: super::Input::Return
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -25,6 +26,7 @@ use super::registry::Extent;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Retained {
     pages: PageMap<LocalPage>,
+    counts: BTreeMap<ExtentId, u32>,
     /// Maps each extent that the member had a part in to the first epoch in which a failure may have damaged it.
     extents: BTreeMap<ExtentId, Epoch>,
 }
@@ -84,15 +86,16 @@ impl Engine {
             *held = LocalPage { retained, version: held.version, ..LocalPage::default() };
         }
         self.held.retain(|held| !held.is_unused());
-        Retained { pages: self.held, extents }
+        let mut counts = BTreeMap::new();
+        self.held.iter().for_each(|(page, _)| *counts.entry(page.extent()).or_default() += 1);
+        Retained { pages: self.held, counts, extents }
     }
 
     /// Gives a new engine the state of earlier memberships, before its first input.
     pub fn adopt(&mut self, retained: Retained) {
-        let Retained { pages, extents } = retained;
-        self.held = pages;
-        self.retained_extents = extents.keys().copied().collect();
-        self.returning = Returning { unlocated: self.retained_extents.clone(), extents, started: false };
+        let Retained { pages, counts, extents } = retained;
+        (self.held, self.retained_counts) = (pages, counts);
+        self.returning = Returning { unlocated: extents.keys().copied().collect(), extents, started: false };
     }
 
     /// Returns the segments of the adopted state. The driver must `forget` those that no longer exist.
@@ -107,19 +110,32 @@ impl Engine {
 
     /// Iterates over the retained copies, whose pages are unavailable unless they have been replaced.
     pub fn retained_pages(&self) -> impl Iterator<Item = PageId> {
-        self.retained_extents.iter().flat_map(|extent| self.retained_in(extent.first()..=extent.last()))
+        self.retained_counts.keys().flat_map(|extent| self.retained_in(*extent))
     }
 
-    fn retained_in(&self, pages: RangeInclusive<PageId>) -> impl Iterator<Item = PageId> {
-        self.held.range(pages).filter(|(_, held)| held.retained.is_some()).map(|(page, _)| page)
+    fn retained_in(&self, extent: ExtentId) -> impl Iterator<Item = PageId> {
+        let pages = self.held.range(extent.first()..=extent.last());
+        pages.filter(|(_, held)| held.retained.is_some()).map(|(page, _)| page)
+    }
+
+    /// Stops treating a page's frame as a retained copy. Returns whether it was one.
+    pub(super) fn take_retained(&mut self, page: PageId) -> bool {
+        let was_retained = self.held.get_mut(&page).and_then(|held| held.retained.take()).is_some();
+        if was_retained && let Entry::Occupied(mut count) = self.retained_counts.entry(page.extent()) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+        was_retained
     }
 
     /// Drops the retained copies of truncated pages. The driver has already freed their frames.
     pub fn forget_retained(&mut self, pages: RangeInclusive<PageId>) {
-        let extents = self.retained_extents.range(pages.start().extent()..=pages.end().extent());
-        let in_extents = extents.flat_map(|extent| self.retained_in(extent.first()..=extent.last()));
+        let extents = self.retained_counts.range(pages.start().extent()..=pages.end().extent());
+        let in_extents = extents.flat_map(|(extent, _)| self.retained_in(*extent));
         for page in in_extents.filter(|page| pages.contains(page)).collect::<Vec<_>>() {
-            self.held.get_or_default(page).retained = None;
+            self.take_retained(page);
             self.tidy(page);
         }
     }
@@ -155,12 +171,9 @@ impl Engine {
                 self.returning.extents.insert(extent, since);
             }
         }
-        for extent in std::mem::take(&mut self.retained_extents) {
-            if self.retained_in(extent.first()..=extent.last()).next().is_some() {
-                self.retained_extents.insert(extent);
-                if is_located(self, extent) {
-                    self.queue_report(extent, Some(Doubt::since(self.epoch())));
-                }
+        for extent in self.retained_counts.keys().copied().collect::<Vec<_>>() {
+            if is_located(self, extent) {
+                self.queue_report(extent, Some(Doubt::since(self.epoch())));
             }
         }
     }
@@ -170,7 +183,7 @@ impl Engine {
         if self.home_of(page) != Some(from) {
             return cx.violation(from, page, Violation::NotHome);
         }
-        if self.held.get_mut(&page).and_then(|held| held.retained.take()).is_some() {
+        if self.take_retained(page) {
             cx.effects.push(Effect::Free { page });
             self.tidy(page);
         }

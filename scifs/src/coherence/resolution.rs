@@ -62,7 +62,8 @@ impl Engine {
                 None => unreported,
             }
         };
-        let is_superseded = |member: &MemberNo| holders != Holders::Lost && !holders.contains(*member);
+        let is_decided = holders != Holders::Lost || mutant!(self, DiscardInDoubt);
+        let is_superseded = |member: &MemberNo| is_decided && !holders.contains(*member);
         let discard = retained(copies).map(|(copy, _)| copy.member).filter(is_superseded).collect();
         Resolution { holders, version, resolve, discard }
     }

@@ -207,7 +207,7 @@ impl Departure {
             return Err(Blocker::Unreachable { members: unreachable });
         }
         if !self.is_forced() {
-            let members: Vec<_> = backend.cluster.view().absent.iter().map(|old| old.name.clone()).collect();
+            let members = backend.cluster.view().absent_names();
             if !members.is_empty() && backend.pager.has_undecided_pages() {
                 return Err(Blocker::Undecided { members });
             }

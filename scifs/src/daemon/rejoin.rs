@@ -3,8 +3,9 @@
 //! An expelled node keeps its pages and the file sizes that it had not published. Its next incarnation
 //! returns them to the cluster before it serves local requests again.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use scios::NodeId;
 use scios::cluster::View;
@@ -16,6 +17,8 @@ use crate::pager::FileTable;
 
 /// How often a joining node checks its progress and repeats its requests.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a process knows about its earlier incarnations.
 #[derive(Clone, Debug, Default)]
@@ -73,8 +76,15 @@ impl History {
             }
         };
         retry(&|| self.publish_sizes(backend));
-        backend.pager.prune_adopted(|inode| backend.local_layout(inode));
-        retry(&|| backend.pager.locate_adopted());
+        // A lookup for a deleted file gets no reply, and the event of its deletion can be skipped.
+        let pruned_at = Cell::new(None::<Instant>);
+        retry(&|| {
+            if pruned_at.get().is_none_or(|at| at.elapsed() > PRUNE_INTERVAL) {
+                backend.pager.prune_adopted(|inode| backend.local_layout(inode));
+                pruned_at.set(Some(Instant::now()));
+            }
+            backend.pager.locate_adopted()
+        });
         retry(&|| {
             self.lineage.iter().for_each(|lineage| backend.cluster.announce_ready(lineage.first));
             false

@@ -141,7 +141,7 @@ pub struct FileInfo {
     pub consistency: Consistency,
     /// The file's cluster-wide virtual address, assigned on first use.
     pub address: Option<u64>,
-    /// An expelled member may have appended to the file. Discard the pages past EOF before resizing it.
+    /// An expelled member may have appended to the file. Discard the pages past EOF before extending it.
     pub has_suspended_delegation: bool,
 }
 

@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, TIMEOUT, value};
 use super::support::{Cluster, PAGE};
+use crate::cli::support::wait_for;
 
 const OPTIONS: &str = "memory=64M,failure_timeout_ms=4000";
 /// An upper bound for accessing a resident page, even on a loaded machine.
@@ -162,6 +163,37 @@ fn pages_return_although_another_node_has_crashed_meanwhile() {
     cluster.signal(3, Signal::CONT);
     wait_until_rejoined(&cluster, 3);
     assert_eq!([3, 4].map(|page| all[3].try_run(&format!("pread file {page}"))), [value(13), EIO]);
+}
+
+#[test]
+fn failed_accesses_do_not_damage_the_data_of_expelled_nodes() {
+    let cluster = Cluster::with_options(5, OPTIONS);
+    let [mut other, mut holder, mut home] = [0, 3, 4].map(|node| cluster.spawn(node));
+    [&mut home, &mut holder, &mut other].into_iter().for_each(|process| process.open("file"));
+    home.run("pwrite file 4 14");
+    holder.run("pwrite file 3 13");
+    // The truncation publishes a size within a page. The append is not published.
+    holder.open("log");
+    holder.run("pwrite log 0 1");
+    holder.run("truncate log 4");
+    holder.run("write_ones log 4 2");
+    cluster.signal(3, Signal::STOP);
+    assert_eq!(other.try_run("pread file 3"), EIO);
+    other.open("log");
+    assert_eq!(other.try_run("pwrite log 9 2"), EIO, "the last page is unavailable");
+
+    // Only the home knows that the holder's copy is still current.
+    cluster.signal(4, Signal::STOP);
+    assert_eq!(other.try_run("pread file 4"), EIO);
+    cluster.signal(3, Signal::CONT);
+    wait_until_rejoined(&cluster, 3);
+    holder.run("share file 5");
+    assert_eq!(holder.try_run("load file 3"), SIGBUS);
+    cluster.signal(4, Signal::CONT);
+    wait_until_rejoined(&cluster, 4);
+    wait_for("the page to return", || (other.try_run("pread file 3") != EIO).then_some(()));
+    assert_eq!([other.run("pread file 3"), other.run("pread file 4")], ["13", "14"]);
+    assert_eq!(other.run("size log"), (2 * PAGE + 4).to_string());
 }
 
 #[test]

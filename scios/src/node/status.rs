@@ -33,6 +33,8 @@ pub struct NodeStatus {
     pub expelled: Option<String>,
     pub lease_left_ms: u64,
     pub members: Vec<MemberStatus>,
+    /// The names of the former members that failed and have not returned with their memory.
+    pub absent: Vec<String>,
     pub memory: MemoryStatus,
     pub used_bytes: u64,
 }
@@ -89,6 +91,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         expelled: incarnation.expulsion(),
         lease_left_ms: cluster.lease_left.as_millis() as u64,
         members: members.collect(),
+        absent: cluster.view.absent_names(),
         used_bytes: memory.used_bytes(),
         memory,
     }

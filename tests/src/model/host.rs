@@ -452,6 +452,11 @@ impl Host {
         self.threads[thread].done += 1;
     }
 
+    /// Returns the newest contents of a page on this node.
+    pub fn value(&self, page: PageId) -> Option<Value> {
+        self.cache.get(&page).or(self.frames.get(&page)).copied()
+    }
+
     pub fn has_frame(&self, page: PageId) -> bool {
         self.frames.contains_key(&page)
     }

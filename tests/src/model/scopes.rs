@@ -120,6 +120,12 @@ pub fn threads_on(scope: Scope, nodes: &[usize]) -> Scope {
     Scope { threads, ..scope }
 }
 
+/// Removes the reads.
+pub fn writing(mut scope: Scope) -> Scope {
+    scope.ops.retain(|op| !matches!(op, Op::Read(_)));
+    scope
+}
+
 /// Allows one graceful leave at any point.
 pub fn leaving(scope: Scope) -> Scope {
     Scope { leaves: 1, ..scope }

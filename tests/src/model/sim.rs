@@ -321,6 +321,7 @@ impl Sim {
             .collect();
         invariants::check(&ClusterState {
             hosts,
+            last_writes: &self.last_writes,
             quiescent,
             view_changed: self.membership.views.len() > 1,
             all_returned: self.keeps_an_anchor && self.membership.is_complete(),

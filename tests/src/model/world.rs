@@ -483,6 +483,7 @@ impl World {
     pub fn cluster(&self) -> ClusterState<'_> {
         ClusterState {
             hosts: self.hosts().collect(),
+            last_writes: &self.last_writes,
             quiescent: self.is_quiescent(),
             view_changed: self.crashed(),
             all_returned: self.membership.is_complete(),

@@ -9,7 +9,7 @@ use scifs::coherence::Mutation;
 use crate::model::explore::{Counterexample, explore};
 use crate::model::scopes::{
     cold, crash_and_restart, crash_only, evicting, expelling, failure_free, leaving, mixed_epochs,
-    overwriting, slow_mappers, threads_on, two_epoch_changes, with_hold_time,
+    overwriting, slow_mappers, threads_on, two_epoch_changes, with_hold_time, writing,
 };
 use crate::model::violation::Violation;
 use crate::model::world::Scope;
@@ -73,22 +73,25 @@ fn scope(mutation: Mutation) -> Scope {
         M::ServeBeforeReports | M::DontReissueRequests => crash_and_restart(3, 1, 1),
         M::RestoreStaleCopy | M::LostReadsAsZeros => non_home_fails(crash_only(3, 1, 1)),
         M::DontMarkExtentLost => home_fails(crash_only(3, 1, 1)),
-        M::ForgetResolution => non_home_fails(two_epoch_changes(3, 1, 1)),
+        M::ForgetResolution => non_home_fails(writers(two_epoch_changes(3, 1, 1), &[1, 2])),
         M::ForgetRegistration => cold(failure_free(3, 1, 1)),
         M::GrantAfterClose | M::DontWaitForLeaveAck => home_fails(leaving(failure_free(3, 1, 1))),
         M::LeaveWithLastCopy => leaving(failure_free(3, 1, 1)),
-        M::HideLostWhenLeaving | M::DontMarkInheritedLost => leaving(crash_only(3, 1, 1)),
+        M::HideLostWhenLeaving | M::DontMarkInheritedLost => writers(leaving(crash_only(3, 1, 1)), &[2]),
         M::SkipAnchors => cold(crash_only(3, 1, 1)),
-        M::IgnoreAbortedRequest | M::IgnoreOpenTransaction => {
-            Scope { epoch_bumps: 1, ..failure_free(3, 1, 1) }
-        }
+        M::IgnoreAbortedRequest => Scope { epoch_bumps: 1, ..failure_free(3, 1, 1) },
+        M::IgnoreOpenTransaction => writers(Scope { epoch_bumps: 1, ..failure_free(3, 1, 1) }, &[1, 2]),
         M::IgnoreFailedUser => non_home_fails(crash_only(3, 1, 1)),
-        M::DontWaitForAbsent | M::ReturnBeforeLookups | M::DiscardInDoubt => non_home_fails(one_expulsion()),
-        M::RestoreOldest => non_home_fails(threads_on(expelling(failure_free(3, 1, 2), 1), &[1, 2])),
-        M::RestoreOverwritten => expulsion_and_crash(&[1, 2]),
-        M::ForgetEarlierFailures => expulsion_and_crash(&[0, 2]),
-        M::LeaveWithRetainedCopy => expulsion_and_leave(),
+        M::DontWaitForAbsent | M::ReturnBeforeLookups => non_home_fails(writers(one_expulsion(), &[2])),
+        M::DiscardInDoubt | M::RestoreOldest => non_home_fails(writers(one_expulsion(), &[1, 2])),
+        M::RestoreOverwritten => writing(expulsion_and_crash(&[1, 2])),
+        M::ForgetEarlierFailures => writers(expulsion_and_crash(&[0, 2]), &[2]),
+        M::LeaveWithRetainedCopy => writing(expulsion_and_leave(&[0, 2])),
     }
+}
+
+fn writers(scope: Scope, nodes: &[usize]) -> Scope {
+    writing(threads_on(scope, nodes))
 }
 
 fn one_expulsion() -> Scope {
@@ -101,8 +104,9 @@ fn expulsion_and_crash(nodes: &[usize]) -> Scope {
     Scope { may_fail: nodes.to_vec(), ..scope }
 }
 
-fn expulsion_and_leave() -> Scope {
-    Scope { may_fail: vec![1, 2], ..threads_on(leaving(one_expulsion()), &[0, 1, 2]) }
+/// Creates a scope in which one of two nodes leaves while the other is expelled.
+fn expulsion_and_leave(nodes: &[usize]) -> Scope {
+    Scope { may_fail: nodes.to_vec(), ..threads_on(leaving(one_expulsion()), nodes) }
 }
 
 /// Returns the scopes in which the unmodified engine must pass.
@@ -131,6 +135,7 @@ pub fn unmodified_scopes() -> Vec<(&'static str, Scope)> {
         ("two expulsions", threads_on(expelling(failure_free(3, 1, 1), 2), &[1, 2])),
         ("two holders are expelled and crash", expulsion_and_crash(&[1, 2])),
         ("the home and a holder are expelled and crash", expulsion_and_crash(&[0, 2])),
-        ("an expulsion and a leave", expulsion_and_leave()),
+        ("two holders are expelled and leave", expulsion_and_leave(&[1, 2])),
+        ("the home and a holder are expelled and leave", expulsion_and_leave(&[0, 2])),
     ]
 }

@@ -39,8 +39,8 @@ pub fn run_seeds(run: fn(u64) -> SimResult<Stats>, expected_events: &[&str]) {
 
 /// Asserts that each mutation violates an invariant for some seed.
 ///
-/// `hints` lists known failing seeds for mutations that rarely show. A hint is only tried first, so a stale
-/// one makes the test slower but does not fail it.
+/// `hints` lists known failing seeds for mutations that rarely show. A hint is tried before the first
+/// `FULL_SEEDS` seeds. If a change to the protocol makes a larger one stale, search more seeds for a new one.
 pub fn assert_mutations_caught<M: Copy + Debug + PartialEq>(
     mutations: &[M],
     hints: &[(M, u64)],

@@ -14,9 +14,9 @@ fn no_wakeup_is_lost_and_barriers_release_atomically() {
 #[test]
 fn every_mutation_is_caught() {
     let hints = [
-        (Mutation::ForgetUnackedNotify, 2606),
-        (Mutation::IgnoreRetryFlag, 482),
-        (Mutation::OmitSleepState, 221),
+        (Mutation::ForgetUnackedNotify, 331),
+        (Mutation::IgnoreRetryFlag, 1115),
+        (Mutation::OmitSleepState, 109),
     ];
     assert_mutations_caught(&Mutation::ALL, &hints, run);
 }

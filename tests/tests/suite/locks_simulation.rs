@@ -14,12 +14,10 @@ fn locks_are_exclusive_and_fair_and_all_requests_complete() {
 #[test]
 fn every_mutation_is_caught() {
     let hints = [
-        (Mutation::DontDefer, 2834),
-        (Mutation::ReorderLocalOps, 1559),
-        (Mutation::RaceDowngrade, 193),
-        (Mutation::UseHalfRebuilt, 1895),
-        (Mutation::AbortAfterOnePass, 417),
-        (Mutation::DontWaitForVictim, 654),
+        (Mutation::DontDefer, 1792),
+        (Mutation::ReorderLocalOps, 151),
+        (Mutation::UseHalfRebuilt, 767),
+        (Mutation::DontWaitForVictim, 29716),
     ];
     assert_mutations_caught(&Mutation::ALL, &hints, run);
 }

@@ -14,9 +14,31 @@ use super::resize::AttemptError;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::fuse::convert::PAGE;
 use crate::fuse::state::{Backend, PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
+use crate::namespace::{FileInfo, Inode};
 use crate::pager::{File, PagerError, PendingWrite};
 
 const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * PAGE;
+
+/// Refreshes a file that is about to be written or extended over the range that `range_for` computes from its
+/// size. If that lies beyond EOF, first discards what an expelled member may have appended.
+pub(super) fn refresh_for_extension(
+    backend: &Backend,
+    inode: Inode,
+    range_for: impl Fn(u64) -> Range<u64>,
+) -> Result<(Arc<File>, FileInfo), Errno> {
+    let (file, info) = backend.refresh(inode)?;
+    let (eof, range) = (info.attr.size, range_for(info.attr.size));
+    if !info.has_suspended_delegation || range.end <= eof {
+        return Ok((file, info));
+    }
+    // The member probably has the last page too. An extension that must fail shall not discard its data.
+    let last_page = eof / PAGE * PAGE..eof.next_multiple_of(PAGE);
+    if !last_page.is_empty() && (range.start > last_page.start || range.end < last_page.end) {
+        block_on(|done| backend.pager.read(&file, last_page.start, 1, done))?;
+    }
+    backend.discard_pages(inode, 0, 0)?;
+    backend.refresh(inode)
+}
 
 /// Prepares the range after `eof` to become a hole in the file.
 pub(super) fn prepare_hole(

@@ -71,7 +71,7 @@ pub(crate) fn to_size(
     reply: Reply<ReplyEmpty>,
 ) {
     let attempt = move |_: &MountState, backend: &Backend, timeout| {
-        let (file, info) = backend.refresh_for_resize(inode)?;
+        let (file, info) = eof::refresh_for_extension(backend, inode, |eof| eof..size)?;
         if size > info.attr.size {
             eof::prepare_hole(backend, &file, info.attr.size, timeout)?;
         }
@@ -102,7 +102,8 @@ fn attempt_write(
     data: &[u8],
     timeout: Duration,
 ) -> AttemptResult<usize> {
-    let (file, info) = backend.refresh_for_resize(handle.inode)?;
+    let range_for = |eof| offset.unwrap_or(eof)..offset.unwrap_or(eof).saturating_add(data.len() as u64);
+    let (file, info) = eof::refresh_for_extension(backend, handle.inode, range_for)?;
     let size = info.attr.size;
     let offset = offset.unwrap_or(size);
     let end =

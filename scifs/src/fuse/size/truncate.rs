@@ -74,7 +74,7 @@ fn attempt(
     changes: AttrChanges,
     timeout: Duration,
 ) -> AttemptResult<Attr> {
-    let (file, info) = backend.refresh_for_resize(inode)?;
+    let (file, info) = eof::refresh_for_extension(backend, inode, |eof| eof..changes.size.unwrap_or(eof))?;
     let (old, new) = (info.attr.size, changes.size.unwrap_or(info.attr.size));
     if new != old {
         // The page cannot be revoked from the local page cache now, so only the daemon's frame is zeroed.

@@ -111,16 +111,6 @@ impl Backend {
         Ok((file, info))
     }
 
-    /// Works like `refresh` for the holder of the resize lock, and ensures that no data lies beyond EOF.
-    pub(crate) fn refresh_for_resize(&self, inode: Inode) -> Result<(Arc<File>, FileInfo), Errno> {
-        let (file, info) = self.refresh(inode)?;
-        if !info.has_suspended_delegation {
-            return Ok((file, info));
-        }
-        self.discard_pages(inode, 0, 0)?;
-        self.refresh(inode)
-    }
-
     /// Refreshes a file and returns its size.
     pub(crate) fn current_size(&self, inode: Inode) -> Result<u64, Errno> {
         Ok(self.refresh(inode)?.1.attr.size)

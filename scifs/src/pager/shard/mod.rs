@@ -109,9 +109,9 @@ pub(super) struct ShardContext<'a> {
 /// All shards of this node.
 pub(super) struct Shards {
     shards: Box<[Mutex<Shard>]>,
-    /// One queue per shard, outside the shard lock.
     /// The memory of each engine, updated under its shard lock.
     charges: Vec<MetadataCharge>,
+    /// One queue per shard, outside the shard lock.
     writebacks: Box<[WritebackQueue]>,
     /// Whether each shard was entered since the last call of [`Self::take_entered`].
     entered: [AtomicBool; SHARDS],

@@ -25,7 +25,7 @@ impl ShardContext<'_> {
         let Some(engine) = self.serving_engine() else {
             return (fault.done)(Err(PagerError::MembershipEnded));
         };
-        let has_data = engine.page(page).is_some_and(|held| held.state.has_frame());
+        let has_data = engine.page(page).is_some_and(|held| held.state.has_frame() || held.is_retained);
         fault.file.expose(page, 1, !has_data);
         if engine.is_accessible(page, MapperId::VM, fault.mode) {
             self.register_mapping(page, 1, fault.mode);

@@ -114,9 +114,6 @@ impl Cluster {
         });
         let mut cluster = Self { nodes: Vec::new(), coordinator };
         (0..options.nodes).for_each(|_| cluster.add(options));
-        // A member becomes a registrar in the epoch after it joined.
-        cluster.coordinator.change(|state| state.view.departures += 1);
-        eventually("all nodes see the view", || cluster.nodes.iter().all(|node| node.pager.epoch() == 2));
         cluster
     }
 
@@ -147,6 +144,10 @@ impl Cluster {
             state.listeners.push((id, Arc::downgrade(&pager)));
         });
         self.nodes.push(Node { id, rpc, pager, kernel });
+        // As in the daemon, a join ends with an epoch in which the new member becomes a registrar.
+        self.coordinator.change(|state| state.view.departures += 1);
+        let epoch = self.departures();
+        eventually("all nodes see the view", || self.nodes.iter().all(|node| node.pager.epoch() >= epoch));
         self.nodes.last().unwrap().write(u64::MAX >> 24, 0, b"a member").unwrap();
     }
 

@@ -1,6 +1,6 @@
 //! The membership view: the list of members in one epoch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -106,6 +106,11 @@ impl View {
 
     pub fn member_by_name(&self, name: &str) -> Option<&Member> {
         self.members().find(|m| m.name == name)
+    }
+
+    /// Returns the distinct names of the absent members, sorted.
+    pub fn absent_names(&self) -> Vec<String> {
+        self.absent.iter().map(|old| old.name.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Returns whether a member has asked to leave, and its handover, if it reported one, is still valid.

@@ -1,6 +1,7 @@
 //! The invariants checked in every state by the model checker and the simulator.
 
 mod agreement;
+mod last_write_survives;
 mod no_deadlock;
 mod no_spurious_loss;
 mod single_writer;
@@ -9,7 +10,7 @@ use std::collections::BTreeSet;
 
 use scifs::coherence::{MapperId, MemberNo, Mode, PageId};
 
-use super::host::Host;
+use super::host::{Host, LastWrites};
 use super::violation::Violation;
 
 /// A snapshot of the cluster.
@@ -17,6 +18,7 @@ use super::violation::Violation;
 pub struct ClusterState<'a> {
     /// The live nodes.
     pub hosts: Vec<(MemberNo, &'a Host)>,
+    pub last_writes: &'a LastWrites,
     /// No event is pending until a thread starts another operation.
     pub quiescent: bool,
     /// The membership has changed or a connection has broken.
@@ -32,6 +34,7 @@ pub fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
     if cluster.quiescent {
         no_deadlock::check(cluster)?;
         agreement::check(cluster)?;
+        last_write_survives::check(cluster)?;
     }
     no_spurious_loss::check(cluster)
 }
