@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::support::Sandbox;
 use scios::NodeId;
+use scios::auth::Secret;
 use scios::verbs::tcp::TcpFabric;
 use scios::verbs::{Event, Fabric, FabricConfig, Handler, PROTOCOL_VERSION};
 
@@ -101,10 +102,18 @@ impl Handler for NullHandler {
 #[test]
 fn version_mismatch_reports_both_versions() {
     let sandbox = Sandbox::new("version");
-    let config = FabricConfig { version: PROTOCOL_VERSION + 1, ..FabricConfig::new(NodeId::new(1).unwrap()) };
+    // Versions are exchanged inside the authenticated handshake, so both nodes need the same secret.
+    let secret = sandbox.file("shared-secret", &[7; 32], 0o600);
+    let config = FabricConfig {
+        version: PROTOCOL_VERSION + 1,
+        secret: Some(Secret::load(secret.as_ref()).unwrap()),
+        ..FabricConfig::new(NodeId::new(1).unwrap())
+    };
     let newer = TcpFabric::new(config).unwrap();
     newer.start(Arc::new(NullHandler)).unwrap();
-    let options = format!("memory=64M,listen=127.0.0.1:0,failure_timeout_ms=4000,join={}", newer.address());
+    let address = newer.address();
+    let options =
+        format!("memory=64M,listen=127.0.0.1:0,failure_timeout_ms=4000,secret={secret},join={address}");
     let (local, remote) = (PROTOCOL_VERSION.to_string(), (PROTOCOL_VERSION + 1).to_string());
     assert_fails(&sandbox, &options, FAILED, &["version", &local, &remote]);
     newer.stop();
