@@ -59,9 +59,14 @@ impl Timing {
         self.tick * HEARTBEAT_TICKS as u32
     }
 
+    /// Returns Raft's minimum election timeout, which is also how long a leader waits for a voter's answer.
+    pub(super) fn election(&self) -> Duration {
+        self.tick * ELECTION_TICKS as u32
+    }
+
     /// Returns the gap between ticks above which the node assumes that it was itself stalled.
     pub(super) fn stall_threshold(&self) -> Duration {
-        self.tick * ELECTION_TICKS as u32
+        self.election()
     }
 
     /// Returns the retry interval for connection attempts and unanswered renewals.

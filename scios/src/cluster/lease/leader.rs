@@ -106,7 +106,7 @@ impl LeaderLease {
     }
 
     pub(crate) fn recently_confirmed_by(&self, cx: &Context, voter: NodeId) -> bool {
-        self.confirmed.get(&voter).is_some_and(|sent_at| *sent_at + cx.timing().promise > cx.now())
+        self.confirmed.get(&voter).is_some_and(|sent_at| *sent_at + cx.timing().election() > cx.now())
     }
 
     /// Returns whether `member` has confirmed a request that was sent at `start` or later.

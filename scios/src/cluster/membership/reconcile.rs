@@ -130,7 +130,7 @@ impl ReconcileHandler<'_> {
         let (local, now, term) = (self.cx.id(), self.cx.now(), self.raft.term());
         let peers = || voters.iter().copied().filter(|id| *id != local);
         let sent_at = match outstanding {
-            Some((probed, sent_at)) if probed == voters && now < sent_at + self.cx.timing().promise => {
+            Some((probed, sent_at)) if probed == voters && now < sent_at + self.cx.timing().election() => {
                 sent_at
             }
             _ => {
@@ -210,7 +210,7 @@ impl ReconcileHandler<'_> {
         {
             self.schedule.next_transfer = now + self.cx.timing().renew;
             if !self.leader_lease.is_relinquished() {
-                self.schedule.transfer_deadline = now + self.cx.timing().promise * 2;
+                self.schedule.transfer_deadline = now + self.cx.timing().election() * 2;
             }
             self.leader_lease.relinquish();
             self.raft.transfer_leadership(successor)?;
