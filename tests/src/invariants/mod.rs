@@ -4,6 +4,7 @@ mod commands_complete;
 mod departures_counted;
 mod lease_ends_before_death;
 mod linearizable;
+mod no_livelock;
 mod no_split_brain;
 mod numbers_unique;
 mod one_leader_per_term;
@@ -50,5 +51,6 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(replicas_agree::ReplicasAgree),
         Box::new(commands_complete::CommandsComplete),
         Box::new(linearizable::Linearizable),
+        Box::new(no_livelock::NoLivelock::default()),
     ]
 }

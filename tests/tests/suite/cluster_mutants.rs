@@ -39,5 +39,6 @@ fn a_leader_lease_that_outlives_the_vote_promises_is_caught() {
 #[test]
 fn missing_vote_promises_are_caught() {
     let without = |t: &mut Timing| (t.promise, t.leader_lease) = (Duration::ZERO, t.failure);
-    assert!(TWO_LEADERS.contains(&caught(5, without)));
+    let invariant = caught(5, without);
+    assert!(TWO_LEADERS.contains(&invariant), "{invariant}");
 }
