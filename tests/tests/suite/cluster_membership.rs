@@ -143,6 +143,24 @@ fn leaving_leader_does_not_make_a_crashed_member_the_only_voter() {
     }
 }
 
+/// A leader gives up its lease before a transfer. If the only voter that stays then crashes, the leader must
+/// step down: without a lease it can never remove that voter and promote a learner.
+#[test]
+fn cluster_survives_a_leadership_transfer_to_its_crashed_last_candidate() {
+    for successor in 0..3 {
+        let mut world = cluster_without_resets(5);
+        world.nodes[0].cluster.leave(None);
+        assert!(world.run(LONG, |w| w.leader().is_none()).unwrap(), "{world:?}");
+        let voters = world.nodes[0].cluster.status().voters;
+        let mut candidates: Vec<_> = voters.into_iter().filter(|id| *id != world.nodes[0].id).collect();
+        world.crash(candidates.remove(successor));
+        candidates.iter().for_each(|id| world.node(*id).cluster.leave(None));
+        let only_the_learner_remains = |w: &World| w.nodes.iter().filter(|n| n.is_live()).count() == 1;
+        let recovered = world.run(LONG, |w| only_the_learner_remains(w) && w.is_converged());
+        assert!(recovered.unwrap(), "{successor}: {world:?}");
+    }
+}
+
 #[test]
 fn duplicate_name_is_rejected_with_a_clear_error() {
     let mut world = cluster_of(2);
