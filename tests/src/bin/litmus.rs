@@ -65,6 +65,9 @@ struct Options {
     /// Run only tests whose name contains this string; prefix it with `=` for an exact match
     #[arg(long, default_value = "")]
     only: String,
+    /// Deal the tests out to N shards and run only the K-th
+    #[arg(long, value_name = "K/N", default_value = "1/1", value_parser = parse_shard)]
+    shard: Shard,
     /// Page migration latency in µs, used to scale delays (measured by default)
     #[arg(long)]
     move_us: Option<u64>,
@@ -80,6 +83,22 @@ struct Options {
     /// List the tests without running them
     #[arg(long)]
     list: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Shard {
+    /// Counted from zero.
+    index: usize,
+    count: usize,
+}
+
+fn parse_shard(text: &str) -> Result<Shard, &'static str> {
+    match text.split_once('/').map(|(number, count)| (number.parse::<usize>(), count.parse())) {
+        Some((Ok(number), Ok(count))) if (1..=count).contains(&number) => {
+            Ok(Shard { index: number - 1, count })
+        }
+        _ => Err("expected K/N with K from 1 to N, such as 2/3"),
+    }
 }
 
 fn main() -> ExitCode {
@@ -103,7 +122,7 @@ fn main() -> ExitCode {
 }
 
 fn litmus(options: &Options) -> Result<bool, String> {
-    let tests = select_tests(&options.only)?;
+    let tests = select_tests(&options.only, options.shard)?;
     if options.list {
         tests.iter().for_each(|test| println!("{:<20} {test}", test.name));
         return Ok(true);
@@ -139,8 +158,8 @@ fn litmus(options: &Options) -> Result<bool, String> {
     Ok(failed.is_empty())
 }
 
-fn select_tests(only: &str) -> Result<Vec<Program>, String> {
-    let mut tests = shapes::all();
+fn select_tests(only: &str, shard: Shard) -> Result<Vec<Program>, String> {
+    let mut tests: Vec<_> = shapes::all().into_iter().skip(shard.index).step_by(shard.count).collect();
     tests.retain(|test| match only.strip_prefix('=') {
         Some(name) => test.name == name,
         None => test.name.contains(only),

@@ -111,12 +111,14 @@ pub(super) fn hammer_options(scale: Scale) -> &'static [&'static str] {
     scale.pick(&["--milliseconds", "700"][..], &["--undisturbed"])
 }
 
+/// A quick run divides the litmus tests between the two cluster sizes.
 pub(super) fn litmus(scale: Scale) -> Result<Tally, Error> {
     let mut tally = Tally::default();
-    for nodes in [2, 4] {
+    for (nodes, shard) in [(2, "1/2"), (4, "2/2")] {
         println!("--- {nodes} nodes");
         let mounts = Mounts::up(nodes, "memory=256M")?;
-        tally += mounts.run("litmus", &["--iterations", scale.pick("80", "1000")])?;
+        let (iterations, shard) = scale.pick(("80", shard), ("1000", "1/1"));
+        tally += mounts.run("litmus", &["--iterations", iterations, "--shard", shard])?;
         tally += mounts.run("hammer", hammer_options(scale))?;
     }
     Ok(tally)

@@ -10,9 +10,15 @@ use crate::error::Error;
 use crate::tools::FSX;
 
 /// Pairs of access paths and process placement. Litmus threads rotate, so a mix covers both orders. The
-/// `litmus` step covers plain FUSE mappings on different nodes.
-const MIXES: [(&str, &str); 5] =
-    [("vm", "different"), ("file,vm", "different"), ("vm", "same"), ("file,vm", "same"), ("file", "same")];
+/// `litmus` step covers plain FUSE mappings on different nodes. In a quick run, the mixes of each placement
+/// divide the litmus tests into the given shards.
+const MIXES: [(&str, &str, &str); 5] = [
+    ("vm", "different", "1/2"),
+    ("file,vm", "different", "2/2"),
+    ("vm", "same", "1/3"),
+    ("file,vm", "same", "2/3"),
+    ("file", "same", "3/3"),
+];
 
 pub(super) fn vm(scale: Scale) -> Result<Tally, Error> {
     let mounts = Mounts::up(2, "memory=256M")?;
@@ -37,12 +43,13 @@ fn run(mounts: &Mounts, program: &str, arguments: &[&str]) -> Result<Tally, Erro
 
 fn mixes(mounts: &Mounts, scale: Scale) -> Result<Tally, Error> {
     let mut tally = Tally::default();
-    for (surfaces, place) in MIXES {
+    for (surfaces, place, shard) in MIXES {
         println!("--- {surfaces}, {place} nodes");
         let mix = ["--surfaces", surfaces, "--place", place];
         // On one node iterations are cheap, and more are needed to observe different interleavings.
         let iterations = scale.pick(if place == "same" { "320" } else { "80" }, "1000");
-        tally += run(mounts, "litmus", &[&mix[..], &["--iterations", iterations]].concat())?;
+        let sample = ["--iterations", iterations, "--shard", scale.pick(shard, "1/1")];
+        tally += run(mounts, "litmus", &[mix, sample].concat())?;
         tally += run(mounts, "hammer", &[&mix[..], &["--skip", "storm"], hammer_options(scale)].concat())?;
     }
     Ok(tally)
