@@ -11,6 +11,7 @@ cp "$scifs" "$programs/hammer" "$bin"
 chmod -R a+rX "$bin"
 chmod 666 /dev/fuse
 failures=0
+if [ "${SCIFS_FULL:-}" = 1 ]; then milliseconds=10000; else milliseconds=5000; fi
 # Root and other users obtain the barrier's descriptors in different ways.
 for user in 0 65534; do
     home=$(mktemp -d)
@@ -19,7 +20,7 @@ for user in 0 65534; do
     run="setpriv --reuid=$user --regid=$user --clear-groups env HOME=$home SCIFS_RUNTIME_DIR=$home/run"
     # Emulated guests stall at times; the long failure timeout prevents expulsions.
     $run "$bin/scifs" dev up --nodes 2 -o memory=64M,failure_timeout_ms=30000 "$home/dsm"
-    $run "$bin/hammer" --dirs "$home/dsm/n1" "$home/dsm/n2" --patience-s 120 --milliseconds 10000 \
+    $run "$bin/hammer" --dirs "$home/dsm/n1" "$home/dsm/n2" --patience-s 120 --milliseconds "$milliseconds" \
         --only synced || failures=1
     $run "$bin/scifs" dev down "$home/dsm"
 done
