@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 
 use crate::cargo::build_products;
 use crate::error::Error;
+use crate::paths;
 use crate::setup::{self, Capability};
-use crate::{guest, paths};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -89,7 +89,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
             command
         }
         Fabric::Rdma => {
-            let mut command = guest::command(&["--cpus", GUEST_CPUS, "--timeout", "1800", "--"]);
+            let mut command = crate::command(&["guest", "--cpus", GUEST_CPUS, "--timeout", "1800", "--"]);
             command.arg(program()).args([name, "--fabric", "rdma"]);
             command
         }

@@ -52,6 +52,12 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// Formats this error and its chain of causes.
+    pub(crate) fn describe(&self) -> String {
+        let chain = std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source());
+        chain.map(ToString::to_string).collect::<Vec<_>>().join("\n  because: ")
+    }
+
     /// Returns the specific exit code of this error, if it has one.
     pub(crate) fn exit_code(&self) -> Option<u8> {
         matches!(self, Error::Timeout { .. }).then_some(EXIT_TIMEOUT)

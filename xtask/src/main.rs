@@ -63,13 +63,15 @@ fn main() -> ExitCode {
     }
 }
 
+/// Prepares `cargo xtask ARGUMENTS`. Uses `/proc/self/exe` because a build may replace this binary.
+fn command(arguments: &[&str]) -> std::process::Command {
+    let mut command = std::process::Command::new("/proc/self/exe");
+    command.current_dir(paths::workspace()).args(arguments);
+    command
+}
+
 /// Prints an error and its chain of causes.
 fn report(error: &Error) -> ExitCode {
-    eprintln!("xtask: {error}");
-    let mut cause = std::error::Error::source(error);
-    while let Some(inner) = cause {
-        eprintln!("  because: {inner}");
-        cause = inner.source();
-    }
+    eprintln!("xtask: {}", error.describe());
     ExitCode::from(error.exit_code().unwrap_or(EXIT_XTASK))
 }

@@ -24,6 +24,14 @@ pub(crate) fn guest() -> PathBuf {
     target().join("guest")
 }
 
+/// Waits for the lock `name`, which excludes other xtask processes until the returned file is closed.
+pub(crate) fn lock(name: &str) -> Result<fs::File, Error> {
+    let dir = target().join("locks");
+    let path = dir.join(name);
+    let file = fs::create_dir_all(dir).and_then(|()| fs::File::create(&path));
+    file.and_then(|file| file.lock().map(|()| file)).context(|| format!("lock {}", path.display()))
+}
+
 /// Removes a directory recursively, if it exists.
 pub(crate) fn remove_dir(dir: &Path) -> Result<(), Error> {
     match fs::remove_dir_all(dir) {

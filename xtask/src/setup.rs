@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 
 use crate::apt::Apt;
 use crate::error::{Error, output_of};
-use crate::tools;
+use crate::{paths, tools};
 
 /// A group of packages needed for one purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -120,6 +120,8 @@ fn install(packages: &[&str]) -> Result<(), Error> {
         return Err(Error::PackagesMissing(packages.join(" ")));
     }
     eprintln!("setup: installing {} ...", packages.join(" "));
+    // `apt-get update` fails instead of waiting if another one is running.
+    let _lock = paths::lock("apt")?;
     if apt_install(packages).is_err() {
         // The package lists may be missing, as in container images, or stale.
         eprintln!("setup: refreshing the package lists (apt-get update) ...");

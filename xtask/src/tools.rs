@@ -27,6 +27,7 @@ pub(crate) const DENY: Tool = Tool { name: "cargo-deny", version: "0.19.0", preb
 impl Tool {
     /// Returns the path of the program, after installing it if necessary.
     pub(crate) fn ensure(&self) -> Result<PathBuf, Error> {
+        let _lock = paths::lock(self.name)?;
         let root = paths::target().join("tools").join(format!("{}-{}", self.name, self.version));
         let program = root.join("bin").join(self.name);
         let installed = program.exists() || (self.prebuilt && self.download(&root).is_ok());

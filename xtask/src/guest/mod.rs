@@ -19,7 +19,6 @@ mod stream;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -86,13 +85,6 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     session::run(&image, options, &out, Duration::from_secs(options.timeout))
 }
 
-/// Prepares `cargo xtask guest ARGUMENTS`. Uses `/proc/self/exe` because a build may replace this binary.
-pub(crate) fn command(arguments: &[&str]) -> Command {
-    let mut command = Command::new("/proc/self/exe");
-    command.current_dir(crate::paths::workspace()).arg("guest").args(arguments);
-    command
-}
-
 /// The boot files and accelerator, shared by all guests.
 #[derive(Debug)]
 pub(crate) struct Image {
@@ -109,19 +101,17 @@ fn suite(name: &str) -> Result<String, String> {
 }
 
 /// Installs, fetches and builds the missing parts of the image, under a file lock.
-fn prepare(debian: Option<&str>) -> Result<Image, Error> {
+pub(crate) fn prepare(debian: Option<&str>) -> Result<Image, Error> {
     if std::env::consts::ARCH != "x86_64" {
         return Err(Error::Architecture(std::env::consts::ARCH));
     }
     let dir = debian.map_or_else(crate::paths::guest, |suite| crate::paths::guest().join(suite));
     fs::create_dir_all(&dir).context(|| format!("create {}", dir.display()))?;
-    let lock_path = dir.join("lock");
-    let lock = fs::File::create(&lock_path).context(|| format!("create {}", lock_path.display()))?;
-    lock.lock().context(|| format!("lock {}", lock_path.display()))?;
+    let _lock = crate::paths::lock("guest")?;
     setup::ensure(&[Capability::Guest])?;
     let kernel = kernel::ensure(&dir.join("kernel"), debian)?;
     let initramfs = initramfs::ensure(&dir, &kernel)?;
-    let accelerator = accel::choose(&dir, &kernel.vmlinux, &initramfs)?;
+    let accelerator = accel::choose(&crate::paths::guest(), &kernel.vmlinux, &initramfs)?;
     Ok(Image { vmlinux: kernel.vmlinux, initramfs, accelerator })
 }
 

@@ -1,31 +1,48 @@
-//! The test steps, cheapest first, so that simple mistakes are reported early.
+//! The test steps. Those that report simple mistakes come first, and those that can overlap come last.
 
 use std::process::Command;
 
+use clap::ValueEnum;
+
+use super::Load::{Background, Exclusive, Light};
 use super::tally::{Tally, check, concurrently, count};
 use super::{Scale, Step, mounts, posix, vm};
 use crate::cargo::{cargo, cargo_tool};
 use crate::error::{Error, output_of};
 use crate::setup::{self, Capability};
-use crate::tools::{DENY, NEXTEST};
+use crate::tools::{DENY, FSX, NEXTEST, PJDFSTEST};
 use crate::{guest, paths};
 
 pub(super) const ALL: &[Step] = &[
-    Step::on_source("format", "rustfmt", format),
-    Step::on_source("lint", "clippy, with warnings as errors", lint),
-    Step::on_source("licences", "licences and sources of dependencies (cargo-deny)", licences),
-    Step::on_build("host", "unit, model-checking, simulation and integration tests", host),
-    Step::on_build("hostile", "stopping and killing nodes and processes", hostile),
-    Step::on_build("chaos", "pauses, partitions, joins and leaves under a checksummed workload", chaos),
-    Step::on_build("posix", "pjdfstest, fsx and fio on mounts", posix::posix),
-    Step::on_build("litmus", "litmus and stress tests on two and four nodes", mounts::litmus),
-    Step::on_build("vm", "litmus and stress tests, fsx and kills on the fast path", vm::vm),
-    Step::on_build("fuzz", "a smoke test of the fuzz targets", fuzz),
-    Step::on_build("guest", "the QEMU guest runner", guest_runner),
-    Step::on_source("rxe", "the soft-RoCE scripts, in the guest", rxe),
-    Step::on_build("verbs", "fabric conformance over real verbs, in the guest", verbs),
-    Step::on_build("verbs-vm", "mounts over real verbs and on older kernels, in the guest", guest_mounts),
+    Step::on_source("format", Exclusive, format, "rustfmt"),
+    Step::on_source("lint", Exclusive, lint, "clippy, with warnings as errors"),
+    Step::on_source("licences", Exclusive, licences, "licences and sources of dependencies (cargo-deny)"),
+    Step::on_build("host", Exclusive, host, "unit, model-checking, simulation and integration tests"),
+    Step::on_build("fuzz", Exclusive, fuzz, "a smoke test of the fuzz targets"),
+    Step::on_build("litmus", Exclusive, mounts::litmus, "litmus and stress tests on two and four nodes"),
+    Step::on_build("vm", Exclusive, vm::vm, "litmus and stress tests, fsx and kills on the fast path"),
+    Step::on_build("hostile", Light, hostile, "stopping and killing nodes and processes"),
+    Step::on_build("chaos", Light, chaos, "pauses, partitions, joins and leaves under a checksummed load"),
+    Step::on_build("posix", Light, posix::posix, "pjdfstest, fsx and fio on mounts"),
+    Step::on_build("guest", Background, guest_runner, "the QEMU guest runner"),
+    Step::on_source("rxe", Background, rxe, "the soft-RoCE scripts, in the guest"),
+    Step::on_build("verbs", Background, verbs, "fabric conformance over real verbs, in the guest"),
+    Step::on_build("verbs-vm", Background, guest_mounts, "mounts over verbs and on old kernels, in a guest"),
 ];
+
+/// A Debian release whose kernel needs the writeback barrier.
+const BARRIER_SUITE: &str = "trixie";
+
+/// Installs what the steps would otherwise install on first use, in the order in which they need it.
+pub(super) fn prepare() -> Result<(), Error> {
+    DENY.ensure()?;
+    NEXTEST.ensure()?;
+    setup::ensure(Capability::value_variants())?;
+    FSX.ensure()?;
+    PJDFSTEST.ensure()?;
+    guest::prepare(None)?;
+    guest::prepare(Some(BARRIER_SUITE)).map(drop)
+}
 
 /// Builds everything at once. Selecting single packages would change feature sets and compile crates again.
 pub(super) fn build(scale: Scale) -> Result<(), Error> {
@@ -98,7 +115,7 @@ fn guest_runner(scale: Scale) -> Result<Tally, Error> {
 
 /// Prepares `cargo xtask guest OPTIONS --`, with a timeout that suits emulation on a busy host.
 fn in_guest(scale: Scale, options: &[&str]) -> Command {
-    let mut command = guest::command(&["--timeout", "1500"]);
+    let mut command = crate::command(&["guest", "--timeout", "1500"]);
     scale.export(&mut command).args(options).arg("--");
     command
 }
@@ -126,7 +143,7 @@ fn guest_mounts(scale: Scale) -> Result<Tally, Error> {
         count(in_guest(scale, options).arg(script).arg(mounts::scifs_program()).arg(paths::debug()))
     };
     let mut tally = run(&["--cpus", "2"], "tests/guest/programs.sh")?;
-    tally += run(&["--cpus", "2", "--debian", "trixie", "--wire", "none"], "tests/guest/mounts.sh")?;
+    tally += run(&["--cpus", "2", "--debian", BARRIER_SUITE, "--wire", "none"], "tests/guest/mounts.sh")?;
     Ok(tally)
 }
 

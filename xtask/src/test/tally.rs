@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use crossbeam_channel::RecvTimeoutError;
 
+use super::output;
 use crate::error::{Context, Error};
-use crate::progress;
 
 /// How many final lines of a failed command are repeated at the end of the run.
 const TAIL_LINES: usize = 80;
@@ -85,7 +85,11 @@ pub(crate) fn concurrently(
     run: fn(&mut Command) -> Result<Tally, Error>,
 ) -> Result<Tally, Error> {
     std::thread::scope(|scope| {
-        let threads: Vec<_> = commands.iter_mut().map(|command| scope.spawn(move || run(command))).collect();
+        let start = |command| {
+            let queue = output::queue();
+            scope.spawn(move || output::redirect(queue, || run(command)))
+        };
+        let threads: Vec<_> = commands.iter_mut().map(start).collect();
         let mut tally = Tally::default();
         for thread in threads {
             tally += thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -112,12 +116,12 @@ fn run(command: &mut Command, mut on_line: impl FnMut(&str)) -> Result<(bool, St
         let mut lines = BufReader::new(reader).split(b'\n').map_while(Result::ok);
         lines.try_for_each(|line| sender.send(String::from_utf8_lossy(&line).trim_end().to_owned()))
     });
-    let spinner = progress::spinner(name.clone());
+    let spinner = output::spinner(name.clone());
     let (mut tail, mut exited) = (VecDeque::new(), false);
     loop {
         match lines.recv_timeout(DRAIN_TIMEOUT) {
             Ok(line) => {
-                spinner.suspend(|| println!("{line}"));
+                spinner.suspend(|| output::print(line.clone()));
                 on_line(&line);
                 if tail.len() == TAIL_LINES {
                     tail.pop_front();
