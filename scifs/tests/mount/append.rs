@@ -168,7 +168,7 @@ impl ModelTest<'_> {
 fn random_sequential_operations_match_the_model() {
     const NODES: usize = 3;
     let cluster = Cluster::new(NODES);
-    for seed in 0..8 {
+    for seed in 0..scios::sample_size(3, 8) {
         let file = open(&cluster.path(seed as usize % NODES, ModelTest::NAME));
         let mut test =
             ModelTest { cluster: &cluster, nodes: NODES, open: Vec::new(), model: Vec::new(), random: seed };
@@ -193,7 +193,7 @@ fn truncate_is_not_undone_by_a_late_size_extension() {
             let mut file = cluster.open(0, name);
             let remote = cluster.path(1, name);
             let writer = scope.spawn(move || {
-                for _ in 0..600 {
+                for _ in 0..scios::sample_size(150, 600) {
                     (0..4).for_each(|n| file.write_all_at(&[1; 5000], n * 5000).unwrap());
                     file.set_len(7000).unwrap();
                     assert_eq!(file.metadata().unwrap().len(), 7000);

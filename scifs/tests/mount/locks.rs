@@ -66,10 +66,11 @@ fn check_range_locks(space: &str) {
 fn locks_stay_exclusive_across_rapid_close_and_reopen() {
     let cluster = Cluster::new(2);
     drop(cluster.open(0, "file"));
+    let rounds = scios::sample_size(300, 1500);
     for api in ["flock", "ofd"] {
         let mut processes: Vec<_> = [0, 0, 0, 1].into_iter().map(|node| cluster.spawn(node)).collect();
         for (process, node) in processes.iter_mut().zip([0, 0, 0, 1]) {
-            process.send(&format!("lock_loop {} {api} 1500", cluster.path(node, "file").display()));
+            process.send(&format!("lock_loop {} {api} {rounds}", cluster.path(node, "file").display()));
         }
         for process in &mut processes {
             assert_eq!(process.recv(TIMEOUT), value(0), "{api}");

@@ -284,9 +284,10 @@ fn file_replaced_by_rename_is_always_readable() {
     let paths = [0, 1].map(|node| cluster.path(node, "document"));
     fs::write(&paths[0], "0").unwrap();
     let mut processes = [0, 0, 1].map(|node| cluster.spawn(node));
-    processes[0].send(&format!("replace_loop {} 1500", paths[0].display()));
-    processes[1].send(&format!("read_loop {} 4000", paths[0].display()));
-    processes[2].send(&format!("read_loop {} 4000", paths[1].display()));
+    let (renames, reads) = scios::sample_size((300, 800), (1500, 4000));
+    processes[0].send(&format!("replace_loop {} {renames}", paths[0].display()));
+    processes[1].send(&format!("read_loop {} {reads}", paths[0].display()));
+    processes[2].send(&format!("read_loop {} {reads}", paths[1].display()));
     for process in &mut processes {
         assert!(matches!(process.recv(TIMEOUT), Reply::Ok(_)));
     }
