@@ -15,7 +15,8 @@ pub const REPORT_ITEMS_MAX: usize = 1024;
 /// Maximum members that record every extent: a majority of the largest voter set.
 pub const ANCHORS_MAX: usize = scios::limits::VOTERS_MAX / 2 + 1;
 
-/// Maximum extents that a shard rebuilds in the background at once. Bounds the work queued before any message.
+/// Maximum extents that a shard rebuilds in the background at once. Bounds the work queued before any
+/// message.
 pub const REBUILDS_MAX: usize = 1;
 
 /// Maximum home lookups that a shard of a rejoining member has in flight for its retained extents.

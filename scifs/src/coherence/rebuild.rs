@@ -1,8 +1,8 @@
 //! The second phase of recovery: the home rebuilds the directory of each affected extent.
 //!
 //! It asks the extent's users for their pages, and `resolution.rs` derives each entry from the replies. Only
-//! a few extents are rebuilt at a time, so other messages are never queued behind much of this work. An extent
-//! that a request is waiting for goes first.
+//! a few extents are rebuilt at a time, so other messages are never queued behind much of this work. An
+//! extent that a request is waiting for goes first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -97,8 +97,9 @@ impl Engine {
         let chosen = self.config.placement.home(extent, requester, self.me);
         let home = if self.view.members.iter().any(|m| m.no == chosen) { chosen } else { self.me };
         self.registered.insert(extent, home);
-        let anchors = self.registrars.anchors();
-        let awaiting: CopySet = anchors.filter(|no| *no != self.me && !mutant!(self, SkipAnchors)).collect();
+        // The home learns of the extent from its first request.
+        let anchors = self.registrars.anchors().filter(|no| ![self.me, home].contains(no));
+        let awaiting: CopySet = anchors.filter(|_| !mutant!(self, SkipAnchors)).collect();
         awaiting.iter().for_each(|anchor| self.send(cx, anchor, extent.first(), Body::HomeBackup { home }));
         if !awaiting.is_empty() {
             self.backups.insert(extent, Backup { awaiting, requesters: CopySet::default() });

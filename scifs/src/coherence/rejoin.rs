@@ -27,7 +27,8 @@ use super::registry::Extent;
 pub struct Retained {
     pages: PageMap<LocalPage>,
     counts: BTreeMap<ExtentId, u32>,
-    /// Maps each extent that the member had a part in to the first epoch in which a failure may have damaged it.
+    /// Maps each extent that the member had a part in to the first epoch in which a failure may have damaged
+    /// it.
     extents: BTreeMap<ExtentId, Epoch>,
 }
 

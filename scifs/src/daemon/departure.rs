@@ -53,8 +53,8 @@ pub enum Blocker {
     #[error("there is no response from {}; restore the connection", members.join(", "))]
     Unreachable { members: Vec<String> },
     #[error(
-        "it may hold the last copy of a page that was in use when {} failed; let the node rejoin, or overwrite \
-         or delete the files that `scifs check` lists",
+        "it may hold the last copy of a page that was in use when {} failed; let the node rejoin, or \
+         overwrite or delete the files that `scifs check` lists",
         members.join(", ")
     )]
     Undecided { members: Vec<String> },

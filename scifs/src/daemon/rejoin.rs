@@ -40,8 +40,8 @@ struct Lineage {
 }
 
 impl History {
-    /// Follows the views of incarnation `id`. Returns false if its first one shows that it has joined a cluster
-    /// in which the data of earlier incarnations has no meaning.
+    /// Follows the views of incarnation `id`. Returns false if its first one shows that it has joined a
+    /// cluster in which the data of earlier incarnations has no meaning.
     pub(super) fn on_view(&mut self, id: NodeId, view: &View) -> bool {
         let Some(member) = view.member(id) else { return true };
         let continues = self.lineage.is_none_or(|old| {

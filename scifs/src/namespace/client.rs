@@ -253,7 +253,8 @@ impl NamespaceClient {
     /// Asks the holder to report a file's size and return the delegation. Blocks. The caller then retries.
     fn recall_delegation(&self, holder: u32, inode: Inode) -> Result<(), NamespaceError> {
         let view = self.cluster("recall size delegation")?.view();
-        // If the holder has left, the delegation is suspended when the replica applies that membership change.
+        // If the holder has left, the delegation is suspended when the replica applies that membership
+        // change.
         let Some(holder) = view.members().find(|member| member.number == holder).map(|member| member.id)
         else {
             thread::sleep(RETRY_DELAY);

@@ -5,7 +5,7 @@
 //! with `SizeDelegated`. That member's client recalls the delegation and retries.
 //!
 //! The delegation of an expelled member is *suspended*. Other members see the last reported size, and the
-//! holder may still report the true size when it rejoins. If another member needs to change the size first,
+//! holder may still report the true size when it rejoins. If another member needs to extend the file first,
 //! the delegation ends and the data beyond EOF is discarded.
 
 use serde::{Deserialize, Serialize};

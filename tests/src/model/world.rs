@@ -372,8 +372,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether the failure of a node leaves one of the first anchors, as a quorum would. A leave moves
-    /// that role before it completes.
+    /// Returns whether the failure of a node leaves one of the first anchors, as a quorum would. A leave
+    /// moves that role before it completes.
     fn keeps_an_anchor_without(&self, node: usize) -> bool {
         let mut anchors = self.membership.newest().members.iter().filter(|m| m.joined == Epoch(0));
         let has_left = self.membership.views.iter().any(|view| view.handed_over.is_some());

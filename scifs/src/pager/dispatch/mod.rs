@@ -39,7 +39,8 @@ pub(super) struct Dispatcher {
     revoke_thread: BackgroundThread,
     /// Copies large read replies to the kernel, so that the receive thread can continue.
     reply_thread: BackgroundThread,
-    /// Starts the rebuilds of recovery, one extent at a time, so that no other thread is busy with it for long.
+    /// Starts the rebuilds of recovery, one extent at a time, so that no other thread is busy with it for
+    /// long.
     recovery_thread: BackgroundThread,
 }
 

@@ -53,7 +53,8 @@ pub struct View {
     pub cluster: u64,
     pub epoch: Epoch,
     /// Counts the events after which members resynchronize: removals, reported message losses and members
-    /// becoming ready. A member observes every value since it joined, unless it has to catch up from a snapshot.
+    /// becoming ready. A member observes every value since it joined, unless it has to catch up from a
+    /// snapshot.
     pub departures: u64,
     /// The number of the member that caused the latest departure, if it left after a valid handover.
     pub handed_over: Option<u32>,
