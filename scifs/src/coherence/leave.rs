@@ -55,8 +55,11 @@ impl Engine {
     /// Returns whether this home may start new transactions.
     pub(super) fn accepts_requests(&self, page: PageId) -> bool {
         let closed = matches!(self.leaving, Some(LeavePhase::Closing | LeavePhase::Closed { .. }));
-        let recovered = self.barrier.is_none() && self.rebuilds.base(page.extent()).is_none();
-        (recovered || mutant!(self, ServeBeforeReports)) && (!closed || mutant!(self, GrantAfterClose))
+        let recovering = self.barrier.is_some() || self.rebuilds.base(page.extent()).is_some();
+        if recovering && !mutant!(self, ServeBeforeReports) {
+            return false;
+        }
+        !closed || mutant!(self, GrantAfterClose)
     }
 
     pub(super) fn close(&mut self, cx: &mut Context) {

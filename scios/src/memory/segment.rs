@@ -371,7 +371,8 @@ impl Drop for SegmentMemory {
     fn drop(&mut self) {
         // Otherwise slices and client mappings would keep the memory alive after it is credited.
         if let Err(error) = self.release(0..SEGMENT_PAGES) {
-            tracing::error!(%error, pages = self.resident_pages(), "failed to free a segment's pages; they stay charged");
+            let pages = self.resident_pages();
+            tracing::error!(%error, pages, "failed to free a segment's pages; they stay charged");
         }
         if self.mapped.get().is_some() {
             self.memfds.lock().remove(&self.id);

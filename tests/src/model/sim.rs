@@ -280,12 +280,11 @@ impl Sim {
                 return Err(Violation::EventLimit(EVENTS_MAX));
             }
             self.update_anchors();
-            let is_failure = matches!(action, Action::Crash | Action::Expel);
+            let spares_anchor = self.keeps_an_anchor && self.anchors == [node];
             match action {
-                action if is_failure && self.keeps_an_anchor && self.anchors == [node] => {
-                    if !self.recovered() {
-                        self.schedule(50_000, node, incarnation, action)
-                    }
+                Action::Crash | Action::Expel if spares_anchor && self.recovered() => {}
+                Action::Crash | Action::Expel if spares_anchor => {
+                    self.schedule(50_000, node, incarnation, action)
                 }
                 Action::PollLeave | Action::PollReady if self.nodes[node].incarnation != incarnation => {}
                 Action::PollLeave | Action::CommitLeave { .. }

@@ -74,11 +74,12 @@ impl ShardContext<'_> {
     pub(crate) fn grant_prefill(&mut self, file: &File, first: PageId, count: u32) -> Option<(u32, Frames)> {
         let pages = || (0..count).map_while(|n| first.offset_in_extent(n));
         let is_eligible = |page: &PageId| {
-            self.serving_engine().is_some_and(|engine| engine.is_accessible(*page, MapperId::FILE, Mode::Read))
+            self.serving_engine()
+                .is_some_and(|engine| engine.is_accessible(*page, MapperId::FILE, Mode::Read))
                 && !self.shard.invalidating.contains_key(page)
                 && file.is_current(*page)
                 && !file.is_poisoned(*page)
-// Revoking a page from processes could punch out its frame while the kernel copies it.
+                // Revoking a page from processes could punch out its frame while the kernel copies it.
                 && !self.env.processes.may_be_mapped(inode_of(*page), page.index)
         };
         let eligible = pages().take_while(is_eligible).count();
