@@ -128,7 +128,7 @@ struct scifs_stats {
     uint64_t pages_received;
     uint64_t pages_sent;
     uint64_t pages_revoked;
-    uint64_t memory_used;    /* bytes */
+    uint64_t memory_used;    /* bytes, excluding metadata */
     uint64_t memory_budget;
 };
 int scifs_stats(struct scifs_stats *stats);

@@ -129,6 +129,10 @@ impl Engine {
         })
     }
 
+    pub fn registrar(&self, page: PageId) -> MemberNo {
+        self.registrars.registrar(page.extent())
+    }
+
     /// Returns the page's home, if this node knows it.
     pub fn home(&self, page: PageId) -> Option<MemberNo> {
         self.home_of(page)

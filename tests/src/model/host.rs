@@ -141,23 +141,6 @@ impl Host {
         )
     }
 
-    /// Looks up a page's home without fetching the page.
-    pub fn look_up(
-        &mut self,
-        page: PageId,
-        last_writes: &mut LastWrites,
-        out: &mut Output,
-    ) -> Result<(), Violation> {
-        let token = Token(u64::MAX);
-        let fault =
-            Fault { page, mapper: MapperId::DIRECT, mode: Mode::Read, overwrite: false, run: 1, token };
-        if self.engine.home(page).is_none() {
-            self.feed(Nanos::ZERO, Input::Fault(fault), &[], last_writes, out)?;
-            self.feed(Nanos::ZERO, Input::Cancel { page, token }, &[], last_writes, out)?;
-        }
-        Ok(())
-    }
-
     /// Feeds one input to the engine and performs the effects.
     pub fn feed(
         &mut self,

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use scifs::coherence::{Config, Effects, Engine, Epoch, Input, MapperId, MemberNo, PageId, PageState};
+use scifs::coherence::{
+    Body, Config, Effects, Engine, Epoch, Input, MapperId, MemberNo, Message, PageId, PageState,
+};
 use scios::Nanos;
 
 use super::fingerprint::fingerprint;
@@ -175,10 +177,11 @@ impl World {
     fn warm_up(&mut self, scope: &Scope) -> Result<(), Violation> {
         for op in &scope.ops {
             let page = op.parts().0;
-            for node in 0..self.nodes.len() {
-                let mut out = Output::default();
-                self.with(node, |host, last_writes| host.look_up(page, last_writes, &mut out))?;
-                self.apply_output(node, out);
+            for from in (0..self.nodes.len() as u32).map(MemberNo) {
+                // A fault would also fetch the page, so the lookup is injected.
+                let message = Message { epoch: Epoch(1), page, run: 1, body: Body::HomeLookup };
+                let registrar = self.nodes[0].host.as_ref().map_or(from, |host| host.engine.registrar(page));
+                self.net.push((from, registrar, Arc::new((0, Packet { message, data: Vec::new() }))));
                 while let Some((from, to, _)) = self.net.first() {
                     let (from, to) = (*from, *to);
                     self.deliver(from, to, 0)?;

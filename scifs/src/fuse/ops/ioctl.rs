@@ -73,7 +73,7 @@ fn info(state: &MountState) -> Result<abi::Info, Errno> {
         pages_received: counts.received,
         pages_sent: counts.sent,
         pages_revoked: counts.revoked,
-        memory_used: memory.used_bytes(),
+        memory_used: memory.used_bytes() - memory.metadata_bytes,
         memory_budget: memory.budget_bytes,
     })
 }
