@@ -122,7 +122,10 @@ pub(crate) fn write(
     request: WriteRequest,
     mut data: Vec<u8>,
 ) {
-    let (file, offset) = (Arc::clone(&request.handle.file), request.offset);
+    let file = Arc::clone(&request.handle.file);
+    // The kernel derives the offset of an append from `i_size`, which may be stale. A failed truncation even
+    // leaves it at the maximum.
+    let offset = if request.append { file.size() } else { request.offset };
     let capacity = FILE_BYTES_MAX.saturating_sub(offset);
     if capacity == 0 && !data.is_empty() {
         return request.reply.error(Errno::FBIG);
