@@ -24,8 +24,9 @@ const FUSE_WORKERS: usize = 2;
 
 /// The mount of one baseline node, unmounted on drop.
 struct Mounted {
-    dir: MountDir,
+    /// Dropped first, because a mount point cannot be removed.
     session: Session,
+    dir: MountDir,
 }
 
 impl Mounted {
@@ -46,7 +47,7 @@ impl Mounted {
                 node.notifier.get_or_init(|| session.notifier());
                 Ok(())
             })?;
-        Ok(Self { dir, session })
+        Ok(Self { session, dir })
     }
 
     fn file(&self) -> String {
