@@ -73,7 +73,7 @@ impl Engine {
 
     pub(super) fn released(&mut self, cx: &mut Context, page: PageId, mapper: MapperId, left: Option<Mode>) {
         let [hold_mapped, hold_copied] =
-            [1, 2].map(|times| self.hold_until(cx.now + self.config.hold_min * times));
+            [3, 4].map(|halves| self.hold_until(cx.now + self.config.hold_min * halves / 2));
         let Some(held) = self.held.get_mut(&page) else { return };
         held.unmap(mapper, left);
         if let Some(busy) = &mut held.busy {
