@@ -244,8 +244,8 @@ fn unlinked_file_on_an_expelled_node_never_shows_another_files_data() {
     };
     assert!(matches!(answer, Reply::Errno(_)), "{answer:?}");
     wait_until_rejoined(&cluster, 2);
-    // The other nodes free the inode asynchronously after the unlink.
-    while process.try_run("check gone 0 1 1") == value(0) {
+    // The other nodes free the inode asynchronously after the unlink. Until then its pages can return.
+    while matches!(process.try_run("check gone 0 1 1"), Reply::Ok(_)) {
         assert!(Instant::now() < deadline);
     }
     assert!(matches!(process.try_run("check gone 0 1 1"), Reply::Errno(_)));

@@ -128,6 +128,12 @@ pub fn unmodified_scopes() -> Vec<(&'static str, Scope)> {
         ("evictions, a leave and a crash", leaving(evicting(crash_only(3, 1, 1), 1))),
         ("a leave and a crash", leaving(crash_only(3, 1, 1))),
         ("whole pages overwritten, and a crash", overwriting(crash_and_restart(3, 1, 1))),
+    ]
+}
+
+/// Returns more scopes in which the unmodified engine must pass, in all of which a node is expelled.
+pub fn expulsion_scopes() -> Vec<(&'static str, Scope)> {
+    vec![
         ("an expulsion", overwriting(one_expulsion())),
         ("unknown homes and an expulsion", cold(one_expulsion())),
         ("slow mappers and an expulsion", Scope { may_fail: vec![0], ..expelling(slow_mappers(2, 1), 1) }),

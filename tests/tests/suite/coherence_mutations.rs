@@ -1,7 +1,7 @@
 //! Verifies that the model checker detects every injected bug and accepts the unmodified protocol.
 
 use scifs_tests::model::explore::verify;
-use scifs_tests::mutations::{Mutant, unmodified_scopes};
+use scifs_tests::mutations::{Mutant, expulsion_scopes, unmodified_scopes};
 
 #[test]
 fn every_mutation_is_detected() {
@@ -22,6 +22,13 @@ fn every_mutation_is_detected() {
 #[test]
 fn unmodified_protocol_passes() {
     for (name, scope) in unmodified_scopes() {
+        verify(name, &scope, 80_000, 20_000_000);
+    }
+}
+
+#[test]
+fn expelled_nodes_return_exactly_their_current_pages() {
+    for (name, scope) in expulsion_scopes() {
         verify(name, &scope, 80_000, 20_000_000);
     }
 }
