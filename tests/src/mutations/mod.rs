@@ -84,9 +84,9 @@ fn scope(mutation: Mutation) -> Scope {
         M::IgnoreFailedUser => non_home_fails(crash_only(3, 1, 1)),
         M::DontWaitForAbsent | M::ReturnBeforeLookups => non_home_fails(writers(one_expulsion(), &[2])),
         M::DiscardInDoubt | M::RestoreOldest => non_home_fails(writers(one_expulsion(), &[1, 2])),
-        M::RestoreOverwritten => writing(expulsion_and_crash(&[1, 2])),
+        M::RestoreOverwritten => expulsion_and_crash(&[1, 2]),
         M::ForgetEarlierFailures => writers(expulsion_and_crash(&[0, 2]), &[2]),
-        M::LeaveWithRetainedCopy => writing(expulsion_and_leave(&[0, 2])),
+        M::LeaveWithRetainedCopy => expulsion_and_leave(&[0, 2]),
     }
 }
 
@@ -98,15 +98,21 @@ fn one_expulsion() -> Scope {
     expelling(failure_free(3, 1, 1), 1)
 }
 
+/// Creates a scope with two expulsions among two nodes. Like the other scopes with two failures, it has no
+/// reads, which keeps it small. The simulator adds them.
+fn two_expulsions(nodes: &[usize]) -> Scope {
+    Scope { may_fail: nodes.to_vec(), ..writers(expelling(failure_free(3, 1, 1), 2), nodes) }
+}
+
 /// Creates a scope in which one of two nodes crashes while the other is expelled.
 fn expulsion_and_crash(nodes: &[usize]) -> Scope {
-    let scope = threads_on(overwriting(expelling(crash_only(3, 1, 1), 1)), &[1, 2]);
+    let scope = writers(overwriting(expelling(crash_only(3, 1, 1), 1)), &[1, 2]);
     Scope { may_fail: nodes.to_vec(), ..scope }
 }
 
 /// Creates a scope in which one of two nodes leaves while the other is expelled.
 fn expulsion_and_leave(nodes: &[usize]) -> Scope {
-    Scope { may_fail: nodes.to_vec(), ..threads_on(leaving(one_expulsion()), nodes) }
+    Scope { may_fail: nodes.to_vec(), ..writers(leaving(one_expulsion()), nodes) }
 }
 
 /// Returns the scopes in which the unmodified engine must pass.
@@ -138,10 +144,11 @@ pub fn expulsion_scopes() -> Vec<(&'static str, Scope)> {
         ("unknown homes and an expulsion", cold(one_expulsion())),
         ("slow mappers and an expulsion", Scope { may_fail: vec![0], ..expelling(slow_mappers(2, 1), 1) }),
         ("an access after rejoining", threads_on(Scope { ops_after_rejoin: 1, ..one_expulsion() }, &[1, 2])),
-        ("two expulsions", threads_on(expelling(failure_free(3, 1, 1), 2), &[1, 2])),
-        ("two holders are expelled and crash", expulsion_and_crash(&[1, 2])),
-        ("the home and a holder are expelled and crash", expulsion_and_crash(&[0, 2])),
-        ("two holders are expelled and leave", expulsion_and_leave(&[1, 2])),
-        ("the home and a holder are expelled and leave", expulsion_and_leave(&[0, 2])),
+        ("two holders are expelled", two_expulsions(&[1, 2])),
+        ("the home and a holder are expelled", two_expulsions(&[0, 2])),
+        ("one holder is expelled and another crashes", expulsion_and_crash(&[1, 2])),
+        ("of the home and a holder, one is expelled and one crashes", expulsion_and_crash(&[0, 2])),
+        ("one holder is expelled and another leaves", expulsion_and_leave(&[1, 2])),
+        ("of the home and a holder, one is expelled and one leaves", expulsion_and_leave(&[0, 2])),
     ]
 }
