@@ -11,6 +11,10 @@
 //! 4. [`Map`] asks the daemon to register that range and serve its faults.
 //!
 //! The daemon then tracks munmap, mremap, fork, exec and exit without the client's help.
+//!
+//! Mutexes and other objects in a mapping use the *control file* ([`CONTROL_NAME`]) and name the mapped file
+//! by its [`FileKey`]. The client thus needs no descriptor per mapped file, and never has to close one, which
+//! would release the application's POSIX locks on that file.
 
 use nix::{request_code_read, request_code_write};
 use thiserror::Error;
@@ -33,8 +37,21 @@ pub const NOTIFY: u32 = request_code_write!(IOC_TYPE, 4, Notify::BYTES) as u32;
 pub const BARRIER: u32 = request_code_write!(IOC_TYPE, 5, Barrier::BYTES) as u32;
 /// Takes a [`Prefetch`] and returns without waiting for the pages. Regular files only.
 pub const PREFETCH: u32 = request_code_write!(IOC_TYPE, 6, Prefetch::BYTES) as u32;
+/// Returns the [`FileKey`] of a regular file that is open for reading.
+pub const KEY: u32 = request_code_read!(IOC_TYPE, 7, FileKey::BYTES) as u32;
+/// Takes a [`KeyedWait`] and behaves like [`WAIT`]. Control file only.
+pub const KEYED_WAIT: u32 = request_code_write!(IOC_TYPE, 8, KeyedWait::BYTES) as u32;
+/// Takes a [`KeyedNotify`] and behaves like [`NOTIFY`]. Control file only.
+pub const KEYED_NOTIFY: u32 = request_code_write!(IOC_TYPE, 9, KeyedNotify::BYTES) as u32;
+/// Takes a [`Claim`]; see [`claim`] for the results. Control file only.
+pub const CLAIM: u32 = request_code_write!(IOC_TYPE, 10, Claim::BYTES) as u32;
 
-pub const ALL: [u32; 6] = [ATTACH, INFO, WAIT, NOTIFY, BARRIER, PREFETCH];
+pub const ALL: [u32; 10] =
+    [ATTACH, INFO, WAIT, NOTIFY, BARRIER, PREFETCH, KEY, KEYED_WAIT, KEYED_NOTIFY, CLAIM];
+
+/// The name of the control file. It exists in every directory of a mount without being listed, is empty, and
+/// can be opened for reading and mapped privately by every user.
+pub const CONTROL_NAME: &str = ".scifs-control";
 
 /// The `timeout_ns` value that disables the timeout.
 pub const FOREVER: u64 = u64::MAX;
@@ -50,7 +67,7 @@ pub struct Malformed;
 /// A fixed-size field in native byte order.
 trait Field: Sized {
     const BYTES: usize;
-    fn put(&self, to: &mut Vec<u8>);
+    fn put(&self, to: &mut &mut [u8]);
     fn take(from: &mut &[u8]) -> Option<Self>;
 }
 
@@ -58,8 +75,8 @@ macro_rules! number {
     ($($type:ty),*) => {$(
         impl Field for $type {
             const BYTES: usize = size_of::<$type>();
-            fn put(&self, to: &mut Vec<u8>) {
-                to.extend_from_slice(&self.to_ne_bytes());
+            fn put(&self, to: &mut &mut [u8]) {
+                self.to_ne_bytes().put(to);
             }
             fn take(from: &mut &[u8]) -> Option<Self> {
                 from.split_off(..Self::BYTES).and_then(|bytes| bytes.try_into().ok()).map(Self::from_ne_bytes)
@@ -71,8 +88,10 @@ number!(u32, i32, u64);
 
 impl<const N: usize> Field for [u8; N] {
     const BYTES: usize = N;
-    fn put(&self, to: &mut Vec<u8>) {
-        to.extend_from_slice(self);
+    fn put(&self, to: &mut &mut [u8]) {
+        if let Some(place) = to.split_off_mut(..N) {
+            place.copy_from_slice(self);
+        }
     }
     fn take(from: &mut &[u8]) -> Option<Self> {
         from.split_off(..N).and_then(|bytes| bytes.try_into().ok())
@@ -88,16 +107,26 @@ macro_rules! layout {
         impl $name {
             pub const BYTES: usize = 0 $(+ <$type as Field>::BYTES)*;
 
-            pub fn to_bytes(&self) -> Vec<u8> {
-                let mut bytes = Vec::with_capacity(Self::BYTES);
-                $(self.$field.put(&mut bytes);)*
+            pub fn to_bytes(&self) -> [u8; Self::BYTES] {
+                let mut bytes = [0; Self::BYTES];
+                self.put(&mut bytes.as_mut_slice());
                 bytes
             }
 
             /// Decodes a buffer of exactly `BYTES` bytes.
             pub fn from_bytes(mut bytes: &[u8]) -> Result<Self, Malformed> {
-                let all = Self { $($field: Field::take(&mut bytes).ok_or(Malformed)?,)* };
+                let all = Self::take(&mut bytes).ok_or(Malformed)?;
                 if bytes.is_empty() { Ok(all) } else { Err(Malformed) }
+            }
+        }
+
+        impl Field for $name {
+            const BYTES: usize = $name::BYTES;
+            fn put(&self, to: &mut &mut [u8]) {
+                $(self.$field.put(to);)*
+            }
+            fn take(from: &mut &[u8]) -> Option<Self> {
+                Some(Self { $($field: Field::take(from)?,)* })
             }
         }
     };
@@ -188,6 +217,53 @@ layout! {
     }
 }
 
+layout! {
+    /// Names a file in requests to the control file, and proves that the caller has opened it. Requests with
+    /// a forged key fail with EACCES. A key works while the file is open or mapped on this node.
+    FileKey {
+        inode: u64,
+        secret: u64,
+    }
+}
+
+layout! {
+    KeyedWait {
+        key: FileKey,
+        wait: Wait,
+    }
+}
+
+layout! {
+    KeyedNotify {
+        key: FileKey,
+        notify: Notify,
+    }
+}
+
+layout! {
+    /// An operation on a *claim*: a cluster-wide lock on a number, which conflicts with no other lock on the
+    /// file. A claim lasts until the control file's open file description is released or the node fails.
+    /// Processes hold claims so that others can tell whether they are alive.
+    Claim {
+        key: FileKey,
+        /// Below 2^62.
+        number: u64,
+        /// See [`claim`].
+        operation: u32,
+        reserved: u32,
+    }
+}
+
+/// The operations of a [`Claim`]. None of them waits for a conflicting claim.
+pub mod claim {
+    /// Returns 1 if another open file description has a claim on the number, and 0 otherwise.
+    pub const TEST: u32 = 0;
+    /// Acquires a shared claim, or fails with EAGAIN.
+    pub const SHARED: u32 = 1;
+    /// Acquires an exclusive claim, or fails with EAGAIN.
+    pub const EXCLUSIVE: u32 = 2;
+}
+
 /// Request types, stored in the first field of each client packet.
 pub mod kind {
     pub const HELLO: u32 = 1;
@@ -272,7 +348,7 @@ mod tests {
         assert_eq!(bytes.len(), Wait::BYTES);
         assert_eq!(Wait::from_bytes(&bytes), Ok(wait));
         assert_eq!(Wait::from_bytes(&bytes[1..]), Err(Malformed));
-        assert_eq!(Wait::from_bytes(&[bytes, vec![0]].concat()), Err(Malformed));
+        assert_eq!(Wait::from_bytes(&[&bytes[..], &[0]].concat()), Err(Malformed));
     }
 
     #[test]
