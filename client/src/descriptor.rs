@@ -5,8 +5,9 @@
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
 
-use rustix::fs::{AtFlags, StatxFlags};
 use rustix::io::Errno;
+
+use crate::control::identity;
 
 #[derive(Debug)]
 pub(crate) struct Descriptor {
@@ -15,17 +16,17 @@ pub(crate) struct Descriptor {
     identity: Identity,
 }
 
-type Identity = (u32, u32, u64);
+type Identity = (u64, u64);
 
 impl Descriptor {
     pub(crate) fn new(file: OwnedFd) -> Result<Self, Errno> {
-        let identity = identity(&file)?;
+        let identity = identity(file.as_fd())?;
         Ok(Self { file: Some(file), identity })
     }
 
     /// Borrows the descriptor, or fails with EBADF if the application has closed it.
     pub(crate) fn get(&self) -> Result<BorrowedFd<'_>, Errno> {
-        let valid = self.file.as_ref().filter(|file| identity(file) == Ok(self.identity));
+        let valid = self.file.as_ref().filter(|file| identity(file.as_fd()) == Ok(self.identity));
         valid.map(AsFd::as_fd).ok_or(Errno::BADF)
     }
 
@@ -46,13 +47,6 @@ impl Drop for Descriptor {
     }
 }
 
-/// Returns the device and inode from cached attributes, which avoids a FUSE request.
-fn identity(file: &OwnedFd) -> Result<Identity, Errno> {
-    let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
-    let stat = rustix::fs::statx(file, c"", flags, StatxFlags::INO)?;
-    Ok((stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -63,7 +57,7 @@ mod tests {
         let (valid, unrelated) = (Descriptor::new(memory()).unwrap(), memory());
         assert!(valid.get().is_ok());
         let number = valid.number().unwrap();
-        let identity = (0, 0, 0);
+        let identity = (0, 0);
         let reused = Descriptor { file: Some(unrelated), identity };
         let other = reused.number().unwrap();
         assert_eq!(reused.get().map(drop), Err(Errno::BADF));

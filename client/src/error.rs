@@ -46,6 +46,14 @@ pub enum Error {
     NotLocked,
     #[error("cannot lock: {errno}; {}", advice(*errno))]
     Lock { errno: Errno },
+    #[error("the lock is held; retry later, or use the blocking form")]
+    Busy,
+    #[error("this thread already holds the lock; unlock it first")]
+    Deadlock,
+    #[error("this thread does not hold the lock; unlock it from the thread that locked it")]
+    NotOwner,
+    #[error("the semaphore has reached its maximum value")]
+    Overflow,
     #[error("the word must be aligned and 4 or 8 bytes wide")]
     Word,
     #[error("the futex word does not have the expected value; reload it before waiting")]
@@ -90,7 +98,10 @@ impl Error {
             Self::NotMapped { .. } => Errno::FAULT,
             Self::LockReadOnly => Errno::ACCESS,
             Self::Locked | Self::OtherValue => Errno::AGAIN,
-            Self::NotLocked => Errno::PERM,
+            Self::NotLocked | Self::NotOwner => Errno::PERM,
+            Self::Busy => Errno::BUSY,
+            Self::Deadlock => Errno::DEADLK,
+            Self::Overflow => Errno::OVERFLOW,
             Self::TimedOut => Errno::TIMEDOUT,
             Self::Interrupted => Errno::INTR,
             Self::NotOffered { .. } => Errno::OPNOTSUPP,

@@ -7,13 +7,12 @@
 //! - Rust applications use [`Segment`].
 //! - C applications use `include/scifs.h`, which the `scifs-c` package implements on top of [`raw`].
 //! - Unmodified applications run under `scifs exec`, whose `scifs-preload` library uses [`attach`].
+//! - [`primitives`] has the mutexes and other objects that can be stored in a mapping.
 //! - [`abi`] defines the interface to the daemon.
-//!
-//! `unsafe` is confined to `sys` (system calls), `memory` (access to mapped bytes) and the callers of mmap
-//! and munmap.
 
 pub mod abi;
 pub mod attach;
+mod control;
 mod descriptor;
 mod error;
 mod locks;
@@ -22,12 +21,15 @@ mod memory;
 mod mount;
 mod node;
 pub mod packets;
+pub mod primitives;
+pub mod ranges;
 pub mod raw;
 mod registry;
 mod segment;
 mod session;
 mod sync;
 pub mod sys;
+pub mod threads;
 
 pub use attach::Why;
 pub use error::{Error, advice};

@@ -10,8 +10,10 @@ use rustix::io::Errno;
 use crate::attach::{self, FastMapping, Forks, page_bytes};
 use crate::descriptor::Descriptor;
 use crate::error::Error;
+use crate::ranges::{self, Range};
 use crate::registry::{Backend, Mapping, registry};
 use crate::sys::{self, Request};
+use crate::threads;
 
 const ADDRESS_XATTR: &str = "user.scifs.address";
 /// Large enough for "0x" and sixteen hex digits.
@@ -114,6 +116,13 @@ fn map_part(path: &Path, file: OwnedFd, protection: i32, part: Part) -> Result<A
         offset: part.offset,
     };
     let (address, backend) = map_with_fallback(&path, file.as_fd(), &request)?;
+    let range = |file| Range { start: address, end: address + length, offset: part.offset, file };
+    if let Err(errno) = ranges::File::of(file.as_fd()).map(range).and_then(ranges::insert) {
+        // SAFETY: the mapping has not been published.
+        #[allow(unsafe_code)]
+        let _ = unsafe { sys::unmap(address, length) };
+        return Err(if errno == Errno::NOTTY { Error::Version } else { Error::Map { path, errno } });
+    }
     let file = Arc::new(Descriptor::new(file).map_err(failed)?);
     let mut registry = registry();
     registry.mappings_created += 1;
@@ -176,9 +185,11 @@ pub(crate) unsafe fn unmap(address: usize) -> Result<(), Error> {
         registry.spare.retain(|(owner, _)| *owner != address);
         mapping
     };
-    // SAFETY: guaranteed by the caller.
-    unsafe { sys::unmap(mapping.address, mapping.length) }
-        .map_err(|errno| Error::Map { path: mapping.path.clone(), errno })
+    let unmapped = ranges::remove(address, address + mapping.length)
+        // SAFETY: guaranteed by the caller.
+        .and_then(|()| unsafe { sys::unmap(address, mapping.length) });
+    threads::release_unmapped();
+    unmapped.map_err(|errno| Error::Map { path: mapping.path.clone(), errno })
 }
 
 /// Returns the mapping that starts at `address`.

@@ -38,3 +38,7 @@ write_ioctl!(wait, abi::WAIT, abi::Wait);
 write_ioctl!(notify, abi::NOTIFY, abi::Notify);
 write_ioctl!(barrier, abi::BARRIER, abi::Barrier);
 write_ioctl!(prefetch, abi::PREFETCH, abi::Prefetch);
+read_ioctl!(key, abi::KEY, abi::FileKey);
+write_ioctl!(keyed_wait, abi::KEYED_WAIT, abi::KeyedWait);
+write_ioctl!(keyed_notify, abi::KEYED_NOTIFY, abi::KeyedNotify);
+write_ioctl!(claim, abi::CLAIM, abi::Claim);

@@ -1,0 +1,442 @@
+//! Connects the [`primitives`](crate::primitives) to the daemon and to the calling thread.
+//!
+//! Before a process first locks something in a file, it *enrols*: it picks a random [`ProcessId`] and holds a
+//! claim on that number, which tells other processes that it is alive. Each thread lists the locks that it
+//! holds, so that it can abandon them when it exits.
+
+#![allow(unsafe_code)]
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ffi::c_void;
+use std::mem::ManuallyDrop;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::rand::{GetRandomFlags, getrandom};
+
+use crate::abi::{self, KeyedNotify, KeyedWait, Notify, Wait};
+use crate::attach::page_bytes;
+use crate::primitives::{
+    Acquired, Condvar, Host, Limit, Mutex, ProcessId, Robustness, RwLock, Share, ThreadId,
+};
+use crate::ranges::{self, File, Range};
+use crate::{Error, Woken, control, sys};
+
+/// Distinguishes claims on file offsets from claims on process IDs.
+const OFFSET_CLAIM: u64 = 1 << 61;
+/// Mappings per thread in which a lock operation needs no lookup.
+const CACHED_MAX: usize = 4;
+/// Other destructors of a thread may still unlock. POSIX guarantees four rounds of them.
+const DESTRUCTOR_ROUNDS: usize = 3;
+
+/// The [`Host`] for the objects in one mapping.
+#[derive(Clone, Copy, Debug)]
+pub struct Context(Range);
+
+impl Context {
+    /// Finds the mapping that contains an object. Async-signal-safe.
+    #[inline]
+    pub fn of<T>(object: *const T) -> Result<Self, Error> {
+        let address = object as usize;
+        ranges::find(address).map(Self).ok_or(Error::NotMapped { address })
+    }
+
+    /// Returns the calling thread's identity within the mapped file.
+    #[inline]
+    pub fn thread(&self) -> Result<ThreadId, Error> {
+        THREAD.with(|thread| thread.locate(self.0.start)).map(|(me, _)| me)
+    }
+}
+
+fn failed(what: &'static str) -> impl Fn(Errno) -> Error {
+    move |errno| Error::Node { what, errno }
+}
+
+impl Host for Context {
+    fn wait(&self, address: usize, expected: u32, timeout: Duration) -> Result<Woken, Error> {
+        let (offset, timeout_ns) =
+            (self.0.offset_of(address), timeout.as_nanos().try_into().unwrap_or(abi::FOREVER));
+        let wait = Wait { offset, expected: expected.into(), width: 4, reserved: 0, timeout_ns };
+        let request = KeyedWait { key: self.0.file.key, wait };
+        match control::call(self.0.file.device, |control| sys::ioctl::keyed_wait(control, &request)) {
+            Ok(_) => Ok(Woken::Notified),
+            Err(Errno::AGAIN) => Ok(Woken::OtherValue),
+            Err(Errno::TIMEDOUT) => Ok(Woken::TimedOut),
+            Err(Errno::INTR) => Ok(Woken::Interrupted),
+            Err(errno) => Err(failed("futex wait")(errno)),
+        }
+    }
+
+    fn wake(&self, address: usize, count: u32) -> Result<u32, Error> {
+        let notify = Notify { offset: self.0.offset_of(address), count, reserved: 0 };
+        let request = KeyedNotify { key: self.0.file.key, notify };
+        let notify =
+            || control::call(self.0.file.device, |control| sys::ioctl::keyed_notify(control, &request));
+        rustix::io::retry_on_intr(notify).map_err(failed("futex notify"))
+    }
+
+    fn is_alive(&self, process: ProcessId) -> Result<bool, Error> {
+        control::is_claimed(self.0.file, process.get()).map_err(failed("checking a lock's owner"))
+    }
+
+    fn claim(&self, address: usize) -> Result<usize, Error> {
+        let _no_forks = enrolments();
+        let pin = control::claim(self.0.file, OFFSET_CLAIM | self.0.offset_of(address), abi::claim::SHARED);
+        pin.map(|pin| ManuallyDrop::new(pin).address()).map_err(failed("registering a reader"))
+    }
+
+    fn unclaim(&self, claim: usize) {
+        // SAFETY: `claim` created this inaccessible mapping, and its result is passed here once.
+        drop(unsafe { sys::Range::from_raw(claim, page_bytes()) });
+    }
+
+    fn is_claimed(&self, address: usize) -> Result<bool, Error> {
+        let number = OFFSET_CLAIM | self.0.offset_of(address);
+        control::is_claimed(self.0.file, number).map_err(failed("checking for readers"))
+    }
+
+    fn on_stall(&self, address: usize) {
+        static IS_REPORTED: AtomicBool = AtomicBool::new(false);
+        if !IS_REPORTED.swap(true, Ordering::Relaxed) {
+            let line = format!(
+                "scifs[{}]: the owner of the lock at {address:#x} has died, and the lock stays locked; use a \
+                 PTHREAD_MUTEX_ROBUST mutex to recover from that\n",
+                std::process::id()
+            );
+            let _ = rustix::io::write(rustix::stdio::stderr(), line.as_bytes());
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Enrolment {
+    process: ProcessId,
+    _claim: sys::Range,
+}
+
+/// Keyed by the secret of the file's key, which differs between files and between mounts.
+type Enrolments = BTreeMap<u64, Enrolment>;
+
+static ENROLMENTS: std::sync::Mutex<Enrolments> = std::sync::Mutex::new(BTreeMap::new());
+static FORKS: AtomicU64 = AtomicU64::new(0);
+
+/// Locks the enrolments, which also blocks fork(2).
+fn enrolments() -> MutexGuard<'static, Enrolments> {
+    ENROLMENTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn enrol(file: File) -> Result<ProcessId, Errno> {
+    let mut enrolments = enrolments();
+    loop {
+        if let Some(enrolment) = enrolments.get(&file.key.secret) {
+            return Ok(enrolment.process);
+        }
+        let mut random = [0; 8];
+        getrandom(&mut random, GetRandomFlags::empty())?;
+        let Some(process) = ProcessId::new(u64::from_ne_bytes(random)) else { continue };
+        match control::claim(file, process.get(), abi::claim::EXCLUSIVE) {
+            Ok(claim) => drop(enrolments.insert(file.key.secret, Enrolment { process, _claim: claim })),
+            Err(Errno::AGAIN) => {}
+            Err(errno) => return Err(errno),
+        }
+    }
+}
+
+/// Releases what the process keeps for files that it no longer maps. Other processes then treat it as dead,
+/// except in files where the calling thread holds a lock: it is presumably about to map them again.
+pub fn release_unmapped() {
+    let is_held =
+        |file| THREAD.with(|thread| thread.held.borrow().iter().any(|held| held.place.file == file));
+    enrolments()
+        .retain(|file, _| is_held(*file) || ranges::search(|range| range.file.key.secret == *file).is_some());
+    control::close_unused(|device| ranges::search(|range| range.file.device == device).is_some());
+}
+
+/// Returns a number that differs between a process and its forked children.
+#[inline]
+pub fn fork_generation() -> u64 {
+    FORKS.load(Ordering::Relaxed)
+}
+
+/// Registers the fork and thread exit handlers, and returns the key of the latter. Idempotent.
+pub(crate) fn init() -> libc::pthread_key_t {
+    static KEY: OnceLock<libc::pthread_key_t> = OnceLock::new();
+    *KEY.get_or_init(|| {
+        ranges::init();
+        let mut key = libc::pthread_key_t::MAX;
+        // SAFETY: the handlers belong to this library, which is never unloaded.
+        unsafe {
+            libc::pthread_atfork(Some(before_fork), Some(after_fork), Some(in_child));
+            libc::pthread_key_create(&mut key, Some(on_thread_exit));
+        }
+        key
+    })
+}
+
+extern "C" fn before_fork() {
+    THREAD.with(|thread| **thread.fork_guard.borrow_mut() = Some(enrolments()));
+    ranges::own_table().lock();
+}
+
+extern "C" fn after_fork() {
+    ranges::own_table().unlock();
+    THREAD.with(|thread| thread.fork_guard.borrow_mut().take());
+}
+
+/// Forgets the parent's identity and locks. Its claims are not mapped in the child.
+extern "C" fn in_child() {
+    FORKS.fetch_add(1, Ordering::Relaxed);
+    THREAD.with(|thread| {
+        thread.cache.iter().for_each(|entry| entry.set(None));
+        thread.held.borrow_mut().clear();
+        if let Some(enrolments) = thread.fork_guard.borrow_mut().as_mut() {
+            std::mem::take(&mut **enrolments).into_values().for_each(std::mem::forget);
+        }
+    });
+    after_fork();
+}
+
+fn arm_thread_exit(round: usize) {
+    // SAFETY: the value is only a counter. An invalid key makes the call fail.
+    unsafe { libc::pthread_setspecific(init(), round as *const c_void) };
+}
+
+extern "C" fn on_thread_exit(round: *mut c_void) {
+    if (round as usize) < DESTRUCTOR_ROUNDS {
+        return arm_thread_exit(round as usize + 1);
+    }
+    for Held { place, hold } in THREAD.with(|thread| std::mem::take(&mut **thread.held.borrow_mut())) {
+        let covers = |range: &Range| {
+            range.file.key.secret == place.file
+                && (range.offset..range.offset_of(range.end)).contains(&place.offset)
+        };
+        let Some(range) = ranges::search(covers) else { continue };
+        let (address, context) = (range.start + (place.offset - range.offset) as usize, Context(range));
+        // A failure leaves the lock held until the process exits.
+        let _ = match hold {
+            Hold::Exclusive(Robustness::Stalled) => Ok(()),
+            Hold::Exclusive(Robustness::Robust) => {
+                // SAFETY: the thread locked a mutex at this place, or an rwlock, which starts with one.
+                let mutex = unsafe { &*(address as *const Mutex) };
+                context.thread().and_then(|me| mutex.abandon(&context, me))
+            }
+            // SAFETY: the thread locked an rwlock of the matching type at this place.
+            Hold::Shared { share, release, .. } => unsafe { release(address, &context, share) },
+        };
+    }
+}
+
+/// The location of a lock, independent of where the file is mapped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Place {
+    file: u64,
+    offset: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Hold {
+    Exclusive(Robustness),
+    Shared { share: Share, depth: usize, release: unsafe fn(usize, &Context, Share) -> Result<(), Error> },
+}
+
+#[derive(Debug)]
+struct Held {
+    place: Place,
+    hold: Hold,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Cached {
+    /// The version of the range table when the entry was made.
+    version: u64,
+    range: Range,
+    me: ThreadId,
+}
+
+/// It has no destructor, because destructors of the main thread run before atexit handlers, which may unlock.
+struct Thread {
+    /// Most recent first.
+    cache: [Cell<Option<Cached>>; CACHED_MAX],
+    held: RefCell<ManuallyDrop<Vec<Held>>>,
+    fork_guard: RefCell<ManuallyDrop<Option<MutexGuard<'static, Enrolments>>>>,
+}
+
+thread_local! {
+    static THREAD: Thread = const {
+        Thread {
+            cache: [const { Cell::new(None) }; CACHED_MAX],
+            held: RefCell::new(ManuallyDrop::new(Vec::new())),
+            fork_guard: RefCell::new(ManuallyDrop::new(None)),
+        }
+    };
+}
+
+impl Thread {
+    #[inline]
+    fn locate(&self, address: usize) -> Result<(ThreadId, Place), Error> {
+        let version = ranges::version();
+        let matches = |entry: &Cached| {
+            entry.version == version && (entry.range.start..entry.range.end).contains(&address)
+        };
+        let Cached { range, me, .. } = match self.cache.iter().find_map(|entry| entry.get().filter(matches)) {
+            Some(entry) => entry,
+            None => self.fill_cache(address, version)?,
+        };
+        Ok((me, Place { file: range.file.key.secret, offset: range.offset_of(address) }))
+    }
+
+    #[cold]
+    fn fill_cache(&self, address: usize, version: u64) -> Result<Cached, Error> {
+        let Context(range) = Context::of(address as *const u8)?;
+        let process = enrol(range.file).map_err(failed("registering the process"))?;
+        let tid = rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs();
+        let entry = Cached { version, range, me: ThreadId::new(process, tid) };
+        if self.cache.iter().fold(Some(entry), |newer, slot| slot.replace(newer)).is_none() {
+            arm_thread_exit(1);
+        }
+        Ok(entry)
+    }
+
+    #[inline]
+    fn push(&self, place: Place, hold: Hold) {
+        self.held.borrow_mut().push(Held { place, hold });
+    }
+
+    #[inline]
+    fn pop(&self, place: Place) -> Option<Hold> {
+        let mut held = self.held.borrow_mut();
+        let index = held.iter().rposition(|held| held.place == place)?;
+        Some(held.swap_remove(index).hold)
+    }
+
+    fn get(&self, place: Place) -> Option<Hold> {
+        self.held.borrow().iter().rfind(|held| held.place == place).map(|held| held.hold)
+    }
+}
+
+fn address_of<T>(object: &T) -> usize {
+    std::ptr::from_ref(object) as usize
+}
+
+fn relock_error(limit: Limit) -> Error {
+    if limit == Limit::Try { Error::Busy } else { Error::Deadlock }
+}
+
+impl Mutex {
+    /// Locks a mutex in a SciFS mapping for the calling thread.
+    #[inline]
+    pub fn lock(&self, limit: Limit, robustness: Robustness) -> Result<Acquired, Error> {
+        THREAD.with(|thread| {
+            let (me, place) = thread.locate(address_of(self))?;
+            let acquired =
+                if self.acquire_fast(me) { Acquired::Clean } else { self.lock_slow(me, limit, robustness)? };
+            thread.push(place, Hold::Exclusive(robustness));
+            Ok(acquired)
+        })
+    }
+
+    #[cold]
+    fn lock_slow(&self, me: ThreadId, limit: Limit, robustness: Robustness) -> Result<Acquired, Error> {
+        if self.is_owned_by(me) {
+            return Err(relock_error(limit));
+        }
+        self.acquire(&Context::of(self)?, me, limit, robustness)
+    }
+
+    /// Unlocks a mutex that the calling thread has locked.
+    #[inline]
+    pub fn unlock(&self) -> Result<(), Error> {
+        THREAD.with(|thread| {
+            let (me, place) = thread.locate(address_of(self))?;
+            thread.pop(place).ok_or(Error::NotOwner)?;
+            if self.release_fast(me) { Ok(()) } else { self.unlock_slow(me) }
+        })
+    }
+
+    #[cold]
+    fn unlock_slow(&self, me: ThreadId) -> Result<(), Error> {
+        if self.is_owned_by(me) { self.release(&Context::of(self)?) } else { Err(Error::NotOwner) }
+    }
+}
+
+impl Condvar {
+    /// Unlocks a robust mutex, waits for a notification and locks the mutex again. The mutex is also held
+    /// after [`Error::TimedOut`].
+    pub fn wait(&self, mutex: &Mutex, limit: Limit) -> Result<Acquired, Error> {
+        let context = Context::of(self)?;
+        let ticket = self.prepare(&context);
+        mutex.unlock()?;
+        let woken = self.sleep(&context, ticket, limit);
+        match mutex.lock(Limit::Forever, Robustness::Robust)? {
+            Acquired::Clean => woken.map(|()| Acquired::Clean),
+            Acquired::OwnerDied => Ok(Acquired::OwnerDied),
+        }
+    }
+
+    /// Wakes at least `count` waiters, or all if there are fewer.
+    pub fn notify(&self, count: u32) -> Result<(), Error> {
+        self.wake(&Context::of(self)?, count)
+    }
+}
+
+impl<const SLOTS: usize> RwLock<SLOTS> {
+    /// Takes a read lock for the calling thread, which may already have one.
+    pub fn read(&self, limit: Limit, robustness: Robustness) -> Result<Acquired, Error> {
+        THREAD.with(|thread| {
+            let (me, place) = thread.locate(address_of(self))?;
+            let (share, depth, acquired) = match thread.get(place) {
+                Some(Hold::Exclusive(_)) => return Err(relock_error(limit)),
+                Some(Hold::Shared { share, depth, .. }) => {
+                    thread.pop(place);
+                    (share, depth + 1, Acquired::Clean)
+                }
+                None => {
+                    let (share, acquired) =
+                        self.acquire_shared(&Context::of(self)?, me, limit, robustness)?;
+                    (share, 1, acquired)
+                }
+            };
+            thread.push(place, Hold::Shared { share, depth, release: Self::release_at });
+            Ok(acquired)
+        })
+    }
+
+    /// Takes the write lock for the calling thread.
+    pub fn write(&self, limit: Limit, robustness: Robustness) -> Result<Acquired, Error> {
+        THREAD.with(|thread| {
+            let (me, place) = thread.locate(address_of(self))?;
+            if thread.get(place).is_some() {
+                return Err(relock_error(limit));
+            }
+            let acquired = self.acquire(&Context::of(self)?, me, limit, robustness)?;
+            thread.push(place, Hold::Exclusive(robustness));
+            Ok(acquired)
+        })
+    }
+
+    /// Releases one read lock, or the write lock, of the calling thread.
+    pub fn unlock(&self) -> Result<(), Error> {
+        let context = Context::of(self)?;
+        THREAD.with(|thread| {
+            let (_, place) = thread.locate(address_of(self))?;
+            match thread.pop(place).ok_or(Error::NotOwner)? {
+                Hold::Exclusive(_) => self.release(&context),
+                Hold::Shared { share, depth: 1, .. } => self.release_shared(&context, share),
+                Hold::Shared { share, depth, release } => {
+                    thread.push(place, Hold::Shared { share, depth: depth - 1, release });
+                    Ok(())
+                }
+            }
+        })
+    }
+
+    /// # Safety
+    /// There must be a lock of this type at `address`.
+    unsafe fn release_at(address: usize, context: &Context, share: Share) -> Result<(), Error> {
+        // SAFETY: guaranteed by the caller.
+        unsafe { &*(address as *const Self) }.release_shared(context, share)
+    }
+}
