@@ -35,7 +35,7 @@ pub use attach::Why;
 pub use error::{Error, advice};
 pub use locks::Mode;
 pub use mapping::is_scifs_file;
-pub use node::info;
+pub use node::{info, is_on_mount};
 pub use registry::init;
 pub use rustix::io::Errno;
 pub use segment::{Access, Guard, Segment};

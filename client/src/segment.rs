@@ -7,13 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use rustix::fs::FallocateFlags;
+
+use crate::abi::Info;
 use crate::attach::Why;
 use crate::error::Error;
 use crate::locks::{self, Mode};
 use crate::mapping::{self, Part};
-use crate::memory;
 use crate::registry::Mapping;
 use crate::sync::{self, Woken};
+use crate::{memory, node};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -145,6 +148,22 @@ impl Segment {
     /// Starts fetching pages to this node, without waiting for them.
     pub fn prefetch(&self, offset: usize, length: usize, mode: Mode) -> Result<(), Error> {
         sync::prefetch(self.at(offset), length, mode)
+    }
+
+    /// Frees the memory of a range on all nodes. It then reads as zeros.
+    pub fn punch_hole(&self, offset: usize, length: usize) -> Result<(), Error> {
+        let (flags, offset) = (FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset as u64);
+        let punch = |file| rustix::fs::fallocate(file, flags, offset, length as u64);
+        self.mapping
+            .file
+            .get()
+            .and_then(punch)
+            .map_err(|errno| Error::Node { what: "punching a hole", errno })
+    }
+
+    /// Returns the statistics of the node through which the file is mapped.
+    pub fn info(&self) -> Result<Info, Error> {
+        node::info_of(self.mapping.file.get())
     }
 
     fn at(&self, offset: usize) -> usize {

@@ -41,6 +41,16 @@ impl ThreadId {
         Self(process.0 << Self::PROCESS_SHIFT | (u64::from(tid) << 1) & ((1 << Self::PROCESS_SHIFT) - 1))
     }
 
+    /// Restores the result of [`Self::bits`]. Returns `None` for zero.
+    pub fn from_bits(bits: u64) -> Option<Self> {
+        (bits != 0).then_some(Self(bits))
+    }
+
+    #[inline]
+    pub fn bits(self) -> u64 {
+        self.0
+    }
+
     pub fn process(self) -> ProcessId {
         ProcessId(self.0 >> Self::PROCESS_SHIFT)
     }

@@ -1,0 +1,88 @@
+//! Heap errors. Each maps to an errno and has a message that suggests a fix.
+
+use std::path::PathBuf;
+
+use scifs_client::{Errno, advice};
+use thiserror::Error;
+
+use crate::region::{SIZE_MAX, SIZE_MIN, VERSION};
+use crate::table::NAME_BYTES_MAX;
+
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Error {
+    #[error(transparent)]
+    Client(#[from] scifs_client::Error),
+    #[error("cannot create the heap {path}: {errno}; {}", advice(*errno))]
+    Create { path: PathBuf, errno: Errno },
+    #[error("{path} is not a SciFS heap; choose another path, or remove the file to create a heap there")]
+    NotAHeap { path: PathBuf },
+    #[error(
+        "{path} is a heap of format version {found}, but this library supports version {VERSION}; use the \
+         SciFS release that created it"
+    )]
+    Version { path: PathBuf, found: u64 },
+    #[error("{path} has {actual} bytes, but the heap in it has {expected}; it was truncated or damaged")]
+    Truncated { path: PathBuf, expected: u64, actual: u64 },
+    #[error(
+        "the heap in {path} was created at address {created:#x}, but the file's address is {actual:#x}; a \
+         copy of a heap cannot be used, because its pointers refer to the original"
+    )]
+    Moved { path: PathBuf, created: u64, actual: usize },
+    #[error("a heap cannot have {size} bytes; choose a size from {} MiB to {} TiB", SIZE_MIN >> 20, SIZE_MAX >> 40)]
+    Size { size: u64 },
+    #[error("the heap has no room for {size} more bytes; free objects, or create it with a larger size")]
+    Exhausted { size: usize },
+    #[error(
+        "{address:#x} was not allocated from this heap; pass a result of scifs_heap_alloc for the same heap"
+    )]
+    Foreign { address: usize },
+    #[error("double free or invalid pointer: no allocation starts at {address:#x}; free each object once")]
+    NotAllocated { address: usize },
+    #[error("a name must be 1 to {NAME_BYTES_MAX} bytes long")]
+    Name,
+    #[error("the name {name:?} is not bound; bind it first with scifs_heap_bind")]
+    Unbound { name: String },
+    #[error("the name {name:?} is already bound; look it up, or replace it with scifs_heap_bind")]
+    Bound { name: String },
+    #[error("the name {name:?} refers to manually allocated memory, not to a typed object")]
+    Untyped { name: String },
+    #[error("the type {name:?} is already defined with another layout; use the same definition everywhere")]
+    TypeConflict { name: String },
+    #[error("invalid use of a type: {reason}")]
+    Layout { reason: &'static str },
+    #[error("the heap has reached its limit of {limit} {what}")]
+    Limit { what: &'static str, limit: usize },
+    #[error("the collector does not survive fork; attach again in the child")]
+    Forked,
+    #[error("cannot start a collector thread: {0}; raise the limit on processes")]
+    Thread(Errno),
+    #[error("a process failed to take part in the collection; check the heap with scifs heap check")]
+    Collection,
+    #[error("the heap is corrupt: {what} at {address:#x}; a process wrote outside its objects")]
+    Corrupt { what: &'static str, address: usize },
+}
+
+impl Error {
+    /// Returns the `errno` value that the C API reports.
+    pub fn errno(&self) -> Errno {
+        match self {
+            Self::Client(error) => error.errno(),
+            Self::Create { errno, .. } | Self::Thread(errno) => *errno,
+            Self::Version { .. } => Errno::PROTO,
+            Self::Exhausted { .. } | Self::Limit { .. } => Errno::NOMEM,
+            Self::Unbound { .. } => Errno::NOENT,
+            Self::Bound { .. } | Self::TypeConflict { .. } => Errno::EXIST,
+            Self::Truncated { .. } | Self::Moved { .. } | Self::Collection | Self::Corrupt { .. } => {
+                Errno::UCLEAN
+            }
+            Self::NotAHeap { .. }
+            | Self::Size { .. }
+            | Self::Foreign { .. }
+            | Self::NotAllocated { .. }
+            | Self::Name
+            | Self::Untyped { .. }
+            | Self::Layout { .. }
+            | Self::Forked => Errno::INVAL,
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Creates, validates and maps a heap file.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
+
+use rustix::fs::{FileType, FlockOperation, Mode, OFlags};
+use scifs_client::primitives::{Host, ThreadId};
+use scifs_client::threads::Context;
+use scifs_client::{Access, Errno, Segment};
+
+use crate::Error;
+use crate::memory::Memory;
+use crate::region::{MAGIC, PAGE_BYTES, Platform, Region, SIZE_MAX, SIZE_MIN, VERSION, offset};
+
+/// The magic number, the version and the size.
+const HEADER_BYTES: usize = 24;
+
+#[derive(Debug)]
+struct Mounted {
+    segment: Segment,
+    context: Context,
+}
+
+impl Platform for Mounted {
+    fn host(&self) -> &dyn Host {
+        &self.context
+    }
+
+    fn thread(&self) -> Result<ThreadId, scifs_client::Error> {
+        self.context.thread()
+    }
+
+    fn punch_hole(&self, offset: usize, bytes: usize) -> Result<(), Errno> {
+        self.segment.punch_hole(offset, bytes).map_err(|error| error.errno())
+    }
+}
+
+/// Maps a heap. If the file is absent or empty and `size` is not zero, it creates one of that size.
+pub(crate) fn open(path: &Path, size: u64) -> Result<Region, Error> {
+    if size != 0 && !(SIZE_MIN..=SIZE_MAX).contains(&size) && !path.exists() {
+        return Err(Error::Size { size });
+    }
+    let file = open_file(path, size != 0)?;
+    let failed = |errno| Error::Create { path: path.into(), errno };
+    rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockExclusive)).map_err(failed)?;
+    let size = prepare(&file, path, size);
+    // Closing is not enough, because a forked child may have inherited the descriptor.
+    rustix::fs::flock(&file, FlockOperation::Unlock).map_err(failed)?;
+    let (size, segment) = (size?, Segment::map(path, Access::ReadWrite)?);
+    if segment.length() < size {
+        return Err(Error::Truncated {
+            path: path.into(),
+            expected: size as u64,
+            actual: segment.length() as u64,
+        });
+    }
+    let (address, node) = (segment.address(), segment.info()?.node);
+    let platform = Box::new(Mounted { context: Context::of(segment.as_ptr())?, segment });
+    // SAFETY: the range is mapped until the platform is dropped, and the region owns both.
+    #[allow(unsafe_code)]
+    let region = Region::new(unsafe { Memory::new(address, size) }, size, node, platform);
+    let created = region.fixed(offset::ADDRESS);
+    if created.get() == 0 {
+        created.replace(0, address as u64);
+    }
+    if created.get() != address as u64 {
+        return Err(Error::Moved { path: path.into(), created: created.get(), actual: address });
+    }
+    Ok(region)
+}
+
+fn open_file(path: &Path, may_create: bool) -> Result<OwnedFd, scifs_client::Error> {
+    use scifs_client::Error::{Folder, NotOurs, Open};
+    let open =
+        |path, flags| rustix::fs::open(path, flags | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::from(0o666));
+    let is_ours = |file: &OwnedFd| scifs_client::is_on_mount(file.as_fd());
+    let file = match open(path, OFlags::RDWR) {
+        Err(Errno::NOENT) if may_create => {
+            // Leave no file behind on another file system.
+            let parent =
+                path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            if open(parent, OFlags::RDONLY).is_ok_and(|directory| !is_ours(&directory)) {
+                return Err(NotOurs { path: path.into() });
+            }
+            open(path, OFlags::RDWR | OFlags::CREATE)
+        }
+        result => result,
+    };
+    let is_regular =
+        |file| rustix::fs::fstat(file).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file());
+    match file {
+        Ok(file) if is_regular(&file) && is_ours(&file) => Ok(file),
+        Ok(_) => Err(NotOurs { path: path.into() }),
+        Err(Errno::ISDIR) => Err(Folder { path: path.into() }),
+        Err(errno) => Err(Open { path: path.into(), errno }),
+    }
+}
+
+/// Returns the size of the heap, after creating it or finishing the work of a creator that died.
+fn prepare(file: &OwnedFd, path: &Path, wanted: u64) -> Result<usize, Error> {
+    let failed = |errno| Error::Create { path: path.into(), errno };
+    let length = || rustix::fs::fstat(file).map(|stat| stat.st_size as u64).map_err(failed);
+    if length()? == 0 && wanted != 0 {
+        if !(SIZE_MIN..=SIZE_MAX).contains(&wanted) {
+            return Err(Error::Size { size: wanted });
+        }
+        let header = [MAGIC, VERSION.to_ne_bytes(), (wanted - wanted % PAGE_BYTES as u64).to_ne_bytes()];
+        rustix::io::pwrite(file, header.as_flattened(), 0).map_err(failed)?;
+    }
+    let mut header = [[0; 8]; HEADER_BYTES / 8];
+    let bytes = rustix::io::pread(file, header.as_flattened_mut(), 0).map_err(failed)?;
+    let [_, version, size] = header.map(u64::from_ne_bytes);
+    if bytes < HEADER_BYTES || header[0] != MAGIC {
+        return Err(Error::NotAHeap { path: path.into() });
+    }
+    if version != VERSION {
+        return Err(Error::Version { path: path.into(), found: version });
+    }
+    if !(SIZE_MIN..=SIZE_MAX).contains(&size) {
+        return Err(Error::NotAHeap { path: path.into() });
+    }
+    if length()? == HEADER_BYTES as u64 {
+        rustix::fs::ftruncate(file, size).map_err(failed)?;
+    }
+    Ok(size as usize)
+}

@@ -1,0 +1,214 @@
+//! An open heap: manual allocation, named roots and types.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::ptr::NonNull;
+use std::sync::{Arc, Weak};
+
+use scifs_client::threads::fork_generation;
+
+use crate::allocator::Allocator;
+use crate::region::{Region, Space};
+use crate::table::{Kind, Table, check_name};
+use crate::types::{Layout, Type, Types};
+use crate::{Error, chunks, file, threading};
+
+/// In the value of a name: it refers to a typed object, which it keeps alive.
+pub(crate) const TYPED: u64 = 1 << 63;
+
+/// A mapped heap. Clones share the mapping; a process can open a heap only once.
+///
+/// A forked child can keep using the heap. An access raises SIGBUS if the page's only copy was on a failed
+/// node.
+#[derive(Clone, Debug)]
+pub struct Heap(pub(crate) Arc<Shared>);
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) region: Region,
+    pub(crate) types: Types,
+}
+
+/// A thread's allocator for one heap.
+struct ThreadCache {
+    heap: Weak<Shared>,
+    fork_generation: u64,
+    allocator: Allocator,
+}
+
+thread_local! {
+    static CACHES: RefCell<Vec<ThreadCache>> = const { RefCell::new(Vec::new()) };
+}
+
+impl Drop for ThreadCache {
+    fn drop(&mut self) {
+        // The blocks of a closed heap are taken back like those of a dead process. A child's belong to its parent.
+        if let Some(heap) = self.heap.upgrade().filter(|_| self.fork_generation == fork_generation())
+            && !threading::is_stopping()
+        {
+            self.allocator.release(&heap.region);
+        }
+    }
+}
+
+fn pointer(address: usize) -> Option<NonNull<u8>> {
+    NonNull::new(std::ptr::with_exposed_provenance_mut(address))
+}
+
+impl Heap {
+    /// Opens the heap in a file on a SciFS mount. If there is none, it creates one of `size_max` bytes, about
+    /// 5% of which are metadata; zero only opens. Memory is allocated when it is first touched.
+    pub fn open(path: impl AsRef<Path>, size_max: u64) -> Result<Self, Error> {
+        file::open(path.as_ref(), size_max).map(Self::new)
+    }
+
+    pub(crate) fn new(region: Region) -> Self {
+        Self(Arc::new(Shared { region, types: Types::new() }))
+    }
+
+    #[inline]
+    pub(crate) fn region(&self) -> &Region {
+        &self.0.region
+    }
+
+    /// Returns the address of the heap's first byte, which is the same in all processes.
+    pub fn address(&self) -> usize {
+        self.region().memory.base()
+    }
+
+    #[inline]
+    fn with_allocator<T>(&self, call: impl Fn(&mut Allocator) -> Result<T, Error>) -> Result<T, Error> {
+        let cached = CACHES.try_with(|caches| {
+            let caches = &mut *caches.borrow_mut();
+            let is_ours = |cache: &ThreadCache| {
+                cache.heap.as_ptr() == Arc::as_ptr(&self.0) && cache.fork_generation == fork_generation()
+            };
+            let index = caches.iter().position(is_ours).map_or_else(|| self.add_cache(caches), Ok)?;
+            call(&mut caches[index].allocator)
+        });
+        // The thread is exiting.
+        cached.unwrap_or_else(|_| call(&mut self.new_cache()?.allocator))
+    }
+
+    #[cold]
+    fn new_cache(&self) -> Result<Box<ThreadCache>, Error> {
+        let allocator = Allocator::new(Space::Manual, self.region().platform.thread()?);
+        Ok(Box::new(ThreadCache {
+            heap: Arc::downgrade(&self.0),
+            fork_generation: fork_generation(),
+            allocator,
+        }))
+    }
+
+    #[cold]
+    fn add_cache(&self, caches: &mut Vec<ThreadCache>) -> Result<usize, Error> {
+        caches.retain(|cache| cache.heap.strong_count() > 0 && cache.fork_generation == fork_generation());
+        caches.push(*self.new_cache()?);
+        Ok(caches.len() - 1)
+    }
+
+    /// Allocates uninitialized memory that is aligned to 16 bytes. An object whose size is a power of two is
+    /// aligned to its size, up to a page, and larger ones are page-aligned.
+    #[inline]
+    pub fn alloc(&self, size: usize) -> Result<NonNull<u8>, Error> {
+        self.allocate(size, false)
+    }
+
+    #[inline]
+    pub fn alloc_zeroed(&self, size: usize) -> Result<NonNull<u8>, Error> {
+        self.allocate(size, true)
+    }
+
+    #[inline]
+    fn allocate(&self, size: usize, is_zeroed: bool) -> Result<NonNull<u8>, Error> {
+        let address = self.with_allocator(|allocator| allocator.allocate(self.region(), size, is_zeroed))?;
+        pointer(address).ok_or(Error::Exhausted { size })
+    }
+
+    /// Frees memory that any process allocated. It detects a double free unless the memory has been reused.
+    #[inline]
+    pub fn free(&self, object: NonNull<u8>) -> Result<(), Error> {
+        self.with_allocator(|allocator| allocator.free(self.region(), object.as_ptr() as usize))
+    }
+
+    /// Returns the number of bytes that an allocation can hold.
+    pub fn usable_size(&self, object: NonNull<u8>) -> Result<usize, Error> {
+        let address = object.as_ptr() as usize;
+        match self.region().object_at(address) {
+            Some((Space::Manual, bytes)) => Ok(bytes),
+            None if self.region().chunk_of(address).is_some() => Err(Error::NotAllocated { address }),
+            _ => Err(Error::Foreign { address }),
+        }
+    }
+
+    /// Returns the memory of all chunks that hold no object to the cluster.
+    pub fn trim(&self) -> Result<(), Error> {
+        let region = self.region();
+        self.with_allocator(|allocator| Ok(allocator.release(region)))?;
+        chunks::release_empty(region, region.used_chunks(0).map(|(chunk, ..)| chunk))?;
+        chunks::trim(region)
+    }
+
+    /// Binds a name to an address within manually allocated memory, or unbinds it. Names last as long as the file.
+    pub fn bind(&self, name: impl AsRef<[u8]>, target: Option<NonNull<u8>>) -> Result<(), Error> {
+        self.set_name(name.as_ref(), target.map(|target| self.manual_address(target)).transpose()?, true)
+    }
+
+    /// Binds a name, or fails with [`Error::Bound`] if it is bound. Processes can thus race to create a root.
+    pub fn bind_new(&self, name: impl AsRef<[u8]>, target: NonNull<u8>) -> Result<(), Error> {
+        self.set_name(name.as_ref(), Some(self.manual_address(target)?), false)
+    }
+
+    pub fn lookup(&self, name: impl AsRef<[u8]>) -> Result<Option<NonNull<u8>>, Error> {
+        Ok(self.get_name(name.as_ref())?.and_then(|value| pointer((value & !TYPED) as usize)))
+    }
+
+    fn manual_address(&self, target: NonNull<u8>) -> Result<u64, Error> {
+        let address = target.as_ptr() as usize;
+        // The later chunks of a run have no space.
+        let chunk = self
+            .region()
+            .chunk_of(address)
+            .filter(|chunk| chunk.entry().space().is_none_or(|space| space == Space::Manual));
+        chunk.map(|_| address as u64).ok_or(Error::Foreign { address })
+    }
+
+    pub(crate) fn get_name(&self, name: &[u8]) -> Result<Option<u64>, Error> {
+        let table = Table::lock(self.region(), Kind::Names)?;
+        Ok(table.find(check_name(name)?)?.map(|record| record.value().get()))
+    }
+
+    pub(crate) fn set_name(&self, name: &[u8], value: Option<u64>, may_replace: bool) -> Result<(), Error> {
+        let table = Table::lock(self.region(), Kind::Names)?;
+        match (table.find(check_name(name)?)?, value) {
+            (Some(_), _) if !may_replace => {
+                return Err(Error::Bound { name: String::from_utf8_lossy(name).into() });
+            }
+            (Some(record), Some(value)) => record.value().set(value),
+            (Some(record), None) => table.remove(record)?,
+            (None, Some(value)) => table.insert(name, value, &[])?,
+            (None, None) => {}
+        }
+        Ok(())
+    }
+
+    /// Adds a type to the shared type table, or returns the existing one if it has the same layout.
+    pub fn define_type(&self, name: &str, layout: &Layout) -> Result<&Type, Error> {
+        self.0.types.define(self.region(), name, layout)
+    }
+
+    /// Returns all types that any process has defined.
+    pub fn types(&self) -> Result<Vec<&Type>, Error> {
+        self.0.types.all(self.region())
+    }
+
+    /// Returns the type and the length of a typed object.
+    #[inline]
+    pub fn type_of(&self, address: usize) -> Result<(&Type, u32), Error> {
+        self.region()
+            .chunk_of(address)
+            .filter(|_| address.is_multiple_of(8))
+            .ok_or(Error::Foreign { address })?;
+        self.0.types.of(self.region(), address)
+    }
+}

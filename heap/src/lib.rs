@@ -1,0 +1,48 @@
+//! A heap in a SciFS file, shared by any number of processes on any nodes. Every process maps it at the same
+//! address, so a reference is an address. A process may be killed at any instruction without harming the
+//! others.
+//!
+//! - [`Heap`] allocates and frees untyped memory, and keeps named roots and the type table.
+//! - [`Runtime`] and [`Mutator`] allocate typed objects, which are garbage collected.
+//! - A language runtime with its own roots implements [`gc::Host`] instead.
+//!
+//! ```no_run
+//! use scifs_heap::{Heap, Layout, Runtime};
+//!
+//! let heap = Heap::open("/dsm/heap", 1 << 30)?;
+//! let cell = heap.define_type("cell", &Layout { size: 16, references: vec![0], ..Layout::default() })?;
+//! let runtime = Runtime::attach(&heap)?;
+//! let mutator = runtime.mutator()?;
+//! let head = mutator.allocate(cell, 0)?;
+//! head.set(0, mutator.lookup("list")?.as_ref())?;
+//! head.store(8, 42)?;
+//! mutator.bind("list", Some(&head))?;
+//! # Ok::<(), scifs_heap::Error>(())
+//! ```
+//!
+//! `DESIGN.md` describes the file format and the algorithms. Each module uses only those after it: `mutator`,
+//! `inspect`, `gc`, `heap`, `file`, `types`, `table`, `allocator`, `chunks`, `region`, `classes`, `memory`.
+
+mod allocator;
+mod chunks;
+mod classes;
+mod error;
+mod file;
+pub mod gc;
+mod heap;
+mod inspect;
+mod memory;
+mod mutator;
+mod region;
+mod table;
+#[cfg(test)]
+mod tests;
+mod threading;
+mod types;
+
+pub use error::Error;
+pub use heap::Heap;
+pub use inspect::{Check, Stat, Usage};
+pub use mutator::{Handle, Mutator, Runtime};
+pub use region::Space;
+pub use types::{Elements, HEADER_BYTES, Layout, Type};

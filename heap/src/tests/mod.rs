@@ -1,0 +1,113 @@
+//! Runs the heap under a deterministic scheduler, in memory that simulated processes share.
+
+mod gc;
+mod manual;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::time::Duration;
+
+use scifs_client::primitives::{Clock, Host, ProcessId, ThreadId};
+use scifs_client::{Errno, Error, Woken};
+use scifs_interleave as sim;
+
+use crate::Heap;
+use crate::memory::Memory;
+use crate::region::{PAGE_BYTES, Platform, Region};
+
+fn seeds(quick: u64) -> u64 {
+    if std::env::var("SCIFS_FULL").is_ok_and(|full| full == "1") { 20 * quick } else { quick }
+}
+
+/// The file and the daemons.
+#[derive(Clone, Debug)]
+struct Cluster {
+    words: Arc<[AtomicU64]>,
+    size: usize,
+    punched_bytes: Arc<AtomicU64>,
+}
+
+impl Cluster {
+    fn new(size: usize) -> Self {
+        let words = (0..(size + PAGE_BYTES) / 8).map(|_| AtomicU64::new(0)).collect();
+        Self { words, size, punched_bytes: Arc::default() }
+    }
+
+    #[allow(unsafe_code)]
+    fn memory(&self) -> Memory {
+        // SAFETY: the range is within `words`, and every user keeps a clone of `self`.
+        unsafe { Memory::new((self.words.as_ptr() as usize).next_multiple_of(PAGE_BYTES), self.size) }
+    }
+
+    fn open(&self, node: u32) -> Heap {
+        Heap::new(Region::new(self.memory(), self.size, node, Box::new(self.clone())))
+    }
+}
+
+impl Platform for Cluster {
+    fn host(&self) -> &dyn Host {
+        self
+    }
+
+    fn thread(&self) -> Result<ThreadId, Error> {
+        sim::step();
+        let (process, thread) = sim::identity();
+        Ok(ThreadId::new(ProcessId::new(process).unwrap(), thread))
+    }
+
+    fn punch_hole(&self, offset: usize, bytes: usize) -> Result<(), Errno> {
+        sim::step();
+        self.memory().zero(self.memory().base() + offset, bytes);
+        self.punched_bytes.fetch_add(bytes as u64, SeqCst);
+        Ok(())
+    }
+}
+
+impl Host for Cluster {
+    #[allow(unsafe_code)]
+    fn wait(&self, address: usize, expected: u32, timeout: Duration) -> Result<Woken, Error> {
+        sim::step();
+        // SAFETY: the address is that of a word in the heap.
+        Ok(match unsafe { AtomicU32::from_ptr(address as *mut u32) }.load(SeqCst) {
+            value if value != expected => Woken::OtherValue,
+            _ if sim::wait(address, timeout) => Woken::Notified,
+            _ => Woken::TimedOut,
+        })
+    }
+
+    fn wake(&self, address: usize, count: u32) -> Result<u32, Error> {
+        sim::step();
+        Ok(sim::wake(address, count))
+    }
+
+    fn is_alive(&self, process: ProcessId) -> Result<bool, Error> {
+        Ok(sim::is_alive(process.get()))
+    }
+
+    fn claim(&self, _: usize) -> Result<usize, Error> {
+        unreachable!("the heap has no reader-writer locks")
+    }
+
+    fn unclaim(&self, _: usize) {}
+
+    fn is_claimed(&self, _: usize) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    fn sleep(&self, time: Duration) {
+        sim::sleep(time);
+    }
+
+    fn now(&self, _: Clock) -> Duration {
+        sim::now()
+    }
+}
+
+fn assert_consistent(heap: &Heap) {
+    assert_eq!(heap.check(|_, _| {}).unwrap().problems, Vec::<String>::new());
+}
+
+fn pick<T: Copy>(choices: &[T]) -> T {
+    choices[sim::random(choices.len() as u64) as usize]
+}
