@@ -13,8 +13,8 @@ use crate::fuse::state::{Backend, Handle, MountState, Pool, block_on};
 use crate::namespace::Inode;
 use crate::namespace::limits::FILE_BYTES_MAX;
 
-/// Holes up to this size are zeroed page by page. Larger ones change the layout, at a constant cost.
-const ZEROED_PAGES_MAX: u64 = 512;
+/// Holes below 2 MiB are zeroed page by page. Larger ones change the layout, which frees their memory.
+const ZEROED_PAGES_MAX: u64 = 511;
 
 pub(crate) fn fallocate(
     state: &Arc<MountState>,
