@@ -11,6 +11,7 @@ use crossbeam_channel::{Receiver, Sender};
 use scios::memory::MetadataCharge;
 
 use super::convert::{PAGE, pager_layout};
+use super::ops::control;
 use super::size::publish;
 use super::state::{Backend, Completion, MountState, Pool, resize_lock_id};
 use crate::namespace::{Attr, Event, EventStatus, Inode, Layout, Observer, Query, QueryResult};
@@ -181,6 +182,7 @@ impl EventLoop {
         if let Ok(locks) = backend.locks() {
             locks.forget(inode);
             locks.forget(resize_lock_id(inode));
+            control::forget_claims(&self.state, locks, inode);
         }
     }
 

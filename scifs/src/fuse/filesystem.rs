@@ -16,10 +16,12 @@ use fuser::{
 };
 use nix::libc::O_APPEND;
 use rustix::io::Errno;
+use scifs_client::abi::CONTROL_NAME;
 
 use super::convert::{self, file_attr};
 use super::ops::dir::Entry;
-use super::ops::{attr, dir, io, ioctl, lock, open, sparse, xattr};
+use super::ops::ioctl::Target;
+use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
 use super::reply::{Reply, RequestMetrics, SendValue};
 use super::session::negotiate;
 use super::size::extend::WriteRequest;
@@ -62,14 +64,15 @@ impl SciFs {
         });
     }
 
-    /// Runs an operation on the extended attribute `name`, unless its prefix is unsupported.
+    /// Runs an operation on the extended attribute `name`, unless the file or the prefix has no support.
     fn with_xattr<R: SendValue>(
         &self,
+        ino: INodeNo,
         name: &OsStr,
         reply: Reply<R>,
         operation: impl FnOnce(&Backend, Vec<u8>) -> Result<R::Value, Errno> + Send + 'static,
     ) {
-        if xattr::is_unsupported(name.as_bytes()) {
+        if ino == control::INODE || xattr::is_unsupported(name.as_bytes()) {
             return reply.error(Errno::OPNOTSUPP);
         }
         let name = name.as_bytes().to_vec();
@@ -96,6 +99,7 @@ impl Filesystem for SciFs {
         for (fh, inode) in self.state.open_files.handles() {
             open::release(&self.state, inode, fh, true);
         }
+        self.state.control_files.handles().into_iter().for_each(|fh| control::release(&self.state, fh));
     }
 
     /// Cancels a lock, futex or barrier wait. All other requests complete in bounded time.
@@ -110,6 +114,9 @@ impl Filesystem for SciFs {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let reply = self.begin("lookup", req, reply);
+        if name == CONTROL_NAME {
+            return reply.send(Ok(control::ATTR));
+        }
         if self.state.page_cache.is_barrier_open(req.pid())
             && let Some(inode) = WritebackBarrier::inode_named(name)
         {
@@ -121,6 +128,9 @@ impl Filesystem for SciFs {
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let reply = self.begin("getattr", req, reply);
+        if ino == control::INODE {
+            return reply.send(Ok(control::ATTR));
+        }
         if fh == Some(WritebackBarrier::HANDLE) {
             return reply.error(Errno::IO);
         }
@@ -149,6 +159,10 @@ impl Filesystem for SciFs {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let reply = self.begin("setattr", req, reply);
+        if ino == control::INODE {
+            return reply.error(Errno::PERM);
+        }
         let changes = move || AttrChanges {
             mode: mode.map(|mode| mode & 0o7777),
             uid,
@@ -158,7 +172,7 @@ impl Filesystem for SciFs {
             mtime: mtime.map(convert::time),
             drop_privileges: false,
         };
-        attr::set(&self.state, ino.0, changes, self.begin("setattr", req, reply));
+        attr::set(&self.state, ino.0, changes, reply);
     }
 
     fn statfs(&self, req: &Request, _: INodeNo, reply: ReplyStatfs) {
@@ -276,6 +290,9 @@ impl Filesystem for SciFs {
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let reply = self.begin("open", req, reply);
+        if ino == control::INODE {
+            return control::open(&self.state, flags.0, reply);
+        }
         if self.state.page_cache.is_barrier_open(req.pid()) {
             return reply.finish().opened(WritebackBarrier::HANDLE, WritebackBarrier::OPEN_FLAGS);
         }
@@ -317,7 +334,11 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         let reply = self.begin("release", req, reply);
-        open::release(&self.state, ino.0, fh.0, flock_owner.is_some());
+        if ino == control::INODE {
+            control::release(&self.state, fh.0);
+        } else {
+            open::release(&self.state, ino.0, fh.0, flock_owner.is_some());
+        }
         reply.send(Ok(()));
     }
 
@@ -398,7 +419,7 @@ impl Filesystem for SciFs {
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let reply = self.begin("getxattr", req, reply);
-        self.with_xattr(name, reply, move |backend, name| Ok((xattr::get(backend, ino.0, name)?, size)));
+        self.with_xattr(ino, name, reply, move |backend, name| Ok((xattr::get(backend, ino.0, name)?, size)));
     }
 
     fn setxattr(
@@ -412,17 +433,22 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         let (reply, value) = (self.begin("setxattr", req, reply), value.to_vec());
-        self.with_xattr(name, reply, move |backend, name| xattr::set(backend, ino.0, name, value, flags));
+        self.with_xattr(ino, name, reply, move |backend, name| {
+            xattr::set(backend, ino.0, name, value, flags)
+        });
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let (reply, is_root) = (self.begin("listxattr", req, reply), req.uid() == Some(0));
+        if ino == control::INODE {
+            return reply.send(Ok((Vec::new(), size)));
+        }
         self.blocking(reply, move |backend| Ok((xattr::list(backend, ino.0, is_root)?, size)));
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin("removexattr", req, reply);
-        self.with_xattr(name, reply, move |backend, name| xattr::remove(backend, ino.0, name));
+        self.with_xattr(ino, name, reply, move |backend, name| xattr::remove(backend, ino.0, name));
     }
 
     fn getlk(
@@ -486,7 +512,7 @@ impl Filesystem for SciFs {
     fn ioctl(
         &self,
         req: &Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         flags: IoctlFlags,
         command: u32,
@@ -497,7 +523,11 @@ impl Filesystem for SciFs {
         // IDs are absent only on idmapped mounts, which are not enabled.
         let uid = req.uid().unwrap_or(u32::MAX);
         let caller = ioctl::Caller { uid, may_attach: self.fast_path_users.contains(uid) };
-        let fh = (!flags.contains(IoctlFlags::FUSE_IOCTL_DIR)).then_some(fh.0);
-        ioctl::dispatch(&self.state, caller, fh, command, input, self.begin("ioctl", req, reply));
+        let target = match ino {
+            control::INODE => Target::Control(fh.0),
+            _ if flags.contains(IoctlFlags::FUSE_IOCTL_DIR) => Target::Directory,
+            _ => Target::File(fh.0),
+        };
+        ioctl::dispatch(&self.state, caller, target, command, input, self.begin("ioctl", req, reply));
     }
 }

@@ -18,7 +18,7 @@ use super::mount::{KernelMountOptions, MountError};
 use super::reply::RequestMetrics;
 use super::session::Session;
 use super::size::publish;
-use super::state::{Backend, MountState};
+use super::state::{Backend, MountState, claimed_inode};
 use super::vm_host::VmHost;
 use crate::namespace::limits::RELEASE_ORPHANS_MAX;
 use crate::namespace::{Command, Consistency, Inode, Observer};
@@ -142,8 +142,9 @@ impl FuseService {
         self.state.delegations.clear();
     }
 
-    /// Fails further I/O through the existing handles and mappings of files whose locks were lost.
-    pub fn on_locks_lost(&self, inodes: &BTreeSet<Inode>) {
+    /// Fails further I/O through the existing handles and mappings of files whose locks or claims were lost.
+    pub fn on_locks_lost(&self, lock_ids: &BTreeSet<u64>) {
+        let inodes = &lock_ids.iter().copied().map(claimed_inode).collect();
         self.state.open_files.on_locks_lost(inodes);
         if let Some(fast_path) = self.state.fast_path.get() {
             fast_path.on_locks_lost(inodes);

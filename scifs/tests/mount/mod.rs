@@ -1,6 +1,7 @@
 //! End-to-end tests of file semantics on real FUSE mounts.
 
 mod append;
+mod control;
 // Release builds have no failpoints.
 #[cfg(debug_assertions)]
 mod failpoints;

@@ -3,6 +3,7 @@
 Commands refer to a file by the name given to `open`. A fatal signal is reported through the exit status.
 """
 
+import ctypes
 import fcntl
 import hashlib
 import mmap
@@ -25,6 +26,7 @@ FLOCKS = {"shared": fcntl.LOCK_SH, "exclusive": fcntl.LOCK_EX, "none": fcntl.LOC
 
 files = {}
 maps = {}
+keys = {}
 
 
 def interrupted(_number, _frame):
@@ -179,10 +181,12 @@ def read_loop(path, rounds):
             int(file.read())
 
 
+CONTROL = ".scifs-control"
 INFO = "<4I7Q"
 IOCTL = {
     "info": 0x8048F502, "wait": 0x4020F503, "notify": 0x4010F504, "barrier": 0x4050F505,
-    "prefetch": 0x4018F506,
+    "prefetch": 0x4018F506, "key": 0x8010F507, "keyed_wait": 0x4030F508, "keyed_notify": 0x4020F509,
+    "claim": 0x4020F50A,
 }
 
 
@@ -217,6 +221,32 @@ def barrier(name, barrier, parties, milliseconds=None):
     timeout = (1 << 64) - 1 if milliseconds is None else int(milliseconds) * 1_000_000
     data = struct.pack("<64sIIQ", barrier.encode(), int(parties), 0, timeout)
     return ioctl(name, IOCTL["barrier"], data)[0]
+
+
+def key(name):
+    """Fetches the key of a file for the keyed commands, which use the control file, and returns it."""
+    keys[name] = bytes(ioctl(name, IOCTL["key"], bytes(16))[1])
+    return keys[name].hex()
+
+
+def keyed(operation, name, layout, *fields):
+    return ioctl(CONTROL, IOCTL[operation], keys[name] + struct.pack(layout, *map(int, fields)))[0]
+
+
+def keyed_wait(name, offset, expected, width=8):
+    return keyed("keyed_wait", name, "<QQIIQ", offset, expected, width, 0, (1 << 64) - 1)
+
+
+def claim(name, operation, number, reserved=0):
+    operation = {"test": 0, "shared": 1, "exclusive": 2}.get(operation, 9)
+    return keyed("claim", name, "<QII", number, operation, reserved)
+
+
+def pin(name):
+    """Keeps a file open through an inaccessible private mapping, and closes its descriptor."""
+    if ctypes.CDLL(None, use_errno=True).mmap(None, PAGE, 0, mmap.MAP_PRIVATE, files[name], None) == -1:
+        raise OSError(ctypes.get_errno(), "mmap")
+    close_file(name)
 
 
 def wait_until(name, offset, predicate):
@@ -268,6 +298,9 @@ COMMANDS = {
     "phases": phases, "write_ones": write_ones, "zeros": zeros, "info": info, "prefetch": prefetch,
     "raw_ioctl": raw_ioctl, "alarm": alarm, "lock_loop": lock_loop, "replace_loop": replace_loop,
     "read_loop": read_loop, "follow_growth": follow_growth, "unlink": os.unlink, "pid": os.getpid,
+    "key": key, "keyed_wait": keyed_wait, "claim": claim, "pin": pin,
+    "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),
+    "set_key": lambda name, key: keys.update({name: bytes.fromhex(key)}),
     "size": lambda name: os.fstat(files[name]).st_size,
     "stat": lambda path: os.stat(path).st_size,
     "truncate": lambda name, size: os.ftruncate(files[name], int(size)),

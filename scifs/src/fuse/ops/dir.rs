@@ -6,7 +6,9 @@ use std::os::unix::ffi::OsStrExt;
 use fuser::{INodeNo, Owner, RenameFlags, ReplyDirectory};
 use rustix::fs::FileType;
 use rustix::io::Errno;
+use scifs_client::abi::CONTROL_NAME;
 
+use super::control;
 use crate::fuse::convert::{file_type, namespace_errno, now, unexpected_response};
 use crate::fuse::state::Backend;
 use crate::namespace::{
@@ -28,6 +30,11 @@ impl Entry {
     pub(crate) fn new(parent: INodeNo, name: &OsStr) -> Self {
         Self { parent: parent.0, name: name.as_bytes().to_vec() }
     }
+
+    /// Returns the directory and the name for a command. The control file's entry cannot be changed.
+    fn into_parts(self) -> Result<(Inode, Vec<u8>), Errno> {
+        if self.name == CONTROL_NAME.as_bytes() { Err(Errno::PERM) } else { Ok((self.parent, self.name)) }
+    }
 }
 
 /// Creates an inode of any type.
@@ -38,7 +45,7 @@ pub(crate) fn create(
     mode: u32,
     owner: Owner,
 ) -> Result<Attr, Errno> {
-    let (Entry { parent, name }, Owner { uid, gid }) = (entry, owner);
+    let ((parent, name), Owner { uid, gid }) = (entry.into_parts()?, owner);
     let command = Command::Create { parent, name, kind, mode: mode & 0o7777, uid, gid, now: now() };
     Ok(backend.commit_inode(&command)?.0)
 }
@@ -58,11 +65,16 @@ pub(crate) fn mknod_kind(mode: u32, device: u32, consistency: Consistency) -> Re
     }
 }
 
-pub(crate) fn link(backend: &Backend, inode: Inode, Entry { parent, name }: Entry) -> Result<Attr, Errno> {
+pub(crate) fn link(backend: &Backend, inode: Inode, entry: Entry) -> Result<Attr, Errno> {
+    if inode == control::INODE.0 {
+        return Err(Errno::PERM);
+    }
+    let (parent, name) = entry.into_parts()?;
     Ok(backend.commit_inode(&Command::Link { inode, parent, name, now: now() })?.0)
 }
 
-pub(crate) fn unlink(backend: &Backend, Entry { parent, name }: Entry) -> Result<(), Errno> {
+pub(crate) fn unlink(backend: &Backend, entry: Entry) -> Result<(), Errno> {
+    let (parent, name) = entry.into_parts()?;
     backend.commit(&Command::Unlink { parent, name, now: now() }).map(drop)
 }
 
@@ -77,7 +89,7 @@ pub(crate) fn rename(backend: &Backend, from: Entry, to: Entry, flags: RenameFla
         _ if flags.is_empty() => RenameMode::Replace,
         _ => return Err(Errno::INVAL),
     };
-    let (Entry { parent, name }, Entry { parent: new_parent, name: new_name }) = (from, to);
+    let ((parent, name), (new_parent, new_name)) = (from.into_parts()?, to.into_parts()?);
     backend.commit(&Command::Rename { parent, name, new_parent, new_name, mode, now: now() }).map(drop)
 }
 

@@ -8,40 +8,47 @@ use rustix::io::Errno;
 use scifs_client::abi;
 
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Backend, Handle, MountState, Pool};
-use crate::sync::futex::{BarrierName, CheckResult, FutexWord, ValueChecker};
+use crate::fuse::state::{Backend, MountState, Pool};
+use crate::namespace::Inode;
+use crate::pager::File;
+use crate::sync::futex::{BarrierName, CheckResult, FutexWord, Futexes, ValueChecker};
 
-pub(super) fn wait(state: &Arc<MountState>, fh: u64, input: &[u8], reply: Reply<ReplyIoctl>) {
-    let Some(wait) = abi::Wait::from_bytes(input).ok().filter(is_valid) else {
-        return reply.error(Errno::INVAL);
+/// Waits on a word of `file`, which is the result of looking up a handle or a key.
+pub(super) fn wait(
+    state: &Arc<MountState>,
+    file: Result<Arc<File>, Errno>,
+    wait: abi::Wait,
+    reply: Reply<ReplyIoctl>,
+) {
+    let (backend, file) = match (state.backends.current(), file) {
+        _ if !is_valid(&wait) => return reply.error(Errno::INVAL),
+        (Ok(backend), Ok(file)) => (backend, file),
+        (Err(errno), _) | (_, Err(errno)) => return reply.error(errno),
     };
-    state.with_handle(fh, reply, |backend, handle, reply| {
-        if !handle.readable {
-            return reply.error(Errno::BADF);
-        }
-        if is_in_bounds(&wait, handle.file.size()) {
-            return start_wait(&backend, &handle, wait, reply);
-        }
-        state.defer(Pool::Namespace, move |_| match backend.current_size(handle.inode) {
-            Ok(size) if is_in_bounds(&wait, size) => start_wait(&backend, &handle, wait, reply),
-            Ok(_) => reply.error(Errno::INVAL),
-            Err(errno) => reply.error(errno),
-        });
+    if is_in_bounds(&wait, file.size()) {
+        return start_wait(&backend, file, wait, reply);
+    }
+    state.defer(Pool::Namespace, move |_| match backend.current_size(file.inode()) {
+        Ok(size) if is_in_bounds(&wait, size) => start_wait(&backend, file, wait, reply),
+        Ok(_) => reply.error(Errno::INVAL),
+        Err(errno) => reply.error(errno),
     });
 }
 
-pub(super) fn notify(state: &MountState, fh: u64, input: &[u8], reply: Reply<ReplyIoctl>) {
-    let notify = match abi::Notify::from_bytes(input) {
-        Ok(notify) if notify.reserved == 0 && notify.offset.is_multiple_of(4) => notify,
-        _ => return reply.error(Errno::INVAL),
-    };
-    state.with_handle(fh, reply, |backend, handle, reply| match backend.futexes() {
-        Ok(futexes) => {
-            let word = FutexWord { inode: handle.inode, offset: notify.offset };
+pub(super) fn notify(
+    state: &MountState,
+    inode: Result<Inode, Errno>,
+    notify: abi::Notify,
+    reply: Reply<ReplyIoctl>,
+) {
+    match (futexes(state), inode) {
+        _ if notify.reserved != 0 || !notify.offset.is_multiple_of(4) => reply.error(Errno::INVAL),
+        (Ok(futexes), Ok(inode)) => {
+            let word = FutexWord { inode, offset: notify.offset };
             futexes.notify(word, notify.count, move |result| reply.send(result));
         }
-        Err(errno) => reply.error(errno),
-    });
+        (Err(errno), _) | (_, Err(errno)) => reply.error(errno),
+    }
 }
 
 pub(super) fn barrier(state: &MountState, uid: u32, input: &[u8], reply: Reply<ReplyIoctl>) {
@@ -49,12 +56,16 @@ pub(super) fn barrier(state: &MountState, uid: u32, input: &[u8], reply: Reply<R
     let name = barrier.as_ref().and_then(|barrier| BarrierName::new(uid, abi::text_of(&barrier.name)?));
     let (Some(barrier), Some(name)) = (barrier, name) else { return reply.error(Errno::INVAL) };
     let timeout = timeout(barrier.timeout_ns);
-    match state.backends.current().and_then(|backend| backend.futexes().cloned()) {
+    match futexes(state) {
         Ok(futexes) => {
             futexes.arrive(name, barrier.parties, timeout, reply.id(), |result| reply.send(result))
         }
         Err(errno) => reply.error(errno),
     }
+}
+
+fn futexes(state: &MountState) -> Result<Arc<Futexes>, Errno> {
+    state.backends.current()?.futexes().cloned()
 }
 
 fn is_valid(wait: &abi::Wait) -> bool {
@@ -69,12 +80,13 @@ fn timeout(nanos: u64) -> Option<Duration> {
     (nanos != abi::FOREVER).then(|| Duration::from_nanos(nanos))
 }
 
-fn start_wait(backend: &Backend, handle: &Handle, wait: abi::Wait, reply: Reply<ReplyIoctl>) {
+fn start_wait(backend: &Backend, file: Arc<File>, wait: abi::Wait, reply: Reply<ReplyIoctl>) {
     let futexes = match backend.futexes() {
         Ok(futexes) => futexes,
         Err(errno) => return reply.error(errno),
     };
-    let (pager, file) = (Arc::clone(&backend.pager), Arc::clone(&handle.file));
+    let word = FutexWord { inode: file.inode(), offset: wait.offset };
+    let pager = Arc::clone(&backend.pager);
     let compare: Arc<ValueChecker> = Arc::new(move |done| {
         pager.read(&file, wait.offset, wait.width as usize, move |bytes| {
             done(match bytes.as_deref().map(|bytes| has_value(bytes, wait.expected)) {
@@ -84,7 +96,6 @@ fn start_wait(backend: &Backend, handle: &Handle, wait: abi::Wait, reply: Reply<
             });
         });
     });
-    let word = FutexWord { inode: handle.inode, offset: wait.offset };
     futexes.wait(word, compare, timeout(wait.timeout_ns), reply.id(), |result| reply.send(result));
 }
 

@@ -6,13 +6,13 @@ use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_client::abi;
 
-use super::futex;
+use super::{control, futex};
 use crate::coherence::Mode;
 use crate::fuse::convert::{namespace_errno, pager_errno};
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::Inode;
-use crate::pager::PrefetchExecutor;
+use crate::pager::{File, PrefetchExecutor};
 use crate::vm::AttachRequest;
 
 const PREFETCH_READ: u32 = 0;
@@ -26,29 +26,79 @@ pub(crate) struct Caller {
     pub(crate) may_attach: bool,
 }
 
-/// Dispatches an ioctl. `fh` is `None` for a directory.
+/// The open file on which an ioctl was issued, with its handle.
+#[derive(Clone, Copy)]
+pub(crate) enum Target {
+    File(u64),
+    Control(u64),
+    Directory,
+}
+
 pub(crate) fn dispatch(
     state: &Arc<MountState>,
     caller: Caller,
-    fh: Option<u64>,
+    target: Target,
     command: u32,
     input: &[u8],
     reply: Reply<ReplyIoctl>,
 ) {
-    match (command, fh) {
+    match (command, target) {
         (abi::INFO, _) => send_output(reply, info(state).map(|info| info.to_bytes())),
         (abi::BARRIER, _) => futex::barrier(state, caller.uid, input, reply),
-        (abi::ATTACH, Some(fh)) => state.with_handle(fh, reply, |backend, handle, reply| {
+        (abi::ATTACH, Target::File(fh)) => state.with_handle(fh, reply, |backend, handle, reply| {
             state.defer(Pool::Namespace, move |state| {
                 let ticket = attach(state, &backend, caller, fh, &handle);
                 send_output(reply, ticket.map(|ticket| ticket.to_bytes()));
             });
         }),
-        (abi::PREFETCH, Some(fh)) => prefetch(state, fh, input, reply),
-        (abi::WAIT, Some(fh)) => futex::wait(state, fh, input, reply),
-        (abi::NOTIFY, Some(fh)) => futex::notify(state, fh, input, reply),
+        (abi::PREFETCH, Target::File(fh)) => prefetch(state, fh, input, reply),
+        (abi::KEY, Target::File(fh)) => {
+            let key = readable_file(state, fh).map(|file| state.control_files.key(file.inode()));
+            send_output(reply, key.map(|key| key.to_bytes()));
+        }
+        (abi::WAIT, Target::File(fh)) => with_input(abi::Wait::from_bytes(input), reply, |wait, reply| {
+            futex::wait(state, readable_file(state, fh), wait, reply);
+        }),
+        (abi::NOTIFY, Target::File(fh)) => {
+            with_input(abi::Notify::from_bytes(input), reply, |notify, reply| {
+                futex::notify(state, state.live_handle(fh).map(|handle| handle.inode), notify, reply);
+            })
+        }
+        (abi::KEYED_WAIT, Target::Control(_)) => {
+            with_input(abi::KeyedWait::from_bytes(input), reply, |keyed, reply| {
+                futex::wait(state, control::keyed_file(state, keyed.key), keyed.wait, reply);
+            });
+        }
+        (abi::KEYED_NOTIFY, Target::Control(_)) => {
+            with_input(abi::KeyedNotify::from_bytes(input), reply, |keyed, reply| {
+                let inode = control::keyed_file(state, keyed.key).map(|file| file.inode());
+                futex::notify(state, inode, keyed.notify, reply);
+            });
+        }
+        (abi::CLAIM, Target::Control(fh)) => {
+            with_input(abi::Claim::from_bytes(input), reply, |claim, reply| {
+                control::claim(state, fh, claim, reply);
+            })
+        }
         _ => reply.error(Errno::NOTTY),
     }
+}
+
+/// Passes a decoded argument to `operation`, or fails the request.
+fn with_input<T>(
+    input: Result<T, abi::Malformed>,
+    reply: Reply<ReplyIoctl>,
+    operation: impl FnOnce(T, Reply<ReplyIoctl>),
+) {
+    match input {
+        Ok(input) => operation(input, reply),
+        Err(abi::Malformed) => reply.error(Errno::INVAL),
+    }
+}
+
+fn readable_file(state: &MountState, fh: u64) -> Result<Arc<File>, Errno> {
+    let handle = state.live_handle(fh)?;
+    handle.readable.then(|| Arc::clone(&handle.file)).ok_or(Errno::BADF)
 }
 
 fn send_output(reply: Reply<ReplyIoctl>, output: Result<impl AsRef<[u8]>, Errno>) {

@@ -7,6 +7,7 @@ use fuser::{ReplyEmpty, ReplyLock};
 use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
 use rustix::io::Errno;
 
+use super::control;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool, RELEASE_DELAY_MAX};
 use crate::namespace::Inode;
@@ -24,7 +25,10 @@ pub(crate) fn kind(lock_type: i32) -> Result<Option<Kind>, Errno> {
     }
 }
 
-fn lock_manager(state: &MountState) -> Result<Arc<Locks>, Errno> {
+fn lock_manager(state: &MountState, inode: Inode) -> Result<Arc<Locks>, Errno> {
+    if inode == control::INODE.0 {
+        return Err(Errno::NOLCK);
+    }
     state.backends.current()?.locks().cloned()
 }
 
@@ -44,7 +48,7 @@ fn submit(
     reply: Reply<ReplyEmpty>,
     retry_on_conflict: bool,
 ) {
-    let locks = match lock_manager(state) {
+    let locks = match lock_manager(state, inode) {
         Ok(locks) => locks,
         Err(errno) => return reply.error(errno),
     };
@@ -78,7 +82,7 @@ fn retry_after_release(
 
 /// Reports a lock that conflicts with `request`, for F_GETLK.
 pub(crate) fn test(state: &MountState, inode: Inode, request: LockRequest, reply: Reply<ReplyLock>) {
-    let locks = match lock_manager(state) {
+    let locks = match lock_manager(state, inode) {
         Ok(locks) => locks,
         Err(errno) => return reply.error(errno),
     };

@@ -4,6 +4,7 @@
 //! may block, and is called on a pool thread.
 
 pub(super) mod attr;
+pub(super) mod control;
 pub(super) mod dir;
 mod futex;
 pub(super) mod io;

@@ -2,6 +2,7 @@
 
 mod backend;
 mod cluster_lock;
+mod control_files;
 mod delegations;
 mod mtimes;
 mod open_files;
@@ -16,6 +17,8 @@ pub use self::backend::Backend;
 pub(super) use self::backend::{Backends, PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
 pub use self::cluster_lock::ClusterLockGuard;
 pub(super) use self::cluster_lock::resize_lock_id;
+use self::control_files::ControlFiles;
+pub(super) use self::control_files::{claim_lock_id, claimed_inode};
 pub(super) use self::delegations::{DelegationPause, Delegations};
 use self::mtimes::Mtimes;
 use self::open_files::OpenFiles;
@@ -34,6 +37,7 @@ pub(super) struct MountState {
     pub(super) files: Arc<FileTable>,
     pub(super) backends: Backends,
     pub(super) open_files: OpenFiles,
+    pub(super) control_files: ControlFiles,
     pub(super) page_cache: Arc<PageCache>,
     pub(super) pools: Pools,
     pub(super) mtimes: Mtimes,
@@ -53,6 +57,7 @@ impl MountState {
             files,
             backends: Backends::default(),
             open_files: OpenFiles::default(),
+            control_files: ControlFiles::default(),
             page_cache: Arc::new(PageCache::new(fuse_workers)),
             pools: Pools::new(threads_per_pool),
             mtimes: Mtimes::default(),

@@ -1,0 +1,103 @@
+//! The control file, through which processes issue ioctls that name a file by its key, and hold claims.
+//!
+//! It is local to the node and independent of its incarnations: the namespace does not know it.
+
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use fuser::{FileAttr, FileHandle, FileType, FopenFlags, INodeNo, ReplyIoctl, ReplyOpen};
+use nix::libc::{O_ACCMODE, O_RDONLY};
+use rustix::io::Errno;
+use scifs_client::abi;
+
+use crate::fuse::convert::PAGE;
+use crate::fuse::reply::Reply;
+use crate::fuse::state::{MountState, claim_lock_id};
+use crate::namespace::Inode;
+use crate::namespace::limits::INODE_MAX;
+use crate::pager::File;
+use crate::sync::locks::{Kind, LockRequest, LockSpace, Locks};
+
+/// No file of the namespace has this number.
+pub(crate) const INODE: INodeNo = INodeNo(INODE_MAX);
+
+pub(crate) const ATTR: FileAttr = FileAttr {
+    ino: INODE,
+    kind: FileType::RegularFile,
+    size: 0,
+    blocks: 0,
+    atime: UNIX_EPOCH,
+    mtime: UNIX_EPOCH,
+    ctime: UNIX_EPOCH,
+    crtime: UNIX_EPOCH,
+    perm: 0o444,
+    nlink: 1,
+    uid: 0,
+    gid: 0,
+    rdev: 0,
+    blksize: PAGE as u32,
+    flags: 0,
+};
+
+/// Without DIRECT_IO, the kernel sends no READ for an empty file. Closing a descriptor releases nothing.
+const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
+
+/// Exclusive upper bound on the number of a claim.
+const CLAIM_NUMBER_END: u64 = 1 << 62;
+
+pub(crate) fn open(state: &MountState, flags: i32, reply: Reply<ReplyOpen>) {
+    if flags & O_ACCMODE != O_RDONLY {
+        return reply.error(Errno::PERM);
+    }
+    reply.finish().opened(FileHandle(state.control_files.open()), OPEN_FLAGS);
+}
+
+/// Releases the claims of a handle. Those of an earlier incarnation have ended with it.
+pub(crate) fn release(state: &MountState, fh: u64) {
+    let claimed = state.control_files.remove(fh);
+    let Ok(backend) = state.backends.current() else { return };
+    if let Ok(locks) = backend.locks() {
+        claimed.into_iter().for_each(|inode| release_claims(locks, inode, fh));
+    }
+}
+
+/// Releases the claims on a deleted file, which would otherwise accumulate in long-running processes.
+pub(crate) fn forget_claims(state: &MountState, locks: &Locks, inode: Inode) {
+    state.control_files.forget(inode).into_iter().for_each(|fh| release_claims(locks, inode, fh));
+    locks.forget(claim_lock_id(inode));
+}
+
+fn release_claims(locks: &Locks, inode: Inode, fh: u64) {
+    locks.release_owner(claim_lock_id(inode), LockSpace::Posix, fh, || {});
+}
+
+/// Looks up the file that `key` names. Fails with ESTALE unless it is open or mapped on this node.
+pub(super) fn keyed_file(state: &MountState, key: abi::FileKey) -> Result<Arc<File>, Errno> {
+    if key != state.control_files.key(key.inode) {
+        return Err(Errno::ACCESS);
+    }
+    let file = state.files.get(key.inode).filter(|_| state.open_files.is_open(key.inode));
+    file.filter(|file| !file.is_deleted()).ok_or(Errno::STALE)
+}
+
+pub(super) fn claim(state: &MountState, fh: u64, claim: abi::Claim, reply: Reply<ReplyIoctl>) {
+    let abi::Claim { key, number, operation, reserved } = claim;
+    let kind = match (operation, reserved, number) {
+        (abi::claim::SHARED, 0, ..CLAIM_NUMBER_END) => Some(Kind::Read),
+        (abi::claim::EXCLUSIVE | abi::claim::TEST, 0, ..CLAIM_NUMBER_END) => Some(Kind::Write),
+        _ => return reply.error(Errno::INVAL),
+    };
+    let locks = match keyed_file(state, key).and_then(|_| state.backends.current()?.locks().cloned()) {
+        Ok(locks) => locks,
+        Err(errno) => return reply.error(errno),
+    };
+    let (lock_id, space) = (claim_lock_id(key.inode), LockSpace::Posix);
+    let request =
+        LockRequest { space, owner: fh, pid: 0, start: number, end: number, kind, wait: false, handle: fh };
+    if operation == abi::claim::TEST {
+        locks.test(lock_id, &request, |result| reply.send(result.map(|holder| holder.is_some().into())));
+    } else {
+        state.control_files.add_claim(fh, key.inode);
+        locks.set(lock_id, request, reply.id(), |result| reply.send(result.map(|()| 0)));
+    }
+}

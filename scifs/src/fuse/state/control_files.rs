@@ -1,0 +1,74 @@
+//! Tracks the open handles of the control file and their claims, and issues file keys.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use scifs_client::abi::FileKey;
+
+use crate::namespace::Inode;
+
+/// Distinguishes control handles from those of regular files.
+const CONTROL_HANDLE: u64 = 1 << 63;
+
+/// Distinguishes the lock IDs of claims from inode numbers and from the IDs in `cluster_lock.rs`.
+const CLAIMS: u64 = 1 << 61;
+
+/// Returns the ID under which a file's claims are record locks. A separate lock table hides them from
+/// fcntl(2), and lets the table of the file's other locks migrate.
+pub(crate) fn claim_lock_id(inode: Inode) -> u64 {
+    inode | CLAIMS
+}
+
+/// Returns the inode that a claim's lock ID refers to. Other IDs are returned unchanged.
+pub(crate) fn claimed_inode(lock_id: u64) -> Inode {
+    lock_id & !CLAIMS
+}
+
+#[derive(Default)]
+pub(crate) struct ControlFiles {
+    /// SipHash with a random key.
+    key_hasher: RandomState,
+    opened: AtomicU64,
+    /// The inodes on which each open handle may have claims.
+    claims: Mutex<FxHashMap<u64, BTreeSet<Inode>>>,
+}
+
+impl ControlFiles {
+    pub(crate) fn key(&self, inode: Inode) -> FileKey {
+        FileKey { inode, secret: self.key_hasher.hash_one(inode) }
+    }
+
+    /// Returns a new handle. Handles are never reused.
+    pub(crate) fn open(&self) -> u64 {
+        let fh = CONTROL_HANDLE | self.opened.fetch_add(1, Ordering::Relaxed);
+        self.claims.lock().insert(fh, BTreeSet::new());
+        fh
+    }
+
+    pub(crate) fn add_claim(&self, fh: u64, inode: Inode) {
+        if let Some(inodes) = self.claims.lock().get_mut(&fh) {
+            inodes.insert(inode);
+        }
+    }
+
+    /// Removes a handle and returns the inodes that it had claims on.
+    pub(crate) fn remove(&self, fh: u64) -> BTreeSet<Inode> {
+        self.claims.lock().remove(&fh).unwrap_or_default()
+    }
+
+    /// Forgets a deleted file and returns the handles that had claims on it.
+    pub(crate) fn forget(&self, inode: Inode) -> Vec<u64> {
+        self.claims
+            .lock()
+            .iter_mut()
+            .filter_map(|(fh, inodes)| inodes.remove(&inode).then_some(*fh))
+            .collect()
+    }
+
+    pub(crate) fn handles(&self) -> Vec<u64> {
+        self.claims.lock().keys().copied().collect()
+    }
+}
