@@ -19,8 +19,11 @@ use super::process::{Process, TIMEOUT};
 
 pub(crate) const PAGE: usize = 4096;
 
-/// Daemons are killed after this many seconds, which unblocks a hung test.
-const DAEMON_TIMEOUT_SECS: &str = "900";
+/// Returns the seconds after which daemons are killed, which unblocks a hung test. The longest test of a full run
+/// needs a quarter of an hour beside the model checker.
+fn daemon_timeout() -> &'static str {
+    scios::sample_size("900", "1750")
+}
 
 /// Long enough to avoid false failure detection on a loaded machine. Tests that kill nodes may override it.
 const FAILURE_TIMEOUT: &str = "failure_timeout_ms=10000";
@@ -112,7 +115,7 @@ impl Cluster {
         let name = format!("name=t{}-{number},listen=127.0.0.1:0", std::process::id());
         let options = format!("{name},{}{join}", self.options);
         let child = Command::new("timeout")
-            .args(["-k", "1", DAEMON_TIMEOUT_SECS, env!("CARGO_BIN_EXE_scifs")])
+            .args(["-k", "1", daemon_timeout(), env!("CARGO_BIN_EXE_scifs")])
             .arg(&mountpoint)
             .args(["-f", "-o", &options])
             .env("SCIFS_RUNTIME_DIR", &self.directory)
