@@ -32,7 +32,9 @@ pub enum Error {
     Address { path: PathBuf, errno: Errno },
     #[error("{address:#x} is not the start of a mapping; pass the result of scifs_map or scifs_map_at")]
     NotBegin { address: usize },
-    #[error("the range at {address:#x} is not within a single mapping created by scifs_map or scifs_map_at")]
+    #[error(
+        "the range at {address:#x} is not within a single mapping created by scifs_map, scifs_map_at or scifs_heap_open"
+    )]
     NotMapped { address: usize },
     #[error("the range must be at least one byte long")]
     NoLength,
@@ -52,6 +54,10 @@ pub enum Error {
     Deadlock,
     #[error("this thread does not hold the lock; unlock it from the thread that locked it")]
     NotOwner,
+    #[error(
+        "the lock's previous owner died while holding it; this thread now holds it, so repair the data and unlock"
+    )]
+    OwnerDied,
     #[error("the semaphore has reached its maximum value")]
     Overflow,
     #[error("the word must be aligned and 4 or 8 bytes wide")]
@@ -99,6 +105,7 @@ impl Error {
             Self::LockReadOnly => Errno::ACCESS,
             Self::Locked | Self::OtherValue => Errno::AGAIN,
             Self::NotLocked | Self::NotOwner => Errno::PERM,
+            Self::OwnerDied => Errno::OWNERDEAD,
             Self::Busy => Errno::BUSY,
             Self::Deadlock => Errno::DEADLK,
             Self::Overflow => Errno::OVERFLOW,

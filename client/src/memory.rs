@@ -3,9 +3,10 @@
 
 #![allow(unsafe_code)]
 
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use crate::error::Error;
+use crate::primitives::Object;
 use crate::registry::Mapping;
 
 fn checked(mapping: &Mapping, offset: usize, length: usize) -> Result<usize, Error> {
@@ -16,23 +17,16 @@ fn checked(mapping: &Mapping, offset: usize, length: usize) -> Result<usize, Err
     }
 }
 
-macro_rules! atomic {
-    ($name:ident, $type:ty) => {
-        /// Borrows the atomic at `offset`.
-        pub(crate) fn $name(mapping: &Mapping, offset: usize) -> Result<&$type, Error> {
-            let address = checked(mapping, offset, size_of::<$type>())?;
-            if !address.is_multiple_of(align_of::<$type>()) {
-                return Err(Error::Word);
-            }
-            // SAFETY: the address is in bounds, aligned and readable, and safe code only accesses it
-            // atomically. A store to a read-only mapping raises SIGSEGV.
-            Ok(unsafe { &*(address as *const $type) })
-        }
-    };
+/// Borrows the atomic or synchronization object at `offset`.
+pub(crate) fn object<T: Object>(mapping: &Mapping, offset: usize) -> Result<&T, Error> {
+    let address = checked(mapping, offset, size_of::<T>())?;
+    if !address.is_multiple_of(align_of::<T>()) {
+        return Err(Error::Word);
+    }
+    // SAFETY: the address is in bounds, aligned and readable, and safe code only accesses it atomically. A
+    // store to a read-only mapping raises SIGSEGV.
+    Ok(unsafe { &*(address as *const T) })
 }
-atomic!(byte, AtomicU8);
-atomic!(word, AtomicU32);
-atomic!(long_word, AtomicU64);
 
 /// Copies bytes out of the mapping. Aligned 8-byte words are never torn.
 pub(crate) fn read(mapping: &Mapping, offset: usize, bytes: &mut [u8]) -> Result<(), Error> {
@@ -43,8 +37,9 @@ pub(crate) fn read(mapping: &Mapping, offset: usize, bytes: &mut [u8]) -> Result
         let step = step(mapping, at, rest.len());
         let (chunk, after) = rest.split_at_mut(step);
         match step {
-            8 => chunk.copy_from_slice(&long_word(mapping, at)?.load(Ordering::Relaxed).to_ne_bytes()),
-            _ => chunk.copy_from_slice(&[byte(mapping, at)?.load(Ordering::Relaxed)]),
+            8 => chunk
+                .copy_from_slice(&object::<AtomicU64>(mapping, at)?.load(Ordering::Relaxed).to_ne_bytes()),
+            _ => chunk.copy_from_slice(&[object::<AtomicU8>(mapping, at)?.load(Ordering::Relaxed)]),
         }
         (at, rest) = (at + step, after);
     }
@@ -62,9 +57,9 @@ pub(crate) fn write(mapping: &Mapping, offset: usize, bytes: &[u8]) -> Result<()
         let step = step(mapping, at, rest.len());
         match rest.first_chunk::<8>() {
             Some(chunk) if step == 8 => {
-                long_word(mapping, at)?.store(u64::from_ne_bytes(*chunk), Ordering::Relaxed)
+                object::<AtomicU64>(mapping, at)?.store(u64::from_ne_bytes(*chunk), Ordering::Relaxed)
             }
-            _ => byte(mapping, at)?.store(*first, Ordering::Relaxed),
+            _ => object::<AtomicU8>(mapping, at)?.store(*first, Ordering::Relaxed),
         }
         rest = rest.get(step..).unwrap_or_default();
         at += step;

@@ -14,6 +14,7 @@ use crate::attach::Why;
 use crate::error::Error;
 use crate::locks::{self, Mode};
 use crate::mapping::{self, Part};
+use crate::primitives::Object;
 use crate::registry::Mapping;
 use crate::sync::{self, Woken};
 use crate::{memory, node};
@@ -75,19 +76,17 @@ impl Segment {
 
     /// Borrows the aligned 32-bit atomic at `offset`. The mapping must be writable.
     pub fn word(&self, offset: usize) -> Result<&AtomicU32, Error> {
-        self.writable()?;
-        memory::word(&self.mapping, offset)
+        self.object(offset)
     }
 
     /// Borrows the aligned 64-bit atomic at `offset`. The mapping must be writable.
     pub fn long_word(&self, offset: usize) -> Result<&AtomicU64, Error> {
-        self.writable()?;
-        memory::long_word(&self.mapping, offset)
+        self.object(offset)
     }
 
-    /// Checks for write access, since a reference to an atomic allows stores.
-    fn writable(&self) -> Result<(), Error> {
-        if self.mapping.writable() { Ok(()) } else { Err(Error::Protection) }
+    /// Borrows the mutex or other object of [`crate::primitives`] at `offset`. The mapping must be writable.
+    pub fn object<T: Object>(&self, offset: usize) -> Result<&T, Error> {
+        if self.mapping.writable() { memory::object(&self.mapping, offset) } else { Err(Error::Protection) }
     }
 
     pub fn read(&self, offset: usize, bytes: &mut [u8]) -> Result<(), Error> {

@@ -256,6 +256,13 @@ struct Cached {
     me: ThreadId,
 }
 
+impl Cached {
+    #[inline]
+    fn locate(&self, address: usize) -> (ThreadId, Place) {
+        (self.me, Place { file: self.range.file.key.secret, offset: self.range.offset_of(address) })
+    }
+}
+
 /// It has no destructor, because destructors of the main thread run before atexit handlers, which may unlock.
 struct Thread {
     /// Most recent first.
@@ -276,20 +283,22 @@ thread_local! {
 
 impl Thread {
     #[inline]
-    fn locate(&self, address: usize) -> Result<(ThreadId, Place), Error> {
+    fn cached(&self, address: usize) -> Option<(ThreadId, Place)> {
         let version = ranges::version();
         let matches = |entry: &Cached| {
             entry.version == version && (entry.range.start..entry.range.end).contains(&address)
         };
-        let Cached { range, me, .. } = match self.cache.iter().find_map(|entry| entry.get().filter(matches)) {
-            Some(entry) => entry,
-            None => self.fill_cache(address, version)?,
-        };
-        Ok((me, Place { file: range.file.key.secret, offset: range.offset_of(address) }))
+        self.cache.iter().find_map(|entry| entry.get().filter(matches)).map(|entry| entry.locate(address))
+    }
+
+    #[inline]
+    fn locate(&self, address: usize) -> Result<(ThreadId, Place), Error> {
+        self.cached(address).map_or_else(|| Ok(self.fill_cache(address)?.locate(address)), Ok)
     }
 
     #[cold]
-    fn fill_cache(&self, address: usize, version: u64) -> Result<Cached, Error> {
+    fn fill_cache(&self, address: usize) -> Result<Cached, Error> {
+        let version = ranges::version();
         let Context(range) = Context::of(address as *const u8)?;
         let process = enrol(range.file).map_err(failed("registering the process"))?;
         let tid = rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs();
@@ -309,7 +318,7 @@ impl Thread {
     fn pop(&self, place: Place) -> Option<Hold> {
         let mut held = self.held.borrow_mut();
         let index = held.iter().rposition(|held| held.place == place)?;
-        Some(held.swap_remove(index).hold)
+        if index + 1 == held.len() { held.pop() } else { Some(held.swap_remove(index)) }.map(|held| held.hold)
     }
 
     fn get(&self, place: Place) -> Option<Hold> {
@@ -329,36 +338,44 @@ impl Mutex {
     /// Locks a mutex in a SciFS mapping for the calling thread.
     #[inline]
     pub fn lock(&self, limit: Limit, robustness: Robustness) -> Result<Acquired, Error> {
+        // The common case avoids `Result`, which is costly to move.
+        let is_locked = THREAD.with(|thread| {
+            let locked = thread.cached(address_of(self)).filter(|(me, _)| self.acquire_fast(*me));
+            locked.map(|(_, place)| thread.push(place, Hold::Exclusive(robustness))).is_some()
+        });
+        if is_locked { Ok(Acquired::Clean) } else { self.lock_slow(limit, robustness) }
+    }
+
+    #[cold]
+    fn lock_slow(&self, limit: Limit, robustness: Robustness) -> Result<Acquired, Error> {
         THREAD.with(|thread| {
             let (me, place) = thread.locate(address_of(self))?;
-            let acquired =
-                if self.acquire_fast(me) { Acquired::Clean } else { self.lock_slow(me, limit, robustness)? };
+            if thread.get(place).is_some() && self.is_owned_by(me) {
+                return Err(relock_error(limit));
+            }
+            let acquired = self.acquire(&Context::of(self)?, me, limit, robustness)?;
             thread.push(place, Hold::Exclusive(robustness));
             Ok(acquired)
         })
     }
 
-    #[cold]
-    fn lock_slow(&self, me: ThreadId, limit: Limit, robustness: Robustness) -> Result<Acquired, Error> {
-        if self.is_owned_by(me) {
-            return Err(relock_error(limit));
-        }
-        self.acquire(&Context::of(self)?, me, limit, robustness)
-    }
-
     /// Unlocks a mutex that the calling thread has locked.
     #[inline]
     pub fn unlock(&self) -> Result<(), Error> {
-        THREAD.with(|thread| {
-            let (me, place) = thread.locate(address_of(self))?;
-            thread.pop(place).ok_or(Error::NotOwner)?;
-            if self.release_fast(me) { Ok(()) } else { self.unlock_slow(me) }
-        })
+        let is_unlocked = THREAD.with(|thread| {
+            let unlocked = thread.cached(address_of(self)).filter(|(me, _)| self.release_fast(*me));
+            unlocked.map(|(_, place)| thread.pop(place)).is_some()
+        });
+        if is_unlocked { Ok(()) } else { self.unlock_slow() }
     }
 
     #[cold]
-    fn unlock_slow(&self, me: ThreadId) -> Result<(), Error> {
-        if self.is_owned_by(me) { self.release(&Context::of(self)?) } else { Err(Error::NotOwner) }
+    fn unlock_slow(&self) -> Result<(), Error> {
+        THREAD.with(|thread| {
+            let (me, place) = thread.locate(address_of(self))?;
+            thread.pop(place).filter(|_| self.is_owned_by(me)).ok_or(Error::NotOwner)?;
+            self.release(&Context::of(self)?)
+        })
     }
 }
 

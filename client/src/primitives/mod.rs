@@ -21,3 +21,21 @@ pub use host::{Clock, Host, Limit, ProcessId, ThreadId};
 pub use mutex::{Acquired, Mutex, Robustness};
 pub use rwlock::{RwLock, Share};
 pub use semaphore::Semaphore;
+
+/// A type that consists only of atomic words, so that any shared memory can be borrowed as one.
+pub trait Object: sealed::Sealed {}
+
+impl<T: sealed::Sealed> Object for T {}
+
+mod sealed {
+    pub trait Sealed {}
+
+    impl Sealed for super::Barrier {}
+    impl Sealed for super::Condvar {}
+    impl Sealed for super::Mutex {}
+    impl<const SLOTS: usize> Sealed for super::RwLock<SLOTS> {}
+    impl Sealed for super::Semaphore {}
+    impl Sealed for std::sync::atomic::AtomicU8 {}
+    impl Sealed for std::sync::atomic::AtomicU32 {}
+    impl Sealed for std::sync::atomic::AtomicU64 {}
+}
