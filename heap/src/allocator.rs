@@ -21,6 +21,8 @@ const POOL_WORDS: usize = 3 + 2 * CURSORS;
 const _: () = assert!(Space::ALL.len() * POOL_WORDS * 8 <= PAGE_BYTES);
 /// In a cursor: the scan is complete, and the position refers to the pool's newest chunk.
 const FINISHED: u64 = 1 << 63;
+/// With the index of the newest chunk: it belongs to another node.
+const BORROWED: u64 = 1 << 63;
 /// Freeing an object of this size returns its memory to the cluster at once.
 const TRIM_BYTES_MIN: usize = 4 << 20;
 
@@ -56,13 +58,19 @@ impl Allocator {
     /// Allocates an object and returns its address.
     #[inline]
     pub(crate) fn allocate(&mut self, region: &Region, size: usize, is_zeroed: bool) -> Result<usize, Error> {
-        let Some(class) = classes::class_of(size) else {
-            return self.allocate_large(region, size, is_zeroed);
-        };
-        if self.bins[class].free == 0 {
-            self.refill(region, class)?;
+        loop {
+            match (self.allocate_fast(region, size, is_zeroed), classes::class_of(size)) {
+                (Some(address), _) => return Ok(address),
+                (None, Some(class)) => self.refill(region, class).map_err(|error| error.with_size(size))?,
+                (None, None) => return self.allocate_large(region, size, is_zeroed),
+            }
         }
-        let bin = &mut self.bins[class];
+    }
+
+    /// Allocates a small object if the current stripe has room.
+    #[inline]
+    pub(crate) fn allocate_fast(&mut self, region: &Region, size: usize, is_zeroed: bool) -> Option<usize> {
+        let bin = self.bins.get_mut(classes::class_of(size)?).filter(|bin| bin.free != 0)?;
         let position = bin.free.trailing_zeros() as usize;
         bin.free &= bin.free - 1;
         let allocated = region.memory.word(bin.allocated);
@@ -71,7 +79,7 @@ impl Allocator {
         if is_zeroed {
             region.memory.zero(address, size);
         }
-        Ok(address)
+        Some(address)
     }
 
     /// Finds the next stripe with a free slot.
@@ -154,9 +162,12 @@ impl Allocator {
 
     /// Finds and takes a block, trying cheap sources first.
     fn find<'r>(&mut self, region: &'r Region, format: Format) -> Result<Block<'r>, Error> {
-        let mut search = Search::new(region, self, format);
-        if let Some(block) = search.in_own_chunks()? {
-            return Ok(block);
+        for is_thorough in [false, true] {
+            if let Some(block) =
+                (Search { is_thorough, ..Search::new(region, self, format) }).in_own_chunks()?
+            {
+                return Ok(block);
+            }
         }
         self.release_all_empty(region)?;
         let mut search = Search { is_thorough: true, ..Search::new(region, self, format) };
@@ -180,38 +191,48 @@ impl Allocator {
     }
 
     /// Frees an object of this space, whichever thread allocated it. Must be called on the allocator's thread.
-    #[inline]
     pub(crate) fn free(&self, region: &Region, address: usize) -> Result<(), Error> {
         let chunk = region.chunk_of(address).ok_or(Error::Foreign { address })?;
         let entry = chunk.entry();
-        let Some((stripe, bit)) = chunk.locate(address).filter(|_| entry.space() == Some(self.space)) else {
-            let is_foreign = entry.space().is_some_and(|space| space != self.space);
-            return Err(if is_foreign {
-                Error::Foreign { address }
-            } else {
-                Error::NotAllocated { address }
-            });
-        };
+        if entry.space().is_some_and(|space| space != self.space) {
+            return Err(Error::Foreign { address });
+        }
+        if entry.space().is_none() || !self.clear_bit(chunk, address) {
+            return Err(Error::NotAllocated { address });
+        }
+        if entry.length() > 1 {
+            chunks::release_empty(region, std::iter::once(chunk))?;
+        }
+        if entry.length() * region.chunk_bytes() >= TRIM_BYTES_MIN { chunks::trim(region) } else { Ok(()) }
+    }
+
+    /// Frees a valid object that does not span chunks, and returns false for anything else.
+    #[inline]
+    pub(crate) fn free_fast(&self, region: &Region, address: usize) -> bool {
+        region
+            .chunk_of(address)
+            .is_some_and(|chunk| chunk.entry().is_single(self.space) && self.clear_bit(chunk, address))
+    }
+
+    /// Returns false if no object starts at the address.
+    #[inline]
+    fn clear_bit(&self, chunk: Chunk<'_>, address: usize) -> bool {
+        let Some((stripe, bit)) = chunk.locate(address) else { return false };
+        let (freed_word, allocated_word) = (stripe.freed(), stripe.allocated());
         loop {
-            let (freed, allocated) = (stripe.freed().get(), stripe.allocated().get());
+            let (freed, allocated) = (freed_word.get(), allocated_word.get());
             if (freed ^ allocated) & bit == 0 {
-                return Err(Error::NotAllocated { address });
+                return false;
             }
             if stripe.block().owner().get() == self.me.bits() {
-                stripe.allocated().set(allocated ^ bit);
-                return Ok(());
+                allocated_word.set(allocated ^ bit);
+                return true;
             }
-            if stripe.freed().replace(freed, freed ^ bit) {
-                return if entry.length() > 1 { release_run(region, chunk, entry) } else { Ok(()) };
+            if freed_word.replace(freed, freed ^ bit) {
+                return true;
             }
         }
     }
-}
-
-#[cold]
-fn release_run<'r>(region: &'r Region, chunk: Chunk<'r>, entry: Entry) -> Result<(), Error> {
-    chunks::release_empty(region, std::iter::once(chunk))?;
-    if entry.length() * region.chunk_bytes() >= TRIM_BYTES_MIN { chunks::trim(region) } else { Ok(()) }
 }
 
 /// Returns whether at least one slot in `one_in` is free.
@@ -271,10 +292,12 @@ impl<'r, 'a> Search<'r, 'a> {
             return Ok(Some(block));
         }
         let blocks = self.region.chunk_blocks();
-        let (newest, position) =
-            (self.newest.get() as usize % self.region.chunks, (cursor & !FINISHED) as usize);
-        let first = if position / blocks == newest { position % blocks } else { 0 };
-        if let Some(block) = self.in_newest(self.region.chunk(newest), first)? {
+        let (hint, position) = (self.newest.get(), (cursor & !FINISHED) as usize);
+        let newest = self.region.chunk((hint & !BORROWED) as usize % self.region.chunks);
+        let first = if position / blocks == newest.index { position % blocks } else { 0 };
+        if (hint & BORROWED != 0 || newest.entry() == self.own_entry())
+            && let Some(block) = self.in_chunk(newest, first, FINISHED)?
+        {
             return Ok(Some(block));
         }
         let since = self.taken.get().wrapping_sub(self.began.get()) as usize;
@@ -286,7 +309,7 @@ impl<'r, 'a> Search<'r, 'a> {
             }
         }
         while let Some(chunk) = self.grow()? {
-            if let Some(block) = self.in_newest(chunk, 0)? {
+            if let Some(block) = self.in_new_chunk(chunk, 0)? {
                 return Ok(Some(block));
             }
         }
@@ -316,21 +339,21 @@ impl<'r, 'a> Search<'r, 'a> {
     fn in_all_chunks(&mut self) -> Result<Option<Block<'r>>, Error> {
         let wanted = self.allocator.space;
         for (chunk, ..) in self.region.used_chunks(0).filter(|(.., space)| *space == wanted) {
-            if let Some(block) = self.in_newest(chunk, 0)? {
+            if let Some(block) = self.in_new_chunk(chunk, BORROWED)? {
                 return Ok(Some(block));
             }
         }
         Ok(None)
     }
 
-    fn in_newest(&mut self, chunk: Chunk<'r>, first: usize) -> Result<Option<Block<'r>>, Error> {
-        let block = self.in_chunk(chunk, first, FINISHED)?;
-        Ok(block.inspect(|_| self.newest.set(chunk.index as u64)))
+    fn in_new_chunk(&mut self, chunk: Chunk<'r>, flag: u64) -> Result<Option<Block<'r>>, Error> {
+        let block = self.in_chunk(chunk, 0, FINISHED)?;
+        Ok(block.inspect(|_| self.newest.set(chunk.index as u64 | flag)))
     }
 
     /// Takes a block at or after `first`, and leaves the cursor there.
     fn in_chunk(&mut self, chunk: Chunk<'r>, first: usize, flag: u64) -> Result<Option<Block<'r>>, Error> {
-        let is_usable = |entry: Entry| entry.space() == Some(self.allocator.space) && entry.length() == 1;
+        let is_usable = |entry: Entry| entry.is_single(self.allocator.space);
         if !is_usable(chunk.entry()) {
             return Ok(None);
         }

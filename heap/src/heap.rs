@@ -51,6 +51,7 @@ impl Drop for ThreadCache {
     }
 }
 
+#[inline]
 fn pointer(address: usize) -> Option<NonNull<u8>> {
     NonNull::new(std::ptr::with_exposed_provenance_mut(address))
 }
@@ -77,34 +78,36 @@ impl Heap {
     }
 
     #[inline]
+    fn owns(&self, cache: &ThreadCache) -> bool {
+        cache.heap.as_ptr() == Arc::as_ptr(&self.0) && cache.fork_generation == fork_generation()
+    }
+
+    /// Uses the thread's allocator if it has one. This path avoids `Result`, which is costly to move.
+    #[inline]
+    fn with_cached<T>(&self, call: impl FnOnce(&mut Allocator) -> Option<T>) -> Option<T> {
+        CACHES
+            .try_with(|caches| {
+                call(&mut caches.borrow_mut().iter_mut().find(|cache| self.owns(cache))?.allocator)
+            })
+            .ok()?
+    }
+
+    #[cold]
     fn with_allocator<T>(&self, call: impl Fn(&mut Allocator) -> Result<T, Error>) -> Result<T, Error> {
-        let cached = CACHES.try_with(|caches| {
-            let caches = &mut *caches.borrow_mut();
-            let is_ours = |cache: &ThreadCache| {
-                cache.heap.as_ptr() == Arc::as_ptr(&self.0) && cache.fork_generation == fork_generation()
-            };
-            let index = caches.iter().position(is_ours).map_or_else(|| self.add_cache(caches), Ok)?;
-            call(&mut caches[index].allocator)
-        });
-        // The thread is exiting.
-        cached.unwrap_or_else(|_| call(&mut self.new_cache()?.allocator))
-    }
-
-    #[cold]
-    fn new_cache(&self) -> Result<Box<ThreadCache>, Error> {
+        if let Some(result) = self.with_cached(|allocator| Some(call(allocator))) {
+            return result;
+        }
         let allocator = Allocator::new(Space::Manual, self.region().platform.thread()?);
-        Ok(Box::new(ThreadCache {
-            heap: Arc::downgrade(&self.0),
-            fork_generation: fork_generation(),
-            allocator,
-        }))
-    }
-
-    #[cold]
-    fn add_cache(&self, caches: &mut Vec<ThreadCache>) -> Result<usize, Error> {
-        caches.retain(|cache| cache.heap.strong_count() > 0 && cache.fork_generation == fork_generation());
-        caches.push(*self.new_cache()?);
-        Ok(caches.len() - 1)
+        let mut cache =
+            ThreadCache { heap: Arc::downgrade(&self.0), fork_generation: fork_generation(), allocator };
+        let result = call(&mut cache.allocator);
+        // This fails while the thread is exiting, and then drops the cache.
+        let _ = CACHES.try_with(|caches| {
+            let caches = &mut *caches.borrow_mut();
+            caches.retain(|old| old.heap.strong_count() > 0 && old.fork_generation == cache.fork_generation);
+            caches.push(cache);
+        });
+        result
     }
 
     /// Allocates uninitialized memory that is aligned to 16 bytes. An object whose size is a power of two is
@@ -121,14 +124,24 @@ impl Heap {
 
     #[inline]
     fn allocate(&self, size: usize, is_zeroed: bool) -> Result<NonNull<u8>, Error> {
-        let address = self.with_allocator(|allocator| allocator.allocate(self.region(), size, is_zeroed))?;
-        pointer(address).ok_or(Error::Exhausted { size })
+        let region = self.region();
+        match self.with_cached(|allocator| allocator.allocate_fast(region, size, is_zeroed)).and_then(pointer)
+        {
+            Some(object) => Ok(object),
+            None => self.with_allocator(|allocator| {
+                pointer(allocator.allocate(region, size, is_zeroed)?).ok_or(Error::Exhausted { size })
+            }),
+        }
     }
 
     /// Frees memory that any process allocated. It detects a double free unless the memory has been reused.
     #[inline]
     pub fn free(&self, object: NonNull<u8>) -> Result<(), Error> {
-        self.with_allocator(|allocator| allocator.free(self.region(), object.as_ptr() as usize))
+        let (region, address) = (self.region(), object.as_ptr() as usize);
+        match self.with_cached(|allocator| allocator.free_fast(region, address).then_some(())) {
+            Some(()) => Ok(()),
+            None => self.with_allocator(|allocator| allocator.free(region, address)),
+        }
     }
 
     /// Returns the number of bytes that an allocation can hold.
@@ -143,9 +156,19 @@ impl Heap {
 
     /// Returns the memory of all chunks that hold no object to the cluster.
     pub fn trim(&self) -> Result<(), Error> {
+        self.trim_where(|_| true)
+    }
+
+    /// Like [`Self::trim`], but examines only this node's chunks, and so fetches no metadata from other nodes.
+    pub fn trim_local(&self) -> Result<(), Error> {
+        self.trim_where(|node| node == self.region().node)
+    }
+
+    fn trim_where(&self, is_wanted: impl Fn(u32) -> bool) -> Result<(), Error> {
         let region = self.region();
-        self.with_allocator(|allocator| Ok(allocator.release(region)))?;
-        chunks::release_empty(region, region.used_chunks(0).map(|(chunk, ..)| chunk))?;
+        self.with_cached(|allocator| Some(allocator.release(region)));
+        let wanted = region.used_chunks(0).filter(|(_, entry, _)| is_wanted(entry.node()));
+        chunks::release_empty(region, wanted.map(|(chunk, ..)| chunk))?;
         chunks::trim(region)
     }
 

@@ -78,6 +78,7 @@ impl Entry {
     pub(crate) const CLEAN: Self = Self(0);
 
     /// Describes the first of `length` chunks that a node uses for a space.
+    #[inline]
     pub(crate) fn used(space: Space, node: u32, length: usize) -> Self {
         Self(u64::from(node) << 32 | (length as u64) << 8 | space as u64)
     }
@@ -90,6 +91,12 @@ impl Entry {
     #[inline]
     pub(crate) fn space(self) -> Option<Space> {
         Space::ALL.get(usize::from(self.0 as u8).wrapping_sub(1)).copied()
+    }
+
+    /// Returns whether the chunk belongs to this space and is not part of a longer run.
+    #[inline]
+    pub(crate) fn is_single(self, space: Space) -> bool {
+        self.0 as u32 == Self::used(space, 0, 1).0 as u32
     }
 
     #[inline]

@@ -16,103 +16,138 @@ fn array_type(heap: &Heap, is_immutable: bool) -> &Type {
     heap.define_type(&format!("bytes {is_immutable}"), &layout).unwrap()
 }
 
-/// An object with the number that it had when it was created. Reuse of its memory changes the number.
+/// An object with the random tag that it had when it was loaded. Reuse of its memory changes the tag.
 struct Held<'m>(Handle<'m>, u64);
 
-impl<'m> Held<'m> {
-    fn new(heap: &Heap, handle: Handle<'m>) -> Self {
-        let mut held = Self(handle, 0);
-        held.1 = held.tag();
-        held.verify(heap);
-        held
-    }
-
-    fn tag(&self) -> u64 {
-        self.0.load(if self.0.length() == 0 { TAG } else { 0 }).unwrap()
-    }
-
-    fn verify(&self, heap: &Heap) {
-        assert!(heap.region().object_at(self.0.address()).is_some(), "a live object was freed");
-        assert!(self.1 != 0 && self.tag() == self.1, "a live object was overwritten");
-    }
+fn tag_of(heap: &Heap, object: &Handle<'_>) -> u64 {
+    assert!(heap.region().object_at(object.address()).is_some(), "a live object was freed");
+    object.load(if object.length() == 0 { TAG } else { 0 }).unwrap()
 }
 
-fn create<'m>(heap: &'m Heap, mutator: &'m Mutator<'_>) -> Handle<'m> {
-    let tag = 1 + sim::random(u64::MAX - 1);
-    let (object, offset) = match sim::random(12) {
-        0 => return mutator.intern(array_type(heap, true), &(1 + sim::random(3)).to_ne_bytes()).unwrap(),
-        1 => (mutator.allocate(array_type(heap, false), pick(&[8, 20_000, 70_000])).unwrap(), 0),
-        _ => (mutator.allocate(node_type(heap, pick(&[0, 0, 8000])), 0).unwrap(), TAG),
-    };
-    object.store(offset, tag).unwrap();
-    object
+/// One thread that *moves* references between its register, a shared tree and a name. Most objects thus have
+/// one reference, so missing it frees them.
+struct Mover<'m> {
+    heap: &'m Heap,
+    mutator: &'m Mutator<'m>,
+    register: Option<Held<'m>>,
 }
 
-/// Moves references between a few registers, the fields of the objects in them, and names.
-fn mutate(heap: &Heap, runtime: &Runtime, is_done: impl Fn() -> bool) {
-    let mutator = runtime.mutator().unwrap();
-    let mut registers: [Option<Held<'_>>; 3] = Default::default();
-    while !is_done() {
-        let (from, to, field) = (sim::random(3) as usize, sim::random(3) as usize, pick(&[0, 8]));
-        let name = pick(&["shared", "shared", "other"]);
-        let target = registers[to].as_ref().map(|held| &held.0);
-        let node = registers[from].as_ref().map(|held| &held.0).filter(|node| node.length() == 0);
-        let loaded = match (sim::random(16), node) {
-            (0..2, _) => Some(create(heap, &mutator)),
-            (2..4, _) => mutator.lookup(name).unwrap(),
-            (4..8, Some(node)) => node.get(field).unwrap(),
-            (8..12, Some(node)) => node.set(field, target).map(|()| None).unwrap(),
-            (12, Some(node)) => {
-                let old = node.get(field).unwrap();
-                node.compare_and_set(field, old.as_ref(), target).unwrap();
+impl<'m> Mover<'m> {
+    fn create(&self, is_leaf_allowed: bool) -> Handle<'m> {
+        let (heap, mutator) = (self.heap, self.mutator);
+        let (object, offset) = match sim::random(if is_leaf_allowed { 24 } else { 1 }) {
+            1..4 => return mutator.intern(array_type(heap, true), &sim::random(3).to_ne_bytes()).unwrap(),
+            4 => (mutator.allocate(array_type(heap, false), pick(&[8, 20_000, 70_000])).unwrap(), 0),
+            _ => (mutator.allocate(node_type(heap, pick(&[0, 8000])), 0).unwrap(), TAG),
+        };
+        object.store(offset, sim::random(u64::MAX)).unwrap();
+        object
+    }
+
+    fn get(&self, node: &Handle<'m>, field: usize) -> Option<Handle<'m>> {
+        node.get(field).unwrap().inspect(|object| _ = tag_of(self.heap, object))
+    }
+
+    /// Picks a field near the root.
+    fn pick_field(&self, root: &Handle<'m>) -> (Handle<'m>, usize) {
+        let (mut node, mut field) = (root.duplicate().unwrap(), pick(&[0, 8]));
+        for _ in 0..sim::random(5) {
+            let Some(child) = self.get(&node, field).filter(|child| child.length() == 0) else { break };
+            (node, field) = (child, pick(&[0, 8]));
+        }
+        (node, field)
+    }
+
+    fn step(&mut self, root: &Handle<'m>) {
+        let (node, field) = self.pick_field(root);
+        let loaded = match (self.register.take(), sim::random(8)) {
+            (None, 0) => Some(self.create(true)),
+            (None, 1..3) => {
+                self.mutator.lookup("spare").unwrap().inspect(|_| self.mutator.bind("spare", None).unwrap())
+            }
+            (None, _) => self.get(&node, field).inspect(|_| node.set(field, None).unwrap()),
+            (Some(held), 0) => {
+                let old = self.mutator.lookup("spare").unwrap();
+                self.mutator.bind("spare", Some(&held.0)).unwrap();
                 old
             }
-            (13, _) if name == "other" || target.is_some_and(|target| target.length() == 0) => {
-                mutator.bind(name, target).map(|()| None).unwrap()
+            // Insert a new node, which is marked if this thread has reported its roots.
+            (Some(held), 1) => {
+                let parent = self.create(false);
+                parent.set(0, Some(&held.0)).unwrap();
+                let old = self.get(&node, field);
+                node.compare_and_set(field, old.as_ref(), Some(&parent)).unwrap();
+                old
             }
-            _ => {
-                sim::sleep(Duration::from_micros(sim::random(500)));
-                continue;
+            (Some(held), _) => {
+                let old = self.get(&node, field);
+                node.set(field, Some(&held.0)).unwrap();
+                old
             }
         };
-        registers[to] = loaded.map(|handle| Held::new(heap, handle));
-        registers.iter().flatten().for_each(|held| held.verify(heap));
+        drop(node);
+        self.register = loaded.map(|object| {
+            let tag = tag_of(self.heap, &object);
+            Held(object, tag)
+        });
+        sim::sleep(Duration::from_micros(pick(&[0, 0, 0, 100, 100, 300, 1000, 20_000])));
+        if let Some(Held(object, tag)) = &self.register {
+            assert_eq!(tag_of(self.heap, object), *tag, "a live object was overwritten");
+        }
     }
 }
 
-/// Runs three processes with two mutators each until the last has led several cycles.
+fn mutate(heap: &Heap, runtime: &Runtime, is_done: impl Fn() -> bool) {
+    let mutator = runtime.mutator().unwrap();
+    let mut mover = Mover { heap, mutator: &mutator, register: None };
+    let _ = mutator.bind_new("root", &mover.create(false));
+    let root = mutator.lookup("root").unwrap().unwrap();
+    while !is_done() {
+        mover.step(&root);
+    }
+}
+
+/// Runs processes with two mutators each on two nodes. All but the first lead cycles and are killed in turn.
 fn run_graph(kills: u64) {
-    let (cluster, cycles) = (Cluster::new(4 << 20), Arc::new(AtomicU64::new(0)));
-    (1..=kills).for_each(|process| sim::kill_after(process, sim::random(60_000)));
-    let processes = [(1, 1), (2, 2), (3, 1)].map(|(process, node)| {
-        let (heap, cycles) = (cluster.open(node), Arc::clone(&cycles));
+    const CYCLES: u64 = 20;
+    let (cluster, cycles) = (Cluster::new(8 << 20), Arc::new(AtomicU64::new(0)));
+    let start = |process: u64| {
+        let (heap, cycles) = (cluster.open(1 + process as u32 % 2), Arc::clone(&cycles));
         sim::spawn(process, move || {
             let runtime = Arc::new(Runtime::attach(&heap).unwrap());
             let mutators = [(); 2].map(|()| {
                 let (heap, runtime, cycles) = (heap.clone(), Arc::clone(&runtime), Arc::clone(&cycles));
                 sim::spawn(process, move || {
                     // Threads come and go during cycles.
-                    while cycles.load(SeqCst) < 3 {
-                        mutate(&heap, &runtime, || cycles.load(SeqCst) >= 3 || sim::random(300) == 0);
+                    while cycles.load(SeqCst) < CYCLES {
+                        mutate(&heap, &runtime, || cycles.load(SeqCst) >= CYCLES || sim::random(100) == 0);
                     }
                 })
             });
-            while cycles.load(SeqCst) < 3 {
-                sim::sleep(Duration::from_micros(sim::random(20_000)));
+            while process > 1 && cycles.load(SeqCst) < CYCLES {
                 runtime.collect().unwrap();
-                cycles.fetch_add(u64::from(process == 3), SeqCst);
+                cycles.fetch_add(1, SeqCst);
+                sim::sleep(Duration::from_micros(sim::random(3000)));
             }
             mutators.into_iter().for_each(sim::JoinHandle::join);
         })
-    });
-    processes.into_iter().for_each(sim::JoinHandle::join);
+    };
+    let survivors = [1, 2].map(start);
+    for process in 3..=3 + kills {
+        if process < 3 + kills {
+            sim::kill_after(process, sim::random(20_000));
+        }
+        start(process).join();
+    }
+    survivors.into_iter().for_each(sim::JoinHandle::join);
     // This node has no chunks, so it collects those of the others.
     let heap = cluster.open(3);
+    assert_consistent(&heap);
     let runtime = Runtime::attach(&heap).unwrap();
     let live = runtime.collect().unwrap().live_objects;
     let check = heap.check(|_, _| {}).unwrap();
     assert_eq!((check.problems, check.reachable_objects), (Vec::new(), live), "garbage was kept");
-    ["shared", "other"].iter().for_each(|name| heap.bind(name, None).unwrap());
+    ["root", "spare"].iter().for_each(|name| heap.bind(name, None).unwrap());
     assert_eq!(runtime.collect().unwrap().live_objects, 0);
     let stat = heap.stat().unwrap();
     assert_eq!((stat.total.reserved_bytes, stat.interned), (0, 0));
@@ -120,12 +155,12 @@ fn run_graph(kills: u64) {
 
 #[test]
 fn no_live_object_is_freed_and_all_garbage_is() {
-    sim::run(seeds(40), || run_graph(0));
+    sim::run(seeds(30), || run_graph(0));
 }
 
 #[test]
 fn collections_survive_deaths_of_leaders_and_participants() {
-    sim::run(seeds(40), || run_graph(2));
+    sim::run(seeds(30), || run_graph(10));
 }
 
 #[test]
@@ -158,7 +193,7 @@ fn a_full_heap_is_collected_and_its_memory_returned() {
         (0..1000).for_each(|_| drop(mutator.allocate(of, 0).unwrap()));
         let kept: Vec<_> = std::iter::from_fn(|| mutator.allocate(of, 0).ok()).collect();
         assert!(kept.len() > 180, "{}", kept.len());
-        assert_eq!(mutator.allocate(of, 0), Err(Error::Exhausted { size: 4096 }));
+        assert_eq!(mutator.allocate(of, 0), Err(Error::Exhausted { size: 4040 }));
         drop(kept);
         let before = cluster.punched_bytes.load(SeqCst);
         runtime.collect().unwrap();

@@ -123,6 +123,18 @@ fn freed_memory_serves_any_size_and_any_node() {
 }
 
 #[test]
+fn each_node_fills_its_own_chunks() {
+    sim::run(1, || {
+        let cluster = Cluster::new(4 << 20);
+        let heaps = [cluster.open(1), cluster.open(2)];
+        for heap in heaps.iter().cycle().take(200) {
+            let chunk = heap.region().chunk_of(heap.alloc(4096).unwrap().as_ptr() as usize).unwrap();
+            assert_eq!(chunk.entry().node(), heap.region().node);
+        }
+    });
+}
+
+#[test]
 fn a_full_heap_uses_the_unused_blocks_of_other_nodes() {
     sim::run(1, || {
         let cluster = Cluster::new(1 << 20);

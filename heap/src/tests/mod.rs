@@ -71,7 +71,11 @@ impl Host for Cluster {
         // SAFETY: the address is that of a word in the heap.
         Ok(match unsafe { AtomicU32::from_ptr(address as *mut u32) }.load(SeqCst) {
             value if value != expected => Woken::OtherValue,
-            _ if sim::wait(address, timeout) => Woken::Notified,
+            _ if sim::wait(address, timeout) => {
+                // The nodes get a command at different times.
+                sim::sleep(Duration::from_micros(pick(&[0, 0, 100, 100, 2000, 15_000])));
+                Woken::Notified
+            }
             _ => Woken::TimedOut,
         })
     }
