@@ -1,10 +1,10 @@
 /* scifs.h: the C API for SciFS distributed shared memory.
  *
- *     struct heap *heap = scifs_map("/dsm/heap", PROT_READ | PROT_WRITE);
- *     if (!heap) { fprintf(stderr, "%s\n", scifs_strerror(errno)); exit(1); }
- *     scifs_lock(&heap->list, sizeof heap->list, SCIFS_WRITE);
+ *     struct board *board = scifs_map("/dsm/board", PROT_READ | PROT_WRITE);
+ *     if (!board) { fprintf(stderr, "%s\n", scifs_strerror(errno)); exit(1); }
+ *     scifs_mutex_lock(&board->mutex);
  *     ...                                        ordinary loads and stores
- *     scifs_unlock(&heap->list, sizeof heap->list, SCIFS_WRITE);
+ *     scifs_mutex_unlock(&board->mutex);
  *
  * Link with -lscifs (pkg-config --cflags --libs scifs). Files must be on a SciFS mount; see scifs(8).
  *
@@ -13,7 +13,7 @@
  * lock-free algorithms work. The fast path (userfaultfd) and the FUSE path differ only in speed; see
  * scifs_how.
  *
- * Errors. On failure, functions return -1 or NULL and set errno; scifs_strerror gives a detailed message. A
+ * Errors. On failure, functions set errno and, unless noted, return -1 or NULL; scifs_strerror has details. A
  * load or store raises SIGBUS if the page is beyond the end of the file, if its only copy was on a node that
  * failed, or if memory is exhausted. Blocking calls fail with EINTR after a signal handler has run
  * (scifs_lock only without SA_RESTART). scifs_wait and scifs_barrier also do so after the process is stopped
@@ -65,7 +65,100 @@ size_t scifs_size(const void *address);
  * or scifs_strerror. */
 const char *scifs_how(const void *address);
 
-/* ---- Locks: cluster-wide, between threads, processes and nodes ---- */
+/* ---- Mutexes, condition variables and reader-writer locks ----
+ *
+ * These objects are stored in a writable mapping from scifs_map, scifs_map_at or scifs_heap_open, and work
+ * between threads, processes and nodes. Zeroed memory is a valid unlocked object, and nothing has to be
+ * destroyed. An uncontended operation makes no system call, except for the first one of a process in a file.
+ * No waiter starves. Signals do not interrupt the calls. Timeouts are relative; SCIFS_FOREVER disables them.
+ *
+ * Like their pthread counterparts, the functions return 0 or an error number, which they also store in errno:
+ *
+ * EOWNERDEAD: the caller NOW HOLDS the lock, but its previous owner died while holding it: the thread or
+ *     process exited, the process unmapped the file, or its node failed. Repair the data and unlock as usual.
+ *     (If the failed node had the only copy of the lock's page, the call raises SIGBUS like any other access.)
+ * EBUSY, ETIMEDOUT: a try or timed form did not get the lock.
+ * EDEADLK: the calling thread already holds the lock.
+ * EPERM: the calling thread does not hold the lock that it tried to release.
+ * EFAULT: the object is not in such a mapping. */
+
+typedef struct { uint64_t opaque[2]; } scifs_mutex_t;
+typedef struct { uint64_t opaque[2]; } scifs_cond_t;
+typedef struct { uint64_t opaque[16]; } scifs_rwlock_t;
+#define SCIFS_MUTEX_INITIALIZER {{0}}
+#define SCIFS_COND_INITIALIZER {{0}}
+#define SCIFS_RWLOCK_INITIALIZER {{0}}
+
+int scifs_mutex_lock(scifs_mutex_t *mutex);
+int scifs_mutex_trylock(scifs_mutex_t *mutex);
+int scifs_mutex_timedlock(scifs_mutex_t *mutex, int64_t timeout_ns);
+int scifs_mutex_unlock(scifs_mutex_t *mutex);
+
+/* The waits return with the mutex held, also after ETIMEDOUT and EOWNERDEAD. Wakeups can be spurious. */
+int scifs_cond_wait(scifs_cond_t *cond, scifs_mutex_t *mutex);
+int scifs_cond_timedwait(scifs_cond_t *cond, scifs_mutex_t *mutex, int64_t timeout_ns);
+int scifs_cond_signal(scifs_cond_t *cond);
+int scifs_cond_broadcast(scifs_cond_t *cond);
+
+/* A thread may take a read lock repeatedly. The locks of dead readers are released silently. After a writer
+ * has died, every locker gets EOWNERDEAD until a writer has locked and unlocked. Readers make system calls
+ * while more than 14 processes read at once. */
+int scifs_rwlock_rdlock(scifs_rwlock_t *lock);
+int scifs_rwlock_tryrdlock(scifs_rwlock_t *lock);
+int scifs_rwlock_timedrdlock(scifs_rwlock_t *lock, int64_t timeout_ns);
+int scifs_rwlock_wrlock(scifs_rwlock_t *lock);
+int scifs_rwlock_trywrlock(scifs_rwlock_t *lock);
+int scifs_rwlock_timedwrlock(scifs_rwlock_t *lock, int64_t timeout_ns);
+int scifs_rwlock_unlock(scifs_rwlock_t *lock);
+
+/* ---- The shared heap ----
+ *
+ * A heap is a file from which any number of processes on any nodes allocate. Pointers into it, and the
+ * scifs_heap_t pointer itself, are the same in all of them. A process may be killed at any time: what it had
+ * allocated stays allocated, and the others continue. A forked child can use its parent's heaps. scifs.hpp has
+ * a C++ allocator. */
+
+typedef struct scifs_heap scifs_heap_t;
+
+/* Opens the heap in `path`. If the file is absent or empty, it creates a heap of size_max bytes (at least 1
+ * MiB), about 5% of which are metadata. Memory is used only once it is touched. An existing heap keeps its
+ * size, and a size_max of 0 never creates one. Opening a heap again returns the same pointer.
+ *
+ * EINVAL: the file is not a heap, or size_max is out of range.
+ * EPROTO: the heap has another format version.
+ * EUCLEAN: the file was truncated, or is a copy of a heap. */
+scifs_heap_t *scifs_heap_open(const char *path, size_t size_max);
+
+/* Undoes one scifs_heap_open. The last call unmaps the heap, after returning this node's unused memory to the
+ * cluster. The objects remain in the file. */
+int scifs_heap_close(scifs_heap_t *heap);
+
+/* Allocates uninitialized or zeroed memory, or fails with ENOMEM. Objects are aligned to 16 bytes, those whose
+ * size is a power of two to their size, and those of 4096 bytes or more to a page. Objects that different nodes
+ * allocated never share a page. */
+void *scifs_heap_alloc(scifs_heap_t *heap, size_t size);
+void *scifs_heap_zalloc(scifs_heap_t *heap, size_t size);
+
+/* Frees an object that any process allocated. NULL is ignored. Fails with EINVAL, and changes nothing, if the
+ * pointer is not from this heap or the object is already free (unless its memory has been reused). */
+int scifs_heap_free(scifs_heap_t *heap, void *object);
+
+/* Returns the number of bytes that an object can hold, or 0 and EINVAL if it is not allocated. */
+size_t scifs_heap_usable_size(scifs_heap_t *heap, void *object);
+
+/* Returns unused memory to the cluster. Freeing an object of 4 MiB or more does so too. */
+int scifs_heap_trim(scifs_heap_t *heap);
+
+/* Binds a name of 1 to 4096 bytes to an address in the heap, replacing any earlier binding. NULL unbinds it.
+ * Names last as long as the file. scifs_heap_bind_new fails with EEXIST if the name is bound, so that processes
+ * can race to create a root. */
+int scifs_heap_bind(scifs_heap_t *heap, const char *name, void *object);
+int scifs_heap_bind_new(scifs_heap_t *heap, const char *name, void *object);
+
+/* Returns the address that a name is bound to, or fails with ENOENT. */
+void *scifs_heap_lookup(scifs_heap_t *heap, const char *name);
+
+/* ---- Range locks, which also exclude fcntl locks; each call is a system call ---- */
 
 /* Acquires a shared (SCIFS_READ) or exclusive (SCIFS_WRITE) lock on a byte range within one mapping.
  *

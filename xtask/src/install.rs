@@ -21,12 +21,13 @@ pub(crate) struct Options {
 }
 
 /// Each installed path, relative to the prefix, and the source of its contents.
-const FILES: [(&str, Origin); 12] = [
+const FILES: [(&str, Origin); 13] = [
     ("bin/scifs", Origin::Built),
     ("lib/libscifs.so", Origin::Built),
     ("lib/libscifs.a", Origin::Built),
     ("lib/libscifs_preload.so", Origin::Built),
     ("include/scifs.h", Origin::Source("client/include/scifs.h")),
+    ("include/scifs.hpp", Origin::Source("client/include/scifs.hpp")),
     ("lib/pkgconfig/scifs.pc", Origin::Template("scifs.pc")),
     ("share/man/man8/scifs.8", Origin::Generated(&["manual"])),
     ("share/bash-completion/completions/scifs", Origin::Generated(&["completions", "bash"])),

@@ -36,7 +36,7 @@ pub struct Stats {
 
 /// # Safety
 /// `path` must be null or point to a NUL-terminated string.
-unsafe fn path<'a>(path: *const c_char) -> Result<&'a Path, Error> {
+pub(crate) unsafe fn path<'a>(path: *const c_char) -> Result<&'a Path, Error> {
     if path.is_null() {
         return Err(Error::Argument { what: "the path is a null pointer" });
     }

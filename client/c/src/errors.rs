@@ -20,21 +20,35 @@ thread_local! {
 
 /// Runs `call`. On an error or panic, records the errno and message and returns `failed`.
 pub(crate) fn ffi_call<T>(failed: T, call: impl FnOnce() -> Result<T, Error>) -> T {
-    match catch_unwind(AssertUnwindSafe(call)).unwrap_or(Err(Error::Bug)) {
-        Ok(result) => result,
-        Err(error) => {
-            record(&error);
-            failed
-        }
-    }
+    heap_call(failed, || Ok(call()?))
 }
 
-fn record(error: &Error) {
+/// Like [`ffi_call`], for calls that can also fail with heap errors.
+#[inline]
+pub(crate) fn heap_call<T>(failed: T, call: impl FnOnce() -> Result<T, scifs_heap::Error>) -> T {
+    guarded(call).unwrap_or(failed)
+}
+
+/// Like [`ffi_call`], but returns zero or the errno.
+#[inline]
+pub(crate) fn errno_call(call: impl FnOnce() -> Result<(), Error>) -> c_int {
+    guarded(call).err().unwrap_or(0)
+}
+
+#[inline]
+fn guarded<T, E: Into<scifs_heap::Error>>(call: impl FnOnce() -> Result<T, E>) -> Result<T, c_int> {
+    let result = catch_unwind(AssertUnwindSafe(|| call().map_err(|error| record(error.into()))));
+    result.unwrap_or_else(|_| Err(record(Error::Bug.into())))
+}
+
+#[cold]
+fn record(error: scifs_heap::Error) -> c_int {
     let errno = error.errno().raw_os_error();
     let message = CString::new(error.to_string()).unwrap_or_default();
     // Thread-local storage is unavailable during thread exit; only errno is set then.
     let _ = MESSAGES.try_with(|messages| messages.borrow_mut().last = Some((errno, message)));
     nix::errno::Errno::set_raw(errno);
+    errno
 }
 
 /// Returns the message of this thread's last error if it matches `errno`, otherwise a generic description.

@@ -1,0 +1,149 @@
+//! The heap functions of `scifs.h`.
+//!
+//! A `scifs_heap_t *` is the heap's own address, which is the same in every process. It can therefore be stored
+//! in the heap, as C++ containers do with their allocator. Each call looks it up among the open heaps.
+
+#![allow(unsafe_code)]
+// The safety contracts are in scifs.h.
+#![allow(clippy::missing_safety_doc)]
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::os::unix::fs::MetadataExt;
+use std::ptr::{NonNull, null_mut};
+use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use scifs_heap::{Error, Heap};
+
+use crate::calls::path;
+use crate::errors::heap_call;
+
+const HEAPS_MAX: usize = 256;
+
+/// An open heap, or zeros. Allocation reads the slots without a lock.
+struct Slot {
+    address: AtomicUsize,
+    heap: AtomicPtr<Heap>,
+}
+
+/// The device and inode of a slot's file, and how often it is open.
+type Opens = Option<((u64, u64), usize)>;
+
+static SLOTS: [Slot; HEAPS_MAX] =
+    [const { Slot { address: AtomicUsize::new(0), heap: AtomicPtr::new(null_mut()) } }; HEAPS_MAX];
+static OPENS: Mutex<[Opens; HEAPS_MAX]> = Mutex::new([None; HEAPS_MAX]);
+
+#[inline]
+fn index_of(handle: *const c_void) -> Result<usize, Error> {
+    let what = "the heap is not open in this process; pass a result of scifs_heap_open";
+    let index = SLOTS.iter().position(|slot| slot.address.load(Ordering::Acquire) == handle as usize);
+    index.filter(|_| !handle.is_null()).ok_or_else(|| scifs_client::Error::Argument { what }.into())
+}
+
+/// Calls `call` with the heap, and returns `failed` on an error.
+#[inline]
+fn with_heap<T>(handle: *const c_void, failed: T, call: impl FnOnce(&Heap) -> Result<T, Error>) -> T {
+    // SAFETY: the slot has a heap while it has an address, and the C API forbids closing a heap that is in use.
+    heap_call(failed, || call(unsafe { &*SLOTS[index_of(handle)?].heap.load(Ordering::Relaxed) }))
+}
+
+/// # Safety
+/// `name` must be null or point to a NUL-terminated string.
+unsafe fn bytes<'a>(name: *const c_char) -> &'a [u8] {
+    // SAFETY: guaranteed by the caller.
+    if name.is_null() { &[] } else { unsafe { CStr::from_ptr(name) }.to_bytes() }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn scifs_heap_open(name: *const c_char, size_max: usize) -> *mut c_void {
+    heap_call(null_mut(), || {
+        // SAFETY: the C API requires a NUL-terminated string.
+        let path = unsafe { path(name) }?;
+        let identity = || path.metadata().ok().map(|file| (file.dev(), file.ino()));
+        let (mut opens, file) = (OPENS.lock().unwrap_or_else(PoisonError::into_inner), identity());
+        for (slot, open) in SLOTS.iter().zip(&mut *opens) {
+            if let Some((_, count)) = open.as_mut().filter(|(open, _)| Some(*open) == file) {
+                *count += 1;
+                return Ok(slot.address.load(Ordering::Relaxed) as *mut c_void);
+            }
+        }
+        let index = opens.iter().position(Option::is_none);
+        let index = index.ok_or(Error::Limit { what: "open heaps per process", limit: HEAPS_MAX })?;
+        let heap = Heap::open(path, size_max as u64)?;
+        let address = heap.address();
+        opens[index] = Some((identity().unwrap_or_default(), 1));
+        SLOTS[index].heap.store(Box::into_raw(Box::new(heap)), Ordering::Relaxed);
+        SLOTS[index].address.store(address, Ordering::Release);
+        Ok(address as *mut c_void)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn scifs_heap_close(handle: *mut c_void) -> c_int {
+    heap_call(-1, || {
+        let mut opens = OPENS.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = index_of(handle)?;
+        opens[index] = opens[index].map(|(file, count)| (file, count - 1)).filter(|(_, count)| *count > 0);
+        if opens[index].is_none() {
+            SLOTS[index].address.store(0, Ordering::Release);
+            // SAFETY: scifs_heap_open created the box, and the C API forbids closing a heap that is in use.
+            let heap = unsafe { Box::from_raw(SLOTS[index].heap.swap(null_mut(), Ordering::Relaxed)) };
+            heap.trim_local()?;
+        }
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn scifs_heap_alloc(handle: *mut c_void, size: usize) -> *mut c_void {
+    with_heap(handle, null_mut(), |heap| heap.alloc(size).map(|object| object.as_ptr().cast()))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn scifs_heap_zalloc(handle: *mut c_void, size: usize) -> *mut c_void {
+    with_heap(handle, null_mut(), |heap| heap.alloc_zeroed(size).map(|object| object.as_ptr().cast()))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn scifs_heap_free(handle: *mut c_void, object: *mut u8) -> c_int {
+    with_heap(handle, -1, |heap| NonNull::new(object).map_or(Ok(()), |object| heap.free(object)).map(|()| 0))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn scifs_heap_usable_size(handle: *mut c_void, object: *mut u8) -> usize {
+    with_heap(handle, 0, |heap| NonNull::new(object).map_or(Ok(0), |object| heap.usable_size(object)))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn scifs_heap_trim(handle: *mut c_void) -> c_int {
+    with_heap(handle, -1, |heap| heap.trim().map(|()| 0))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn scifs_heap_bind(handle: *mut c_void, name: *const c_char, object: *mut u8) -> c_int {
+    // SAFETY: the C API requires a NUL-terminated string.
+    with_heap(handle, -1, |heap| heap.bind(unsafe { bytes(name) }, NonNull::new(object)).map(|()| 0))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn scifs_heap_bind_new(
+    handle: *mut c_void,
+    name: *const c_char,
+    object: *mut u8,
+) -> c_int {
+    with_heap(handle, -1, |heap| {
+        let object = NonNull::new(object).ok_or(Error::Foreign { address: 0 })?;
+        // SAFETY: the C API requires a NUL-terminated string.
+        heap.bind_new(unsafe { bytes(name) }, object).map(|()| 0)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn scifs_heap_lookup(handle: *mut c_void, name: *const c_char) -> *mut c_void {
+    with_heap(handle, null_mut(), |heap| {
+        // SAFETY: the C API requires a NUL-terminated string.
+        let name = unsafe { bytes(name) };
+        let unbound = || Error::Unbound { name: String::from_utf8_lossy(name).into() };
+        heap.lookup(name)?.map(|object| object.as_ptr().cast()).ok_or_else(unbound)
+    })
+}
