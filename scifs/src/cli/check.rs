@@ -64,21 +64,33 @@ struct ByteRange {
     length: u64,
 }
 
-pub(super) fn run(args: &Args) -> Result<(), CliError> {
-    let mounted = mounts::containing(&args.mountpoint).map_err(CliError::MountTable)?.ok_or_else(|| {
-        CliError::NodeSelection(format!("{} is not on a SciFS mount", args.mountpoint.display()))
-    })?;
-    let mountpoint = mounted.mountpoint.to_string_lossy();
-    let report: DamageReport = serde_json::from_value(query::request_node(Some(&mountpoint), "check")?)
+/// Asks the daemon that serves a path for its report, and returns that with the mountpoint.
+fn request_report(path: &Path) -> Result<(PathBuf, DamageReport), CliError> {
+    let mounted = mounts::containing(path).map_err(CliError::MountTable)?;
+    let not_mounted = || CliError::NodeSelection(format!("{} is not on a SciFS mount", path.display()));
+    let root = mounted.ok_or_else(not_mounted)?.mountpoint;
+    let report = serde_json::from_value(query::request_node(Some(&root.to_string_lossy()), "check")?)
         .map_err(|error| ControlError::Request { request: "check".into(), reason: error.to_string() })?;
+    Ok((root, report))
+}
 
+/// Returns the number of a file's pages that are known to be unavailable.
+pub(super) fn unavailable_pages(path: &Path) -> u64 {
+    let (Ok(file), Ok((_, report))) = (path.metadata(), request_report(path)) else { return 0 };
+    let ranges = report.ranges.iter().filter(|(inode, ..)| *inode == file.ino());
+    ranges.map(|(_, offset, end)| pages(end - offset)).sum()
+}
+
+pub(super) fn run(args: &Args) -> Result<(), CliError> {
+    let (root, report) = request_report(&args.mountpoint)?;
+    let mountpoint = root.to_string_lossy();
     let mut files = BTreeMap::new();
     for &(inode, offset, end) in &report.ranges {
         let file = files.entry(inode).or_insert_with(|| DamagedFile { inode, ..DamagedFile::default() });
         file.unavailable_pages += pages(end - offset);
         file.ranges.push(ByteRange { offset, length: end - offset });
     }
-    find_paths(&mounted.mountpoint, &mut files);
+    find_paths(&root, &mut files);
     let mut files: Vec<_> = files.into_values().collect();
     files.sort_by(|a, b| a.path.cmp(&b.path));
 

@@ -8,6 +8,7 @@ mod create;
 mod dev;
 mod error;
 mod exec;
+mod heap;
 mod help;
 mod leave;
 mod manual;
@@ -56,6 +57,9 @@ enum Command {
     Check(check::Args),
     Create(create::Args),
     Exec(exec::Args),
+    /// Inspect a shared heap
+    #[command(subcommand)]
+    Heap(heap::Command),
     Ping(query::PingArgs),
     Leave(leave::Args),
     Recover(recover::Args),
@@ -99,6 +103,7 @@ pub fn run() -> Exit {
         Some(Command::Check(args)) => check::run(&args),
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
+        Some(Command::Heap(command)) => heap::run(&command),
         Some(Command::Ping(args)) => query::ping(&args),
         Some(Command::Leave(args)) => leave::run(&args),
         Some(Command::Recover(args)) => recover::run(&args),

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::daemon::LeaveProgress;
 
 /// Formats a byte count with a binary unit.
-fn bytes(count: u64) -> String {
+pub(super) fn bytes(count: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut value = count as f64;
     let mut unit = 0;

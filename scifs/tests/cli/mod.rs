@@ -5,6 +5,7 @@ mod check;
 mod dev;
 mod exec;
 mod files;
+mod heap;
 mod leaving;
 mod libscifs;
 mod manual;
