@@ -197,7 +197,7 @@ fn read_available<P: Read + std::os::fd::AsFd>(pipe: Option<P>) -> io::Result<Ve
 }
 
 /// Locates a workspace binary. Cargo puts test executables in `deps`, one level below the binaries.
-fn binary(name: &'static str) -> Result<PathBuf, ClusterError> {
+pub fn binary(name: &'static str) -> Result<PathBuf, ClusterError> {
     let this = std::env::current_exe()
         .map_err(|source| ClusterError::Io { operation: "locate the current executable".into(), source })?;
     let candidates = this.ancestors().skip(1).take(2).map(|dir: &Path| dir.join(name));

@@ -8,7 +8,7 @@ pub mod history;
 pub mod host;
 pub mod invariants;
 mod membership;
-pub(crate) mod random;
+pub mod random;
 pub mod scopes;
 pub mod sim;
 pub mod violation;

@@ -13,6 +13,7 @@ mod conformance_chaos;
 mod conformance_sim;
 mod conformance_tcp;
 mod futex_simulation;
+mod heap;
 mod litmus;
 mod locks_simulation;
 mod mount_hostile;
