@@ -3,6 +3,7 @@
 mod cluster;
 mod comparison;
 mod fabric;
+mod heap;
 mod mapped;
 mod membership;
 mod mode;
@@ -34,6 +35,11 @@ enum Command {
     Vm(vm::Options),
     /// Measure the longest stall of unrelated I/O while an empty node joins and leaves.
     Membership(membership::Options),
+    /// Compare the mutex and the shared heap with glibc, and measure collector pauses.
+    Heap(heap::Options),
+    /// Internal: a mutator of the heap benchmark.
+    #[command(hide = true, name = heap::pauses::COMMAND)]
+    HeapWorker(heap::pauses::Options),
     /// Internal: the server of the fabric benchmark.
     #[command(hide = true)]
     Serve(fabric::ServeOptions),
@@ -60,6 +66,8 @@ enum Error {
     Vm(#[from] vm::VmBenchError),
     #[error(transparent)]
     Membership(#[from] membership::MembershipError),
+    #[error(transparent)]
+    Heap(#[from] heap::HeapBenchError),
 }
 
 fn main() -> ExitCode {
@@ -80,6 +88,8 @@ fn run(command: &Command) -> Result<ExitCode, Error> {
         Command::MountWorker(options) => mount::worker(options)?,
         Command::Vm(options) => vm::compare(options)?,
         Command::Membership(options) => membership::compare(options)?,
+        Command::Heap(options) => heap::compare(options)?,
+        Command::HeapWorker(options) => heap::pauses::run_worker(options)?,
         Command::VmWorker(options) => vm::worker(options)?,
         Command::Cluster(options) => {
             cluster::run_worker(options)?;

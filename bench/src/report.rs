@@ -11,6 +11,8 @@ use crate::sweep::Measurement;
 pub(crate) enum Unit {
     /// Time per operation.
     Latency,
+    /// Time per operation, for very short ones.
+    Nanoseconds,
     /// Bytes per second.
     Rate,
     /// Operations per second.
@@ -21,6 +23,7 @@ impl Unit {
     fn name(self) -> &'static str {
         match self {
             Self::Latency => "µs",
+            Self::Nanoseconds => "ns",
             Self::Rate => "MiB/s",
             Self::Frequency => "1/s",
         }
@@ -29,6 +32,7 @@ impl Unit {
     fn convert(self, nanos: f64) -> f64 {
         match self {
             Self::Latency => nanos / 1000.0,
+            Self::Nanoseconds => nanos,
             Self::Rate => 1e9 / nanos / f64::from(1 << 20),
             Self::Frequency => 1e9 / nanos,
         }
@@ -168,7 +172,7 @@ fn target(
         Bound::Microseconds(max) => max,
     };
     let reached = match unit {
-        Unit::Latency => scifs.median <= bound,
+        Unit::Latency | Unit::Nanoseconds => scifs.median <= bound,
         Unit::Rate | Unit::Frequency => scifs.median >= bound,
     };
     Some(Target { bound, reached })

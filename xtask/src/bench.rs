@@ -30,6 +30,8 @@ enum Benchmark {
     Vm,
     /// The longest stall of I/O while a node joins and leaves; holds 12 GiB unless given `-- --size SIZE`
     Membership,
+    /// The mutex and the shared heap, compared with glibc, and collector pauses
+    Heap,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -39,13 +41,14 @@ enum Fabric {
 }
 
 /// All benchmarks, in the order they run.
-const BENCHMARKS: [(Benchmark, Fabric); 6] = [
+const BENCHMARKS: [(Benchmark, Fabric); 7] = [
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
     (Benchmark::Mount, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Rdma),
     (Benchmark::Membership, Fabric::Tcp),
+    (Benchmark::Heap, Fabric::Tcp),
 ];
 
 /// Each of the two polling receive threads needs its own CPU.
@@ -81,6 +84,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
         Benchmark::Mount => "mount",
         Benchmark::Vm => "vm",
         Benchmark::Membership => "membership",
+        Benchmark::Heap => "heap",
     };
     match fabric {
         Fabric::Tcp => {
