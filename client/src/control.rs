@@ -119,6 +119,14 @@ pub(crate) fn call<T>(
             }
         }
     }
+    sys::without_cancellation(|| open_and_call(device, request))
+}
+
+#[cold]
+fn open_and_call<T>(
+    device: u64,
+    request: impl FnOnce(BorrowedFd<'_>) -> Result<T, Errno>,
+) -> Result<T, Errno> {
     let file = open(device)?;
     let entry = device << 32 | u64::from(file.as_raw_fd().unsigned_abs());
     if device >> 32 != 0 || !CACHE.iter().any(|slot| slot.compare_exchange(0, entry, SeqCst, SeqCst).is_ok())
@@ -137,7 +145,8 @@ pub(crate) fn close_unused(is_used: impl Fn(u64) -> bool) {
             entry != 0 && !is_used(entry >> 32) && slot.compare_exchange(entry, 0, SeqCst, SeqCst).is_ok();
         if let Some(file) = is_removed.then(|| validate(entry)).flatten() {
             // SAFETY: the descriptor belonged to the cache entry that this thread removed.
-            drop(unsafe { OwnedFd::from_raw_fd(file.as_raw_fd()) });
+            let file = unsafe { OwnedFd::from_raw_fd(file.as_raw_fd()) };
+            sys::without_cancellation(|| drop(file));
         }
     }
 }
@@ -153,9 +162,12 @@ pub(crate) fn is_claimed(file: File, number: u64) -> Result<bool, Errno> {
 /// The range is a mapping that keeps the claim's open file description alive. Unlike a descriptor, it cannot be
 /// closed by accident or inherited, and it outlives the last store of every thread.
 pub(crate) fn claim(file: File, number: u64, operation: u32) -> Result<sys::Range, Errno> {
-    let control = open(file.device)?;
     let request = abi::Claim { key: file.key, number, operation, reserved: 0 };
-    rustix::io::retry_on_intr(|| sys::ioctl::claim(control.as_fd(), &request))?;
+    sys::without_cancellation(|| claim_through(open(file.device)?, &request))
+}
+
+fn claim_through(control: OwnedFd, request: &abi::Claim) -> Result<sys::Range, Errno> {
+    rustix::io::retry_on_intr(|| sys::ioctl::claim(control.as_fd(), request))?;
     let length = page_bytes();
     let request =
         Request { address: 0, length, protection: libc::PROT_NONE, flags: libc::MAP_PRIVATE, offset: 0 };

@@ -105,8 +105,9 @@ pub trait Host {
     /// Returns whether any process has a claim on the address.
     fn is_claimed(&self, address: usize) -> Result<bool, Error>;
 
+    /// Sleeps for at most this long. Unlike [`std::thread::sleep`], it is not a cancellation point.
     fn sleep(&self, time: Duration) {
-        std::thread::sleep(time);
+        let _ = time.try_into().map(|time| rustix::thread::nanosleep(&time));
     }
 
     fn now(&self, clock: Clock) -> Duration {

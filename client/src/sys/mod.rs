@@ -1,11 +1,13 @@
 //! System call wrappers.
 
+mod cancel;
 mod fork;
 pub(crate) mod ioctl;
 mod memory;
 mod record_lock;
 mod userfault;
 
+pub use cancel::without_cancellation;
 pub(crate) use fork::{AtFork, close_inherited, set_handlers};
 pub use fork::{init, is_vfork_child};
 pub(crate) use memory::{Range, dont_fork, protect, unmap};
