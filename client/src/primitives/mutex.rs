@@ -138,8 +138,11 @@ impl<H: Host + ?Sized> Contender<'_, H> {
         let (mut queue, mut should_probe) = ((SLEEPERS, Half::Low), true);
         loop {
             let seen = self.word.load();
-            let is_last_try = self.waiter.remaining().is_err();
-            if let Some(acquired) = self.availability(seen, should_probe || is_last_try)? {
+            if self.waiter.remaining().is_err() {
+                // On the last try, the owner's death matters only if the mutex can then be taken.
+                should_probe = self.robustness == Robustness::Robust;
+            }
+            if let Some(acquired) = self.availability(seen, should_probe)? {
                 if self.take(seen) {
                     return Ok(acquired);
                 }
