@@ -39,9 +39,14 @@ pub struct Context(Range);
 impl Context {
     /// Finds the mapping that contains an object. Async-signal-safe.
     #[inline]
+    pub fn find<T>(object: *const T) -> Option<Self> {
+        ranges::find(object as usize).map(Self)
+    }
+
+    /// Finds the mapping that must contain an object. Async-signal-safe.
+    #[inline]
     pub fn of<T>(object: *const T) -> Result<Self, Error> {
-        let address = object as usize;
-        ranges::find(address).map(Self).ok_or(Error::NotMapped { address })
+        Self::find(object).ok_or(Error::NotMapped { address: object as usize })
     }
 
     /// Returns the calling thread's identity within the mapped file.
@@ -162,7 +167,7 @@ pub fn fork_generation() -> u64 {
 }
 
 /// Registers the fork and thread exit handlers, and returns the key of the latter. Idempotent.
-pub(crate) fn init() -> libc::pthread_key_t {
+pub fn init() -> libc::pthread_key_t {
     static KEY: OnceLock<libc::pthread_key_t> = OnceLock::new();
     *KEY.get_or_init(|| {
         ranges::init();
