@@ -18,7 +18,7 @@ pub(crate) enum Capability {
     Rdma,
     /// Mount file systems
     Fuse,
-    /// Build and run the example programs
+    /// Build and run the example programs and the test applications
     Languages,
     /// Run third-party file system tests
     FileTests,
@@ -43,7 +43,7 @@ impl Capability {
             ],
             Capability::Rdma => &["iproute2", "kmod", "libibverbs1", "ibverbs-providers", "librdmacm1"],
             Capability::Fuse => &["fuse3"],
-            Capability::Languages => &["gcc", "g++", "libc6-dev", "python3"],
+            Capability::Languages => &["gcc", "g++", "libc6-dev", "liblmdb-dev", "python3"],
             Capability::FileTests => &["fio"],
             Capability::Namespaces => &["iproute2", "util-linux"],
         }

@@ -13,7 +13,7 @@ const MEMFD_PREFIX: &str = "/memfd:scifs-";
 /// # Safety
 /// Same as madvise(2).
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn madvise(address: *mut c_void, length: usize, advice: c_int) -> c_int {
+unsafe extern "C" fn madvise(address: *mut c_void, length: usize, advice: c_int) -> c_int {
     if advice == libc::MADV_REMOVE && overlaps_fast_path(address as usize, length) {
         nix::errno::Errno::EOPNOTSUPP.set();
         return -1;

@@ -11,6 +11,7 @@ mod libscifs;
 mod manual;
 mod mounting;
 mod programs;
+mod pthreads;
 mod recover;
 mod security;
 mod segment;

@@ -22,6 +22,9 @@ use program::ProgramKind;
 /// dynamically linked programs and their children. Static or setuid programs, and users without access to
 /// userfaultfd, fall back to FUSE, which is slower but equally coherent. The exit code is the program's.
 ///
+/// pthread mutexes, condition variables, rwlocks, barriers and semaphores in those mappings work across
+/// nodes. Every process that uses such an object must be dynamically linked and run under scifs exec.
+///
 /// Example: scifs exec -- python3 job.py /dsm/data
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "scifs exec [OPTIONS] [--] COMMAND [ARGUMENT]...")]

@@ -1,0 +1,209 @@
+//! Interposes mmap, munmap and mremap. Shared mappings of SciFS files use the fast path if possible, and are
+//! recorded in [`ranges`] on either path.
+//!
+//! A range is forgotten before the kernel frees its addresses, because another thread may reuse them at once.
+//! The system calls are made directly, since the libc wrappers would resolve to these functions.
+
+use std::ffi::{c_int, c_long, c_void};
+use std::os::fd::BorrowedFd;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use libc::{MAP_FAILED, MREMAP_DONTUNMAP, MREMAP_FIXED, MREMAP_MAYMOVE, off_t};
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, fstatfs};
+use rustix::io::{Errno, retry_on_intr};
+use scifs_client::attach::{self, Forks};
+use scifs_client::ranges::{self, File, Range};
+use scifs_client::sys::{Request, without_cancellation};
+use scifs_client::threads;
+
+use crate::{setting_errno, verbose};
+
+/// Interposes mmap(2).
+///
+/// # Safety
+/// Same as mmap(2).
+#[unsafe(no_mangle)]
+pub(crate) unsafe extern "C" fn mmap(
+    address: usize,
+    length: usize,
+    protection: c_int,
+    flags: c_int,
+    file: c_int,
+    offset: off_t,
+) -> *mut c_void {
+    setting_errno(MAP_FAILED, || {
+        let request = Request { address, length, protection, flags, offset: offset as u64 };
+        let fuse_file = shared_fuse_file(flags, file).filter(|_| offset >= 0);
+        // SAFETY: guaranteed by the caller.
+        let start = match fuse_file.and_then(|file| unsafe { try_fast_path(file, &request) }) {
+            Some(start) => start,
+            // SAFETY: forwards the caller's arguments unchanged.
+            None => check(unsafe {
+                libc::syscall(libc::SYS_mmap, address, length, protection, flags, file, offset)
+            })?,
+        };
+        let end = end_of(start, length);
+        let file = fuse_file.map_or(Ok(None), identify);
+        let range = |file| Range { start, end, offset: request.offset, file };
+        let is_replacing = ranges::overlapping(start, end).is_some();
+        let recorded =
+            file.and_then(|file| file.map(range).map_or_else(|| ranges::remove(start, end), ranges::insert));
+        if recorded.is_err() {
+            // Locks in a mapping that is not recorded would silently fail to work across nodes.
+            // SAFETY: the mapping has not been published.
+            unsafe { munmap(start, length) };
+        } else if is_replacing {
+            threads::release_unmapped();
+        }
+        recorded.map(|()| start as *mut c_void)
+    })
+}
+
+/// Interposes mmap64, which is identical to mmap on 64-bit targets.
+///
+/// # Safety
+/// Same as mmap(2).
+#[unsafe(no_mangle)]
+unsafe extern "C" fn mmap64(
+    address: usize,
+    length: usize,
+    protection: c_int,
+    flags: c_int,
+    file: c_int,
+    offset: off_t,
+) -> *mut c_void {
+    // SAFETY: guaranteed by the caller.
+    unsafe { mmap(address, length, protection, flags, file, offset) }
+}
+
+/// Interposes munmap(2).
+///
+/// # Safety
+/// Same as munmap(2).
+#[unsafe(no_mangle)]
+pub(crate) unsafe extern "C" fn munmap(address: usize, length: usize) -> c_int {
+    setting_errno(-1, || {
+        let end = end_of(address, length);
+        let is_recorded = ranges::overlapping(address, end).is_some();
+        // SAFETY: forwards the caller's arguments unchanged.
+        freeing(address, end, || unsafe { libc::syscall(libc::SYS_munmap, address, length) })?;
+        if is_recorded {
+            threads::release_unmapped();
+        }
+        Ok(0)
+    })
+}
+
+/// Interposes mremap(2). The last argument is variadic, which on Linux is passed like a fixed one.
+///
+/// # Safety
+/// Same as mremap(2).
+#[unsafe(no_mangle)]
+unsafe extern "C" fn mremap(
+    old: usize,
+    old_size: usize,
+    new_size: usize,
+    flags: c_int,
+    target: usize,
+) -> *mut c_void {
+    let has_target = flags & (MREMAP_FIXED | MREMAP_DONTUNMAP) != 0;
+    let target = if has_target { target } else { 0 };
+    // SAFETY: forwards the caller's arguments, at most without the permission to move.
+    let remap =
+        |flags: c_int| unsafe { libc::syscall(libc::SYS_mremap, old, old_size, new_size, flags, target) };
+    setting_errno(MAP_FAILED, || {
+        let (old_end, kept_end) = (end_of(old, old_size), end_of(old, new_size));
+        // An old size of zero duplicates the mapping.
+        let source_end = if old_size == 0 { end_of(old, 1) } else { old_end };
+        let sources = recorded(old, source_end);
+        let start = if sources.is_empty() || old_size == 0 || flags & MREMAP_DONTUNMAP != 0 {
+            check(remap(flags))
+        } else if has_target {
+            freeing(old, old_end, || remap(flags))
+        } else {
+            // Other threads may keep using a mapping that is resized in place, so it must stay recorded.
+            match freeing(kept_end, old_end, || remap(flags & !MREMAP_MAYMOVE)) {
+                Err(Errno::NOMEM) if flags & MREMAP_MAYMOVE != 0 => freeing(old, old_end, || remap(flags)),
+                result => result,
+            }
+        }?;
+        let end = end_of(start, new_size);
+        let is_replacing = start != old && ranges::overlapping(start, end).is_some();
+        if is_replacing {
+            ranges::remove(start, end)?;
+        }
+        for source in sources.iter().filter(|source| source.start < kept_end) {
+            let moved = |address: usize| (address - old + start).min(end);
+            let end = if source.end == source_end { end } else { moved(source.end) };
+            ranges::insert(Range { start: moved(source.start), end, ..*source })?;
+        }
+        if is_replacing || !sources.is_empty() {
+            threads::release_unmapped();
+        }
+        Ok(start as *mut c_void)
+    })
+}
+
+/// Makes a system call that frees `start..end` if it succeeds.
+fn freeing(start: usize, end: usize, call: impl FnOnce() -> c_long) -> Result<usize, Errno> {
+    let freed = recorded(start, end);
+    if !freed.is_empty() {
+        ranges::remove(start, end)?;
+    }
+    check(call()).or_else(|errno| freed.into_iter().try_for_each(ranges::insert).and(Err(errno)))
+}
+
+/// Returns the recorded parts of `start..end`. It allocates only if there are any.
+fn recorded(start: usize, end: usize) -> Vec<Range> {
+    let highest_below = |end: usize| {
+        let range = ranges::overlapping(start, end).filter(|_| start < end)?;
+        let start = range.start.max(start);
+        Some(Range { start, end: range.end.min(end), offset: range.offset_of(start), ..range })
+    };
+    std::iter::successors(highest_below(end), |above| highest_below(above.start)).collect()
+}
+
+/// Returns the end of the pages that a range covers. The range is empty if the kernel would reject it.
+fn end_of(start: usize, length: usize) -> usize {
+    // SAFETY: the call only reads a variable. Unlike rustix, it never opens /proc.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let end = length.checked_next_multiple_of(page).and_then(|length| start.checked_add(length));
+    end.filter(|_| start.is_multiple_of(page)).unwrap_or(start)
+}
+
+fn check(result: c_long) -> Result<usize, Errno> {
+    usize::try_from(result).map_err(|_| Errno::from_raw_os_error(nix::errno::Errno::last_raw()))
+}
+
+/// Checks for a shared mapping of a FUSE file. Most requests are ruled out without a system call.
+fn shared_fuse_file<'call>(flags: c_int, file: c_int) -> Option<BorrowedFd<'call>> {
+    let is_shared = matches!(flags & libc::MAP_TYPE, libc::MAP_SHARED | libc::MAP_SHARED_VALIDATE);
+    // SAFETY: `file` is not negative. fstatfs fails if it is not open, and otherwise the caller of mmap keeps
+    // it open.
+    let borrow = || unsafe { BorrowedFd::borrow_raw(file) };
+    let file = (is_shared && flags & libc::MAP_ANONYMOUS == 0 && file >= 0).then(borrow)?;
+    fstatfs(file).is_ok_and(|stat| stat.filesystem_type() == FUSE_SUPER_MAGIC).then_some(file)
+}
+
+/// Identifies a FUSE file, unless it belongs to another file system.
+fn identify(file: BorrowedFd<'_>) -> Result<Option<File>, Errno> {
+    match retry_on_intr(|| File::of(file)) {
+        Err(errno) if errno == Errno::NOTTY || !scifs_client::is_scifs_file(file) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Tries to create a fast-path mapping and returns its address.
+///
+/// # Safety
+/// Same as mmap(2).
+unsafe fn try_fast_path(file: BorrowedFd<'_>, request: &Request) -> Option<usize> {
+    let attempt = || {
+        // SAFETY: guaranteed by the caller.
+        let result = unsafe { attach::map(file, request, Forks::Needed) };
+        let result = result.map(|mapping| mapping.address);
+        verbose::log_mapping(file, request, &result);
+        result.ok()
+    };
+    without_cancellation(|| catch_unwind(AssertUnwindSafe(attempt)).unwrap_or(None))
+}
