@@ -2,6 +2,7 @@
 //!
 //! - [`mman`] moves shared mappings of SciFS files to the fast path, and records their addresses.
 //! - [`pthread`] makes the mutexes and other objects at those addresses work across nodes.
+//! - [`shm`] moves the names of shm_open(3) and sem_open(3) into a directory on a mount.
 //!
 //! The interposed functions can be called from malloc, the dynamic loader or a signal handler. They must
 //! therefore not allocate, lock or print until they know that a call concerns SciFS. They also preserve
@@ -13,6 +14,7 @@ mod interpose;
 mod madvise;
 mod mman;
 mod pthread;
+mod shm;
 mod verbose;
 
 use std::panic::catch_unwind;
@@ -31,6 +33,7 @@ extern "C" fn init() {
         threads::init();
         scifs_client::init();
         pthread::init();
+        shm::directory();
     });
 }
 

@@ -1,4 +1,4 @@
-//! Tests of pthread objects under `scifs exec`, with programs that are unaware of SciFS.
+//! Tests of pthread objects and `--shm` under `scifs exec`, with programs that are unaware of SciFS.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use rustix::process::Signal;
 
 use super::programs::{Driver, Pair, libraries};
-use super::support::{ChildGuard, Sandbox, assert_success, signal, wait_for};
+use super::support::{ChildGuard, Sandbox, TIMEOUT, assert_success, signal, wait_for};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli");
 
@@ -46,7 +46,7 @@ fn check(scenario: &str) -> String {
     run(native);
     run(exec(sandbox, &[&program, scenario, &local, &local]));
     run(exec(sandbox, &[&program, scenario, ant, bee, "locked"]));
-    run(exec(sandbox, &[&program, scenario, ant, bee]))
+    run(exec(sandbox, &["--shm", ant, &program, scenario, ant, bee]))
 }
 
 #[test]
@@ -101,6 +101,11 @@ fn record_locks_survive_mapping_locking_and_unmapping() {
 }
 
 #[test]
+fn shm_and_semaphore_names_follow_the_rules_of_glibc() {
+    check("names");
+}
+
+#[test]
 fn a_blocked_lock_call_does_not_return_when_the_daemon_dies() {
     let Pair { sandbox, ant, bee } = &Pair::new("deadlock");
     let mut child = spawn(exec(sandbox, &[&compile(sandbox, "pthreads", "-lpthread"), "deadlock", ant, bee]));
@@ -131,4 +136,47 @@ fn lmdb_serializes_writers_on_two_nodes_and_survives_a_killed_one() {
     let [first, second, reader] = drivers.map(|mut driver| driver.recv());
     assert!(reader == "400" && (first == "400" || second == "400"), "{first} {second} {reader}");
     assert_eq!(open(ant, "read", "400").call(""), "400");
+}
+
+#[test]
+fn python_shares_memory_by_name_across_nodes() {
+    let Pair { sandbox, ant, bee } = &Pair::new("shm-python");
+    let python = |node: &str, role: &str| {
+        let mut command = exec(sandbox, &["--shm", "shm", "python3", &format!("{SOURCES}/shm.py"), role]);
+        command.current_dir(node).env("PYTHONWARNINGS", "ignore");
+        Driver::start(command)
+    };
+    // Waits for the end of the output, so that the process is not killed while it cleans up.
+    let output = |mut driver: Driver| std::iter::from_fn(|| driver.recv_timeout(TIMEOUT)).collect::<String>();
+    let mut creator = python(ant, "create");
+    assert_eq!(creator.recv(), "created");
+    assert_eq!(output(python(bee, "attach")), "ping 1048576");
+    creator.send("");
+    assert_eq!(output(creator), "pong");
+    for method in ["fork", "spawn"] {
+        assert_eq!(output(python(bee, method)), "100 100 55", "{method}");
+    }
+    // The resource tracker unlinks what a killed process leaves behind.
+    let names = || std::fs::read_dir(format!("{ant}/shm")).unwrap().count();
+    wait_for("the semaphores to be unlinked", || (names() == 0).then_some(()));
+    let mut creator = python(bee, "create");
+    assert_eq!((creator.recv().as_str(), names()), ("created", 1));
+    creator.kill();
+    wait_for("the object to be unlinked", || (names() == 0).then_some(()));
+}
+
+#[test]
+fn shm_rejects_anything_but_a_directory_on_a_mount() {
+    let Pair { sandbox, ant, .. } = &Pair::new("shm-refused");
+    for (directory, expected) in [
+        (sandbox.mkdir("local"), "not on a SciFS mount"),
+        (sandbox.path("absent"), "not on a SciFS mount"),
+        (format!("{ant}/file"), "not a directory"),
+        (format!("{ant}/a/b"), "No such file"),
+    ] {
+        let output = exec(sandbox, &["--shm", &directory, "true"]).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(1) && stderr.contains(expected), "{directory}: {stderr}");
+    }
+    assert!(!sandbox.dir.join("absent").exists());
 }

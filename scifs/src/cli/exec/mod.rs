@@ -3,6 +3,7 @@
 
 mod library;
 mod program;
+mod shm;
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -32,6 +33,11 @@ pub(super) struct Args {
     /// Report on stderr which path each mapping uses, and why
     #[arg(short, long)]
     verbose: bool,
+    /// Keep the objects of shm_open and sem_open in this directory on a SciFS mount, instead of /dev/shm
+    ///
+    /// Programs on all nodes then share them by name. The directory is created if its parent exists.
+    #[arg(long, value_name = "DIR")]
+    shm: Option<PathBuf>,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -53,13 +59,15 @@ pub(crate) enum ExecError {
     NotFound { name: OsString },
     #[error("cannot run {path}: {source}")]
     Run { path: PathBuf, source: io::Error },
+    #[error("cannot use {path} for --shm: {source}; pass a directory on a SciFS mount, such as /dsm/shm")]
+    Shm { path: PathBuf, source: io::Error },
 }
 
 impl CommandError for ExecError {
     fn exit(&self) -> Exit {
         match self {
             Self::NoLibrary { .. } | Self::BadPath { .. } | Self::Run { .. } => Exit::System,
-            Self::NotFound { .. } => Exit::Usage,
+            Self::NotFound { .. } | Self::Shm { .. } => Exit::Usage,
         }
     }
 }
@@ -67,6 +75,8 @@ impl CommandError for ExecError {
 const PRELOAD: &str = "LD_PRELOAD";
 /// Enables diagnostics in the preload library.
 const VERBOSE: &str = "SCIFS_VERBOSE";
+/// Tells the preload library the directory of `--shm`.
+const SHM: &str = "SCIFS_SHM";
 
 /// Replaces this process with the command. Returns only on failure.
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
@@ -85,6 +95,9 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     }
     if args.verbose {
         command.env(VERBOSE, "1");
+    }
+    if let Some(path) = &args.shm {
+        command.env(SHM, shm::prepare(path).map_err(|source| ExecError::Shm { path: path.clone(), source })?);
     }
     let source = command.exec();
     Err(ExecError::Run { path, source }.into())
