@@ -308,7 +308,7 @@ impl Thread {
         let process = enrol(range.file).map_err(failed("registering the process"))?;
         let tid = rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs();
         let entry = Cached { version, range, me: ThreadId::new(process, tid) };
-        if self.cache.iter().fold(Some(entry), |newer, slot| slot.replace(newer)).is_none() {
+        if self.cache.iter().try_fold(entry, |newer, slot| slot.replace(Some(newer))).is_none() {
             arm_thread_exit(1);
         }
         Ok(entry)
