@@ -6,7 +6,7 @@
 //!
 //! 1. [`ATTACH`] on the open file proves access, and returns a ticket and the socket's name.
 //! 2. [`Hello`] passes a new userfaultfd to the daemon, once per process. Only a user that holds a ticket
-//!    can connect.
+//!    can connect. A process in another network namespace connects with [`CONNECT`].
 //! 3. [`Segment`] exchanges the ticket for the file's memfd, which the process maps at any address.
 //! 4. [`Map`] asks the daemon to register that range and serve its faults.
 //!
@@ -16,7 +16,10 @@
 //! by its [`FileKey`]. The client thus needs no descriptor per mapped file, and never has to close one, which
 //! would release the application's POSIX locks on that file.
 
+use std::os::fd::BorrowedFd;
+
 use nix::{request_code_read, request_code_write};
+use rustix::io::Errno;
 use thiserror::Error;
 
 /// The ABI version, which must match on both sides.
@@ -45,9 +48,12 @@ pub const KEYED_WAIT: u32 = request_code_write!(IOC_TYPE, 8, KeyedWait::BYTES) a
 pub const KEYED_NOTIFY: u32 = request_code_write!(IOC_TYPE, 9, KeyedNotify::BYTES) as u32;
 /// Takes a [`Claim`]; see [`claim`] for the results. Control file only.
 pub const CLAIM: u32 = request_code_write!(IOC_TYPE, 10, Claim::BYTES) as u32;
+/// Takes a [`Connect`]. Fails with EACCES without a ticket, and with EPERM if the daemon may not ptrace the
+/// caller.
+pub const CONNECT: u32 = request_code_write!(IOC_TYPE, 13, Connect::BYTES) as u32;
 
-pub const ALL: [u32; 10] =
-    [ATTACH, INFO, WAIT, NOTIFY, BARRIER, PREFETCH, KEY, KEYED_WAIT, KEYED_NOTIFY, CLAIM];
+pub const ALL: [u32; 11] =
+    [ATTACH, INFO, WAIT, NOTIFY, BARRIER, PREFETCH, KEY, KEYED_WAIT, KEYED_NOTIFY, CLAIM, CONNECT];
 
 /// The name of the control file. It exists in every directory of a mount without being listed, is empty, and
 /// can be opened for reading and mapped privately by every user.
@@ -144,7 +150,8 @@ layout! {
         size: u64,
         /// Single-use, and valid only while the file stays open.
         ticket: Ticket,
-        /// The abstract name of the daemon's SOCK_SEQPACKET socket, without the leading NUL.
+        /// The abstract name of the daemon's SOCK_SEQPACKET socket, without the leading NUL. It ends with
+        /// the socket's [`namespace_suffix`].
         socket: Name,
     }
 }
@@ -262,6 +269,23 @@ pub mod claim {
     pub const SHARED: u32 = 1;
     /// Acquires an exclusive claim, or fails with EAGAIN.
     pub const EXCLUSIVE: u32 = 2;
+}
+
+layout! {
+    /// Names one end of a SOCK_SEQPACKET socket pair that the caller created. The daemon duplicates it and
+    /// serves it like a connection to its own socket.
+    Connect {
+        descriptor: i32,
+        reserved: u32,
+        /// The socket's SO_COOKIE.
+        cookie: u64,
+    }
+}
+
+/// Identifies a socket's network namespace. A client must not connect to a name with another suffix than that
+/// of its own socket, because any process in its namespace could have bound that name.
+pub fn namespace_suffix(socket: BorrowedFd<'_>) -> Result<String, Errno> {
+    crate::sys::netns_cookie(socket).map(|cookie| format!("@{cookie:x}"))
 }
 
 /// Request types, stored in the first field of each client packet.

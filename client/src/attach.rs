@@ -30,6 +30,11 @@ pub enum Why {
     NoUserfault,
     #[error("the daemon lacks CAP_SYS_PTRACE, which it needs to track forks")]
     Forks,
+    #[error(
+        "the daemon is in another network namespace and cannot take a socket from this process ({0}); run \
+         it as root, or share its network namespace"
+    )]
+    Namespace(Errno),
     #[error("the mapping was requested with {0}")]
     Asked(&'static str),
     #[error("this process shares its parent's address space (vfork)")]
@@ -138,7 +143,7 @@ unsafe fn try_map(file: BorrowedFd<'_>, request: &Request, forks: Forks) -> Resu
     let index = match sessions.iter().position(|session| session.is_connected_to(&attach.socket)) {
         Some(index) => index,
         None => {
-            sessions.push(Session::open(&attach.socket)?);
+            sessions.push(Session::open(&attach.socket, file)?);
             sessions.len() - 1
         }
     };

@@ -1,13 +1,13 @@
 //! A connection to a daemon's attach socket, with one request outstanding at a time.
 
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::net::sockopt::{Timeout, set_socket_timeout};
+use rustix::net::sockopt::{Timeout, set_socket_timeout, socket_cookie};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
-use crate::abi::{self, Done, Hello, Map, Name, Segment, Ticket, Welcome, kind};
+use crate::abi::{self, Connect, Done, Hello, Map, Name, Segment, Ticket, Welcome, kind};
 use crate::attach::Why;
 use crate::descriptor::Descriptor;
 use crate::packets;
@@ -27,14 +27,16 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Connects to the named socket and passes it a new userfaultfd.
-    pub(crate) fn open(name: &Name) -> Result<Self, Why> {
+    /// Connects to the daemon that serves `file` and passes it a new userfaultfd.
+    pub(crate) fn open(name: &Name, file: BorrowedFd<'_>) -> Result<Self, Why> {
         let userfault = sys::userfault().map_err(|errno| match errno {
             Errno::PERM => Why::NoUserfault,
             errno => Why::Failed { doing: "open a userfaultfd", errno },
         })?;
-        let connected = connect(name).and_then(Descriptor::new);
-        let socket = connected.map_err(|errno| Why::Failed { doing: "connect to the daemon", errno })?;
+        let socket = match connect_by_name(name) {
+            Err(Errno::NETUNREACH) => connect_by_ioctl(file).map_err(Why::Namespace)?,
+            result => result.map_err(connect_failed)?,
+        };
         let mut session = Self { name: *name, socket, follows_forks: false };
         let hello = Hello { kind: kind::HELLO, version: abi::VERSION };
         let (reply, _) = session.call(&hello.to_bytes(), Some(userfault.as_fd()))?;
@@ -84,16 +86,38 @@ fn check_status(doing: &'static str, errno: i32) -> Result<(), Why> {
     }
 }
 
-fn connect(name: &Name) -> Result<OwnedFd, Errno> {
+fn connect_failed(errno: Errno) -> Why {
+    Why::Failed { doing: "connect to the daemon", errno }
+}
+
+/// Connects to the daemon's abstract socket. Fails with ENETUNREACH if that is in another network namespace.
+fn connect_by_name(name: &Name) -> Result<Descriptor, Errno> {
     let text = abi::text_of(name).ok_or(Errno::INVAL)?;
-    let address = SocketAddrUnix::new_abstract_name(text.as_bytes())?;
     let socket =
         rustix::net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+    if !text.ends_with(&abi::namespace_suffix(socket.as_fd())?) {
+        return Err(Errno::NETUNREACH);
+    }
+    let socket = configure(socket)?;
+    rustix::net::connect(socket.get()?, &SocketAddrUnix::new_abstract_name(text.as_bytes())?)?;
+    Ok(socket)
+}
+
+/// Creates a socket pair and has the daemon that serves `file` take one end.
+fn connect_by_ioctl(file: BorrowedFd<'_>) -> Result<Descriptor, Errno> {
+    let (local, remote) =
+        rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+    let request = Connect { descriptor: remote.as_raw_fd(), reserved: 0, cookie: socket_cookie(&remote)? };
+    sys::ioctl::connect(file, &request)?;
+    configure(local)
+}
+
+/// Sets a socket's timeouts and moves it to a high descriptor number.
+fn configure(socket: OwnedFd) -> Result<Descriptor, Errno> {
     let socket = rustix::io::fcntl_dupfd_cloexec(&socket, DESCRIPTOR_MIN).unwrap_or(socket);
     set_socket_timeout(&socket, Timeout::Recv, Some(TIMEOUT))?;
     set_socket_timeout(&socket, Timeout::Send, Some(TIMEOUT))?;
-    rustix::net::connect(&socket, &address)?;
-    Ok(socket)
+    Descriptor::new(socket)
 }
 
 fn receive(socket: BorrowedFd<'_>) -> Result<(Vec<u8>, Option<OwnedFd>), Errno> {
@@ -133,9 +157,8 @@ mod tests {
         drop(daemon);
         assert_eq!(receive(client.as_fd()).map(drop), Err(Errno::PIPE));
         assert_eq!(packets::send(client.as_fd(), b"x", None, true), Err(Errno::PIPE));
-        assert!(matches!(
-            Session::open(&abi::name("scifs-nobody-listens").unwrap()),
-            Err(Why::Failed { .. } | Why::NoUserfault)
-        ));
+        let unbound = format!("scifs-unbound{}", abi::namespace_suffix(client.as_fd()).unwrap());
+        assert_eq!(connect_by_name(&abi::name(&unbound).unwrap()).map(drop), Err(Errno::CONNREFUSED));
+        assert_eq!(connect_by_name(&abi::name("scifs-foreign@0").unwrap()).map(drop), Err(Errno::NETUNREACH));
     }
 }

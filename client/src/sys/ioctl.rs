@@ -34,6 +34,7 @@ macro_rules! write_ioctl {
 
 read_ioctl!(attach, abi::ATTACH, abi::Attach);
 read_ioctl!(info, abi::INFO, abi::Info);
+write_ioctl!(connect, abi::CONNECT, abi::Connect);
 write_ioctl!(wait, abi::WAIT, abi::Wait);
 write_ioctl!(notify, abi::NOTIFY, abi::Notify);
 write_ioctl!(barrier, abi::BARRIER, abi::Barrier);

@@ -5,6 +5,7 @@ mod fork;
 pub(crate) mod ioctl;
 mod memory;
 mod record_lock;
+mod socket;
 mod userfault;
 
 pub use cancel::without_cancellation;
@@ -13,6 +14,7 @@ pub use fork::{init, is_vfork_child};
 pub(crate) use memory::{Range, dont_fork, protect, unmap};
 pub use memory::{Request, map};
 pub(crate) use record_lock::{Kind, set_lock};
+pub(crate) use socket::netns_cookie;
 pub(crate) use userfault::userfault;
 
 fn from_nix(errno: nix::errno::Errno) -> rustix::io::Errno {

@@ -522,7 +522,7 @@ impl Filesystem for SciFs {
     ) {
         // IDs are absent only on idmapped mounts, which are not enabled.
         let uid = req.uid().unwrap_or(u32::MAX);
-        let caller = ioctl::Caller { uid, may_attach: self.fast_path_users.contains(uid) };
+        let caller = ioctl::Caller { uid, thread: req.pid(), may_attach: self.fast_path_users.contains(uid) };
         let target = match ino {
             control::INODE => Target::Control(fh.0),
             _ if flags.contains(IoctlFlags::FUSE_IOCTL_DIR) => Target::Directory,

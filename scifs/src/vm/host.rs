@@ -1,7 +1,7 @@
 //! The interface between the fast path and the file system layer that hosts it.
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::sync::Arc;
 
 use rustix::io::Errno;
@@ -68,10 +68,27 @@ pub struct AttachRequest {
     pub open: OpenGuard,
 }
 
+/// A CONNECT ioctl. The caller stays blocked until `done` is called, so its TID cannot be reused.
+pub struct ConnectRequest {
+    pub socket: abi::Connect,
+    pub uid: u32,
+    pub thread: u32,
+    pub done: Box<dyn FnOnce(Result<(), Errno>) + Send>,
+}
+
+impl Debug for ConnectRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectRequest").field("thread", &self.thread).finish_non_exhaustive()
+    }
+}
+
 /// Calls from the file system layer into the fast path. Like open files, it outlives incarnations.
 pub trait FastPath: Send + Sync + 'static {
     /// Issues a ticket that the caller can redeem for the file's memfd. May block briefly.
     fn attach(&self, request: AttachRequest) -> Result<abi::Attach, Errno>;
+
+    /// Takes a socket from the caller and serves it as an attach connection. Must not block.
+    fn connect(&self, request: ConnectRequest);
 
     /// Revokes the tickets of a released file handle. Must not block.
     fn on_release(&self, handle: u64);

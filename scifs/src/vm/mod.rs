@@ -18,5 +18,5 @@ mod process;
 mod service;
 mod uffd;
 
-pub use host::{AttachRequest, FastPath, FastPathUsers, Host, OpenGuard, SizeCallback};
+pub use host::{AttachRequest, ConnectRequest, FastPath, FastPathUsers, Host, OpenGuard, SizeCallback};
 pub use service::{Vm, VmError};

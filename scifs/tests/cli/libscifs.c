@@ -37,6 +37,22 @@ static void print_result(int result) {
     if (result < 0) print_error(); else printf("%d\n", result);
 }
 
+/* Prints the permissions of the mapping that contains an address, and the path that serves it. */
+static void print_backing(uint64_t at) {
+    char line[4096], permissions[5];
+    uint64_t start, end;
+    int found = 0;
+    FILE *maps = fopen("/proc/self/maps", "r");
+    if (!maps) { print_error(); return; }
+    while (!found && fgets(line, sizeof line, maps)) {
+        int fields = sscanf(line, "%" SCNx64 "-%" SCNx64 " %4s", &start, &end, permissions);
+        found = fields == 3 && start <= at && at < end;
+    }
+    fclose(maps);
+    if (found) printf("%s %s\n", permissions, strstr(line, "/memfd:scifs-") ? "fast" : "other");
+    else printf("unmapped\n");
+}
+
 static void run_libc_command(void) {
     if (is_command("mmap")) { /* PATH OPEN-FLAGS PROT FLAGS LENGTH OFFSET ADDRESS */
         int file = open(text(1), (int)number(2), 0600);
@@ -50,6 +66,14 @@ static void run_libc_command(void) {
         print_result(munmap(address(1), number(2)));
     } else if (is_command("mprotect")) {
         print_result(mprotect(address(1), number(2), (int)number(3)));
+    } else if (is_command("backing")) {
+        print_backing(number(1));
+    } else if (is_command("descend")) { /* A child takes over the commands, and its parent waits for it. */
+        pid_t child = fork();
+        if (child <= 0) { print_result(child); return; }
+        int status = 0;
+        waitpid(child, &status, 0);
+        printf("child exited %d\n", status & 0x7f);
     } else if (is_command("store")) {
         *(volatile uint64_t *)address(1) = number(2);
         printf("0\n");

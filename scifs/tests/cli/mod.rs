@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod check;
+mod containers;
 mod dev;
 mod exec;
 mod files;

@@ -87,6 +87,36 @@ pub(crate) fn compile(sandbox: &Sandbox, kind: Linkage) -> PathBuf {
     program
 }
 
+/// Copies `scifs` and the preload library to the test directory, where every user can run them. Returns the
+/// path of `scifs`.
+pub(crate) fn install(sandbox: &Sandbox) -> String {
+    for name in ["scifs", "libscifs_preload.so"] {
+        // A descriptor that this process opened for writing could leak into a fork and cause ETXTBSY.
+        let copied = Command::new("cp").arg(libraries().join(name)).arg(&sandbox.dir).output();
+        assert_success(&copied.unwrap(), "cp");
+    }
+    sandbox.path("scifs")
+}
+
+/// Builds a command from a line whose words contain no spaces.
+pub(crate) fn command(line: &str) -> Command {
+    let mut words = line.split_whitespace();
+    let mut command = Command::new(words.next().unwrap());
+    command.args(words);
+    command
+}
+
+/// Checks that two drivers see each other's stores to a word, and those of the first one's children.
+pub(crate) fn assert_shared((one, here): (&mut Driver, u64), (other, there): (&mut Driver, u64)) {
+    for round in 1..5 {
+        other.call(&format!("store {there} {round}"));
+        assert_eq!(one.call(&format!("fork {here} 100")), format!("0 {}", round + 100));
+        assert_eq!(other.number(&format!("load {there}")), round + 100);
+        one.call(&format!("store {here} {}", round + 200));
+        assert_eq!(other.number(&format!("load {there}")), round + 200);
+    }
+}
+
 /// A running test driver, killed on drop.
 pub(crate) struct Driver {
     child: Child,
@@ -99,6 +129,10 @@ impl Driver {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let responses = lines(child.stdout.take().unwrap());
         Self { stdin: child.stdin.take(), child, responses }
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     pub(crate) fn send(&mut self, request: &str) {
@@ -134,6 +168,13 @@ impl Driver {
     /// false failure.
     pub(crate) fn is_silent(&mut self, time: Duration) -> bool {
         matches!(self.responses.recv_timeout(time), Err(RecvTimeoutError::Timeout))
+    }
+
+    /// Maps 64 KiB of a file with mmap(2), and checks that it uses the fast path.
+    pub(crate) fn mmap_fast(&mut self, path: &str) -> u64 {
+        let address = self.number(&format!("mmap {path} 2 3 1 65536 0 0"));
+        assert_eq!(self.call(&format!("backing {address}")), "rw-s fast");
+        address
     }
 
     pub(crate) fn kill(mut self) {

@@ -8,8 +8,8 @@ use std::process::{Command, Output};
 use rustix::fs::StatVfsMountFlags;
 use scifs_client::abi;
 
-use super::support::{NODE_OPTIONS, Sandbox, assert_success};
-use crate::mount::process::{EBADF, ETIMEDOUT, Process, TIMEOUT, value};
+use super::support::{NODE_OPTIONS, Sandbox, assert_success, wait_for};
+use crate::mount::process::{EBADF, EINVAL, ETIMEDOUT, Process, Reply, TIMEOUT, value};
 
 const NOBODY: u32 = 65534;
 
@@ -162,6 +162,44 @@ fn only_listed_users_attach_and_none_takes_every_slot() {
     assert!((1..1024).contains(&attached), "{attached}");
     root.run("share file 1");
     assert_eq!(root.try_run("load file 0"), value(7));
+}
+
+#[test]
+fn the_daemon_takes_only_a_socket_pair_of_a_user_with_a_ticket() {
+    const EACCES: Reply = Reply::Errno(13);
+    let sandbox = Sandbox::new("connect");
+    let mountpoint = sandbox.mount("ant", "allow_other,fast_path_users=nobody");
+    let [mut process, mut unlisted] = [0, 1].map(|uid| process_of(uid, &mountpoint));
+    process.open("file");
+    process.run("truncate file 4096");
+    chmod(format!("{mountpoint}/file"), 0o666);
+    unlisted.open("file");
+    unlisted.run("attach file");
+    assert_eq!(unlisted.try_run("offer file pair"), EACCES);
+    assert_eq!(process.try_run("offer file pair"), EACCES);
+
+    process.run("become 65534");
+    process.run("attach file");
+    assert_eq!(process.try_run("offer file previous"), EINVAL, "created by another user");
+    assert_eq!(process.try_run("offer file closed"), EBADF);
+    for what in ["negative", "reserved", "cookie", "file", "stream", "tcp", "unconnected"] {
+        // EMFILE: the daemon has not yet closed the earlier descriptors.
+        let offer =
+            || Some(process.try_run(&format!("offer file {what}"))).filter(|r| *r != Reply::Errno(24));
+        assert_eq!(wait_for("pending closes", offer), EINVAL, "{what}");
+    }
+
+    // The client keeps the socket, which stays readable. The daemon must stop polling it.
+    wait_for("pending closes", || (process.try_run("offer file pair") == value(0)).then_some(()));
+    let inode = format!(" ino:{:x} ", process.run("offered_inode").parse::<u64>().unwrap());
+    let descriptors = format!("/proc/{}/fdinfo", sandbox.pid("ant").unwrap());
+    let is_polled = || {
+        let mut all = fs::read_dir(&descriptors).unwrap().flatten();
+        all.any(|entry| fs::read_to_string(entry.path()).is_ok_and(|info| info.contains(&inode)))
+    };
+    wait_for("the socket to leave the epoll set", || (!is_polled()).then_some(()));
+    process.run("share file 1");
+    process.run("store file 0 7");
 }
 
 #[test]

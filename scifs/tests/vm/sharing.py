@@ -14,7 +14,8 @@ libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 libc.mprotect.argtypes = libc.madvise.argtypes = libc.msync.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
 
 SYS_USERFAULTFD = 323
-ATTACH = 0x8070F501
+ATTACH, CONNECT = 0x8070F501, 0x4010F50D
+SO_COOKIE = 57
 HELLO, SEGMENT, MAP = 1, 2, 3
 MAP_FIXED_NOREPLACE = 0x100000
 MREMAP_MAYMOVE, MREMAP_FIXED = 1, 2
@@ -264,7 +265,23 @@ def send_lingering(server):
         socket.send_fds(connection, [b"unread"], [stuck.fileno()])
 
 
+def offer(name, what):
+    """Name a descriptor in the CONNECT ioctl. The descriptor stays open here, and its peer is closed."""
+    def pair(kind):
+        return socket.socketpair(socket.AF_UNIX, kind)[0]
+
+    makers = {"stream": lambda: pair(socket.SOCK_STREAM), "tcp": socket.socket,
+              "unconnected": lambda: socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET),
+              "previous": lambda: files["offered"]}
+    offered = files["offered"] = makers.get(what, lambda: pair(socket.SOCK_SEQPACKET))()
+    cookie = struct.unpack("=Q", offered.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8))[0]
+    number = {"file": files[name], "closed": 999, "negative": -1}.get(what, offered.fileno())
+    request = struct.pack("=iIQ", number, what == "reserved", cookie + (what == "cookie"))
+    return fcntl.ioctl(files[name], CONNECT, bytearray(request))
+
+
 COMMANDS.update({
+    "offer": offer, "offered_inode": lambda: os.fstat(files["offered"].fileno()).st_ino,
     "become": become, "fill_slots": fill_slots, "send_lingering": send_lingering,
     "server": lambda name: attach(name)[5].decode(),
     "share": share, "unmap": unmap, "move": move, "enlarge": enlarge, "protect": protect, "dontneed": dontneed,

@@ -13,7 +13,7 @@ use crate::fuse::reply::Reply;
 use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::Inode;
 use crate::pager::{File, PrefetchExecutor};
-use crate::vm::AttachRequest;
+use crate::vm::{AttachRequest, ConnectRequest};
 
 const PREFETCH_READ: u32 = 0;
 const PREFETCH_WRITE: u32 = 1;
@@ -22,6 +22,8 @@ const PREFETCH_WRITE: u32 = 1;
 #[derive(Clone, Copy)]
 pub(crate) struct Caller {
     pub(crate) uid: u32,
+    /// The TID in the daemon's PID namespace, or 0 if it has none there.
+    pub(crate) thread: u32,
     /// The user is trusted with the fast path.
     pub(crate) may_attach: bool,
 }
@@ -51,6 +53,7 @@ pub(crate) fn dispatch(
                 send_output(reply, ticket.map(|ticket| ticket.to_bytes()));
             });
         }),
+        (abi::CONNECT, _) => connect(state, caller, input, reply),
         (abi::PREFETCH, Target::File(fh)) => prefetch(state, fh, input, reply),
         (abi::KEY, Target::File(fh)) => {
             let key = readable_file(state, fh).map(|file| state.control_files.key(file.inode()));
@@ -169,6 +172,15 @@ fn attach(
         uid: caller.uid,
         open,
     })
+}
+
+fn connect(state: &MountState, caller: Caller, input: &[u8], reply: Reply<ReplyIoctl>) {
+    let Ok(socket) = abi::Connect::from_bytes(input) else { return reply.error(Errno::INVAL) };
+    let Some(fast_path) = state.fast_path.get().filter(|_| caller.may_attach) else {
+        return reply.error(Errno::ACCESS);
+    };
+    let done = Box::new(move |result: Result<(), Errno>| reply.send(result.map(|()| 0)));
+    fast_path.connect(ConnectRequest { socket, uid: caller.uid, thread: caller.thread, done });
 }
 
 fn prefetch(state: &Arc<MountState>, fh: u64, input: &[u8], reply: Reply<ReplyIoctl>) {

@@ -3,6 +3,7 @@
 //! Any local process can connect, but the server reads only from users that hold a ticket.
 
 mod closer;
+mod listener;
 mod tickets;
 
 use std::collections::HashMap;
@@ -15,23 +16,25 @@ use nix::sys::socket::sockopt::PeerCredentials;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
-use rustix::net::{
-    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, accept_with, bind, listen as listen_on,
-    socket_with,
-};
-use rustix::rand::{GetRandomFlags, getrandom};
+use rustix::net::sockopt::{socket_cookie, socket_domain, socket_type};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, accept_with};
 use scifs_client::abi::{self, Done, Hello, Map, Segment, Welcome, kind};
 use scifs_client::packets;
 use scios::limits::{PAGE_BYTES, SEGMENT_BYTES_MAX};
 
 use self::closer::{Closer, discard, is_userfaultfd};
+use self::listener::{BACKLOG, Listener};
+pub(super) use self::listener::{Endpoint, listen};
 pub(super) use self::tickets::Tickets;
+use super::host::ConnectRequest;
 use super::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_USER_MAX, MAP_TIMEOUT, PACKET_BATCH_MAX};
-use super::process::{Process, SharedFile};
+use super::process::{Pidfd, Process, SharedFile};
 use super::uffd::{Span, Userfault};
 
+// Reserved epoll tokens. All other tokens are connection IDs.
 const LISTENER: u64 = 0;
-const BACKLOG: i32 = 128;
+const KICK: u64 = u64::MAX;
+
 const READY_MAX: usize = 64;
 const ROOT: u32 = 0;
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -50,18 +53,6 @@ pub(super) trait AttachHandler {
     fn schedule_sweep(&self);
 }
 
-/// Binds a listening socket to a unique abstract name.
-pub(super) fn listen() -> Result<(OwnedFd, abi::Name), Errno> {
-    let mut random = [0; 8];
-    getrandom(&mut random, GetRandomFlags::empty())?;
-    let name = format!("scifs-{}-{:016x}", std::process::id(), u64::from_ne_bytes(random));
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let listener = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
-    bind(&listener, &SocketAddrUnix::new_abstract_name(name.as_bytes())?)?;
-    listen_on(&listener, BACKLOG)?;
-    Ok((listener, abi::name(&name).ok_or(Errno::NAMETOOLONG)?))
-}
-
 struct Connection {
     socket: OwnedFd,
     uid: u32,
@@ -77,16 +68,17 @@ struct Server {
 }
 
 /// Serves connections until the handler is dropped.
-pub(super) fn serve(handler: &Weak<impl AttachHandler>, listener: OwnedFd) {
+pub(super) fn serve(handler: &Weak<impl AttachHandler>, listener: Listener) {
     if let Err(error) = try_serve(handler, &listener) {
         tracing::error!(%error, "attach socket failed; new processes cannot use the fast path");
     }
 }
 
-fn try_serve(weak: &Weak<impl AttachHandler>, listener: &OwnedFd) -> Result<(), Errno> {
+fn try_serve(weak: &Weak<impl AttachHandler>, listener: &Listener) -> Result<(), Errno> {
     let closer = Closer::start().map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::AGAIN))?;
     let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-    epoll::add(&epoll, listener, EventData::new_u64(LISTENER), EventFlags::IN)?;
+    epoll::add(&epoll, &listener.socket, EventData::new_u64(LISTENER), EventFlags::IN)?;
+    epoll::add(&epoll, &listener.kick, EventData::new_u64(KICK), EventFlags::IN)?;
     let mut server = Server { closer, epoll, connections: HashMap::new(), last_id: LISTENER };
     let mut ready = Vec::with_capacity(READY_MAX);
     loop {
@@ -100,7 +92,13 @@ fn try_serve(weak: &Weak<impl AttachHandler>, listener: &OwnedFd) -> Result<(), 
         let Some(handler) = weak.upgrade() else { return Ok(()) };
         for event in &ready {
             match event.data.u64() {
-                LISTENER => server.accept(&*handler, listener),
+                LISTENER => server.accept(&*handler, &listener.socket),
+                KICK => {
+                    for request in listener.take_requests() {
+                        let result = server.adopt(&*handler, &request);
+                        (request.done)(result);
+                    }
+                }
                 id => server.on_readable(&*handler, id),
             }
         }
@@ -119,20 +117,55 @@ impl Server {
                 discard(socket);
                 continue;
             };
-            let (uid, pid) = (peer.uid(), peer.pid().unsigned_abs());
-            let user_count = self.connections.values().filter(|known| known.uid == uid).count();
-            let too_many =
-                uid != ROOT && user_count >= CONNECTIONS_PER_USER_MAX || self.closer.is_over_limit(uid);
-            if self.connections.len() >= CONNECTIONS_MAX || too_many {
-                tracing::warn!(uid, "attach connection refused: limit reached");
-                discard(socket);
-                continue;
+            // A refused peer sees the connection close.
+            let _ = self.admit(Connection::new(socket, peer.uid(), peer.pid().unsigned_abs()));
+        }
+    }
+
+    /// Takes the socket that a CONNECT ioctl names from the calling process.
+    fn adopt(&mut self, handler: &impl AttachHandler, request: &ConnectRequest) -> Result<(), Errno> {
+        let ConnectRequest { socket: named, uid, thread, .. } = *request;
+        if named.descriptor < 0 || named.reserved != 0 {
+            return Err(Errno::INVAL);
+        }
+        if !handler.has_ticket(uid) {
+            return Err(Errno::ACCESS);
+        }
+        if self.closer.is_over_limit(uid) {
+            return Err(Errno::MFILE);
+        }
+        let socket = Pidfd::for_thread(thread).ok_or(Errno::SRCH)?.duplicate(named.descriptor)?;
+        // These calls cannot block on any kind of file. The cookie matters if the calling thread does not
+        // share the descriptor table of its process.
+        let is_named_socket = socket_domain(&socket) == Ok(AddressFamily::UNIX)
+            && socket_type(&socket) == Ok(SocketType::SEQPACKET)
+            && socket_cookie(&socket) == Ok(named.cookie);
+        match getsockopt(&socket, PeerCredentials) {
+            Ok(peer) if is_named_socket && peer.uid() == uid => {
+                self.admit(Connection::new(socket, uid, peer.pid().unsigned_abs()))
             }
-            self.last_id += 1;
-            if epoll::add(&self.epoll, &socket, EventData::new_u64(self.last_id), EventFlags::IN).is_ok() {
-                self.connections.insert(self.last_id, Connection { socket, uid, pid, process: None });
+            _ => {
+                self.closer.close(uid, socket);
+                Err(Errno::INVAL)
             }
         }
+    }
+
+    /// Starts serving a connection, or closes it if a limit is reached.
+    fn admit(&mut self, connection: Connection) -> Result<(), Errno> {
+        let uid = connection.uid;
+        let user_count = self.connections.values().filter(|known| known.uid == uid).count();
+        let too_many =
+            uid != ROOT && user_count >= CONNECTIONS_PER_USER_MAX || self.closer.is_over_limit(uid);
+        if self.connections.len() >= CONNECTIONS_MAX || too_many {
+            tracing::warn!(uid, "attach connection refused: limit reached");
+            discard(connection.socket);
+            return Err(Errno::MFILE);
+        }
+        self.last_id += 1;
+        epoll::add(&self.epoll, &connection.socket, EventData::new_u64(self.last_id), EventFlags::IN)?;
+        self.connections.insert(self.last_id, connection);
+        Ok(())
     }
 
     fn on_readable(&mut self, handler: &impl AttachHandler, id: u64) {
@@ -143,6 +176,8 @@ impl Server {
                 Err(Errno::AGAIN) => return,
                 Err(error) => {
                     tracing::debug!(%error, pid = connection.pid, "attach connection closed");
+                    // Closing an adopted socket would not remove it from the set if the client has kept it.
+                    let _ = epoll::delete(&self.epoll, &connection.socket);
                     // The process stays attached for as long as its address space exists.
                     self.connections.remove(&id);
                     return handler.schedule_sweep();
@@ -153,6 +188,10 @@ impl Server {
 }
 
 impl Connection {
+    fn new(socket: OwnedFd, uid: u32, pid: u32) -> Self {
+        Self { socket, uid, pid, process: None }
+    }
+
     /// Handles one packet. Any error other than EAGAIN closes the connection.
     fn handle_packet(&mut self, handler: &impl AttachHandler, closer: &Closer) -> Result<(), Errno> {
         let mut bytes = [0; abi::PACKET_BYTES_MAX + 1];

@@ -29,7 +29,7 @@ use crate::failpoint::{self, Step};
 use crate::pager::{File, ReceivedPage};
 use crate::vm::host::OpenGuard;
 use fault_around::FaultAround;
-use pidfd::Pidfd;
+pub(super) use pidfd::Pidfd;
 use presence::Presence;
 pub(super) use ranges::FilePage;
 use ranges::Ranges;

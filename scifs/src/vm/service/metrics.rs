@@ -9,6 +9,7 @@ pub(super) struct Metrics {
     pub(super) protected: Counter,
     pub(super) retries: Counter,
     pub(super) killed: Counter,
+    pub(super) connects: Counter,
 }
 
 impl Metrics {
@@ -30,6 +31,11 @@ impl Metrics {
                 "scifs_programs_ended_total",
                 "Processes killed because a page could not be revoked from them.",
                 &self.killed,
+            ),
+            (
+                "scifs_program_connects_total",
+                "Requests to attach from another network namespace.",
+                &self.connects,
             ),
         ];
         for (name, help, counter) in all {

@@ -29,9 +29,9 @@ use thiserror::Error;
 use self::direct_poll::DirectPoll;
 use self::events::{Events, Job};
 use self::metrics::Metrics;
-use super::attach::{self, AttachHandler, Tickets};
+use super::attach::{self, AttachHandler, Endpoint, Tickets};
 use super::crash_guard::{CrashGuard, Update};
-use super::host::{AttachRequest, FastPath, Host};
+use super::host::{AttachRequest, ConnectRequest, FastPath, Host};
 use super::limits::{
     FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROCESSES_MAX, PROCESSES_PER_USER_MAX,
     PROTECT_TIMEOUT, RESTORE_PAGES_MAX, RESTORE_TIMEOUT, RETRY_DELAY, SHARED_PAGES_MAX,
@@ -65,7 +65,7 @@ pub struct Vm {
     table: ProcessTable,
     guard: CrashGuard,
     tickets: Tickets<SharedFile>,
-    socket: abi::Name,
+    endpoint: Endpoint,
     metrics: Metrics,
     /// Time of the last page-cache fill, accurate to a second; 0 if there was none.
     last_cache_fill: AtomicU64,
@@ -76,7 +76,7 @@ impl Vm {
     pub fn start(host: Box<dyn Host>) -> Result<Arc<Self>, VmError> {
         let (events, alarm) = Events::new().map_err(VmError::Watch)?;
         let events = Arc::new(events);
-        let (listener, name) = attach::listen().map_err(VmError::Socket)?;
+        let (listener, endpoint) = attach::listen().map_err(VmError::Socket)?;
         let vm = Arc::new_cyclic(|this| Self {
             host,
             events: Arc::clone(&events),
@@ -84,7 +84,7 @@ impl Vm {
             table: ProcessTable::default(),
             guard: CrashGuard::default(),
             tickets: Tickets::default(),
-            socket: name,
+            endpoint,
             metrics: Metrics::default(),
             last_cache_fill: AtomicU64::new(0),
             this: Weak::clone(this),
@@ -536,8 +536,13 @@ impl FastPath for Vm {
             let shared = SharedFile { file: request.file, _open: request.open, has_lost_lock: false };
             (abi::WRITABLE, self.tickets.issue(request.handle, request.uid, shared)?)
         };
-        let (address, size) = (request.address, request.size);
-        Ok(abi::Attach { version: abi::VERSION, flags, inode, address, size, ticket, socket: self.socket })
+        let (address, size, socket) = (request.address, request.size, self.endpoint.name);
+        Ok(abi::Attach { version: abi::VERSION, flags, inode, address, size, ticket, socket })
+    }
+
+    fn connect(&self, request: ConnectRequest) {
+        self.metrics.connects.increment();
+        self.endpoint.submit(request);
     }
 
     fn on_release(&self, handle: u64) {
