@@ -69,6 +69,21 @@ fn processes_in_containers_use_the_fast_path() {
     }
 }
 
+/// The daemon finds the new pages in `/proc`, for which it must translate the child's TID (Linux 6.11).
+#[test]
+fn a_forked_child_in_a_container_can_grow_a_mapping() {
+    let pair = Pair::new("container-mremap");
+    let (line, target) = (preloaded(&pair.sandbox), pair.sandbox.mkdir("target"));
+    let mut remote = Driver::start(command(&line));
+    let there = remote.mmap_fast(&pair.files()[1]);
+    let mut driver = Driver::start(in_container(&pair.ant, &target, &line));
+    let small = driver.number(&format!("mmap {target}/file 2 3 1 4096 0 0"));
+    assert_eq!(driver.call("descend"), "0");
+    let here = driver.number(&format!("mremap {small} 4096 65536 0x10000000"));
+    assert_eq!(driver.call(&format!("backing {here}")), "rw-s fast");
+    assert_shared((&mut driver, here + 40960), (&mut remote, there + 40960));
+}
+
 #[test]
 fn a_process_never_connects_to_the_daemons_name_in_another_namespace() {
     let sandbox = Sandbox::new("impostor");

@@ -1,5 +1,8 @@
 /* A test driver for libscifs and plain mmap. Reads one command per line from stdin and prints one
  * response line for each. Compiles as C99 and as C++17. */
+#ifndef _GNU_SOURCE
+#define _GNU_SOURCE
+#endif
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -64,6 +67,9 @@ static void run_libc_command(void) {
         if (at == MAP_FAILED) print_error(); else printf("%#" PRIxPTR "\n", (uintptr_t)at);
     } else if (is_command("munmap")) {
         print_result(munmap(address(1), number(2)));
+    } else if (is_command("mremap")) { /* ADDRESS OLD-LENGTH NEW-LENGTH NEW-ADDRESS */
+        void *at = mremap(address(1), number(2), number(3), MREMAP_MAYMOVE | MREMAP_FIXED, address(4));
+        if (at == MAP_FAILED) print_error(); else printf("%#" PRIxPTR "\n", (uintptr_t)at);
     } else if (is_command("mprotect")) {
         print_result(mprotect(address(1), number(2), (int)number(3)));
     } else if (is_command("backing")) {

@@ -28,7 +28,7 @@ pub(super) use self::listener::{Endpoint, listen};
 pub(super) use self::tickets::Tickets;
 use super::host::ConnectRequest;
 use super::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_USER_MAX, MAP_TIMEOUT, PACKET_BATCH_MAX};
-use super::process::{Pidfd, Process, SharedFile};
+use super::process::{Peer, Pidfd, Process, SharedFile};
 use super::uffd::{Span, Userfault};
 
 // Reserved epoll tokens. All other tokens are connection IDs.
@@ -44,7 +44,7 @@ pub(super) trait AttachHandler {
     /// Returns whether the user has an unredeemed ticket.
     fn has_ticket(&self, uid: u32) -> bool;
     /// Starts serving the faults of a new process.
-    fn add_process(&self, uffd: Userfault, thread: u32, uid: u32) -> Result<Arc<Process>, Errno>;
+    fn add_process(&self, uffd: Userfault, peer: Peer) -> Result<Arc<Process>, Errno>;
     /// Consumes a ticket and permits the process one more mapping of its file.
     fn redeem(&self, process: &Arc<Process>, ticket: &abi::Ticket) -> Result<SharedFile, Errno>;
     /// Applies the process's pending events and passes any faults to the event thread.
@@ -55,8 +55,7 @@ pub(super) trait AttachHandler {
 
 struct Connection {
     socket: OwnedFd,
-    uid: u32,
-    pid: u32,
+    peer: Peer,
     process: Option<Arc<Process>>,
 }
 
@@ -118,7 +117,7 @@ impl Server {
                 continue;
             };
             // A refused peer sees the connection close.
-            let _ = self.admit(Connection::new(socket, peer.uid(), peer.pid().unsigned_abs()));
+            let _ = self.admit(Connection::new(socket, Peer::new(peer.uid(), peer.pid().unsigned_abs())));
         }
     }
 
@@ -142,7 +141,7 @@ impl Server {
             && socket_cookie(&socket) == Ok(named.cookie);
         match getsockopt(&socket, PeerCredentials) {
             Ok(peer) if is_named_socket && peer.uid() == uid => {
-                self.admit(Connection::new(socket, uid, peer.pid().unsigned_abs()))
+                self.admit(Connection::new(socket, Peer::new(uid, peer.pid().unsigned_abs())))
             }
             _ => {
                 self.closer.close(uid, socket);
@@ -153,8 +152,8 @@ impl Server {
 
     /// Starts serving a connection, or closes it if a limit is reached.
     fn admit(&mut self, connection: Connection) -> Result<(), Errno> {
-        let uid = connection.uid;
-        let user_count = self.connections.values().filter(|known| known.uid == uid).count();
+        let uid = connection.peer.uid;
+        let user_count = self.connections.values().filter(|known| known.peer.uid == uid).count();
         let too_many =
             uid != ROOT && user_count >= CONNECTIONS_PER_USER_MAX || self.closer.is_over_limit(uid);
         if self.connections.len() >= CONNECTIONS_MAX || too_many {
@@ -175,7 +174,7 @@ impl Server {
                 Ok(()) => {}
                 Err(Errno::AGAIN) => return,
                 Err(error) => {
-                    tracing::debug!(%error, pid = connection.pid, "attach connection closed");
+                    tracing::debug!(%error, pid = connection.peer.pid, "attach connection closed");
                     // Closing an adopted socket would not remove it from the set if the client has kept it.
                     let _ = epoll::delete(&self.epoll, &connection.socket);
                     // The process stays attached for as long as its address space exists.
@@ -188,8 +187,8 @@ impl Server {
 }
 
 impl Connection {
-    fn new(socket: OwnedFd, uid: u32, pid: u32) -> Self {
-        Self { socket, uid, pid, process: None }
+    fn new(socket: OwnedFd, peer: Peer) -> Self {
+        Self { socket, peer, process: None }
     }
 
     /// Handles one packet. Any error other than EAGAIN closes the connection.
@@ -198,7 +197,7 @@ impl Connection {
         let (length, mut files) = packets::receive(self.socket.as_fd(), &mut bytes, false)?;
         let file = files.pop_if(|file| is_userfaultfd(file));
         if !files.is_empty() {
-            files.into_iter().for_each(|file| closer.close(self.uid, file));
+            files.into_iter().for_each(|file| closer.close(self.peer.uid, file));
             return Err(Errno::PROTO);
         }
         let packet = bytes.get(..length).filter(|packet| !packet.is_empty()).ok_or(Errno::PIPE)?;
@@ -217,7 +216,7 @@ impl Connection {
             () if hello.version != abi::VERSION => Err(Errno::PROTONOSUPPORT),
             () if self.process.is_some() => Err(Errno::ALREADY),
             () => Userfault::initialize(file)
-                .and_then(|(uffd, forks)| Ok((handler.add_process(uffd, self.pid, self.uid)?, forks))),
+                .and_then(|(uffd, forks)| Ok((handler.add_process(uffd, self.peer.clone())?, forks))),
         };
         let (errno, flags) = match result {
             Ok((process, forks)) => {
@@ -225,7 +224,7 @@ impl Connection {
                 (0, if forks { abi::FOLLOWS_FORKS } else { 0 })
             }
             Err(error) => {
-                tracing::debug!(%error, pid = self.pid, "failed to attach a process");
+                tracing::debug!(%error, pid = self.peer.pid, "failed to attach a process");
                 (error.raw_os_error(), 0)
             }
         };

@@ -5,6 +5,7 @@
 //! never acts on a stale mapping.
 
 mod fault_around;
+mod peer;
 mod pidfd;
 mod presence;
 mod ranges;
@@ -13,7 +14,7 @@ mod table;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,7 @@ use crate::failpoint::{self, Step};
 use crate::pager::{File, ReceivedPage};
 use crate::vm::host::OpenGuard;
 use fault_around::FaultAround;
+pub(super) use peer::Peer;
 pub(super) use pidfd::Pidfd;
 use presence::Presence;
 pub(super) use ranges::FilePage;
@@ -72,11 +74,9 @@ struct State {
 pub(crate) struct Process {
     /// Assigned by the process table; not a PID.
     pub(super) id: u64,
-    /// The user that attached this process or its ancestor.
-    pub(super) uid: u32,
+    /// A forked child has the user of the ancestor that attached.
+    pub(super) peer: Peer,
     uffd: Userfault,
-    /// The TID of one of its threads, or 0 if unknown. Only meaningful in the daemon's PID namespace.
-    thread: AtomicU32,
     pidfd: OnceLock<Pidfd>,
     state: Mutex<State>,
     gone: AtomicBool,
@@ -112,21 +112,20 @@ pub(crate) struct EventBatch {
 }
 
 impl Process {
-    pub(super) fn new(id: u64, uffd: Userfault, thread: u32, uid: u32) -> Arc<Self> {
-        let process = Self::with_state(id, uffd, thread, uid, State::default());
+    pub(super) fn new(id: u64, uffd: Userfault, peer: Peer) -> Arc<Self> {
+        let process = Self::with_state(id, uffd, peer, State::default());
         // If the process is still alive, its PID cannot have been reused before the lookup.
-        if let Some(pidfd) = Pidfd::for_thread(thread).filter(|_| process.is_alive()) {
+        if let Some(pidfd) = Pidfd::for_thread(process.peer.pid).filter(|_| process.is_alive()) {
             process.pidfd.get_or_init(|| pidfd);
         }
         process
     }
 
-    fn with_state(id: u64, uffd: Userfault, thread: u32, uid: u32, state: State) -> Arc<Self> {
+    fn with_state(id: u64, uffd: Userfault, peer: Peer, state: State) -> Arc<Self> {
         Arc::new(Self {
             id,
-            uid,
+            peer,
             uffd,
-            thread: AtomicU32::new(thread),
             pidfd: OnceLock::new(),
             state: Mutex::new(state),
             gone: AtomicBool::new(false),
@@ -172,7 +171,8 @@ impl Process {
     fn apply(&self, state: &mut State, event: Event, next_id: &impl Fn() -> u64, batch: &mut EventBatch) {
         match event {
             Event::Fault(fault) => {
-                if self.pidfd.get().is_none() {
+                let fault = PageFault { thread: self.peer.translate(fault.thread), ..fault };
+                if self.pidfd.get().is_none() && fault.thread > 0 {
                     self.identify(state, &fault);
                 }
                 batch.faults.push(fault);
@@ -185,7 +185,7 @@ impl Process {
                     fault_around: FaultAround::default(),
                     poisoned: state.poisoned.clone(),
                 };
-                batch.children.push(Self::with_state(next_id(), uffd, 0, self.uid, child));
+                batch.children.push(Self::with_state(next_id(), uffd, self.peer.child(), child));
             }
             Event::Remap { from, to, bytes } => {
                 let gone = state.ranges.relocate(from, to, bytes);
@@ -276,7 +276,7 @@ impl Process {
     pub(super) fn discover_mapping(&self, fault: &PageFault) -> Result<bool, Errno> {
         let mut state = self.state.lock();
         // The first thread may have exited, and either TID may belong to another PID namespace.
-        let threads = [self.thread.load(Ordering::Relaxed), fault.thread];
+        let threads = [self.peer.pid, fault.thread];
         let found = threads.into_iter().filter(|thread| *thread > 0);
         let found = found.filter_map(|thread| proc_maps::find(thread, fault.address)).next();
         if self.uffd.has_pending_events() {

@@ -36,7 +36,7 @@ use super::limits::{
     FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROCESSES_MAX, PROCESSES_PER_USER_MAX,
     PROTECT_TIMEOUT, RESTORE_PAGES_MAX, RESTORE_TIMEOUT, RETRY_DELAY, SHARED_PAGES_MAX,
 };
-use super::process::{EventBatch, FilePage, MapOutcome, Process, ProcessTable, SharedFile};
+use super::process::{EventBatch, FilePage, MapOutcome, Peer, Process, ProcessTable, SharedFile};
 use super::uffd::{self, PageFault, Userfault};
 use crate::coherence::Mode;
 use crate::namespace::Inode;
@@ -420,12 +420,13 @@ impl AttachHandler for Vm {
         self.tickets.is_held_by(uid)
     }
 
-    fn add_process(&self, uffd: Userfault, thread: u32, uid: u32) -> Result<Arc<Process>, Errno> {
-        let user_count = || self.table.all().iter().filter(|process| process.uid == uid).count();
+    fn add_process(&self, uffd: Userfault, peer: Peer) -> Result<Arc<Process>, Errno> {
+        let uid = peer.uid;
+        let user_count = || self.table.all().iter().filter(|process| process.peer.uid == uid).count();
         if self.table.count() >= PROCESSES_MAX || uid != 0 && user_count() >= PROCESSES_PER_USER_MAX {
             return Err(Errno::MFILE);
         }
-        let process = Process::new(self.table.next_id(), uffd, thread, uid);
+        let process = Process::new(self.table.next_id(), uffd, peer);
         self.guard.start()?;
         self.guard.update(Update::AddProcess, process.id, Some(process.as_fd()))?;
         self.events.watch(&process)?;

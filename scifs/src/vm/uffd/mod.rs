@@ -125,7 +125,7 @@ pub(crate) struct PageFault {
     pub(super) write: bool,
     /// The page is mapped but write-protected.
     pub(super) protected: bool,
-    /// The TID in the process's own PID namespace.
+    /// The TID. The kernel reports it in the process's own PID namespace.
     pub(super) thread: u32,
 }
 
