@@ -11,7 +11,8 @@
  * Memory model. Each file has the same virtual address on every node, so it may contain pointers into itself.
  * Processes on all nodes observe stores as threads on one x86-64 machine would: C11 and C++11 atomics and
  * lock-free algorithms work. The fast path (userfaultfd) and the FUSE path differ only in speed; see
- * scifs_how.
+ * scifs_how. With SCIFS_USER_MODE_ONLY=1 in the environment, users without access to userfaultfd get the fast
+ * path too, but their system calls on mapped memory can fail with EFAULT.
  *
  * Errors. On failure, functions set errno and, unless noted, return -1 or NULL; scifs_strerror has details. A
  * load or store raises SIGBUS if the page is beyond the end of the file, if its only copy was on a node that

@@ -25,7 +25,8 @@ pub enum Why {
     Untrusted,
     #[error(
         "this user cannot create a userfaultfd; as root, run chmod 666 /dev/userfaultfd or \
-         sysctl vm.unprivileged_userfaultfd=1"
+         sysctl vm.unprivileged_userfaultfd=1; or, if the program passes no mapped memory to system calls, \
+         use scifs exec --user-mode-only or set SCIFS_USER_MODE_ONLY=1"
     )]
     NoUserfault,
     #[error("the daemon lacks CAP_SYS_PTRACE, which it needs to track forks")]

@@ -1,23 +1,43 @@
 //! Creates a userfaultfd through the system call or, if that is not permitted, through `/dev/userfaultfd`.
+//! If neither is, the user can opt in to one that handles only user-mode faults.
 
 #![allow(unsafe_code)]
 
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::sync::OnceLock;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mm::UserfaultfdFlags;
 
 const DEVICE: &str = "/dev/userfaultfd";
+/// The environment variable that opts in to UFFD_USER_MODE_ONLY if its value is 1.
+pub const USER_MODE_ONLY_VARIABLE: &str = "SCIFS_USER_MODE_ONLY";
+const UFFD_USER_MODE_ONLY: UserfaultfdFlags = UserfaultfdFlags::from_bits_retain(1);
 
-/// Creates a non-blocking userfaultfd that also handles kernel-mode faults. Fails with EPERM if not
-/// permitted.
+/// Returns whether the user has opted in. The first result is cached, so that forked children agree with
+/// their parent.
+pub(crate) fn allows_user_mode_only() -> bool {
+    static ALLOWED: OnceLock<bool> = OnceLock::new();
+    *ALLOWED.get_or_init(|| std::env::var_os(USER_MODE_ONLY_VARIABLE).is_some_and(|value| value == "1"))
+}
+
+/// Creates a non-blocking userfaultfd, if possible one that also handles kernel-mode faults. Fails with EPERM
+/// if not permitted.
 pub(crate) fn userfault() -> Result<OwnedFd, Errno> {
-    // SAFETY: only registered ranges are affected, and only this library's mappings are ever registered.
-    match unsafe { rustix::mm::userfaultfd(UserfaultfdFlags::CLOEXEC | UserfaultfdFlags::NONBLOCK) } {
+    let full = match create(UserfaultfdFlags::empty()) {
         Err(Errno::PERM) => open_through_device(),
         other => other,
+    };
+    match full {
+        Err(Errno::PERM) if allows_user_mode_only() => create(UFFD_USER_MODE_ONLY),
+        other => other,
     }
+}
+
+fn create(flags: UserfaultfdFlags) -> Result<OwnedFd, Errno> {
+    // SAFETY: only registered ranges are affected, and only this library's mappings are ever registered.
+    unsafe { rustix::mm::userfaultfd(flags | UserfaultfdFlags::CLOEXEC | UserfaultfdFlags::NONBLOCK) }
 }
 
 fn open_through_device() -> Result<OwnedFd, Errno> {

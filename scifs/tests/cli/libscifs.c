@@ -56,6 +56,16 @@ static void print_backing(uint64_t at) {
     else printf("unmapped\n");
 }
 
+/* Copies a word through a pipe. */
+static int copy_in_kernel(void *to, const void *from) {
+    int ends[2];
+    if (pipe(ends) < 0) return -1;
+    int result = write(ends[1], from, 8) == 8 && read(ends[0], to, 8) == 8 ? 0 : -1;
+    close(ends[0]);
+    close(ends[1]);
+    return result;
+}
+
 static void run_libc_command(void) {
     if (is_command("mmap")) { /* PATH OPEN-FLAGS PROT FLAGS LENGTH OFFSET ADDRESS */
         int file = open(text(1), (int)number(2), 0600);
@@ -80,6 +90,12 @@ static void run_libc_command(void) {
         int status = 0;
         waitpid(child, &status, 0);
         printf("child exited %d\n", status & 0x7f);
+    } else if (is_command("syscall_load")) { /* Like load, but the kernel accesses the word. */
+        uint64_t word = 0;
+        if (copy_in_kernel(&word, address(1)) < 0) print_error(); else printf("%" PRIu64 "\n", word);
+    } else if (is_command("syscall_store")) {
+        uint64_t word = number(2);
+        print_result(copy_in_kernel(address(1), &word));
     } else if (is_command("store")) {
         *(volatile uint64_t *)address(1) = number(2);
         printf("0\n");

@@ -19,3 +19,4 @@ mod segment;
 mod services;
 pub(crate) mod support;
 mod syscalls;
+mod unprivileged;

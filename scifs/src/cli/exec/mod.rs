@@ -38,6 +38,13 @@ pub(super) struct Args {
     /// Programs on all nodes then share them by name. The directory is created if its parent exists.
     #[arg(long, value_name = "DIR")]
     shm: Option<PathBuf>,
+    /// Use the fast path without privileges, at the cost of EFAULT from system calls on mapped memory
+    ///
+    /// If the user may not create a full userfaultfd, use one that handles only the program's own loads and
+    /// stores. A system call such as read or write then fails with EFAULT if its buffer is in a page that is
+    /// not currently mapped. Sets SCIFS_USER_MODE_ONLY=1, which libscifs honors too.
+    #[arg(long)]
+    user_mode_only: bool,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -98,6 +105,9 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     }
     if let Some(path) = &args.shm {
         command.env(SHM, shm::prepare(path).map_err(|source| ExecError::Shm { path: path.clone(), source })?);
+    }
+    if args.user_mode_only {
+        command.env(scifs_client::sys::USER_MODE_ONLY_VARIABLE, "1");
     }
     let source = command.exec();
     Err(ExecError::Run { path, source }.into())
