@@ -10,7 +10,8 @@
 //! 3. [`Segment`] exchanges the ticket for the file's memfd, which the process maps at any address.
 //! 4. [`Map`] asks the daemon to register that range and serve its faults.
 //!
-//! The daemon then tracks munmap, mremap, fork, exec and exit without the client's help.
+//! The daemon then tracks munmap, mremap, fork, exec and exit without the client's help. If it cannot track
+//! forks, a child can obtain its parent's files through [`ForkKey`], [`Fork`] and [`Inherit`].
 //!
 //! Mutexes and other objects in a mapping use the *control file* ([`CONTROL_NAME`]) and name the mapped file
 //! by its [`FileKey`]. The client thus needs no descriptor per mapped file, and never has to close one, which
@@ -293,6 +294,9 @@ pub mod kind {
     pub const HELLO: u32 = 1;
     pub const SEGMENT: u32 = 2;
     pub const MAP: u32 = 3;
+    pub const FORK_KEY: u32 = 4;
+    pub const FORK: u32 = 5;
+    pub const INHERIT: u32 = 6;
 }
 
 layout! {
@@ -342,6 +346,54 @@ layout! {
     Done {
         errno: i32,
         reserved: u32,
+    }
+}
+
+layout! {
+    /// Registers two random secrets for [`Fork`] requests, once per [`Hello`]. The reply is [`Done`].
+    ForkKey {
+        kind: u32,
+        reserved: u32,
+        key: Ticket,
+        proof: Ticket,
+    }
+}
+
+layout! {
+    /// Prepares for a fork of the process that registered `key`. Valid on any connection, even before
+    /// [`Hello`], because the application may have closed the original one. The reply is [`Forked`].
+    Fork {
+        kind: u32,
+        reserved: u32,
+        key: Ticket,
+    }
+}
+
+layout! {
+    /// Carries a new connection for the child, which keeps the parent's mapped files open.
+    Forked {
+        errno: i32,
+        reserved: u32,
+        /// Shows that the reply is from the daemon, not from a process that bound its name after it exited.
+        proof: Ticket,
+    }
+}
+
+layout! {
+    /// Takes the next of the parent's files, like [`Segment`]. The reply is [`Inherited`].
+    Inherit {
+        kind: u32,
+        reserved: u32,
+    }
+}
+
+layout! {
+    /// Carries the file's memfd.
+    Inherited {
+        /// ENOENT if no file is left.
+        errno: i32,
+        reserved: u32,
+        inode: u64,
     }
 }
 

@@ -29,7 +29,10 @@ pub enum Why {
          use scifs exec --user-mode-only or set SCIFS_USER_MODE_ONLY=1"
     )]
     NoUserfault,
-    #[error("the daemon lacks CAP_SYS_PTRACE, which it needs to track forks")]
+    #[error(
+        "the daemon lacks CAP_SYS_PTRACE, which it needs to track forks; run it as root, or use \
+         scifs exec --user-mode-only with /proc mounted"
+    )]
     Forks,
     #[error(
         "the daemon is in another network namespace and cannot take a socket from this process ({0}); run \
@@ -53,7 +56,7 @@ pub enum Why {
 /// Whether the mapping depends on the daemon tracking forks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forks {
-    /// Children must inherit the mapping.
+    /// Children must inherit the mapping, or, if the user has opted in, get it back from the daemon.
     Needed,
     /// If the daemon cannot track forks, children recreate the mapping themselves.
     NotNeeded,
@@ -148,13 +151,15 @@ unsafe fn try_map(file: BorrowedFd<'_>, request: &Request, forks: Forks) -> Resu
             sessions.len() - 1
         }
     };
-    let Some(session) = sessions.get(index) else { return Err(Why::Lost) };
+    let Some(session) = sessions.get_mut(index) else { return Err(Why::Lost) };
     // SAFETY: guaranteed by the caller.
     let result = unsafe { map_in_session(session, &attach, request, forks) };
-    if matches!(
-        result,
-        Err(Why::Lost | Why::Version | Why::Failed { doing: "communicate with the daemon", .. })
-    ) {
+    if !session.has_fork_key()
+        && matches!(
+            result,
+            Err(Why::Lost | Why::Version | Why::Failed { doing: "communicate with the daemon", .. })
+        )
+    {
         sessions.remove(index);
     }
     result
@@ -164,13 +169,13 @@ unsafe fn try_map(file: BorrowedFd<'_>, request: &Request, forks: Forks) -> Resu
 /// Same as [`map`].
 #[allow(unsafe_code)]
 unsafe fn map_in_session(
-    session: &Session,
+    session: &mut Session,
     attach: &Attach,
     request: &Request,
     forks: Forks,
 ) -> Result<FastMapping, Why> {
     if !session.follows_forks && forks == Forks::Needed {
-        return Err(Why::Forks);
+        crate::inherit::enable(session)?;
     }
     let failed = |doing| move |errno| Why::Failed { doing, errno };
     let length =
@@ -194,15 +199,26 @@ unsafe fn map_in_session(
     let address = unsafe { sys::map(&inaccessible, memory.as_fd()) }.map_err(failed("map the memfd"))?;
     // SAFETY: the range was just mapped and its address has not been published.
     let range = reserved.unwrap_or_else(|| unsafe { Range::from_raw(address, length) });
-    session.map(attach.inode, address, length as u64, request.offset)?;
+    // SAFETY: as above.
+    unsafe { activate(session, attach.inode, &Request { address, ..request }) }?;
+    range.leak();
+    Ok(FastMapping { address, is_inherited: session.follows_forks })
+}
+
+/// Registers a PROT_NONE mapping of a file's memfd with the daemon, and gives it the requested protection.
+///
+/// # Safety
+/// The caller must own the range, and there must be no references into it.
+#[allow(unsafe_code)]
+pub(crate) unsafe fn activate(session: &mut Session, inode: u64, request: &Request) -> Result<(), Why> {
+    let failed = |doing| move |errno| Why::Failed { doing, errno };
+    let Request { address, length, protection, offset, .. } = *request;
+    session.map(inode, address, length as u64, offset)?;
     if !session.follows_forks {
         sys::dont_fork(address, length).map_err(failed("set MADV_DONTFORK"))?;
     }
-    // SAFETY: as above.
-    unsafe { sys::protect(address, length, request.protection) }
-        .map_err(failed("set the mapping's protection"))?;
-    range.leak();
-    Ok(FastMapping { address, is_inherited: session.follows_forks })
+    // SAFETY: guaranteed by the caller.
+    unsafe { sys::protect(address, length, protection) }.map_err(failed("set the mapping's protection"))
 }
 
 #[cfg(test)]

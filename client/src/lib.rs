@@ -15,6 +15,7 @@ pub mod attach;
 mod control;
 mod descriptor;
 mod error;
+mod inherit;
 mod locks;
 mod mapping;
 mod memory;
@@ -33,6 +34,7 @@ pub mod threads;
 
 pub use attach::Why;
 pub use error::{Error, advice};
+pub use inherit::recreates_mappings;
 pub use locks::Mode;
 pub use mapping::is_scifs_file;
 pub use node::{info, is_on_mount};

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::attach::Why;
 use crate::descriptor::Descriptor;
 use crate::error::Error;
+use crate::inherit::Inheritance;
 use crate::locks::Mode;
 use crate::mapping;
 use crate::session::Session;
@@ -118,14 +119,14 @@ pub fn init() {
     sys::init();
 }
 
-type Guards = (MutexGuard<'static, Vec<Session>>, MutexGuard<'static, Registry>);
+type Guards = (MutexGuard<'static, Vec<Session>>, MutexGuard<'static, Registry>, Inheritance, ReentryGuard);
 
 thread_local! {
     static FORK_GUARDS: RefCell<Option<Guards>> = const { RefCell::new(None) };
     static IN_MMAP: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Marks this thread as creating a mapping, during which it may hold the locks above.
+/// Marks this thread as creating a mapping or forking, during which it may hold the locks above.
 pub(crate) struct ReentryGuard;
 
 /// Returns `None` on re-entry from a signal handler, which would otherwise deadlock.
@@ -141,10 +142,10 @@ impl Drop for ReentryGuard {
 }
 
 fn before_fork() {
-    if IN_MMAP.get() {
-        return;
-    }
-    let guards = (sessions(), registry());
+    let Some(reentry) = enter() else { return };
+    let mut sessions = sessions();
+    let inheritance = Inheritance::prepare(&mut sessions);
+    let guards = (sessions, registry(), inheritance, reentry);
     // Thread-local storage is unavailable during thread exit, so such a fork runs without the locks.
     let _ = FORK_GUARDS.try_with(|slot| slot.replace(Some(guards)));
 }
@@ -154,8 +155,9 @@ fn take_fork_guards() -> Option<Guards> {
 }
 
 fn in_child() {
-    let Some((mut sessions, mut registry)) = take_fork_guards() else { return };
+    let Some((mut sessions, mut registry, inheritance, reentry)) = take_fork_guards() else { return };
     sessions.clear();
+    inheritance.restore(&mut sessions);
     // Closing the child's duplicates does not release the parent's locks.
     registry.held.clear();
     registry.spare.clear();
@@ -165,7 +167,7 @@ fn in_child() {
         .values()
         .filter(|mapping| mapping.backend == Backend::Userfault { is_inherited: false });
     let lost: Vec<_> = lost.cloned().collect();
-    drop((sessions, registry));
+    drop((sessions, registry, reentry));
     for mapping in lost {
         mapping::remap_in_child(&mapping);
     }

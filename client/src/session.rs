@@ -6,8 +6,12 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_timeout, socket_cookie};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use rustix::rand::{GetRandomFlags, getrandom};
 
-use crate::abi::{self, Connect, Done, Hello, Map, Name, Segment, Ticket, Welcome, kind};
+use crate::abi::{
+    self, Connect, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Name, Segment, Ticket,
+    Welcome, kind,
+};
 use crate::attach::Why;
 use crate::descriptor::Descriptor;
 use crate::packets;
@@ -22,22 +26,42 @@ const DESCRIPTOR_MIN: i32 = 900;
 #[derive(Debug)]
 pub(crate) struct Session {
     name: Name,
-    socket: Descriptor,
+    /// `None` after an error, when a late reply could be mistaken for the next one.
+    socket: Option<Descriptor>,
     pub(crate) follows_forks: bool,
+    /// Set if children recreate this session's mappings. The session must then outlive its socket.
+    fork_key: Option<ForkKey>,
+}
+
+/// A connection that a process has prepared for its next child.
+#[derive(Debug)]
+pub(crate) struct ChildConnection {
+    name: Name,
+    socket: Descriptor,
+}
+
+impl ChildConnection {
+    /// Passes the daemon a new userfaultfd. Must be called in the child.
+    pub(crate) fn open(self) -> Result<Session, Why> {
+        let mut session = Session::start(self.name, self.socket, &userfault()?)?;
+        session.register_fork_key()?;
+        Ok(session)
+    }
 }
 
 impl Session {
     /// Connects to the daemon that serves `file` and passes it a new userfaultfd.
     pub(crate) fn open(name: &Name, file: BorrowedFd<'_>) -> Result<Self, Why> {
-        let userfault = sys::userfault().map_err(|errno| match errno {
-            Errno::PERM => Why::NoUserfault,
-            errno => Why::Failed { doing: "open a userfaultfd", errno },
-        })?;
+        let userfault = userfault()?;
         let socket = match connect_by_name(name) {
             Err(Errno::NETUNREACH) => connect_by_ioctl(file).map_err(Why::Namespace)?,
             result => result.map_err(connect_failed)?,
         };
-        let mut session = Self { name: *name, socket, follows_forks: false };
+        Self::start(*name, socket, &userfault)
+    }
+
+    fn start(name: Name, socket: Descriptor, userfault: &OwnedFd) -> Result<Self, Why> {
+        let mut session = Self { name, socket: Some(socket), follows_forks: false, fork_key: None };
         let hello = Hello { kind: kind::HELLO, version: abi::VERSION };
         let (reply, _) = session.call(&hello.to_bytes(), Some(userfault.as_fd()))?;
         let welcome = Welcome::from_bytes(&reply).map_err(|_| Why::Version)?;
@@ -47,11 +71,11 @@ impl Session {
     }
 
     pub(crate) fn is_connected_to(&self, name: &Name) -> bool {
-        self.name == *name && self.socket.get().is_ok()
+        self.name == *name && self.socket.as_ref().is_some_and(|socket| socket.get().is_ok())
     }
 
     /// Exchanges a ticket for the file's memfd.
-    pub(crate) fn segment(&self, ticket: Ticket) -> Result<OwnedFd, Why> {
+    pub(crate) fn segment(&mut self, ticket: Ticket) -> Result<OwnedFd, Why> {
         let request = Segment { kind: kind::SEGMENT, reserved: 0, ticket };
         let (reply, memory) = self.call(&request.to_bytes(), None)?;
         let done = Done::from_bytes(&reply).map_err(|_| Why::Version)?;
@@ -60,23 +84,83 @@ impl Session {
     }
 
     /// Asks the daemon to serve faults in this range.
-    pub(crate) fn map(&self, inode: u64, address: usize, bytes: u64, offset: u64) -> Result<(), Why> {
+    pub(crate) fn map(&mut self, inode: u64, address: usize, bytes: u64, offset: u64) -> Result<(), Why> {
         let request = Map { kind: kind::MAP, reserved: 0, inode, address: address as u64, bytes, offset };
         let (reply, _) = self.call(&request.to_bytes(), None)?;
         let done = Done::from_bytes(&reply).map_err(|_| Why::Version)?;
         check_status("register the mapping", done.errno)
     }
 
-    fn call(&self, request: &[u8], file: Option<BorrowedFd<'_>>) -> Result<(Vec<u8>, Option<OwnedFd>), Why> {
-        let reply = self.socket.get().and_then(|socket| {
-            packets::send(socket, request, file, true)?;
-            receive(socket)
-        });
-        reply.map_err(|errno| match errno {
-            Errno::BADF | Errno::PIPE | Errno::CONNRESET | Errno::NOTCONN => Why::Lost,
-            errno => Why::Failed { doing: "communicate with the daemon", errno },
-        })
+    pub(crate) fn has_fork_key(&self) -> bool {
+        self.fork_key.is_some()
     }
+
+    /// Enables [`Self::prepare_fork`].
+    pub(crate) fn register_fork_key(&mut self) -> Result<(), Why> {
+        let request = ForkKey { kind: kind::FORK_KEY, reserved: 0, key: random()?, proof: random()? };
+        let (reply, _) = self.call(&request.to_bytes(), None)?;
+        let done = Done::from_bytes(&reply).map_err(|_| Why::Version)?;
+        check_status("register a fork key", done.errno)?;
+        self.fork_key = Some(request);
+        Ok(())
+    }
+
+    /// Obtains a connection through which a child can inherit the files that this session maps.
+    pub(crate) fn prepare_fork(&mut self) -> Result<ChildConnection, Why> {
+        let ForkKey { key, proof, .. } = self.fork_key.ok_or(Why::Forks)?;
+        let request = Fork { kind: kind::FORK, reserved: 0, key }.to_bytes();
+        let (reply, socket) = match self.call(&request, None) {
+            Err(Why::Lost) => call(&connect_by_name(&self.name).map_err(connect_failed)?, &request, None)?,
+            result => result?,
+        };
+        let forked = Forked::from_bytes(&reply).map_err(|_| Why::Version)?;
+        check_status("prepare for a fork", forked.errno)?;
+        let socket = socket.filter(|_| forked.proof == proof).ok_or(Why::Lost)?;
+        Ok(ChildConnection { name: self.name, socket: configure(socket).map_err(connect_failed)? })
+    }
+
+    /// Returns the inode and memfd of the next file that the parent had mapped.
+    pub(crate) fn inherit(&mut self) -> Result<Option<(u64, OwnedFd)>, Why> {
+        let (reply, memory) = self.call(&Inherit { kind: kind::INHERIT, reserved: 0 }.to_bytes(), None)?;
+        let inherited = Inherited::from_bytes(&reply).map_err(|_| Why::Version)?;
+        if inherited.errno == libc::ENOENT {
+            return Ok(None);
+        }
+        check_status("obtain the memfd", inherited.errno)?;
+        Ok(Some((inherited.inode, memory.ok_or(Why::Version)?)))
+    }
+
+    fn call(&mut self, request: &[u8], file: Option<BorrowedFd<'_>>) -> Result<Reply, Why> {
+        call(self.socket.as_ref().ok_or(Why::Lost)?, request, file).inspect_err(|_| self.socket = None)
+    }
+}
+
+/// A packet and its descriptor.
+type Reply = (Vec<u8>, Option<OwnedFd>);
+
+fn call(socket: &Descriptor, request: &[u8], file: Option<BorrowedFd<'_>>) -> Result<Reply, Why> {
+    let reply = socket.get().and_then(|socket| {
+        packets::send(socket, request, file, true)?;
+        receive(socket)
+    });
+    reply.map_err(|errno| match errno {
+        Errno::BADF | Errno::PIPE | Errno::CONNRESET | Errno::NOTCONN => Why::Lost,
+        errno => Why::Failed { doing: "communicate with the daemon", errno },
+    })
+}
+
+fn userfault() -> Result<OwnedFd, Why> {
+    sys::userfault().map_err(|errno| match errno {
+        Errno::PERM => Why::NoUserfault,
+        errno => Why::Failed { doing: "open a userfaultfd", errno },
+    })
+}
+
+fn random() -> Result<Ticket, Why> {
+    let mut secret = Ticket::default();
+    // Requests of up to 256 bytes are never short.
+    let result = getrandom(&mut secret, GetRandomFlags::empty());
+    result.map(|_| secret).map_err(|errno| Why::Failed { doing: "generate a fork key", errno })
 }
 
 fn check_status(doing: &'static str, errno: i32) -> Result<(), Why> {
@@ -120,7 +204,7 @@ fn configure(socket: OwnedFd) -> Result<Descriptor, Errno> {
     Descriptor::new(socket)
 }
 
-fn receive(socket: BorrowedFd<'_>) -> Result<(Vec<u8>, Option<OwnedFd>), Errno> {
+fn receive(socket: BorrowedFd<'_>) -> Result<Reply, Errno> {
     let mut packet = [0; abi::PACKET_BYTES_MAX];
     let (length, mut files) = packets::receive(socket, &mut packet, true)?;
     match packet.get(..length) {
@@ -149,6 +233,19 @@ mod tests {
         let inode = |file: &OwnedFd| rustix::fs::fstat(file).unwrap().st_ino;
         assert_eq!(inode(&got.unwrap()), inode(&file));
         assert!(matches!(receive(daemon.as_fd()), Ok((packet, None)) if packet == b"without"));
+    }
+
+    #[test]
+    fn a_connection_for_a_child_is_accepted_only_with_the_proof() {
+        let fork_key = ForkKey { kind: kind::FORK_KEY, reserved: 0, key: [1; 16], proof: [2; 16] };
+        for (proof, expected) in [(fork_key.proof, Ok(())), (fork_key.key, Err(Why::Lost))] {
+            let (client, daemon) = pair();
+            let reply = Forked { errno: 0, reserved: 0, proof }.to_bytes();
+            packets::send(daemon.as_fd(), &reply, Some(pair().0.as_fd()), true).unwrap();
+            let (name, socket) = ([0; abi::NAME_BYTES], Descriptor::new(client).ok());
+            let mut session = Session { name, socket, follows_forks: false, fork_key: Some(fork_key) };
+            assert_eq!(session.prepare_fork().map(drop), expected);
+        }
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Rejects MADV_REMOVE on fast-path mappings with EOPNOTSUPP.
 //!
 //! The kernel would punch a hole in this node's memfd only, bypassing the coherence protocol. Applications
-//! can call `fallocate` on the file instead.
+//! can call `fallocate` on the file instead. MADV_DOFORK is rejected too if the daemon cannot track forks,
+//! because a child would then access the memfd without a userfaultfd.
 
 use std::ffi::{c_int, c_void};
 
@@ -14,7 +15,9 @@ const MEMFD_PREFIX: &str = "/memfd:scifs-";
 /// Same as madvise(2).
 #[unsafe(no_mangle)]
 unsafe extern "C" fn madvise(address: *mut c_void, length: usize, advice: c_int) -> c_int {
-    if advice == libc::MADV_REMOVE && overlaps_fast_path(address as usize, length) {
+    let bypasses_daemon =
+        advice == libc::MADV_REMOVE || advice == libc::MADV_DOFORK && scifs_client::recreates_mappings();
+    if bypasses_daemon && overlaps_fast_path(address as usize, length) {
         nix::errno::Errno::EOPNOTSUPP.set();
         return -1;
     }

@@ -16,7 +16,7 @@ pub use memory::{Request, map};
 pub(crate) use record_lock::{Kind, set_lock};
 pub(crate) use socket::netns_cookie;
 pub use userfault::USER_MODE_ONLY_VARIABLE;
-pub(crate) use userfault::userfault;
+pub(crate) use userfault::{allows_user_mode_only, userfault};
 
 fn from_nix(errno: nix::errno::Errno) -> rustix::io::Errno {
     match errno {

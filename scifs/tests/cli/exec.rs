@@ -23,7 +23,7 @@ print(memory[0])
 ";
 
 /// Closes all descriptors and reuses their numbers, as daemons do at startup.
-const CLOSES_EVERYTHING: &str = "
+pub(super) const CLOSES_EVERYTHING: &str = "
 import mmap, os, sys
 here, there = sys.argv[1:3]
 first = mmap.mmap(os.open(here, os.O_RDWR), 0)
@@ -46,7 +46,7 @@ assert os.waitpid(child, 0)[1] == 0 and second[3] == 6
 ";
 
 /// Maps, unmaps, forks and spawns subprocesses from several threads concurrently.
-const THREADS: &str = "
+pub(super) const THREADS: &str = "
 import mmap, os, subprocess, sys, threading
 failed = []
 def work(path, index):

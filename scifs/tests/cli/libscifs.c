@@ -7,11 +7,13 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -96,6 +98,22 @@ static void run_libc_command(void) {
     } else if (is_command("syscall_store")) {
         uint64_t word = number(2);
         print_result(copy_in_kernel(address(1), &word));
+    } else if (is_command("daemonize")) { /* A child takes over the commands, and its parent exits at once. */
+        pid_t child = fork();
+        if (child > 0) _exit(0);
+        print_result(child);
+    } else if (is_command("raw_fork")) { /* Prints the signal that kills a child without fork handlers. */
+        pid_t child = (pid_t)syscall(SYS_clone, SIGCHLD, 0, 0, 0, 0);
+        if (child == 0) _exit((int)*(volatile uint64_t *)address(1));
+        int status = 0;
+        print_result(waitpid(child, &status, 0) < 0 ? -1 : status & 0x7f);
+    } else if (is_command("close_all")) {
+        for (int file = 3; file < 1024; file++) close(file);
+        printf("0\n");
+    } else if (is_command("madvise")) {
+        print_result(madvise(address(1), number(2), (int)number(3)));
+    } else if (is_command("unlink")) {
+        print_result(unlink(text(1)));
     } else if (is_command("store")) {
         *(volatile uint64_t *)address(1) = number(2);
         printf("0\n");

@@ -323,7 +323,7 @@ fn forked_children_share_mappings_without_fork_events() {
     assert_eq!(one.call(&format!("fork {addr} 6")), "0 11");
     assert_eq!(other.number(&format!("load {addr}")), 11);
 
-    // Unlike libscifs, the preload library falls back to the FUSE path in this case.
+    // Unlike libscifs, the preload library falls back to the FUSE path in this case, unless the user opts in.
     let plain = compile(&sandbox, Linkage::Plain);
     let mut exec = sandbox.command(&["exec", "-v", plain.to_str().unwrap()]);
     let log = sandbox.path("log");

@@ -7,6 +7,7 @@ use crate::mount::support::Cluster;
 
 const CLOSED: &str = "closed";
 const EINVAL: &str = "1600000000000000";
+const ENOENT: &str = "0200000000000000";
 const ESTALE: &str = "7400000000000000";
 
 fn attached_process(cluster: &Cluster) -> Process {
@@ -31,6 +32,12 @@ fn malformed_packets_are_rejected_and_existing_mappings_keep_working() {
         ("3 1 0x500000000000 0 0", EINVAL),
         ("3 1 0x500000000000 2048 0", EINVAL),
         ("3 1 0xfffffffffffff000 8192 0", EINVAL),
+        // Truncated fork keys, an unknown one, and INHERIT with trailing bytes and without a parent.
+        ("4 1 2", CLOSED),
+        ("5 1", CLOSED),
+        ("5 0 0", &format!("{ESTALE}{:032}", 0)),
+        ("6 1", CLOSED),
+        ("6", &format!("{ENOENT}{:016}", 0)),
     ]
     .into_iter()
     .enumerate()

@@ -42,7 +42,8 @@ pub(super) struct Args {
     ///
     /// If the user may not create a full userfaultfd, use one that handles only the program's own loads and
     /// stores. A system call such as read or write then fails with EFAULT if its buffer is in a page that is
-    /// not currently mapped. Sets SCIFS_USER_MODE_ONLY=1, which libscifs honors too.
+    /// not currently mapped. If the daemon does not run as root, children inherit mappings only from fork(3),
+    /// not from a raw clone(2). Sets SCIFS_USER_MODE_ONLY=1, which libscifs honors too.
     #[arg(long)]
     user_mode_only: bool,
     /// The program and its arguments

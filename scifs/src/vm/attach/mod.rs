@@ -1,13 +1,13 @@
 //! The attach socket: one connection per process, carrying the packets defined in `scifs_client::abi`.
 //!
-//! Any local process can connect, but the server reads only from users that hold a ticket.
+//! Any local process can connect, but the server reads only from users that hold a ticket or a fork key.
 
 mod closer;
 mod listener;
 mod tickets;
 
 use std::collections::HashMap;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -17,8 +17,10 @@ use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::net::sockopt::{socket_cookie, socket_domain, socket_type};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, accept_with};
-use scifs_client::abi::{self, Done, Hello, Map, Segment, Welcome, kind};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, accept_with, socketpair};
+use scifs_client::abi::{
+    self, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Segment, Welcome, kind,
+};
 use scifs_client::packets;
 use scios::limits::{PAGE_BYTES, SEGMENT_BYTES_MAX};
 
@@ -43,10 +45,16 @@ const PAGE: u64 = PAGE_BYTES as u64;
 pub(super) trait AttachHandler {
     /// Returns whether the user has an unredeemed ticket.
     fn has_ticket(&self, uid: u32) -> bool;
+    /// Returns whether one of the user's processes has registered a fork key.
+    fn has_fork_key(&self, uid: u32) -> bool;
+    /// Returns the proof and the mapped files of the process that registered the key.
+    fn prepare_fork(&self, key: &abi::Ticket) -> Option<(abi::Ticket, Vec<SharedFile>)>;
     /// Starts serving the faults of a new process.
     fn add_process(&self, uffd: Userfault, peer: Peer) -> Result<Arc<Process>, Errno>;
-    /// Consumes a ticket and permits the process one more mapping of its file.
-    fn redeem(&self, process: &Arc<Process>, ticket: &abi::Ticket) -> Result<SharedFile, Errno>;
+    /// Consumes a ticket and returns its file.
+    fn redeem(&self, ticket: &abi::Ticket) -> Result<SharedFile, Errno>;
+    /// Permits the process one more mapping of a file, and returns that file.
+    fn permit_mapping(&self, process: &Arc<Process>, shared: SharedFile) -> Result<SharedFile, Errno>;
     /// Applies the process's pending events and passes any faults to the event thread.
     fn drain_events(&self, process: &Arc<Process>);
     /// Schedules a check for exited processes.
@@ -57,6 +65,8 @@ struct Connection {
     socket: OwnedFd,
     peer: Peer,
     process: Option<Arc<Process>>,
+    /// The parent's files that a forked child has not yet taken.
+    inherited: Vec<SharedFile>,
 }
 
 struct Server {
@@ -112,7 +122,8 @@ impl Server {
                 return;
             };
             let peer = getsockopt(&socket, PeerCredentials).ok();
-            let Some(peer) = peer.filter(|peer| handler.has_ticket(peer.uid())) else {
+            let is_known = |uid| handler.has_ticket(uid) || handler.has_fork_key(uid);
+            let Some(peer) = peer.filter(|peer| is_known(peer.uid())) else {
                 discard(socket);
                 continue;
             };
@@ -171,7 +182,9 @@ impl Server {
         for _ in 0..PACKET_BATCH_MAX {
             let Some(connection) = self.connections.get_mut(&id) else { return };
             match connection.handle_packet(handler, &self.closer) {
-                Ok(()) => {}
+                Ok(None) => {}
+                // If it is refused, the child sees the connection close.
+                Ok(Some(child)) => _ = self.admit(child),
                 Err(Errno::AGAIN) => return,
                 Err(error) => {
                     tracing::debug!(%error, pid = connection.peer.pid, "attach connection closed");
@@ -188,11 +201,16 @@ impl Server {
 
 impl Connection {
     fn new(socket: OwnedFd, peer: Peer) -> Self {
-        Self { socket, peer, process: None }
+        Self { socket, peer, process: None, inherited: Vec::new() }
     }
 
-    /// Handles one packet. Any error other than EAGAIN closes the connection.
-    fn handle_packet(&mut self, handler: &impl AttachHandler, closer: &Closer) -> Result<(), Errno> {
+    /// Handles one packet, and returns the new connection after a FORK request. Any error other than EAGAIN
+    /// closes this connection.
+    fn handle_packet(
+        &mut self,
+        handler: &impl AttachHandler,
+        closer: &Closer,
+    ) -> Result<Option<Self>, Errno> {
         let mut bytes = [0; abi::PACKET_BYTES_MAX + 1];
         let (length, mut files) = packets::receive(self.socket.as_fd(), &mut bytes, false)?;
         let file = files.pop_if(|file| is_userfaultfd(file));
@@ -203,11 +221,15 @@ impl Connection {
         let packet = bytes.get(..length).filter(|packet| !packet.is_empty()).ok_or(Errno::PIPE)?;
         let packet_kind = packet.first_chunk().map(|kind| u32::from_ne_bytes(*kind));
         match (packet_kind, file) {
-            (Some(kind::HELLO), Some(file)) => self.hello(handler, packet, file),
-            (Some(kind::SEGMENT), None) => self.segment(handler, packet),
-            (Some(kind::MAP), None) => self.map(handler, packet),
-            _ => Err(Errno::PROTO),
+            (Some(kind::HELLO), Some(file)) => self.hello(handler, packet, file)?,
+            (Some(kind::SEGMENT), None) => self.segment(handler, packet)?,
+            (Some(kind::MAP), None) => self.map(handler, packet)?,
+            (Some(kind::FORK_KEY), None) => self.set_fork_key(packet)?,
+            (Some(kind::FORK), None) => return self.fork(handler, packet),
+            (Some(kind::INHERIT), None) => self.inherit(handler, packet)?,
+            _ => return Err(Errno::PROTO),
         }
+        Ok(None)
     }
 
     fn hello(&mut self, handler: &impl AttachHandler, packet: &[u8], file: OwnedFd) -> Result<(), Errno> {
@@ -234,8 +256,8 @@ impl Connection {
     fn segment(&mut self, handler: &impl AttachHandler, packet: &[u8]) -> Result<(), Errno> {
         let segment = Segment::from_bytes(packet).map_err(|_| Errno::PROTO)?;
         let Some(process) = &self.process else { return self.reply_status(Err(Errno::PERM)) };
-        match handler.redeem(process, &segment.ticket) {
-            Ok(shared) => self.reply(&Done { errno: 0, reserved: 0 }.to_bytes(), Some(&shared)),
+        match handler.redeem(&segment.ticket).and_then(|shared| handler.permit_mapping(process, shared)) {
+            Ok(shared) => self.reply(&Done { errno: 0, reserved: 0 }.to_bytes(), shared.file.memory().file()),
             Err(error) => self.reply_status(Err(error)),
         }
     }
@@ -249,14 +271,44 @@ impl Connection {
         self.reply_status(mapped)
     }
 
+    fn set_fork_key(&self, packet: &[u8]) -> Result<(), Errno> {
+        let fork_key = ForkKey::from_bytes(packet).map_err(|_| Errno::PROTO)?;
+        let Some(process) = &self.process else { return self.reply_status(Err(Errno::PERM)) };
+        self.reply_status(process.fork_key.set(fork_key).map_err(|_| Errno::ALREADY))
+    }
+
+    fn fork(&self, handler: &impl AttachHandler, packet: &[u8]) -> Result<Option<Self>, Errno> {
+        let fork = Fork::from_bytes(packet).map_err(|_| Errno::PROTO)?;
+        let Some((proof, inherited)) = handler.prepare_fork(&fork.key) else {
+            let refusal = Forked { errno: libc::ESTALE, reserved: 0, proof: abi::Ticket::default() };
+            return self.reply(&refusal.to_bytes(), None).map(|()| None);
+        };
+        let (local, remote) =
+            socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+        self.reply(&Forked { errno: 0, reserved: 0, proof }.to_bytes(), Some(remote.as_fd()))?;
+        Ok(Some(Self { inherited, ..Self::new(local, self.peer.child()) }))
+    }
+
+    fn inherit(&mut self, handler: &impl AttachHandler, packet: &[u8]) -> Result<(), Errno> {
+        Inherit::from_bytes(packet).map_err(|_| Errno::PROTO)?;
+        let next =
+            self.process.as_ref().ok_or(Errno::PERM).and_then(|process| {
+                handler.permit_mapping(process, self.inherited.pop().ok_or(Errno::NOENT)?)
+            });
+        let (errno, inode, memory) = match &next {
+            Ok(shared) => (0, shared.file.inode(), shared.file.memory().file()),
+            Err(error) => (error.raw_os_error(), 0, None),
+        };
+        self.reply(&Inherited { errno, reserved: 0, inode }.to_bytes(), memory)
+    }
+
     fn reply_status(&self, result: Result<(), Errno>) -> Result<(), Errno> {
         let errno = result.err().map_or(0, Errno::raw_os_error);
         self.reply(&Done { errno, reserved: 0 }.to_bytes(), None)
     }
 
     /// Sends a reply without blocking. A client that does not read its replies is disconnected.
-    fn reply(&self, bytes: &[u8], shared: Option<&SharedFile>) -> Result<(), Errno> {
-        let file = shared.and_then(|shared| shared.file.memory().file());
+    fn reply(&self, bytes: &[u8], file: Option<BorrowedFd<'_>>) -> Result<(), Errno> {
         match packets::send(self.socket.as_fd(), bytes, file, false) {
             Ok(()) => Ok(()),
             Err(Errno::AGAIN) => Err(Errno::NOBUFS),

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use rustix::io::Errno;
+use scifs_client::abi;
 use scios::limits::PAGE_BYTES;
 
 use super::limits::{POISONED_MAX, RANGES_MAX, STALL_RESET_TIME};
@@ -76,6 +77,8 @@ pub(crate) struct Process {
     pub(super) id: u64,
     /// A forked child has the user of the ancestor that attached.
     pub(super) peer: Peer,
+    /// Set if the process prepares its forks with FORK requests.
+    pub(super) fork_key: OnceLock<abi::ForkKey>,
     uffd: Userfault,
     pidfd: OnceLock<Pidfd>,
     state: Mutex<State>,
@@ -125,6 +128,7 @@ impl Process {
         Arc::new(Self {
             id,
             peer,
+            fork_key: OnceLock::new(),
             uffd,
             pidfd: OnceLock::new(),
             state: Mutex::new(state),
@@ -460,6 +464,11 @@ impl Process {
     /// Returns the files that the process may map.
     pub(super) fn files(&self) -> Vec<Arc<File>> {
         self.state.lock().files.values().map(|entry| Arc::clone(&entry.shared.file)).collect()
+    }
+
+    /// Returns the files that a forked child inherits.
+    pub(super) fn mapped_files(&self) -> Vec<SharedFile> {
+        self.state.lock().mapped_files().into_values().map(|entry| entry.shared).collect()
     }
 
     pub(super) fn inodes(&self) -> Vec<u64> {

@@ -10,6 +10,7 @@ pub(super) struct Metrics {
     pub(super) retries: Counter,
     pub(super) killed: Counter,
     pub(super) connects: Counter,
+    pub(super) prepared_forks: Counter,
 }
 
 impl Metrics {
@@ -36,6 +37,11 @@ impl Metrics {
                 "scifs_program_connects_total",
                 "Requests to attach from another network namespace.",
                 &self.connects,
+            ),
+            (
+                "scifs_program_forks_prepared_total",
+                "Forks whose child recreates its mappings, because the daemon cannot track forks.",
+                &self.prepared_forks,
             ),
         ];
         for (name, help, counter) in all {

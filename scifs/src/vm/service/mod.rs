@@ -420,6 +420,18 @@ impl AttachHandler for Vm {
         self.tickets.is_held_by(uid)
     }
 
+    fn has_fork_key(&self, uid: u32) -> bool {
+        self.table.all().iter().any(|process| process.peer.uid == uid && process.fork_key.get().is_some())
+    }
+
+    fn prepare_fork(&self, key: &abi::Ticket) -> Option<(abi::Ticket, Vec<SharedFile>)> {
+        let processes = self.table.all();
+        let mut keys = processes.iter().filter_map(|process| Some((process, process.fork_key.get()?)));
+        let (parent, fork_key) = keys.find(|(_, fork_key)| fork_key.key == *key)?;
+        self.metrics.prepared_forks.increment();
+        Some((fork_key.proof, parent.mapped_files()))
+    }
+
     fn add_process(&self, uffd: Userfault, peer: Peer) -> Result<Arc<Process>, Errno> {
         let uid = peer.uid;
         let user_count = || self.table.all().iter().filter(|process| process.peer.uid == uid).count();
@@ -434,8 +446,11 @@ impl AttachHandler for Vm {
         Ok(process)
     }
 
-    fn redeem(&self, process: &Arc<Process>, ticket: &abi::Ticket) -> Result<SharedFile, Errno> {
-        let shared = self.tickets.take(ticket).ok_or(Errno::STALE)?;
+    fn redeem(&self, ticket: &abi::Ticket) -> Result<SharedFile, Errno> {
+        self.tickets.take(ticket).ok_or(Errno::STALE)
+    }
+
+    fn permit_mapping(&self, process: &Arc<Process>, shared: SharedFile) -> Result<SharedFile, Errno> {
         process.expect_mapping(shared.clone(), |file| {
             let update = || self.guard.update(Update::AddFile, file.inode(), file.memory().file());
             self.table.link(process, file.inode(), update)
