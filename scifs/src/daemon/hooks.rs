@@ -146,12 +146,14 @@ impl DaemonHooks {
         } else {
             Some(activate)
         };
+        let cluster = Arc::clone(&backend.cluster);
         let complete = move || {
             saved.complete_join(&backend, || incarnation.is_ready() || incarnation.has_ended());
             activate_later.filter(|_| !incarnation.has_ended()).into_iter().for_each(|activate| activate());
         };
         if let Err(error) = std::thread::Builder::new().name("join".into()).spawn(complete) {
-            tracing::error!(%error, "cannot start a thread to complete the join");
+            tracing::error!(%error, "cannot start a thread to complete the join; joining again");
+            cluster.abandon("cannot start a thread to complete the join");
         }
     }
 }
