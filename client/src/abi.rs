@@ -19,7 +19,7 @@
 
 use std::os::fd::BorrowedFd;
 
-use nix::{request_code_read, request_code_write};
+use nix::{request_code_none, request_code_read, request_code_write};
 use rustix::io::Errno;
 use thiserror::Error;
 
@@ -38,6 +38,9 @@ pub const WAIT: u32 = request_code_write!(IOC_TYPE, 3, Wait::BYTES) as u32;
 /// Takes a [`Notify`] and returns the number of waiters woken. Regular files only.
 pub const NOTIFY: u32 = request_code_write!(IOC_TYPE, 4, Notify::BYTES) as u32;
 /// Takes a [`Barrier`]. Returns 1 for one party and 0 for the rest, or EINVAL if the party counts differ.
+///
+/// On the control file, the open file description stands for the calling process. If it is released before
+/// [`LEAVE`], the barrier breaks and the other parties fail with EOWNERDEAD. Other arrivals are anonymous.
 pub const BARRIER: u32 = request_code_write!(IOC_TYPE, 5, Barrier::BYTES) as u32;
 /// Takes a [`Prefetch`] and returns without waiting for the pages. Regular files only.
 pub const PREFETCH: u32 = request_code_write!(IOC_TYPE, 6, Prefetch::BYTES) as u32;
@@ -49,12 +52,14 @@ pub const KEYED_WAIT: u32 = request_code_write!(IOC_TYPE, 8, KeyedWait::BYTES) a
 pub const KEYED_NOTIFY: u32 = request_code_write!(IOC_TYPE, 9, KeyedNotify::BYTES) as u32;
 /// Takes a [`Claim`]; see [`claim`] for the results. Control file only.
 pub const CLAIM: u32 = request_code_write!(IOC_TYPE, 10, Claim::BYTES) as u32;
+/// Leaves all barriers at which no thread is waiting, without breaking them. Control file only.
+pub const LEAVE: u32 = request_code_none!(IOC_TYPE, 11) as u32;
 /// Takes a [`Connect`]. Fails with EACCES without a ticket, and with EPERM if the daemon may not ptrace the
 /// caller.
-pub const CONNECT: u32 = request_code_write!(IOC_TYPE, 13, Connect::BYTES) as u32;
+pub const CONNECT: u32 = request_code_write!(IOC_TYPE, 12, Connect::BYTES) as u32;
 
-pub const ALL: [u32; 11] =
-    [ATTACH, INFO, WAIT, NOTIFY, BARRIER, PREFETCH, KEY, KEYED_WAIT, KEYED_NOTIFY, CLAIM, CONNECT];
+pub const ALL: [u32; 12] =
+    [ATTACH, INFO, WAIT, NOTIFY, BARRIER, PREFETCH, KEY, KEYED_WAIT, KEYED_NOTIFY, CLAIM, LEAVE, CONNECT];
 
 /// The name of the control file. It exists in every directory of a mount without being listed, is empty, and
 /// can be opened for reading and mapped privately by every user.

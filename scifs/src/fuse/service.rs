@@ -138,7 +138,12 @@ impl FuseService {
 
     /// Removes an incarnation. Requests fail with EIO until the next one is activated.
     pub fn remove_incarnation(&self, incarnation: u64) {
+        let backend = self.state.backends.get(incarnation);
         self.state.backends.remove(incarnation);
+        let futexes = backend.as_ref().and_then(|backend| backend.futexes.get());
+        for (fh, name) in futexes.into_iter().flat_map(|futexes| futexes.shutdown()) {
+            self.state.control_files.add_lost_barrier(fh, name);
+        }
         self.state.delegations.clear();
     }
 

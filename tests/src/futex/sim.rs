@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use scifs::coherence::{Epoch, MemberNo};
 use scifs::sync::common::{Effect, Event};
 use scifs::sync::futex::{
-    Body, CheckResult, FutexProtocol, FutexWord, Input, Key, Message, Mutation, QueueOp, Round, Token,
+    Body, CheckResult, FutexProtocol, FutexWord, Input, Key, Message, Mutation, Party, QueueOp, Round, Token,
     WaitError, WaitResult, WaiterId,
 };
 
@@ -133,10 +133,11 @@ fn unblock_all(sim: &mut Sim<FutexProtocol, FutexWorkload>) -> SimResult {
 }
 
 fn releases_in(message: &Message) -> Vec<Release> {
+    let waiters = |parties: &[Party]| parties.iter().map(|party| party.waiter).collect();
     match &message.body {
-        Body::Release { key, round, parties, .. } => vec![(*key, *round, parties.clone())],
+        Body::Release { key, round, parties, .. } => vec![(*key, *round, waiters(parties))],
         Body::Report { released, .. } => {
-            released.iter().map(|r| (r.key, r.round, r.parties.clone())).collect()
+            released.iter().map(|r| (r.key, r.round, waiters(&r.parties))).collect()
         }
         _ => Vec::new(),
     }
@@ -186,7 +187,7 @@ impl FutexWorkload {
         self.pending.insert(id, thread);
         let input = match thread.call {
             Call::Wait { word, .. } => Input::Wait { word, token },
-            Call::Arrive { name, parties } => Input::Arrive { name, parties, token },
+            Call::Arrive { name, parties } => Input::Arrive { name, parties, process: None, token },
             Call::Notify { word, count, .. } => {
                 self.oracle.on_notify(id, word, count, sleepers(cluster, word));
                 return Input::Notify { word, count, token };

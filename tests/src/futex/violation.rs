@@ -25,6 +25,12 @@ pub(super) enum Violation {
     LeaderCount(Round, Key, usize),
     #[error("{0:?} passed {1:?} without a complete round")]
     NoRound(WaiterId, Key),
+    #[error("process {0} passed a round that not all members of its group had reached")]
+    PassedEarly(usize),
+    #[error("the barrier broke for process {0} although no party of its group had died")]
+    FalseBreak(usize),
+    #[error("process {0} waits forever at a barrier that should have been broken or released")]
+    MissedBreak(usize),
     #[error("{0:?} failed unexpectedly: {1}")]
     UnexpectedError(WaiterId, WaitError),
 }

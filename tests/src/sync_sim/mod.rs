@@ -126,11 +126,7 @@ impl<P: Protocol, W: Workload<P>> Sim<P, W> {
                         self.handle(node, Event::Local(input))?;
                     }
                 }
-                Step::Crash => {
-                    if self.cluster.crash(node) {
-                        self.workload.on_crash(node);
-                    }
-                }
+                Step::Crash => _ = self.crash(node),
                 Step::Restart => {
                     if self.cluster.readmit(node) {
                         self.start_node(node)?;
@@ -142,6 +138,15 @@ impl<P: Protocol, W: Workload<P>> Sim<P, W> {
             self.workload.after_step(&self.cluster)?;
         }
         Ok(())
+    }
+
+    /// Crashes a node. Returns `false` instead if it is down or fewer than two nodes would remain.
+    pub(crate) fn crash(&mut self, node: MemberNo) -> bool {
+        let crashed = self.cluster.crash(node);
+        if crashed {
+            self.workload.on_crash(node);
+        }
+        crashed
     }
 
     /// Passes an event to a node's engine and performs the effects.

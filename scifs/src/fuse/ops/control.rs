@@ -1,4 +1,5 @@
-//! The control file, through which processes issue ioctls that name a file by its key, and hold claims.
+//! The control file, through which processes issue ioctls that name a file by its key, hold claims and
+//! participate in barriers.
 //!
 //! It is local to the node and independent of its incarnations: the namespace does not know it.
 
@@ -52,10 +53,14 @@ pub(crate) fn open(state: &MountState, flags: i32, reply: Reply<ReplyOpen>) {
     reply.finish().opened(FileHandle(state.control_files.open()), OPEN_FLAGS);
 }
 
-/// Releases the claims of a handle. Those of an earlier incarnation have ended with it.
+/// Releases the claims of a handle and breaks its barriers. Those of an earlier incarnation have ended with
+/// it.
 pub(crate) fn release(state: &MountState, fh: u64) {
     let claimed = state.control_files.remove(fh);
     let Ok(backend) = state.backends.current() else { return };
+    if let Ok(futexes) = backend.futexes() {
+        futexes.on_process_died(fh);
+    }
     if let Ok(locks) = backend.locks() {
         claimed.into_iter().for_each(|inode| release_claims(locks, inode, fh));
     }

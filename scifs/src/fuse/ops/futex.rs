@@ -1,4 +1,4 @@
-//! The WAIT, NOTIFY and BARRIER ioctls. Validates their arguments and passes them to [`crate::sync::futex`].
+//! The futex and barrier ioctls. Validates their arguments and passes them to [`crate::sync::futex`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,15 +51,32 @@ pub(super) fn notify(
     }
 }
 
-pub(super) fn barrier(state: &MountState, uid: u32, input: &[u8], reply: Reply<ReplyIoctl>) {
+/// Waits at a barrier. A handle of the control file stands for the arriving process.
+pub(super) fn barrier(
+    state: &MountState,
+    uid: u32,
+    control: Option<u64>,
+    input: &[u8],
+    reply: Reply<ReplyIoctl>,
+) {
     let barrier = abi::Barrier::from_bytes(input).ok().filter(|barrier| barrier.reserved == 0);
     let name = barrier.as_ref().and_then(|barrier| BarrierName::new(uid, abi::text_of(&barrier.name)?));
     let (Some(barrier), Some(name)) = (barrier, name) else { return reply.error(Errno::INVAL) };
     let timeout = timeout(barrier.timeout_ns);
     match futexes(state) {
-        Ok(futexes) => {
-            futexes.arrive(name, barrier.parties, timeout, reply.id(), |result| reply.send(result))
+        Ok(_) if control.is_some_and(|fh| state.control_files.take_lost_barrier(fh, name)) => {
+            reply.error(Errno::OWNERDEAD);
         }
+        Ok(futexes) => {
+            futexes.arrive(name, barrier.parties, control, timeout, reply.id(), |result| reply.send(result))
+        }
+        Err(errno) => reply.error(errno),
+    }
+}
+
+pub(super) fn leave(state: &MountState, control: u64, reply: Reply<ReplyIoctl>) {
+    match futexes(state) {
+        Ok(futexes) => futexes.leave(control, reply.id(), |result| reply.send(result)),
         Err(errno) => reply.error(errno),
     }
 }

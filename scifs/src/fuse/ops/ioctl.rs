@@ -46,7 +46,9 @@ pub(crate) fn dispatch(
 ) {
     match (command, target) {
         (abi::INFO, _) => send_output(reply, info(state).map(|info| info.to_bytes())),
-        (abi::BARRIER, _) => futex::barrier(state, caller.uid, input, reply),
+        (abi::BARRIER, Target::Control(fh)) => futex::barrier(state, caller.uid, Some(fh), input, reply),
+        (abi::BARRIER, _) => futex::barrier(state, caller.uid, None, input, reply),
+        (abi::LEAVE, Target::Control(fh)) => futex::leave(state, fh, reply),
         (abi::ATTACH, Target::File(fh)) => state.with_handle(fh, reply, |backend, handle, reply| {
             state.defer(Pool::Namespace, move |state| {
                 let ticket = attach(state, &backend, caller, fh, &handle);

@@ -9,6 +9,7 @@ use rustc_hash::FxHashMap;
 use scifs_client::abi::FileKey;
 
 use crate::namespace::Inode;
+use crate::sync::futex::BarrierName;
 
 /// Distinguishes control handles from those of regular files.
 const CONTROL_HANDLE: u64 = 1 << 63;
@@ -32,8 +33,15 @@ pub(crate) struct ControlFiles {
     /// SipHash with a random key.
     key_hasher: RandomState,
     opened: AtomicU64,
-    /// The inodes on which each open handle may have claims.
-    claims: Mutex<FxHashMap<u64, BTreeSet<Inode>>>,
+    handles: Mutex<FxHashMap<u64, ControlHandle>>,
+}
+
+#[derive(Default)]
+struct ControlHandle {
+    /// The inodes on which the handle may have claims.
+    claimed: BTreeSet<Inode>,
+    /// Barriers that broke when an incarnation ended, once for each thread that has yet to be told.
+    lost_barriers: Vec<BarrierName>,
 }
 
 impl ControlFiles {
@@ -44,31 +52,40 @@ impl ControlFiles {
     /// Returns a new handle. Handles are never reused.
     pub(crate) fn open(&self) -> u64 {
         let fh = CONTROL_HANDLE | self.opened.fetch_add(1, Ordering::Relaxed);
-        self.claims.lock().insert(fh, BTreeSet::new());
+        self.handles.lock().insert(fh, ControlHandle::default());
         fh
     }
 
     pub(crate) fn add_claim(&self, fh: u64, inode: Inode) {
-        if let Some(inodes) = self.claims.lock().get_mut(&fh) {
-            inodes.insert(inode);
+        if let Some(handle) = self.handles.lock().get_mut(&fh) {
+            handle.claimed.insert(inode);
         }
+    }
+
+    pub(crate) fn add_lost_barrier(&self, fh: u64, name: BarrierName) {
+        if let Some(handle) = self.handles.lock().get_mut(&fh) {
+            handle.lost_barriers.push(name);
+        }
+    }
+
+    /// Returns whether an arrival must fail because the barrier broke with an earlier incarnation.
+    pub(crate) fn take_lost_barrier(&self, fh: u64, name: BarrierName) -> bool {
+        let take = |lost: &mut Vec<_>| lost.extract_if(.., |lost| *lost == name).next().is_some();
+        self.handles.lock().get_mut(&fh).is_some_and(|handle| take(&mut handle.lost_barriers))
     }
 
     /// Removes a handle and returns the inodes that it had claims on.
     pub(crate) fn remove(&self, fh: u64) -> BTreeSet<Inode> {
-        self.claims.lock().remove(&fh).unwrap_or_default()
+        self.handles.lock().remove(&fh).unwrap_or_default().claimed
     }
 
     /// Forgets a deleted file and returns the handles that had claims on it.
     pub(crate) fn forget(&self, inode: Inode) -> Vec<u64> {
-        self.claims
-            .lock()
-            .iter_mut()
-            .filter_map(|(fh, inodes)| inodes.remove(&inode).then_some(*fh))
-            .collect()
+        let mut handles = self.handles.lock();
+        handles.iter_mut().filter_map(|(fh, handle)| handle.claimed.remove(&inode).then_some(*fh)).collect()
     }
 
     pub(crate) fn handles(&self) -> Vec<u64> {
-        self.claims.lock().keys().copied().collect()
+        self.handles.lock().keys().copied().collect()
     }
 }

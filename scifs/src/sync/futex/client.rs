@@ -2,7 +2,7 @@
 //! diagram.
 
 use super::delivery::ReleasedRound;
-use super::ids::{BarrierName, Key, Round, Ticket, Token};
+use super::ids::{Key, Round, Ticket, Token};
 use super::input::{CheckResult, WaitError, WaitResult};
 use super::limits::PARTIES_MAX;
 use super::message::{Body, QueueOp, WakeCause};
@@ -12,16 +12,36 @@ use crate::coherence::MemberNo;
 use crate::sync::common::{Violation, mutant};
 
 impl FutexProtocol {
-    pub(super) fn arrive(&mut self, cx: &mut Context, name: BarrierName, parties: u32, token: Token) {
+    pub(super) fn arrive(
+        &mut self,
+        cx: &mut Context,
+        key: Key,
+        parties: u32,
+        process: Option<u64>,
+        token: Token,
+    ) {
         if parties == 0 || parties > PARTIES_MAX {
             return cx.complete(token, Err(WaitError::InvalidParties));
         }
-        self.start_wait(cx, Key::Barrier(name), parties, token);
+        match process.map(|process| self.participate(cx, process, key, token)).transpose() {
+            Ok(participant) => {
+                let pending =
+                    Pending { parties, process, participant, ..Pending::new(key, Phase::Enqueuing) };
+                self.start_wait(cx, pending, token);
+            }
+            // An owner that is still in the previous epoch could add a replacement to the broken round.
+            Err(reason) => {
+                self.pending
+                    .insert(token, Pending { parties, ..Pending::new(key, Phase::Dequeuing { reason }) });
+                cx.submit(key, QueueOp::Sync { token });
+            }
+        }
     }
 
-    pub(super) fn start_wait(&mut self, cx: &mut Context, key: Key, parties: u32, token: Token) {
-        self.pending.insert(token, Pending { parties, ..Pending::new(key, Phase::Enqueuing) });
-        cx.submit(key, QueueOp::Enqueue { token, parties });
+    pub(super) fn start_wait(&mut self, cx: &mut Context, pending: Pending, token: Token) {
+        let Pending { key, parties, participant, .. } = pending;
+        self.pending.insert(token, pending);
+        cx.submit(key, QueueOp::Enqueue { token, parties, participant });
     }
 
     pub(super) fn notify(&mut self, cx: &mut Context, key: Key, count: u32, token: Token) {
@@ -30,7 +50,7 @@ impl FutexProtocol {
     }
 
     pub(super) fn cancel(&mut self, cx: &mut Context, token: Token, reason: WaitError) {
-        let Some(pending) = self.pending.get_mut(&token) else { return };
+        let Some(pending) = self.pending.get_mut(&token) else { return self.cancel_leave(cx, token, reason) };
         match pending.phase {
             // These complete without further action.
             Phase::Notifying | Phase::AwaitingAcks | Phase::Dequeuing { .. } => {}
@@ -55,9 +75,11 @@ impl FutexProtocol {
     }
 
     fn finish(&mut self, cx: &mut Context, token: Token, result: WaitResult) {
-        if self.pending.remove(&token).is_some() {
-            cx.complete(token, result);
+        let Some(pending) = self.pending.remove(&token) else { return };
+        if result.is_err() && !pending.is_futex() {
+            self.on_arrival_failed(pending.key);
         }
+        cx.complete(token, result);
     }
 
     /// Completes the futex waits that were being dequeued when the epoch changed. The new queues do not
@@ -153,15 +175,20 @@ impl FutexProtocol {
         from: MemberNo,
         (key, round): (Key, Round),
         leader: super::WaiterId,
+        broken: bool,
         ack: Option<u64>,
     ) {
         let parties = self.partial_releases.remove(&(key, round)).unwrap_or_default();
         let me = cx.me();
-        for party in parties.iter().filter(|party| party.node == me) {
-            self.finish(cx, party.token, Ok(u32::from(*party == leader)));
+        self.record_round(me, (key, round), &parties);
+        for waiter in parties.iter().map(|party| party.waiter).filter(|waiter| waiter.node == me) {
+            self.finish(cx, waiter.token, Ok(u32::from(waiter == leader)));
         }
-        if parties.iter().any(|party| party.node != me) {
-            self.released.insert((key, round), ReleasedRound { leader, parties });
+        if broken {
+            self.break_round(cx, (key, Some(round)));
+        }
+        if parties.iter().any(|party| party.waiter.node != me) {
+            self.released.insert((key, round), ReleasedRound { leader, parties, broken });
         }
         self.ack(cx, from, ack);
     }

@@ -1,23 +1,26 @@
-//! All-or-nothing delivery of wake-ups and barrier releases.
+//! All-or-nothing delivery of wake-ups, barrier releases and departures.
 //!
 //! The queue owner may crash after informing only some nodes. Other nodes therefore record each decision
 //! until all its recipients have acknowledged it, and replay it during recovery. The notifier records a
-//! notification; every node that released a party records the barrier round.
+//! notification; every node that released a party records the barrier round; a participant's node records its
+//! departure.
 
 use std::collections::BTreeSet;
 
-use super::ids::{Key, Round, Token, WaiterId};
+use super::ids::{Key, Party, Round, Token, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, WakeCause};
 use super::protocol::{Context, FutexProtocol};
 use crate::coherence::MemberNo;
 use crate::sync::common::Violation;
 
-/// A client's record of a barrier round that it has released locally.
+/// A released barrier round.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ReleasedRound {
     pub(super) leader: WaiterId,
-    pub(super) parties: Vec<WaiterId>,
+    pub(super) parties: Vec<Party>,
+    /// A participant was on a node that has failed since.
+    pub(super) broken: bool,
 }
 
 /// The queue owner's record of a decision with outstanding acks.
@@ -32,6 +35,7 @@ pub(super) struct Unacked {
 enum Recorders {
     Notifier { node: MemberNo, token: Token },
     Parties { nodes: BTreeSet<MemberNo>, key: Key, round: Round },
+    Departure { key: Key, participant: WaiterId, died: bool },
 }
 
 impl FutexProtocol {
@@ -71,8 +75,7 @@ impl FutexProtocol {
         &mut self,
         cx: &mut Context,
         (key, round): (Key, Round),
-        leader: WaiterId,
-        parties: &[WaiterId],
+        &ReleasedRound { leader, ref parties, broken }: &ReleasedRound,
         nodes: &BTreeSet<MemberNo>,
         recording_nodes: &BTreeSet<MemberNo>,
     ) {
@@ -87,7 +90,7 @@ impl FutexProtocol {
                 let last = n + 1 == chunk_count;
                 let ack = (last && awaiting.contains(node)).then_some(decision);
                 let parties = chunk.to_vec();
-                cx.send(*node, Body::Release { key, round, leader, parties, ack, last });
+                cx.send(*node, Body::Release { key, round, leader, parties, broken, ack, last });
             }
         }
         let recorders = Recorders::Parties { nodes: recording_nodes.clone(), key, round };
@@ -96,6 +99,22 @@ impl FutexProtocol {
         } else if !single_node {
             self.unacked.insert(decision, Unacked { awaiting, recorders });
         }
+    }
+
+    pub(super) fn send_departure(
+        &mut self,
+        cx: &mut Context,
+        key: Key,
+        participant: WaiterId,
+        died: bool,
+        nodes: BTreeSet<MemberNo>,
+    ) {
+        let ack = self.next_sequence();
+        for node in &nodes {
+            cx.send(*node, Body::Departed { key, participant, died, ack });
+        }
+        let recorders = Recorders::Departure { key, participant, died };
+        self.unacked.insert(ack, Unacked { awaiting: nodes, recorders });
     }
 
     pub(super) fn on_ack(&mut self, cx: &mut Context, from: MemberNo, decision: u64) {
@@ -114,12 +133,18 @@ impl FutexProtocol {
         }
     }
 
-    fn on_fully_acked(&self, cx: &mut Context, recorders: Recorders) {
+    fn on_fully_acked(&mut self, cx: &mut Context, recorders: Recorders) {
         match recorders {
             Recorders::Notifier { node, token } => cx.send(node, Body::NotifyAcked { token }),
             Recorders::Parties { nodes, key, round } => {
                 for node in nodes {
                     cx.send(node, Body::ReleaseAcked { key, round });
+                }
+            }
+            Recorders::Departure { key, participant, died } => {
+                cx.send(participant.node, Body::DepartAcked { participant: participant.token });
+                if died {
+                    self.on_death_acked(cx, key);
                 }
             }
         }

@@ -10,6 +10,7 @@ use scios::metrics::Registry;
 use super::deadlines::Deadlines;
 use super::ids::{BarrierName, FutexWord, Token};
 use super::input::{CheckResult, Input, WaitError};
+use super::limits::LEAVE_TIMEOUT;
 use super::message::Message;
 use super::metrics::Metrics;
 use super::protocol::FutexProtocol;
@@ -85,16 +86,29 @@ impl Futexes {
     }
 
     /// Waits at a barrier until `parties` waiters have arrived. One of them gets 1 and the others get 0.
+    ///
+    /// `process` is a number that is never reused on this node, or `None` for an anonymous arrival.
     pub fn arrive(
         &self,
         name: BarrierName,
         parties: u32,
+        process: Option<u64>,
         timeout: Option<Duration>,
         unique: u64,
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
     ) {
         self.metrics.arrivals.increment();
-        self.start_wait(None, timeout, unique, done, |token| Input::Arrive { name, parties, token });
+        self.start_wait(None, timeout, unique, done, |token| Input::Arrive { name, parties, process, token });
+    }
+
+    /// Removes a process from its barriers without breaking them.
+    pub fn leave(&self, process: u64, unique: u64, done: impl FnOnce(Result<u32, Errno>) + Send + 'static) {
+        self.start_wait(None, Some(LEAVE_TIMEOUT), unique, done, |token| Input::Leave { process, token });
+    }
+
+    /// Breaks the barriers that a process has not left.
+    pub fn on_process_died(&self, process: u64) {
+        self.driver.handle(Event::Local(Input::Died { process }));
     }
 
     /// Fails a wait with `EINTR`, unless a wake-up wins the race. Returns whether it was pending.
@@ -115,10 +129,12 @@ impl Futexes {
         self.driver.handle(Event::Message { from, message });
     }
 
-    /// Fails all pending and future requests with `EIO` and stops the timer thread.
-    pub fn shutdown(&self) {
+    /// Fails all pending and future requests with `EIO` and stops the timer thread. Returns a process and a
+    /// barrier for each thread that was between two rounds, and whose peers will now consider it dead.
+    pub fn shutdown(&self) -> Vec<(u64, BarrierName)> {
         self.driver.shutdown();
         self.timer_wakeup.notify_all();
+        self.driver.state().protocol().expected_arrivals()
     }
 
     fn start_wait(
@@ -135,8 +151,10 @@ impl Futexes {
         metrics.waiting.add(1);
         let done = Box::new(move |result: Result<u32, Errno>| {
             metrics.waiting.add(-1);
-            if is_futex && result.is_ok() {
-                metrics.woken.increment();
+            match result {
+                Ok(_) if is_futex => metrics.woken.increment(),
+                Err(Errno::OWNERDEAD) => metrics.broken.increment(),
+                _ => {}
             }
             done(result);
         });
@@ -186,6 +204,7 @@ impl Frontend for FutexProtocol {
             WaitError::Unreadable => Errno::IO,
             WaitError::InvalidParties => Errno::INVAL,
             WaitError::TooManyWaiters => Errno::NOMEM,
+            WaitError::PartyDied => Errno::OWNERDEAD,
         }
     }
 

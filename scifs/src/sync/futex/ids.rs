@@ -1,4 +1,4 @@
-//! Identifiers of futex words, barriers, queue positions and barrier rounds.
+//! Identifiers of futex words, barriers, queue positions, barrier rounds and their parties.
 
 use std::fmt;
 
@@ -56,6 +56,28 @@ pub struct Round {
     pub number: u64,
 }
 
+/// A process that uses a barrier, as described in its arrivals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Participant {
+    /// The token of its first arrival.
+    pub id: Token,
+    pub last_round: Option<Round>,
+}
+
+/// One arrival in a barrier round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Party {
+    pub waiter: WaiterId,
+    /// The ID of the participant, unless the arrival is anonymous.
+    pub participant: Option<Token>,
+}
+
+impl Party {
+    pub(super) fn participant_id(&self) -> Option<WaiterId> {
+        Some(WaiterId { node: self.waiter.node, token: self.participant? })
+    }
+}
+
 impl BarrierName {
     /// Returns `None` if the name is empty or too long.
     pub fn new(uid: u32, text: &str) -> Option<Self> {
@@ -108,7 +130,7 @@ impl fmt::Debug for BarrierName {
     }
 }
 
-/// Returns the set of nodes that host `waiters`.
-pub(super) fn nodes(waiters: &[WaiterId]) -> std::collections::BTreeSet<MemberNo> {
-    waiters.iter().map(|waiter| waiter.node).collect()
+/// Returns the set of nodes that host `parties`.
+pub(super) fn nodes(parties: &[Party]) -> std::collections::BTreeSet<MemberNo> {
+    parties.iter().map(|party| party.waiter.node).collect()
 }

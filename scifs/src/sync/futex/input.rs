@@ -5,7 +5,7 @@ use thiserror::Error;
 
 use super::ids::{BarrierName, FutexWord, Token};
 
-/// An input from this node. `Wait`, `Notify` and `Arrive` each complete exactly once.
+/// An input from this node. `Wait`, `Notify`, `Arrive` and `Leave` each complete exactly once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Sleeps until notified, provided that the futex word has the expected value. The driver checks the
@@ -13,8 +13,13 @@ pub enum Input {
     Wait { word: FutexWord, token: Token },
     /// Wakes up to `count` waiters in FIFO order.
     Notify { word: FutexWord, count: u32, token: Token },
-    /// Waits at a barrier until `parties` waiters have arrived.
-    Arrive { name: BarrierName, parties: u32, token: Token },
+    /// Waits at a barrier until `parties` waiters have arrived. Unless the arrival is anonymous, `process`
+    /// becomes a participant, whose death breaks the barrier.
+    Arrive { name: BarrierName, parties: u32, process: Option<u64>, token: Token },
+    /// Ends a process's participation in barriers without breaking them.
+    Leave { process: u64, token: Token },
+    /// Breaks the barriers that a process has not left.
+    Died { process: u64 },
     /// Delivers the result of the value check that an upcall requested.
     Checked { token: Token, check: u64, result: CheckResult },
     /// Cancels a wait. It fails with `reason` unless a wake-up wins the race.
@@ -48,4 +53,6 @@ pub enum WaitError {
     InvalidParties,
     #[error("the wait queue is full; try again later")]
     TooManyWaiters,
+    #[error("a party of the barrier has died")]
+    PartyDied,
 }

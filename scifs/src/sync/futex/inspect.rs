@@ -23,11 +23,13 @@ impl FutexProtocol {
         self.pending.len()
     }
 
-    /// Returns whether no recovery, barrier release or ack is outstanding.
+    /// Returns whether no recovery, barrier release, participant or ack is left.
     pub fn is_quiescent(&self) -> bool {
         self.recovery.is_none()
             && self.partial_releases.is_empty()
             && self.released.is_empty()
             && self.unacked.is_empty()
+            && self.participants.is_empty()
+            && self.breaks.is_empty()
     }
 }

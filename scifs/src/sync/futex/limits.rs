@@ -1,5 +1,7 @@
 //! Limits of the futex protocol.
 
+use std::time::Duration;
+
 /// Maximum length of a barrier name.
 pub const NAME_BYTES_MAX: usize = 64;
 
@@ -8,6 +10,13 @@ pub const WAITERS_MAX: usize = 1 << 16;
 
 /// Maximum party count of a barrier. Larger counts fail with `EINVAL`.
 pub const PARTIES_MAX: u32 = 1 << 14;
+
+/// Maximum number of barriers in which a process participates. Beyond that, it leaves the least recently
+/// used.
+pub const BARRIERS_PER_PROCESS_MAX: usize = 64;
+
+/// How long a process waits until all nodes know that it has left its barriers.
+pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum list length in one message, which keeps it well below `RPC_MESSAGE_BYTES_MAX`. Longer lists are
 /// split across messages.

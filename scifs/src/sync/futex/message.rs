@@ -3,7 +3,7 @@
 use scios::rpc::codec::Bounded;
 use serde::{Deserialize, Serialize};
 
-use super::ids::{Key, Round, Ticket, Token, WaiterId};
+use super::ids::{Key, Participant, Party, Round, Ticket, Token, WaiterId};
 use super::input::WaitError;
 use super::limits::LIST_ITEMS_MAX;
 use crate::sync::common::{Envelope, MessageBody};
@@ -23,7 +23,7 @@ pub enum Body {
     Enqueued { token: Token, ticket: Ticket },
     /// Acknowledges `Sleep`: no notification raced with the check, and later ones can wake the waiter.
     SleepAck { token: Token },
-    /// The waiter is not in the queue. `reason` is `None` in the reply to `Dequeue`.
+    /// The waiter is not in the queue. `reason` is `None` in the reply to `Dequeue` or `Sync`.
     Dequeued { token: Token, reason: Option<WaitError> },
     /// Wakes futex waiters.
     Wake {
@@ -39,11 +39,13 @@ pub enum Body {
         round: Round,
         leader: WaiterId,
         #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
-        parties: Vec<WaiterId>,
+        parties: Vec<Party>,
+        /// A participant of the round was on a node that has failed since.
+        broken: bool,
         ack: Option<u64>,
         last: bool,
     },
-    /// Acknowledges a `Wake` or `Release`. `decision` echoes the ID in its `ack` field.
+    /// Acknowledges a `Wake`, `Release` or `Departed`. `decision` echoes the ID in its `ack` field.
     Ack { decision: u64 },
     /// Replies to `Notify`. Unless `acked` is set, `NotifyAcked` follows.
     NotifyReply { token: Token, woken: u32, acked: bool },
@@ -60,13 +62,23 @@ pub enum Body {
         released: Vec<ReleaseReport>,
         last: bool,
     },
+    /// Lists participants that are in the same queue as the receiver's waiters.
+    Peers {
+        key: Key,
+        #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
+        participants: Vec<WaiterId>,
+    },
+    /// Sent to every member when a participant has left a barrier or died.
+    Departed { key: Key, participant: WaiterId, died: bool, ack: u64 },
+    /// Replies to `Depart` once all members have acknowledged `Departed`.
+    DepartAcked { participant: Token },
 }
 
 /// An operation on a wait queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum QueueOp {
     /// Adds a waiter. `parties` is the barrier's party count, or 0 for a futex word.
-    Enqueue { token: Token, parties: u32 },
+    Enqueue { token: Token, parties: u32, participant: Option<Participant> },
     /// Reports that the check made after `Enqueued` found the expected value.
     Sleep { token: Token },
     /// Removes a waiter. The reply is `Dequeued`, unless the waiter has already been woken.
@@ -74,6 +86,10 @@ pub enum QueueOp {
     /// Wakes up to `count` waiters. `retry` means that it was also sent in an earlier epoch, with an unknown
     /// outcome.
     Notify { token: Token, count: u32, retry: bool },
+    /// Reports that one of the sender's participants has left the barrier or died.
+    Depart { participant: Token, died: bool },
+    /// Changes nothing. The reply, `Dequeued`, shows that all members have reached this epoch.
+    Sync { token: Token },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -89,9 +105,12 @@ pub struct WaiterReport {
     pub key: Key,
     pub token: Token,
     pub parties: u32,
+    pub participant: Option<Participant>,
     pub ticket: Option<Ticket>,
     /// Whether the waiter received `SleepAck` in an earlier epoch.
     pub asleep: bool,
+    /// Whether the barrier party is being dequeued. It may still belong to a released round.
+    pub cancelled: bool,
 }
 
 /// A barrier round that the sender has released locally. `parties` may be one chunk of a longer list.
@@ -101,7 +120,8 @@ pub struct ReleaseReport {
     pub round: Round,
     pub leader: WaiterId,
     #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
-    pub parties: Vec<WaiterId>,
+    pub parties: Vec<Party>,
+    pub broken: bool,
 }
 
 #[cfg(test)]

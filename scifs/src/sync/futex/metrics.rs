@@ -9,6 +9,7 @@ pub(super) struct Metrics {
     pub(super) woken: Counter,
     pub(super) notified: Counter,
     pub(super) arrivals: Counter,
+    pub(super) broken: Counter,
 }
 
 impl Metrics {
@@ -24,6 +25,10 @@ impl Metrics {
             woken: counter("scifs_waits_woken_total", "Futex waits ended by a notification."),
             notified: counter("scifs_notifications_total", "Futex notifications by local processes."),
             arrivals: counter("scifs_barrier_arrivals_total", "Barrier arrivals by local processes."),
+            broken: counter(
+                "scifs_barrier_broken_total",
+                "Barrier arrivals that failed because a party died.",
+            ),
         }
     }
 }

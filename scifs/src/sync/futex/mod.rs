@@ -2,11 +2,13 @@
 //!
 //! Everything except the driver and its deadlines and metrics is free of I/O. Suggested reading order:
 //! [`Input`], `protocol.rs` (state and dispatch), `client.rs` (local requests), `queue.rs` and `owner.rs`
-//! (wait queues), `delivery.rs` (all-or-nothing wake-ups), `recovery.rs` (epoch changes).
+//! (wait queues), `delivery.rs` (all-or-nothing wake-ups), `participants.rs` and `departures.rs` (broken
+//! barriers), `recovery.rs` (epoch changes).
 
 mod client;
 mod deadlines;
 mod delivery;
+mod departures;
 mod driver;
 mod ids;
 mod input;
@@ -17,13 +19,14 @@ mod metrics;
 #[cfg(feature = "mutations")]
 mod mutation;
 mod owner;
+mod participants;
 mod pending;
 mod protocol;
 mod queue;
 mod recovery;
 
 pub use driver::{Futexes, ValueChecker};
-pub use ids::{BarrierName, FutexWord, Key, Round, Ticket, Token, WaiterId};
+pub use ids::{BarrierName, FutexWord, Key, Participant, Party, Round, Ticket, Token, WaiterId};
 pub use input::{CheckResult, Input, WaitError, WaitResult};
 pub use message::{Body, Message, QueueOp, ReleaseReport, WaiterReport, WakeCause};
 #[cfg(feature = "mutations")]

@@ -28,10 +28,23 @@ pub enum Mutation {
     OmitSleepState,
     /// Omits waiters from recovery reports.
     OmitWaiters,
+    /// Does not tell waiters which participants are queued with them.
+    SkipIntroductions,
+    /// Does not break the rounds that had participants on a failed node.
+    IgnoreFailedNodes,
+    /// Keeps depending on a participant that has left.
+    IgnoreLeave,
+    /// Enqueues arrivals before all nodes have acknowledged a death.
+    AdmitDuringBreak,
+    /// Enqueues the reported waiters before it processes the resent departures.
+    RecoverDeparturesLast,
+    /// Drops the error of a party whose release won the race against a break.
+    ForgetBreakOnRelease,
 }
 
 impl Mutation {
-    pub const ALL: [Self; 12] = [
+    /// The mutations of waits, notifications and releases.
+    pub const WAITS: [Self; 12] = [
         Self::AcceptOldEpoch,
         Self::WakeWhileChecking,
         Self::SleepThroughNotify,
@@ -44,5 +57,15 @@ impl Mutation {
         Self::OmitReleases,
         Self::OmitSleepState,
         Self::OmitWaiters,
+    ];
+
+    /// The mutations of how barriers break.
+    pub const BREAKS: [Self; 6] = [
+        Self::SkipIntroductions,
+        Self::IgnoreFailedNodes,
+        Self::IgnoreLeave,
+        Self::AdmitDuringBreak,
+        Self::RecoverDeparturesLast,
+        Self::ForgetBreakOnRelease,
     ];
 }

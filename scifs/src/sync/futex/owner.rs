@@ -1,9 +1,10 @@
 //! The wait-queue owner role: enqueues waiters and decides which of them to wake.
 
+use super::delivery::ReleasedRound;
 use super::ids::{Key, Round, Ticket, Token, WaiterId};
 use super::input::WaitError;
 use super::limits::WAITERS_MAX;
-use super::message::{Body, QueueOp, WakeCause};
+use super::message::{Body, QueueOp, WaiterReport, WakeCause};
 use super::protocol::{Context, FutexProtocol};
 use super::queue::{SleepOutcome, WaiterState};
 use crate::coherence::MemberNo;
@@ -18,13 +19,22 @@ impl FutexProtocol {
             return recovery.ops.push((from, key, op));
         }
         match op {
-            QueueOp::Enqueue { token, parties } => {
-                self.enqueue(cx, key, WaiterId { node: from, token }, parties, None, false);
+            QueueOp::Enqueue { token, parties, participant } => {
+                let (ticket, asleep, cancelled) = (None, false, false);
+                self.enqueue(
+                    cx,
+                    from,
+                    WaiterReport { key, token, parties, participant, ticket, asleep, cancelled },
+                );
             }
             QueueOp::Sleep { token } => self.sleep(cx, key, WaiterId { node: from, token }),
             QueueOp::Dequeue { token } => self.dequeue(cx, key, WaiterId { node: from, token }),
             QueueOp::Notify { token, count, retry } => {
                 self.on_notify(cx, key, WaiterId { node: from, token }, count, retry);
+            }
+            QueueOp::Sync { token } => cx.send(from, Body::Dequeued { token, reason: None }),
+            QueueOp::Depart { participant, died } => {
+                self.on_depart(cx, key, WaiterId { node: from, token: participant }, died);
             }
         }
         self.remove_if_empty(key);
@@ -37,15 +47,15 @@ impl FutexProtocol {
     }
 
     /// Enqueues a waiter. During recovery, `ticket` and `asleep` restore its state from the previous epoch.
-    pub(super) fn enqueue(
-        &mut self,
-        cx: &mut Context,
-        key: Key,
-        id: WaiterId,
-        parties: u32,
-        ticket: Option<Ticket>,
-        asleep: bool,
-    ) {
+    pub(super) fn enqueue(&mut self, cx: &mut Context, node: MemberNo, waiter: WaiterReport) {
+        let WaiterReport { key, token, parties, participant, ticket, asleep, cancelled } = waiter;
+        if cancelled {
+            return cx.send(node, Body::Dequeued { token, reason: None });
+        }
+        if let Some(broken) = self.breaks.get_mut(&key) {
+            return broken.deferred.push((node, waiter));
+        }
+        let id = WaiterId { node, token };
         let barrier = matches!(key, Key::Barrier(_));
         if barrier != (parties > 0) || self.queues.get(&key).is_some_and(|queue| queue.contains(id)) {
             return cx.report_violation(id.node, Violation::InvalidRequest);
@@ -61,12 +71,19 @@ impl FutexProtocol {
             return cx.send(id.node, Body::Dequeued { token: id.token, reason: Some(reason) });
         }
         queue.parties = parties;
+        let was_mixed = queue.is_mixed();
         let checking = WaiterState::Checking { checks: 1, notified: false };
         queue.insert(ticket, id, if barrier || asleep { WaiterState::Asleep } else { checking });
-        let full = barrier && queue.len() == parties as usize;
-        cx.send(id.node, Body::Enqueued { token: id.token, ticket });
-        if full {
+        cx.send(node, Body::Enqueued { token, ticket });
+        if !barrier {
+            return;
+        }
+        queue.set_participant(id, participant);
+        self.barrier_clients.insert(node);
+        if queue.len() == parties as usize {
             self.release_barrier(cx, key, id);
+        } else {
+            self.introduce(cx, key, id, was_mixed);
         }
     }
 
@@ -86,7 +103,14 @@ impl FutexProtocol {
 
     fn dequeue(&mut self, cx: &mut Context, key: Key, id: WaiterId) {
         // A missing waiter has already been woken, and its `Wake` or `Release` is in flight.
-        if self.queues.get_mut(&key).is_some_and(|queue| queue.remove(id)) {
+        let is_it =
+            |(node, waiter): &mut (MemberNo, WaiterReport)| (*node, waiter.token) == (id.node, id.token);
+        if self.queues.get_mut(&key).is_some_and(|queue| queue.remove(id))
+            || self
+                .breaks
+                .get_mut(&key)
+                .is_some_and(|broken| broken.deferred.extract_if(.., is_it).count() > 0)
+        {
             cx.send(id.node, Body::Dequeued { token: id.token, reason: None });
         }
     }
@@ -106,11 +130,17 @@ impl FutexProtocol {
 
     /// Releases all parties that wait at a barrier. `leader` is the last one to arrive.
     fn release_barrier(&mut self, cx: &mut Context, key: Key, leader: WaiterId) {
-        let Some(mut queue) = self.queues.remove(&key) else { return };
-        let parties = queue.take_all();
+        let Some(queue) = self.queues.remove(&key) else { return };
+        let parties: Vec<_> = queue.parties().collect();
         let round = Round { epoch: cx.epoch(), number: self.next_sequence() };
         let nodes = super::ids::nodes(&parties);
-        self.send_release(cx, (key, round), leader, &parties, &nodes, &nodes);
+        self.send_release(
+            cx,
+            (key, round),
+            &ReleasedRound { leader, parties, broken: false },
+            &nodes,
+            &nodes,
+        );
     }
 
     /// Groups the tokens of `woken` by node, preserving their order.

@@ -11,7 +11,7 @@
 //!  notify    Notifying ──NotifyReply──▶ complete, but kept as AwaitingAcks until NotifyAcked
 //! ```
 
-use super::ids::{Key, Ticket};
+use super::ids::{Key, Participant, Ticket};
 use super::input::WaitError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -19,6 +19,9 @@ pub(super) struct Pending {
     pub(super) key: Key,
     /// The party count, for barriers.
     pub(super) parties: u32,
+    /// The arriving process and its participant, for barriers.
+    pub(super) process: Option<u64>,
+    pub(super) participant: Option<Participant>,
     /// The maximum number of waiters to wake, for notifications.
     pub(super) count: u32,
     pub(super) phase: Phase,
@@ -42,11 +45,25 @@ pub(super) enum Phase {
 
 impl Pending {
     pub(super) fn new(key: Key, phase: Phase) -> Self {
-        Self { key, parties: 0, count: 0, phase, ticket: None, asleep: false, timed_out: false }
+        Self {
+            key,
+            parties: 0,
+            process: None,
+            participant: None,
+            count: 0,
+            phase,
+            ticket: None,
+            asleep: false,
+            timed_out: false,
+        }
     }
 
     pub(super) fn is_futex(&self) -> bool {
         matches!(self.key, Key::Word(_))
+    }
+
+    pub(super) fn is_dequeuing(&self) -> bool {
+        matches!(self.phase, Phase::Dequeuing { .. })
     }
 
     /// Returns whether the request is a wait rather than a notification.

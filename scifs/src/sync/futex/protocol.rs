@@ -1,13 +1,15 @@
 //! The per-node state of the futex protocol, and the dispatch of inputs and messages to its handlers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::delivery::{ReleasedRound, Unacked};
-use super::ids::{Key, Round, Token, WaiterId};
+use super::departures::Break;
+use super::ids::{Key, Party, Round, Token};
 use super::input::{Input, WaitError};
 use super::limits::PARTIES_MAX;
 use super::message::{Body, QueueOp};
-use super::pending::Pending;
+use super::participants::Participants;
+use super::pending::{Pending, Phase};
 use super::queue::Queue;
 use super::recovery::Recovery;
 use crate::coherence::MemberNo;
@@ -24,13 +26,17 @@ pub struct FutexProtocol {
     /// Rounds that were released locally but may not have reached all other nodes.
     pub(super) released: BTreeMap<(Key, Round), ReleasedRound>,
     /// The parties received so far for each multi-part `Release`.
-    pub(super) partial_releases: BTreeMap<(Key, Round), Vec<WaiterId>>,
+    pub(super) partial_releases: BTreeMap<(Key, Round), Vec<Party>>,
+    pub(super) participants: Participants,
 
     // Queue owner state.
     pub(super) queues: BTreeMap<Key, Queue>,
     /// The counter that numbers tickets, rounds and decisions.
     sequence: u64,
     pub(super) unacked: BTreeMap<u64, Unacked>,
+    pub(super) breaks: BTreeMap<Key, Break>,
+    /// The nodes that have arrived at a barrier in this epoch. A new member may not be in the local view yet.
+    pub(super) barrier_clients: BTreeSet<MemberNo>,
     /// Set from an epoch change until all members have reported.
     pub(super) recovery: Option<Box<Recovery>>,
 
@@ -60,9 +66,15 @@ impl Protocol for FutexProtocol {
 
     fn on_input(&mut self, cx: &mut Context, input: Input) {
         match input {
-            Input::Wait { word, token } => self.start_wait(cx, Key::Word(word), 0, token),
+            Input::Wait { word, token } => {
+                self.start_wait(cx, Pending::new(Key::Word(word), Phase::Enqueuing), token)
+            }
             Input::Notify { word, count, token } => self.notify(cx, Key::Word(word), count, token),
-            Input::Arrive { name, parties, token } => self.arrive(cx, name, parties, token),
+            Input::Arrive { name, parties, process, token } => {
+                self.arrive(cx, Key::Barrier(name), parties, process, token)
+            }
+            Input::Leave { process, token } => self.leave(cx, process, token),
+            Input::Died { process } => self.on_process_died(cx, process),
             Input::Checked { token, check, result } => self.on_checked(cx, token, check, result),
             Input::Cancel { token, reason } => self.cancel(cx, token, reason),
         }
@@ -75,14 +87,14 @@ impl Protocol for FutexProtocol {
             Body::SleepAck { token } => self.on_sleep_ack(cx, from, token),
             Body::Dequeued { token, reason } => self.on_dequeued(cx, from, token, reason),
             Body::Wake { tokens, cause, ack } => self.on_wake(cx, from, &tokens, cause, ack),
-            Body::Release { key, round, leader, parties, ack, last } => {
+            Body::Release { key, round, leader, parties, broken, ack, last } => {
                 let received = self.partial_releases.entry((key, round)).or_default();
                 received.extend(parties);
                 if received.len() > PARTIES_MAX as usize {
                     self.partial_releases.remove(&(key, round));
                     cx.report_violation(from, Violation::Oversized);
                 } else if last {
-                    self.on_release(cx, from, (key, round), leader, ack);
+                    self.on_release(cx, from, (key, round), leader, broken, ack);
                 }
             }
             Body::Ack { decision } => self.on_ack(cx, from, decision),
@@ -90,6 +102,12 @@ impl Protocol for FutexProtocol {
             Body::NotifyAcked { token } => self.on_notify_acked(token),
             Body::ReleaseAcked { key, round } => drop(self.released.remove(&(key, round))),
             Body::Report { waiting, released, last } => self.on_report(cx, from, waiting, released, last),
+            Body::Peers { key, participants } => self.participants.add_queued_peers(key, participants),
+            Body::Departed { key, participant, died, ack } => {
+                self.on_departed(cx, key, participant, died);
+                cx.send(from, Body::Ack { decision: ack });
+            }
+            Body::DepartAcked { participant } => self.on_depart_acked(cx, participant),
         }
     }
 

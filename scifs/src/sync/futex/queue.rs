@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::ids::{Ticket, WaiterId};
+use super::ids::{Participant, Party, Round, Ticket, Token, WaiterId};
 use super::limits::CHECKS_MAX;
+use crate::coherence::MemberNo;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Queue {
@@ -11,6 +12,10 @@ pub struct Queue {
     pub(super) parties: u32,
     waiting: BTreeMap<(Ticket, WaiterId), WaiterState>,
     tickets: BTreeMap<WaiterId, Ticket>,
+    /// The participant IDs of a barrier's waiters.
+    participants: BTreeMap<WaiterId, Token>,
+    /// The last round of a barrier's waiters, as long as they all have the same.
+    common_round: Option<Round>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -53,7 +58,41 @@ impl Queue {
         self.waiting.insert((ticket, id), state);
     }
 
+    /// Records the participant of the waiter that was inserted last.
+    pub(super) fn set_participant(&mut self, id: WaiterId, participant: Option<Participant>) {
+        let last_round = participant.and_then(|participant| participant.last_round);
+        self.common_round = last_round.filter(|_| self.len() == 1 || last_round == self.common_round);
+        self.participants.extend(participant.map(|participant| (id, participant.id)));
+    }
+
+    /// Returns whether a barrier's waiters may not know each other from their last round.
+    pub(super) fn is_mixed(&self) -> bool {
+        self.common_round.is_none()
+    }
+
+    pub(super) fn party(&self, waiter: WaiterId) -> Party {
+        Party { waiter, participant: self.participants.get(&waiter).copied() }
+    }
+
+    pub(super) fn parties(&self) -> impl Iterator<Item = Party> {
+        self.waiters().map(|(_, id, _)| self.party(id))
+    }
+
+    pub(super) fn waiters_on(&self, node: MemberNo) -> impl Iterator<Item = WaiterId> {
+        let [first, last] = [0, u64::MAX].map(|token| WaiterId { node, token: Token(token) });
+        self.tickets.range(first..=last).map(|(id, _)| *id)
+    }
+
+    /// Returns the nodes that have waiters, without visiting every waiter.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = MemberNo> {
+        let previous =
+            |&node: &MemberNo| self.tickets.range(..WaiterId { node, token: Token(0) }).next_back();
+        let last = self.tickets.last_key_value().map(|(id, _)| id.node);
+        std::iter::successors(last, move |node| previous(node).map(|(id, _)| id.node))
+    }
+
     pub(super) fn remove(&mut self, id: WaiterId) -> bool {
+        self.participants.remove(&id);
         self.tickets.remove(&id).is_some_and(|ticket| self.waiting.remove(&(ticket, id)).is_some())
     }
 
@@ -101,7 +140,7 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coherence::{Epoch, MemberNo, Token};
+    use crate::coherence::Epoch;
 
     fn id(token: u64) -> WaiterId {
         WaiterId { node: MemberNo(1), token: Token(token) }

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ids::{Key, Round, Token, WaiterId};
+use super::delivery::ReleasedRound;
+use super::ids::{Key, Party, Round, Token, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, QueueOp, ReleaseReport, WaiterReport};
 use super::pending::Phase;
@@ -23,7 +24,8 @@ pub(super) struct Recovery {
 #[derive(Debug)]
 struct MergedRound {
     leader: WaiterId,
-    parties: BTreeSet<WaiterId>,
+    parties: BTreeMap<WaiterId, Party>,
+    broken: bool,
     reporters: BTreeSet<MemberNo>,
 }
 
@@ -33,11 +35,15 @@ impl FutexProtocol {
             self.queues.clear();
         }
         self.unacked.clear();
+        self.breaks.clear();
+        self.barrier_clients.clear();
         self.partial_releases.clear();
         self.remove_dead_parties(cx);
         let awaiting = cx.members().collect();
         self.recovery = Some(Box::new(Recovery { awaiting, ..Recovery::default() }));
         self.finish_dequeuing(cx);
+        // Departures precede the reports, so that the owner knows them all when its recovery ends.
+        self.recover_participants(cx);
         self.send_reports(cx);
         self.resend_pending(cx);
         if mutant!(self, ServeBeforeReports) {
@@ -50,8 +56,11 @@ impl FutexProtocol {
     fn remove_dead_parties(&mut self, cx: &Context) {
         let me = cx.me();
         self.released.retain(|_, released| {
-            released.parties.retain(|party| cx.members().any(|member| member == party.node));
-            released.parties.iter().any(|party| party.node != me)
+            let is_dead = |party: &mut Party| cx.members().all(|member| member != party.waiter.node);
+            for party in released.parties.extract_if(.., is_dead) {
+                released.broken |= party.participant.is_some();
+            }
+            released.parties.iter().any(|party| party.waiter.node != me)
         });
     }
 
@@ -65,8 +74,8 @@ impl FutexProtocol {
         if !mutant!(self, OmitReleases) {
             for ((key, round), released) in &self.released {
                 for parties in released.parties.chunks(LIST_ITEMS_MAX) {
-                    let (key, round, leader) = (*key, *round, released.leader);
-                    let report = ReleaseReport { key, round, leader, parties: parties.to_vec() };
+                    let (key, round, leader, broken) = (*key, *round, released.leader, released.broken);
+                    let report = ReleaseReport { key, round, leader, parties: parties.to_vec(), broken };
                     reports.entry(cx.queue_owner(&key)).or_default().1.push(report);
                 }
             }
@@ -89,14 +98,16 @@ impl FutexProtocol {
             key: pending.key,
             token: *token,
             parties: pending.parties,
+            participant: pending.participant,
             ticket: pending.ticket,
             asleep: pending.asleep && !mutant!(self, OmitSleepState),
+            cancelled: pending.is_dequeuing(),
         };
         waiting.map(report).collect()
     }
 
     /// Resends the operations whose replies were lost with the previous epoch. The report already re-enqueues
-    /// the waiters.
+    /// or cancels the waiters.
     fn resend_pending(&mut self, cx: &mut Context) {
         let mut ops = Vec::new();
         for (token, pending) in &mut self.pending {
@@ -105,7 +116,7 @@ impl FutexProtocol {
                 Phase::Enqueuing | Phase::Checking { .. } | Phase::Waiting => {
                     pending.phase = Phase::Enqueuing
                 }
-                Phase::Dequeuing { .. } => ops.push((pending.key, QueueOp::Dequeue { token })),
+                Phase::Dequeuing { .. } => {}
                 Phase::Notifying | Phase::AwaitingAcks => {
                     ops.push((pending.key, QueueOp::Notify { token, count: pending.count, retry: true }));
                 }
@@ -132,13 +143,15 @@ impl FutexProtocol {
         }
         let Some(recovery) = &mut self.recovery else { return };
         recovery.waiting.extend(waiting.into_iter().map(|report| (from, report)));
-        for ReleaseReport { key, round, leader, parties } in released {
+        for ReleaseReport { key, round, leader, parties, broken } in released {
             let merged = recovery.released.entry((key, round)).or_insert_with(|| MergedRound {
                 leader,
-                parties: BTreeSet::new(),
+                parties: BTreeMap::new(),
+                broken: false,
                 reporters: BTreeSet::new(),
             });
-            merged.parties.extend(parties);
+            merged.parties.extend(parties.into_iter().map(|party| (party.waiter, party)));
+            merged.broken |= broken;
             merged.reporters.insert(from);
         }
         if last {
@@ -151,15 +164,21 @@ impl FutexProtocol {
 
     fn finish_recovery(&mut self, cx: &mut Context) {
         let Some(mut recovery) = self.recovery.take() else { return };
+        let departures_last = mutant!(self, RecoverDeparturesLast);
         for (round, merged) in std::mem::take(&mut recovery.released) {
             self.repeat_release(cx, round, merged, &mut recovery.waiting);
+        }
+        // A death defers the arrivals at its barrier, including the reported ones.
+        let is_first = |(.., op): &mut (_, _, _)| matches!(op, QueueOp::Depart { .. }) && !departures_last;
+        for (from, key, op) in recovery.ops.extract_if(.., is_first) {
+            self.on_request(cx, from, key, op);
         }
         // Waiters without a ticket go last.
         recovery
             .waiting
             .sort_by_key(|(node, report)| (report.ticket.is_none(), report.ticket, *node, report.token));
-        for (node, WaiterReport { key, token, parties, ticket, asleep }) in recovery.waiting {
-            self.enqueue(cx, key, WaiterId { node, token }, parties, ticket, asleep);
+        for (node, waiter) in recovery.waiting {
+            self.enqueue(cx, node, waiter);
         }
         for (from, key, op) in recovery.ops {
             self.on_request(cx, from, key, op);
@@ -174,15 +193,15 @@ impl FutexProtocol {
         merged: MergedRound,
         waiting: &mut Vec<(MemberNo, WaiterReport)>,
     ) {
-        let MergedRound { leader, parties, reporters } = merged;
+        let MergedRound { leader, parties, broken, reporters } = merged;
         let (in_round, others): (Vec<_>, Vec<_>) =
             std::mem::take(waiting).into_iter().partition(|(node, report)| {
-                report.key == key && parties.contains(&WaiterId { node: *node, token: report.token })
+                report.key == key && parties.contains_key(&WaiterId { node: *node, token: report.token })
             });
         *waiting = others;
         let blocked_nodes: BTreeSet<_> = in_round.iter().map(|(node, _)| *node).collect();
         let recording_nodes: BTreeSet<_> = reporters.union(&blocked_nodes).copied().collect();
-        let parties: Vec<_> = parties.into_iter().collect();
-        self.send_release(cx, (key, round), leader, &parties, &blocked_nodes, &recording_nodes);
+        let released = ReleasedRound { leader, parties: parties.into_values().collect(), broken };
+        self.send_release(cx, (key, round), &released, &blocked_nodes, &recording_nodes);
     }
 }

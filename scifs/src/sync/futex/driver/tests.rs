@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::sync::common::testing::{Network, Slot, completion, view};
+use crate::sync::futex::Body;
+use crate::sync::futex::limits::BARRIERS_PER_PROCESS_MAX;
 
 const WORD: FutexWord = FutexWord { inode: 5, offset: 8 };
 
@@ -44,8 +46,20 @@ impl Cluster {
     }
 
     fn arrive(&self, node: usize, unique: u64, parties: u32) -> Slot<u32> {
+        self.arrive_as(node, None, "b", unique, parties)
+    }
+
+    fn arrive_as(
+        &self,
+        node: usize,
+        process: Option<u64>,
+        name: &str,
+        unique: u64,
+        parties: u32,
+    ) -> Slot<u32> {
         let (result, done) = completion();
-        self.network.nodes[node].arrive(BarrierName::new(1000, "b").unwrap(), parties, None, unique, done);
+        let name = BarrierName::new(1000, name).unwrap();
+        self.network.nodes[node].arrive(name, parties, process, None, unique, done);
         self.network.deliver();
         result
     }
@@ -121,4 +135,66 @@ fn node_failure_removes_only_that_nodes_waiters() {
     assert!(parties.iter().all(|party| party.lock().is_none()), "only three of four parties have arrived");
     assert_eq!(*cluster.arrive(1, 4, 4).lock(), Some(Ok(1)));
     assert!(parties[..2].iter().all(|party| *party.lock() == Some(Ok(0))));
+}
+
+#[test]
+fn each_thread_of_a_surviving_process_fails_once() {
+    let cluster = Cluster::new(2);
+    let arrive = |node, unique, parties| cluster.arrive_as(node, Some(1), "b", unique, parties);
+    let first_round = [arrive(0, 1, 3), arrive(0, 2, 3), arrive(1, 3, 3)];
+    assert!(first_round.iter().all(|party| party.lock().is_some_and(|result| result.is_ok())));
+    let waiting = arrive(0, 4, 3);
+    cluster.network.nodes[1].on_process_died(1);
+    cluster.network.deliver();
+    assert_eq!([*waiting.lock(), *arrive(0, 5, 3).lock()], [Some(Err(Errno::OWNERDEAD)); 2]);
+    let next_group = [arrive(0, 6, 2), arrive(0, 7, 2)];
+    assert_eq!(next_group.map(|party| *party.lock()), [Some(Ok(0)), Some(Ok(1))]);
+    assert_eq!(cluster.registry.counter("scifs_barrier_broken_total", "", &[]).get(), 2);
+}
+
+#[test]
+fn break_spreads_to_a_newcomer_that_waits_with_a_survivor() {
+    let cluster = Cluster::new(3);
+    let arrive = |node, unique, parties| cluster.arrive_as(node, Some(1), "b", unique, parties);
+    drop([arrive(0, 1, 2), arrive(1, 1, 2)]);
+    let waiting = [arrive(0, 2, 3), arrive(2, 2, 3)];
+    cluster.network.nodes[1].on_process_died(1);
+    cluster.network.deliver();
+    assert_eq!(waiting.map(|party| *party.lock()), [Some(Err(Errno::OWNERDEAD)); 2]);
+}
+
+#[test]
+fn process_leaves_its_oldest_barrier_when_it_uses_too_many() {
+    let cluster = Cluster::new(2);
+    let arrive = |node, process, name: usize| cluster.arrive_as(node, Some(process), &name.to_string(), 0, 2);
+    for name in 0..=BARRIERS_PER_PROCESS_MAX {
+        drop([arrive(0, 0, name), arrive(1, name as u64, name)]);
+    }
+    cluster.network.nodes[0].on_process_died(0);
+    cluster.network.deliver();
+    assert_eq!([*arrive(1, 0, 0).lock(), *arrive(1, 1, 1).lock()], [None, Some(Err(Errno::OWNERDEAD))]);
+}
+
+#[test]
+fn repeated_release_reports_a_participant_that_died_meanwhile() {
+    let mut lost_releases = 0;
+    // The names have different queue owners.
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        let cluster = Cluster::new(3);
+        let Network { nodes, queue, .. } = &cluster.network;
+        let survivor = cluster.arrive_as(0, Some(1), name, 1, 3);
+        cluster.arrive_as(1, None, name, 1, 3);
+        nodes[2].arrive(BarrierName::new(1000, name).unwrap(), 3, Some(1), None, 1, |_| ());
+        for (from, to, message) in std::iter::from_fn(|| queue.lock().pop_front()) {
+            match message.body {
+                Body::Release { .. } if to.0 == 0 => lost_releases += 1,
+                _ => nodes[to.0 as usize].on_message(from, message),
+            }
+        }
+        nodes[..2].iter().for_each(|node| node.on_view(view(2, 2)));
+        cluster.network.deliver();
+        assert_eq!(*survivor.lock(), Some(Ok(0)), "{name}");
+        assert_eq!(*cluster.arrive_as(0, Some(1), name, 2, 3).lock(), Some(Err(Errno::OWNERDEAD)), "{name}");
+    }
+    assert!(lost_releases > 0);
 }

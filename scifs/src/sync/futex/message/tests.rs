@@ -16,9 +16,15 @@ fn examples() -> Vec<Body> {
     let waiter = WaiterId { node: MemberNo(3), token };
     let other = WaiterId { node: MemberNo(4), token: Token(1) };
     let (round, ticket) = (Round { epoch: Epoch(2), number: 7 }, Ticket { epoch: Epoch(1), number: 8 });
-    let report =
-        |key, parties, ticket| WaiterReport { key, token, parties, ticket, asleep: ticket.is_some() };
-    let released = ReleaseReport { key: barrier, round, leader: other, parties: vec![waiter, other] };
+    let participant = Some(Participant { id: Token(3), last_round: Some(round) });
+    let report = |key, parties, ticket: Option<Ticket>| {
+        let (asleep, cancelled) = (ticket.is_some(), ticket.is_none());
+        WaiterReport { key, token, parties, participant, ticket, asleep, cancelled }
+    };
+    let parties =
+        vec![Party { waiter, participant: Some(Token(3)) }, Party { waiter: other, participant: None }];
+    let released =
+        ReleaseReport { key: barrier, round, leader: other, parties: parties.clone(), broken: true };
     let mut all = vec![
         Body::Enqueued { token, ticket },
         Body::SleepAck { token },
@@ -29,7 +35,8 @@ fn examples() -> Vec<Body> {
             key: barrier,
             round,
             leader: other,
-            parties: vec![waiter, other],
+            parties,
+            broken: false,
             ack: Some(6),
             last: true,
         },
@@ -39,9 +46,13 @@ fn examples() -> Vec<Body> {
         Body::ReleaseAcked { key: barrier, round },
         Body::Report { waiting: vec![report(word, 0, Some(ticket))], released: vec![released], last: true },
         Body::Report { waiting: vec![report(barrier, 4, None)], released: Vec::new(), last: false },
+        Body::Peers { key: barrier, participants: vec![waiter, other] },
+        Body::Departed { key: barrier, participant: waiter, died: true, ack: 6 },
+        Body::DepartAcked { participant: token },
     ];
     let ops = [
-        (barrier, QueueOp::Enqueue { token, parties: 4 }),
+        (barrier, QueueOp::Enqueue { token, parties: 4, participant }),
+        (barrier, QueueOp::Depart { participant: token, died: false }),
         (word, QueueOp::Sleep { token }),
         (word, QueueOp::Dequeue { token }),
         (word, QueueOp::Notify { token, count: 1, retry: true }),
@@ -54,8 +65,10 @@ fn examples() -> Vec<Body> {
         WaitError::Unreadable,
         WaitError::InvalidParties,
         WaitError::TooManyWaiters,
+        WaitError::PartyDied,
     ];
     all.extend(errors.map(|reason| Body::Dequeued { token, reason: Some(reason) }));
+    all.push(Body::Request { key: word, op: QueueOp::Sync { token } });
     all
 }
 
@@ -70,7 +83,7 @@ fn wire_format_is_stable() {
     let key = Key::Word(FutexWord { inode: 5, offset: 64 });
     let op = QueueOp::Notify { token: Token(9), count: 2, retry: false };
     assert_eq!(encode(Body::Request { key, op }), [11, 0, 0, 5, 64, 3, 9, 2, 0]);
-    assert_eq!(checksum(examples()), 0xeee4_7648_4a97_9b52);
+    assert_eq!(checksum(examples()), 0xa257_1a6e_cd41_64c6);
 }
 
 #[test]

@@ -1,0 +1,56 @@
+//! The queue owner's part in breaking barriers: introduces queued participants to each other and broadcasts
+//! departures.
+
+use super::ids::{Key, WaiterId};
+use super::limits::LIST_ITEMS_MAX;
+use super::message::{Body, WaiterReport};
+use super::protocol::{Context, FutexProtocol};
+use crate::coherence::MemberNo;
+use crate::sync::common::mutant;
+
+/// A barrier whose break has not been acknowledged by all nodes. New arrivals are deferred meanwhile, so that
+/// they cannot meet those of the broken group.
+#[derive(Debug, Default)]
+pub(super) struct Break {
+    /// The number of deaths with outstanding acks.
+    unacked: usize,
+    pub(super) deferred: Vec<(MemberNo, WaiterReport)>,
+}
+
+impl FutexProtocol {
+    /// Tells the nodes in a queue which participants are in it, unless they all know each other from their
+    /// last round. `newest` has just been inserted, and `was_mixed` describes the queue before that.
+    pub(super) fn introduce(&self, cx: &mut Context, key: Key, newest: WaiterId, was_mixed: bool) {
+        let Some(queue) = self.queues.get(&key).filter(|queue| queue.is_mixed()) else { return };
+        for node in queue.nodes().filter(|_| !mutant!(self, SkipIntroductions)) {
+            let is_informed = was_mixed && queue.waiters_on(node).any(|waiter| waiter != newest);
+            let peers: Vec<_> = if is_informed {
+                queue.party(newest).participant_id().into_iter().collect()
+            } else {
+                queue.parties().filter_map(|party| party.participant_id()).collect()
+            };
+            for chunk in peers.chunks(LIST_ITEMS_MAX) {
+                cx.send(node, Body::Peers { key, participants: chunk.to_vec() });
+            }
+        }
+    }
+
+    pub(super) fn on_depart(&mut self, cx: &mut Context, key: Key, participant: WaiterId, died: bool) {
+        let nodes = cx.members().chain(self.barrier_clients.iter().copied()).collect();
+        if died && !mutant!(self, AdmitDuringBreak) {
+            self.breaks.entry(key).or_default().unacked += 1;
+        }
+        self.send_departure(cx, key, participant, died, nodes);
+    }
+
+    /// Admits the deferred arrivals once the last death at a barrier has been acknowledged.
+    pub(super) fn on_death_acked(&mut self, cx: &mut Context, key: Key) {
+        let Some(broken) = self.breaks.get_mut(&key) else { return };
+        broken.unacked -= 1;
+        if broken.unacked == 0 {
+            for (node, waiter) in self.breaks.remove(&key).unwrap_or_default().deferred {
+                self.enqueue(cx, node, waiter);
+            }
+        }
+    }
+}

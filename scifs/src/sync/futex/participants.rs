@@ -1,0 +1,278 @@
+//! The client's part in breaking barriers: tracks local participants and the peers that each depends on.
+//!
+//! A participant is one process's use of one barrier. Its ID is that of its first arrival. A participant
+//! whose peer dies is itself reported as dead, so a break spreads to the whole group, and the process
+//! continues under a new ID that the break cannot affect again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ids::{BarrierName, Key, Participant, Party, Round, Token, WaiterId};
+use super::input::WaitError;
+use super::limits::BARRIERS_PER_PROCESS_MAX;
+use super::message::QueueOp;
+use super::pending::Phase;
+use super::protocol::{Context, FutexProtocol};
+use crate::coherence::MemberNo;
+use crate::sync::common::mutant;
+
+#[derive(Debug, Default)]
+pub(super) struct Participants {
+    /// The barriers of each local process.
+    local: BTreeMap<u64, BTreeMap<Key, Local>>,
+    /// The participants of each round that is the last one of a local participant. `None` stands for the
+    /// round that local waiters are queued for.
+    peers: BTreeMap<(Key, Option<Round>), BTreeSet<WaiterId>>,
+    /// Local participants whose departure may not have reached all nodes.
+    departures: BTreeMap<Token, Departure>,
+}
+
+#[derive(Debug)]
+struct Local {
+    /// `None` once the barrier is broken.
+    participant: Option<Participant>,
+    /// The process's arrivals in its last round. After a break, the number of calls that must still fail.
+    calls: usize,
+    last_arrival: Token,
+}
+
+#[derive(Debug)]
+struct Departure {
+    key: Key,
+    died: bool,
+    /// The `Leave` request that waits for the ack.
+    request: Option<Token>,
+}
+
+impl Participants {
+    pub(super) fn is_empty(&self) -> bool {
+        self.local.is_empty() && self.peers.is_empty() && self.departures.is_empty()
+    }
+
+    fn get_mut(&mut self, process: u64, key: Key) -> Option<&mut Local> {
+        self.local.get_mut(&process)?.get_mut(&key)
+    }
+
+    pub(super) fn add_queued_peers(&mut self, key: Key, peers: Vec<WaiterId>) {
+        self.peers.entry((key, None)).or_default().extend(peers);
+    }
+
+    /// Removes a participant from a round, and forgets the round unless a local participant remains in it.
+    fn remove_peer(&mut self, me: MemberNo, round: (Key, Option<Round>), peer: WaiterId) {
+        let Some(peers) = self.peers.get_mut(&round) else { return };
+        peers.remove(&peer);
+        let first_local = peers.range(WaiterId { node: me, token: Token(0) }..).next();
+        if round.1.is_some() && first_local.is_none_or(|first| first.node != me) {
+            self.peers.remove(&round);
+        }
+    }
+}
+
+impl FutexProtocol {
+    /// Returns the participant for an arrival of `process`, or fails if it has yet to learn of a break.
+    pub(super) fn participate(
+        &mut self,
+        cx: &mut Context,
+        process: u64,
+        key: Key,
+        token: Token,
+    ) -> Result<Participant, WaitError> {
+        match self.participants.get_mut(process, key) {
+            Some(Local { participant: Some(participant), last_arrival, .. }) => {
+                *last_arrival = token;
+                return Ok(*participant);
+            }
+            Some(Local { calls: calls @ 1.., .. }) => {
+                *calls -= 1;
+                return Err(WaitError::PartyDied);
+            }
+            Some(_) => {}
+            None => self.leave_oldest_barrier(cx, process),
+        }
+        let participant = Participant { id: token, last_round: None };
+        let local = Local { participant: Some(participant), calls: 0, last_arrival: token };
+        self.participants.local.entry(process).or_default().insert(key, local);
+        Ok(participant)
+    }
+
+    fn leave_oldest_barrier(&mut self, cx: &mut Context, process: u64) {
+        let barriers = self.participants.local.get(&process);
+        let Some(barriers) = barriers.filter(|all| all.len() >= BARRIERS_PER_PROCESS_MAX) else { return };
+        let idle = barriers.iter().filter(|(key, _)| self.arrivals(process, **key).is_empty());
+        if let Some((&key, _)) = idle.min_by_key(|(_, local)| local.last_arrival) {
+            self.remove_participant(cx, process, Departure { key, died: false, request: None });
+        }
+    }
+
+    fn arrivals(&self, process: u64, key: Key) -> Vec<Token> {
+        let own = self.pending.iter().filter(|(_, pending)| pending.process == Some(process));
+        own.filter(|(_, pending)| pending.key == key).map(|(token, _)| *token).collect()
+    }
+
+    /// Returns the local waiters that have been admitted to a queue.
+    fn queued(&self, key: Key) -> impl Iterator<Item = (Token, Option<u64>)> {
+        let queued = self.pending.iter().filter(move |(_, p)| p.key == key && p.ticket.is_some());
+        queued.map(|(token, pending)| (*token, pending.process))
+    }
+
+    /// Forgets the other participants in a queue once it has no local waiter.
+    pub(super) fn on_arrival_failed(&mut self, key: Key) {
+        if self.participants.peers.contains_key(&(key, None)) && self.queued(key).next().is_none() {
+            self.participants.peers.remove(&(key, None));
+        }
+    }
+
+    /// Makes a round the last one of the local participants that are about to pass it.
+    pub(super) fn record_round(&mut self, me: MemberNo, (key, round): (Key, Round), parties: &[Party]) {
+        self.participants.peers.remove(&(key, None));
+        for party in parties.iter().filter(|party| party.waiter.node == me) {
+            let Some(pending) = self.pending.get(&party.waiter.token) else { continue };
+            let Some(local) = pending.process.and_then(|process| self.participants.get_mut(process, key))
+            else {
+                continue;
+            };
+            let Some(participant) = &mut local.participant else {
+                // The release has won the race against a break, which the next call must report instead.
+                let was_failing = pending.phase == Phase::Dequeuing { reason: WaitError::PartyDied };
+                local.calls += usize::from(was_failing && !mutant!(self, ForgetBreakOnRelease));
+                continue;
+            };
+            if party.participant != Some(participant.id) {
+                continue;
+            }
+            let (id, previous) = (participant.id, participant.last_round.replace(round));
+            if previous == Some(round) {
+                local.calls += 1;
+                continue;
+            }
+            local.calls = 1;
+            self.participants.remove_peer(me, (key, previous), WaiterId { node: me, token: id });
+            let peers = || parties.iter().filter_map(Party::participant_id).collect();
+            self.participants.peers.entry((key, Some(round))).or_insert_with(peers);
+        }
+    }
+
+    /// Removes a process from the barriers at which it is not waiting. Completes once all nodes know.
+    pub(super) fn leave(&mut self, cx: &mut Context, process: u64, token: Token) {
+        for key in self.barriers_of(process) {
+            if self.arrivals(process, key).is_empty() {
+                self.remove_participant(cx, process, Departure { key, died: false, request: Some(token) });
+            }
+        }
+        self.complete_leave(cx, token);
+    }
+
+    fn complete_leave(&self, cx: &mut Context, token: Token) {
+        if self.participants.departures.values().all(|departure| departure.request != Some(token)) {
+            cx.complete(token, Ok(0));
+        }
+    }
+
+    /// Fails a `Leave` request, if `token` is one. Its departures continue.
+    pub(super) fn cancel_leave(&mut self, cx: &mut Context, token: Token, reason: WaitError) {
+        let requests = self.participants.departures.values_mut().map(|departure| &mut departure.request);
+        if requests.filter_map(|request| request.take_if(|request| *request == token)).count() > 0 {
+            cx.complete(token, Err(reason));
+        }
+    }
+
+    pub(super) fn on_process_died(&mut self, cx: &mut Context, process: u64) {
+        for key in self.barriers_of(process) {
+            self.break_participant(cx, process, key);
+        }
+        self.participants.local.remove(&process);
+    }
+
+    fn barriers_of(&self, process: u64) -> Vec<Key> {
+        self.participants.local.get(&process).into_iter().flat_map(BTreeMap::keys).copied().collect()
+    }
+
+    fn remove_participant(&mut self, cx: &mut Context, process: u64, departure: Departure) {
+        let local = self.participants.local.get_mut(&process).and_then(|all| all.remove(&departure.key));
+        if let Some(participant) = local.and_then(|local| local.participant) {
+            self.depart(cx, participant.id, departure);
+        }
+    }
+
+    fn depart(&mut self, cx: &mut Context, participant: Token, departure: Departure) {
+        cx.submit(departure.key, QueueOp::Depart { participant, died: departure.died });
+        self.participants.departures.insert(participant, departure);
+    }
+
+    pub(super) fn on_depart_acked(&mut self, cx: &mut Context, participant: Token) {
+        if let Some(token) = self.participants.departures.remove(&participant).and_then(|d| d.request) {
+            self.complete_leave(cx, token);
+        }
+    }
+
+    /// Handles the departure of any participant. The ack follows the requests that a break causes.
+    pub(super) fn on_departed(&mut self, cx: &mut Context, key: Key, peer: WaiterId, died: bool) {
+        let rounds = self.participants.peers.range((key, None)..).take_while(|(round, _)| round.0 == key);
+        let rounds: Vec<_> = rounds.filter(|(_, peers)| peers.contains(&peer)).map(|(at, _)| *at).collect();
+        for round in rounds {
+            if died {
+                self.break_round(cx, round);
+            } else if !mutant!(self, IgnoreLeave) {
+                self.participants.remove_peer(cx.me(), round, peer);
+            }
+        }
+    }
+
+    /// Resends the unacknowledged departures, and breaks the rounds that had participants on a failed node.
+    pub(super) fn recover_participants(&mut self, cx: &mut Context) {
+        for (&participant, &Departure { key, died, .. }) in &self.participants.departures {
+            cx.submit(key, QueueOp::Depart { participant, died });
+        }
+        let members: BTreeSet<_> = cx.members().collect();
+        let is_dead = |peer: &WaiterId| !members.contains(&peer.node) && !mutant!(self, IgnoreFailedNodes);
+        let broken = self.participants.peers.iter().filter(|(_, peers)| peers.iter().any(is_dead));
+        for round in broken.map(|(round, _)| *round).collect::<Vec<_>>() {
+            self.break_round(cx, round);
+        }
+    }
+
+    /// Breaks the barrier for the local parties of a past round, or of the one that they are queued for.
+    pub(super) fn break_round(&mut self, cx: &mut Context, (key, round): (Key, Option<Round>)) {
+        self.participants.peers.remove(&(key, round));
+        if round.is_none() {
+            for (token, process) in self.queued(key).collect::<Vec<_>>() {
+                match process {
+                    Some(process) => self.break_participant(cx, process, key),
+                    None => self.cancel(cx, token, WaitError::PartyDied),
+                }
+            }
+            return;
+        }
+        let last_round = |barriers: &BTreeMap<Key, Local>| barriers.get(&key)?.participant?.last_round;
+        let processes = self.participants.local.iter().filter(|(_, barriers)| last_round(barriers) == round);
+        for process in processes.map(|(process, _)| *process).collect::<Vec<_>>() {
+            self.break_participant(cx, process, key);
+        }
+    }
+
+    /// Fails a process's current and next arrivals, one per thread, and reports its participant as dead.
+    fn break_participant(&mut self, cx: &mut Context, process: u64, key: Key) {
+        let mut arrivals = self.arrivals(process, key);
+        let Some(local) = self.participants.get_mut(process, key) else { return };
+        let Some(participant) = local.participant.take() else { return };
+        let threads = local.calls.max(arrivals.len());
+        arrivals.retain(|token| self.pending.get(token).is_some_and(|pending| !pending.is_dequeuing()));
+        if let Some(local) = self.participants.get_mut(process, key) {
+            local.calls = threads - arrivals.len();
+        }
+        arrivals.into_iter().for_each(|token| self.cancel(cx, token, WaitError::PartyDied));
+        self.depart(cx, participant.id, Departure { key, died: true, request: None });
+    }
+
+    /// Returns a process and a barrier for each thread that is expected at that barrier but is not waiting.
+    pub(super) fn expected_arrivals(&self) -> Vec<(u64, BarrierName)> {
+        let mut expected = Vec::new();
+        for (&process, barriers) in &self.participants.local {
+            for (&key, local) in barriers {
+                let Key::Barrier(name) = key else { continue };
+                let threads = local.calls.saturating_sub(self.arrivals(process, key).len());
+                expected.extend(std::iter::repeat_n((process, name), threads));
+            }
+        }
+        expected
+    }
+}
