@@ -190,9 +190,18 @@ void scifs_release(void);
  * in one thread and 0 in the others. The name can be reused immediately. Fails with EINVAL if the callers
  * disagree on `parties`. Each user ID has its own set of names.
  *
+ * Fails with EOWNERDEAD, once in each surviving party, if a party of the previous round or one that is
+ * waiting with the caller dies. The name can then be reused. A party dies if its node fails, or if its
+ * process is killed, calls exec or _exit, or exits with a nonzero status. A process that calls exit(0) or
+ * unmaps its last mapping leaves its barriers without breaking them.
+ *
  * Uses the default mount: that of the process's oldest mapping, else $SCIFS_MOUNT, else the machine's only
  * SciFS mount. */
 int scifs_barrier(const char *name, uint32_t parties);
+
+/* Like scifs_barrier, but withdraws the arrival and fails with ETIMEDOUT after timeout_ns, unless that is
+ * SCIFS_FOREVER. The other parties keep waiting. */
+int scifs_barrier_timed(const char *name, uint32_t parties, int64_t timeout_ns);
 
 /* Like FUTEX_WAIT, across nodes: atomically checks that the aligned word (`width` is 4 or 8) equals
  * `expected` and sleeps until scifs_notify is called on it. Returns 0 when woken; always recheck the word.

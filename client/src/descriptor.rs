@@ -30,6 +30,10 @@ impl Descriptor {
         valid.map(AsFd::as_fd).ok_or(Errno::BADF)
     }
 
+    pub(crate) fn device(&self) -> u64 {
+        self.identity.0
+    }
+
     /// Returns the raw descriptor without validating it.
     pub(crate) fn number(&self) -> Option<RawFd> {
         self.file.as_ref().map(AsRawFd::as_raw_fd)

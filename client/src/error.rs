@@ -72,6 +72,11 @@ pub enum Error {
     BarrierName,
     #[error("a barrier needs at least one party, and all callers must pass the same count")]
     Parties,
+    #[error(
+        "the barrier is broken because one of its parties has died; repair the shared data, then reuse the \
+         barrier with a new group"
+    )]
+    BarrierBroken,
     #[error("the daemon does not support {what}; upgrade it to match this library")]
     NotOffered { what: &'static str },
     #[error("there is no SciFS mount on this machine; mount one first: mount -t fuse scifs /dsm")]
@@ -109,6 +114,7 @@ impl Error {
             Self::Busy => Errno::BUSY,
             Self::Deadlock => Errno::DEADLK,
             Self::Overflow => Errno::OVERFLOW,
+            Self::BarrierBroken => Errno::OWNERDEAD,
             Self::TimedOut => Errno::TIMEDOUT,
             Self::Interrupted => Errno::INTR,
             Self::NotOffered { .. } => Errno::OPNOTSUPP,

@@ -12,6 +12,7 @@
 
 pub mod abi;
 pub mod attach;
+mod barriers;
 mod control;
 mod descriptor;
 mod error;

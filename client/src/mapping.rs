@@ -8,6 +8,7 @@ use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::attach::{self, FastMapping, Forks, page_bytes};
+use crate::barriers;
 use crate::descriptor::Descriptor;
 use crate::error::Error;
 use crate::ranges::{self, Range};
@@ -189,6 +190,7 @@ pub(crate) unsafe fn unmap(address: usize) -> Result<(), Error> {
         // SAFETY: guaranteed by the caller.
         .and_then(|()| unsafe { sys::unmap(address, mapping.length) });
     threads::release_unmapped();
+    barriers::leave_if_unmapped(mapping.file.device());
     unmapped.map_err(|errno| Error::Map { path: mapping.path.clone(), errno })
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::attach::Why;
+use crate::barriers;
 use crate::descriptor::Descriptor;
 use crate::error::Error;
 use crate::inherit::Inheritance;
@@ -76,6 +77,8 @@ pub(crate) struct Registry {
     /// Descriptors in an ongoing lock or unlock call. A forked child must close its duplicates, which would
     /// otherwise keep those locks alive.
     pub(crate) busy: Vec<RawFd>,
+    /// The control files through which this process participates in barriers, one per mount.
+    pub(crate) barrier_files: Vec<Arc<Descriptor>>,
     pub(crate) mappings_created: u64,
 }
 
@@ -97,6 +100,7 @@ static REGISTRY: Mutex<Registry> = Mutex::new(Registry {
     held: Vec::new(),
     spare: Vec::new(),
     busy: Vec::new(),
+    barrier_files: Vec::new(),
     mappings_created: 0,
 });
 static SESSIONS: Mutex<Vec<Session>> = Mutex::new(Vec::new());
@@ -162,6 +166,7 @@ fn in_child() {
     registry.held.clear();
     registry.spare.clear();
     registry.busy.drain(..).for_each(sys::close_inherited);
+    registry.barrier_files.drain(..).for_each(barriers::close_in_child);
     let lost = registry
         .mappings
         .values()

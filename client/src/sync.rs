@@ -9,9 +9,8 @@ use rustix::io::Errno;
 use crate::abi::{self, Barrier, FOREVER, NAME_BYTES, Notify, Prefetch, Wait};
 use crate::error::Error;
 use crate::locks::Mode;
-use crate::mount;
 use crate::registry::{Mapping, registry};
-use crate::sys;
+use crate::{barriers, control, mount, sys};
 
 /// The outcome of a futex wait. Always recheck the futex word afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +77,9 @@ pub(crate) fn notify(address: usize, count: u32) -> Result<u32, Error> {
 }
 
 /// Blocks until `parties` threads in the cluster reach the named barrier. Returns true in exactly one.
+///
+/// Fails with [`Error::BarrierBroken`] if another party's process or node dies. A process that calls
+/// `exit(0)` or drops its last mapping leaves its barriers without breaking them.
 pub fn barrier(name: &str, parties: u32, timeout: Option<Duration>) -> Result<bool, Error> {
     if parties == 0 {
         return Err(Error::Parties);
@@ -85,11 +87,14 @@ pub fn barrier(name: &str, parties: u32, timeout: Option<Duration>) -> Result<bo
     let name = abi::name(name).filter(|_| (1..NAME_BYTES).contains(&name.len())).ok_or(Error::BarrierName)?;
     let request = Barrier { name, parties, reserved: 0, timeout_ns: nanoseconds(timeout) };
     let mount = mount::default_mount()?;
+    let control =
+        mount.get().and_then(control::identity).and_then(|(device, _)| barriers::descriptor(device));
     fence(Ordering::SeqCst);
-    let reply = mount.get().and_then(|file| sys::ioctl::barrier(file, &request));
+    let reply = control.and_then(|control| sys::ioctl::barrier(control.get()?, &request));
     fence(Ordering::SeqCst);
     reply.map(|last| last == 1).map_err(|errno| match errno {
         Errno::INVAL => Error::Parties,
+        Errno::OWNERDEAD => Error::BarrierBroken,
         errno => ioctl_error("barrier wait")(errno),
     })
 }

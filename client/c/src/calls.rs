@@ -126,10 +126,16 @@ pub extern "C" fn scifs_release() {
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn scifs_barrier(name: *const c_char, parties: u32) -> c_int {
+    // SAFETY: both functions have the same contract.
+    unsafe { scifs_barrier_timed(name, parties, -1) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn scifs_barrier_timed(name: *const c_char, parties: u32, timeout_ns: i64) -> c_int {
     ffi_call(-1, || {
         // SAFETY: the C API requires a NUL-terminated string.
         let name = unsafe { path(name) }?.to_str().ok_or(Error::BarrierName)?;
-        scifs_client::barrier(name, parties, None).map(c_int::from)
+        scifs_client::barrier(name, parties, timeout(timeout_ns)).map(c_int::from)
     })
 }
 

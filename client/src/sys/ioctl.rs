@@ -9,6 +9,12 @@ use rustix::io::Errno;
 use super::from_nix;
 use crate::abi;
 
+pub(crate) fn leave(file: BorrowedFd<'_>) -> Result<(), Errno> {
+    nix::ioctl_none_bad!(raw, abi::LEAVE);
+    // SAFETY: the ioctl takes no argument.
+    unsafe { raw(file.as_raw_fd()) }.map(drop).map_err(from_nix)
+}
+
 macro_rules! read_ioctl {
     ($name:ident, $code:expr, $reply:ty) => {
         pub(crate) fn $name(file: BorrowedFd<'_>) -> Result<[u8; <$reply>::BYTES], Errno> {

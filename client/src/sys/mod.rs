@@ -1,6 +1,7 @@
 //! System call wrappers.
 
 mod cancel;
+mod exit;
 mod fork;
 pub(crate) mod ioctl;
 mod memory;
@@ -9,6 +10,7 @@ mod socket;
 mod userfault;
 
 pub use cancel::without_cancellation;
+pub(crate) use exit::on_successful_exit;
 pub(crate) use fork::{AtFork, close_inherited, set_handlers};
 pub use fork::{init, is_vfork_child};
 pub(crate) use memory::{Range, dont_fork, protect, unmap};

@@ -214,6 +214,14 @@ static void run_command(void) {
         print_result(scifs_notify(address(1), (uint32_t)number(2)));
     } else if (is_command("barrier")) {
         print_result(scifs_barrier(text(1), (uint32_t)number(2)));
+    } else if (is_command("barrier_timed")) {
+        print_result(scifs_barrier_timed(text(1), (uint32_t)number(2), (int64_t)number(3)));
+    } else if (is_command("exit")) {
+        exit((int)number(1));
+    } else if (is_command("fork_pause")) { /* Prints the PID of a child that outlives the test's timeout. */
+        pid_t child = fork();
+        if (child == 0) _exit((int)sleep(100));
+        print_result(child);
     } else if (is_command("prefetch")) {
         print_result(scifs_prefetch(address(1), number(2), (int)number(3)));
     } else if (is_command("stats")) {

@@ -1,6 +1,7 @@
 //! End-to-end tests of the `scifs` command, using real processes and mounts.
 
 mod bad_input;
+mod barriers;
 mod check;
 mod containers;
 mod dev;

@@ -177,6 +177,11 @@ impl Driver {
         address
     }
 
+    /// Waits for the driver to exit.
+    pub(crate) fn wait(mut self) {
+        self.child.wait().unwrap();
+    }
+
     pub(crate) fn kill(mut self) {
         self.child.kill().unwrap();
     }

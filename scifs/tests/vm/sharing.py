@@ -14,7 +14,7 @@ libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 libc.mprotect.argtypes = libc.madvise.argtypes = libc.msync.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
 
 SYS_USERFAULTFD = 323
-ATTACH, CONNECT = 0x8070F501, 0x4010F50D
+ATTACH, CONNECT = 0x8070F501, 0x4010F50C
 SO_COOKIE = 57
 HELLO, SEGMENT, MAP = 1, 2, 3
 MAP_FIXED_NOREPLACE = 0x100000
