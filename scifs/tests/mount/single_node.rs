@@ -122,3 +122,16 @@ fn appending_writes_at_the_end() {
     let expected: String = (0..20).map(|line| format!("{line}\n")).collect();
     assert_eq!(fs::read_to_string(&path).unwrap(), expected);
 }
+
+#[test]
+fn hole_of_2_mib_frees_its_memory() {
+    use rustix::fs::{FallocateFlags, fallocate};
+    const HOLE: u64 = 2 << 20;
+    let cluster = Cluster::new(1);
+    let used = || cluster.status(0)["memory"]["segments_bytes"].as_u64().unwrap();
+    std::fs::write(cluster.path(0, "file"), vec![1; 3 * HOLE as usize]).unwrap();
+    let before = used();
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    fallocate(cluster.open(0, "file"), flags, HOLE, HOLE).unwrap();
+    crate::cli::support::wait_for("the memory to be freed", || (used() <= before - HOLE).then_some(()));
+}
