@@ -540,7 +540,9 @@ impl File {
     /// Calls `run` with the number of leading pages that are current, unless that is 0. The layout cannot
     /// change during the call.
     pub(in crate::pager) fn while_current(&self, first: PageId, pages: u32, run: impl FnOnce(u32)) {
-        let Some(generations) = self.lock_if_current(first).filter(|_| pages > 0) else { return };
+        // An empty run may start past the end of its piece. Locking it would claim that offset for the run's
+        // generation and discard the frame of the page that is really there.
+        let Some(generations) = (pages > 0).then(|| self.lock_if_current(first)).flatten() else { return };
         let is_current = |n: &u32| generations.generation(first.index + n) == generation_of(first);
         run(1 + (1..pages).take_while(is_current).count() as u32);
         drop(generations);
