@@ -242,8 +242,8 @@ mod tests {
             let is_mapping = below(3) > 0;
             let range = Range { start: BASE + start, end: BASE + end, offset: 100, file };
             if is_mapping { insert(range) } else { remove(range.start, range.end) }.unwrap();
-            for at in start..end {
-                model[at] = is_mapping.then_some((inode, (100 + at - start) as u64));
+            for (entry, offset) in model[start..end].iter_mut().zip(100..) {
+                *entry = is_mapping.then_some((inode, offset));
             }
             for (at, expected) in model.iter().enumerate() {
                 let found = find(BASE + at).map(|range| (range.file.key.inode, range.offset_of(BASE + at)));

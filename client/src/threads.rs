@@ -119,6 +119,8 @@ impl Host for Context {
 #[derive(Debug)]
 struct Enrolment {
     process: ProcessId,
+    /// The version of the range table at which the claim was known to exist.
+    version: u64,
     _claim: sys::Range,
 }
 
@@ -133,17 +135,24 @@ fn enrolments() -> MutexGuard<'static, Enrolments> {
     ENROLMENTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn enrol(file: File) -> Result<ProcessId, Errno> {
+fn enrol(file: File, version: u64) -> Result<ProcessId, Errno> {
     let mut enrolments = enrolments();
+    // An expulsion ends the claim and fences the existing mappings. A later mapping needs a new identity.
+    if let Some(enrolment) = enrolments.get_mut(&file.key.secret)
+        && (enrolment.version >= version || control::is_claimed(file, enrolment.process.get())?)
+    {
+        enrolment.version = enrolment.version.max(version);
+        return Ok(enrolment.process);
+    }
     loop {
-        if let Some(enrolment) = enrolments.get(&file.key.secret) {
-            return Ok(enrolment.process);
-        }
         let mut random = [0; 8];
         getrandom(&mut random, GetRandomFlags::empty())?;
         let Some(process) = ProcessId::new(u64::from_ne_bytes(random)) else { continue };
         match control::claim(file, process.get(), abi::claim::EXCLUSIVE) {
-            Ok(claim) => drop(enrolments.insert(file.key.secret, Enrolment { process, _claim: claim })),
+            Ok(claim) => {
+                enrolments.insert(file.key.secret, Enrolment { process, version, _claim: claim });
+                return Ok(process);
+            }
             Err(Errno::AGAIN) => {}
             Err(errno) => return Err(errno),
         }
@@ -305,7 +314,7 @@ impl Thread {
     fn fill_cache(&self, address: usize) -> Result<Cached, Error> {
         let version = ranges::version();
         let Context(range) = Context::of(address as *const u8)?;
-        let process = enrol(range.file).map_err(failed("registering the process"))?;
+        let process = enrol(range.file, version).map_err(failed("registering the process"))?;
         let tid = rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs();
         let entry = Cached { version, range, me: ThreadId::new(process, tid) };
         if self.cache.iter().try_fold(entry, |newer, slot| slot.replace(Some(newer))).is_none() {

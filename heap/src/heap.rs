@@ -166,7 +166,10 @@ impl Heap {
 
     fn trim_where(&self, is_wanted: impl Fn(u32) -> bool) -> Result<(), Error> {
         let region = self.region();
-        self.with_cached(|allocator| Some(allocator.release(region)));
+        self.with_cached(|allocator| {
+            allocator.release(region);
+            Some(())
+        });
         let wanted = region.used_chunks(0).filter(|(_, entry, _)| is_wanted(entry.node()));
         chunks::release_empty(region, wanted.map(|(chunk, ..)| chunk))?;
         chunks::trim(region)

@@ -150,7 +150,8 @@ impl Mutator<'_> {
 
 impl Drop for Mutator<'_> {
     fn drop(&mut self) {
-        if !threading::is_stopping() && self.with(|thread| Ok(thread.local.retire())).is_ok() {
+        if !threading::is_stopping() && self.runtime.collector.check_process().is_ok() {
+            lock(&self.thread).local.retire();
             lock(&self.runtime.threads.0).1.retain(|thread| !Arc::ptr_eq(thread, &self.thread));
         }
     }
@@ -222,7 +223,10 @@ impl<'m> Handle<'m> {
     #[inline]
     pub fn set(&self, offset: usize, target: Option<&Handle<'_>>) -> Result<(), Error> {
         let (field, target) = (self.aligned(offset, true)?, self.mutator.address_of(target)?);
-        self.mutator.with(|thread| Ok(thread.local.write(field, target)))
+        self.mutator.with(|thread| {
+            thread.local.write(field, target);
+            Ok(())
+        })
     }
 
     /// Stores a reference if the field holds `current`, and returns whether it did.

@@ -107,9 +107,7 @@ pub(crate) fn run_worker(options: &Options) -> Result<ExitCode, HeapBenchError> 
         let (time, start, mut longest) =
             (job?.parse().map(Duration::from_nanos), Instant::now(), Duration::ZERO);
         std::thread::scope(|scope| {
-            let task = scope.spawn(|| {
-                time.map_or_else(|_| runtime.collect().map(drop), |time| Ok(std::thread::sleep(time)))
-            });
+            let task = scope.spawn(|| time.map(std::thread::sleep).or_else(|_| runtime.collect().map(drop)));
             while !task.is_finished() {
                 longest = longest.max(step()?);
                 std::thread::sleep(PAUSE);

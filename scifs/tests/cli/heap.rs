@@ -90,7 +90,8 @@ fn objects_outlive_their_process_and_are_freed_from_any_node() {
     });
     let address = drivers[0].recv();
     drivers[1..].iter_mut().for_each(|driver| assert_eq!(driver.recv(), address));
-    let [mut ant, mut bee, ..] = drivers;
+    let [mut ant, mut bee, others @ ..] = drivers;
+    drop(others);
     assert_eq!(ant.call(&format!("open {} 0", fixture.path(0))), address);
     let list = ant.number("chain 20000 1000");
     ok(&mut ant, &format!("bind list {list}"));
