@@ -227,7 +227,11 @@ extern "C" fn on_thread_exit(round: *mut c_void) {
             range.file.key.secret == place.file
                 && (range.offset..range.offset_of(range.end)).contains(&place.offset)
         };
-        let Some(range) = ranges::search(covers) else { continue };
+        // Prefer the mapping that was used for locking, because others may be read-only.
+        let Some(range) = ranges::find(place.address).filter(covers).or_else(|| ranges::search(covers))
+        else {
+            continue;
+        };
         let (address, context) = (range.start + (place.offset - range.offset) as usize, Context(range));
         // A failure leaves the lock held until the process exits.
         let _ = match hold {
@@ -243,11 +247,19 @@ extern "C" fn on_thread_exit(round: *mut c_void) {
     }
 }
 
-/// The location of a lock, independent of where the file is mapped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The location of a lock. Places are equal regardless of where the file is mapped.
+#[derive(Clone, Copy, Debug)]
 struct Place {
     file: u64,
     offset: u64,
+    address: usize,
+}
+
+impl PartialEq for Place {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        (self.file, self.offset) == (other.file, other.offset)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -273,7 +285,7 @@ struct Cached {
 impl Cached {
     #[inline]
     fn locate(&self, address: usize) -> (ThreadId, Place) {
-        (self.me, Place { file: self.range.file.key.secret, offset: self.range.offset_of(address) })
+        (self.me, Place { file: self.range.file.key.secret, offset: self.range.offset_of(address), address })
     }
 }
 

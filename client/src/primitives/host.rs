@@ -34,7 +34,7 @@ impl ProcessId {
 pub struct ThreadId(pub(super) u64);
 
 impl ThreadId {
-    /// Linux thread IDs are below 2^22.
+    /// Linux thread IDs are positive and below 2^22.
     pub(super) const PROCESS_SHIFT: u32 = 23;
 
     pub fn new(process: ProcessId, tid: u32) -> Self {
@@ -123,11 +123,13 @@ pub(super) struct Waiter<'h, H: ?Sized> {
     pub(super) host: &'h H,
     limit: Limit,
     recheck: Duration,
+    /// When the recheck is due, if a signal has interrupted the wait for it.
+    due: Option<Duration>,
 }
 
 impl<'h, H: Host + ?Sized> Waiter<'h, H> {
     pub(super) fn new(host: &'h H, limit: Limit) -> Self {
-        Self { host, limit, recheck: RECHECK_FIRST }
+        Self { host, limit, recheck: RECHECK_FIRST, due: None }
     }
 
     /// Returns the time left, or the error to report if there is none.
@@ -144,7 +146,13 @@ impl<'h, H: Host + ?Sized> Waiter<'h, H> {
 
     /// Sleeps while a half of the word is as in `seen`, but only until the next recheck is due.
     pub(super) fn wait(&mut self, word: &Word, half: Half, seen: u64) -> Result<Woken, Error> {
-        let woken = self.host.wait(word.address(half), half.of(seen), self.remaining()?.min(self.recheck))?;
+        let (remaining, now) = (self.remaining()?, self.host.now(Clock::Monotonic));
+        let due = self.due.take().unwrap_or(now + self.recheck);
+        let woken = match due.checked_sub(now) {
+            Some(time) => self.host.wait(word.address(half), half.of(seen), time.min(remaining))?,
+            None => Woken::TimedOut,
+        };
+        self.due = Some(due).filter(|_| woken == Woken::Interrupted);
         if woken == Woken::TimedOut {
             self.recheck = (self.recheck * 2).min(RECHECK_MAX);
         }

@@ -16,8 +16,7 @@ const SLEEPERS: u64 = 1;
 /// Threads may be waiting on the high half.
 const STARVING: u64 = 1 << 63;
 const OWNER: u64 = !(SLEEPERS | STARVING);
-/// The owner of a mutex that is unlocked, but reserved for threads that have finished backing off.
-const HANDOFF: u64 = 2;
+const THREAD: u64 = (1 << ThreadId::PROCESS_SHIFT) - 2;
 /// The owner of a mutex whose thread exited while holding it.
 const ABANDONED: u64 = 4;
 
@@ -96,8 +95,10 @@ impl Mutex {
 
     /// Releases the mutex, whichever thread owns it.
     pub fn release<H: Host + ?Sized>(&self, host: &H) -> Result<(), Error> {
-        let next = |old| if old & STARVING != 0 { HANDOFF | old & SLEEPERS } else { 0 };
+        let next = |old| if old & STARVING != 0 { old & !(THREAD | STARVING) } else { 0 };
         let (Ok(old) | Err(old)) = self.word.update(|old| Some(next(old)));
+        // Another thread may already have used and freed the mutex. The random process ID in the expected value
+        // keeps the compare-and-swap from changing reused memory.
         if old & STARVING != 0
             && (host.wake(self.word.address(Half::High), 1)? > 0 || self.word.replace(next(old), 0).is_err())
         {
@@ -118,6 +119,12 @@ impl Mutex {
         }
         Ok(())
     }
+}
+
+/// Returns whether the mutex is unlocked, but reserved for threads that have finished backing off. The word then
+/// holds the last owner's process without a thread.
+fn is_reserved(word: u64) -> bool {
+    word & OWNER != 0 && word & THREAD == 0
 }
 
 struct Contender<'a, H: ?Sized> {
@@ -191,8 +198,8 @@ impl<H: Host + ?Sized> Contender<'_, H> {
 
     /// Returns how the mutex may be acquired in this state, if at all.
     fn availability(&self, seen: u64, should_probe: bool) -> Result<Option<Acquired>, Error> {
-        let is_dead = match (seen & OWNER, ProcessId::new(seen >> ThreadId::PROCESS_SHIFT)) {
-            (0 | HANDOFF, _) => return Ok(Some(Acquired::Clean)),
+        let is_dead = match (seen & THREAD, ProcessId::new(seen >> ThreadId::PROCESS_SHIFT)) {
+            (0, _) => return Ok(Some(Acquired::Clean)),
             (_, None) => true,
             (_, Some(owner)) => {
                 should_probe && owner != self.me.process() && !self.waiter.host.is_alive(owner)?
@@ -206,7 +213,7 @@ impl<H: Host + ?Sized> Contender<'_, H> {
     }
 
     fn take(&self, seen: u64) -> bool {
-        let starving = if seen & OWNER == HANDOFF { STARVING } else { 0 };
+        let starving = if is_reserved(seen) { STARVING } else { 0 };
         self.word.replace(seen, self.me.0 | seen & !OWNER | starving | self.flags).is_ok()
     }
 }

@@ -22,17 +22,21 @@ fn seeds() -> u64 {
 struct Simulated {
     /// The processes that hold a claim, with the number of their thread.
     claims: std::sync::Mutex<BTreeSet<(u64, u32)>>,
+    /// A signal interrupts every wait after this time.
+    signal_interval: Option<Duration>,
 }
 
 impl Host for Simulated {
     #[allow(unsafe_code)]
     fn wait(&self, address: usize, expected: u32, timeout: Duration) -> Result<Woken, Error> {
         sim::step();
+        let limit = self.signal_interval.unwrap_or(timeout);
         // SAFETY: the primitives pass the address of half of a live word.
         Ok(match unsafe { AtomicU32::from_ptr(address as *mut u32) }.load(SeqCst) {
             _ if sim::random(20) == 0 => Woken::Interrupted,
             value if value != expected => Woken::OtherValue,
-            _ if sim::wait(address, timeout) => Woken::Notified,
+            _ if sim::wait(address, timeout.min(limit)) => Woken::Notified,
+            _ if limit < timeout => Woken::Interrupted,
             _ => Woken::TimedOut,
         })
     }
@@ -221,6 +225,26 @@ fn only_a_robust_mutex_can_be_taken_from_a_dead_owner() {
             assert_eq!(mutex.acquire(host, me(), limit, Stalled), Err(Error::TimedOut));
             assert_eq!(mutex.acquire(host, me(), Limit::Forever, Robust), Ok(Acquired::OwnerDied));
         }
+    });
+}
+
+#[test]
+fn frequent_signals_do_not_hide_a_death() {
+    sim::run(20, || {
+        let shared = Arc::<(Mutex, RwLock<2>)>::default();
+        for (process, held) in [(1, Arc::clone(&shared)), (2, Arc::clone(&shared))] {
+            sim::spawn(process, move || {
+                let _ = held.1.acquire_shared(&Simulated::default(), me(), Limit::Try, Robust).unwrap();
+                assert!(process == 2 || held.0.acquire_fast(me()));
+                sim::sleep(Duration::from_secs(process));
+                sim::kill_after(process, 0);
+                sim::step();
+            });
+        }
+        sim::sleep(Duration::from_millis(100));
+        let host = Simulated { signal_interval: Some(Duration::from_millis(10)), ..Simulated::default() };
+        assert_eq!(shared.0.acquire(&host, me(), Limit::Forever, Robust), Ok(Acquired::OwnerDied));
+        assert_eq!(shared.1.acquire(&host, me(), Limit::Forever, Robust), Ok(Acquired::Clean));
     });
 }
 

@@ -259,11 +259,11 @@ pub fn is_alive(process: u64) -> bool {
     !current().state().dead.contains(&process)
 }
 
-/// Returns the process and the number of the calling thread.
+/// Returns the process and the positive number of the calling thread.
 pub fn identity() -> (u64, u32) {
     let current = current();
     let process = current.state().threads[current.1].process;
-    (process, current.1 as u32)
+    (process, current.1 as u32 + 1)
 }
 
 pub fn now() -> Duration {
