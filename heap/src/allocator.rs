@@ -2,7 +2,7 @@
 //!
 //! There are no free lists, which a crash could break. A thread that needs a block scans its node's chunks,
 //! resuming where the previous search for that size stopped. A scan starts over only after the node has
-//! allocated an eighth of its memory, so the cost per block is constant.
+//! allocated an eighth of its memory, so each block costs a constant number of visits.
 
 use scifs_client::primitives::ThreadId;
 

@@ -14,7 +14,13 @@ pub enum Error {
     Client(#[from] scifs_client::Error),
     #[error("cannot create the heap {path}: {errno}; {}", advice(*errno))]
     Create { path: PathBuf, errno: Errno },
-    #[error("{path} is not a SciFS heap; choose another path, or remove the file to create a heap there")]
+    #[error(
+        "there is no heap at {path}; check the path; scifs_heap_open creates a heap, but not its directory"
+    )]
+    Missing { path: PathBuf },
+    #[error(
+        "{path} is not a SciFS heap; check the path; scifs_heap_open creates heaps only in new or empty files"
+    )]
     NotAHeap { path: PathBuf },
     #[error(
         "{path} is a heap of format version {found}, but this library supports version {VERSION}; use the \
@@ -28,6 +34,10 @@ pub enum Error {
          copy of a heap cannot be used, because its pointers refer to the original"
     )]
     Moved { path: PathBuf, created: u64, actual: usize },
+    #[error(
+        "the address of {path} is in use; this process may already have the heap open through another mount"
+    )]
+    Mapped { path: PathBuf },
     #[error("a heap cannot have {size} bytes; choose a size from {} MiB to {} TiB", SIZE_MIN >> 20, SIZE_MAX >> 40)]
     Size { size: u64 },
     #[error("the heap has no room for {size} more bytes; free objects, or create it with a larger size")]
@@ -70,8 +80,8 @@ impl Error {
             Self::Create { errno, .. } | Self::Thread(errno) => *errno,
             Self::Version { .. } => Errno::PROTO,
             Self::Exhausted { .. } | Self::Limit { .. } => Errno::NOMEM,
-            Self::Unbound { .. } => Errno::NOENT,
-            Self::Bound { .. } | Self::TypeConflict { .. } => Errno::EXIST,
+            Self::Missing { .. } | Self::Unbound { .. } => Errno::NOENT,
+            Self::Mapped { .. } | Self::Bound { .. } | Self::TypeConflict { .. } => Errno::EXIST,
             Self::Truncated { .. } | Self::Moved { .. } | Self::Collection | Self::Corrupt { .. } => {
                 Errno::UCLEAN
             }

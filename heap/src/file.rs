@@ -40,13 +40,13 @@ pub(crate) fn open(path: &Path, size: u64) -> Result<Region, Error> {
     if size != 0 && !(SIZE_MIN..=SIZE_MAX).contains(&size) && !path.exists() {
         return Err(Error::Size { size });
     }
-    let file = open_file(path, size != 0)?;
+    let file = open_file(path, size != 0).map_err(explain)?;
     let failed = |errno| Error::Create { path: path.into(), errno };
     rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockExclusive)).map_err(failed)?;
     let size = prepare(&file, path, size);
     // Closing is not enough, because a forked child may have inherited the descriptor.
     rustix::fs::flock(&file, FlockOperation::Unlock).map_err(failed)?;
-    let (size, segment) = (size?, Segment::map(path, Access::ReadWrite)?);
+    let (size, segment) = (size?, Segment::map(path, Access::ReadWrite).map_err(explain)?);
     if segment.length() < size {
         return Err(Error::Truncated {
             path: path.into(),
@@ -67,6 +67,15 @@ pub(crate) fn open(path: &Path, size: u64) -> Result<Region, Error> {
         return Err(Error::Moved { path: path.into(), created: created.get(), actual: address });
     }
     Ok(region)
+}
+
+/// Replaces the errors whose advice does not apply to heaps.
+fn explain(error: scifs_client::Error) -> Error {
+    match error {
+        scifs_client::Error::Open { path, errno: Errno::NOENT } => Error::Missing { path },
+        scifs_client::Error::Taken { path, .. } => Error::Mapped { path },
+        error => error.into(),
+    }
 }
 
 fn open_file(path: &Path, may_create: bool) -> Result<OwnedFd, scifs_client::Error> {

@@ -132,25 +132,14 @@ impl Heap {
     pub fn check(&self, mut progress: impl FnMut(u64, u64)) -> Result<Check, Error> {
         let (region, mut check) = (self.region(), Check::default());
         let _no_collections = Leader::new(region)?;
-        let table = region.lock_chunk_table()?;
-        let (top, mut run_end) = (region.top(), 0);
-        for chunk in (0..top).map(|index| region.chunk(index)) {
-            let (_chunk, entry) = (chunk.lock()?, chunk.entry());
-            let is_valid = match entry.space() {
-                Some(_) => chunk.index >= run_end && chunk.index + entry.length() <= top,
-                None => {
-                    entry == Entry::dirty(entry.node()) || entry == Entry::CLEAN && chunk.index >= run_end
-                }
-            };
-            if !is_valid {
-                check.report("an invalid chunk table entry for the chunk", chunk.start());
-            } else if entry.space().is_some() {
-                run_end = chunk.index + entry.length();
-            }
-            check_blocks(region, chunk, entry, &mut check);
-            progress(chunk.index as u64 + 1, top as u64);
+        let chunks = check_chunk_table(region, &mut check)?;
+        let top = chunks.len();
+        for (done, chunk) in (1..).zip(chunks) {
+            let guard = chunk.lock()?;
+            check_blocks(region, chunk, chunk.entry(), &mut check);
+            drop(guard);
+            progress(done, top as u64);
         }
-        drop(table);
         for kind in [Kind::Names, Kind::Types, Kind::Interned] {
             check.absorb(check_table(region, kind))?;
         }
@@ -189,6 +178,26 @@ impl Heap {
         }
         Ok(())
     }
+}
+
+/// Returns the chunks that have been used, except those that continue a run.
+fn check_chunk_table<'r>(region: &'r Region, check: &mut Check) -> Result<Vec<Chunk<'r>>, Error> {
+    let _table = region.lock_chunk_table()?;
+    let (top, mut run_end, mut chunks) = (region.top(), 0, Vec::new());
+    for chunk in (0..top).map(|index| region.chunk(index)) {
+        let (entry, is_in_run) = (chunk.entry(), chunk.index < run_end);
+        let is_valid = match entry.space() {
+            Some(_) => !is_in_run && chunk.index + entry.length() <= top,
+            None => entry == Entry::dirty(entry.node()) || entry == Entry::CLEAN && !is_in_run,
+        };
+        if !is_valid {
+            check.report("an invalid chunk table entry for the chunk", chunk.start());
+        } else if !is_in_run {
+            run_end = chunk.index + entry.length();
+            chunks.push(chunk);
+        }
+    }
+    Ok(chunks)
 }
 
 fn check_blocks(region: &Region, chunk: Chunk<'_>, entry: Entry, check: &mut Check) {

@@ -161,8 +161,7 @@ impl Shared {
         self.has_left.store(true, Ordering::SeqCst);
         let leader = leader?;
         leader.control.slot(self.slot).process.set(0);
-        // A new command wakes the worker for certain.
-        leader.issue(Phase::Idle).map(drop)
+        leader.control.wake(leader.control.command)
     }
 }
 

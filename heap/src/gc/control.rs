@@ -122,9 +122,11 @@ impl<'r> Control<'r> {
     /// Returns whether enough has been allocated to start a cycle. It starts early enough to finish before the
     /// heap is full.
     pub(crate) fn is_due(self) -> bool {
-        let (live, capacity) =
-            (self.last.get().live_bytes, (self.region.chunks * self.region.chunk_bytes()) as u64);
-        self.allocated.get() >= live.max(BUDGET_BYTES_MIN).min(capacity.saturating_sub(live) / 3).max(1)
+        let (region, live) = (self.region, self.last.get().live_bytes);
+        let untyped = region.used_chunks(0).filter(|(.., space)| !space.is_collected());
+        let chunks = region.chunks.saturating_sub(untyped.map(|(_, entry, _)| entry.length()).sum());
+        let free = ((chunks * region.chunk_bytes()) as u64).saturating_sub(live);
+        self.allocated.get() >= live.max(BUDGET_BYTES_MIN).min(free / 3).max(1)
     }
 
     pub(crate) fn wait(self, word: &Word, seen: u64, timeout: Duration) -> Result<Woken, Error> {

@@ -26,16 +26,21 @@ impl<'r> Leader<'r> {
     pub(crate) fn new(region: &'r Region) -> Result<Self, Error> {
         let guard = region.lock(region.memory.base() + offset::COLLECTOR)?;
         let leader = Self { control: Control::new(region), _guard: guard };
+        leader.settle().map(|()| leader)
+    }
+
+    /// Returns to the idle phase from any other, even if it was interrupted.
+    fn settle(&self) -> Result<(), Error> {
         // A sweep must finish everywhere before any thread stops marking its new objects.
-        leader.await_acks()?;
-        if leader.control.current().phase() != Phase::Idle {
-            leader.issue(Phase::Idle)?;
+        self.await_acks()?;
+        if self.control.current().phase() != Phase::Idle {
+            self.issue(Phase::Idle)?;
         }
-        Ok(leader)
+        Ok(())
     }
 
     /// Has every participant perform a phase, and returns whether all survived.
-    pub(super) fn issue(&self, phase: Phase) -> Result<bool, Error> {
+    fn issue(&self, phase: Phase) -> Result<bool, Error> {
         self.control.command.set(self.control.current().then(phase).0.into());
         self.control.wake(self.control.command)?;
         self.await_acks()
@@ -50,9 +55,8 @@ impl<'r> Leader<'r> {
                 if ack == control.command.get() {
                     break;
                 }
-                if control.wait(slot.ack, ack, LIVENESS_INTERVAL)? == Woken::TimedOut
-                    && self.evict_if_dead(slot)?
-                {
+                let woken = control.wait(slot.ack, ack, LIVENESS_INTERVAL)?;
+                if matches!(woken, Woken::TimedOut | Woken::Interrupted) && self.evict_if_dead(slot)? {
                     have_all_survived = false;
                     break;
                 }
@@ -89,7 +93,7 @@ impl<'r> Leader<'r> {
             let number = self.control.started.fetch_add(1) + 1;
             self.control.allocated.set(0);
             let result = self.attempt();
-            self.issue(Phase::Idle)?;
+            self.settle()?;
             if let Some(cycle) = result? {
                 self.control.last.set(cycle);
                 self.control.completed.set(number);

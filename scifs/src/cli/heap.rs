@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use nix::sys::signal::{SigHandler, Signal, signal};
 use scifs_heap::{Error, Heap, Space, Stat, Usage};
 use serde_json::json;
 
@@ -50,7 +51,7 @@ enum HeapError {
 impl CommandError for HeapError {
     fn exit(&self) -> Exit {
         match self {
-            Self::Heap(Error::NotAHeap { .. }) => Exit::Usage,
+            Self::Heap(Error::Missing { .. } | Error::NotAHeap { .. }) => Exit::Usage,
             Self::Heap(Error::Client(error)) if !matches!(error, scifs_client::Error::Node { .. }) => {
                 Exit::Usage
             }
@@ -61,7 +62,7 @@ impl CommandError for HeapError {
 
 pub(super) fn run(command: &Command) -> Result<(), CliError> {
     let (Command::Stat(args) | Command::Check(args)) = command;
-    // Touching an unavailable page would raise SIGBUS.
+    report_sigbus();
     if let pages @ 1.. = super::check::unavailable_pages(&args.path) {
         return Err(HeapError::Unavailable(pages).into());
     }
@@ -74,6 +75,19 @@ pub(super) fn run(command: &Command) -> Result<(), CliError> {
         }
         Command::Check(_) => Ok(check(&heap, args.json)?),
     }
+}
+
+/// Makes the process exit with a message if it touches a page that SciFS cannot provide.
+#[allow(unsafe_code)]
+fn report_sigbus() {
+    extern "C" fn on_sigbus(_: libc::c_int) {
+        let message = "scifs: cannot access the heap: the cluster is out of memory or has lost a node; see \
+                       scifs status\n";
+        let _ = rustix::io::write(rustix::stdio::stderr(), message.as_bytes());
+        signal_hook::low_level::exit(Exit::Failed.code().into());
+    }
+    // SAFETY: the handler calls only write and _exit, which are async-signal-safe.
+    let _ = unsafe { signal(Signal::SIGBUS, SigHandler::Handler(on_sigbus)) };
 }
 
 fn check(heap: &Heap, as_json: bool) -> Result<(), HeapError> {
@@ -92,7 +106,9 @@ fn check(heap: &Heap, as_json: bool) -> Result<(), HeapError> {
         print(&format!("{output:#}"));
     } else if is_ok {
         let (all, typed) = (check.objects, check.reachable_objects);
-        print(&format!("ok: checked {all} allocations and {typed} reachable typed objects"));
+        print(&format!(
+            "ok: checked {all} allocations, including internal ones, and {typed} reachable typed objects"
+        ));
     } else {
         print(&check.problems.join("\n"));
     }

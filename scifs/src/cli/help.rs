@@ -30,11 +30,11 @@ Examples:
     n2#  scifs 10.0.0.1:7000 /dsm -o listen=10.0.0.2:7000,memory=8G,secret=/etc/scifs.secret
 
   Create a segment that has the same address on every node:
-    scifs create /dsm/heap --size 1T
-    scifs stat /dsm/heap
+    scifs create /dsm/data --size 1T
+    scifs stat /dsm/data
 
   Run a program on the fast path (--verbose shows which path each mapping uses):
-    scifs exec -- python3 job.py /dsm/heap";
+    scifs exec -- python3 job.py /dsm/data";
 
 macro_rules! node_options {
     () => {
