@@ -39,7 +39,7 @@ extern "C" {
 /* OR into the mode of scifs_lock to fail with EAGAIN instead of blocking. */
 #define SCIFS_NOWAIT 2
 
-/* Disables the timeout of scifs_wait. */
+/* Disables a timeout, as does any other negative value. */
 #define SCIFS_FOREVER ((int64_t)-1)
 
 /* ---- Mapping ---- */
@@ -123,7 +123,8 @@ typedef struct scifs_heap scifs_heap_t;
 
 /* Opens the heap in `path`. If the file is absent or empty, it creates a heap of size_max bytes (at least 1
  * MiB), about 5% of which are metadata. Memory is used only once it is touched. An existing heap keeps its
- * size, and a size_max of 0 never creates one. Opening a heap again returns the same pointer.
+ * size, and a size_max of 0 never creates one. Opening it again through the same mount returns the
+ * same pointer.
  *
  * EINVAL: the file is not a heap, or size_max is out of range.
  * EPROTO: the heap has another format version.
@@ -151,7 +152,7 @@ size_t scifs_heap_usable_size(scifs_heap_t *heap, void *object);
 int scifs_heap_trim(scifs_heap_t *heap);
 
 /* Binds a name of 1 to 4096 bytes to an address in the heap, replacing any earlier binding. NULL unbinds it.
- * Names last as long as the file. scifs_heap_bind_new fails with EEXIST if the name is bound, so that processes
+ * Names last as long as the file, even if the object is freed. scifs_heap_bind_new fails with EEXIST if the name is bound, so that processes
  * can race to create a root. */
 int scifs_heap_bind(scifs_heap_t *heap, const char *name, void *object);
 int scifs_heap_bind_new(scifs_heap_t *heap, const char *name, void *object);

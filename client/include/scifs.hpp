@@ -82,7 +82,7 @@ using map = std::map<Key, T, Compare, scoped_allocator<std::pair<const Key, T>>>
 template <class T, class... Arguments> T *create(scifs_heap_t *heap, Arguments &&...arguments) {
     T *object = allocator<T>(heap).allocate(1);
     try {
-        return new (object) T(std::forward<Arguments>(arguments)...);
+        return ::new (static_cast<void *>(object)) T(std::forward<Arguments>(arguments)...);
     } catch (...) {
         allocator<T>(heap).deallocate(object, 1);
         throw;

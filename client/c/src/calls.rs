@@ -85,8 +85,13 @@ pub unsafe extern "C" fn scifs_map_at(
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn scifs_unmap(address: *mut c_void) -> c_int {
-    // SAFETY: the C API forbids using the mapping after this call.
-    ffi_call(-1, || unsafe { raw::unmap(address as usize) }.map(|()| 0))
+    ffi_call(-1, || {
+        if crate::heap::is_heap(address) {
+            return Err(Error::Argument { what: "this is a heap, which only scifs_heap_close can unmap" });
+        }
+        // SAFETY: the C API forbids using the mapping after this call.
+        unsafe { raw::unmap(address as usize) }.map(|()| 0)
+    })
 }
 
 #[unsafe(no_mangle)]

@@ -7,11 +7,12 @@
 // The safety contracts are in scifs.h.
 #![allow(clippy::missing_safety_doc)]
 
+use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::os::unix::fs::MetadataExt;
 use std::ptr::{NonNull, null_mut};
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 use scifs_heap::{Error, Heap};
 
@@ -32,6 +33,34 @@ type Opens = Option<((u64, u64), usize)>;
 static SLOTS: [Slot; HEAPS_MAX] =
     [const { Slot { address: AtomicUsize::new(0), heap: AtomicPtr::new(null_mut()) } }; HEAPS_MAX];
 static OPENS: Mutex<[Opens; HEAPS_MAX]> = Mutex::new([None; HEAPS_MAX]);
+
+type OpensGuard = MutexGuard<'static, [Opens; HEAPS_MAX]>;
+
+/// Locks `OPENS`, which is also held across fork so that a child can open and close heaps.
+fn lock_opens() -> OpensGuard {
+    thread_local! {
+        static FORK_GUARD: Cell<Option<OpensGuard>> = const { Cell::new(None) };
+    }
+    extern "C" fn before_fork() {
+        let _ = FORK_GUARD.try_with(|guard| guard.set(Some(lock_opens())));
+    }
+    extern "C" fn after_fork() {
+        let _ = FORK_GUARD.try_with(Cell::take);
+    }
+    static HANDLERS: Once = Once::new();
+    HANDLERS.call_once(|| {
+        // The handler that is registered last runs first, as the lock order requires.
+        scifs_client::threads::init();
+        scifs_client::init();
+        // SAFETY: the handlers belong to this library, which is never unloaded.
+        unsafe { nix::libc::pthread_atfork(Some(before_fork), Some(after_fork), Some(after_fork)) };
+    });
+    OPENS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn is_heap(address: *const c_void) -> bool {
+    index_of(address).is_ok()
+}
 
 #[inline]
 fn index_of(handle: *const c_void) -> Result<usize, Error> {
@@ -60,7 +89,7 @@ pub unsafe extern "C" fn scifs_heap_open(name: *const c_char, size_max: usize) -
         // SAFETY: the C API requires a NUL-terminated string.
         let path = unsafe { path(name) }?;
         let identity = || path.metadata().ok().map(|file| (file.dev(), file.ino()));
-        let (mut opens, file) = (OPENS.lock().unwrap_or_else(PoisonError::into_inner), identity());
+        let (mut opens, file) = (lock_opens(), identity());
         for (slot, open) in SLOTS.iter().zip(&mut *opens) {
             if let Some((_, count)) = open.as_mut().filter(|(open, _)| Some(*open) == file) {
                 *count += 1;
@@ -81,7 +110,7 @@ pub unsafe extern "C" fn scifs_heap_open(name: *const c_char, size_max: usize) -
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn scifs_heap_close(handle: *mut c_void) -> c_int {
     heap_call(-1, || {
-        let mut opens = OPENS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opens = lock_opens();
         let index = index_of(handle)?;
         opens[index] = opens[index].map(|(file, count)| (file, count - 1)).filter(|(_, count)| *count > 0);
         if opens[index].is_none() {

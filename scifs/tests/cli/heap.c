@@ -110,6 +110,7 @@ int main(void) {
 #define ON(name) if (!strcmp(verb, name))
         ON("open") pointer(heap = scifs_heap_open(text, b));
         ON("close") status(scifs_heap_close(heap));
+        ON("unmap") status(scifs_unmap(heap));
         ON("trim") status(scifs_heap_trim(heap));
         ON("alloc") pointer(scifs_heap_zalloc(heap, a));
         ON("free") status(scifs_heap_free(heap, s));

@@ -138,6 +138,7 @@ fn misuse_gets_clear_errors_and_damages_nothing() {
     assert_error(&bee.call(&format!("free {object}")), libc::EINVAL, "double free");
     assert_error(&bee.call("free_local"), libc::EINVAL, "was not allocated from this heap");
     assert_error(&bee.call("lookup nothing"), libc::ENOENT, "\"nothing\" is not bound");
+    assert_error(&bee.call("unmap"), libc::EINVAL, "scifs_heap_close");
     assert_error(&bee.call("bind"), libc::EINVAL, "1 to 4096 bytes");
     let all = bee.number("chain 1000 100000");
     assert_error(&bee.call("alloc 100000"), libc::ENOMEM, "no room for 100000 more bytes");
@@ -162,7 +163,7 @@ fn misuse_gets_clear_errors_and_damages_nothing() {
         (format!("{dir}/short"), MIB, libc::EUCLEAN, "truncated"),
         (format!("{dir}/copy"), MIB, libc::EUCLEAN, "a copy of a heap"),
         (format!("{dir}/new"), 100, libc::EINVAL, "choose a size from 1 MiB"),
-        (format!("{dir}/new"), 0, libc::ENOENT, "cannot open"),
+        (format!("{dir}/new"), 0, libc::ENOENT, "there is no heap at"),
         (dir.clone(), MIB, libc::EISDIR, "is a directory"),
         (elsewhere.clone(), MIB, libc::ENODEV, "not on a SciFS mount"),
     ] {
