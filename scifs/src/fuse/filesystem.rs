@@ -151,7 +151,7 @@ impl Filesystem for SciFs {
         atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>,
-        _: Option<FileHandle>,
+        fh: Option<FileHandle>,
         _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
@@ -162,6 +162,10 @@ impl Filesystem for SciFs {
         let reply = self.begin("setattr", req, reply);
         if ino == control::INODE {
             return reply.error(Errno::PERM);
+        }
+        let handle = fh.filter(|_| size.is_some()).and_then(|fh| self.state.open_files.get(fh.0).ok());
+        if handle.is_some_and(|handle| handle.has_lost_lock()) {
+            return reply.error(Errno::IO);
         }
         let changes = move || AttrChanges {
             mode: mode.map(|mode| mode & 0o7777),
@@ -405,6 +409,9 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         self.state.with_handle(fh.0, self.begin("fallocate", req, reply), |backend, handle, reply| {
+            if handle.has_lost_lock() {
+                return reply.error(Errno::IO);
+            }
             sparse::fallocate(&self.state, backend, handle, offset, length, mode, reply);
         });
     }

@@ -215,6 +215,7 @@ fn pages_lost_with_a_stopped_node_can_be_overwritten() {
     wait_until_rejoined(&cluster, 2);
     // Node 2 has lost its lock, so its existing descriptors and mappings of the file must fail.
     assert_eq!([all[2].try_run("pread file 1"), all[2].try_run("pwrite file 1 22")], [EIO, EIO]);
+    assert_eq!([all[2].try_run("truncate file 0"), all[2].try_run("allocate file 4096")], [EIO, EIO]);
     assert_eq!(all[2].try_run("flock file none try"), EIO, "unlocking a lost lock");
     assert_eq!([all[2].try_run("load file 1"), sharer.try_run("load file 1")], [SIGBUS, SIGBUS]);
     let mut fresh = cluster.spawn(2);

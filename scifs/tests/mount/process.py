@@ -304,6 +304,7 @@ COMMANDS = {
     "size": lambda name: os.fstat(files[name]).st_size,
     "stat": lambda path: os.stat(path).st_size,
     "truncate": lambda name, size: os.ftruncate(files[name], int(size)),
+    "allocate": lambda name, size: os.posix_fallocate(files[name], 0, int(size)),
     "list": lambda path: len(os.listdir(path)),
     "free": lambda path: os.statvfs(path).f_bavail * os.statvfs(path).f_frsize // PAGE,
 }
