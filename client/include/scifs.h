@@ -76,8 +76,9 @@ const char *scifs_how(const void *address);
  * Like their pthread counterparts, the functions return 0 or an error number, which they also store in errno:
  *
  * EOWNERDEAD: the caller NOW HOLDS the lock, but its previous owner died while holding it: the thread or
- *     process exited, the process unmapped the file, or its node failed. Repair the data and unlock as usual.
- *     (If the failed node had the only copy of the lock's page, the call raises SIGBUS like any other access.)
+ *     process exited, another of its threads unmapped the file, or its node failed. Repair the data and
+ *     unlock as usual. (If the failed node had the only copy of the lock's page, the call raises SIGBUS like
+ *     any other access.)
  * EBUSY, ETIMEDOUT: a try or timed form did not get the lock.
  * EDEADLK: the calling thread already holds the lock.
  * EPERM: the calling thread does not hold the lock that it tried to release.
@@ -116,8 +117,8 @@ int scifs_rwlock_unlock(scifs_rwlock_t *lock);
  *
  * A heap is a file from which any number of processes on any nodes allocate. Pointers into it, and the
  * scifs_heap_t pointer itself, are the same in all of them. A process may be killed at any time: what it had
- * allocated stays allocated, and the others continue. A forked child can use its parent's heaps. scifs.hpp has
- * a C++ allocator. */
+ * allocated stays allocated, and the others continue. A forked child can use its parent's heaps. scifs.hpp
+ * has a C++ allocator. */
 
 typedef struct scifs_heap scifs_heap_t;
 
@@ -135,9 +136,9 @@ scifs_heap_t *scifs_heap_open(const char *path, size_t size_max);
  * cluster. The objects remain in the file. */
 int scifs_heap_close(scifs_heap_t *heap);
 
-/* Allocates uninitialized or zeroed memory, or fails with ENOMEM. Objects are aligned to 16 bytes, those whose
- * size is a power of two to their size, and those of 4096 bytes or more to a page. Objects that different nodes
- * allocated never share a page. */
+/* Allocates uninitialized or zeroed memory, or fails with ENOMEM. Objects are aligned to 16 bytes, those
+ * whose size is a power of two to their size, and those of 4096 bytes or more to a page. Objects that
+ * different nodes allocated never share a page. */
 void *scifs_heap_alloc(scifs_heap_t *heap, size_t size);
 void *scifs_heap_zalloc(scifs_heap_t *heap, size_t size);
 
@@ -152,8 +153,8 @@ size_t scifs_heap_usable_size(scifs_heap_t *heap, void *object);
 int scifs_heap_trim(scifs_heap_t *heap);
 
 /* Binds a name of 1 to 4096 bytes to an address in the heap, replacing any earlier binding. NULL unbinds it.
- * Names last as long as the file, even if the object is freed. scifs_heap_bind_new fails with EEXIST if the name is bound, so that processes
- * can race to create a root. */
+ * Names last as long as the file, even if the object is freed. scifs_heap_bind_new fails with EEXIST if the
+ * name is bound, so that processes can race to create a root. */
 int scifs_heap_bind(scifs_heap_t *heap, const char *name, void *object);
 int scifs_heap_bind_new(scifs_heap_t *heap, const char *name, void *object);
 

@@ -58,8 +58,8 @@ public:
     }
 
     scifs_heap_t *heap() const noexcept { return heap_; }
-    template <class U> bool operator==(const allocator<U> &other) const noexcept { return heap_ == other.heap(); }
-    template <class U> bool operator!=(const allocator<U> &other) const noexcept { return heap_ != other.heap(); }
+    template <class U> bool operator==(const allocator<U> &to) const noexcept { return heap_ == to.heap(); }
+    template <class U> bool operator!=(const allocator<U> &to) const noexcept { return heap_ != to.heap(); }
 
 private:
     scifs_heap_t *heap_;
@@ -119,8 +119,8 @@ public:
     bool try_lock() { return acquired(scifs_mutex_trylock(&mutex_)); }
     void unlock() noexcept { scifs_mutex_unlock(&mutex_); }
 
-    // Returns whether an owner has died since the last call, which may have left the data inconsistent. Call it
-    // with the mutex held.
+    // Returns whether an owner has died since the last call, which may have left the data inconsistent. Call
+    // it with the mutex held.
     bool owner_died() noexcept { return std::exchange(owner_died_, false); }
 
     scifs_mutex_t *native_handle() noexcept { return &mutex_; }

@@ -24,8 +24,8 @@ const LINE_BYTES_MAX: usize = 2048;
 /// Applications may rely on low descriptor numbers.
 const DESCRIPTOR_MIN: i32 = 900;
 
-/// Each entry is zero, or a device number in the high half and a descriptor in the low half. These descriptors
-/// carry no claims, so a forked child can keep using them.
+/// Each entry is zero, or a device number in the high half and a descriptor in the low half. These
+/// descriptors carry no claims, so a forked child can keep using them.
 static CACHE: [AtomicU64; CACHED_MAX] = [const { AtomicU64::new(0) }; CACHED_MAX];
 /// The control file's inode number, which is the same on all mounts.
 static INODE: AtomicU64 = AtomicU64::new(0);
@@ -79,8 +79,8 @@ fn parse_mount(line: &mut [u8]) -> Option<(u64, &CStr)> {
     Some((device, CStr::from_bytes_until_nul(path).ok()?))
 }
 
-/// Opens the control file of the mount with this device number. Fails with ENODEV if no directory of the mount
-/// is accessible.
+/// Opens the control file of the mount with this device number. Fails with ENODEV if no directory of the
+/// mount is accessible.
 pub(crate) fn open(device: u64) -> Result<OwnedFd, Errno> {
     let mut error = Errno::NODEV;
     let open_in = |path: &CStr| {
@@ -159,8 +159,8 @@ pub(crate) fn is_claimed(file: File, number: u64) -> Result<bool, Errno> {
 
 /// Takes a claim, which lasts until the returned range is dropped. The caller must prevent forks meanwhile.
 ///
-/// The range is a mapping that keeps the claim's open file description alive. Unlike a descriptor, it cannot be
-/// closed by accident or inherited, and it outlives the last store of every thread.
+/// The range is a mapping that keeps the claim's open file description alive. Unlike a descriptor, it cannot
+/// be closed by accident or inherited, and it outlives the last store of every thread.
 pub(crate) fn claim(file: File, number: u64, operation: u32) -> Result<sys::Range, Errno> {
     let request = abi::Claim { key: file.key, number, operation, reserved: 0 };
     sys::without_cancellation(|| claim_through(open(file.device)?, &request))

@@ -33,7 +33,8 @@ pub enum Error {
     #[error("{address:#x} is not the start of a mapping; pass the result of scifs_map or scifs_map_at")]
     NotBegin { address: usize },
     #[error(
-        "the range at {address:#x} is not within a single mapping created by scifs_map, scifs_map_at or scifs_heap_open"
+        "the range at {address:#x} is not within a single mapping created by scifs_map, scifs_map_at \
+         or scifs_heap_open"
     )]
     NotMapped { address: usize },
     #[error("the range must be at least one byte long")]
@@ -55,7 +56,8 @@ pub enum Error {
     #[error("this thread does not hold the lock; unlock it from the thread that locked it")]
     NotOwner,
     #[error(
-        "the lock's previous owner died while holding it; this thread now holds it, so repair the data and unlock"
+        "the lock's previous owner died while holding it; this thread now holds it, so repair the data \
+         and unlock"
     )]
     OwnerDied,
     #[error("the semaphore has reached its maximum value")]

@@ -1,8 +1,9 @@
 //! The address ranges at which this process maps SciFS files.
 //!
-//! `scifs exec` consults the table in every pthread call, including those from malloc and from signal handlers.
-//! Lookups therefore neither lock nor allocate: the table is a sorted array under a sequence lock. The preload
-//! library exports its table, and libscifs uses that one if it is present, so each sees the other's mappings.
+//! `scifs exec` consults the table in every pthread call, including those from malloc and from signal
+//! handlers. Lookups therefore neither lock nor allocate: the table is a sorted array under a sequence lock.
+//! The preload library exports its table, and libscifs uses that one if it is present, so each sees the
+//! other's mappings.
 
 #![allow(unsafe_code)]
 

@@ -34,7 +34,8 @@ static void add(scifs_heap_t *heap, Index &index, const char *path) {
     index.files.emplace_back(path);
     Occurrence at{index.files.size() - 1, 1};
     for (std::string line, word; std::getline(input, line); at.line++)
-        for (std::istringstream words(line); words >> word;) index.words[scifs::string(word, heap)].push_back(at);
+        for (std::istringstream words(line); words >> word;)
+            index.words[scifs::string(word, heap)].push_back(at);
 }
 
 static void find(Index &index, const char *word) {
@@ -45,7 +46,8 @@ static void find(Index &index, const char *word) {
 
 int main(int count, char **arguments) try {
     std::string command = count == 4 ? arguments[2] : "";
-    if (command != "add" && command != "find") throw std::runtime_error("usage: index HEAP add FILE | find WORD");
+    if (command != "add" && command != "find")
+        throw std::runtime_error("usage: index HEAP add FILE | find WORD");
     scifs_heap_t *heap = scifs_heap_open(arguments[1], 1 << 30);
     if (!heap) throw std::runtime_error(scifs_strerror(errno));
     Index &index = *scifs::find_or_create<Index>(heap, "index", heap);

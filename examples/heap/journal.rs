@@ -1,7 +1,7 @@
 //! A journal of garbage-collected entries that processes on any node append to, without a lock.
 //!
-//! `journal HEAP TEXT...` appends entries and prints the journal, newest first. `journal HEAP --clear` drops all
-//! entries and reports what the collector freed.
+//! `journal HEAP TEXT...` appends entries and prints the journal, newest first. `journal HEAP --clear` drops
+//! all entries and reports what the collector freed.
 
 use scifs_heap::{Elements, Error, Heap, Layout, Runtime};
 

@@ -38,7 +38,8 @@ struct Bin {
     block: Option<(usize, usize, usize)>,
 }
 
-/// One thread's allocator for one space. Its blocks stay reserved until [`Self::release`] or the process's death.
+/// One thread's allocator for one space. Its blocks stay reserved until [`Self::release`] or the process's
+/// death.
 #[derive(Debug)]
 pub(crate) struct Allocator {
     space: Space,
@@ -190,7 +191,8 @@ impl Allocator {
         }
     }
 
-    /// Frees an object of this space, whichever thread allocated it. Must be called on the allocator's thread.
+    /// Frees an object of this space, whichever thread allocated it. Must be called on the allocator's
+    /// thread.
     pub(crate) fn free(&self, region: &Region, address: usize) -> Result<(), Error> {
         let chunk = region.chunk_of(address).ok_or(Error::Foreign { address })?;
         let entry = chunk.entry();

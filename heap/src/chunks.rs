@@ -39,7 +39,8 @@ pub(crate) fn acquire<'r>(
     let top = region.top();
     let entry = |index| if index < top { region.chunk(index).entry() } else { Entry::CLEAN };
     let first = if length == 1 {
-        // Reuse this node's memory if possible. Another node's would have to be fetched just to be overwritten.
+        // Reuse this node's memory if possible. Another node's would have to be fetched just to be
+        // overwritten.
         let cost =
             |index: &usize| (entry(*index) != Entry::dirty(region.node), entry(*index) != Entry::CLEAN);
         free_ranges(region).flatten().take_while(|index| *index <= top).min_by_key(cost)?

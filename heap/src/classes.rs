@@ -7,7 +7,8 @@ pub(crate) const STRIPE_BYTES: usize = 64 * GRANULE_BYTES;
 pub(crate) const BLOCK_BYTES: usize = 16 << 10;
 pub(crate) const BLOCK_STRIPES: usize = BLOCK_BYTES / STRIPE_BYTES;
 
-/// From 1 KiB on, each is the largest size that fits its number of slots. From 4 KiB on, objects are page-aligned.
+/// From 1 KiB on, each is the largest size that fits its number of slots. From 4 KiB on, objects are
+/// page-aligned.
 pub(crate) const SIZES: [usize; CLASSES] = [
     16, 32, 48, 64, 80, 96, 112, 128, 160, 192, 224, 256, 320, 384, 448, 512, 640, 768, 896, 1024, 1168,
     1360, 1632, 1808, 2048, 2336, 2720, 3264, 4096, 8192,

@@ -38,7 +38,11 @@ pub enum Error {
         "the address of {path} is in use; this process may already have the heap open through another mount"
     )]
     Mapped { path: PathBuf },
-    #[error("a heap cannot have {size} bytes; choose a size from {} MiB to {} TiB", SIZE_MIN >> 20, SIZE_MAX >> 40)]
+    #[error(
+        "a heap cannot have {size} bytes; choose a size from {} MiB to {} TiB",
+        SIZE_MIN >> 20,
+        SIZE_MAX >> 40
+    )]
     Size { size: u64 },
     #[error("the heap has no room for {size} more bytes; free objects, or create it with a larger size")]
     Exhausted { size: usize },

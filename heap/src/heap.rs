@@ -42,7 +42,8 @@ thread_local! {
 
 impl Drop for ThreadCache {
     fn drop(&mut self) {
-        // The blocks of a closed heap are taken back like those of a dead process. A child's belong to its parent.
+        // The blocks of a closed heap are taken back like those of a dead process. A child's belong to its
+        // parent.
         if let Some(heap) = self.heap.upgrade().filter(|_| self.fork_generation == fork_generation())
             && !threading::is_stopping()
         {
@@ -159,7 +160,8 @@ impl Heap {
         self.trim_where(|_| true)
     }
 
-    /// Like [`Self::trim`], but examines only this node's chunks, and so fetches no metadata from other nodes.
+    /// Like [`Self::trim`], but examines only this node's chunks, and so fetches no metadata from other
+    /// nodes.
     pub fn trim_local(&self) -> Result<(), Error> {
         self.trim_where(|node| node == self.region().node)
     }
@@ -175,7 +177,8 @@ impl Heap {
         chunks::trim(region)
     }
 
-    /// Binds a name to an address within manually allocated memory, or unbinds it. Names last as long as the file.
+    /// Binds a name to an address within manually allocated memory, or unbinds it. Names last as long as the
+    /// file.
     pub fn bind(&self, name: impl AsRef<[u8]>, target: Option<NonNull<u8>>) -> Result<(), Error> {
         self.set_name(name.as_ref(), target.map(|target| self.manual_address(target)).transpose()?, true)
     }

@@ -241,8 +241,8 @@ impl Region {
         self.memory.contains(address, bytes).then_some((space, bytes))
     }
 
-    /// Takes one of the heap's own locks. Every change under them is committed by a single store, so the death
-    /// of an owner needs no repair.
+    /// Takes one of the heap's own locks. Every change under them is committed by a single store, so the
+    /// death of an owner needs no repair.
     pub(crate) fn lock(&self, address: usize) -> Result<Guard<'_>, Error> {
         let (mutex, me) = (self.memory.mutex(address), self.platform.thread()?);
         let _ = mutex.acquire(self.platform.host(), me, Limit::Forever, Robustness::Robust)?;

@@ -27,7 +27,8 @@ const WORKLOADS: [(&str, &str, u64, f64); 5] = [
 pub(crate) struct Options {
     #[command(flatten)]
     common: Common,
-    /// The scifs binary to benchmark, next to its libscifs.so [default: the one in this executable's directory].
+    /// The scifs binary to benchmark, next to its libscifs.so [default: the one in this executable's
+    /// directory].
     #[arg(long, value_name = "PATH")]
     scifs: Option<PathBuf>,
 }

@@ -1,6 +1,7 @@
 /* The workloads that compare libscifs with glibc. Prints the nanoseconds per operation.
  *
- * Usage: workloads lock|tasks|tasks-apart|alloc|alloc-batch glibc|scifs COUNT PATH_ON_NODE_1 PATH_ON_NODE_2 */
+ * Usage: workloads lock|tasks|tasks-apart|alloc|alloc-batch glibc|scifs COUNT PATH_ON_NODE_1
+ * PATH_ON_NODE_2 */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <pthread.h>
@@ -45,8 +46,9 @@ static void unlock(struct shared *s) {
 
 /* Returns the shared state: in the heap, or in anonymous shared memory, which is tmpfs. */
 static struct shared *create(const char *path) {
-    if (use_scifs) return must(scifs_heap_zalloc(must(scifs_heap_open(path, 64 << 20)), sizeof(struct shared)));
-    struct shared *s = mmap(NULL, sizeof *s, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    struct shared *s;
+    if (use_scifs) return must(scifs_heap_zalloc(must(scifs_heap_open(path, 64 << 20)), sizeof *s));
+    s = mmap(NULL, sizeof *s, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     pthread_mutexattr_t attributes;
     pthread_mutexattr_init(&attributes);
     pthread_mutexattr_setpshared(&attributes, PTHREAD_PROCESS_SHARED);
@@ -89,7 +91,7 @@ static long time_tasks(struct shared *s, long *next, long count, char **paths) {
     s->done += done;
     if (child == 0) _exit(0);
     wait(NULL);
-    if (s->done != count) { fprintf(stderr, "%ld tasks ran instead of %ld\n", (long)s->done, count); exit(1); }
+    if (s->done != count) { fprintf(stderr, "%ld of %ld tasks ran\n", (long)s->done, count); exit(1); }
     return elapsed;
 }
 

@@ -1,7 +1,7 @@
 //! The heap functions of `scifs.h`.
 //!
-//! A `scifs_heap_t *` is the heap's own address, which is the same in every process. It can therefore be stored
-//! in the heap, as C++ containers do with their allocator. Each call looks it up among the open heaps.
+//! A `scifs_heap_t *` is the heap's own address, which is the same in every process. It can therefore be
+//! stored in the heap, as C++ containers do with their allocator. Each call looks it up among the open heaps.
 
 #![allow(unsafe_code)]
 // The safety contracts are in scifs.h.
@@ -72,7 +72,8 @@ fn index_of(handle: *const c_void) -> Result<usize, Error> {
 /// Calls `call` with the heap, and returns `failed` on an error.
 #[inline]
 fn with_heap<T>(handle: *const c_void, failed: T, call: impl FnOnce(&Heap) -> Result<T, Error>) -> T {
-    // SAFETY: the slot has a heap while it has an address, and the C API forbids closing a heap that is in use.
+    // SAFETY: the slot has a heap while it has an address, and the C API forbids closing a heap that is in
+    // use.
     heap_call(failed, || call(unsafe { &*SLOTS[index_of(handle)?].heap.load(Ordering::Relaxed) }))
 }
 

@@ -97,8 +97,8 @@ impl Mutex {
     pub fn release<H: Host + ?Sized>(&self, host: &H) -> Result<(), Error> {
         let next = |old| if old & STARVING != 0 { old & !(THREAD | STARVING) } else { 0 };
         let (Ok(old) | Err(old)) = self.word.update(|old| Some(next(old)));
-        // Another thread may already have used and freed the mutex. The random process ID in the expected value
-        // keeps the compare-and-swap from changing reused memory.
+        // Another thread may already have used and freed the mutex. The random process ID in the expected
+        // value keeps the compare-and-swap from changing reused memory.
         if old & STARVING != 0
             && (host.wake(self.word.address(Half::High), 1)? > 0 || self.word.replace(next(old), 0).is_err())
         {
@@ -121,8 +121,8 @@ impl Mutex {
     }
 }
 
-/// Returns whether the mutex is unlocked, but reserved for threads that have finished backing off. The word then
-/// holds the last owner's process without a thread.
+/// Returns whether the mutex is unlocked, but reserved for threads that have finished backing off. The word
+/// then holds the last owner's process without a thread.
 fn is_reserved(word: u64) -> bool {
     word & OWNER != 0 && word & THREAD == 0
 }

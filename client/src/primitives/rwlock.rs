@@ -1,9 +1,9 @@
 //! A reader-writer lock that survives the death of readers and writers.
 //!
 //! A writer holds the *gate*, a mutex, and waits for the readers to leave. A reader registers and then checks
-//! that the gate is free; otherwise it queues at the gate like a writer, so neither side starves. Each reading
-//! process occupies a slot, which tells a writer whose liveness to check. If all slots are in use, a reader
-//! registers with the daemon instead.
+//! that the gate is free; otherwise it queues at the gate like a writer, so neither side starves. Each
+//! reading process occupies a slot, which tells a writer whose liveness to check. If all slots are in use, a
+//! reader registers with the daemon instead.
 
 use std::time::Duration;
 

@@ -36,7 +36,8 @@ struct Shared {
 }
 
 impl Collector {
-    /// Makes this process a participant. It waits for a cycle in progress, so its threads begin in [`Phase::Idle`].
+    /// Makes this process a participant. It waits for a cycle in progress, so its threads begin in
+    /// [`Phase::Idle`].
     pub fn attach(heap: &Heap, host: Arc<dyn Host>) -> Result<Self, Error> {
         let (region, leader) = (heap.region(), Leader::new(heap.region())?);
         let control = leader.control;
@@ -175,7 +176,8 @@ impl Drop for Collector {
         let request = control.slot(self.shared.slot).request;
         self.shared.is_leaving.store(true, Ordering::SeqCst);
         request.set(1);
-        // If these fail, the threads exit at their next check, and the others evict the process once it is gone.
+        // If these fail, the threads exit at their next check, and the others evict the process once it is
+        // gone.
         let _ = control.wake(request);
         self.threads.drain(1..).for_each(|join| join());
         let _ = self.shared.leave();

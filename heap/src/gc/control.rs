@@ -119,8 +119,8 @@ impl<'r> Control<'r> {
         (0..count).map(move |index| self.slot(index)).filter(|slot| slot.process.get() != 0)
     }
 
-    /// Returns whether enough has been allocated to start a cycle. It starts early enough to finish before the
-    /// heap is full.
+    /// Returns whether enough has been allocated to start a cycle. It starts early enough to finish before
+    /// the heap is full.
     pub(crate) fn is_due(self) -> bool {
         let (region, live) = (self.region, self.last.get().live_bytes);
         let untyped = region.used_chunks(0).filter(|(.., space)| !space.is_collected());

@@ -46,7 +46,8 @@ impl<'r> Leader<'r> {
         self.await_acks()
     }
 
-    /// Waits until every participant has completed the current command or died, and returns whether all survived.
+    /// Waits until every participant has completed the current command or died, and returns whether all
+    /// survived.
     fn await_acks(&self) -> Result<bool, Error> {
         let (control, mut have_all_survived) = (self.control, true);
         for slot in control.participants() {

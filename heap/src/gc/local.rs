@@ -134,7 +134,8 @@ impl Local {
         Ok(Some(object))
     }
 
-    /// Returns the one interned array of this type whose elements are `bytes`. The table does not keep it alive.
+    /// Returns the one interned array of this type whose elements are `bytes`. The table does not keep it
+    /// alive.
     pub fn intern(&mut self, of: &Type, bytes: &[u8]) -> Result<usize, Error> {
         let length = match of.layout.elements {
             Elements::Bytes(size) if of.layout.is_immutable && !of.layout.has_references() => {

@@ -42,8 +42,8 @@ enum HeapError {
     #[error("the heap is damaged, probably by a write outside an object; rebuild it in a new file")]
     Damaged,
     #[error(
-        "{0} pages of the heap are unavailable; if a node is paused or disconnected, let it rejoin; if it has \
-         crashed, rebuild the heap in a new file"
+        "{0} pages of the heap are unavailable; if a node is paused or disconnected, let it rejoin; if it \
+         has crashed, rebuild the heap in a new file"
     )]
     Unavailable(u64),
 }

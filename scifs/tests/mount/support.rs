@@ -19,8 +19,8 @@ use super::process::{Process, TIMEOUT};
 
 pub(crate) const PAGE: usize = 4096;
 
-/// Returns the seconds after which daemons are killed, which unblocks a hung test. The longest test of a full run
-/// needs a quarter of an hour beside the model checker.
+/// Returns the seconds after which daemons are killed, which unblocks a hung test. The longest test of a full
+/// run needs a quarter of an hour beside the model checker.
 fn daemon_timeout() -> &'static str {
     scios::sample_size("900", "1750")
 }

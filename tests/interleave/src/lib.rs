@@ -245,7 +245,8 @@ pub fn wait(address: usize, timeout: Duration) -> bool {
     current.switch(state, timeout).threads[current.1].futex.take().is_none()
 }
 
-/// Wakes up to `count` threads in FIFO order. Like a real wakeup, it may be spent on a process that just died.
+/// Wakes up to `count` threads in FIFO order. Like a real wakeup, it may be spent on a process that just
+/// died.
 pub fn wake(address: usize, count: u32) -> u32 {
     current().state().wake(address, count)
 }

@@ -142,7 +142,8 @@ impl Graph<'_> {
         Ok(edges)
     }
 
-    /// Allocates `count` typed objects, of which the last thousand or so stay reachable, and as many manual ones.
+    /// Allocates `count` typed objects, of which the last thousand or so stay reachable, and as many manual
+    /// ones.
     fn flood(&self, count: u64) -> Result<()> {
         let mutator = self.runtime.mutator()?;
         let (window, mut manual) = (self.create(&mutator, 2, 1024)?, [None; 1024]);

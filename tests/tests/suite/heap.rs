@@ -62,7 +62,8 @@ impl Fixture {
             .unwrap()
     }
 
-    /// Waits until every activity of every worker has made progress, and returns the deaths they were told of.
+    /// Waits until every activity of every worker has made progress, and returns the deaths they were told
+    /// of.
     fn await_progress(&mut self) -> u64 {
         let (before, deadline) = (self.ask_all::<[u64; 5]>("progress"), Instant::now() + TIMEOUT);
         loop {
