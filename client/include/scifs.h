@@ -132,8 +132,7 @@ typedef struct scifs_heap scifs_heap_t;
  * EUCLEAN: the file was truncated, or is a copy of a heap. */
 scifs_heap_t *scifs_heap_open(const char *path, size_t size_max);
 
-/* Undoes one scifs_heap_open. The last call unmaps the heap, after returning this node's unused memory to the
- * cluster. The objects remain in the file. */
+/* Undoes one scifs_heap_open. The last call unmaps the heap. The objects remain in the file. */
 int scifs_heap_close(scifs_heap_t *heap);
 
 /* Allocates uninitialized or zeroed memory, or fails with ENOMEM. Objects are aligned to 16 bytes, those

@@ -43,7 +43,7 @@ struct Bin {
 #[derive(Debug)]
 pub(crate) struct Allocator {
     space: Space,
-    me: ThreadId,
+    pub(crate) me: ThreadId,
     bins: [Bin; CLASSES],
     /// New objects are marked, because a collection is in progress. Release the blocks when setting it.
     pub(crate) is_black: bool,
@@ -181,7 +181,7 @@ impl Allocator {
 
     fn release_all_empty(&mut self, region: &Region) -> Result<(), Error> {
         self.release(region);
-        chunks::release_empty(region, region.used_chunks(0).map(|(chunk, ..)| chunk))
+        chunks::release_empty(region, region.used_chunks(0).map(|(chunk, ..)| chunk)).map(drop)
     }
 
     /// Gives up all blocks.

@@ -12,6 +12,8 @@ use crate::region::{Block, Chunk, Entry, Guard, Region, Space, offset};
 const HOLE_BYTES_MIN: usize = if cfg!(test) { 128 << 10 } else { 2 << 20 };
 /// Bounds the time for which punching a hole blocks the chunk table.
 const HOLE_BYTES_MAX: usize = 16 << 20;
+/// Large heaps use larger holes, since each hole makes later ones slower.
+const HOLES_PER_HEAP: usize = 256;
 /// Chunks released per acquisition of the chunk table's lock.
 const RELEASE_BATCH: usize = 32;
 
@@ -73,14 +75,15 @@ impl Reaper {
     }
 }
 
-/// Frees those of the chunks that hold no object.
+/// Frees those of the chunks that hold no object, and returns whether there were any.
 pub(crate) fn release_empty<'r>(
     region: &'r Region,
     candidates: impl Iterator<Item = Chunk<'r>>,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let is_empty =
         |chunk: &Chunk<'_>| chunk.blocks().all(|block| block.format().is_none() || block.is_empty());
     let (candidates, mut reaper) = (candidates.filter(is_empty).collect::<Vec<_>>(), Reaper::default());
+    let mut has_released = false;
     for batch in candidates.chunks(RELEASE_BATCH) {
         let _table = region.lock_chunk_table()?;
         for chunk in batch.iter().filter(|chunk| chunk.entry().space().is_some()) {
@@ -92,15 +95,17 @@ pub(crate) fn release_empty<'r>(
             // Without an owner, nothing can be allocated between this check and the release.
             if !is_owned && is_empty(chunk) {
                 chunk.set_entry(Entry::dirty(chunk.entry().node()));
+                has_released = true;
             }
         }
     }
-    Ok(())
+    Ok(has_released)
 }
 
 /// Returns the memory of free chunks to the cluster. Stops early if the file cannot have more holes.
 pub(crate) fn trim(region: &Region) -> Result<(), Error> {
-    let [least, most] = [HOLE_BYTES_MIN, HOLE_BYTES_MAX].map(|bytes| bytes / region.chunk_bytes());
+    let [least, most] = [HOLE_BYTES_MIN, HOLE_BYTES_MAX.max(region.size / HOLES_PER_HEAP)]
+        .map(|bytes| bytes / region.chunk_bytes());
     let mut done = 0;
     loop {
         let _table = region.lock_chunk_table()?;
@@ -109,7 +114,7 @@ pub(crate) fn trim(region: &Region) -> Result<(), Error> {
             |index: &usize| (done..top).contains(index) && region.chunk(*index).entry() != Entry::CLEAN;
         let hole = free_ranges(region).filter(|range| range.len() >= least).find_map(|range| {
             let start = (range.start..range.end.min(top)).find(is_dirty)?.min(range.end - least);
-            Some(start..range.end.min(start + most))
+            Some(start..range.end.min(start + most).min(top.max(start + least)))
         });
         let Some(hole) = hole else { return Ok(()) };
         let offset = region.chunk(hole.start).start() - region.memory.base();

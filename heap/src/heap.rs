@@ -157,24 +157,30 @@ impl Heap {
 
     /// Returns the memory of all chunks that hold no object to the cluster.
     pub fn trim(&self) -> Result<(), Error> {
-        self.trim_where(|_| true)
+        self.release_empty(|_| true)?;
+        chunks::trim(self.region())
     }
 
-    /// Like [`Self::trim`], but examines only this node's chunks, and so fetches no metadata from other
-    /// nodes.
-    pub fn trim_local(&self) -> Result<(), Error> {
-        self.trim_where(|node| node == self.region().node)
+    /// Drops the heap. If this thread has allocated or freed, it first returns the memory of this node's
+    /// empty chunks. It does not raise SIGBUS if the node has been expelled, so the heap can then be opened
+    /// again.
+    pub fn close(self) -> Result<(), Error> {
+        let region = self.region();
+        let Some(me) = self.with_cached(|allocator| Some(allocator.me)) else { return Ok(()) };
+        if region.is_alive(me.process().get())? && self.release_empty(|node| node == region.node)? {
+            chunks::trim(region)?;
+        }
+        Ok(())
     }
 
-    fn trim_where(&self, is_wanted: impl Fn(u32) -> bool) -> Result<(), Error> {
+    fn release_empty(&self, is_wanted: impl Fn(u32) -> bool) -> Result<bool, Error> {
         let region = self.region();
         self.with_cached(|allocator| {
             allocator.release(region);
             Some(())
         });
         let wanted = region.used_chunks(0).filter(|(_, entry, _)| is_wanted(entry.node()));
-        chunks::release_empty(region, wanted.map(|(chunk, ..)| chunk))?;
-        chunks::trim(region)
+        chunks::release_empty(region, wanted.map(|(chunk, ..)| chunk))
     }
 
     /// Binds a name to an address within manually allocated memory, or unbinds it. Names last as long as the

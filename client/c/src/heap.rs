@@ -118,7 +118,7 @@ pub unsafe extern "C" fn scifs_heap_close(handle: *mut c_void) -> c_int {
             SLOTS[index].address.store(0, Ordering::Release);
             // SAFETY: scifs_heap_open created the box, and the C API forbids closing a heap that is in use.
             let heap = unsafe { Box::from_raw(SLOTS[index].heap.swap(null_mut(), Ordering::Relaxed)) };
-            heap.trim_local()?;
+            heap.close()?;
         }
         Ok(0)
     })

@@ -309,6 +309,31 @@ fn the_next_locker_is_told_when_a_node_dies() {
 }
 
 #[test]
+fn a_process_on_an_expelled_node_loses_its_lock_and_can_reopen_the_heap() {
+    let mut fixture = Fixture::new("sync-expelled");
+    let sandbox = &fixture.pair.sandbox;
+    fixture.pair.bee = sandbox.mount("cat", &format!("join={}", sandbox.address("ant")));
+    let (mut ant, mut cat, shared) = fixture.with_objects();
+    cat.number("alloc 1");
+    ok(&mut cat, &format!("lock {shared}"));
+    assert_error(&ant.call(&format!("trylock {shared}")), libc::EBUSY, "the lock is held");
+    let daemon = fixture.pair.sandbox.pid("cat").unwrap();
+    signal(daemon, Signal::STOP);
+    let locked = ant.call(&format!("timedlock {shared} {}", 50_000 * MILLISECOND));
+    signal(daemon, Signal::CONT);
+    assert_error(&locked, libc::EOWNERDEAD, "previous owner died");
+    let has_rejoined =
+        || fixture.pair.sandbox.members("ant") == 3 && std::fs::metadata(fixture.path(1)).is_ok();
+    wait_for("the node to rejoin", || has_rejoined().then_some(()));
+    ok(&mut cat, "close");
+    cat.number(&format!("open {} 0", fixture.path(1)));
+    assert_error(&cat.call(&format!("unlock {shared}")), libc::EPERM, "does not hold");
+    ok(&mut ant, &format!("unlock {shared}"));
+    ok(&mut cat, &format!("lock {shared}"));
+    assert_error(&ant.call(&format!("trylock {shared}")), libc::EBUSY, "the lock is held");
+}
+
+#[test]
 fn rwlock_admits_any_number_of_readers_and_survives_their_death() {
     let fixture = Fixture::new("sync-readers");
     let (mut ant, mut bee, shared) = fixture.with_objects();
