@@ -1,7 +1,6 @@
 //! Selects the default mount for calls that take no path: that of the process's oldest live mapping, else
 //! `SCIFS_MOUNT`, else the machine's only SciFS mount.
 
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -40,7 +39,7 @@ pub(crate) fn default_mount() -> Result<MountHandle, Error> {
     }
     let path = match std::env::var_os(VARIABLE) {
         Some(path) => PathBuf::from(path),
-        None => single_mount()?,
+        None => single_mount(mounts())?,
     };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let directory =
@@ -48,13 +47,32 @@ pub(crate) fn default_mount() -> Result<MountHandle, Error> {
     Ok(MountHandle::Directory(directory))
 }
 
-/// Returns the path of the machine's only mount. Bind mounts count once.
-fn single_mount() -> Result<PathBuf, Error> {
-    let mut mounts = BTreeMap::new();
+/// Returns the device and path of each SciFS mount.
+fn mounts() -> Vec<(u64, PathBuf)> {
+    let mut mounts = Vec::new();
     control::find_mount(|device, path| {
-        mounts.entry(device).or_insert_with(|| PathBuf::from(OsStr::from_bytes(path.to_bytes())));
+        mounts.push((device, PathBuf::from(OsStr::from_bytes(path.to_bytes()))));
         None::<()>
     });
-    let (_, path) = mounts.pop_first().ok_or(Error::NoMount)?;
-    if mounts.is_empty() { Ok(path) } else { Err(Error::WhichMount) }
+    mounts
+}
+
+/// Returns the path of the only mount. Bind mounts count once.
+fn single_mount(mut mounts: Vec<(u64, PathBuf)>) -> Result<PathBuf, Error> {
+    let (device, path) = mounts.pop().ok_or(Error::NoMount)?;
+    if mounts.iter().all(|(other, _)| *other == device) { Ok(path) } else { Err(Error::WhichMount) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_mount_must_be_the_only_one_apart_from_bind_mounts() {
+        let mut mounts = vec![(53, "/a b".into()), (53, "/bound".into())];
+        assert_eq!(single_mount(mounts.clone()), Ok("/bound".into()));
+        assert_eq!(single_mount(Vec::new()), Err(Error::NoMount));
+        mounts.push((61, "/c".into()));
+        assert_eq!(single_mount(mounts), Err(Error::WhichMount));
+    }
 }
