@@ -14,6 +14,7 @@ use rustix::io::Errno;
 
 use crate::abi::{self, CONTROL_NAME};
 use crate::attach::page_bytes;
+use crate::descriptor::move_to_high_number;
 use crate::ranges::File;
 use crate::sys::{self, Request};
 
@@ -21,8 +22,6 @@ use crate::sys::{self, Request};
 const CACHED_MAX: usize = 16;
 /// Longer lines of the mount table are ignored.
 const LINE_BYTES_MAX: usize = 2048;
-/// Applications may rely on low descriptor numbers.
-const DESCRIPTOR_MIN: i32 = 900;
 
 /// Each entry is zero, or a device number in the high half and a descriptor in the low half. These
 /// descriptors carry no claims, so a forked child can keep using them.
@@ -92,7 +91,7 @@ pub(crate) fn open(device: u64) -> Result<OwnedFd, Errno> {
         let file =
             rustix::fs::openat(directory, CONTROL_NAME, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
         INODE.store(identity(file.as_fd())?.1, SeqCst);
-        Ok(rustix::io::fcntl_dupfd_cloexec(&file, DESCRIPTOR_MIN).unwrap_or(file))
+        Ok(move_to_high_number(file))
     };
     find_mount(|found, path| (found == device).then(|| open_in(path).map_err(|errno| error = errno).ok())?)
         .ok_or(error)

@@ -9,6 +9,13 @@ use rustix::io::Errno;
 
 use crate::control::identity;
 
+const HIGH_NUMBER_MIN: RawFd = 900;
+
+/// Renumbers a descriptor if possible, since applications may rely on low numbers.
+pub(crate) fn move_to_high_number(file: OwnedFd) -> OwnedFd {
+    rustix::io::fcntl_dupfd_cloexec(&file, HIGH_NUMBER_MIN).unwrap_or(file)
+}
+
 #[derive(Debug)]
 pub(crate) struct Descriptor {
     /// `None` only during drop.

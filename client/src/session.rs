@@ -13,15 +13,12 @@ use crate::abi::{
     Welcome, kind,
 };
 use crate::attach::Why;
-use crate::descriptor::Descriptor;
+use crate::descriptor::{Descriptor, move_to_high_number};
 use crate::packets;
 use crate::sys;
 
 /// Send and receive timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The socket is moved to this descriptor number or above if possible, since applications may rely on low
-/// ones.
-const DESCRIPTOR_MIN: i32 = 900;
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -198,7 +195,7 @@ fn connect_by_ioctl(file: BorrowedFd<'_>) -> Result<Descriptor, Errno> {
 
 /// Sets a socket's timeouts and moves it to a high descriptor number.
 fn configure(socket: OwnedFd) -> Result<Descriptor, Errno> {
-    let socket = rustix::io::fcntl_dupfd_cloexec(&socket, DESCRIPTOR_MIN).unwrap_or(socket);
+    let socket = move_to_high_number(socket);
     set_socket_timeout(&socket, Timeout::Recv, Some(TIMEOUT))?;
     set_socket_timeout(&socket, Timeout::Send, Some(TIMEOUT))?;
     Descriptor::new(socket)

@@ -54,7 +54,7 @@ fn mode(mode: c_int, flags: c_int) -> Result<Mode, Error> {
 }
 
 /// Converts a C timeout, where a negative value means no timeout.
-fn timeout(timeout_ns: i64) -> Option<Duration> {
+pub(crate) fn timeout(timeout_ns: i64) -> Option<Duration> {
     u64::try_from(timeout_ns).ok().map(Duration::from_nanos)
 }
 

@@ -6,7 +6,6 @@
 #![allow(clippy::missing_safety_doc)]
 
 use std::ffi::c_int;
-use std::time::Duration;
 
 use scifs_client::Error;
 use scifs_client::primitives::Robustness::Robust;
@@ -27,9 +26,8 @@ unsafe fn borrow<'a, T>(object: *const T) -> Result<&'a T, Error> {
     object.ok_or(Error::Argument { what: "the pointer is null or not aligned to 8 bytes" })
 }
 
-/// Converts a C timeout, where a negative value means no timeout.
 fn after(timeout_ns: i64) -> Limit {
-    Limit::after(u64::try_from(timeout_ns).ok().map(Duration::from_nanos))
+    Limit::after(crate::calls::timeout(timeout_ns))
 }
 
 #[inline]

@@ -53,6 +53,16 @@ pub(crate) enum Linkage {
     Static,
 }
 
+/// Compiles `NAME.c`, which does not use libscifs, into the test directory and returns the executable's path.
+pub(crate) fn compile_program(sandbox: &Sandbox, name: &str, library: &str) -> String {
+    let (program, source) =
+        (sandbox.path(name), format!("{}/tests/cli/{name}.c", env!("CARGO_MANIFEST_DIR")));
+    let mut compile = Command::new("gcc");
+    compile.args(["-Wall", "-Wextra", "-Werror", "-O1", "-std=gnu11", "-o", &program, &source, library]);
+    assert_success(&compile.output().unwrap(), "gcc");
+    program
+}
+
 /// Compiles `libscifs.c` into the test directory and returns the executable's path.
 pub(crate) fn compile(sandbox: &Sandbox, kind: Linkage) -> PathBuf {
     let name = match kind {

@@ -5,18 +5,10 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
-use super::programs::{Driver, Pair, libraries};
-use super::support::{ChildGuard, Sandbox, TIMEOUT, assert_success, signal, wait_for};
+use super::programs::{Driver, Pair, compile_program, libraries};
+use super::support::{ChildGuard, Sandbox, TIMEOUT, signal, wait_for};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli");
-
-fn compile(sandbox: &Sandbox, name: &str, library: &str) -> String {
-    let program = sandbox.path(name);
-    let mut compile = Command::new("gcc");
-    compile.args(["-Wall", "-Wextra", "-Werror", "-O1", "-std=gnu11", "-o", &program]);
-    assert_success(&compile.args([&format!("{SOURCES}/{name}.c"), library]).output().unwrap(), "gcc");
-    program
-}
 
 fn exec(sandbox: &Sandbox, arguments: &[&str]) -> Command {
     libraries();
@@ -40,7 +32,7 @@ fn run(command: Command) -> String {
 /// files, with and without the preload library, which shows that it expects glibc's behaviour.
 fn check(scenario: &str) -> String {
     let Pair { sandbox, ant, bee } = &Pair::new(scenario);
-    let (program, local) = (compile(sandbox, "pthreads", "-lpthread"), sandbox.mkdir("local"));
+    let (program, local) = (compile_program(sandbox, "pthreads", "-lpthread"), sandbox.mkdir("local"));
     let mut native = Command::new(&program);
     native.args([scenario, &local, &local]);
     run(native);
@@ -108,7 +100,8 @@ fn shm_and_semaphore_names_follow_the_rules_of_glibc() {
 #[test]
 fn a_blocked_lock_call_does_not_return_when_the_daemon_dies() {
     let Pair { sandbox, ant, bee } = &Pair::new("deadlock");
-    let mut child = spawn(exec(sandbox, &[&compile(sandbox, "pthreads", "-lpthread"), "deadlock", ant, bee]));
+    let mut child =
+        spawn(exec(sandbox, &[&compile_program(sandbox, "pthreads", "-lpthread"), "deadlock", ant, bee]));
     let path = format!("{bee}/deadlock-{}", child.0.id());
     // The lowest bit of a mutex is set just before a thread sleeps on it.
     wait_for("the thread to sleep", || {
@@ -122,7 +115,7 @@ fn a_blocked_lock_call_does_not_return_when_the_daemon_dies() {
 #[test]
 fn lmdb_serializes_writers_on_two_nodes_and_survives_a_killed_one() {
     let Pair { sandbox, ant, bee } = &Pair::new("lmdb");
-    let program = compile(sandbox, "lmdb", "-llmdb");
+    let program = compile_program(sandbox, "lmdb", "-llmdb");
     let open = |directory: &str, role: &str, transactions: &str| {
         let mut driver = Driver::start(exec(sandbox, &[&program, directory, role, transactions]));
         assert_eq!(driver.recv(), "open");

@@ -1,10 +1,9 @@
 //! Checks system calls on remote pages against `docs/programs.md`, on the fast path and the FUSE path.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::process::Command;
 
-use super::programs::libraries;
+use super::programs::{compile_program, libraries};
 use super::support::{Sandbox, assert_success};
 
 /// Known limitations: the case name, its fast-path result and its FUSE-path result.
@@ -17,15 +16,6 @@ const EXCEPTIONS: [(&str, &str, &str); 4] = [
     ("MADV_REMOVE", "EOPNOTSUPP", "ok"),
 ];
 
-fn compile(sandbox: &Sandbox) -> PathBuf {
-    let (program, source) =
-        (sandbox.dir.join("syscalls"), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/syscalls.c"));
-    let mut compile = Command::new("gcc");
-    compile.args(["-Wall", "-Wextra", "-Werror", "-O1", "-std=gnu11", source, "-lpthread", "-o"]);
-    assert_success(&compile.arg(&program).output().unwrap(), "gcc");
-    program
-}
-
 fn outcomes(output: &str) -> BTreeMap<&str, &str> {
     output.lines().filter_map(|line| line.split_once(": ")).collect()
 }
@@ -36,12 +26,12 @@ fn system_calls_work_on_shared_memory_or_fail_as_documented_and_never_hang() {
     let sandbox = Sandbox::new("syscalls");
     let ant = sandbox.mount("ant", "");
     let bee = sandbox.mount("bee", &format!("join={}", sandbox.address("ant")));
-    let program = compile(&sandbox);
+    let program = compile_program(&sandbox, "syscalls", "-lpthread");
     for (file, via_fuse) in [("fast", false), ("slow", true)] {
         sandbox.ok(&["create", &format!("{ant}/{file}"), "--size", "1M"]);
         let mut command = match via_fuse {
             true => Command::new(&program),
-            false => sandbox.command(&["exec", program.to_str().unwrap()]),
+            false => sandbox.command(&["exec", &program]),
         };
         command.args([format!("{ant}/{file}"), format!("{bee}/{file}"), sandbox.path("plain")]);
         let output = assert_success(&command.output().unwrap(), file);
