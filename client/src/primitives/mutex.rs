@@ -16,6 +16,7 @@ const SLEEPERS: u64 = 1;
 /// Threads may be waiting on the high half.
 const STARVING: u64 = 1 << 63;
 const OWNER: u64 = !(SLEEPERS | STARVING);
+/// The bits of the owner that hold its TID.
 const THREAD: u64 = (1 << ThreadId::PROCESS_SHIFT) - 2;
 /// The owner of a mutex whose thread exited while holding it.
 const ABANDONED: u64 = 4;

@@ -144,7 +144,7 @@ pub(crate) struct Slot<'r> {
     /// Zero if the slot is free.
     pub(crate) process: &'r Word,
     pub(crate) node: &'r Word,
-    /// The last command that the process has completed. The next two words hold its result.
+    /// The last command that the process has completed. `has_failed` and `counts` hold its result.
     pub(crate) ack: &'r Word,
     pub(crate) has_failed: &'r Word,
     /// After [`Phase::Mark`], `live_objects` is the number of newly marked objects.

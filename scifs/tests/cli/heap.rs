@@ -222,7 +222,7 @@ fn typed_objects_outlive_their_process_until_they_are_unreachable() {
     };
     run(&pair.ant, &["one", "two"]);
     assert_eq!(run(&pair.bee, &["three"]), "three\ntwo\none\n");
-    // Each of the last two runs also created a head in vain.
+    // Three entries, and the unused list head that each of the last two runs allocated.
     assert_eq!(run(&pair.ant, &["--clear"]), "freed 5 objects\n");
 }
 
