@@ -1,0 +1,228 @@
+package programs;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static programs.Suite.compute;
+import static programs.Suite.failure;
+import static programs.Suite.parallel;
+import static programs.Suite.print;
+import static programs.Suite.remotely;
+import static programs.Suite.thrown;
+
+import java.io.PrintStream;
+import java.util.ArrayList;
+import java.util.Comparator;
+import java.util.List;
+import java.util.concurrent.locks.LockSupport;
+import java.util.regex.Pattern;
+
+/** Static fields and class initialization. */
+public final class StaticCases {
+  public static void main(String[] args) throws Exception {
+    Suite.run(StaticCases.class, args);
+  }
+
+  static boolean flag;
+  static byte small;
+  static char letter;
+  static long wide;
+  static double real;
+  static Object reference;
+  static int counter;
+
+  static class Log {
+    static String text = "";
+
+    static synchronized int add(String entry) {
+      text += entry + ";";
+      return text.length();
+    }
+
+    static synchronized String take() {
+      String taken = text;
+      text = "";
+      return taken;
+    }
+  }
+
+  public static void allTypes() {
+    remotely(
+        () -> {
+          flag = true;
+          small = -5;
+          letter = 'q';
+          wide = 1L << 50;
+          real = 0.25;
+          reference = new int[] {1};
+        });
+    print(flag, small, letter, wide, real, reference);
+    wide++;
+    print(compute(() -> wide));
+  }
+
+  static synchronized void increment() {
+    counter++;
+  }
+
+  public static void classMonitor() {
+    parallel(
+        4,
+        id -> {
+          for (int i = 0; i < 50; i++) {
+            increment();
+            synchronized (StaticCases.class) {
+              counter++;
+            }
+          }
+        });
+    print(counter);
+  }
+
+  static class Slow {
+    static int value;
+
+    static {
+      Log.add("slow");
+      LockSupport.parkNanos(50_000_000);
+      value = 42;
+    }
+  }
+
+  public static void racingThreadsInitializeOnce() {
+    int[] seen = new int[4];
+    parallel(4, id -> seen[id] = Slow.value);
+    print(seen, Log.take());
+  }
+
+  static class Finals {
+    static final Object LOCK = new Object();
+    static final int[] TABLE = {1, 2, 3};
+    static final long STAMP = System.nanoTime();
+    static final List<String> NAMES = new ArrayList<>();
+    static final String COMPUTED = "x" + Log.add("finals");
+  }
+
+  public static void finalsInitializedRemotely() {
+    Object lock = compute(() -> Finals.LOCK);
+    parallel(3, id -> Finals.TABLE[id] *= 10);
+    remotely(() -> Finals.NAMES.add("remote"));
+    print(
+        lock == Finals.LOCK,
+        Finals.TABLE,
+        compute(() -> Finals.STAMP) == Finals.STAMP,
+        Finals.NAMES,
+        Finals.COMPUTED,
+        Log.take());
+  }
+
+  interface WithDefault {
+    int ID = Log.add("WithDefault");
+
+    default void method() {}
+  }
+
+  interface WithoutDefault {
+    int[] TABLE = {Log.add("WithoutDefault")};
+  }
+
+  static class Parent {
+    static int inherited = Log.add("Parent");
+  }
+
+  static class Child extends Parent implements WithDefault, WithoutDefault {
+    static final int CONSTANT = 7;
+
+    static {
+      Log.add("Child");
+    }
+  }
+
+  public static void initializationOrderAndLaziness() {
+    remotely(() -> print(Child.CONSTANT, new Child[1].length, Child.class.getSimpleName()));
+    print(Log.take());
+    remotely(() -> Child.inherited++);
+    print(Log.take(), Parent.inherited);
+    remotely(Child::new);
+    new Child();
+    print(Log.take());
+    remotely(() -> Child.TABLE[0]++);
+    print(Log.take(), WithoutDefault.TABLE);
+  }
+
+  static class First {
+    static int a = Second.b + 1;
+  }
+
+  static class Second {
+    static int b = First.a + 10;
+  }
+
+  public static void cyclicInitialization() {
+    print(compute(() -> First.a), Second.b, First.a);
+  }
+
+  static class Broken {
+    static int value = Log.add("broken") / Integer.parseInt("0");
+  }
+
+  public static void failedInitializationIsPermanent() {
+    Throwable first = compute(() -> failure(() -> Broken.value++));
+    print(first.getClass(), first.getCause());
+    print(thrown(() -> Broken.value++), compute(() -> thrown(Broken::new)), Log.take());
+  }
+
+  static class Singleton {
+    int uses;
+
+    static class Holder {
+      static final Singleton INSTANCE = new Singleton();
+    }
+  }
+
+  public static void holderIdiom() {
+    Singleton[] seen = new Singleton[4];
+    parallel(4, id -> seen[id] = Singleton.Holder.INSTANCE);
+    remotely(() -> Singleton.Holder.INSTANCE.uses++);
+    print(seen[0] == seen[1], seen[2] == seen[3], seen[1] == seen[2], seen[0].uses);
+  }
+
+  static class Registered {
+    static {
+      Log.add("registered");
+    }
+  }
+
+  public static void forNameInitializesOnce() throws Exception {
+    remotely(() -> Class.forName("programs.StaticCases$Registered"));
+    print(Class.forName("programs.StaticCases$Registered") == Registered.class, Log.take());
+  }
+
+  static class Spawning {
+    static final String RESULT = compute(Log::take) + "initialized";
+  }
+
+  public static void initializerWaitsForAThread() {
+    print(Spawning.RESULT, compute(() -> Spawning.RESULT));
+  }
+
+  static class Tools {
+    static final Pattern NUMBER = Pattern.compile("\\d+");
+    static final PrintStream OUT = System.out;
+    static final java.util.logging.Logger LOGGER = java.util.logging.Logger.getLogger("tools");
+    static final Comparator<String> ORDER = String.CASE_INSENSITIVE_ORDER.reversed();
+    static final java.nio.charset.Charset CHARSET = UTF_8;
+  }
+
+  public static void commonConstantsWorkEverywhere() {
+    print(Tools.NUMBER);
+    print(
+        compute(() -> Tools.NUMBER.matcher("12").matches()),
+        compute(() -> Tools.ORDER.compare("a", "B")),
+        compute(() -> "x".getBytes(Tools.CHARSET)));
+    remotely(() -> Tools.OUT.println("printed through a static field"));
+  }
+
+  public static void staticLoggerWorksEverywhere() {
+    Tools.LOGGER.fine("not printed");
+    print(compute(() -> Tools.LOGGER.getName()));
+  }
+}
