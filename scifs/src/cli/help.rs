@@ -34,7 +34,11 @@ Examples:
     scifs stat /dsm/data
 
   Run a program on the fast path (--verbose shows which path each mapping uses):
-    scifs exec -- python3 job.py /dsm/data";
+    scifs exec -- python3 job.py /dsm/data
+
+  Run the threads of a Java program on several JVMs:
+    scifs java --nodes 3 -jar app.jar      on a temporary cluster on this machine
+    mpirun -n 8 scifs java --mount /dsm -jar app.jar";
 
 macro_rules! node_options {
     () => {
@@ -109,9 +113,13 @@ SCIFS_LOG          log level (error, warn, info, debug, trace) or filter (warn,s
 SCIFS_RUNTIME_DIR  overrides the directory for control sockets and logs
 SCIFS_MOUNT        the mount that libscifs uses for calls not tied to a mapped file
 SCIFS_PRELOAD      overrides the path of the library that scifs exec preloads
+SCIFS_JVM_JAR      overrides the path of the agent that scifs java loads (scifs-jvm.jar)
+SCIFS_JVM_LIBRARY  overrides the path of the agent's native library (libscifs_jvm.so)
+JAVA_HOME          the JDK that scifs java uses (default: that of java in PATH)
 NOTIFY_SOCKET      the socket for systemd readiness and shutdown notifications";
 
 pub(super) const FILES: &str = "\
 /var/lib/scifs/secret the default secret (in ~/.local/state/scifs for non-root users)
 /run/scifs/NAME.sock  a node's control socket (in $XDG_RUNTIME_DIR/scifs for non-root users)
-/run/scifs/NAME.log   a background node's log, if syslog and the journal are unavailable";
+/run/scifs/NAME.log   a background node's log, if syslog and the journal are unavailable
+~/.cache/scifs/jvm    the instrumented class libraries of scifs java (or in $XDG_CACHE_HOME)";

@@ -10,6 +10,8 @@ mod error;
 mod exec;
 mod heap;
 mod help;
+mod installed;
+mod java;
 mod leave;
 mod manual;
 mod mount;
@@ -57,6 +59,7 @@ enum Command {
     Check(check::Args),
     Create(create::Args),
     Exec(exec::Args),
+    Java(java::Args),
     /// Inspect a shared heap
     #[command(subcommand)]
     Heap(heap::Command),
@@ -74,6 +77,9 @@ enum Command {
     /// Run the crash guard, which makes fast-path mappings raise SIGBUS after the daemon exits
     #[command(name = "keeper", hide = true)]
     CrashGuard,
+    /// Run the coordinator of a Java job for the parent process
+    #[command(hide = true)]
+    JavaCoordinator,
 }
 
 /// Builds the complete clap command.
@@ -85,7 +91,9 @@ fn command() -> clap::Command {
 
 /// Parses the process arguments and runs the selected command.
 pub fn run() -> Exit {
-    let parsed = command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
+    let arguments = java::separate_arguments(std::env::args_os().collect());
+    let parsed =
+        command().try_get_matches_from(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => {
@@ -103,6 +111,7 @@ pub fn run() -> Exit {
         Some(Command::Check(args)) => check::run(&args),
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
+        Some(Command::Java(args)) => java::run(&args),
         Some(Command::Heap(command)) => heap::run(&command),
         Some(Command::Ping(args)) => query::ping(&args),
         Some(Command::Leave(args)) => leave::run(&args),
@@ -113,12 +122,13 @@ pub fn run() -> Exit {
         Some(Command::Manual(_)) => manual::run(),
         Some(Command::Guard(args)) => mount::guard(&args),
         Some(Command::CrashGuard) => crash_guard::run().map_err(CliError::CrashGuard),
+        Some(Command::JavaCoordinator) => java::coordinate(),
     };
     match result {
         Ok(()) => Exit::Success,
         Err(error) => {
-            // A failure to print cannot be reported anywhere.
-            let _ = writeln!(std::io::stderr(), "scifs: {error}");
+            // A single write keeps concurrent processes' messages apart. A failure cannot be reported.
+            let _ = std::io::stderr().write_all(format!("scifs: {error}\n").as_bytes());
             error.exit()
         }
     }

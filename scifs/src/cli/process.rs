@@ -25,6 +25,10 @@ impl Process {
         (!matches!(state, "Z" | "X")).then_some(Self { pid, started_ticks })
     }
 
+    pub(super) fn pid(self) -> u32 {
+        self.pid
+    }
+
     pub(super) fn is_running(self) -> bool {
         Self::from_pid(self.pid) == Some(self)
     }

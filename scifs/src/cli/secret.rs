@@ -71,7 +71,7 @@ fn create(dir: &Path) -> io::Result<()> {
     }
 }
 
-fn random<const N: usize>() -> io::Result<[u8; N]> {
+pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     // getrandom(2) never returns a short count for up to 256 bytes.
     rustix::io::retry_on_intr(|| getrandom(&mut bytes, GetRandomFlags::empty()))?;

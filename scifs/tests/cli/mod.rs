@@ -8,6 +8,7 @@ mod dev;
 mod exec;
 mod files;
 mod heap;
+mod java;
 mod leaving;
 mod libscifs;
 mod manual;

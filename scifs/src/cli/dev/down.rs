@@ -20,7 +20,7 @@ use crate::daemon::control::mounts;
 /// Stop a cluster started by scifs dev up and remove its files
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
 }
 
 /// How long to wait for a node to exit after SIGKILL.

@@ -1,8 +1,8 @@
 //! `scifs dev`: a single-host development cluster, with one process and one mount per node.
 
-mod down;
+pub(super) mod down;
 mod state;
-mod up;
+pub(super) mod up;
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -30,7 +30,7 @@ pub(super) fn run(command: &Command) -> Result<(), CliError> {
 pub(crate) enum DevError {
     #[error("--nodes must be from 1 to {max}, got {nodes}")]
     Nodes { nodes: usize, max: usize },
-    #[error("scifs dev sets {option}= itself; remove it from -o")]
+    #[error("{option}= is set for each node automatically; remove it from -o")]
     Option { option: &'static str },
     #[error("{dir} already has a development cluster; stop it with: scifs dev down {dir}")]
     AlreadyRunning { dir: PathBuf },

@@ -26,12 +26,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) struct Args {
     /// Number of nodes
     #[arg(long, default_value_t = 3)]
-    nodes: usize,
+    pub(crate) nodes: usize,
     /// Parent directory of the mountpoints, created if missing
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Mount options for every node (memory defaults to 256M)
     #[arg(short, value_name = "OPTIONS")]
-    options: Vec<String>,
+    pub(crate) options: Vec<String>,
 }
 
 /// A sanity limit on the number of nodes on one host.
@@ -44,6 +44,14 @@ const DEFAULTS: &str = "memory=256M";
 const RESERVED_OPTIONS: [&str; 3] = ["name", "listen", "join"];
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
+    for mountpoint in start(args)? {
+        print(&mountpoint.display().to_string());
+    }
+    Ok(())
+}
+
+/// Starts the cluster and returns its mountpoints.
+pub(crate) fn start(args: &Args) -> Result<Vec<PathBuf>, CliError> {
     if !(1..=NODES_MAX).contains(&args.nodes) {
         return Err(DevError::Nodes { nodes: args.nodes, max: NODES_MAX }.into());
     }
@@ -69,10 +77,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
         launcher.roll_back();
         return Err(error.into());
     }
-    for node in &launcher.state.nodes {
-        print(&node.mountpoint.display().to_string());
-    }
-    Ok(())
+    Ok(launcher.state.nodes.into_iter().map(|node| node.mountpoint).collect())
 }
 
 struct Launcher<'a> {

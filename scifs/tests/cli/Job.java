@@ -1,0 +1,71 @@
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+
+/** The program that the tests of {@code scifs java} run. The first argument selects what it does. */
+public final class Job {
+  private Job() {}
+
+  public static void main(String[] args) throws InterruptedException, IOException {
+    switch (args[0]) {
+      case "count" -> System.out.println(countProcesses() + " processes");
+      case "echo" -> {
+        System.out.println(List.of(args) + " " + System.getProperty("given") + " " + readLine());
+        System.exit(7);
+      }
+      case "wait" -> {
+        Runtime.getRuntime().addShutdownHook(new Thread(Job::shutDown));
+        countProcesses();
+        System.out.println("ready");
+        readLine();
+      }
+      case "fill" -> {
+        List<long[]> arrays = new ArrayList<>();
+        Thread thread = new Thread(() -> fill(arrays));
+        thread.start();
+        thread.join();
+      }
+      default -> throw new IllegalArgumentException(args[0]);
+    }
+  }
+
+  /** Returns the number of processes in which four threads ran. */
+  private static long countProcesses() throws InterruptedException {
+    long[] pids = new long[4];
+    for (int i = 0; i < pids.length; i++) {
+      int index = i;
+      Thread thread = new Thread(() -> pids[index] = ProcessHandle.current().pid());
+      thread.start();
+      thread.join();
+    }
+    return Arrays.stream(pids).distinct().count();
+  }
+
+  private static void shutDown() {
+    try {
+      System.out.println("hook saw " + countProcesses() + " processes");
+    } catch (InterruptedException e) {
+      throw new AssertionError(e);
+    }
+  }
+
+  private static void fill(List<long[]> arrays) {
+    try {
+      while (true) {
+        long[] array = new long[1 << 17];
+        Arrays.fill(array, 1);
+        arrays.add(array);
+      }
+    } catch (OutOfMemoryError e) {
+      arrays.clear();
+      System.out.println("out of memory");
+    }
+  }
+
+  private static String readLine() throws IOException {
+    return new BufferedReader(new InputStreamReader(System.in)).readLine();
+  }
+}
