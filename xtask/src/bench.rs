@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 
 use crate::cargo::build_products;
 use crate::error::Error;
-use crate::paths;
 use crate::setup::{self, Capability};
+use crate::{java, paths, progress};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -15,7 +15,7 @@ pub(crate) struct Options {
     /// Use only this fabric
     #[arg(long, value_enum)]
     fabric: Option<Fabric>,
-    /// Arguments for scifs-bench, after `--`: for example --rounds 9 or --json
+    /// Arguments for the benchmark program, after `--`: for example --rounds 9 or --json
     #[arg(last = true)]
     arguments: Vec<String>,
 }
@@ -32,6 +32,8 @@ enum Benchmark {
     Membership,
     /// The mutex and the shared heap, compared with glibc, and collector pauses
     Heap,
+    /// Java programs on the JVM adapter, compared with plain java, RMI and Hazelcast
+    Jvm,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -41,7 +43,7 @@ enum Fabric {
 }
 
 /// All benchmarks, in the order they run.
-const BENCHMARKS: [(Benchmark, Fabric); 7] = [
+const BENCHMARKS: [(Benchmark, Fabric); 8] = [
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
     (Benchmark::Mount, Fabric::Tcp),
@@ -49,6 +51,7 @@ const BENCHMARKS: [(Benchmark, Fabric); 7] = [
     (Benchmark::Vm, Fabric::Rdma),
     (Benchmark::Membership, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
+    (Benchmark::Jvm, Fabric::Tcp),
 ];
 
 /// Each of the two polling receive threads needs its own CPU.
@@ -65,6 +68,11 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     }
     if wanted.iter().any(|(benchmark, fabric)| *benchmark != Benchmark::Fabric && *fabric == Fabric::Tcp) {
         setup::ensure(&[Capability::Fuse])?;
+    }
+    if wanted.iter().any(|(benchmark, _)| *benchmark == Benchmark::Jvm) {
+        let _spinner = progress::announce("building the JVM adapter and its benchmarks".into());
+        java::build_adapter()?;
+        java::package("bench/java/pom.xml", &[])?;
     }
     build_products(&["--release", "-pscifs-bench"])?;
     let mut worst = 0;
@@ -85,6 +93,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
         Benchmark::Vm => "vm",
         Benchmark::Membership => "membership",
         Benchmark::Heap => "heap",
+        Benchmark::Jvm => return java_command(),
     };
     match fabric {
         Fabric::Tcp => {
@@ -100,11 +109,20 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
     }
 }
 
+fn java_command() -> Command {
+    let mut command = Command::new("java");
+    java::export_agent(&mut command)
+        .arg("-jar")
+        .arg(paths::workspace().join("bench/java/target/scifs-bench.jar"));
+    command.arg("--scifs").arg(paths::target().join("release/scifs"));
+    command
+}
+
 fn run_benchmark(mut command: Command, arguments: &[String]) -> Result<u8, Error> {
     let status = command
         .args(arguments)
         .stdin(Stdio::null())
         .status()
-        .map_err(|source| Error::Spawn { program: program().display().to_string(), source })?;
+        .map_err(|source| Error::Spawn { program: command.get_program().display().to_string(), source })?;
     Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }

@@ -40,8 +40,8 @@ pub(crate) fn run_build(build: &mut Command) -> Result<(), Error> {
     Err(Error::Failed { command, status, stderr: "see the compiler's messages above".into() })
 }
 
-/// Builds the command, the client libraries and the Rust example, passing `more` on to Cargo.
+/// Builds the command, the libraries and the Rust example, passing `more` on to Cargo.
 pub(crate) fn build_products(more: &[&str]) -> Result<(), Error> {
-    let packages = ["-pscifs", "-pscifs-c", "-pscifs-preload", "-pscifs-client"];
+    let packages = ["-pscifs", "-pscifs-c", "-pscifs-preload", "-pscifs-client", "-pscifs-jvm"];
     build(&[&["--lib", "--bins", "--examples"], &packages[..], more].concat())
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask install`: installs or removes the command, libraries, manual page and systemd units.
+//! `cargo xtask install`: installs or removes the command, libraries, jars, manual page and systemd units.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -7,8 +7,8 @@ use std::process::Command;
 
 use crate::cargo::build_products;
 use crate::error::{Context, Error, output_of};
-use crate::paths;
 use crate::setup::is_root;
+use crate::{java, paths};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -21,11 +21,14 @@ pub(crate) struct Options {
 }
 
 /// Each installed path, relative to the prefix, and the source of its contents.
-const FILES: [(&str, Origin); 13] = [
+const FILES: [(&str, Origin); 16] = [
     ("bin/scifs", Origin::Built),
     ("lib/libscifs.so", Origin::Built),
     ("lib/libscifs.a", Origin::Built),
     ("lib/libscifs_preload.so", Origin::Built),
+    ("lib/libscifs_jvm.so", Origin::Built),
+    ("share/java/scifs-jvm.jar", Origin::Source(java::AGENT_JAR)),
+    ("share/java/scifs-api.jar", Origin::Source(java::API_JAR)),
     ("include/scifs.h", Origin::Source("client/include/scifs.h")),
     ("include/scifs.hpp", Origin::Source("client/include/scifs.hpp")),
     ("lib/pkgconfig/scifs.pc", Origin::Template("scifs.pc")),
@@ -40,7 +43,7 @@ const FILES: [(&str, Origin); 13] = [
 enum Origin {
     /// The file of the same name in `target/release`.
     Built,
-    /// A file in the source tree.
+    /// A file in the source tree, where Maven builds too.
     Source(&'static str),
     /// The output of `scifs` with these arguments.
     Generated(&'static [&'static str]),
@@ -54,6 +57,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         return remove(&prefix);
     }
     println!("Building scifs (a few minutes the first time) ...");
+    java::build_adapter()?;
     build_products(&["--release"])?;
     for (name, origin) in &FILES {
         let path = prefix.join(name);

@@ -10,6 +10,7 @@ mod demo;
 mod error;
 mod guest;
 mod install;
+mod java;
 mod paths;
 mod progress;
 mod setup;
@@ -41,7 +42,7 @@ enum Command {
     Test(test::Options),
     /// Check that pauses, partitions, joins and leaves lose no data
     Chaos(chaos::Options),
-    /// Install the command, its manual page, completions and systemd units
+    /// Install the command, its libraries, the JVM adapter, the manual page and systemd units
     Install(install::Options),
     /// Install the Debian packages that the other commands need
     Setup(setup::Options),

@@ -20,6 +20,10 @@ pub(crate) enum Capability {
     Fuse,
     /// Build and run the example programs and the test applications
     Languages,
+    /// Build and run the JVM adapter
+    Java,
+    /// Start jobs with mpirun
+    Mpi,
     /// Run third-party file system tests
     FileTests,
     /// Run nodes in network namespaces
@@ -44,6 +48,8 @@ impl Capability {
             Capability::Rdma => &["iproute2", "kmod", "libibverbs1", "ibverbs-providers", "librdmacm1"],
             Capability::Fuse => &["fuse3"],
             Capability::Languages => &["gcc", "g++", "libc6-dev", "liblmdb-dev", "python3"],
+            Capability::Java => &["default-jdk-headless", "maven"],
+            Capability::Mpi => &["mpich"],
             Capability::FileTests => &["fio"],
             Capability::Namespaces => &["iproute2", "util-linux"],
         }

@@ -1,5 +1,5 @@
-//! `cargo xtask demo`: starts three local nodes, shares a linked list between programs in three languages,
-//! measures a page migration and cleans up.
+//! `cargo xtask demo`: runs a Java program on three JVMs, shares a linked list between programs in three
+//! languages on three local nodes, measures a page migration and cleans up.
 
 mod baseline;
 mod cluster;
@@ -7,6 +7,7 @@ mod programs;
 
 use crate::cargo::build_products;
 use crate::error::Error;
+use crate::java;
 use crate::setup::{self, Capability};
 use cluster::Cluster;
 
@@ -24,7 +25,11 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     setup::ensure(&[Capability::Fuse, Capability::Languages])?;
     println!("Building scifs and the examples (a few minutes the first time) ...");
     build_products(&[])?;
+    java::build_adapter()?;
     let programs = programs::build()?;
+
+    println!("\nA plain multithreaded Java program renders an image on three JVMs that share its objects:");
+    programs.render()?;
 
     println!("\nStarting a three-node cluster on this machine, with one mount per node:");
     let cluster = Cluster::up(3)?;

@@ -7,12 +7,16 @@ use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
 use crate::error::{Context, Error, output_of};
-use crate::paths;
+use crate::{java, paths};
 
 /// The time limit of one example, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The same for the Java example, whose first run instruments the class library.
+const JAVA_TIMEOUT: Duration = Duration::from_secs(300);
+
 pub(super) struct Programs {
+    classes: PathBuf,
     dir: PathBuf,
     sources: PathBuf,
 }
@@ -20,7 +24,8 @@ pub(super) struct Programs {
 pub(super) fn build() -> Result<Programs, Error> {
     let dir = paths::target().join("examples");
     std::fs::create_dir_all(&dir).context(|| format!("make {}", dir.display()))?;
-    let programs = Programs { dir, sources: paths::workspace().join("examples") };
+    let classes = java::compile("examples/java/Render.java")?;
+    let programs = Programs { classes, dir, sources: paths::workspace().join("examples") };
     for name in ["ring", "pingpong"] {
         let (source, program) =
             (programs.source(&format!("{name}.c")), programs.program(&format!("{name}-c")));
@@ -48,6 +53,16 @@ impl Programs {
 
     fn program(&self, name: &str) -> PathBuf {
         self.dir.join(name)
+    }
+
+    /// Runs the Java example on a temporary cluster.
+    pub(super) fn render(&self) -> Result<(), Error> {
+        let (classes, image) = (self.classes.to_string_lossy(), self.program("render.png"));
+        let arguments = ["java", "--nodes", "3", "-cp", &classes, "Render", &image.to_string_lossy()];
+        println!("  scifs {}", arguments.join(" "));
+        let mut scifs = Command::new(paths::debug().join("scifs"));
+        java::export_agent(&mut scifs).args(arguments);
+        Running::start(scifs)?.finish(JAVA_TIMEOUT).map(drop)
     }
 
     /// Runs the linked-list example in C, Python and Rust, each on its own node.

@@ -6,12 +6,12 @@ use clap::ValueEnum;
 
 use super::Load::{Background, Exclusive, Light};
 use super::tally::{Tally, check, concurrently, count};
-use super::{Scale, Step, mounts, posix, vm};
+use super::{Scale, Step, mounts, output, posix, vm};
 use crate::cargo::{cargo, cargo_tool};
 use crate::error::{Error, output_of};
 use crate::setup::{self, Capability};
 use crate::tools::{DENY, FSX, NEXTEST, PJDFSTEST};
-use crate::{guest, paths};
+use crate::{guest, java, paths};
 
 pub(super) const ALL: &[Step] = &[
     Step::on_source("format", Exclusive, format, "rustfmt"),
@@ -21,13 +21,14 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("fuzz", Exclusive, fuzz, "a smoke test of the fuzz targets"),
     Step::on_build("litmus", Exclusive, mounts::litmus, "litmus and stress tests on two and four nodes"),
     Step::on_build("vm", Exclusive, vm::vm, "litmus and stress tests, fsx and kills on the fast path"),
+    Step::on_build("jvm", Exclusive, jvm, "the JVM adapter and its launcher"),
     Step::on_build("hostile", Light, hostile, "stopping and killing nodes and processes"),
     Step::on_build("chaos", Light, chaos, "pauses, partitions, joins and leaves under a checksummed load"),
     Step::on_build("posix", Light, posix::posix, "pjdfstest, fsx and fio on mounts"),
     Step::on_build("guest", Background, guest_runner, "the QEMU guest runner"),
     Step::on_source("rxe", Background, rxe, "the soft-RoCE scripts, in the guest"),
     Step::on_build("verbs", Background, verbs, "fabric conformance over real verbs, in the guest"),
-    Step::on_build("verbs-vm", Background, guest_mounts, "mounts over verbs and on old kernels, in a guest"),
+    Step::on_build("verbs-vm", Background, guest_mounts, "mounts and Java on verbs, old kernels, in a guest"),
 ];
 
 /// A Debian release whose kernel needs the writeback barrier.
@@ -76,13 +77,33 @@ fn licences(_: Scale) -> Result<Tally, Error> {
 
 fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
     let mut command = cargo_tool(NEXTEST.ensure()?, &["nextest", "run", "--workspace", "--color=never"]);
-    count(scale.export(&mut command).env("SCIFS_PREBUILT", "1").args(arguments))
+    count(java::export_agent(scale.export(&mut command)).env("SCIFS_PREBUILT", "1").args(arguments))
 }
 
 fn host(scale: Scale) -> Result<Tally, Error> {
     let mut tally = nextest(scale, &[])?;
     tally += count(scale.export(&mut cargo(&["test", "--quiet", "--workspace", "--doc"])))?;
     Ok(tally)
+}
+
+fn jvm(scale: Scale) -> Result<Tally, Error> {
+    setup::ensure(&[Capability::Mpi])?;
+    prepare_jvms()?;
+    // Each test starts several JVMs, and some measure how soon a failure ends them.
+    let mut tally =
+        nextest(scale, &["--run-ignored=only", "--test-threads=2", "-E", "test(/^cli::java::/)"])?;
+    let mut maven = java::maven(java::ADAPTER_POM);
+    maven.arg("verify").arg(format!("-Dscifs.binary={}", mounts::scifs_program().display()));
+    tally += count(java::export_agent(scale.export(&mut maven)))?;
+    Ok(tally)
+}
+
+/// Builds the adapter and lets it instrument the JDK, which would be slow in a guest and delay a test.
+fn prepare_jvms() -> Result<(), Error> {
+    let _spinner = output::spinner("building the JVM adapter".into());
+    java::build_adapter()?;
+    let mut scifs = mounts::with_timeout(&mounts::scifs_program());
+    output_of(java::export_agent(&mut scifs).args(["java", "--nodes", "1", "-version"])).map(drop)
 }
 
 fn hostile(scale: Scale) -> Result<Tally, Error> {
@@ -144,7 +165,17 @@ fn guest_mounts(scale: Scale) -> Result<Tally, Error> {
     };
     let mut tally = run(&["--cpus", "2"], "tests/guest/programs.sh")?;
     tally += run(&["--cpus", "2", "--debian", BARRIER_SUITE, "--wire", "none"], "tests/guest/mounts.sh")?;
+    tally += guest_java(scale)?;
     Ok(tally)
+}
+
+fn guest_java(scale: Scale) -> Result<Tally, Error> {
+    prepare_jvms()?;
+    // These variables select the JDK and its instrumented class library.
+    let options = ["--env=JAVA_HOME", "--env=XDG_CACHE_HOME", "--cpus=2", "--memory=2048"];
+    let mut guest = in_guest(scale, &options);
+    java::export_agent(&mut guest).arg("tests/guest/java.sh").arg(mounts::scifs_program());
+    count(guest.arg(java::compile("scifs/tests/cli/Job.java")?))
 }
 
 /// Returns the path of the executable that contains a library's unit tests.

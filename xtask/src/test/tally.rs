@@ -34,7 +34,7 @@ impl Tally {
         Self { passed: 0, failed: 1, failures: vec![report] }
     }
 
-    /// Parses the summary line of nextest, libtest, pjdfstest or one of our own runners.
+    /// Parses the summary line of nextest, libtest, pjdfstest, Maven Surefire or one of our own runners.
     fn from_summary(line: &str) -> Self {
         let words: Vec<_> = line.split([' ', ',', ';']).filter(|word| !word.is_empty()).collect();
         let number = |label| words.windows(2).find(|pair| pair[1] == label)?[0].parse().ok();
@@ -42,6 +42,13 @@ impl Tally {
         match words[..] {
             ["Summary" | "Summary:", ..] | ["test", "result:", ..] | [_, "passed", _, "failed", ..] => {
                 Self { passed, failed, failures: Vec::new() }
+            }
+            // The line for a single class continues with the elapsed time.
+            [_, "Tests", "run:", run, "Failures:", failures, "Errors:", errors, "Skipped:", skipped] => {
+                let [run, failures, errors, skipped] =
+                    [run, failures, errors, skipped].map(|count| count.parse::<u64>().unwrap_or(0));
+                let failed = failures + errors;
+                Self { passed: run.saturating_sub(failed + skipped), failed, failures: Vec::new() }
             }
             _ => Self::default(),
         }
@@ -155,6 +162,11 @@ mod tests {
         assert_eq!(parse("   Summary [ 1.2s] 9 tests run: 9 passed (1 slow), 3 skipped"), (9, 0));
         assert_eq!(parse("Summary: 1 failed, 2 skipped, 3 passed"), (3, 1));
         assert_eq!(parse("7 passed, 1 failed"), (7, 1));
+        assert_eq!(parse("[ERROR] Tests run: 9, Failures: 1, Errors: 2, Skipped: 1"), (5, 3));
+        assert_eq!(
+            parse("[INFO] Tests run: 9, Failures: 0, Errors: 0, Skipped: 0, Time elapsed: 1 s"),
+            (0, 0)
+        );
         assert_eq!(parse("7 passed the exam, 1 failed"), (0, 0));
         assert_eq!(parse("test a_thing ... ok"), (0, 0));
     }

@@ -1,0 +1,51 @@
+//! Builds the Java parts of the project with Maven and javac.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::error::Error;
+use crate::paths;
+use crate::setup::{self, Capability};
+
+pub(crate) const ADAPTER_POM: &str = "jvm-adapter/pom.xml";
+pub(crate) const AGENT_JAR: &str = "jvm-adapter/agent/target/scifs-jvm.jar";
+pub(crate) const API_JAR: &str = "jvm-adapter/api/target/scifs-api.jar";
+
+/// Prepares a non-interactive Maven command for a project in the source tree.
+pub(crate) fn maven(pom: &str) -> Command {
+    let mut command = Command::new("mvn");
+    command.current_dir(paths::workspace()).args(["--batch-mode", "--no-transfer-progress", "--file", pom]);
+    command
+}
+
+/// Builds the jars of the JVM adapter. Prints nothing, so background steps may call it.
+pub(crate) fn build_adapter() -> Result<(), Error> {
+    setup::ensure(&[Capability::Java])?;
+    package(ADAPTER_POM, &["--projects", "agent,api"])
+}
+
+/// Builds a project's jars without testing them.
+pub(crate) fn package(pom: &str, options: &[&str]) -> Result<(), Error> {
+    let _lock = paths::lock("maven")?;
+    let output = maven(pom).args(options).args(["--quiet", "-DskipTests", "package"]).output();
+    let output = output.map_err(|source| Error::Spawn { program: "mvn".into(), source })?;
+    if output.status.success() {
+        return Ok(());
+    }
+    // Maven prints its errors on stdout.
+    let stderr = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim_end().to_owned();
+    Err(Error::Failed { command: format!("mvn --file {pom} package"), status: output.status, stderr })
+}
+
+/// Compiles a source file and returns the directory of its classes.
+pub(crate) fn compile(source: &str) -> Result<PathBuf, Error> {
+    let classes = paths::target().join("classes");
+    let mut javac = Command::new("javac");
+    javac.args(["--release", "17", "-d"]).arg(&classes).arg(paths::workspace().join(source));
+    crate::error::output_of(&mut javac).map(|_| classes)
+}
+
+/// Tells `scifs java` where the agent is, which it cannot infer if `CARGO_TARGET_DIR` is set.
+pub(crate) fn export_agent(command: &mut Command) -> &mut Command {
+    command.env("SCIFS_JVM_JAR", paths::workspace().join(AGENT_JAR))
+}
