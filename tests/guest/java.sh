@@ -3,7 +3,7 @@
 #   cargo xtask guest --cpus 2 --memory 2048 -- tests/guest/java.sh SCIFS CLASSES
 # It listens on non-loopback addresses, so it refuses to run outside the guest.
 set -eu
-[ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest: cargo xtask guest -- $0 SCIFS CLASSES" >&2; exit 2; }
+[ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest, with cargo xtask guest" >&2; exit 2; }
 scifs=$1 classes=$2
 here=$(mktemp -d)
 mkdir "$here/n0" "$here/n1"

@@ -188,7 +188,7 @@ fn rank_0_has_the_arguments_the_streams_and_the_exit_code() {
     fixture.spawn("scifs java --nodes 3 Job count").expect_exit(0, "3 processes\n");
     fixture.spawn("scifs java --nodes 2 Absent").expect_error(1, "Could not find or load main class");
     fixture.spawn("scifs java --nodes 2 --wrong Job").expect_error(1, "Unrecognized option: --wrong");
-    fixture.spawn("scifs java --nodes 2 --heap 4K Job").expect_error(1, "cannot create the shared heap");
+    fixture.spawn("scifs java --nodes 2 --heap 4K Job").expect_error(1, "a heap cannot have 4096 bytes");
     fixture.assert_clean(&["tmp", "run"]);
 }
 

@@ -27,6 +27,8 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a JVM to exit after the launcher has.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const SYMPTOMS_SHOWN_MAX: usize = 3;
+/// Every heap takes its size from the cluster's 32 TiB of address space, even while it is empty.
+const DEFAULT_HEAP_BYTES_MAX: u64 = 1 << 40;
 
 #[derive(Debug)]
 pub(super) enum Event {
@@ -238,6 +240,3 @@ pub(super) fn create_heap(mount: &Path, path: &Path, bytes: Option<u64>) -> Resu
     };
     Ok(scifs_heap::Heap::open(path, bytes).map(drop)?)
 }
-
-/// Every heap takes its size from the cluster's 32 TiB of address space, even while it is empty.
-const DEFAULT_HEAP_BYTES_MAX: u64 = 1 << 40;

@@ -47,7 +47,7 @@ pub(super) enum JavaError {
          the same cluster, or raise --timeout"
     )]
     Absent { ranks: String, name: String, seconds: u64 },
-    #[error("cannot create the shared heap: {0}")]
+    #[error(transparent)]
     Heap(#[from] scifs_heap::Error),
     #[error("cannot {operation} {path}: {source}")]
     Io { operation: &'static str, path: PathBuf, source: io::Error },

@@ -72,7 +72,7 @@ pub(super) struct Args {
     /// How long to wait for the other ranks to arrive
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u32,
-    /// The size of the shared heap, such as 512M or 8G (default: 7/8 of the cluster's memory)
+    /// The size of the shared heap, such as 512M or 8G (default: 7/8 of the cluster's memory, up to 1T)
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     heap: Option<u64>,
     /// Use a heap that outlives the job and that other jobs can share, in or relative to DIR; it is created
