@@ -1,0 +1,104 @@
+package acceptance;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.params.provider.Arguments.arguments;
+
+import java.util.ArrayList;
+import java.util.List;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.Arguments;
+import org.junit.jupiter.params.provider.MethodSource;
+import programs.ArrayCases;
+import programs.CollectionCases;
+import programs.ConcurrentCases;
+import programs.ExecutorCases;
+import programs.IoCases;
+import programs.LanguageCases;
+import programs.MonitorCases;
+import programs.ObjectCases;
+import programs.ReflectionCases;
+import programs.StaticCases;
+import programs.StringCases;
+import programs.ThreadCases;
+import programs.ValueCases;
+import programs.VirtualThreadCases;
+import scenarios.GuavaSuites;
+import scenarios.Libraries;
+
+/** Programs print the same under plain {@code java} and on several JVMs. */
+class DifferentialTest {
+  private static final List<Class<?>> PROGRAMS =
+      List.of(
+          ObjectCases.class,
+          ArrayCases.class,
+          StringCases.class,
+          StaticCases.class,
+          LanguageCases.class,
+          ReflectionCases.class,
+          ThreadCases.class,
+          MonitorCases.class,
+          CollectionCases.class,
+          ValueCases.class,
+          ConcurrentCases.class,
+          ExecutorCases.class,
+          IoCases.class,
+          VirtualThreadCases.class,
+          Libraries.class);
+  private static final List<Integer> SIZES = List.of(2, 4);
+  private static final List<String> COLLECTORS = List.of("G1", "Parallel", "Serial", "Z");
+
+  /** Runs each program on every JDK and at both sizes, and each collector on every JDK. */
+  static List<Arguments> combinations() {
+    List<Arguments> all = new ArrayList<>();
+    for (int p = 0; p < PROGRAMS.size(); p++) {
+      Class<?> program = PROGRAMS.get(p);
+      if (Job.FULL) {
+        for (Jdk jdk : Jdk.ALL) {
+          for (int nodes : SIZES) {
+            COLLECTORS.forEach(collector -> all.add(arguments(program, jdk, nodes, collector)));
+          }
+        }
+      } else {
+        for (int run = 0; run < Math.max(Jdk.ALL.size(), SIZES.size()); run++) {
+          all.add(
+              arguments(
+                  program,
+                  Jdk.at(run),
+                  SIZES.get((p + run) % SIZES.size()),
+                  COLLECTORS.get((p / 2 + run) % COLLECTORS.size())));
+        }
+      }
+    }
+    return all;
+  }
+
+  @ParameterizedTest(name = "{0}, {1}, {2} nodes, {3}")
+  @MethodSource("combinations")
+  void programPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String collector)
+      throws Exception {
+    Job.Result result =
+        compare(jdk, nodes, List.of("-XX:+Use" + collector + "GC", Job.program(program)));
+    if (program == ExecutorCases.class) {
+      assertEquals(nodes, result.processes("pool"), result::toString);
+    }
+  }
+
+  static List<Jdk> guavaJdks() {
+    return Job.FULL ? Jdk.ALL : List.of(Jdk.newest());
+  }
+
+  @ParameterizedTest
+  @MethodSource("guavaJdks")
+  void guavaSuitesPassOnSharedCollections(Jdk jdk) throws Exception {
+    Job.Result result = compare(jdk, 2, Job.program(GuavaSuites.class));
+    assertTrue(result.out().contains(" tests, 0 failures"), result::toString);
+  }
+
+  private static Job.Result compare(Jdk jdk, int nodes, List<?> arguments) throws Exception {
+    Job.Result plain = Job.plain(jdk, arguments).assertExit(0);
+    Job.Result result = Job.distributed(jdk, nodes, arguments).assertMatches(plain);
+    assertEquals(nodes, result.processes("threads"), result::toString);
+    return result;
+  }
+}

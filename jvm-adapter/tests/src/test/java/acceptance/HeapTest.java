@@ -1,0 +1,46 @@
+package acceptance;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import scenarios.HeapUse;
+
+/** The shared heap is collected, bounded, and larger than any one JVM or node. */
+class HeapTest {
+  @ParameterizedTest(name = "{0}, {2}")
+  @CsvSource({"garbage, 0, G1", "garbage, 1, Z", "exhaustion, 1, G1"})
+  void smallSharedHeapBehavesAsSmallJavaHeap(String scenario, int jdkIndex, String collector)
+      throws Exception {
+    for (Jdk jdk : Job.FULL ? Jdk.ALL : List.of(Jdk.at(jdkIndex))) {
+      List<?> program =
+          List.of("-XX:+Use" + collector + "GC", Job.program(HeapUse.class, scenario));
+      Job.Result plain = Job.plain(jdk, "-Xmx64m", program).assertExit(0);
+      Job.Result result = Job.distributed(jdk, 2, "--heap", "64M", program).assertMatches(plain);
+      assertEquals(2, result.processes("threads"), result::toString);
+    }
+  }
+
+  @Test
+  void liveDataExceedsOneJvmAndOneNode(@TempDir Path directory) throws Exception {
+    Jdk jdk = Jdk.oldest();
+    List<String> program = Job.program(HeapUse.class, "liveData");
+    Job.Result plain = Job.plain(jdk, "-Xmx512m", program).assertExit(0);
+    try (DevCluster cluster = new DevCluster(directory, 3, "160M")) {
+      List<Job> ranks = new ArrayList<>();
+      for (int rank = 0; rank < 3; rank++) {
+        ranks.add(cluster.launchRank(jdk, rank, 3, "--heap", "320M", "-Xmx48m", program));
+      }
+      Job.Result result = ranks.get(0).await().assertMatches(plain);
+      assertEquals(3, result.processes("threads"), result::toString);
+      for (Job rank : ranks) {
+        rank.await().assertExit(0);
+      }
+    }
+  }
+}
