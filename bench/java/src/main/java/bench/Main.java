@@ -1,0 +1,201 @@
+package bench;
+
+import bench.Report.Row;
+import bench.Report.Target;
+import java.util.ArrayList;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.TimeUnit;
+
+/** Runs each workload in child processes, with its baseline, and prints the comparison. */
+public final class Main {
+  private static final List<String> BENCHMARKS =
+      List.of("overhead", "raytracer", "matrix", "map", "startup");
+  private static final int TIMEOUT_SECONDS = 120;
+  private static final int STARTUP_ROUNDS = 5;
+
+  private final String scifs;
+  private final Report report = new Report();
+
+  private Main(String scifs) {
+    this.scifs = scifs;
+  }
+
+  public static void main(String[] args) throws Exception {
+    List<String> names = new ArrayList<>(List.of(args));
+    boolean json = names.remove("--json");
+    boolean check = names.remove("--check");
+    int option = names.indexOf("--scifs");
+    String scifs = option >= 0 && option + 1 < names.size() ? names.remove(option + 1) : null;
+    names.remove("--scifs");
+    if (scifs == null || !BENCHMARKS.containsAll(names)) {
+      System.err.println(
+          "usage: scifs-bench.jar --scifs BINARY [--json] [--check] ["
+              + String.join("|", BENCHMARKS)
+              + "]...");
+      System.exit(2);
+    }
+    Runtime.getRuntime()
+        .addShutdownHook(
+            new Thread(() -> ProcessHandle.current().children().forEach(Main::terminate)));
+    Main main = new Main(scifs);
+    for (String name : names.isEmpty() ? BENCHMARKS : names) {
+      System.err.println("running " + name);
+      switch (name) {
+        case "overhead" -> main.overhead();
+        case "raytracer" -> main.rayTracer();
+        case "matrix" -> main.matrix();
+        case "map" -> main.map();
+        default -> main.startup();
+      }
+    }
+    System.out.print(json ? main.report.json() : main.report.table());
+    System.exit(check && main.report.missesRequirement() ? 1 : 0);
+  }
+
+  private void overhead() throws Exception {
+    double logSum = 0;
+    for (String kernel : Kernels.NAMES) {
+      Row row =
+          compare(
+              "one JVM: " + kernel,
+              "ms",
+              plain(Kernels.class, kernel).get(kernel),
+              adapted(1, Kernels.class, kernel).get(kernel),
+              null);
+      logSum += Math.log(row.ratio());
+    }
+    report.add(
+        new Row(
+            "one JVM: geometric mean",
+            "x",
+            1,
+            Math.exp(logSum / Kernels.NAMES.size()),
+            Target.slowdown(2.5, 1.2)));
+  }
+
+  private void rayTracer() throws Exception {
+    compare(
+        "ray tracer: two JVMs / two threads",
+        "ms",
+        plain(RayTracer.class).get("frame"),
+        adapted(2, RayTracer.class).get("frame"),
+        Target.slowdown(2, 1.1));
+  }
+
+  private void matrix() throws Exception {
+    Map<String, Result> rmi = plain(MatrixRoundTrip.class, "rmi");
+    Map<String, Result> shared = adapted(2, MatrixRoundTrip.class, "shared");
+    for (String name : rmi.keySet()) {
+      compare(
+          "matrix / RMI: " + name,
+          "us",
+          rmi.get(name),
+          shared.get(name),
+          name.startsWith("0 %") ? Target.speedup(2, 15) : null);
+    }
+  }
+
+  private void map() throws Exception {
+    Map<String, Result> hazelcast = plain(HazelcastMap.class);
+    Result shared = adapted(2, SharedMap.class).get("map");
+    compare(
+        "map, 99 % reads / Hazelcast",
+        "ns", hazelcast.get("partitioned"), shared, Target.speedup(2, 20));
+    compare(
+        "map, 99 % reads / Hazelcast near cache", "ns", hazelcast.get("near-cache"), shared, null);
+  }
+
+  private void startup() throws Exception {
+    List<Double> plain = new ArrayList<>();
+    List<Double> adapted = new ArrayList<>();
+    for (int round = 0; round < STARTUP_ROUNDS; round++) {
+      plain.add(Timing.nanos(() -> plain(Empty.class)) / 1e9);
+      adapted.add(Timing.nanos(() -> adapted(2, Empty.class)) / 1e9);
+    }
+    report.add(
+        new Row(
+            "start-up and exit, two JVMs",
+            "s",
+            Timing.median(plain),
+            Timing.median(adapted),
+            Target.extraSeconds(3, 1)));
+  }
+
+  /** The program whose run time is the cost of starting and ending a job. */
+  public static final class Empty {
+    public static void main(String[] args) {}
+  }
+
+  private Row compare(String name, String unit, Result baseline, Result subject, Target target) {
+    if (baseline.checksum() != subject.checksum()) {
+      throw new IllegalStateException(
+          name + ": wrong result " + subject + ", expected " + baseline);
+    }
+    double nanosPerUnit = Map.of("ns", 1.0, "us", 1e3, "ms", 1e6).get(unit);
+    Row row =
+        new Row(
+            name, unit, baseline.nanos() / nanosPerUnit, subject.nanos() / nanosPerUnit, target);
+    report.add(row);
+    return row;
+  }
+
+  private static Map<String, Result> plain(Class<?> main, String... args) throws Exception {
+    return run(java(main, args));
+  }
+
+  private Map<String, Result> adapted(int nodes, Class<?> main, String... args) throws Exception {
+    Map<String, Result> results =
+        run(command(List.of(scifs, "java", "--nodes", "" + nodes), main, args));
+    for (Result result : results.values()) {
+      if (result.processes() != nodes) {
+        throw new IllegalStateException(result + " should have run in " + nodes + " processes");
+      }
+    }
+    return results;
+  }
+
+  /** Prepares a plain JVM of the JDK that runs this process. */
+  static ProcessBuilder java(Class<?> main, String... args) {
+    return command(List.of(System.getProperty("java.home") + "/bin/java"), main, args);
+  }
+
+  private static ProcessBuilder command(List<String> launcher, Class<?> main, String... args) {
+    List<String> command = new ArrayList<>(launcher);
+    command.addAll(List.of("-cp", System.getProperty("java.class.path"), main.getName()));
+    command.addAll(List.of(args));
+    ProcessBuilder builder =
+        new ProcessBuilder(command).redirectError(ProcessBuilder.Redirect.INHERIT);
+    builder.environment().put("JAVA_HOME", System.getProperty("java.home"));
+    return builder;
+  }
+
+  private static Map<String, Result> run(ProcessBuilder builder) throws Exception {
+    // The output is a few lines, which fit in the pipe.
+    Process process = builder.start();
+    if (!process.waitFor(TIMEOUT_SECONDS, TimeUnit.SECONDS)) {
+      terminate(process.toHandle());
+      throw new IllegalStateException("timed out: " + builder.command());
+    }
+    if (process.exitValue() != 0) {
+      throw new IllegalStateException(
+          "exit code " + process.exitValue() + ": " + builder.command());
+    }
+    Map<String, Result> results = new LinkedHashMap<>();
+    process
+        .inputReader()
+        .lines()
+        .map(Result::parse)
+        .forEach(result -> results.put(result.name(), result));
+    return results;
+  }
+
+  /** Sends SIGTERM first, so that the launcher can unmount its cluster. */
+  private static void terminate(ProcessHandle process) {
+    List<ProcessHandle> descendants = process.descendants().toList();
+    process.destroy();
+    process.onExit().completeOnTimeout(process, 15, TimeUnit.SECONDS).join().destroyForcibly();
+    descendants.forEach(ProcessHandle::destroyForcibly);
+  }
+}
