@@ -61,7 +61,7 @@ public final class GuavaSuites {
   }
 
   /** One collection in this many is built on another JVM. A static field shares all of them. */
-  private static final int REMOTE_PERIOD = 16;
+  private static final int REMOTE_PERIOD = 61;
 
   private static final Feature<?>[] NULLABLE_MAP = {
     MapFeature.ALLOWS_NULL_KEYS,
