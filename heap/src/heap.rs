@@ -1,6 +1,7 @@
 //! An open heap: manual allocation, named roots and types.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::path::Path;
 use std::ptr::NonNull;
 use std::sync::{Arc, Weak};
@@ -76,6 +77,12 @@ impl Heap {
     /// Returns the address of the heap's first byte, which is the same in all processes.
     pub fn address(&self) -> usize {
         self.region().memory.base()
+    }
+
+    /// Returns the addresses that objects can have. Lower ones are used first.
+    pub fn object_addresses(&self) -> Range<usize> {
+        let (region, start) = (self.region(), self.region().chunk(0).start());
+        start..start + region.chunks * region.chunk_bytes()
     }
 
     #[inline]
@@ -230,6 +237,12 @@ impl Heap {
     /// Adds a type to the shared type table, or returns the existing one if it has the same layout.
     pub fn define_type(&self, name: &str, layout: &Layout) -> Result<&Type, Error> {
         self.0.types.define(self.region(), name, layout)
+    }
+
+    /// Returns a type that this process has defined or encountered.
+    #[inline]
+    pub fn type_by_id(&self, id: u32) -> Option<&Type> {
+        self.0.types.cached(id)
     }
 
     /// Returns all types that any process has defined.

@@ -27,7 +27,9 @@ pub enum Phase {
     Sweep,
 }
 
-const PHASES: [Phase; 6] = [Phase::Idle, Phase::Clear, Phase::Arm, Phase::Roots, Phase::Mark, Phase::Sweep];
+impl Phase {
+    pub const ALL: [Self; 6] = [Self::Idle, Self::Clear, Self::Arm, Self::Roots, Self::Mark, Self::Sweep];
+}
 
 /// A phase and a sequence number, which together fit a futex word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +37,7 @@ pub(crate) struct Command(pub(crate) u32);
 
 impl Command {
     pub(crate) fn phase(self) -> Phase {
-        PHASES.get(self.0 as usize % 8).copied().unwrap_or_default()
+        Phase::ALL.get(self.0 as usize % 8).copied().unwrap_or_default()
     }
 
     pub(crate) fn then(self, phase: Phase) -> Self {
