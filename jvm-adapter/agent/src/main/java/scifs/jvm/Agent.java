@@ -1,0 +1,26 @@
+package scifs.jvm;
+
+import java.lang.instrument.ClassFileTransformer;
+import java.lang.instrument.Instrumentation;
+import java.security.ProtectionDomain;
+import scifs.jvm.job.Startup;
+import scifs.jvm.runtime.Loading;
+
+/**
+ * Starts the adapter, all other classes of which are in the image of {@code java.base}. It also
+ * intercepts the boot loader's other modules, which do not pass through {@code ClassLoader}.
+ */
+public final class Agent implements ClassFileTransformer {
+  private Agent() {}
+
+  public static void premain(String options, Instrumentation instrumentation) {
+    Startup.run();
+    instrumentation.addTransformer(new Agent());
+  }
+
+  @Override
+  public byte[] transform(
+      Module module, ClassLoader loader, String name, Class<?> redefined, ProtectionDomain domain, byte[] bytes) {
+    return loader != null || module == Object.class.getModule() ? null : Loading.rewriteBootClass(name, bytes);
+  }
+}

@@ -1,0 +1,192 @@
+package scifs.jvm.image;
+
+import static org.objectweb.asm.Opcodes.ACC_NATIVE;
+import static org.objectweb.asm.Opcodes.ARETURN;
+
+import java.io.BufferedOutputStream;
+import java.io.IOException;
+import java.net.URI;
+import java.net.URISyntaxException;
+import java.nio.file.FileSystem;
+import java.nio.file.FileSystems;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.TreeSet;
+import java.util.concurrent.ConcurrentSkipListMap;
+import java.util.stream.Stream;
+import java.util.zip.CRC32;
+import java.util.zip.ZipEntry;
+import java.util.zip.ZipOutputStream;
+import org.objectweb.asm.ClassReader;
+import org.objectweb.asm.ClassWriter;
+import org.objectweb.asm.tree.ClassNode;
+import org.objectweb.asm.tree.MethodNode;
+import scifs.jvm.rewrite.ClassRewriter;
+import scifs.jvm.rewrite.Hierarchy;
+import scifs.jvm.rewrite.Names;
+import scifs.jvm.rewrite.Patch;
+import scifs.jvm.rewrite.Patches;
+
+/**
+ * Builds the <em>image</em>: the rewritten {@code java.base} of the running JDK, together with the
+ * adapter. The JVM loads much of that module before any agent runs, and fields cannot be added to a
+ * loaded class. The launcher caches the image and passes it to {@code --patch-module}.
+ */
+public final class ImageBuilder extends Hierarchy {
+  /** The class files by name. */
+  private final Map<String, byte[]> classes = new ConcurrentSkipListMap<>();
+
+  private ImageBuilder() {}
+
+  /** Writes {@code java.base.jar} and {@code java.args} into the given directory. */
+  public static void main(String[] arguments) throws IOException, URISyntaxException {
+    ImageBuilder builder = new ImageBuilder();
+    builder.add(FileSystems.getFileSystem(URI.create("jrt:/")).getPath("/modules/java.base"));
+    Path self = Path.of(ImageBuilder.class.getProtectionDomain().getCodeSource().getLocation().toURI());
+    try (FileSystem jar = FileSystems.newFileSystem(self)) {
+      builder.add(jar.getPath("/"));
+    }
+    builder.classes.keySet().removeIf(name -> name.matches("module-info|scifs/jvm/(Agent|image/.*|patch/.*)"));
+    writeJar(Path.of(arguments[0], "java.base.jar"), builder.build());
+    Files.write(Path.of(arguments[0], "java.args"), flags());
+  }
+
+  private static List<String> flags() {
+    List<String> flags = new ArrayList<>();
+    flags.add("-Xshare:off");
+    flags.add("--add-exports=java.base/scifs.jvm.job=ALL-UNNAMED");
+    flags.add("--add-exports=java.base/scifs.jvm.runtime=ALL-UNNAMED");
+    // The collector of the shared heap finds its roots with System.gc.
+    flags.add("-XX:-DisableExplicitGC");
+    // Barriers make methods longer, and calls deeper.
+    flags.add("-XX:-DontCompileHugeMethods");
+    flags.add("-XX:MaxInlineLevel=24");
+    if (Runtime.version().feature() >= 19) {
+      // Each virtual thread is then a platform thread, which may block in the adapter.
+      flags.add("-XX:+UnlockExperimentalVMOptions");
+      flags.add("-XX:-VMContinuations");
+    }
+    return flags;
+  }
+
+  private void add(Path root) throws IOException {
+    try (Stream<Path> files = Files.walk(root)) {
+      for (Path file : files.filter(path -> path.toString().endsWith(".class")).toList()) {
+        String name = root.relativize(file).toString();
+        classes.put(name.substring(0, name.length() - ".class".length()), Files.readAllBytes(file));
+      }
+    }
+  }
+
+  private Map<String, byte[]> build() {
+    Map<String, ClassNode> hooks = new TreeMap<>();
+    classes.keySet().stream().filter(ImageBuilder::hasHooks).forEach(name -> hooks.put(name, parse(classes.get(name))));
+    String table = PatchTable.of(hooks.values());
+    Patches patches = new Patches(table);
+    Map<String, byte[]> image = new ConcurrentSkipListMap<>(classes);
+    image.remove(Names.OBJECT);
+    List<String> rewritten = image.keySet().stream().filter(ImageBuilder::isRewritten).toList();
+    rewritten.parallelStream().forEach(name -> image.put(name, rewrite(name, patches)));
+    checkApplied(patches);
+    Set<String> guarded = new TreeSet<>();
+    rewritten.forEach(name -> guarded.addAll(find(name).guardedNames()));
+    Map<String, String> constants = Map.of("patchTable", table, "guardedNames", String.join(" ", guarded));
+    for (String name : hooks.keySet()) {
+      ClassNode node = parse(image.get(name));
+      patches.implementBridges(node);
+      node.methods.stream().filter(method -> constants.containsKey(method.name)).forEach(method -> implement(method, constants.get(method.name)));
+      image.put(name, serialize(node));
+    }
+    image.put(Names.RAW, serialize(RawMemory.accessors()));
+    image.put(Names.SHARED_UNSAFE, serialize(RawMemory.unsafeWrappers(parse(classes.get(Names.UNSAFE)))));
+    return image;
+  }
+
+  private static boolean hasHooks(String name) {
+    return name.startsWith(Names.RUNTIME) || name.startsWith("scifs/jvm/job/");
+  }
+
+  private static boolean isRewritten(String name) {
+    return !name.startsWith("scifs/") || name.startsWith("scifs/jvm/job/");
+  }
+
+  private byte[] rewrite(String name, Patches patches) {
+    try {
+      return ClassRewriter.rewrite(classes.get(name), false, this, patches);
+    } catch (RuntimeException e) {
+      throw new IllegalStateException("cannot rewrite " + name, e);
+    }
+  }
+
+  /** Fails unless each hook has found one of its targets, so that a new JDK cannot disable any. */
+  private void checkApplied(Patches patches) {
+    Set<String> missing = new TreeSet<>();
+    for (Patch patch : patches.all()) {
+      if (classes.containsKey(patch.owner) && !patch.kind.equals("Redirect") && !patch.option.equals("true")) {
+        missing.add(patch.hookOwner + "." + patch.hookName);
+      }
+    }
+    for (Patch patch : patches.all()) {
+      if (patch.isApplied) {
+        missing.remove(patch.hookOwner + "." + patch.hookName);
+      }
+    }
+    if (!missing.isEmpty()) {
+      throw new IllegalStateException("SciFS does not support Java " + Runtime.version() + ", which lacks the targets of " + missing);
+    }
+  }
+
+  private static void implement(MethodNode method, String result) {
+    method.access &= ~ACC_NATIVE;
+    method.visitLdcInsn(result);
+    method.visitInsn(ARETURN);
+  }
+
+  private static ClassNode parse(byte[] bytes) {
+    ClassNode node = new ClassNode();
+    new ClassReader(bytes).accept(node, ClassReader.EXPAND_FRAMES);
+    return node;
+  }
+
+  private static byte[] serialize(ClassNode node) {
+    ClassWriter writer = new ClassWriter(ClassWriter.COMPUTE_MAXS);
+    node.accept(writer);
+    return writer.toByteArray();
+  }
+
+  /** Stores the classes without compression, because every start of a JVM reads them. */
+  private static void writeJar(Path path, Map<String, byte[]> image) throws IOException {
+    try (ZipOutputStream jar = new ZipOutputStream(new BufferedOutputStream(Files.newOutputStream(path)))) {
+      jar.setMethod(ZipOutputStream.STORED);
+      for (Map.Entry<String, byte[]> file : image.entrySet()) {
+        ZipEntry entry = new ZipEntry(file.getKey() + ".class");
+        CRC32 checksum = new CRC32();
+        checksum.update(file.getValue());
+        entry.setCrc(checksum.getValue());
+        entry.setSize(file.getValue().length);
+        jar.putNextEntry(entry);
+        jar.write(file.getValue());
+      }
+    }
+  }
+
+  @Override
+  protected byte[] read(String name) {
+    return classes.get(name);
+  }
+
+  @Override
+  protected boolean isJdk(String name) {
+    return true;
+  }
+
+  @Override
+  protected boolean mayBeGuarded(String owner, String method, String descriptor) {
+    return isRewritten(owner);
+  }
+}

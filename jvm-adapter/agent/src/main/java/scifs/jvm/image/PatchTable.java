@@ -1,0 +1,50 @@
+package scifs.jvm.image;
+
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.List;
+import org.objectweb.asm.tree.AnnotationNode;
+import org.objectweb.asm.tree.ClassNode;
+import org.objectweb.asm.tree.MethodNode;
+
+/** Collects the annotations of {@code scifs.jvm.patch} in the text that {@code Patches} parses. */
+final class PatchTable {
+  private static final String PACKAGE = "Lscifs/jvm/patch/";
+
+  private PatchTable() {}
+
+  static String of(Collection<ClassNode> classes) {
+    List<String> lines = new ArrayList<>();
+    for (ClassNode owner : classes) {
+      for (MethodNode method : owner.methods) {
+        for (AnnotationNode annotation : method.invisibleAnnotations == null ? List.<AnnotationNode>of() : method.invisibleAnnotations) {
+          if (annotation.desc.startsWith(PACKAGE)) {
+            addLines(owner, method, annotation, lines);
+          }
+        }
+      }
+    }
+    // An interception returns from its target, which must not call the hooks for returning.
+    lines.sort(java.util.Comparator.comparing(line -> line.startsWith("Intercept")));
+    return String.join("\n", lines);
+  }
+
+  private static void addLines(ClassNode owner, MethodNode hook, AnnotationNode annotation, List<String> lines) {
+    String kind = annotation.desc.substring(PACKAGE.length(), annotation.desc.length() - 1);
+    List<?> targets = List.of();
+    String option = "";
+    for (int i = 0; i < annotation.values.size(); i += 2) {
+      Object value = annotation.values.get(i + 1);
+      switch ((String) annotation.values.get(i)) {
+        case "value" -> targets = (List<?>) value;
+        case "when" -> option = value + owner.methods.stream().filter(method -> method.name.equals(value)).findFirst().orElseThrow().desc;
+        default -> option = value.toString();
+      }
+    }
+    for (Object target : targets) {
+      String place = target.toString().replace('.', ' ');
+      place = place.contains("(") ? place.replace("(", " (") : place + " ";
+      lines.add(String.join(" ", kind, place, owner.name, hook.name, hook.desc, option));
+    }
+  }
+}

@@ -1,0 +1,40 @@
+package scifs.jvm.job;
+
+import scifs.jvm.patch.Intercept;
+import scifs.jvm.runtime.Heap;
+import scifs.jvm.runtime.ThreadContext;
+
+/** Implements {@code scifs.Cluster}. */
+public final class Api {
+  private Api() {}
+
+  @Intercept("scifs/Cluster.node")
+  public static int node() {
+    return Job.rank();
+  }
+
+  @Intercept("scifs/Cluster.size")
+  public static int size() {
+    return Job.size();
+  }
+
+  @Intercept("scifs/Cluster.start(")
+  public static void start(Thread thread, int node) {
+    ThreadContext context = ThreadContext.of(thread);
+    context.requestedNode = node;
+    try {
+      thread.start();
+    } finally {
+      context.requestedNode = -1;
+    }
+  }
+
+  @Intercept("scifs/Cluster.exchange")
+  public static Object exchange(String name, Object value, boolean replace) {
+    String root = "java root " + name;
+    if (replace || value != null) {
+      Heap.bind(root, value, replace);
+    }
+    return replace ? value : Heap.lookup(root);
+  }
+}

@@ -1,0 +1,51 @@
+package scifs.jvm.job;
+
+import scifs.jvm.runtime.ClassPool;
+
+/** The state of one class in the whole job. */
+final class ClassRecord implements ClassPool.Entry {
+  private enum State {
+    LOADED,
+    INITIALIZING,
+    INITIALIZED,
+    FAILED
+  }
+
+  final int checksum;
+  final int firstRank = Job.rank();
+
+  private final String name;
+  private Object statics;
+  private State state = State.LOADED;
+
+  ClassRecord(String name, int checksum) {
+    this.name = name;
+    this.checksum = checksum;
+  }
+
+  @Override
+  public synchronized Object statics(Object candidate) {
+    return statics != null ? statics : (statics = candidate);
+  }
+
+  @Override
+  public synchronized boolean claim() {
+    boolean isInterrupted = false;
+    while (state == State.INITIALIZING) {
+      isInterrupted |= Job.waitUninterruptibly(this);
+    }
+    Job.restoreInterrupt(isInterrupted);
+    if (state == State.FAILED) {
+      throw new NoClassDefFoundError("Could not initialize class " + name);
+    }
+    boolean isFirst = state == State.LOADED;
+    state = isFirst ? State.INITIALIZING : state;
+    return isFirst;
+  }
+
+  @Override
+  public synchronized void complete(boolean isSuccessful) {
+    state = isSuccessful ? State.INITIALIZED : State.FAILED;
+    notifyAll();
+  }
+}

@@ -1,0 +1,128 @@
+package scifs.jvm.job;
+
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import scifs.jvm.runtime.Heap;
+import scifs.jvm.runtime.ServiceThread;
+
+/** The state that all JVMs of a job share. */
+final class Job {
+  private static final long POLL_MILLIS = 2;
+
+  private static Job current;
+  private static int rank;
+  private static int size;
+  private static Node here;
+
+  final Node[] nodes;
+  final Console console = new Console();
+  final ThreadTable threads = new ThreadTable();
+  final Map<String, ClassRecord> classes = new HashMap<>();
+
+  private final String name;
+  private final String jdk = Runtime.version().toString();
+  private final long clockOrigin = Clock.origin();
+  private final Map<String, Object> singletons = new HashMap<>();
+  private int joined;
+
+  private Job(String name, int size) {
+    this.name = name;
+    nodes = new Node[size];
+    for (int i = 0; i < size; i++) {
+      nodes[i] = new Node();
+    }
+  }
+
+  /** Creates the job on rank 0, or waits until that has happened. */
+  static void join(String id, int ownRank, int ownSize) throws InterruptedException {
+    String name = "java job " + id;
+    Job job = ownRank == 0 ? new Job(name, ownSize) : null;
+    if (job != null) {
+      Heap.bind(name, job, true);
+    }
+    while (job == null && (job = (Job) Heap.lookup(name)) == null) {
+      Thread.sleep(POLL_MILLIS);
+    }
+    if (Runtime.Version.parse(job.jdk).feature() != Runtime.version().feature()) {
+      throw Heap.fail("rank 0 runs Java " + job.jdk + ", but rank " + ownRank + " runs " + Runtime.version() + "; set JAVA_HOME to the same JDK everywhere");
+    }
+    Clock.synchronize(job.clockOrigin);
+    rank = ownRank;
+    size = ownSize;
+    here = job.nodes[ownRank];
+    current = job;
+    new SharedClassPool().install();
+    synchronized (job) {
+      if (++job.joined == ownSize) {
+        job.unbind();
+      }
+    }
+    if (ownRank == 0 && ownSize > 1) {
+      new ServiceThread("scifs-requests", here::serve).start();
+      new ServiceThread("scifs-output", job.console::pump).start();
+    }
+  }
+
+  /** From here on, only the JVMs keep the job's objects alive. */
+  void unbind() {
+    Heap.bind(name, null, true);
+  }
+
+  static boolean isActive() {
+    return current != null;
+  }
+
+  static Job current() {
+    return current;
+  }
+
+  static int rank() {
+    return rank;
+  }
+
+  static int size() {
+    return size;
+  }
+
+  static Node here() {
+    return here;
+  }
+
+  static Node first() {
+    return current.nodes[0];
+  }
+
+  /** Runs a task in every JVM, and returns the results in the order of the ranks. */
+  static <T> List<T> callEverywhere(Node.Task<T> task) {
+    List<T> results = new ArrayList<>();
+    for (Node node : current.nodes) {
+      results.add(node.call(task));
+    }
+    return results;
+  }
+
+  /** Returns the first candidate that any JVM has offered under this name. */
+  synchronized Object singleton(String key, Object candidate) {
+    Object existing = singletons.putIfAbsent(key, candidate);
+    return existing != null ? existing : candidate;
+  }
+
+  /** Waits on a monitor that the caller holds, and returns whether it was interrupted. */
+  static boolean waitUninterruptibly(Object monitor) {
+    try {
+      monitor.wait();
+      return false;
+    } catch (InterruptedException e) {
+      return true;
+    }
+  }
+
+  /** Restores an interrupt that {@link #waitUninterruptibly} has consumed. */
+  static void restoreInterrupt(boolean wasInterrupted) {
+    if (wasInterrupted) {
+      Threads.interruptHere(Thread.currentThread());
+    }
+  }
+}

@@ -1,0 +1,107 @@
+package scifs.jvm.job;
+
+import java.util.concurrent.Executor;
+import java.util.concurrent.Executors;
+import jdk.internal.misc.Unsafe;
+import scifs.jvm.runtime.ServiceThread;
+
+/** One JVM of a job, as a queue of tasks for it. */
+final class Node {
+  interface Task<T> {
+    T run() throws Exception;
+  }
+
+  private static final class Request {
+    final Task<?> task;
+    final boolean isAwaited;
+    Request next;
+    Object result;
+    Throwable failure;
+    boolean isDone;
+
+    Request(Task<?> task, boolean isAwaited) {
+      this.task = task;
+      this.isAwaited = isAwaited;
+    }
+
+    void run() {
+      try {
+        result = task.run();
+      } catch (Throwable e) {
+        if (!isAwaited) {
+          throw ServiceThread.fail("a request from another JVM failed", e);
+        }
+        failure = e;
+      }
+      if (isAwaited) {
+        synchronized (this) {
+          isDone = true;
+          notify();
+        }
+      }
+    }
+  }
+
+  private Request first;
+  private Request last;
+
+  boolean isHere() {
+    return this == Job.here();
+  }
+
+  /** Has this JVM run a task soon. */
+  void post(Task<?> task) {
+    add(new Request(task, false));
+  }
+
+  /** Runs a task in this JVM. Its exception is thrown in the caller, even if it is a checked one. */
+  @SuppressWarnings("unchecked")
+  <T> T call(Task<T> task) {
+    Request request = new Request(task, true);
+    if (isHere()) {
+      request.run();
+    } else {
+      add(request);
+      boolean isInterrupted = false;
+      synchronized (request) {
+        while (!request.isDone) {
+          isInterrupted |= Job.waitUninterruptibly(request);
+        }
+      }
+      Job.restoreInterrupt(isInterrupted);
+    }
+    if (request.failure != null) {
+      Unsafe.getUnsafe().throwException(request.failure);
+    }
+    return (T) request.result;
+  }
+
+  private synchronized void add(Request request) {
+    if (first == null) {
+      first = request;
+    } else {
+      last.next = request;
+    }
+    last = request;
+    notify();
+  }
+
+  private synchronized Request take() {
+    while (first == null) {
+      Job.waitUninterruptibly(this);
+    }
+    Request request = first;
+    first = request.next;
+    last = first == null ? null : last;
+    request.next = null;
+    return request;
+  }
+
+  /** Runs this JVM's tasks and never returns. Each gets a thread, because any of them can block. */
+  void serve() {
+    Executor pool = Executors.newCachedThreadPool(task -> new ServiceThread("scifs-request", task));
+    while (true) {
+      pool.execute(take()::run);
+    }
+  }
+}

@@ -1,0 +1,109 @@
+package scifs.jvm.job;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.PrintStream;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.HashMap;
+import java.util.Locale;
+import java.util.Map;
+import java.util.TimeZone;
+import scifs.jvm.patch.FilterStatic;
+import scifs.jvm.patch.Redirect;
+
+/** The JDK's static fields belong to each JVM. This makes those that programs rely on job-wide. */
+public final class Settings {
+  private static volatile int processors;
+
+  private Settings() {}
+
+  private static void everywhere(Runnable change) {
+    Job.callEverywhere(
+        () -> {
+          change.run();
+          return null;
+        });
+  }
+
+  @Redirect(value = "java/lang/System.setProperty", applicationOnly = true)
+  public static String setProperty(String key, String value) {
+    return Job.callEverywhere(() -> System.setProperty(key, value)).get(Job.rank());
+  }
+
+  @Redirect(value = "java/lang/System.clearProperty", applicationOnly = true)
+  public static String clearProperty(String key) {
+    return Job.callEverywhere(() -> System.clearProperty(key)).get(Job.rank());
+  }
+
+  @Redirect(value = "java/lang/System.setIn", applicationOnly = true)
+  public static void setIn(InputStream in) {
+    everywhere(() -> System.setIn(in));
+  }
+
+  @Redirect(value = "java/lang/System.setOut", applicationOnly = true)
+  public static void setOut(PrintStream out) {
+    everywhere(() -> System.setOut(out));
+  }
+
+  @Redirect(value = "java/lang/System.setErr", applicationOnly = true)
+  public static void setErr(PrintStream err) {
+    everywhere(() -> System.setErr(err));
+  }
+
+  @Redirect(value = "java/lang/Thread.setDefaultUncaughtExceptionHandler", applicationOnly = true)
+  public static void setDefaultHandler(Thread.UncaughtExceptionHandler handler) {
+    everywhere(() -> Thread.setDefaultUncaughtExceptionHandler(handler));
+  }
+
+  @Redirect(value = "java/util/Locale.setDefault", applicationOnly = true)
+  public static void setLocale(Locale locale) {
+    everywhere(() -> Locale.setDefault(locale));
+  }
+
+  @Redirect(value = "java/util/Locale.setDefault", applicationOnly = true)
+  public static void setLocale(Locale.Category category, Locale locale) {
+    everywhere(() -> Locale.setDefault(category, locale));
+  }
+
+  @Redirect(value = "java/util/TimeZone.setDefault", applicationOnly = true)
+  public static void setTimeZone(TimeZone zone) {
+    everywhere(() -> TimeZone.setDefault(zone));
+  }
+
+  /** Counts the processors of the whole job, so that a program starts enough threads for it. */
+  @Redirect(value = "java/lang/Runtime.availableProcessors", applicationOnly = true)
+  public static int availableProcessors(Runtime runtime) {
+    if (Job.size() == 1) {
+      return runtime.availableProcessors();
+    }
+    if (processors == 0) {
+      Map<String, Integer> sets = new HashMap<>();
+      for (Map.Entry<String, Integer> set : Job.callEverywhere(Settings::localProcessors)) {
+        sets.put(set.getKey(), set.getValue());
+      }
+      processors = sets.values().stream().mapToInt(count -> count).sum();
+    }
+    return processors;
+  }
+
+  /** The key is equal for JVMs that run on the same processors. */
+  private static Map.Entry<String, Integer> localProcessors() throws IOException {
+    String key = Files.readString(Path.of("/proc/sys/kernel/random/boot_id"));
+    for (String line : Files.readAllLines(Path.of("/proc/self/status"))) {
+      key += line.startsWith("Cpus_allowed:") ? line : "";
+    }
+    return Map.entry(key, Runtime.getRuntime().availableProcessors());
+  }
+
+  /** Gives the job one common pool, and one sequence for the names of pools and timers. */
+  @FilterStatic({
+    "java/util/concurrent/ForkJoinPool.common",
+    "java/util/concurrent/CompletableFuture$Delayer.delayer",
+    "java/util/concurrent/Executors$DefaultThreadFactory.poolNumber",
+    "java/util/Timer.nextSerialNumber"
+  })
+  public static Object shareSingleton(Object value, String field) {
+    return Job.isActive() ? Job.current().singleton(field, value) : value;
+  }
+}

@@ -1,0 +1,100 @@
+package scifs.jvm.job;
+
+import static scifs.jvm.job.Threads.stateOf;
+
+import scifs.jvm.patch.Intercept;
+import scifs.jvm.patch.OnReturn;
+import scifs.jvm.runtime.Jdk;
+
+/** Keeps the attributes of a shared thread in its {@link ThreadState}. */
+public final class ThreadAttributes {
+  private ThreadAttributes() {}
+
+  public static boolean isShared(Thread thread) {
+    return Jdk.stateOf(thread) != null;
+  }
+
+  @Intercept(value = "java/lang/Thread.getName", when = "isShared")
+  public static String getName(Thread thread) {
+    return stateOf(thread).name;
+  }
+
+  @OnReturn("java/lang/Thread.setName")
+  public static void setName(Thread thread, String name) {
+    if (isShared(thread)) {
+      stateOf(thread).name = name;
+    }
+  }
+
+  @Intercept(value = "java/lang/Thread.getPriority", when = "isShared")
+  public static int getPriority(Thread thread) {
+    return stateOf(thread).priority;
+  }
+
+  @OnReturn("java/lang/Thread.setPriority(")
+  public static void setPriority(Thread thread, int priority) {
+    if (isShared(thread)) {
+      stateOf(thread).priority = priority;
+    }
+  }
+
+  @Intercept(value = "java/lang/Thread.isDaemon", when = "isShared")
+  public static boolean isDaemon(Thread thread) {
+    return stateOf(thread).isDaemon;
+  }
+
+  @OnReturn("java/lang/Thread.setDaemon")
+  public static void setDaemon(Thread thread, boolean isDaemon) {
+    if (isShared(thread)) {
+      stateOf(thread).isDaemon = isDaemon;
+    }
+  }
+
+  @Intercept(value = "java/lang/Thread.getUncaughtExceptionHandler", when = "isShared")
+  public static Thread.UncaughtExceptionHandler getHandler(Thread thread) {
+    ThreadState state = stateOf(thread);
+    return state.handler == null || state.phase == ThreadState.Phase.TERMINATED ? getGroup(thread) : state.handler;
+  }
+
+  @OnReturn("java/lang/Thread.setUncaughtExceptionHandler")
+  public static void setHandler(Thread thread, Thread.UncaughtExceptionHandler handler) {
+    if (isShared(thread)) {
+      stateOf(thread).handler = handler;
+    }
+  }
+
+  @Intercept(value = "java/lang/Thread.getThreadGroup", when = "isShared")
+  public static ThreadGroup getGroup(Thread thread) {
+    ThreadState state = stateOf(thread);
+    if (state.phase == ThreadState.Phase.TERMINATED) {
+      return null;
+    }
+    return state.group != null ? state.group : Threads.mainGroup();
+  }
+
+  public static boolean isActive() {
+    return Job.isActive();
+  }
+
+  @Intercept(value = {"java/lang/Thread.nextThreadNum", "java/lang/Thread$ThreadNumbering.next"}, when = "isActive")
+  public static int nextNumber() {
+    return Job.current().threads.nextNumber();
+  }
+
+  public static boolean isMainGroup(ThreadGroup group) {
+    return Job.isActive() && group == Threads.mainGroup();
+  }
+
+  @Intercept(value = "java/lang/ThreadGroup.activeCount", when = "isMainGroup")
+  public static int activeCount() {
+    return Job.current().threads.list().length;
+  }
+
+  @Intercept(value = "java/lang/ThreadGroup.enumerate([Ljava/lang/Thread;)", when = "isMainGroup")
+  public static int enumerate(ThreadGroup group, Thread[] into) {
+    Thread[] threads = Job.current().threads.list();
+    int count = Math.min(threads.length, into.length);
+    System.arraycopy(threads, 0, into, 0, count);
+    return count;
+  }
+}

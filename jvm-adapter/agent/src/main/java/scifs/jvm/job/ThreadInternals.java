@@ -1,0 +1,105 @@
+package scifs.jvm.job;
+
+import java.lang.ref.Reference;
+import java.util.ArrayList;
+import java.util.List;
+import jdk.internal.misc.Unsafe;
+import scifs.jvm.patch.Bridge;
+import scifs.jvm.runtime.Jdk;
+
+/** Reaches into the local state of a thread, whose representation changed in JDK 19. */
+final class ThreadInternals {
+  private static final boolean HAS_HOLDER = Runtime.version().feature() >= 19;
+  private static final Unsafe U = Unsafe.getUnsafe();
+
+  private ThreadInternals() {}
+
+  private static Object holderOf(Thread thread) {
+    return HAS_HOLDER ? Jdk.get(thread, Thread.class, "holder") : thread;
+  }
+
+  private static long offset(Thread thread, String field) {
+    return U.objectFieldOffset(HAS_HOLDER ? holderOf(thread).getClass() : Thread.class, field);
+  }
+
+  static Runnable task(Thread thread) {
+    return (Runnable) U.getReference(holderOf(thread), offset(thread, HAS_HOLDER ? "task" : "target"));
+  }
+
+  static void setTask(Thread thread, Runnable task) {
+    U.putReference(holderOf(thread), offset(thread, HAS_HOLDER ? "task" : "target"), task);
+  }
+
+  static long stackSize(Thread thread) {
+    return U.getLong(holderOf(thread), offset(thread, "stackSize"));
+  }
+
+  static long id(Thread thread) {
+    return U.getLong(thread, U.objectFieldOffset(Thread.class, "tid"));
+  }
+
+  /** Copies the attributes that the JVM reads when it starts a thread. */
+  static void configure(Thread thread, ThreadState state) {
+    Jdk.set(thread, Thread.class, "name", state.name);
+    Jdk.setLong(thread, Thread.class, "tid", state.id);
+    U.putLong(holderOf(thread), offset(thread, "stackSize"), state.stackSize);
+    U.putInt(holderOf(thread), offset(thread, "priority"), state.priority);
+    U.putBoolean(holderOf(thread), offset(thread, "daemon"), state.isDaemon);
+  }
+
+  /** Sets the ID that the next thread of this JVM gets, at least. */
+  static void setNextId(long id) {
+    if (HAS_HOLDER) {
+      U.putLongVolatile(null, nextIdAddress(), id);
+    } else {
+      Jdk.setLong(Thread.class, Thread.class, "threadSeqNumber", id);
+    }
+  }
+
+  /** Returns inheritable thread-local variables, each followed by its value, or null. */
+  static Object[] inherited(Thread thread) {
+    Object map = Jdk.get(thread, Thread.class, "inheritableThreadLocals");
+    if (map == null) {
+      return null;
+    }
+    List<Object> pairs = new ArrayList<>();
+    for (Object entry : (Object[]) Jdk.get(map, map.getClass(), "table")) {
+      Object variable = entry == null ? null : ((Reference<?>) entry).get();
+      if (variable != null) {
+        pairs.add(variable);
+        pairs.add(U.getReference(entry, U.objectFieldOffset(entry.getClass(), "value")));
+      }
+    }
+    return pairs.toArray();
+  }
+
+  static void inherit(Thread thread, Object[] pairs) {
+    for (int i = 0; pairs != null && i < pairs.length; i += 2) {
+      Object map = Jdk.get(thread, Thread.class, "inheritableThreadLocals");
+      if (map == null) {
+        Jdk.set(thread, Thread.class, "inheritableThreadLocals", createMap(pairs[i], pairs[i + 1]));
+      } else {
+        put(map, pairs[i], pairs[i + 1]);
+      }
+    }
+  }
+
+  @Bridge("java/lang/Thread.<init>(Ljava/lang/ThreadGroup;Ljava/lang/Runnable;Ljava/lang/String;JZ)")
+  static native void construct(
+      Thread thread, ThreadGroup group, Runnable task, String name, long stackSize, boolean inherit);
+
+  @Bridge("java/lang/Thread.interrupt()")
+  static native void interrupt(Thread thread);
+
+  @Bridge("java/lang/Thread.getState")
+  static native Thread.State state(Thread thread);
+
+  @Bridge(value = "java/lang/Thread.getNextThreadIdOffset", optional = true)
+  private static native long nextIdAddress();
+
+  @Bridge("java/lang/ThreadLocal$ThreadLocalMap.<init>(Ljava/lang/ThreadLocal;Ljava/lang/Object;)")
+  private static native Object createMap(Object variable, Object value);
+
+  @Bridge("java/lang/ThreadLocal$ThreadLocalMap.set(")
+  private static native void put(Object map, Object variable, Object value);
+}

@@ -1,0 +1,44 @@
+package scifs.jvm.job;
+
+/**
+ * What all JVMs know about a shared thread. The fields of {@code Thread} itself are local, because
+ * the JVM uses them. Only the mirror in the thread's own JVM is ever started.
+ */
+final class ThreadState {
+  enum Phase {
+    NEW,
+    /** The request to start it is on its way. */
+    STARTING,
+    RUNNING,
+    TERMINATED
+  }
+
+  volatile Phase phase = Phase.NEW;
+  volatile Node node;
+
+  /** The thread's page for parking, while it runs. */
+  volatile long page;
+
+  volatile String name;
+  volatile int priority;
+  volatile boolean isDaemon;
+  volatile Thread.UncaughtExceptionHandler handler;
+  long id;
+  long stackSize;
+  Runnable task;
+
+  /** Null for the main group. */
+  ThreadGroup group;
+
+  /** Inheritable thread-local variables, each followed by its value. */
+  Object[] inherited;
+
+  // These apply while the thread does not run. The state's monitor guards them.
+  boolean isInterrupted;
+  boolean hasPermit;
+
+  boolean isAlive() {
+    Phase current = phase;
+    return current == Phase.STARTING || current == Phase.RUNNING;
+  }
+}

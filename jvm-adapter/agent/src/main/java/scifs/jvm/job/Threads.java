@@ -1,0 +1,280 @@
+package scifs.jvm.job;
+
+import jdk.internal.misc.Unsafe;
+import scifs.jvm.job.ThreadState.Phase;
+import scifs.jvm.patch.Bridge;
+import scifs.jvm.patch.Intercept;
+import scifs.jvm.patch.OnEntry;
+import scifs.jvm.patch.OnReturn;
+import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.Customization;
+import scifs.jvm.runtime.Heap;
+import scifs.jvm.runtime.Jdk;
+import scifs.jvm.runtime.Parker;
+import scifs.jvm.runtime.Symbols;
+import scifs.jvm.runtime.ThreadContext;
+
+/** Starts, stops, interrupts and parks threads across JVMs. */
+public final class Threads {
+  /** Above the IDs of the threads with which any JVM starts. */
+  private static final long FIRST_ID = 64;
+
+  private static ThreadGroup mainGroup;
+
+  private Threads() {}
+
+  static void initialize(int rank) {
+    ThreadInternals.setNextId(((long) rank << 32) + FIRST_ID);
+    mainGroup = Thread.currentThread().getThreadGroup();
+    Symbols.define("mainGroup", mainGroup, false);
+    Symbols.define("systemGroup", mainGroup.getParent(), false);
+    new Customization(Thread.class) {
+      @Override
+      protected void beforePromotion(Object thread) {
+        if (stateOf((Thread) thread) == null) {
+          Jdk.setState((Thread) thread, capture((Thread) thread));
+        }
+      }
+
+      @Override
+      protected void afterMaterialization(Object mirror) {
+        Thread thread = (Thread) mirror;
+        ThreadState state = stateOf(thread);
+        Jdk.setState(thread, null);
+        ThreadInternals.construct(thread, mainGroup, null, state.name, 0, false);
+        ThreadInternals.configure(thread, state);
+        Jdk.set(thread, Thread.class, "contextClassLoader", ClassLoader.getSystemClassLoader());
+        Jdk.setState(thread, state);
+      }
+    }.install();
+  }
+
+  static ThreadGroup mainGroup() {
+    return mainGroup;
+  }
+
+  static ThreadState stateOf(Thread thread) {
+    return (ThreadState) Jdk.stateOf(thread);
+  }
+
+  private static ThreadState capture(Thread thread) {
+    ThreadState state = new ThreadState();
+    state.name = thread.getName();
+    state.priority = thread.getPriority();
+    state.isDaemon = thread.isDaemon();
+    state.id = ThreadInternals.id(thread);
+    state.handler = (Thread.UncaughtExceptionHandler) Jdk.get(thread, Thread.class, "uncaughtExceptionHandler");
+    state.group = Placement.hasCustomGroup(thread) ? thread.getThreadGroup() : null;
+    Thread.State status = ThreadInternals.state(thread);
+    ThreadContext context = ThreadContext.of(thread);
+    if (status == Thread.State.NEW) {
+      state.task = ThreadInternals.task(thread);
+      state.stackSize = ThreadInternals.stackSize(thread);
+      state.inherited = ThreadInternals.inherited(thread);
+      state.isInterrupted = Jdk.isInterrupted(thread);
+    } else if (status == Thread.State.TERMINATED || context.hasExited) {
+      state.phase = Phase.TERMINATED;
+    } else {
+      state.phase = Phase.RUNNING;
+      state.node = Job.here();
+      state.page = context.page();
+      // The thread may have a permit in the JVM's parker, or be parked there.
+      Parker.unpark(state.page);
+      Unsafe.getUnsafe().unpark(thread);
+    }
+    return state;
+  }
+
+  /** Counts the main thread as one of the job's. */
+  static void count(Thread main) {
+    Heap.share(main);
+    ThreadState state = stateOf(main);
+    Job.current().threads.add(main, state.id, false);
+    ThreadContext.of(main).isCounted = true;
+    Unsafe.getUnsafe().putIntVolatile(null, state.page, 0);
+  }
+
+  @Redirect("java/lang/Thread.start0")
+  public static void start(Thread thread) {
+    ThreadContext context = Job.isActive() ? ThreadContext.of(thread) : null;
+    if (context == null) {
+      startNatively(thread);
+      return;
+    }
+    Node node = Placement.choose(thread);
+    if (node == null) {
+      context.isCounted = Job.rank() > 0 && !thread.isDaemon();
+      if (context.isCounted) {
+        Job.current().threads.add(null, 0, false);
+      }
+      startNatively(thread);
+      return;
+    }
+    Heap.share(thread);
+    ThreadState state = stateOf(thread);
+    // The caller holds the thread's monitor.
+    if (state.phase != Phase.NEW) {
+      throw new IllegalThreadStateException();
+    }
+    Job.current().threads.add(thread, state.id, state.isDaemon);
+    state.node = node;
+    state.phase = Phase.STARTING;
+    if (node.isHere()) {
+      launch(thread);
+    } else {
+      node.post(() -> launch(thread));
+    }
+  }
+
+  @Bridge("java/lang/Thread.start0")
+  private static native void startNatively(Thread thread);
+
+  /** Starts a shared thread in this JVM. */
+  private static Void launch(Thread thread) {
+    ThreadState state = stateOf(thread);
+    ThreadContext context = ThreadContext.of(thread);
+    context.isCounted = true;
+    ThreadInternals.configure(thread, state);
+    ThreadInternals.inherit(thread, state.inherited);
+    state.inherited = null;
+    synchronized (state) {
+      state.page = context.page();
+      if (state.hasPermit) {
+        Parker.unpark(state.page);
+      }
+      Jdk.setInterrupted(thread, state.isInterrupted);
+      startNatively(thread);
+      state.phase = Phase.RUNNING;
+    }
+    return null;
+  }
+
+  /** Loads the task only when it is needed, because that may have to wait for a class. */
+  @OnEntry("java/lang/Thread.run")
+  public static void loadTask(Thread thread) {
+    ThreadState state = stateOf(thread);
+    if (state != null && ThreadInternals.task(thread) == null) {
+      ThreadInternals.setTask(thread, state.task);
+    }
+  }
+
+  @OnReturn("java/lang/Thread.exit")
+  public static void onExit(Thread thread) {
+    if (!Job.isActive()) {
+      return;
+    }
+    ThreadContext context = ThreadContext.of(thread);
+    context.markExited();
+    ThreadState state = stateOf(thread);
+    if (context.isCounted) {
+      Job.current().threads.remove(ThreadInternals.id(thread), thread.isDaemon());
+    }
+    if (state != null) {
+      synchronized (state) {
+        state.isInterrupted = Jdk.isInterrupted(thread);
+        state.task = null;
+        state.page = 0;
+        state.phase = Phase.TERMINATED;
+      }
+      synchronized (thread) {
+        thread.notifyAll();
+      }
+    }
+    context.release();
+  }
+
+  public static boolean isShared(Thread thread) {
+    return Jdk.stateOf(thread) != null;
+  }
+
+  /** Returns whether the thread is shared and its local object is not the running one. */
+  public static boolean isElsewhere(Thread thread) {
+    ThreadState state = thread == Thread.currentThread() ? null : stateOf(thread);
+    return state != null && (state.phase != Phase.RUNNING || !state.node.isHere());
+  }
+
+  @Intercept(value = "java/lang/Thread.interrupt()", when = "isElsewhere")
+  public static void interrupt(Thread thread) {
+    ThreadState state = stateOf(thread);
+    synchronized (state) {
+      if (state.phase != Phase.RUNNING) {
+        state.isInterrupted = true;
+        return;
+      }
+    }
+    state.node.call(() -> interruptHere(thread));
+  }
+
+  /** Bypasses a subclass's method, which has run in the caller's JVM. */
+  static Void interruptHere(Thread thread) {
+    ThreadInternals.interrupt(thread);
+    return null;
+  }
+
+  @OnReturn("java/lang/Thread.interrupt()")
+  public static void wake(Thread thread) {
+    ThreadContext context = ThreadContext.find(thread);
+    if (context != null) {
+      context.wake();
+    }
+  }
+
+  @Intercept(value = "java/lang/Thread.isInterrupted()", when = "isElsewhere")
+  public static boolean isInterrupted(Thread thread) {
+    ThreadState state = stateOf(thread);
+    synchronized (state) {
+      if (state.phase != Phase.RUNNING) {
+        return state.isInterrupted;
+      }
+    }
+    return state.node.call(() -> Jdk.isInterrupted(thread));
+  }
+
+  @Intercept(value = {"java/lang/Thread.isAlive", "java/lang/Thread.alive"}, when = "isShared")
+  public static boolean isAlive(Thread thread) {
+    return stateOf(thread).isAlive();
+  }
+
+  @OnReturn({"java/lang/Thread.getState", "java/lang/Thread.threadState"})
+  public static Thread.State getState(Thread.State local, Thread thread) {
+    ThreadState state = stateOf(thread);
+    Phase phase = state == null ? Phase.RUNNING : state.phase;
+    if (phase != Phase.RUNNING) {
+      return phase == Phase.NEW ? Thread.State.NEW : phase == Phase.STARTING ? Thread.State.RUNNABLE : Thread.State.TERMINATED;
+    } else if (state != null && !state.node.isHere()) {
+      return state.node.call(() -> ThreadInternals.state(thread));
+    }
+    ThreadContext context = ThreadContext.find(thread);
+    Thread.State blocked = context == null ? null : context.blockedState();
+    return blocked != null ? blocked : state != null && local == Thread.State.NEW ? Thread.State.RUNNABLE : local;
+  }
+
+  @Redirect("jdk/internal/misc/Unsafe.park")
+  public static void park(Unsafe unsafe, boolean isAbsolute, long time) {
+    ThreadContext context = isShared(Thread.currentThread()) ? ThreadContext.of(Thread.currentThread()) : null;
+    if (context == null || context.hasExited) {
+      unsafe.park(isAbsolute, time);
+    } else {
+      context.park(isAbsolute, time);
+    }
+  }
+
+  @Redirect("jdk/internal/misc/Unsafe.unpark")
+  public static void unpark(Unsafe unsafe, Object target) {
+    ThreadState state = target instanceof Thread thread ? stateOf(thread) : null;
+    if (state == null) {
+      unsafe.unpark(target);
+      return;
+    }
+    long page = state.page;
+    if (page == 0) {
+      synchronized (state) {
+        state.hasPermit = state.phase == Phase.STARTING;
+        page = state.page;
+      }
+    }
+    if (page != 0) {
+      Parker.unpark(page);
+    }
+  }
+}

@@ -1,0 +1,7 @@
+/**
+ * Makes several JVMs one job: threads, standard streams, exit and class initialization.
+ *
+ * <p>This package is rewritten like the JDK. Its objects can be shared, so JVMs communicate through
+ * ordinary fields and monitors, but its static fields belong to each JVM.
+ */
+package scifs.jvm.job;

@@ -1,0 +1,13 @@
+package scifs.jvm.patch;
+
+import java.lang.annotation.ElementType;
+import java.lang.annotation.Target;
+
+/** Implements a native method by calling the target regardless of its access, and without virtual dispatch. A constructor initializes the first argument if the method returns void. */
+@Target(ElementType.METHOD)
+public @interface Bridge {
+  String[] value();
+
+  /** Allows a JDK to lack the target, in which case the bridge must not be called. */
+  boolean optional() default false;
+}

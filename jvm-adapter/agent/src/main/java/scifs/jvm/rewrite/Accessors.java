@@ -1,0 +1,184 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.AALOAD;
+import static org.objectweb.asm.Opcodes.ACC_FINAL;
+import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
+import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ARRAYLENGTH;
+import static org.objectweb.asm.Opcodes.DUP2;
+import static org.objectweb.asm.Opcodes.GETFIELD;
+import static org.objectweb.asm.Opcodes.GETSTATIC;
+import static org.objectweb.asm.Opcodes.IALOAD;
+import static org.objectweb.asm.Opcodes.IASTORE;
+import static org.objectweb.asm.Opcodes.IFGE;
+import static org.objectweb.asm.Opcodes.IFLE;
+import static org.objectweb.asm.Opcodes.LADD;
+import static org.objectweb.asm.Opcodes.IF_ICMPLE;
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
+import static org.objectweb.asm.Opcodes.ANEWARRAY;
+import static org.objectweb.asm.Opcodes.NEWARRAY;
+import static org.objectweb.asm.Opcodes.LCMP;
+import static org.objectweb.asm.Opcodes.LCONST_0;
+import static org.objectweb.asm.Opcodes.PUTFIELD;
+
+import org.objectweb.asm.Label;
+import org.objectweb.asm.Type;
+
+/**
+ * Generates the barriers: small methods that access a field or an element either in the JVM's heap
+ * or in the shared one. A call is no longer than the instruction that it replaces, and the JIT
+ * inlines it. Each class gets its own barriers, so that each has its own branch profile.
+ */
+final class Accessors {
+  /** The descriptors of the operands of newarray, which start at 4. */
+  static final String NEWARRAY_TYPES = "....ZCFDBSIJ";
+
+  /** Arrays of up to this many elements are always created in the JVM's heap. */
+  private static final int SMALL_LENGTH_MAX = 4096;
+
+  private Accessors() {}
+
+  static Code field(FieldInfo field, boolean isSetter) {
+    ClassInfo owner = field.owner;
+    String descriptor = isSetter ? field.setterDescriptor() : field.getterDescriptor();
+    int access = ACC_PUBLIC | (field.isStatic() ? ACC_STATIC : ACC_FINAL);
+    Code code = new Code(owner.name, access, field.accessorName(), descriptor);
+    if (owner.isJdk) {
+      code.forceInline();
+    }
+    Label local = new Label();
+    if (field.isStatic()) {
+      code.visitLdcInsn(Type.getObjectType(owner.name));
+      code.visitFieldInsn(GETSTATIC, owner.name, Names.STATICS, "J");
+      code.visitLdcInsn(Type.getObjectType(owner.name));
+      code.runtime("Statics", "address", "(JLjava/lang/Class;)J");
+    } else {
+      code.loadParameter(0);
+      code.visitFieldInsn(GETFIELD, owner.name, Names.ADDRESS, "J");
+      branchOnSign(code, IFLE, local);
+      code.loadParameter(0);
+      code.load(Type.LONG_TYPE, code.firstFreeSlot());
+    }
+    code.visitLdcInsn((long) field.offset);
+    code.visitInsn(LADD);
+    if (isSetter) {
+      code.loadParameter(code.parameters.length - 1);
+      code.putShared(field.type, field.isVolatile());
+    } else {
+      code.getShared(field.type, field.isVolatile());
+    }
+    code.returnValue();
+    if (!field.isStatic()) {
+      code.place(local);
+      // Only a constructor may assign a final field, so it does that before it calls the setter.
+      if (!(isSetter && field.isFinal())) {
+        code.loadParameters(0);
+        int opcode = isSetter ? PUTFIELD : GETFIELD;
+        code.visitFieldInsn(opcode, owner.name, field.name, field.type.getDescriptor());
+      }
+      code.returnValue();
+    }
+    return code;
+  }
+
+  /** Stores the long on the stack in the first free slot, and branches on it. */
+  private static void branchOnSign(Code code, int opcode, Label target) {
+    code.visitInsn(DUP2);
+    code.store(Type.LONG_TYPE, code.firstFreeSlot());
+    code.visitInsn(LCONST_0);
+    code.visitInsn(LCMP);
+    code.visitJumpInsn(opcode, target);
+  }
+
+  /** Generates a barrier whose descriptor matches the operands of an array instruction. */
+  static Code array(ClassInfo owner, String operation, String descriptor) {
+    Code code = new Code(owner.name, ACC_PRIVATE | ACC_STATIC, Names.PREFIX + operation, descriptor);
+    if (owner.isJdk) {
+      code.forceInline();
+    }
+    switch (operation) {
+      case "element" -> accessElement(code);
+      case "length" -> getLength(code);
+      case "clone" -> cloneArray(code);
+      default -> createArray(code);
+    }
+    code.returnValue();
+    return code;
+  }
+
+  private static void accessElement(Code code) {
+    Label local = new Label();
+    code.loadParameter(0);
+    code.runtime("Marks", "ofArray", "(Ljava/lang/Object;)J");
+    branchOnSign(code, IFGE, local);
+    Type type = Type.getType(code.parameters[0].getDescriptor().substring(1));
+    boolean isStore = code.parameters.length == 3;
+    code.loadParameter(0);
+    code.load(Type.LONG_TYPE, code.firstFreeSlot());
+    code.loadParameters(1);
+    int opcode = type.getOpcode(isStore ? IASTORE : IALOAD);
+    if (isStore) {
+      String value = code.parameters[2].getDescriptor();
+      code.runtime("Raw", "store" + Code.kind(type), "(Ljava/lang/Object;JI" + value + ")V");
+    } else {
+      String value = opcode == AALOAD ? "Ljava/lang/Object;" : type.getDescriptor();
+      code.runtime("Raw", "load" + Code.kind(type), "(Ljava/lang/Object;JI)" + value);
+      code.cast(type);
+    }
+    code.returnValue();
+    code.place(local);
+    code.loadParameters(0);
+    code.visitInsn(opcode);
+  }
+
+  /** Relies on the local body of a shared array having either the real length or none. */
+  private static void getLength(Code code) {
+    Label empty = new Label();
+    code.loadParameter(0);
+    code.visitInsn(ARRAYLENGTH);
+    code.visitJumpInsn(IFLE, empty);
+    code.loadParameter(0);
+    code.visitInsn(ARRAYLENGTH);
+    code.returnValue();
+    code.place(empty);
+    code.loadParameter(0);
+    code.runtime("Elements", "length", "(Ljava/lang/Object;)I");
+  }
+
+  private static void cloneArray(Code code) {
+    Label local = new Label();
+    code.loadParameter(0);
+    code.runtime("Marks", "ofArray", "(Ljava/lang/Object;)J");
+    branchOnSign(code, IFGE, local);
+    code.loadParameter(0);
+    code.runtime("Elements", "copyOf", "(Ljava/lang/Object;)Ljava/lang/Object;");
+    code.returnValue();
+    code.place(local);
+    code.loadParameter(0);
+    String array = code.parameters[0].getDescriptor();
+    code.visitMethodInsn(INVOKEVIRTUAL, array, "clone", "()Ljava/lang/Object;", false);
+  }
+
+  private static void createArray(Code code) {
+    Type array = Type.getReturnType(code.desc);
+    Type element = Type.getType(array.getDescriptor().substring(1));
+    Label small = new Label();
+    code.loadParameter(0);
+    code.visitLdcInsn(SMALL_LENGTH_MAX);
+    code.visitJumpInsn(IF_ICMPLE, small);
+    code.loadParameters(0);
+    code.visitLdcInsn(array);
+    String parameters = code.desc.substring(0, code.desc.indexOf(')'));
+    code.runtime("Elements", "newArray", parameters + "Ljava/lang/Class;)Ljava/lang/Object;");
+    code.cast(array);
+    code.returnValue();
+    code.place(small);
+    code.loadParameter(0);
+    if (element.getSort() >= Type.ARRAY) {
+      code.visitTypeInsn(ANEWARRAY, element.getInternalName());
+    } else {
+      code.visitIntInsn(NEWARRAY, NEWARRAY_TYPES.indexOf(element.getDescriptor()));
+    }
+  }
+}

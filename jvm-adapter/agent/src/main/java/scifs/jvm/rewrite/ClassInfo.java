@@ -1,0 +1,182 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.ACC_INTERFACE;
+import static org.objectweb.asm.Opcodes.ACC_NATIVE;
+import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ACC_SYNCHRONIZED;
+import static org.objectweb.asm.Opcodes.ASM9;
+
+import java.util.ArrayList;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import org.objectweb.asm.AnnotationVisitor;
+import org.objectweb.asm.ClassReader;
+import org.objectweb.asm.ClassVisitor;
+import org.objectweb.asm.FieldVisitor;
+import org.objectweb.asm.MethodVisitor;
+
+/**
+ * What the rewriter needs to know about a class. It is the same whether it is read from the
+ * original class file or from the rewritten one.
+ */
+public final class ClassInfo {
+  static final String INTRINSIC = "Ljdk/internal/vm/annotation/IntrinsicCandidate;";
+
+  final boolean isJdk;
+  final List<FieldInfo> fields = new ArrayList<>();
+
+  /** The names and descriptors of the methods that bypass the barriers; see {@link Guards}. */
+  final Set<String> guarded = new HashSet<>();
+
+  final String name;
+  final String[] interfaces;
+  final boolean isInterface;
+
+  /** Null for {@code Object}. */
+  final ClassInfo superclass;
+
+  /** Instances have an address field. */
+  final boolean isSharedObject;
+
+  final boolean isBound;
+
+  /** The class is initialized once per job, and its static fields are in the shared heap. */
+  final boolean hasSharedStatics;
+
+  private final int instanceBytes;
+  private final int staticBytes;
+  private boolean hasNativeMethods;
+  private boolean hasNativeInstanceMethods;
+
+  ClassInfo(ClassReader reader, boolean isJdk, boolean isHidden, Hierarchy hierarchy) {
+    this.isJdk = isJdk;
+    name = reader.getClassName();
+    interfaces = reader.getInterfaces();
+    isInterface = (reader.getAccess() & ACC_INTERFACE) != 0;
+    reader.accept(new Members(), ClassReader.SKIP_CODE | ClassReader.SKIP_DEBUG);
+    if (name.equals("java/lang/Thread")) {
+      fields.add(new FieldInfo(this, 0, Names.THREAD_STATE, "Ljava/lang/Object;", false));
+    }
+    String superName = reader.getSuperName();
+    boolean isRoot =
+        superName == null
+            || superName.equals(Names.OBJECT)
+            || superName.equals(Names.SHARED_OBJECT);
+    boolean isOpaque = isHidden && !Policy.isLambda(name);
+    superclass = isRoot || isOpaque ? null : hierarchy.require(superName);
+    isSharedObject =
+        superclass != null
+            ? superclass.isSharedObject
+            : superName != null && !isInterface && !isOpaque && !Policy.keepsSuperclass(name);
+    isBound =
+        !isSharedObject
+            || Policy.isBound(name, hasNativeInstanceMethods)
+            || superclass != null && superclass.isBound;
+    // A class with native methods probably loads their library, which every JVM must do.
+    hasSharedStatics =
+        !isJdk && !isHidden && !hasNativeMethods && !"java/lang/reflect/Proxy".equals(superName);
+    for (FieldInfo field : fields) {
+      if (!field.isStatic()) {
+        field.mode = isBound ? FieldInfo.Mode.LOCAL : Policy.modeOf(name, field.name);
+      } else if (hasSharedStatics && !(field.isConstant && field.isFinal())) {
+        boolean isCopied = field.isFinal() && !field.isReference();
+        field.mode = isCopied ? FieldInfo.Mode.COPIED : FieldInfo.Mode.SHARED;
+      }
+    }
+    instanceBytes = place(false, superclass == null ? Names.HEADER_BYTES : superclass.instanceBytes);
+    staticBytes = place(true, Names.HEADER_BYTES);
+  }
+
+  /** Assigns offsets, largest fields first, and returns the end. */
+  private int place(boolean statics, int start) {
+    int end = start;
+    for (int bytes = 8; bytes > 0; bytes /= 2) {
+      for (FieldInfo field : fields) {
+        if (isInLayout(field, statics) && field.bytes() == bytes) {
+          field.offset = (end + bytes - 1) & -bytes;
+          end = field.offset + bytes;
+        }
+      }
+    }
+    return end;
+  }
+
+  private static boolean isInLayout(FieldInfo field, boolean statics) {
+    return field.isStatic() == statics && field.mode != FieldInfo.Mode.LOCAL;
+  }
+
+  boolean hasStaticFields() {
+    return staticBytes > Names.HEADER_BYTES;
+  }
+
+  /**
+   * Describes the declared fields as words that are separated by semicolons, which no name can
+   * contain. Each field has its name, and a word made of its mode, its type and its offset, such as {@code SI24}.
+   */
+  String layout(boolean statics) {
+    StringBuilder layout = new StringBuilder();
+    for (FieldInfo field : fields) {
+      if (isInLayout(field, statics)) {
+        layout.append(field.name).append(';').append(field.mode.name().charAt(0));
+        layout.append(field.isReference() ? "L" : field.type.getDescriptor()).append(field.offset).append(';');
+      }
+    }
+    return layout.toString();
+  }
+
+  /** Returns the qualified names of the guarded methods. */
+  public Set<String> guardedNames() {
+    Set<String> names = new HashSet<>();
+    for (String method : guarded) {
+      names.add(name + '.' + method.substring(0, method.indexOf('(')));
+    }
+    return names;
+  }
+
+  private final class Members extends ClassVisitor {
+    Members() {
+      super(ASM9);
+    }
+
+    @Override
+    public FieldVisitor visitField(
+        int access, String field, String descriptor, String signature, Object value) {
+      if (!field.startsWith(Names.PREFIX)) {
+        fields.add(new FieldInfo(ClassInfo.this, access, field, descriptor, value != null));
+      }
+      return null;
+    }
+
+    @Override
+    public MethodVisitor visitMethod(
+        int access, String method, String descriptor, String signature, String[] exceptions) {
+      boolean isNative = (access & ACC_NATIVE) != 0;
+      boolean isStatic = (access & ACC_STATIC) != 0;
+      hasNativeMethods |= isNative;
+      hasNativeInstanceMethods |= isNative && !isStatic;
+      if (method.startsWith(Names.PREFIX) || !Guards.mayGuard(name, method)) {
+        return null;
+      }
+      boolean takesArray = Guards.takesArray(name, descriptor, isNative);
+      if (isNative && takesArray) {
+        guarded.add(method + descriptor);
+      }
+      // An intrinsic may also read the fields of its receiver directly.
+      boolean readsFields = !isStatic && (access & ACC_PRIVATE) != 0;
+      if (!isJdk || isNative || (access & ACC_SYNCHRONIZED) != 0 || !takesArray && !readsFields) {
+        return null;
+      }
+      return new MethodVisitor(ASM9) {
+        @Override
+        public AnnotationVisitor visitAnnotation(String annotation, boolean isVisible) {
+          if (annotation.equals(INTRINSIC)) {
+            guarded.add(method + descriptor);
+          }
+          return null;
+        }
+      };
+    }
+  }
+}

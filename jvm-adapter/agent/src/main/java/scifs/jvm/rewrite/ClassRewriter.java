@@ -1,0 +1,233 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.ACC_FINAL;
+import static org.objectweb.asm.Opcodes.ACC_NATIVE;
+import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
+import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ACC_SYNTHETIC;
+import static org.objectweb.asm.Opcodes.ACC_TRANSIENT;
+import static org.objectweb.asm.Opcodes.ACONST_NULL;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ATHROW;
+import static org.objectweb.asm.Opcodes.GETSTATIC;
+import static org.objectweb.asm.Opcodes.IFNE;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.LADD;
+import static org.objectweb.asm.Opcodes.LCONST_0;
+import static org.objectweb.asm.Opcodes.NOP;
+import static org.objectweb.asm.Opcodes.PUTSTATIC;
+import static org.objectweb.asm.Opcodes.RETURN;
+import static org.objectweb.asm.Opcodes.V1_7;
+import static org.objectweb.asm.Opcodes.V1_8;
+
+import java.util.ArrayList;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import org.objectweb.asm.ClassReader;
+import org.objectweb.asm.ClassWriter;
+import org.objectweb.asm.Label;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.AbstractInsnNode;
+import org.objectweb.asm.tree.ClassNode;
+import org.objectweb.asm.tree.FieldNode;
+import org.objectweb.asm.tree.MethodInsnNode;
+import org.objectweb.asm.tree.MethodNode;
+
+/**
+ * Rewrites a class so that its code works with shared objects, and its instances can be shared.
+ *
+ * <p>This package runs while the JVM links lambdas, so it must not use invokedynamic itself.
+ */
+public final class ClassRewriter {
+  private static final String CLASS_TO_VOID = "(Ljava/lang/Class;)V";
+
+  final Hierarchy hierarchy;
+  final Patches patches;
+  final ClassInfo info;
+  final boolean isHidden;
+
+  private final ClassNode node = new ClassNode();
+  private final Set<String> arrayBarriers = new HashSet<>();
+  private final List<MethodNode> generated = new ArrayList<>();
+
+  private ClassRewriter(byte[] bytes, boolean isHidden, Hierarchy hierarchy, Patches patches) {
+    this.hierarchy = hierarchy;
+    this.patches = patches;
+    this.isHidden = isHidden;
+    ClassReader reader = new ClassReader(bytes);
+    info = hierarchy.define(reader, isHidden);
+    if (reader.readUnsignedShort(6) < V1_7) {
+      reader = new ClassReader(Upgrade.addFrames(reader, hierarchy));
+    }
+    reader.accept(node, ClassReader.EXPAND_FRAMES);
+  }
+
+  public static byte[] rewrite(byte[] bytes, boolean isHidden, Hierarchy hierarchy, Patches patches) {
+    return new ClassRewriter(bytes, isHidden, hierarchy, patches).rewrite();
+  }
+
+  private byte[] rewrite() {
+    // Interfaces can have static methods from this version on.
+    node.version = (node.version & 0xffff) < V1_8 ? V1_8 : node.version;
+    if (replacesSuperclass()) {
+      node.superName = Names.SHARED_OBJECT;
+    }
+    for (MethodNode method : node.methods) {
+      rewrite(method);
+    }
+    addFields();
+    if (info.hasSharedStatics) {
+      shareStatics();
+    }
+    patches.addBridges(node);
+    if (node.name.equals("java/lang/Class")) {
+      generated.add(classHashCode());
+    }
+    node.methods.addAll(generated);
+    ClassWriter writer = new ClassWriter(ClassWriter.COMPUTE_MAXS);
+    node.accept(writer);
+    return writer.toByteArray();
+  }
+
+  boolean replacesSuperclass() {
+    return info.isSharedObject && info.superclass == null;
+  }
+
+  private void rewrite(MethodNode method) {
+    boolean isNative = (method.access & ACC_NATIVE) != 0;
+    if (method.instructions.size() > 0) {
+      new MethodRewriter(this, method).rewrite();
+      boolean isCalledOnInstance = (method.access & (ACC_STATIC | ACC_PRIVATE)) == 0;
+      if (info.isBound && info.isSharedObject && isCalledOnInstance && !method.name.equals("<init>")) {
+        Code check = new Code();
+        check.visitVarInsn(ALOAD, 0);
+        check.runtime("BoundObjects", "checkLocal", "(L" + Names.SHARED_OBJECT + ";)V");
+        method.instructions.insert(check.instructions);
+      }
+      patches.apply(node.name, method);
+    }
+    if (info.guarded.contains(method.name + method.desc)) {
+      generated.add(Guards.guard(info, method, isNative));
+      if (!isNative) {
+        generated.add(Guards.duplicate(method));
+      }
+    }
+  }
+
+  /** Returns a call of the array barrier with this descriptor, which is generated on first use. */
+  MethodInsnNode arrayBarrier(String operation, String descriptor) {
+    String name = Names.PREFIX + operation;
+    if (arrayBarriers.add(name + descriptor)) {
+      generated.add(Accessors.array(info, operation, descriptor));
+    }
+    return new MethodInsnNode(INVOKESTATIC, node.name, name, descriptor, info.isInterface);
+  }
+
+  private void addFields() {
+    for (FieldInfo field : info.fields) {
+      if (field.mode == FieldInfo.Mode.SHARED) {
+        generated.add(Accessors.field(field, false));
+      }
+      if (field.mode == FieldInfo.Mode.SHARED || field.mode == FieldInfo.Mode.COPIED && field.isStatic()) {
+        generated.add(Accessors.field(field, true));
+      }
+    }
+    if (!info.isBound) {
+      addConstant(Names.LAYOUT, "Ljava/lang/String;", info.layout(false));
+    }
+    switch (node.name) {
+      case "java/lang/Class" -> addInstanceField(Names.CLASS_SHAPE, "Ljava/lang/Object;");
+      case "java/lang/Thread" -> {
+        addInstanceField(Names.THREAD_STATE, "Ljava/lang/Object;");
+        addInstanceField(Names.THREAD_CONTEXT, "Ljava/lang/Object;");
+      }
+      // The JVM requires the references in this class to be adjacent. This fills the gap in front
+      // of the address, where it would put the first of them.
+      case "java/lang/ref/Reference" -> addInstanceField(Names.PREFIX + "padding", "I");
+      default -> {}
+    }
+  }
+
+  private void addInstanceField(String name, String descriptor) {
+    int access = ACC_PRIVATE | ACC_TRANSIENT | ACC_SYNTHETIC;
+    node.fields.add(new FieldNode(access, name, descriptor, null, null));
+  }
+
+  private void addConstant(String name, String descriptor, Object value) {
+    int access = (info.isInterface ? ACC_PUBLIC : ACC_PRIVATE) | ACC_STATIC | ACC_FINAL | ACC_SYNTHETIC;
+    node.fields.add(new FieldNode(access, name, descriptor, null, value));
+  }
+
+  /** Makes the hash code of a class the same in all JVMs. */
+  private Code classHashCode() {
+    Code code = new Code(node.name, ACC_PUBLIC, "hashCode", "()I");
+    code.loadParameter(0);
+    code.runtime("Constants", "hashOf", "(Ljava/lang/Class;)I");
+    code.returnValue();
+    return code;
+  }
+
+  /** Makes the first JVM that initializes the class run its initializer, and the others wait. */
+  private void shareStatics() {
+    MethodNode initializer = null;
+    for (MethodNode method : node.methods) {
+      initializer = method.name.equals("<clinit>") ? method : initializer;
+    }
+    if (initializer == null && !info.hasStaticFields()) {
+      return;
+    }
+    if (initializer == null) {
+      initializer = new MethodNode(ACC_STATIC, "<clinit>", "()V", null, null);
+      initializer.visitInsn(RETURN);
+      node.methods.add(initializer);
+    }
+    addConstant(Names.STATICS, "J", null);
+    addConstant(Names.STATIC_LAYOUT, "Ljava/lang/String;", info.layout(true));
+    Type self = Type.getObjectType(node.name);
+    for (AbstractInsnNode instruction : initializer.instructions.toArray()) {
+      if (instruction.getOpcode() == RETURN) {
+        Code end = new Code();
+        end.visitLdcInsn(self);
+        end.runtime("Statics", "complete", CLASS_TO_VOID);
+        initializer.instructions.insertBefore(instruction, end.instructions);
+      }
+    }
+    Label body = new Label();
+    Label handler = new Label();
+    initializer.instructions.insert(initializerPrologue(self, body).instructions);
+    Code epilogue = new Code();
+    epilogue.placeHandler(handler);
+    epilogue.visitLdcInsn(self);
+    epilogue.runtime("Statics", "fail", CLASS_TO_VOID);
+    epilogue.visitInsn(ATHROW);
+    initializer.instructions.add(epilogue.instructions);
+    initializer.visitTryCatchBlock(body, handler, handler, null);
+  }
+
+  private Code initializerPrologue(Type self, Label body) {
+    Code code = new Code();
+    code.visitInsn(LCONST_0);
+    code.visitLdcInsn(self);
+    code.runtime("Statics", "address", "(JLjava/lang/Class;)J");
+    code.visitFieldInsn(PUTSTATIC, node.name, Names.STATICS, "J");
+    code.visitLdcInsn(self);
+    code.runtime("Statics", "claim", "(Ljava/lang/Class;)Z");
+    code.visitJumpInsn(IFNE, body);
+    for (FieldInfo field : info.fields) {
+      if (field.isStatic() && field.mode == FieldInfo.Mode.COPIED) {
+        code.visitInsn(ACONST_NULL);
+        code.visitFieldInsn(GETSTATIC, node.name, Names.STATICS, "J");
+        code.visitLdcInsn((long) field.offset);
+        code.visitInsn(LADD);
+        code.getShared(field.type, false);
+        code.visitFieldInsn(PUTSTATIC, node.name, field.name, field.type.getDescriptor());
+      }
+    }
+    code.visitInsn(RETURN);
+    code.place(body);
+    code.visitInsn(NOP);
+    return code;
+  }
+}

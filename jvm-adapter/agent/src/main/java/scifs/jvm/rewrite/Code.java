@@ -1,0 +1,157 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ACC_SYNTHETIC;
+import static org.objectweb.asm.Opcodes.ASM9;
+import static org.objectweb.asm.Opcodes.CHECKCAST;
+import static org.objectweb.asm.Opcodes.F_NEW;
+import static org.objectweb.asm.Opcodes.ILOAD;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.IRETURN;
+import static org.objectweb.asm.Opcodes.ISTORE;
+
+import org.objectweb.asm.Label;
+import org.objectweb.asm.Opcodes;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.MethodNode;
+
+/** A generated method, or a sequence of instructions to be inserted into another method. */
+public final class Code extends MethodNode {
+  private static final String[] KINDS = {
+    "Void", "Boolean", "Char", "Byte", "Short", "Int", "Float", "Long", "Double"
+  };
+
+  /** The types of the receiver, if there is one, and of the arguments. */
+  public final Type[] parameters;
+
+  Code() {
+    super(ASM9);
+    parameters = new Type[0];
+  }
+
+  public Code(String owner, int access, String name, String descriptor) {
+    super(ASM9, access | ACC_SYNTHETIC, name, descriptor, null, null);
+    parameters = parametersOf(owner, access, descriptor);
+  }
+
+  static Type[] parametersOf(String owner, int access, String descriptor) {
+    return Type.getArgumentTypes(
+        (access & ACC_STATIC) != 0 ? descriptor : withReceiver(owner, descriptor));
+  }
+
+  public static String withReceiver(String owner, String descriptor) {
+    return "(L" + owner + ";" + descriptor.substring(1);
+  }
+
+  /** Returns the binary logarithm of a value's size in the shared heap. */
+  public static int shift(Type type) {
+    return switch (type.getSort()) {
+      case Type.BOOLEAN, Type.BYTE -> 0;
+      case Type.CHAR, Type.SHORT -> 1;
+      case Type.INT, Type.FLOAT -> 2;
+      default -> 3;
+    };
+  }
+
+  /** Returns the word for a type in the names of {@code Unsafe}'s methods. */
+  public static String kind(Type type) {
+    return type.getSort() >= Type.ARRAY ? "Reference" : KINDS[type.getSort()];
+  }
+
+  static int slot(Type[] parameters, int index) {
+    int slot = 0;
+    for (int i = 0; i < index; i++) {
+      slot += parameters[i].getSize();
+    }
+    return slot;
+  }
+
+  public void load(Type type, int slot) {
+    visitVarInsn(type.getOpcode(ILOAD), slot);
+  }
+
+  public void store(Type type, int slot) {
+    visitVarInsn(type.getOpcode(ISTORE), slot);
+  }
+
+  public void loadParameter(int index) {
+    load(parameters[index], slot(parameters, index));
+  }
+
+  public void loadParameters(int from) {
+    for (int index = from; index < parameters.length; index++) {
+      loadParameter(index);
+    }
+  }
+
+  public int firstFreeSlot() {
+    return slot(parameters, parameters.length);
+  }
+
+  public void returnValue() {
+    visitInsn(Type.getReturnType(desc).getOpcode(IRETURN));
+  }
+
+  public void cast(Type type) {
+    if (type.getSort() >= Type.ARRAY && !type.getInternalName().equals(Names.OBJECT)) {
+      visitTypeInsn(CHECKCAST, type.getInternalName());
+    }
+  }
+
+  /** Calls a static method of a class in the runtime's package. */
+  public void runtime(String owner, String method, String descriptor) {
+    visitMethodInsn(INVOKESTATIC, Names.RUNTIME + owner, method, descriptor, false);
+  }
+
+  /** Replaces a holder and an address on the stack with the value at that address. */
+  void getShared(Type type, boolean isVolatile) {
+    String descriptor = "(Ljava/lang/Object;J)" + erase(type);
+    runtime("Raw", "get" + kind(type) + (isVolatile ? "Volatile" : ""), descriptor);
+    cast(type);
+  }
+
+  /** Consumes a holder, an address and the value to store there. */
+  void putShared(Type type, boolean isVolatile) {
+    String descriptor = "(Ljava/lang/Object;J" + erase(type) + ")V";
+    runtime("Raw", "put" + kind(type) + (isVolatile ? "Volatile" : ""), descriptor);
+  }
+
+  private static String erase(Type type) {
+    return type.getSort() >= Type.ARRAY ? "Ljava/lang/Object;" : type.getDescriptor();
+  }
+
+  /** Places a jump target at which the stack is empty and only the parameters are defined. */
+  public void place(Label label) {
+    place(label, parameters);
+  }
+
+  public void place(Label label, Type[] locals) {
+    Object[] types = new Object[locals.length];
+    for (int i = 0; i < locals.length; i++) {
+      types[i] = frameType(locals[i]);
+    }
+    visitLabel(label);
+    visitFrame(F_NEW, types.length, types, 0, new Object[0]);
+  }
+
+  /** Places a handler for any exception, at which no local variable is defined. */
+  void placeHandler(Label label) {
+    visitLabel(label);
+    visitFrame(F_NEW, 0, new Object[0], 1, new Object[] {"java/lang/Throwable"});
+  }
+
+  private static Object frameType(Type type) {
+    return switch (type.getSort()) {
+      case Type.FLOAT -> Opcodes.FLOAT;
+      case Type.LONG -> Opcodes.LONG;
+      case Type.DOUBLE -> Opcodes.DOUBLE;
+      case Type.ARRAY, Type.OBJECT -> type.getInternalName();
+      default -> Opcodes.INTEGER;
+    };
+  }
+
+  /** Makes the JIT inline the method. It has an effect only in the JDK's classes. */
+  public void forceInline() {
+    visitAnnotation("Ljdk/internal/vm/annotation/ForceInline;", true);
+  }
+}

@@ -1,0 +1,66 @@
+package scifs.jvm.rewrite;
+
+import org.objectweb.asm.Opcodes;
+import org.objectweb.asm.Type;
+
+/** A declared field, and its place in the shared heap. */
+final class FieldInfo {
+  enum Mode {
+    /** Each JVM has its own value. */
+    LOCAL,
+    /** The value never changes once it is shared, so each JVM reads a copy. */
+    COPIED,
+    /** Once its object is shared, every access goes to the shared heap. */
+    SHARED
+  }
+
+  final ClassInfo owner;
+  final int access;
+  final String name;
+  final Type type;
+  final boolean isConstant;
+  Mode mode = Mode.LOCAL;
+  int offset;
+
+  FieldInfo(ClassInfo owner, int access, String name, String descriptor, boolean isConstant) {
+    this.owner = owner;
+    this.access = access;
+    this.name = name;
+    this.type = Type.getType(descriptor);
+    this.isConstant = isConstant;
+  }
+
+  boolean isStatic() {
+    return (access & Opcodes.ACC_STATIC) != 0;
+  }
+
+  boolean isFinal() {
+    return (access & Opcodes.ACC_FINAL) != 0;
+  }
+
+  boolean isVolatile() {
+    return (access & Opcodes.ACC_VOLATILE) != 0;
+  }
+
+  boolean isReference() {
+    return type.getSort() >= Type.ARRAY;
+  }
+
+  /** Returns the size in the shared heap. */
+  int bytes() {
+    return 1 << Code.shift(type);
+  }
+
+  /** Returns a name that does not clash with the accessors of a hidden field of a superclass. */
+  String accessorName() {
+    return Names.PREFIX + name + "$" + Integer.toHexString(owner.name.hashCode());
+  }
+
+  String getterDescriptor() {
+    return "()" + type.getDescriptor();
+  }
+
+  String setterDescriptor() {
+    return "(" + type.getDescriptor() + ")V";
+  }
+}

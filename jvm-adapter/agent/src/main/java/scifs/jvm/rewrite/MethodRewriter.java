@@ -1,0 +1,282 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.AALOAD;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ANEWARRAY;
+import static org.objectweb.asm.Opcodes.ARRAYLENGTH;
+import static org.objectweb.asm.Opcodes.DASTORE;
+import static org.objectweb.asm.Opcodes.DUP;
+import static org.objectweb.asm.Opcodes.DUP2;
+import static org.objectweb.asm.Opcodes.GETFIELD;
+import static org.objectweb.asm.Opcodes.GETSTATIC;
+import static org.objectweb.asm.Opcodes.IALOAD;
+import static org.objectweb.asm.Opcodes.IASTORE;
+import static org.objectweb.asm.Opcodes.ICONST_0;
+import static org.objectweb.asm.Opcodes.ICONST_5;
+import static org.objectweb.asm.Opcodes.INVOKESPECIAL;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
+import static org.objectweb.asm.Opcodes.LASTORE;
+import static org.objectweb.asm.Opcodes.NEWARRAY;
+import static org.objectweb.asm.Opcodes.PUTFIELD;
+import static org.objectweb.asm.Opcodes.PUTSTATIC;
+import static org.objectweb.asm.Opcodes.SALOAD;
+import static org.objectweb.asm.Opcodes.SASTORE;
+import static org.objectweb.asm.Opcodes.SIPUSH;
+import static org.objectweb.asm.Opcodes.BIPUSH;
+import static org.objectweb.asm.Opcodes.UNINITIALIZED_THIS;
+
+import java.util.BitSet;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.commons.AnalyzerAdapter;
+import org.objectweb.asm.tree.AbstractInsnNode;
+import org.objectweb.asm.tree.FieldInsnNode;
+import org.objectweb.asm.tree.IntInsnNode;
+import org.objectweb.asm.tree.MethodInsnNode;
+import org.objectweb.asm.tree.MethodNode;
+import org.objectweb.asm.tree.MultiANewArrayInsnNode;
+import org.objectweb.asm.tree.TypeInsnNode;
+
+/** Replaces the instructions of a method that access fields or arrays, or call special methods. */
+final class MethodRewriter {
+  private final ClassRewriter context;
+  private final ClassInfo owner;
+  private final MethodNode method;
+
+  /** Tracks the types on the operand stack before the current instruction. */
+  private final AnalyzerAdapter types;
+
+  /**
+   * The stack positions of arrays that an initializer such as {@code {1, 2}} is filling. They need
+   * no barriers, which would make large tables exceed the size limit of a method.
+   */
+  private final BitSet initialized = new BitSet();
+
+  private boolean isNewArrayOnTop;
+
+  MethodRewriter(ClassRewriter context, MethodNode method) {
+    this.context = context;
+    this.owner = context.info;
+    this.method = method;
+    types = new AnalyzerAdapter(owner.name, method.access, method.name, method.desc, null);
+  }
+
+  void rewrite() {
+    for (AbstractInsnNode instruction : method.instructions.toArray()) {
+      Code code = instruction.getOpcode() < 0 || types.stack == null ? null : replacement(instruction);
+      instruction.accept(types);
+      if (code != null) {
+        method.instructions.insertBefore(instruction, code.instructions);
+        method.instructions.remove(instruction);
+      }
+    }
+    new MonitorRewriter(owner, method).rewrite();
+  }
+
+  /** Returns the type of an operand, counted in slots from the top of the stack. */
+  private Object operand(int depth) {
+    return types.stack.get(types.stack.size() - 1 - depth);
+  }
+
+  /** Returns null to keep the instruction. */
+  private Code replacement(AbstractInsnNode instruction) {
+    int opcode = instruction.getOpcode();
+    int height = types.stack.size();
+    initialized.clear(height, Math.max(height, initialized.length()));
+    if (opcode == DUP && isNewArrayOnTop && isSmallConstant(instruction.getNext())) {
+      initialized.set(height);
+    }
+    isNewArrayOnTop = false;
+    if (opcode >= IALOAD && opcode <= SALOAD) {
+      return arrayAccess(opcode, 1);
+    } else if (opcode >= IASTORE && opcode <= SASTORE) {
+      int depth = opcode == LASTORE || opcode == DASTORE ? 3 : 2;
+      isNewArrayOnTop = initialized.get(height - 1 - depth);
+      return isNewArrayOnTop ? null : arrayAccess(opcode, depth);
+    } else if (opcode == ARRAYLENGTH) {
+      return arrayAccess(opcode, 0);
+    } else if (opcode == NEWARRAY || opcode == ANEWARRAY) {
+      AbstractInsnNode next = instruction.getNext();
+      isNewArrayOnTop = isSmallConstant(instruction.getPrevious()) && next.getOpcode() == DUP;
+      return isNewArrayOnTop ? null : newArray(instruction);
+    } else if (instruction instanceof MultiANewArrayInsnNode array) {
+      return owner.isJdk ? null : newArrays(array);
+    } else if (instruction instanceof FieldInsnNode field) {
+      return fieldAccess(field);
+    }
+    return instruction instanceof MethodInsnNode call ? call(call) : null;
+  }
+
+  private static boolean isSmallConstant(AbstractInsnNode instruction) {
+    int opcode = instruction == null ? -1 : instruction.getOpcode();
+    return opcode >= ICONST_0 && opcode <= ICONST_5 || opcode == BIPUSH || opcode == SIPUSH;
+  }
+
+  private static String erase(String array) {
+    return array.length() > 2 ? "[Ljava/lang/Object;" : array;
+  }
+
+  private Code arrayAccess(int opcode, int depth) {
+    if (!(operand(depth) instanceof String actual)) {
+      return null;
+    }
+    String array = opcode == AALOAD ? actual : erase(actual);
+    String element = array.substring(1);
+    Code code = new Code();
+    String rest = depth == 0 ? ")I" : depth == 1 ? "I)" + element : "I" + element + ")V";
+    code.instructions.add(context.arrayBarrier(depth == 0 ? "length" : "element", "(" + array + rest));
+    return code;
+  }
+
+  /**
+   * Lets the runtime place a large array in the shared heap if the JVM's heap is short of room. Within
+   * the JDK, this applies only to the tables of collections that are shared already.
+   */
+  private Code newArray(AbstractInsnNode instruction) {
+    boolean isPrimitive = instruction.getOpcode() == NEWARRAY;
+    boolean isCollection =
+        owner.name.startsWith("java/util/")
+            && (method.access & ACC_STATIC) == 0
+            && !method.name.equals("<init>");
+    if (context.isHidden || owner.isJdk && (isPrimitive || !isCollection)) {
+      return null;
+    }
+    String element =
+        isPrimitive
+            ? String.valueOf(Accessors.NEWARRAY_TYPES.charAt(((IntInsnNode) instruction).operand))
+            : Type.getObjectType(((TypeInsnNode) instruction).desc).getDescriptor();
+    Code code = new Code();
+    if (owner.isJdk) {
+      code.visitVarInsn(ALOAD, 0);
+    }
+    String parameters = owner.isJdk ? "(ILjava/lang/Object;)" : "(I)";
+    code.instructions.add(context.arrayBarrier("new", parameters + "[" + element));
+    return code;
+  }
+
+  private Code newArrays(MultiANewArrayInsnNode array) {
+    if (array.dims > 3) {
+      return null;
+    }
+    Code code = new Code();
+    code.visitLdcInsn(Type.getType(array.desc));
+    String descriptor = "(" + "I".repeat(array.dims) + "Ljava/lang/Class;)Ljava/lang/Object;";
+    code.runtime("Elements", "newArray", descriptor);
+    code.cast(Type.getType(array.desc));
+    return code;
+  }
+
+  private Code fieldAccess(FieldInsnNode access) {
+    int opcode = access.getOpcode();
+    boolean isStatic = opcode == GETSTATIC || opcode == PUTSTATIC;
+    boolean isOwn = access.owner.equals(owner.name);
+    if (!isOwn && (isStatic || context.isHidden) && context.hierarchy.isJdk(access.owner)) {
+      return null;
+    }
+    ClassInfo named = isOwn ? owner : context.hierarchy.find(access.owner);
+    FieldInfo field = context.hierarchy.findField(named, access.name, access.desc);
+    if (field == null || field.isStatic() != isStatic) {
+      return null;
+    }
+    Code code = new Code();
+    if (field.mode == FieldInfo.Mode.LOCAL) {
+      boolean isConstant = opcode == PUTSTATIC && field.isFinal() && field.isReference();
+      return isConstant && owner.isJdk && !context.isHidden ? registerConstant(access, field) : null;
+    } else if (field.mode == FieldInfo.Mode.COPIED) {
+      if (opcode != PUTSTATIC) {
+        return null;
+      }
+      code.visitInsn(field.type.getSize() == 2 ? DUP2 : DUP);
+      access.accept(code);
+    } else if (opcode == PUTFIELD && UNINITIALIZED_THIS.equals(operand(field.type.getSize()))) {
+      return null;
+    } else if (opcode == PUTFIELD && field.isFinal()) {
+      code.store(field.type, method.maxLocals);
+      code.visitInsn(DUP);
+      code.load(field.type, method.maxLocals);
+      access.accept(code);
+      code.load(field.type, method.maxLocals);
+    }
+    boolean isGet = opcode == GETFIELD || opcode == GETSTATIC;
+    boolean isInterface = field.owner.isInterface;
+    code.visitMethodInsn(
+        isStatic ? INVOKESTATIC : INVOKEVIRTUAL,
+        isInterface ? field.owner.name : access.owner,
+        field.accessorName(),
+        isGet ? field.getterDescriptor() : field.setterDescriptor(),
+        isInterface);
+    return code;
+  }
+
+  /** Names the value of one of the JDK's static final fields, so that other JVMs can find theirs. */
+  private Code registerConstant(FieldInsnNode access, FieldInfo field) {
+    Code code = new Code();
+    Patch filter = context.patches.findStaticFilter(owner.name, field.name);
+    if (filter != null) {
+      code.visitLdcInsn(owner.name + "." + field.name);
+      code.visitMethodInsn(INVOKESTATIC, filter.hookOwner, filter.hookName, filter.hookDescriptor, false);
+      code.cast(field.type);
+    } else {
+      code.visitInsn(DUP);
+      code.visitLdcInsn(owner.name + "." + field.name);
+      code.runtime("Constants", "register", "(Ljava/lang/Object;Ljava/lang/String;)V");
+    }
+    access.accept(code);
+    return code;
+  }
+
+  private Code call(MethodInsnNode call) {
+    Code code = new Code();
+    boolean isStatic = call.getOpcode() == INVOKESTATIC;
+    if (call.name.equals("<init>")) {
+      boolean isSuper = call.owner.equals(Names.OBJECT) && UNINITIALIZED_THIS.equals(operand(0));
+      if (!isSuper || !context.replacesSuperclass()) {
+        return null;
+      }
+      code.visitMethodInsn(INVOKESPECIAL, Names.SHARED_OBJECT, call.name, call.desc, false);
+    } else if (call.name.equals("clone") && call.desc.equals("()Ljava/lang/Object;") && !isStatic) {
+      if (!(operand(0) instanceof String receiver && receiver.startsWith("["))) {
+        return null;
+      }
+      code.instructions.add(context.arrayBarrier("clone", "(" + erase(receiver) + ")Ljava/lang/Object;"));
+    } else if (call.owner.equals(Names.UNSAFE) && owner.name.equals(Names.UNSAFE)) {
+      return null;
+    } else if (call.owner.equals(Names.UNSAFE) && call.desc.startsWith("(Ljava/lang/Object;J")) {
+      String descriptor = Code.withReceiver(call.owner, call.desc);
+      code.visitMethodInsn(INVOKESTATIC, Names.SHARED_UNSAFE, call.name, descriptor, false);
+    } else {
+      Patch redirect =
+          context.patches.findRedirect(owner, context.hierarchy, call.owner, call.name, call.desc, isStatic);
+      if (redirect != null) {
+        code.visitMethodInsn(INVOKESTATIC, redirect.hookOwner, redirect.hookName, redirect.hookDescriptor, false);
+        return code;
+      }
+      ClassInfo guarding = findGuard(call);
+      if (guarding == null) {
+        return null;
+      }
+      String descriptor = isStatic ? call.desc : Code.withReceiver(guarding.name, call.desc);
+      code.visitMethodInsn(INVOKESTATIC, call.owner, Guards.PREFIX + call.name, descriptor, false);
+    }
+    return code;
+  }
+
+  /** Returns the class that has a guard for the called method, or null. */
+  private ClassInfo findGuard(MethodInsnNode call) {
+    boolean isOwn = call.owner.equals(owner.name);
+    // A guard dispatches virtually, so it cannot replace a call of a superclass's method.
+    if (call.itf || !isOwn && call.getOpcode() == INVOKESPECIAL) {
+      return null;
+    }
+    if (!isOwn && !context.hierarchy.mayBeGuarded(call.owner, call.name, call.desc)) {
+      return null;
+    }
+    ClassInfo info = isOwn ? owner : context.hierarchy.find(call.owner);
+    // Only native methods of the application are guarded in their subclasses, which are bound too.
+    while (info != null && !info.guarded.contains(call.name + call.desc)) {
+      info = info.isJdk ? null : info.superclass;
+    }
+    return info != null && (!info.isJdk || info.name.equals(call.owner)) ? info : null;
+  }
+}

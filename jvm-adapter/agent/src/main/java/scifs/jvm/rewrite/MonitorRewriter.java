@@ -1,0 +1,188 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ACC_SYNCHRONIZED;
+import static org.objectweb.asm.Opcodes.ACONST_NULL;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ASTORE;
+import static org.objectweb.asm.Opcodes.ATHROW;
+import static org.objectweb.asm.Opcodes.DOUBLE;
+import static org.objectweb.asm.Opcodes.DUP;
+import static org.objectweb.asm.Opcodes.IRETURN;
+import static org.objectweb.asm.Opcodes.LONG;
+import static org.objectweb.asm.Opcodes.MONITORENTER;
+import static org.objectweb.asm.Opcodes.MONITOREXIT;
+import static org.objectweb.asm.Opcodes.POP;
+import static org.objectweb.asm.Opcodes.RETURN;
+import static org.objectweb.asm.Opcodes.TOP;
+
+import java.util.ArrayList;
+import java.util.List;
+import org.objectweb.asm.Label;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.AbstractInsnNode;
+import org.objectweb.asm.tree.AnnotationNode;
+import org.objectweb.asm.tree.FrameNode;
+import org.objectweb.asm.tree.LabelNode;
+import org.objectweb.asm.tree.MethodNode;
+import org.objectweb.asm.tree.TryCatchBlockNode;
+import org.objectweb.asm.tree.VarInsnNode;
+
+/**
+ * Makes a method lock the token that {@code Monitors.enter} returns, instead of the object. The
+ * token is kept in a new local variable, because the JIT compiles only methods in which it can
+ * match each monitorexit with its monitorenter.
+ */
+final class MonitorRewriter {
+  private static final int NO_VARIABLE = -1;
+  private static final int METHOD = -2;
+
+  private final ClassInfo owner;
+  private final MethodNode method;
+
+  /** For each token variable, the variable in which the compiler keeps the locked object. */
+  private final List<Integer> sources = new ArrayList<>();
+
+  MonitorRewriter(ClassInfo owner, MethodNode method) {
+    this.owner = owner;
+    this.method = method;
+  }
+
+  void rewrite() {
+    for (AbstractInsnNode instruction : method.instructions.toArray()) {
+      if (instruction.getOpcode() == MONITORENTER) {
+        Code code = new Code();
+        enter(code, tokenSlot(sourceOf(instruction)));
+        replace(instruction, code);
+      } else if (instruction.getOpcode() == MONITOREXIT) {
+        rewriteExit(instruction);
+      }
+    }
+    boolean isStatic = (method.access & ACC_STATIC) != 0;
+    if ((method.access & ACC_SYNCHRONIZED) != 0 && (isStatic ? !owner.isJdk : owner.isSharedObject)) {
+      rewriteSynchronizedMethod(isStatic);
+    }
+    if (!sources.isEmpty()) {
+      declareTokens();
+    }
+  }
+
+  private static int sourceOf(AbstractInsnNode instruction) {
+    AbstractInsnNode previous = instruction.getPrevious();
+    while (previous != null && previous.getOpcode() < 0) {
+      previous = previous.getPrevious();
+    }
+    return previous instanceof VarInsnNode variable ? variable.var : NO_VARIABLE;
+  }
+
+  private int tokenSlot(int source) {
+    if (!sources.contains(source)) {
+      sources.add(source);
+    }
+    return method.maxLocals + sources.indexOf(source);
+  }
+
+  private void replace(AbstractInsnNode instruction, Code code) {
+    method.instructions.insertBefore(instruction, code.instructions);
+    method.instructions.remove(instruction);
+  }
+
+  private void enter(Code code, int token) {
+    String name = owner.isJdk ? "enter" : "enterFromApplication";
+    code.runtime("Monitors", name, "(Ljava/lang/Object;)Ljava/lang/Object;");
+    code.visitInsn(DUP);
+    code.visitVarInsn(ASTORE, token);
+    code.visitInsn(MONITORENTER);
+  }
+
+  /** Returns the label at which the JVM's monitor has been released. */
+  private static LabelNode exit(Code code, int token) {
+    LabelNode released = new LabelNode();
+    code.visitVarInsn(ALOAD, token);
+    code.visitInsn(MONITOREXIT);
+    code.instructions.add(released);
+    code.visitVarInsn(ALOAD, token);
+    code.runtime("Monitors", "exit", "(Ljava/lang/Object;)V");
+    return released;
+  }
+
+  private void rewriteExit(AbstractInsnNode instruction) {
+    Code code = new Code();
+    code.visitInsn(POP);
+    LabelNode released = exit(code, tokenSlot(sourceOf(instruction)));
+    // The handler that releases the monitor must not cover the call.
+    for (TryCatchBlockNode block : method.tryCatchBlocks) {
+      if (block.end == instruction.getNext()) {
+        block.end = released;
+      }
+    }
+    replace(instruction, code);
+  }
+
+  private void rewriteSynchronizedMethod(boolean isStatic) {
+    method.access &= ~ACC_SYNCHRONIZED;
+    if (method.visibleAnnotations != null) {
+      // The JVM identifies an intrinsic by its flags too.
+      for (AnnotationNode annotation : new ArrayList<>(method.visibleAnnotations)) {
+        if (annotation.desc.equals(ClassInfo.INTRINSIC)) {
+          method.visibleAnnotations.remove(annotation);
+        }
+      }
+    }
+    int token = tokenSlot(METHOD);
+    Code epilogue = new Code();
+    epilogue.placeHandler(new Label());
+    LabelNode handler = (LabelNode) epilogue.instructions.getFirst();
+    exit(epilogue, token);
+    epilogue.visitInsn(ATHROW);
+    Code prologue = new Code();
+    if (isStatic) {
+      prologue.visitLdcInsn(Type.getObjectType(owner.name));
+    } else {
+      prologue.visitVarInsn(ALOAD, 0);
+    }
+    enter(prologue, token);
+    LabelNode start = new LabelNode();
+    prologue.instructions.add(start);
+    boolean isRangeEmpty = true;
+    for (AbstractInsnNode instruction : method.instructions.toArray()) {
+      isRangeEmpty &= instruction.getOpcode() < 0;
+      if (instruction.getOpcode() >= IRETURN && instruction.getOpcode() <= RETURN) {
+        Code code = new Code();
+        method.tryCatchBlocks.add(new TryCatchBlockNode(start, exit(code, token), handler, null));
+        method.instructions.insertBefore(instruction, code.instructions);
+        start = new LabelNode();
+        method.instructions.insert(instruction, start);
+        isRangeEmpty = true;
+      }
+    }
+    if (!isRangeEmpty) {
+      method.tryCatchBlocks.add(new TryCatchBlockNode(start, handler, handler, null));
+    }
+    method.instructions.insert(prologue.instructions);
+    method.instructions.add(epilogue.instructions);
+  }
+
+  /** Initializes the token variables, so that every frame can declare them. */
+  private void declareTokens() {
+    Code prologue = new Code();
+    for (int i = 0; i < sources.size(); i++) {
+      prologue.visitInsn(ACONST_NULL);
+      prologue.visitVarInsn(ASTORE, method.maxLocals + i);
+    }
+    method.instructions.insert(prologue.instructions);
+    for (AbstractInsnNode instruction : method.instructions) {
+      if (instruction instanceof FrameNode frame) {
+        frame.local = new ArrayList<>(frame.local);
+        int slots = 0;
+        for (Object type : frame.local) {
+          slots += LONG.equals(type) || DOUBLE.equals(type) ? 2 : 1;
+        }
+        for (; slots < method.maxLocals + sources.size(); slots++) {
+          frame.local.add(slots < method.maxLocals ? TOP : Names.OBJECT);
+        }
+      }
+    }
+    method.maxLocals += sources.size();
+  }
+}

@@ -1,0 +1,195 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.ACC_NATIVE;
+import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.DUP;
+import static org.objectweb.asm.Opcodes.IFEQ;
+import static org.objectweb.asm.Opcodes.INVOKESPECIAL;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.IRETURN;
+import static org.objectweb.asm.Opcodes.NEW;
+import static org.objectweb.asm.Opcodes.NOP;
+import static org.objectweb.asm.Opcodes.RETURN;
+
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import org.objectweb.asm.Label;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.AbstractInsnNode;
+import org.objectweb.asm.tree.ClassNode;
+import org.objectweb.asm.tree.MethodNode;
+
+/** Applies the annotations of {@code scifs.jvm.patch}, which the image builder has tabulated. */
+public final class Patches {
+  private final List<Patch> all = new ArrayList<>();
+  private final Map<String, List<Patch>> byOwner = new HashMap<>();
+  private final Map<String, List<Patch>> redirectsByName = new HashMap<>();
+
+  /** Parses a table with a line for each {@link Patch}. */
+  public Patches(String table) {
+    for (String line : table.split("\n")) {
+      Patch patch = new Patch(line);
+      all.add(patch);
+      boolean isRedirect = patch.kind.equals("Redirect");
+      Map<String, List<Patch>> index = isRedirect ? redirectsByName : byOwner;
+      String key = isRedirect ? patch.name : patch.owner;
+      index.putIfAbsent(key, new ArrayList<>());
+      index.get(key).add(patch);
+    }
+  }
+
+  public List<Patch> all() {
+    return all;
+  }
+
+  /** Returns the redirection of a call, or null. */
+  Patch findRedirect(
+      ClassInfo caller, Hierarchy hierarchy, String owner, String name, String desc, boolean isStatic) {
+    for (Patch patch : redirectsByName.getOrDefault(name, List.of())) {
+      if (patch.hookDescriptor.equals(isStatic ? desc : Code.withReceiver(patch.owner, desc))
+          && !(caller.isJdk && patch.option.equals("true"))
+          && !caller.name.equals(patch.hookOwner)
+          && (owner.equals(patch.owner) || isInherited(hierarchy, owner, patch.owner))) {
+        patch.isApplied = true;
+        return patch;
+      }
+    }
+    return null;
+  }
+
+  private static boolean isInherited(Hierarchy hierarchy, String owner, String declaring) {
+    return (declaring.equals(Names.OBJECT) || declaring.equals("java/lang/Thread"))
+        && hierarchy.isSubclass(owner, declaring);
+  }
+
+  /** Returns the filter of a static field, or null. */
+  Patch findStaticFilter(String owner, String field) {
+    for (Patch patch : byOwner.getOrDefault(owner, List.of())) {
+      if (patch.kind.equals("FilterStatic") && patch.name.equals(field)) {
+        patch.isApplied = true;
+        return patch;
+      }
+    }
+    return null;
+  }
+
+  /** Inserts the calls of a method's hooks. */
+  void apply(String owner, MethodNode method) {
+    for (Patch patch : byOwner.getOrDefault(owner, List.of())) {
+      if (!patch.matches(method.name, method.desc) || method.instructions.size() == 0) {
+        continue;
+      }
+      Type[] parameters = Code.parametersOf(owner, method.access, method.desc);
+      Code prologue = new Code();
+      switch (patch.kind) {
+        case "OnEntry" -> call(prologue, parameters, patch, patch.hookName, patch.hookDescriptor, 0);
+        case "OnReturn" -> callOnReturn(method, parameters, patch);
+        case "Intercept" -> intercept(prologue, method, parameters, patch);
+        case "FilterArgument" -> filterArguments(prologue, parameters, patch);
+        default -> {
+          continue;
+        }
+      }
+      method.instructions.insert(prologue.instructions);
+      patch.isApplied = true;
+    }
+  }
+
+  /** Calls a hook whose first {@code pushed} arguments are on the stack. */
+  private static void call(
+      Code code, Type[] parameters, Patch patch, String name, String descriptor, int pushed) {
+    for (int i = 0; i < Type.getArgumentCount(descriptor) - pushed; i++) {
+      code.load(parameters[i], Code.slot(parameters, i));
+    }
+    code.visitMethodInsn(INVOKESTATIC, patch.hookOwner, name, descriptor, false);
+  }
+
+  private static void callOnReturn(MethodNode method, Type[] parameters, Patch patch) {
+    for (AbstractInsnNode instruction : method.instructions.toArray()) {
+      int opcode = instruction.getOpcode();
+      if (opcode >= IRETURN && opcode <= RETURN) {
+        Code code = new Code();
+        call(code, parameters, patch, patch.hookName, patch.hookDescriptor, opcode == RETURN ? 0 : 1);
+        method.instructions.insertBefore(instruction, code.instructions);
+      }
+    }
+  }
+
+  private static void intercept(Code code, MethodNode method, Type[] parameters, Patch patch) {
+    Label body = new Label();
+    if (!patch.option.isEmpty()) {
+      int split = patch.option.indexOf('(');
+      call(code, parameters, patch, patch.option.substring(0, split), patch.option.substring(split), 0);
+      code.visitJumpInsn(IFEQ, body);
+    }
+    call(code, parameters, patch, patch.hookName, patch.hookDescriptor, 0);
+    code.visitInsn(Type.getReturnType(method.desc).getOpcode(IRETURN));
+    code.place(body, parameters);
+    // The body may start with a frame of its own.
+    code.visitInsn(NOP);
+  }
+
+  private static void filterArguments(Code code, Type[] parameters, Patch patch) {
+    for (int i = 0; i < parameters.length; i++) {
+      if (parameters[i].equals(Type.getReturnType(patch.hookDescriptor))) {
+        code.load(parameters[i], Code.slot(parameters, i));
+        code.visitMethodInsn(INVOKESTATIC, patch.hookOwner, patch.hookName, patch.hookDescriptor, false);
+        code.store(parameters[i], Code.slot(parameters, i));
+      }
+    }
+  }
+
+  /** Adds the public methods through which bridges reach the class's members. */
+  void addBridges(ClassNode target) {
+    for (Patch patch : byOwner.getOrDefault(target.name, List.of())) {
+      for (MethodNode method : patch.kind.equals("Bridge") ? target.methods : List.<MethodNode>of()) {
+        if (patch.matches(method.name, method.desc)) {
+          target.methods.add(bridge(target.name, method, patch));
+          target.access |= ACC_PUBLIC;
+          patch.isApplied = true;
+          break;
+        }
+      }
+    }
+  }
+
+  private static Code bridge(String owner, MethodNode method, Patch patch) {
+    Code code = new Code(owner, ACC_PUBLIC | ACC_STATIC, Names.PREFIX + patch.hookName, patch.hookDescriptor);
+    Type[] expected = Code.parametersOf(owner, method.access, method.desc);
+    int created = expected.length - code.parameters.length;
+    if (created > 0) {
+      code.visitTypeInsn(NEW, owner);
+      code.visitInsn(DUP);
+    }
+    for (int i = 0; i < code.parameters.length; i++) {
+      code.loadParameter(i);
+      code.cast(expected[created + i]);
+    }
+    int opcode = (method.access & ACC_STATIC) != 0 ? INVOKESTATIC : INVOKESPECIAL;
+    code.visitMethodInsn(opcode, owner, method.name, method.desc, false);
+    code.returnValue();
+    return code;
+  }
+
+  /** Gives bodies to the native methods of an adapter class that are annotated as bridges. */
+  public void implementBridges(ClassNode hooks) {
+    for (Patch patch : all) {
+      for (MethodNode method : hooks.methods) {
+        if (patch.kind.equals("Bridge")
+            && patch.isApplied
+            && patch.hookOwner.equals(hooks.name)
+            && patch.hookName.equals(method.name)) {
+          Code code = new Code(hooks.name, ACC_STATIC, method.name, method.desc);
+          code.loadParameters(0);
+          code.visitMethodInsn(INVOKESTATIC, patch.owner, Names.PREFIX + method.name, method.desc, false);
+          code.returnValue();
+          method.access &= ~ACC_NATIVE;
+          method.instructions = code.instructions;
+        }
+      }
+    }
+  }
+}

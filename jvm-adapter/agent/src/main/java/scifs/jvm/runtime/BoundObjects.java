@@ -1,0 +1,60 @@
+package scifs.jvm.runtime;
+
+import java.util.Map;
+import java.util.WeakHashMap;
+import jdk.internal.vm.annotation.ForceInline;
+
+/**
+ * Handles objects that work only in the JVM that created them. The shared heap has a stub for such
+ * an object. Other JVMs get an instance of the same class, whose methods throw an exception.
+ */
+public final class BoundObjects {
+  private BoundObjects() {}
+
+  /** Holds state, which this class must not have while the JVM starts. */
+  private static final class Foreign {
+    static final Map<Identities.Entry, String> MESSAGES = new WeakHashMap<>();
+  }
+
+  /** Returns the text of a stub: the class's key, and the message for other JVMs. */
+  static String describe(Class<?> type, String path) {
+    return ClassKeys.of(type)
+        + "\n"
+        + type.getName()
+        + " cannot be shared, and works only in "
+        + Heap.jvmName()
+        + (path.isEmpty() ? "" : ". It is referenced by " + path)
+        + ". Create it in the thread that uses it, or start that thread with scifs.Cluster.startAt";
+  }
+
+  static Object createForeign(String stub, int hash) {
+    String[] parts = stub.split("\n", 2);
+    Class<?> type = parts[0].startsWith("#") ? Object.class : ClassKeys.resolve(parts[0]);
+    // The methods of such classes have no check, or would find inherited fields empty.
+    if (!SharedObject.class.isAssignableFrom(type) || Shape.of(type).layout().fields.length > 0) {
+      throw new NotSharedException(parts[1]);
+    }
+    SharedObject foreign = (SharedObject) Materializer.allocate(type);
+    Marks.setHash(foreign, hash);
+    Identities.Entry entry = Identities.list(foreign, null);
+    synchronized (Foreign.MESSAGES) {
+      Foreign.MESSAGES.put(entry, parts[1]);
+    }
+    foreign.$scifs$address = Addresses.FOREIGN;
+    return foreign;
+  }
+
+  /** Starts every method of a bound class. */
+  @ForceInline
+  public static void checkLocal(SharedObject object) {
+    if (object.$scifs$address == Addresses.FOREIGN) {
+      throw foreignUse(object);
+    }
+  }
+
+  private static RuntimeException foreignUse(SharedObject object) {
+    synchronized (Foreign.MESSAGES) {
+      return new NotSharedException(Foreign.MESSAGES.get(Identities.find(object)));
+    }
+  }
+}

@@ -1,0 +1,101 @@
+package scifs.jvm.runtime;
+
+import java.util.concurrent.TimeUnit;
+
+/** The state that this JVM keeps for a thread that runs in it. */
+public final class ThreadContext {
+  /** The thread's shared monitors, most recent first. */
+  Monitors.Hold holds;
+
+  /** The number of those that were locked before their object was shared. */
+  int adopted;
+
+  /** The value by which the thread owns mutexes, or zero if it has not needed one. */
+  long id;
+
+  /** Set while the thread blocks in the adapter, where the JVM considers it runnable. */
+  volatile Thread.State blockedState;
+
+  private volatile long page;
+
+  /** The thread has ended, or will without running any more of the application's code. */
+  public volatile boolean hasExited;
+
+  /** The job must not end before this thread does. */
+  public volatile boolean isCounted;
+
+  /** The node on which the thread's next start must run it, or -1. */
+  public volatile int requestedNode = -1;
+
+  private ThreadContext() {}
+
+  public static ThreadContext of(Thread thread) {
+    ThreadContext context = Jdk.contextOf(thread);
+    if (context == null) {
+      Jdk.setContextIfAbsent(thread, new ThreadContext());
+      context = Jdk.contextOf(thread);
+    }
+    return context;
+  }
+
+  /** Returns null if the thread has no context. */
+  public static ThreadContext find(Thread thread) {
+    return Jdk.contextOf(thread);
+  }
+
+  /** Returns the thread's page for {@link Parker}. */
+  public long page() {
+    if (page == 0) {
+      long allocated = Parker.allocate();
+      synchronized (this) {
+        if (page == 0) {
+          return page = allocated;
+        }
+      }
+      Parker.release(allocated);
+    }
+    return page;
+  }
+
+  /** Returns the thread's state if it is blocked in the adapter, or null. */
+  public Thread.State blockedState() {
+    return blockedState;
+  }
+
+  /** Parks the current thread, with the arguments of {@code Unsafe.park}. */
+  public void park(boolean isAbsolute, long time) {
+    long nanos = isAbsolute ? TimeUnit.MILLISECONDS.toNanos(time - System.currentTimeMillis()) : time;
+    boolean isForever = !isAbsolute && time == 0;
+    long word = page() + Parker.PERMIT;
+    if (Jdk.isInterrupted(Thread.currentThread()) || nanos <= 0 && !isForever) {
+      Heap.U.putIntVolatile(null, word, 0);
+      return;
+    }
+    blockedState = isForever ? Thread.State.WAITING : Thread.State.TIMED_WAITING;
+    Parker.await(word, isForever ? Long.MAX_VALUE : nanos);
+    blockedState = null;
+  }
+
+  /** Ends any wait of the thread, whose interrupt status has been set. */
+  public void wake() {
+    if (page != 0) {
+      Parker.signal(page, Parker.PERMIT);
+      Parker.signal(page, Parker.NOTIFICATION);
+    }
+  }
+
+  /** A promotion of the thread either completes before this, or finds it terminated. */
+  public void markExited() {
+    synchronized (Heap.LOCK) {
+      hasExited = true;
+    }
+  }
+
+  /** Gives up the page of a thread that is exiting. */
+  public synchronized void release() {
+    if (page != 0) {
+      Parker.release(page);
+      page = 0;
+    }
+  }
+}

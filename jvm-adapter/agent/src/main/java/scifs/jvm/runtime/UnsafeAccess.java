@@ -1,0 +1,42 @@
+package scifs.jvm.runtime;
+
+import jdk.internal.misc.Unsafe;
+import jdk.internal.vm.annotation.ForceInline;
+
+/**
+ * Translates the object and offset of an {@code Unsafe} access. Reflection, method handles, var
+ * handles, atomics and buffers all end up here.
+ */
+public final class UnsafeAccess {
+  private UnsafeAccess() {}
+
+  /** Returns the address in the shared heap, or zero if the access is local. */
+  @ForceInline
+  public static long locate(Object base, long offset) {
+    if (base instanceof SharedObject object) {
+      long address = object.$scifs$address;
+      return address <= 0 ? 0 : Shape.of(object.getClass()).layout().locate(address, offset);
+    } else if (base instanceof Class<?> owner) {
+      return Marks.isActive() ? Statics.locate(owner, offset) : 0;
+    }
+    long mark = Marks.ofArray(base);
+    if (mark >= 0) {
+      return 0;
+    }
+    int scale = base instanceof Object[] ? 8 / Unsafe.ARRAY_OBJECT_INDEX_SCALE : 1;
+    return Elements.data(base, mark) + (offset - Elements.BASE) * scale;
+  }
+
+  /** Returns the base for a bulk operation. */
+  @ForceInline
+  public static Object base(Object base, long offset) {
+    return locate(base, offset) == 0 ? base : null;
+  }
+
+  /** Returns the offset that goes with {@link #base}. */
+  @ForceInline
+  public static long offset(Object base, long offset) {
+    long address = locate(base, offset);
+    return address == 0 ? offset : address;
+  }
+}

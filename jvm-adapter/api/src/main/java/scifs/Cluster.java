@@ -1,0 +1,89 @@
+package scifs;
+
+import java.nio.charset.StandardCharsets;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Objects;
+
+/**
+ * Optional control over a program that runs under {@code scifs java}. Under plain {@code java}, the
+ * cluster consists of this JVM.
+ */
+public final class Cluster {
+  private static final int NAME_BYTES_MAX = 1024;
+
+  private Cluster() {}
+
+  /** Returns the rank of the JVM that runs the current thread, from 0 to {@code size() - 1}. */
+  public static int node() {
+    return 0;
+  }
+
+  /** Returns the number of JVMs in the job. */
+  public static int size() {
+    return 1;
+  }
+
+  /**
+   * Starts a thread on the given JVM, instead of on the next one in turn.
+   *
+   * @throws IndexOutOfBoundsException if the job has no such node
+   */
+  public static void startAt(Thread thread, int node) {
+    Objects.checkIndex(node, size());
+    start(Objects.requireNonNull(thread), node);
+  }
+
+  /**
+   * Gives an object a name, or removes the name if the value is null. Names belong to the heap:
+   * programs that run with the same {@code --heap-file} see the same names, even at different
+   * times.
+   *
+   * @throws IllegalArgumentException if the name is longer than 1024 bytes
+   */
+  public static void bind(String name, Object value) {
+    exchange(check(name), value, true);
+  }
+
+  /**
+   * Gives an object a name, unless the name is in use.
+   *
+   * @return the object that has the name afterwards
+   */
+  @SuppressWarnings("unchecked")
+  public static <T> T bindIfAbsent(String name, T value) {
+    return (T) exchange(check(name), Objects.requireNonNull(value), false);
+  }
+
+  /**
+   * Returns the object with this name, or null if there is none.
+   *
+   * @throws ClassCastException if the object is not of the given type
+   */
+  public static <T> T lookup(String name, Class<T> type) {
+    return type.cast(exchange(check(name), null, false));
+  }
+
+  private static String check(String name) {
+    if (name.getBytes(StandardCharsets.UTF_8).length > NAME_BYTES_MAX) {
+      throw new IllegalArgumentException("a name can have at most " + NAME_BYTES_MAX + " bytes");
+    }
+    return name;
+  }
+
+  // The adapter replaces node(), size() and the following methods.
+
+  private static void start(Thread thread, int node) {
+    thread.start();
+  }
+
+  private static Object exchange(String name, Object value, boolean replace) {
+    synchronized (Local.ROOTS) {
+      return Local.ROOTS.compute(name, (key, old) -> replace || old == null ? value : old);
+    }
+  }
+
+  private static final class Local {
+    static final Map<String, Object> ROOTS = new HashMap<>();
+  }
+}

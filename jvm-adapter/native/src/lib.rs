@@ -1,0 +1,220 @@
+//! The native methods of `scifs.jvm.runtime.Native`, which documents them. They expose the shared heap, its
+//! collector, and the cluster's mutexes and futexes. Everything that concerns Java objects is written in Java.
+//!
+//! A full heap is reported to the caller. Any other error means that the job cannot continue, and ends the
+//! process.
+
+// The export names that `native_method!` generates, and the mutexes in object headers.
+#![allow(unsafe_code)]
+
+mod failure;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender};
+use jni::objects::{JByteArray, JClass, JIntArray, JLongArray, JString};
+use jni::sys::{jboolean, jint, jlong};
+use jni::{Env, NativeMethod, native_method};
+use parking_lot::Mutex;
+use scifs_client::primitives::{self, Acquired, Host as _, Limit, Robustness, ThreadId};
+use scifs_client::threads::Context;
+use scifs_heap::gc::{Collector, Host, Local, Phase};
+use scifs_heap::{Elements, Error, Heap, Layout, Type};
+
+use failure::fail;
+
+type Outcome<T> = Result<T, jni::errors::Error>;
+
+const PAGE_BYTES: usize = 4096;
+
+struct Attachment {
+    heap: &'static Heap,
+    context: Context,
+    collector: Collector,
+    phases: Receiver<Phase>,
+    roots: Sender<Vec<usize>>,
+    /// The Java side serializes its calls, so one allocator serves all threads.
+    local: Mutex<Local>,
+}
+
+/// Passes each handshake to a Java thread.
+struct Handshakes {
+    phases: Sender<Phase>,
+    roots: Receiver<Vec<usize>>,
+}
+
+impl Host for Handshakes {
+    fn handshake(&self, phase: Phase, found: &mut Vec<usize>) {
+        or_fail(self.phases.send(phase));
+        found.extend(or_fail(self.roots.recv()));
+    }
+}
+
+static ATTACHMENT: OnceLock<Attachment> = OnceLock::new();
+
+fn attachment() -> &'static Attachment {
+    ATTACHMENT.get().unwrap_or_else(|| fail("the shared heap is not open"))
+}
+
+fn or_fail<T>(result: Result<T, impl std::fmt::Display>) -> T {
+    result.unwrap_or_else(|error| fail(error))
+}
+
+/// Returns `None` if the heap is full.
+fn unless_full<T>(result: Result<T, Error>) -> Option<T> {
+    match result {
+        Err(Error::Exhausted { .. }) => None,
+        result => Some(or_fail(result)),
+    }
+}
+
+fn type_by_id(id: jint) -> &'static Type {
+    attachment().heap.type_by_id(id as u32).unwrap_or_else(|| fail("unknown type"))
+}
+
+fn mutex_at(address: jlong) -> &'static primitives::Mutex {
+    // SAFETY: the caller passes the mutex of a live object, and the heap is never unmapped.
+    unsafe { &*std::ptr::with_exposed_provenance(address as usize) }
+}
+
+macro_rules! export {
+    ($(fn $name:ident($($parameters:tt)*) $(-> $result:ident)?;)*) => {
+        $(const _: NativeMethod = native_method! {
+            java_type = "scifs.jvm.runtime.Native",
+            static extern fn $name($($parameters)*) $(-> $result)?,
+        };)*
+    };
+}
+
+export! {
+    fn open(path: JString, report: jint) -> jlong;
+    fn abort(reason: JString);
+    fn define_type(name: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
+    fn type_name(address: jlong) -> JString;
+    fn allocate(id: jint, length: jint) -> jlong;
+    fn intern(id: jint, bytes: jbyte[]) -> jlong;
+    fn allocate_page() -> jlong;
+    fn bind(name: JString, address: jlong, may_replace: jboolean) -> jboolean;
+    fn lookup(name: JString) -> jlong;
+    fn collect() -> jlong;
+    fn await_phase() -> jint;
+    fn enter_phase(phase: jint, roots: jlong[]);
+    fn thread_id() -> jlong;
+    fn lock(mutex: jlong, thread: jlong) -> jboolean;
+    fn unlock(mutex: jlong);
+    fn futex_wait(word: jlong, expected: jint, nanos: jlong) -> jboolean;
+    fn futex_wake(word: jlong) -> jboolean;
+}
+
+fn open(env: &mut Env<'_>, _: JClass<'_>, path: JString<'_>, report: jint) -> Outcome<jlong> {
+    failure::report_to(report);
+    let heap: &Heap = Box::leak(Box::new(or_fail(Heap::open(path.try_to_string(env)?, 0))));
+    let objects = heap.object_addresses();
+    failure::guard(heap.address()..objects.end);
+    let (phase_sender, phases) = crossbeam_channel::unbounded();
+    let (roots, root_receiver) = crossbeam_channel::unbounded();
+    let host = Arc::new(Handshakes { phases: phase_sender, roots: root_receiver });
+    let collector = or_fail(Collector::attach(heap, host));
+    let local = Mutex::new(or_fail(collector.local(Phase::Idle)));
+    let context = or_fail(Context::of(objects.start as *const u8));
+    ATTACHMENT.get_or_init(|| Attachment { heap, context, collector, phases, roots, local });
+    Ok(objects.start as jlong)
+}
+
+fn abort(env: &mut Env<'_>, _: JClass<'_>, reason: JString<'_>) -> Outcome<()> {
+    fail(reason.try_to_string(env)?)
+}
+
+fn define_type(
+    env: &mut Env<'_>,
+    _: JClass<'_>,
+    name: JString<'_>,
+    size: jint,
+    references: JIntArray<'_>,
+    element_bytes: jint,
+    is_immutable: jboolean,
+) -> Outcome<jint> {
+    let mut offsets = vec![0; references.len(env)?];
+    references.get_region(env, 0, &mut offsets)?;
+    let elements = match element_bytes {
+        0 => Elements::None,
+        ..0 => Elements::References,
+        bytes => Elements::Bytes(bytes as u16),
+    };
+    let references = offsets.into_iter().map(|offset| offset as u32).collect();
+    let layout = Layout { size: size as u32, references, elements, is_immutable };
+    let defined = attachment().heap.define_type(&name.try_to_string(env)?, &layout);
+    Ok(unless_full(defined).map_or(0, |defined| defined.id as jint))
+}
+
+fn type_name<'l>(env: &mut Env<'l>, _: JClass<'l>, address: jlong) -> Outcome<JString<'l>> {
+    JString::from_str(env, &or_fail(attachment().heap.type_of(address as usize)).0.name)
+}
+
+fn allocate(_: &mut Env<'_>, _: JClass<'_>, id: jint, length: jint) -> Outcome<jlong> {
+    let address = attachment().local.lock().allocate(type_by_id(id), length as u32);
+    Ok(unless_full(address).unwrap_or(0) as jlong)
+}
+
+fn intern(env: &mut Env<'_>, _: JClass<'_>, id: jint, bytes: JByteArray<'_>) -> Outcome<jlong> {
+    let address = attachment().local.lock().intern(type_by_id(id), &env.convert_byte_array(&bytes)?);
+    Ok(unless_full(address).unwrap_or(0) as jlong)
+}
+
+fn allocate_page(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
+    Ok(unless_full(attachment().heap.alloc_zeroed(PAGE_BYTES)).map_or(0, |page| page.addr().get() as jlong))
+}
+
+fn bind(env: &mut Env<'_>, _: JClass<'_>, name: JString<'_>, address: jlong, may_replace: jboolean) -> Outcome<jboolean> {
+    let (name, object) = (name.try_to_string(env)?, Some(address as usize).filter(|address| *address != 0));
+    let result = attachment().local.lock().bind(name.as_bytes(), object, may_replace);
+    Ok(matches!(result, Err(Error::Bound { .. })) || unless_full(result).is_some())
+}
+
+fn lookup(env: &mut Env<'_>, _: JClass<'_>, name: JString<'_>) -> Outcome<jlong> {
+    let name = name.try_to_string(env)?;
+    Ok(or_fail(attachment().local.lock().lookup(name.as_bytes())).unwrap_or(0) as jlong)
+}
+
+fn collect(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
+    Ok(or_fail(attachment().collector.collect()).freed_bytes as jlong)
+}
+
+fn await_phase(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jint> {
+    Ok(or_fail(attachment().phases.recv()) as jint)
+}
+
+fn enter_phase(env: &mut Env<'_>, _: JClass<'_>, phase: jint, roots: JLongArray<'_>) -> Outcome<()> {
+    let mut addresses = vec![0; roots.len(env)?];
+    roots.get_region(env, 0, &mut addresses)?;
+    let mut found = addresses.into_iter().map(|address| address as usize).collect();
+    attachment().local.lock().enter(Phase::ALL[phase as usize], &mut found);
+    or_fail(attachment().roots.send(found));
+    Ok(())
+}
+
+fn thread_id(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
+    Ok(or_fail(attachment().context.thread()).bits() as jlong)
+}
+
+fn lock(_: &mut Env<'_>, _: JClass<'_>, mutex: jlong, thread: jlong) -> Outcome<jboolean> {
+    let me = ThreadId::from_bits(thread as u64).unwrap_or_else(|| fail("invalid thread ID"));
+    let acquired = mutex_at(mutex).acquire(&attachment().context, me, Limit::Forever, Robustness::Robust);
+    Ok(or_fail(acquired) == Acquired::Clean)
+}
+
+fn unlock(_: &mut Env<'_>, _: JClass<'_>, mutex: jlong) -> Outcome<()> {
+    or_fail(mutex_at(mutex).release(&attachment().context));
+    Ok(())
+}
+
+fn futex_wait(_: &mut Env<'_>, _: JClass<'_>, word: jlong, expected: jint, nanos: jlong) -> Outcome<jboolean> {
+    let timeout = if nanos == jlong::MAX { Duration::MAX } else { Duration::from_nanos(nanos as u64) };
+    let woken = or_fail(attachment().context.wait(word as usize, expected as u32, timeout));
+    Ok(woken == scifs_client::Woken::Notified)
+}
+
+fn futex_wake(_: &mut Env<'_>, _: JClass<'_>, word: jlong) -> Outcome<jboolean> {
+    Ok(or_fail(attachment().context.wake(word as usize, 1)) > 0)
+}
