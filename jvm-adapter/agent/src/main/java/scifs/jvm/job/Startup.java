@@ -76,7 +76,7 @@ public final class Startup {
     Runnable watch =
         () -> {
           try (FileInputStream in = new FileInputStream(control)) {
-            in.readAllBytes();
+            in.read();
           } catch (IOException e) {
             // The launcher is gone.
           }

@@ -50,6 +50,7 @@ public final class ClassRewriter {
 
   private final ClassNode node = new ClassNode();
   private final Set<String> arrayBarriers = new HashSet<>();
+  private final StringBuilder changes = new StringBuilder();
   private final List<MethodNode> generated = new ArrayList<>();
 
   private ClassRewriter(byte[] bytes, boolean isHidden, Hierarchy hierarchy, Patches patches) {
@@ -81,6 +82,9 @@ public final class ClassRewriter {
     if (info.hasSharedStatics) {
       shareStatics();
     }
+    if (changes.length() > 0) {
+      addConstant(Names.CHANGES, "Ljava/lang/String;", " " + changes);
+    }
     patches.addBridges(node);
     if (node.name.equals("java/lang/Class")) {
       generated.add(classHashCode());
@@ -98,7 +102,11 @@ public final class ClassRewriter {
   private void rewrite(MethodNode method) {
     boolean isNative = (method.access & ACC_NATIVE) != 0;
     if (method.instructions.size() > 0) {
+      int access = method.access;
       new MethodRewriter(this, method).rewrite();
+      if (method.access != access && !info.isJdk) {
+        changes.append(method.name).append(method.desc).append(' ');
+      }
       boolean isCalledOnInstance = (method.access & (ACC_STATIC | ACC_PRIVATE)) == 0;
       if (info.isBound && info.isSharedObject && isCalledOnInstance && !method.name.equals("<init>")) {
         Code check = new Code();
@@ -182,6 +190,7 @@ public final class ClassRewriter {
       initializer = new MethodNode(ACC_STATIC, "<clinit>", "()V", null, null);
       initializer.visitInsn(RETURN);
       node.methods.add(initializer);
+      changes.append("<clinit>()V ");
     }
     addConstant(Names.STATICS, "J", null);
     addConstant(Names.STATIC_LAYOUT, "Ljava/lang/String;", info.layout(true));

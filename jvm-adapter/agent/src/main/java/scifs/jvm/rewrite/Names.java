@@ -9,6 +9,13 @@ public final class Names {
   public static final String LAYOUT = PREFIX + "layout";
 
   public static final String STATIC_LAYOUT = PREFIX + "staticLayout";
+
+  /**
+   * A constant that lists the methods that are no longer synchronized, and {@code <clinit>} if that
+   * was added. Each is followed by its descriptor and a space.
+   */
+  public static final String CHANGES = PREFIX + "changes";
+
   public static final String THREAD_STATE = PREFIX + "state";
   public static final String THREAD_CONTEXT = PREFIX + "context";
   public static final String CLASS_SHAPE = PREFIX + "shape";

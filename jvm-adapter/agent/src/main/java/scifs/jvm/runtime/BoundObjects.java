@@ -32,7 +32,7 @@ public final class BoundObjects {
     Class<?> type = parts[0].startsWith("#") ? Object.class : ClassKeys.resolve(parts[0]);
     // The methods of such classes have no check, or would find inherited fields empty.
     if (!SharedObject.class.isAssignableFrom(type) || Shape.of(type).layout().fields.length > 0) {
-      throw new NotSharedException(parts[1]);
+      throw new IllegalStateException(parts[1]);
     }
     SharedObject foreign = (SharedObject) Materializer.allocate(type);
     Marks.setHash(foreign, hash);
@@ -54,7 +54,7 @@ public final class BoundObjects {
 
   private static RuntimeException foreignUse(SharedObject object) {
     synchronized (Foreign.MESSAGES) {
-      return new NotSharedException(Foreign.MESSAGES.get(Identities.find(object)));
+      return new IllegalStateException(Foreign.MESSAGES.get(Identities.find(object)));
     }
   }
 }

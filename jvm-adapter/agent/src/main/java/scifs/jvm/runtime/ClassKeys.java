@@ -84,7 +84,7 @@ final class ClassKeys {
         case PROXY -> Proxy.newProxyInstance(loader, resolveAll(key.substring(1)), (p, m, a) -> null).getClass();
         case PRIVATE -> {
           String[] parts = key.split(String.valueOf(PRIVATE));
-          throw new NotSharedException(
+          throw new IllegalStateException(
               parts[1]
                   + " cannot be used in "
                   + Heap.jvmName()

@@ -1,6 +1,9 @@
 package scifs.jvm.runtime;
 
+import java.lang.invoke.MethodType;
 import java.lang.reflect.Member;
+import java.lang.reflect.Modifier;
+import scifs.jvm.patch.Bridge;
 import java.lang.reflect.Method;
 import java.util.Arrays;
 import scifs.jvm.patch.OnReturn;
@@ -23,8 +26,30 @@ public final class Concealment {
   }
 
   @OnReturn("jdk/internal/reflect/Reflection.filterMethods")
-  public static Method[] filterMethods(Method[] methods) {
+  public static Method[] filterMethods(Method[] methods, Class<?> owner) {
+    String changes = changesOf(owner);
+    for (Method method : changes.isEmpty() ? new Method[0] : methods) {
+      MethodType type = MethodType.methodType(method.getReturnType(), method.getParameterTypes());
+      if (changes.contains(" " + method.getName() + type.toMethodDescriptorString() + " ")) {
+        int modifiers = method.getModifiers() | Modifier.SYNCHRONIZED;
+        Heap.U.putInt(method, Jdk.offset(Method.class, "modifiers"), modifiers);
+      }
+    }
     return filter(methods);
+  }
+
+  /** Keeps the default serialVersionUID of a class. */
+  @Redirect("java/io/ObjectStreamClass.hasStaticInitializer")
+  public static boolean hasOwnInitializer(Class<?> type) {
+    return hasStaticInitializer(type) && !changesOf(type).contains(" <clinit>(");
+  }
+
+  @Bridge("java/io/ObjectStreamClass.hasStaticInitializer")
+  private static native boolean hasStaticInitializer(Class<?> type);
+
+  private static String changesOf(Class<?> type) {
+    String changes = type.getClassLoader() == null ? null : Shape.of(type).constant(Names.CHANGES);
+    return changes == null ? "" : changes;
   }
 
   @OnReturn({

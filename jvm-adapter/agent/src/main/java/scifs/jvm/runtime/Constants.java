@@ -57,7 +57,19 @@ public final class Constants {
   // Objects of which each JVM has its own must have equal hashes, or shared maps would lose them.
 
   public static int hashOf(Class<?> type) {
-    return type.getName().hashCode() & Integer.MAX_VALUE;
+    String name = type.getName();
+    int hash = Marks.isActive() ? name.hashCode() : 0;
+    // While the JVM starts, String.hashCode would initialize classes in the wrong order.
+    for (int i = 0; !Marks.isActive() && i < name.length(); i++) {
+      hash = hash * 31 + name.charAt(i);
+    }
+    return hash & Integer.MAX_VALUE;
+  }
+
+  /** Makes {@code Set.of} and {@code Map.of} iterate in the same order in all JVMs. */
+  @Redirect("jdk/internal/misc/CDS.getRandomSeedForDumping")
+  public static long iterationSeed() {
+    return 1;
   }
 
   @Intercept("java/lang/Enum.hashCode")

@@ -1,6 +1,8 @@
 package scifs.jvm.runtime;
 
 import java.lang.invoke.MethodHandle;
+import java.lang.invoke.MethodHandles.Lookup;
+import java.lang.invoke.MethodType;
 import java.lang.reflect.Member;
 import java.nio.file.FileSystem;
 import java.nio.file.FileSystems;
@@ -68,6 +70,10 @@ public final class Symbols {
       return "member " + Members.describe(member);
     } else if (object instanceof MethodHandle handle) {
       return Members.describe(handle);
+    } else if (object instanceof MethodType type) {
+      return "methodType " + type.toMethodDescriptorString();
+    } else if (object instanceof Lookup lookup && lookup.hasFullPrivilegeAccess()) {
+      return "lookup " + ClassKeys.of(lookup.lookupClass());
     } else if (object instanceof Module module && module.getLayer() == ModuleLayer.boot()) {
       return "module " + module.getName();
     } else if (object instanceof Provider provider && shape.type.getModule().isNamed()) {
@@ -94,6 +100,8 @@ public final class Symbols {
         case "Byte" -> Byte.valueOf(details);
         case "Character" -> Character.valueOf((char) Integer.parseInt(details));
         case "class" -> ClassKeys.resolve(details);
+        case "lookup" -> Members.lookupIn(ClassKeys.resolve(details));
+        case "methodType" -> Members.methodType(details);
         case "member" -> Members.resolveMember(details);
         case "handle" -> Members.resolveMethodHandle(details);
         case "variable" -> Members.resolveVarHandle(details);
