@@ -19,6 +19,7 @@ public final class Lifecycle {
   private static int turn;
 
   public static void main(String[] args) throws Exception {
+    reportPid("threads");
     switch (args[0]) {
       case "remoteExit" -> remoteExit();
       case "uncaughtInMain" -> uncaughtInMain();
