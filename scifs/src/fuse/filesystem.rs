@@ -104,12 +104,12 @@ impl Filesystem for SciFs {
 
     /// Cancels a lock, futex or barrier wait. All other requests complete in bounded time.
     fn interrupt(&self, _: &Request, RequestId(id): RequestId) -> Result<(), fuser::Errno> {
-        let cancelled = self.state.backends.current().is_ok_and(|backend| {
-            backend.locks().is_ok_and(|locks| locks.interrupt(id))
-                || backend.futexes().is_ok_and(|futexes| futexes.interrupt(id))
-        });
-        // The request may not have started waiting yet. EAGAIN makes `fuser` retry while it is pending.
-        if cancelled { Ok(()) } else { Err(fuser::Errno::EAGAIN) }
+        if let Ok(backend) = self.state.backends.current() {
+            backend.interrupt(id);
+        }
+        // The request may not have started waiting yet, or this node may lose its lease before the request is
+        // cancelled. EAGAIN makes `fuser` retry while it is pending.
+        Err(fuser::Errno::EAGAIN)
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {

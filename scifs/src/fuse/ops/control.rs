@@ -100,7 +100,9 @@ pub(super) fn claim(state: &MountState, fh: u64, claim: abi::Claim, reply: Reply
     let request =
         LockRequest { space, owner: fh, pid: 0, start: number, end: number, kind, wait: false, handle: fh };
     if operation == abi::claim::TEST {
-        locks.test(lock_id, &request, |result| reply.send(result.map(|holder| holder.is_some().into())));
+        locks.test(lock_id, &request, reply.id(), |result| {
+            reply.send(result.map(|holder| holder.is_some().into()))
+        });
     } else {
         state.control_files.add_claim(fh, key.inode);
         locks.set(lock_id, request, reply.id(), |result| reply.send(result.map(|()| 0)));

@@ -45,7 +45,7 @@ pub(super) fn notify(
         _ if notify.reserved != 0 || !notify.offset.is_multiple_of(4) => reply.error(Errno::INVAL),
         (Ok(futexes), Ok(inode)) => {
             let word = FutexWord { inode, offset: notify.offset };
-            futexes.notify(word, notify.count, move |result| reply.send(result));
+            futexes.notify(word, notify.count, reply.id(), move |result| reply.send(result));
         }
         (Err(errno), _) | (_, Err(errno)) => reply.error(errno),
     }

@@ -86,7 +86,7 @@ pub(crate) fn test(state: &MountState, inode: Inode, request: LockRequest, reply
         Ok(locks) => locks,
         Err(errno) => return reply.error(errno),
     };
-    locks.test(inode, &request, move |result| match result {
+    locks.test(inode, &request, reply.id(), move |result| match result {
         Ok(None) => reply.finish().locked(request.start, request.end, F_UNLCK, request.pid),
         Ok(Some(conflict)) => {
             let lock_type = if conflict.kind == Kind::Read { F_RDLCK } else { F_WRLCK };

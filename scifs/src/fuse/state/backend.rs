@@ -8,6 +8,7 @@ use arc_swap::ArcSwapOption;
 use crossbeam_channel::{Receiver, bounded};
 use parking_lot::RwLock;
 use rustix::io::Errno;
+use scios::cluster::Standing;
 use scios::memory::Memory;
 use scios::node::AnyCluster;
 
@@ -40,6 +41,18 @@ impl Backend {
 
     pub(crate) fn futexes(&self) -> Result<&Arc<Futexes>, Errno> {
         self.futexes.get().ok_or(Errno::IO)
+    }
+
+    /// Cancels a lock or futex request. That takes a reply, which an isolated node may never get. The request
+    /// then fails at once, because not even SIGKILL ends a process that waits for it.
+    pub(crate) fn interrupt(&self, unique: u64) {
+        let (Ok(locks), Ok(futexes)) = (self.locks(), self.futexes()) else { return };
+        if (locks.interrupt(unique) || futexes.interrupt(unique))
+            && self.cluster.status().standing == Standing::Isolated
+        {
+            locks.abandon(unique);
+            futexes.abandon(unique);
+        }
     }
 
     /// Runs a linearizable namespace query.

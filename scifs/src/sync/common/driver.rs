@@ -135,6 +135,15 @@ impl<P: Frontend> Driver<P> {
         })
     }
 
+    /// Fails the FUSE request `unique` with `EIO`. The engine's result is then ignored.
+    pub(crate) fn abandon(self: &Arc<Self>, unique: u64) {
+        self.with_lock(|locked| {
+            if let Some(&token) = locked.state.by_unique.get(&unique) {
+                locked.complete(token, Err(Errno::IO));
+            }
+        });
+    }
+
     /// Stops the engine and fails all pending and future requests with `EIO`.
     pub(crate) fn shutdown(self: &Arc<Self>) {
         self.with_lock(|Locked { state, deferred, .. }| {
@@ -185,25 +194,28 @@ impl<P: Frontend> Locked<'_, P> {
         }
     }
 
+    fn complete(&mut self, token: Token, result: Result<P::Reply, Errno>) {
+        let Some(request) = self.state.requests.remove(&token) else { return };
+        if let Some(unique) = request.unique {
+            self.state.by_unique.remove(&unique);
+        }
+        P::on_complete(&mut self.state.extra, token, &request.data);
+        self.deferred.push(Deferred::Complete(request, result));
+    }
+
     fn perform(&mut self, effects: Vec<Effect<P>>) {
-        let Self { state, transport, deferred } = self;
         for effect in effects {
             match effect {
-                Effect::Send { to, message } => transport.send(to, &message),
-                Effect::Complete { token, result } => {
-                    let Some(request) = state.requests.remove(&token) else { continue };
-                    if let Some(unique) = request.unique {
-                        state.by_unique.remove(&unique);
-                    }
-                    P::on_complete(&mut state.extra, token, &request.data);
-                    deferred.push(Deferred::Complete(request, result.map_err(P::errno)));
-                }
+                Effect::Send { to, message } => self.transport.send(to, &message),
+                Effect::Complete { token, result } => self.complete(token, result.map_err(P::errno)),
                 Effect::Upcall { token, upcall } => {
-                    let Some(request) = state.requests.get(&token) else { continue };
-                    deferred.push(Deferred::Upcall(token, request.data.clone(), upcall));
+                    let Some(request) = self.state.requests.get(&token) else { continue };
+                    self.deferred.push(Deferred::Upcall(token, request.data.clone(), upcall));
                 }
-                Effect::Violation { peer, violation } => deferred.push(Deferred::Violation(peer, violation)),
-                Effect::Rejoin => deferred.push(Deferred::Rejoin),
+                Effect::Violation { peer, violation } => {
+                    self.deferred.push(Deferred::Violation(peer, violation))
+                }
+                Effect::Rejoin => self.deferred.push(Deferred::Rejoin),
             }
         }
     }

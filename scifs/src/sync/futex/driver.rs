@@ -77,10 +77,11 @@ impl Futexes {
         &self,
         word: FutexWord,
         count: u32,
+        unique: u64,
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
     ) {
         self.metrics.notified.increment();
-        let request = Request { done: Box::new(done), unique: None, data: WaitData::default() };
+        let request = Request { done: Box::new(done), unique: Some(unique), data: WaitData::default() };
         self.driver
             .with_lock(|locked| locked.start(request, |_, token| Input::Notify { word, count, token }));
     }
@@ -114,6 +115,11 @@ impl Futexes {
     /// Fails a wait with `EINTR`, unless a wake-up wins the race. Returns whether it was pending.
     pub fn interrupt(&self, unique: u64) -> bool {
         self.driver.interrupt(unique, |token| Input::Cancel { token, reason: WaitError::Interrupted })
+    }
+
+    /// Fails an interrupted request with `EIO` instead of waiting for a node that may be unreachable.
+    pub fn abandon(&self, unique: u64) {
+        self.driver.abandon(unique);
     }
 
     /// Returns the number of pending futex and barrier waits.

@@ -61,7 +61,7 @@ impl Locks {
         let handle = request.handle;
         let Some(request) = request.validate() else { return done(Err(Errno::INVAL)) };
         self.start(
-            request.wait.then_some(unique),
+            Some(unique),
             move |result| done(result.map(|_| ())),
             |handles, token| {
                 if request.space == LockSpace::Posix && request.kind.is_some() {
@@ -77,15 +77,21 @@ impl Locks {
         &self,
         inode: u64,
         request: &LockRequest,
+        unique: u64,
         done: impl FnOnce(Result<Option<Conflict>, Errno>) + Send + 'static,
     ) {
         let Some(request) = request.validate() else { return done(Err(Errno::INVAL)) };
-        self.start(None, done, |_, token| Input::Test { inode, request, token });
+        self.start(Some(unique), done, |_, token| Input::Test { inode, request, token });
     }
 
     /// Fails a blocking request with `EINTR`, unless its grant wins the race. Returns whether it was pending.
     pub fn interrupt(&self, unique: u64) -> bool {
         self.driver.interrupt(unique, |token| Input::Interrupt { token })
+    }
+
+    /// Fails an interrupted request with `EIO` instead of waiting for a node that may be unreachable.
+    pub fn abandon(&self, unique: u64) {
+        self.driver.abandon(unique);
     }
 
     /// Releases all locks of an owner on a file: on any close for POSIX locks, on the last one for `flock`.

@@ -40,7 +40,7 @@ impl Cluster {
 
     fn notify(&self, node: usize, count: u32) -> u32 {
         let (result, done) = completion();
-        self.network.nodes[node].notify(WORD, count, done);
+        self.network.nodes[node].notify(WORD, count, u64::MAX, done);
         self.network.deliver();
         result.lock().take().unwrap().unwrap()
     }
@@ -197,4 +197,17 @@ fn repeated_release_reports_a_participant_that_died_meanwhile() {
         assert_eq!(*cluster.arrive_as(0, Some(1), name, 2, 3).lock(), Some(Err(Errno::OWNERDEAD)), "{name}");
     }
     assert!(lost_releases > 0);
+}
+
+#[test]
+fn an_abandoned_wait_fails_without_a_reply_from_the_queue_owner() {
+    let cluster = Cluster::new(3);
+    for (index, node) in cluster.network.nodes.iter().enumerate() {
+        let wait = cluster.wait(index, 2, None);
+        assert!(node.interrupt(2));
+        node.abandon(2);
+        assert!(matches!(*wait.lock(), Some(Err(Errno::INTR | Errno::IO))));
+        cluster.network.deliver();
+        assert_eq!((node.waiting(), cluster.notify(index, 1)), (0, 0));
+    }
 }

@@ -131,7 +131,7 @@ fn getlk_reports_the_conflicting_lock() {
     cluster.deliver();
     for (start, expected) in [(9, Some((42, 5, 9))), (10, None)] {
         let (seen, done) = completion();
-        cluster.nodes[1].test(5, &posix(1, start, Some(Kind::Read)), done);
+        cluster.nodes[1].test(5, &posix(1, start, Some(Kind::Read)), 0, done);
         cluster.deliver();
         let reply = seen.lock().take().unwrap().unwrap();
         assert_eq!(reply.map(|c| (c.pid, c.range.start, c.range.end)), expected);
