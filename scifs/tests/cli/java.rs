@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::support::{ChildGuard, Sandbox, assert_success, signal, wait_for};
@@ -132,6 +133,11 @@ impl Launcher {
     /// Returns the exit code, the rest of stdout and stderr.
     fn finish(&mut self) -> (Option<i32>, String, String) {
         let code = self.child.wait_for_exit();
+        let is_closed = || {
+            let mut pipe = [PollFd::new(self.stdout.get_ref(), PollFlags::empty())];
+            (poll(&mut pipe, Some(&Timespec::default())) == Ok(1)).then_some(())
+        };
+        wait_for("the JVM to close stdout", is_closed);
         (code, std::io::read_to_string(&mut self.stdout).unwrap(), self.child.stderr())
     }
 

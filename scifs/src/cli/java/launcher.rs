@@ -23,7 +23,7 @@ use crate::tools::SELF_EXE;
 /// How long a rank other than 0 lets the job continue after a signal. mpirun signals all ranks at once.
 const SIGNAL_GRACE: Duration = Duration::from_secs(10);
 /// How long to wait for the JVMs after telling them to exit, and again after SIGKILL.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long to wait for the coordinator to clean up. It continues alone afterwards.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same after a failure on an existing cluster, whose mount may block until a node is declared dead.
