@@ -24,8 +24,6 @@ use crate::exit::Exit;
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the other ranks wait for rank 0 to tell them the cause.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for a JVM to exit after the launcher has.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const SYMPTOMS_SHOWN_MAX: usize = 3;
 /// Every heap takes its size from the cluster's 32 TiB of address space, even while it is empty.
 const DEFAULT_HEAP_BYTES_MAX: u64 = 1 << 40;
@@ -171,7 +169,8 @@ impl Arbiter {
             }
         }
         // The launcher may have been killed.
-        for process in jvms.into_iter().filter(|process| process.wait(EXIT_TIMEOUT)) {
+        for process in jvms {
+            process.wait(jvm::KILL_TIMEOUT);
             jvm::remove_performance_data(process.pid());
         }
     }

@@ -6,12 +6,15 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal};
 
 use super::error::{IoContext, JavaError};
 use super::protocol::{Failure, Outcome, Start, describe_process, signal_name};
 
+/// How long to wait for a JVM after SIGKILL. Without a quorum, closing its files takes several timeouts.
+pub(super) const KILL_TIMEOUT: Duration = Duration::from_millis(500);
 const REPORT_BYTES_MAX: usize = 1024;
 
 /// The parts of the command line that all ranks share.

@@ -13,7 +13,7 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use super::coordinator;
 use super::error::IoContext;
-use super::jvm::{Jvm, Template};
+use super::jvm::{Jvm, KILL_TIMEOUT, Template};
 use super::protocol::{self, Cluster, Failure, Instruction, Job, Outcome, Report, Start};
 use crate::cli::CliError;
 use crate::cli::process::Process;
@@ -22,12 +22,12 @@ use crate::tools::SELF_EXE;
 
 /// How long a rank other than 0 lets the job continue after a signal. mpirun signals all ranks at once.
 const SIGNAL_GRACE: Duration = Duration::from_secs(10);
-/// How long to wait for the JVMs after telling them to exit, and again after SIGKILL.
-const EXIT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long to wait for the JVMs after telling them to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the coordinator to clean up. It continues alone afterwards.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same after a failure on an existing cluster, whose mount may block until a node is declared dead.
-const FAILURE_CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+const FAILURE_CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Event {
     Signal { number: i32, is_from_kernel: bool },
@@ -172,14 +172,14 @@ impl<'a> Launcher<'a> {
     fn stop_jvms(&mut self, is_success: bool) {
         if is_success {
             self.jvms.iter_mut().for_each(Jvm::close_stdin);
-            self.wait_for_jvms();
+            self.wait_for_jvms(EXIT_TIMEOUT);
         }
         self.jvms.iter().for_each(|jvm| jvm.signal(Signal::KILL));
-        self.wait_for_jvms();
+        self.wait_for_jvms(KILL_TIMEOUT);
     }
 
-    fn wait_for_jvms(&mut self) {
-        let deadline = Some(Instant::now() + EXIT_TIMEOUT);
+    fn wait_for_jvms(&mut self, timeout: Duration) {
+        let deadline = Some(Instant::now() + timeout);
         loop {
             self.jvms.iter_mut().for_each(|jvm| drop(jvm.reap(&[])));
             if self.jvms.iter().all(Jvm::is_reaped) || self.next_event(deadline).is_none() {
