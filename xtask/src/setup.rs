@@ -97,6 +97,13 @@ fn missing_packages(wanted: &[Capability]) -> Result<Vec<&'static str>, Error> {
     let mut packages: Vec<&'static str> = wanted.iter().flat_map(|c| c.packages()).copied().collect();
     packages.sort_unstable();
     packages.dedup();
+    // A JDK and Maven are often installed without apt.
+    for (package, program) in [("default-jdk-headless", "javac"), ("maven", "mvn")] {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        if std::env::split_paths(&path).any(|dir| dir.join(program).is_file()) {
+            packages.retain(|wanted| *wanted != package);
+        }
+    }
     for tool in ["/usr/bin/dpkg-query", "/usr/bin/apt-get"] {
         if !Path::new(tool).exists() {
             return Err(Error::NotDebian(tool, packages.join(" ")));
