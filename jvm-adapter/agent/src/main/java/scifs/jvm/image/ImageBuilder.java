@@ -66,6 +66,9 @@ public final class ImageBuilder extends Hierarchy {
     // Barriers make methods longer, and calls deeper.
     flags.add("-XX:-DontCompileHugeMethods");
     flags.add("-XX:MaxInlineLevel=24");
+    // The annotation for this has no effect outside the JDK.
+    flags.add("-XX:CompileCommand=quiet");
+    flags.add("-XX:CompileCommand=inline,*::" + Names.PREFIX + "*");
     if (Runtime.version().feature() >= 19) {
       // Each virtual thread is then a platform thread, which may block in the adapter.
       flags.add("-XX:+UnlockExperimentalVMOptions");

@@ -23,6 +23,10 @@ final class ClassRecord implements ClassPool.Entry {
     this.checksum = checksum;
   }
 
+  synchronized boolean isInitialized() {
+    return state == State.INITIALIZED;
+  }
+
   @Override
   public synchronized Object statics(Object candidate) {
     return statics != null ? statics : (statics = candidate);

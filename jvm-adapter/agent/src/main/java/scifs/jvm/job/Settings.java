@@ -10,7 +10,12 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.TimeZone;
 import scifs.jvm.patch.FilterStatic;
+import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.Addresses;
+import scifs.jvm.runtime.References;
+import java.lang.reflect.Field;
+import java.lang.reflect.Modifier;
 
 /** The JDK's static fields belong to each JVM. This makes those that programs rely on job-wide. */
 public final class Settings {
@@ -69,6 +74,24 @@ public final class Settings {
   @Redirect(value = "java/util/TimeZone.setDefault", applicationOnly = true)
   public static void setTimeZone(TimeZone zone) {
     everywhere(() -> TimeZone.setDefault(zone));
+  }
+
+  /** Every JVM caches final fields. */
+  @OnReturn({
+    "java/lang/reflect/Field.set",
+    "java/lang/reflect/Field.setBoolean",
+    "java/lang/reflect/Field.setByte",
+    "java/lang/reflect/Field.setChar",
+    "java/lang/reflect/Field.setShort",
+    "java/lang/reflect/Field.setInt",
+    "java/lang/reflect/Field.setLong",
+    "java/lang/reflect/Field.setFloat",
+    "java/lang/reflect/Field.setDouble"
+  })
+  public static void afterSetting(Field field, Object object) {
+    if (Modifier.isFinal(field.getModifiers()) && Addresses.isShared(object)) {
+      everywhere(() -> References.refreshFinalFields(object));
+    }
   }
 
   /** Counts the processors of the whole job, so that a program starts enough threads for it. */

@@ -23,6 +23,15 @@ final class SharedClassPool extends ClassPool {
   }
 
   @Override
+  protected boolean isInitialized(String name) {
+    Map<String, ClassRecord> classes = Job.current().classes;
+    synchronized (classes) {
+      ClassRecord record = classes.get(name);
+      return record != null && record.isInitialized();
+    }
+  }
+
+  @Override
   protected Entry enterPrivate(String name) {
     return new ClassRecord(name, 0);
   }

@@ -1,26 +1,6 @@
 package scifs.jvm.rewrite;
 
-import static org.objectweb.asm.Opcodes.AALOAD;
-import static org.objectweb.asm.Opcodes.ACC_FINAL;
-import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
-import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
-import static org.objectweb.asm.Opcodes.ACC_STATIC;
-import static org.objectweb.asm.Opcodes.ARRAYLENGTH;
-import static org.objectweb.asm.Opcodes.DUP2;
-import static org.objectweb.asm.Opcodes.GETFIELD;
-import static org.objectweb.asm.Opcodes.GETSTATIC;
-import static org.objectweb.asm.Opcodes.IALOAD;
-import static org.objectweb.asm.Opcodes.IASTORE;
-import static org.objectweb.asm.Opcodes.IFGE;
-import static org.objectweb.asm.Opcodes.IFLE;
-import static org.objectweb.asm.Opcodes.LADD;
-import static org.objectweb.asm.Opcodes.IF_ICMPLE;
-import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
-import static org.objectweb.asm.Opcodes.ANEWARRAY;
-import static org.objectweb.asm.Opcodes.NEWARRAY;
-import static org.objectweb.asm.Opcodes.LCMP;
-import static org.objectweb.asm.Opcodes.LCONST_0;
-import static org.objectweb.asm.Opcodes.PUTFIELD;
+import static org.objectweb.asm.Opcodes.*;
 
 import org.objectweb.asm.Label;
 import org.objectweb.asm.Type;
@@ -48,6 +28,19 @@ final class Accessors {
       code.forceInline();
     }
     Label local = new Label();
+    if (!field.isStatic()) {
+      code.loadParameter(0);
+      code.visitFieldInsn(GETFIELD, owner.name, Names.ADDRESS, "J");
+      code.visitInsn(LCONST_0);
+      code.visitInsn(LCMP);
+      code.visitJumpInsn(IFLE, local);
+    }
+    // A final field is cached in the local one, which is zero if it has not been loaded yet, or
+    // if the object was shared before its constructor had finished.
+    boolean isCached = field.isFinal() && !isSetter;
+    if (isCached) {
+      returnIfCached(code, field);
+    }
     if (field.isStatic()) {
       code.visitLdcInsn(Type.getObjectType(owner.name));
       code.visitFieldInsn(GETSTATIC, owner.name, Names.STATICS, "J");
@@ -55,16 +48,17 @@ final class Accessors {
       code.runtime("Statics", "address", "(JLjava/lang/Class;)J");
     } else {
       code.loadParameter(0);
-      code.visitFieldInsn(GETFIELD, owner.name, Names.ADDRESS, "J");
-      branchOnSign(code, IFLE, local);
       code.loadParameter(0);
-      code.load(Type.LONG_TYPE, code.firstFreeSlot());
+      code.visitFieldInsn(GETFIELD, owner.name, Names.ADDRESS, "J");
     }
     code.visitLdcInsn((long) field.offset);
     code.visitInsn(LADD);
     if (isSetter) {
       code.loadParameter(code.parameters.length - 1);
       code.putShared(field.type, field.isVolatile());
+    } else if (isCached && field.isReference()) {
+      code.runtime("References", "getAndCache", "(Ljava/lang/Object;J)Ljava/lang/Object;");
+      code.cast(field.type);
     } else {
       code.getShared(field.type, field.isVolatile());
     }
@@ -73,13 +67,38 @@ final class Accessors {
       code.place(local);
       // Only a constructor may assign a final field, so it does that before it calls the setter.
       if (!(isSetter && field.isFinal())) {
-        code.loadParameters(0);
-        int opcode = isSetter ? PUTFIELD : GETFIELD;
-        code.visitFieldInsn(opcode, owner.name, field.name, field.type.getDescriptor());
+        accessLocal(code, field, isSetter ? PUTFIELD : GETFIELD);
       }
       code.returnValue();
     }
     return code;
+  }
+
+  private static void accessLocal(Code code, FieldInfo field, int opcode) {
+    code.loadParameters(0);
+    code.visitFieldInsn(opcode, field.owner.name, field.name, field.type.getDescriptor());
+  }
+
+  private static void returnIfCached(Code code, FieldInfo field) {
+    Label missing = new Label();
+    accessLocal(code, field, field.isStatic() ? GETSTATIC : GETFIELD);
+    code.store(field.type, code.firstFreeSlot());
+    code.load(field.type, code.firstFreeSlot());
+    switch (field.type.getSort()) {
+      case Type.LONG -> compareToZero(code, LCONST_0, LCMP);
+      case Type.FLOAT -> compareToZero(code, FCONST_0, FCMPL);
+      case Type.DOUBLE -> compareToZero(code, DCONST_0, DCMPL);
+      default -> {}
+    }
+    code.visitJumpInsn(field.isReference() ? IFNULL : IFEQ, missing);
+    code.load(field.type, code.firstFreeSlot());
+    code.returnValue();
+    code.place(missing);
+  }
+
+  private static void compareToZero(Code code, int zero, int comparison) {
+    code.visitInsn(zero);
+    code.visitInsn(comparison);
   }
 
   /** Stores the long on the stack in the first free slot, and branches on it. */
@@ -92,13 +111,16 @@ final class Accessors {
   }
 
   /** Generates a barrier whose descriptor matches the operands of an array instruction. */
-  static Code array(ClassInfo owner, String operation, String descriptor) {
+  static Code array(ClassRewriter context, String operation, String descriptor) {
+    ClassInfo owner = context.info;
     Code code = new Code(owner.name, ACC_PRIVATE | ACC_STATIC, Names.PREFIX + operation, descriptor);
     if (owner.isJdk) {
       code.forceInline();
     }
     switch (operation) {
       case "element" -> accessElement(code);
+      case "hoisted" -> accessHoisted(code, null);
+      case "hoistedIfShared" -> accessHoisted(code, context);
       case "length" -> getLength(code);
       case "clone" -> cloneArray(code);
       default -> createArray(code);
@@ -130,6 +152,40 @@ final class Accessors {
     code.place(local);
     code.loadParameters(0);
     code.visitInsn(opcode);
+  }
+
+  /** The last two parameters are the length, and the address of the elements or zero. */
+  private static void accessHoisted(Code code, ClassRewriter ifMayBecomeShared) {
+    int data = code.parameters.length - 1;
+    boolean isStore = data == 4;
+    Type type = Type.getType(code.parameters[0].getDescriptor().substring(1));
+    Label local = new Label();
+    code.loadParameter(data);
+    code.visitInsn(LCONST_0);
+    code.visitInsn(LCMP);
+    code.visitJumpInsn(IFLE, local);
+    code.loadParameter(0);
+    code.loadParameter(data);
+    code.loadParameter(1);
+    code.loadParameter(data - 1);
+    code.visitLdcInsn(Code.shift(type));
+    code.runtime("Elements", "address", "(JIII)J");
+    if (isStore) {
+      code.loadParameter(2);
+      code.putShared(type, false);
+    } else {
+      code.getShared(type, false);
+    }
+    code.returnValue();
+    code.place(local);
+    for (int i = 0; i < data - 1; i++) {
+      code.loadParameter(i);
+    }
+    if (ifMayBecomeShared != null) {
+      code.instructions.add(ifMayBecomeShared.arrayBarrier("element", code.desc.replace("IJ)", ")")));
+    } else {
+      code.visitInsn(type.getOpcode(isStore ? IASTORE : IALOAD));
+    }
   }
 
   /** Relies on the local body of a shared array having either the real length or none. */

@@ -1,11 +1,6 @@
 package scifs.jvm.rewrite;
 
-import static org.objectweb.asm.Opcodes.ACC_INTERFACE;
-import static org.objectweb.asm.Opcodes.ACC_NATIVE;
-import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
-import static org.objectweb.asm.Opcodes.ACC_STATIC;
-import static org.objectweb.asm.Opcodes.ACC_SYNCHRONIZED;
-import static org.objectweb.asm.Opcodes.ASM9;
+import static org.objectweb.asm.Opcodes.*;
 
 import java.util.ArrayList;
 import java.util.HashSet;
@@ -119,7 +114,7 @@ public final class ClassInfo {
     StringBuilder layout = new StringBuilder();
     for (FieldInfo field : fields) {
       if (isInLayout(field, statics)) {
-        layout.append(field.name).append(';').append(field.mode.name().charAt(0));
+        layout.append(field.name).append(';').append(field.modeLetter());
         layout.append(field.isReference() ? "L" : field.type.getDescriptor()).append(field.offset).append(';');
       }
     }

@@ -1,25 +1,6 @@
 package scifs.jvm.rewrite;
 
-import static org.objectweb.asm.Opcodes.ACC_FINAL;
-import static org.objectweb.asm.Opcodes.ACC_NATIVE;
-import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
-import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
-import static org.objectweb.asm.Opcodes.ACC_STATIC;
-import static org.objectweb.asm.Opcodes.ACC_SYNTHETIC;
-import static org.objectweb.asm.Opcodes.ACC_TRANSIENT;
-import static org.objectweb.asm.Opcodes.ACONST_NULL;
-import static org.objectweb.asm.Opcodes.ALOAD;
-import static org.objectweb.asm.Opcodes.ATHROW;
-import static org.objectweb.asm.Opcodes.GETSTATIC;
-import static org.objectweb.asm.Opcodes.IFNE;
-import static org.objectweb.asm.Opcodes.INVOKESTATIC;
-import static org.objectweb.asm.Opcodes.LADD;
-import static org.objectweb.asm.Opcodes.LCONST_0;
-import static org.objectweb.asm.Opcodes.NOP;
-import static org.objectweb.asm.Opcodes.PUTSTATIC;
-import static org.objectweb.asm.Opcodes.RETURN;
-import static org.objectweb.asm.Opcodes.V1_7;
-import static org.objectweb.asm.Opcodes.V1_8;
+import static org.objectweb.asm.Opcodes.*;
 
 import java.util.ArrayList;
 import java.util.HashSet;
@@ -31,6 +12,7 @@ import org.objectweb.asm.Label;
 import org.objectweb.asm.Type;
 import org.objectweb.asm.tree.AbstractInsnNode;
 import org.objectweb.asm.tree.ClassNode;
+import org.objectweb.asm.tree.FieldInsnNode;
 import org.objectweb.asm.tree.FieldNode;
 import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
@@ -95,6 +77,12 @@ public final class ClassRewriter {
     return writer.toByteArray();
   }
 
+  /** Returns null if the field cannot be found. */
+  FieldInfo resolve(FieldInsnNode access) {
+    ClassInfo named = access.owner.equals(info.name) ? info : hierarchy.find(access.owner);
+    return hierarchy.findField(named, access.name, access.desc);
+  }
+
   boolean replacesSuperclass() {
     return info.isSharedObject && info.superclass == null;
   }
@@ -128,7 +116,7 @@ public final class ClassRewriter {
   MethodInsnNode arrayBarrier(String operation, String descriptor) {
     String name = Names.PREFIX + operation;
     if (arrayBarriers.add(name + descriptor)) {
-      generated.add(Accessors.array(info, operation, descriptor));
+      generated.add(Accessors.array(this, operation, descriptor));
     }
     return new MethodInsnNode(INVOKESTATIC, node.name, name, descriptor, info.isInterface);
   }

@@ -46,6 +46,11 @@ final class FieldInfo {
     return type.getSort() >= Type.ARRAY;
   }
 
+  /** Returns C for a copied field, F for a shared final one, and S for any other shared one. */
+  char modeLetter() {
+    return mode == Mode.COPIED ? 'C' : isFinal() ? 'F' : 'S';
+  }
+
   /** Returns the size in the shared heap. */
   int bytes() {
     return 1 << Code.shift(type);

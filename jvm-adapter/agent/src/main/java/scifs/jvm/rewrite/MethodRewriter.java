@@ -1,31 +1,6 @@
 package scifs.jvm.rewrite;
 
-import static org.objectweb.asm.Opcodes.AALOAD;
-import static org.objectweb.asm.Opcodes.ACC_STATIC;
-import static org.objectweb.asm.Opcodes.ALOAD;
-import static org.objectweb.asm.Opcodes.ANEWARRAY;
-import static org.objectweb.asm.Opcodes.ARRAYLENGTH;
-import static org.objectweb.asm.Opcodes.DASTORE;
-import static org.objectweb.asm.Opcodes.DUP;
-import static org.objectweb.asm.Opcodes.DUP2;
-import static org.objectweb.asm.Opcodes.GETFIELD;
-import static org.objectweb.asm.Opcodes.GETSTATIC;
-import static org.objectweb.asm.Opcodes.IALOAD;
-import static org.objectweb.asm.Opcodes.IASTORE;
-import static org.objectweb.asm.Opcodes.ICONST_0;
-import static org.objectweb.asm.Opcodes.ICONST_5;
-import static org.objectweb.asm.Opcodes.INVOKESPECIAL;
-import static org.objectweb.asm.Opcodes.INVOKESTATIC;
-import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
-import static org.objectweb.asm.Opcodes.LASTORE;
-import static org.objectweb.asm.Opcodes.NEWARRAY;
-import static org.objectweb.asm.Opcodes.PUTFIELD;
-import static org.objectweb.asm.Opcodes.PUTSTATIC;
-import static org.objectweb.asm.Opcodes.SALOAD;
-import static org.objectweb.asm.Opcodes.SASTORE;
-import static org.objectweb.asm.Opcodes.SIPUSH;
-import static org.objectweb.asm.Opcodes.BIPUSH;
-import static org.objectweb.asm.Opcodes.UNINITIALIZED_THIS;
+import static org.objectweb.asm.Opcodes.*;
 
 import java.util.BitSet;
 import org.objectweb.asm.Type;
@@ -63,6 +38,9 @@ final class MethodRewriter {
   }
 
   void rewrite() {
+    if (!context.isHidden) {
+      new LoopRewriter(context, method).rewrite();
+    }
     for (AbstractInsnNode instruction : method.instructions.toArray()) {
       Code code = instruction.getOpcode() < 0 || types.stack == null ? null : replacement(instruction);
       instruction.accept(types);
@@ -174,8 +152,7 @@ final class MethodRewriter {
     if (!isOwn && (isStatic || context.isHidden) && context.hierarchy.isJdk(access.owner)) {
       return null;
     }
-    ClassInfo named = isOwn ? owner : context.hierarchy.find(access.owner);
-    FieldInfo field = context.hierarchy.findField(named, access.name, access.desc);
+    FieldInfo field = context.resolve(access);
     if (field == null || field.isStatic() != isStatic) {
       return null;
     }

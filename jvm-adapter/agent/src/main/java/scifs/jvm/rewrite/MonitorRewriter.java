@@ -1,20 +1,6 @@
 package scifs.jvm.rewrite;
 
-import static org.objectweb.asm.Opcodes.ACC_STATIC;
-import static org.objectweb.asm.Opcodes.ACC_SYNCHRONIZED;
-import static org.objectweb.asm.Opcodes.ACONST_NULL;
-import static org.objectweb.asm.Opcodes.ALOAD;
-import static org.objectweb.asm.Opcodes.ASTORE;
-import static org.objectweb.asm.Opcodes.ATHROW;
-import static org.objectweb.asm.Opcodes.DOUBLE;
-import static org.objectweb.asm.Opcodes.DUP;
-import static org.objectweb.asm.Opcodes.IRETURN;
-import static org.objectweb.asm.Opcodes.LONG;
-import static org.objectweb.asm.Opcodes.MONITORENTER;
-import static org.objectweb.asm.Opcodes.MONITOREXIT;
-import static org.objectweb.asm.Opcodes.POP;
-import static org.objectweb.asm.Opcodes.RETURN;
-import static org.objectweb.asm.Opcodes.TOP;
+import static org.objectweb.asm.Opcodes.*;
 
 import java.util.ArrayList;
 import java.util.List;
@@ -173,13 +159,8 @@ final class MonitorRewriter {
     method.instructions.insert(prologue.instructions);
     for (AbstractInsnNode instruction : method.instructions) {
       if (instruction instanceof FrameNode frame) {
-        frame.local = new ArrayList<>(frame.local);
-        int slots = 0;
-        for (Object type : frame.local) {
-          slots += LONG.equals(type) || DOUBLE.equals(type) ? 2 : 1;
-        }
-        for (; slots < method.maxLocals + sources.size(); slots++) {
-          frame.local.add(slots < method.maxLocals ? TOP : Names.OBJECT);
+        for (int i = 0; i < sources.size(); i++) {
+          frame.local = Frames.declare(frame.local, method.maxLocals + i, Names.OBJECT);
         }
       }
     }

@@ -47,6 +47,8 @@ public abstract class ClassPool {
    */
   protected abstract Entry enter(String name, int checksum);
 
+  protected abstract boolean isInitialized(String name);
+
   /** Returns a new entry for a class that only this JVM can load. */
   protected abstract Entry enterPrivate(String name);
 }

@@ -4,6 +4,9 @@ import static scifs.jvm.runtime.Heap.U;
 
 import java.lang.ref.Reference;
 import java.lang.reflect.Array;
+import java.util.List;
+import java.util.function.BiFunction;
+import jdk.internal.util.Preconditions;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.patch.FilterArgument;
@@ -77,16 +80,48 @@ public final class Elements {
   @ForceInline
   public static long address(Object array, long mark, int index, int shift) {
     long data = data(array, mark);
-    int length = U.getInt(data - LENGTH_DISTANCE);
-    if (index < 0 || index >= length) {
-      throw outOfBounds(index, length);
+    return address(data, index, U.getInt(data - LENGTH_DISTANCE), shift);
+  }
+
+  @ForceInline
+  public static long address(long data, int index, int length, int shift) {
+    return data + ((long) Preconditions.checkIndex(index, length, Bounds.FORMATTER) << shift);
+  }
+
+  /** Holds state, which this class must not have while the JVM starts. */
+  private static final class Bounds implements BiFunction<String, List<Number>, RuntimeException> {
+    static final Bounds FORMATTER = new Bounds();
+
+    @Override
+    public RuntimeException apply(String check, List<Number> values) {
+      return outOfBounds(values.get(0).intValue(), values.get(1).intValue());
     }
-    return data + ((long) index << shift);
   }
 
   @DontInline
   private static RuntimeException outOfBounds(int index, int length) {
     return new ArrayIndexOutOfBoundsException("Index " + index + " out of bounds for length " + length);
+  }
+
+  // The next three serve accesses that have been moved out of a loop.
+
+  @ForceInline
+  public static long dataIfShared(Object array) {
+    long mark = Marks.ofArray(array);
+    return mark < 0 ? data(array, mark) : 0;
+  }
+
+  @ForceInline
+  public static boolean isInBounds(int index, int length) {
+    return index >= 0 && index < length;
+  }
+
+  /** Throws what loading an element would. The length is zero if the array is null. */
+  @ForceInline
+  public static void check(Object array, int index, int length) {
+    if (!isInBounds(index, length)) {
+      throw array == null ? new NullPointerException() : outOfBounds(index, length);
+    }
   }
 
   /** Throws an exception unless a value may be stored in an array. */

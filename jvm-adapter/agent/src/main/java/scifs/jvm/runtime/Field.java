@@ -13,6 +13,9 @@ final class Field {
   /** Each mirror has a copy of the value, which never changes. */
   final boolean isCopied;
 
+  /** Mirrors cache the value. They load a primitive one at once, and a reference when it is used. */
+  final boolean isFinal;
+
   final char descriptor;
   final boolean isReference;
   final int bytes;
@@ -23,6 +26,7 @@ final class Field {
     this.owner = owner;
     this.name = name;
     isCopied = description.charAt(0) == 'C';
+    isFinal = description.charAt(0) == 'F';
     descriptor = description.charAt(1);
     isReference = descriptor == 'L';
     bytes = 1 << shift(descriptor);

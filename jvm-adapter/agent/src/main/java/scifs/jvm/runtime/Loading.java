@@ -182,6 +182,11 @@ public final class Loading {
     }
 
     @Override
+    protected boolean isInitialized(String name) {
+      return loader.get() == ClassLoader.getSystemClassLoader() && ClassPool.installed.isInitialized(name.replace('/', '.'));
+    }
+
+    @Override
     protected byte[] read(String name) {
       Module module = jdkModuleOf(name);
       ClassLoader source = (ClassLoader) loader.get();

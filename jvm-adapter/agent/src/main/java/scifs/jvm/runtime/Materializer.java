@@ -86,7 +86,7 @@ final class Materializer {
     }
     Object mirror = allocate(shape.type);
     for (Field field : shape.layout().fields) {
-      if (field.isCopied) {
+      if (field.isCopied || field.isFinal && !field.isReference) {
         field.load(address, mirror);
       }
     }

@@ -231,7 +231,7 @@ final class Promotion implements LongSupplier {
     U.putInt(address + HASH, hash);
   }
 
-  /** Drops what the local body of a shared object referred to when it was promoted. */
+  /** Drops the references that a mirror has cached, or had when it was promoted. */
   static void clearStaleReferences(Object mirror) {
     if (!Addresses.isShared(mirror)) {
       return;
@@ -264,7 +264,7 @@ final class Promotion implements LongSupplier {
       Field stored = Shape.of(s.getClass()).layout().fieldAt(slot - s.$scifs$address);
       origin = step(s.getClass(), stored);
     } else if (item == null && holder instanceof Class<?> owner) {
-      origin = Statics.of(owner).describe(slot);
+      origin = "the static field " + Statics.of(owner).fieldAt(slot);
     } else if (item == null && holder != null) {
       origin = step(holder.getClass(), null);
     }

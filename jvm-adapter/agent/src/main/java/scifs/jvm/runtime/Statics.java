@@ -69,8 +69,8 @@ public final class Statics {
     return statics == null ? 0 : statics.layout.locate(statics.mirror.$scifs$address, offset);
   }
 
-  String describe(long slot) {
-    return "the static field " + layout.fieldAt(slot - mirror.$scifs$address);
+  Field fieldAt(long slot) {
+    return layout.fieldAt(slot - mirror.$scifs$address);
   }
 
   /**

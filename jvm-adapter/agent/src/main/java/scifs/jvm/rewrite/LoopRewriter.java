@@ -1,0 +1,263 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.*;
+
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.AbstractInsnNode;
+import org.objectweb.asm.tree.FieldInsnNode;
+import org.objectweb.asm.tree.FrameNode;
+import org.objectweb.asm.tree.JumpInsnNode;
+import org.objectweb.asm.tree.LabelNode;
+import org.objectweb.asm.tree.MethodInsnNode;
+import org.objectweb.asm.tree.MethodNode;
+import org.objectweb.asm.tree.VarInsnNode;
+
+/**
+ * Moves the barriers of invariant arrays out of loops, which the JIT cannot do.
+ *
+ * <p>For {@code grid[i][j]} in a loop over {@code j}, a preheader loads the row, its length and the
+ * address of its elements into new variables. It throws no exception, because the loop might not
+ * have evaluated the expression: the checks stay in the loop, where the JIT removes them. The
+ * memory model permits this as long as the loop does not synchronize.
+ *
+ * <p>The result is ordinary bytecode, to which {@link MethodRewriter} adds the remaining barriers.
+ */
+final class LoopRewriter {
+  /** Longer methods might exceed the JVM's limit. */
+  private static final int INSTRUCTIONS_MAX = 8000;
+
+  /** The new variables of a reference. An array also has its length and its address. */
+  private static final class Hoisted {
+    Operand operand;
+    Hoisted base;
+    int slot;
+
+    int lengthSlot() {
+      return slot + 1;
+    }
+
+    int dataSlot() {
+      return slot + 2;
+    }
+
+    boolean isArray() {
+      return operand.type.startsWith("[");
+    }
+  }
+
+  private final ClassRewriter context;
+  private final MethodNode method;
+  private final Map<Loop, Map<String, Hoisted>> hoisted = new HashMap<>();
+  private final Map<AbstractInsnNode, Code> replacements = new HashMap<>();
+
+  LoopRewriter(ClassRewriter context, MethodNode method) {
+    this.context = context;
+    this.method = method;
+  }
+
+  void rewrite() {
+    AbstractInsnNode[] code = method.instructions.toArray();
+    List<Loop> loops = code.length > INSTRUCTIONS_MAX || !accessesArrays(code) ? List.of() : Loop.findAll(method);
+    if (loops.isEmpty()) {
+      return;
+    }
+    Loop[] innermost = new Loop[code.length];
+    for (Loop loop : loops) {
+      for (int i = loop.start; i <= loop.end; i++) {
+        innermost[i] = loop;
+        loop.isPure = loop.isPure && isPure(code[i]);
+      }
+    }
+    Operands operands = new Operands(context, method);
+    for (int i = 0; i < code.length; i++) {
+      int depth = arrayDepth(code[i].getOpcode());
+      Operand array = depth < 0 || innermost[i] == null ? null : operands.peek(depth);
+      if (array != null && array.isInvariantIn(innermost[i])) {
+        replacements.put(code[i], access(code[i].getOpcode(), hoist(array, innermost[i]), innermost[i]));
+      }
+      operands.execute(code[i]);
+    }
+    // The frames of an outer loop's variables must be in place before an inner loop copies one.
+    for (Loop loop : loops) {
+      if (hoisted.containsKey(loop)) {
+        addPreheader(loop, code);
+      }
+    }
+    for (Map.Entry<AbstractInsnNode, Code> entry : replacements.entrySet()) {
+      method.instructions.insertBefore(entry.getKey(), entry.getValue().instructions);
+      method.instructions.remove(entry.getKey());
+    }
+  }
+
+  private static boolean accessesArrays(AbstractInsnNode[] code) {
+    for (AbstractInsnNode instruction : code) {
+      if (arrayDepth(instruction.getOpcode()) > 0) {
+        return true;
+      }
+    }
+    return false;
+  }
+
+  /** Returns the position of the array among an instruction's operands, or -1. */
+  private static int arrayDepth(int opcode) {
+    if (opcode >= IASTORE && opcode <= SASTORE && opcode != AASTORE) {
+      return opcode == LASTORE || opcode == DASTORE ? 3 : 2;
+    }
+    return opcode >= IALOAD && opcode <= SALOAD ? 1 : opcode == ARRAYLENGTH ? 0 : -1;
+  }
+
+  private boolean isPure(AbstractInsnNode instruction) {
+    int opcode = instruction.getOpcode();
+    if (instruction instanceof MethodInsnNode call) {
+      return switch (call.owner) {
+        case "java/lang/Math", "java/lang/StrictMath" -> true;
+        case "java/lang/Integer", "java/lang/Long", "java/lang/Float", "java/lang/Double" -> opcode == INVOKESTATIC && call.desc.indexOf('L') < 0;
+        default -> false;
+      };
+    } else if (instruction instanceof FieldInsnNode access) {
+      FieldInfo field = context.resolve(access);
+      return field != null && !field.isVolatile() && (opcode == GETFIELD || opcode == GETSTATIC || !field.isReference());
+    }
+    return opcode != AASTORE && opcode != INVOKEDYNAMIC && opcode != MONITORENTER && opcode != MONITOREXIT;
+  }
+
+  /** Assigns variables to a reference, and makes its producer use them. */
+  private Hoisted hoist(Operand operand, Loop innermost) {
+    Loop loop = innermost;
+    while (loop.parent != null && loop.parent.isPure && operand.isInvariantIn(loop.parent)) {
+      loop = loop.parent;
+    }
+    Hoisted base = operand.inputs.length == 0 ? null : hoist(operand.inputs[0], innermost);
+    hoisted.putIfAbsent(loop, new LinkedHashMap<>());
+    Hoisted result = hoisted.get(loop).get(operand.toString());
+    if (result == null) {
+      result = new Hoisted();
+      result.operand = operand;
+      result.base = base;
+      result.slot = method.maxLocals;
+      method.maxLocals += result.isArray() ? 4 : 1;
+      hoisted.get(loop).put(operand.toString(), result);
+    }
+    Code code = new Code();
+    if (operand.producer.getOpcode() == AALOAD) {
+      code.visitVarInsn(ILOAD, base.lengthSlot());
+      code.runtime("Elements", "check", "(Ljava/lang/Object;II)V");
+    } else if (operand.producer.getOpcode() == GETFIELD) {
+      checkNotNull(code);
+    }
+    code.visitVarInsn(ALOAD, result.slot);
+    if (!(operand.producer instanceof VarInsnNode)) {
+      replacements.put(operand.producer, code);
+    }
+    return result;
+  }
+
+  private static void checkNotNull(Code code) {
+    code.visitMethodInsn(INVOKEVIRTUAL, Names.OBJECT, "getClass", "()Ljava/lang/Class;", false);
+    code.visitInsn(POP);
+  }
+
+  private Code access(int opcode, Hoisted array, Loop loop) {
+    Code code = new Code();
+    if (opcode == ARRAYLENGTH) {
+      checkNotNull(code);
+      code.visitVarInsn(ILOAD, array.lengthSlot());
+      return code;
+    }
+    String type = array.operand.type;
+    String element = type.substring(1);
+    code.visitVarInsn(ILOAD, array.lengthSlot());
+    code.visitVarInsn(LLOAD, array.dataSlot());
+    String descriptor = "(" + type + (opcode <= SALOAD ? "IIJ)" + element : "I" + element + "IJ)V");
+    // In an impure loop, a local array can become shared.
+    code.instructions.add(context.arrayBarrier(loop.isPure ? "hoisted" : "hoistedIfShared", descriptor));
+    return code;
+  }
+
+  private void addPreheader(Loop loop, AbstractInsnNode[] original) {
+    List<Hoisted> references = new ArrayList<>(hoisted.get(loop).values());
+    Code code = new Code();
+    for (Hoisted reference : references) {
+      code.visitInsn(ACONST_NULL);
+      code.visitVarInsn(ASTORE, reference.slot);
+      if (reference.isArray()) {
+        code.visitInsn(ICONST_0);
+        code.visitVarInsn(ISTORE, reference.lengthSlot());
+        code.visitInsn(LCONST_0);
+        code.visitVarInsn(LSTORE, reference.dataSlot());
+      }
+    }
+    List<Object> locals = declare(loop.frame.local, references);
+    LabelNode next = null;
+    for (Hoisted reference : references) {
+      next = new LabelNode();
+      load(code, reference, next);
+      code.instructions.add(next);
+      code.visitFrame(F_NEW, locals.size(), locals.toArray(), 0, new Object[0]);
+    }
+    // The body may be another loop, which starts with a frame of its own.
+    code.visitInsn(NOP);
+    for (int i = loop.start; i <= loop.end; i++) {
+      if (original[i] instanceof FrameNode frame && frame != loop.frame) {
+        frame.local = declare(frame.local, references);
+      } else if (original[i] instanceof JumpInsnNode jump && jump.label == loop.header) {
+        jump.label = next;
+      }
+    }
+    method.instructions.insert(loop.frame, code.instructions);
+  }
+
+  /** Evaluates a reference into its variables, or skips that if it would throw an exception. */
+  private static void load(Code code, Hoisted reference, LabelNode skip) {
+    Operand operand = reference.operand;
+    if (operand.producer.getOpcode() == AALOAD) {
+      evaluate(code, operand.inputs[1]);
+      code.visitVarInsn(ILOAD, reference.base.lengthSlot());
+      code.runtime("Elements", "isInBounds", "(II)Z");
+      code.instructions.add(new JumpInsnNode(IFEQ, skip));
+      code.visitVarInsn(ALOAD, reference.base.slot);
+      evaluate(code, operand.inputs[1]);
+    } else if (reference.base != null) {
+      code.visitVarInsn(ALOAD, reference.base.slot);
+      code.instructions.add(new JumpInsnNode(IFNULL, skip));
+      code.visitVarInsn(ALOAD, reference.base.slot);
+    }
+    code.instructions.add(operand.producer.clone(null));
+    code.visitVarInsn(ASTORE, reference.slot);
+    if (reference.isArray()) {
+      code.visitVarInsn(ALOAD, reference.slot);
+      code.instructions.add(new JumpInsnNode(IFNULL, skip));
+      code.visitVarInsn(ALOAD, reference.slot);
+      code.visitInsn(ARRAYLENGTH);
+      code.visitVarInsn(ISTORE, reference.lengthSlot());
+      code.visitVarInsn(ALOAD, reference.slot);
+      code.runtime("Elements", "dataIfShared", "(Ljava/lang/Object;)J");
+      code.store(Type.LONG_TYPE, reference.dataSlot());
+    }
+  }
+
+  private static void evaluate(Code code, Operand integer) {
+    for (Operand input : integer.inputs) {
+      evaluate(code, input);
+    }
+    code.instructions.add(integer.producer.clone(null));
+  }
+
+  /** Returns the local variables of a frame with those of the references added. */
+  private static List<Object> declare(List<Object> locals, List<Hoisted> references) {
+    List<Object> result = locals;
+    for (Hoisted reference : references) {
+      result = Frames.declare(result, reference.slot, reference.operand.type);
+      if (reference.isArray()) {
+        result = Frames.declare(result, reference.lengthSlot(), INTEGER);
+        result = Frames.declare(result, reference.dataSlot(), LONG);
+      }
+    }
+    return result;
+  }
+}
