@@ -17,7 +17,7 @@ pub(crate) use memory::{Range, dont_fork, protect, unmap};
 pub use memory::{Request, map};
 pub(crate) use record_lock::{Kind, set_lock};
 pub(crate) use socket::netns_cookie;
-pub use userfault::USER_MODE_ONLY_VARIABLE;
+pub use userfault::{USER_MODE_ONLY_VARIABLE, allow_user_mode_only};
 pub(crate) use userfault::{allows_user_mode_only, userfault};
 
 fn from_nix(errno: nix::errno::Errno) -> rustix::io::Errno {

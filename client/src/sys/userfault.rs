@@ -15,10 +15,16 @@ const DEVICE: &str = "/dev/userfaultfd";
 pub const USER_MODE_ONLY_VARIABLE: &str = "SCIFS_USER_MODE_ONLY";
 const UFFD_USER_MODE_ONLY: UserfaultfdFlags = UserfaultfdFlags::from_bits_retain(1);
 
+static ALLOWED: OnceLock<bool> = OnceLock::new();
+
+/// Opts in for a process that never passes its mappings to system calls. It must precede the first mapping.
+pub fn allow_user_mode_only() {
+    ALLOWED.get_or_init(|| true);
+}
+
 /// Returns whether the user has opted in. The first result is cached, so that forked children agree with
 /// their parent.
 pub(crate) fn allows_user_mode_only() -> bool {
-    static ALLOWED: OnceLock<bool> = OnceLock::new();
     *ALLOWED.get_or_init(|| std::env::var_os(USER_MODE_ONLY_VARIABLE).is_some_and(|value| value == "1"))
 }
 

@@ -89,6 +89,7 @@ macro_rules! export {
 
 export! {
     fn open(path: JString, report: jint) -> jlong;
+    fn capacity() -> jlong;
     fn abort(reason: JString);
     fn define_type(name: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
     fn type_name(address: jlong) -> JString;
@@ -109,6 +110,8 @@ export! {
 
 fn open(env: &mut Env<'_>, _: JClass<'_>, path: JString<'_>, report: jint) -> Outcome<jlong> {
     failure::report_to(report);
+    // Native methods get copies of shared arrays, so ordinary users can have the fast path too.
+    scifs_client::sys::allow_user_mode_only();
     let heap: &Heap = Box::leak(Box::new(or_fail(Heap::open(path.try_to_string(env)?, 0))));
     let objects = heap.object_addresses();
     failure::guard(heap.address()..objects.end);
@@ -120,6 +123,10 @@ fn open(env: &mut Env<'_>, _: JClass<'_>, path: JString<'_>, report: jint) -> Ou
     let context = or_fail(Context::of(objects.start as *const u8));
     ATTACHMENT.get_or_init(|| Attachment { heap, context, collector, phases, roots, local });
     Ok(objects.start as jlong)
+}
+
+fn capacity(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
+    Ok(attachment().heap.object_addresses().len() as jlong)
 }
 
 fn abort(env: &mut Env<'_>, _: JClass<'_>, reason: JString<'_>) -> Outcome<()> {

@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import scifs.jvm.runtime.FinalFields;
 import scifs.jvm.runtime.Heap;
 import scifs.jvm.runtime.ServiceThread;
 
@@ -54,6 +55,7 @@ final class Job {
     here = job.nodes[ownRank];
     current = job;
     new SharedClassPool().install();
+    FinalFields.setBroadcast(address -> Settings.everywhere(() -> FinalFields.refresh(address)));
     synchronized (job) {
       if (++job.joined == ownSize) {
         job.unbind();

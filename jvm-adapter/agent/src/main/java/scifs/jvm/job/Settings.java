@@ -13,7 +13,7 @@ import scifs.jvm.patch.FilterStatic;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Addresses;
-import scifs.jvm.runtime.References;
+import scifs.jvm.runtime.FinalFields;
 import java.lang.reflect.Field;
 import java.lang.reflect.Modifier;
 
@@ -23,7 +23,7 @@ public final class Settings {
 
   private Settings() {}
 
-  private static void everywhere(Runnable change) {
+  static void everywhere(Runnable change) {
     Job.callEverywhere(
         () -> {
           change.run();
@@ -90,7 +90,7 @@ public final class Settings {
   })
   public static void afterSetting(Field field, Object object) {
     if (Modifier.isFinal(field.getModifiers()) && Addresses.isShared(object)) {
-      everywhere(() -> References.refreshFinalFields(object));
+      FinalFields.onChange(object);
     }
   }
 

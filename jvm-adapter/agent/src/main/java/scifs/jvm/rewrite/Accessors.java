@@ -28,18 +28,17 @@ final class Accessors {
       code.forceInline();
     }
     Label local = new Label();
+    // A final reference is cached in the local field once it has been loaded.
+    boolean isCached = field.isFinal() && !isSetter;
+    if (isCached) {
+      returnIfCached(code, field);
+    }
     if (!field.isStatic()) {
       code.loadParameter(0);
       code.visitFieldInsn(GETFIELD, owner.name, Names.ADDRESS, "J");
       code.visitInsn(LCONST_0);
       code.visitInsn(LCMP);
       code.visitJumpInsn(IFLE, local);
-    }
-    // A final field is cached in the local one, which is zero if it has not been loaded yet, or
-    // if the object was shared before its constructor had finished.
-    boolean isCached = field.isFinal() && !isSetter;
-    if (isCached) {
-      returnIfCached(code, field);
     }
     if (field.isStatic()) {
       code.visitLdcInsn(Type.getObjectType(owner.name));
@@ -56,8 +55,12 @@ final class Accessors {
     if (isSetter) {
       code.loadParameter(code.parameters.length - 1);
       code.putShared(field.type, field.isVolatile());
-    } else if (isCached && field.isReference()) {
-      code.runtime("References", "getAndCache", "(Ljava/lang/Object;J)Ljava/lang/Object;");
+      if (field.isReadLocally() && !field.isStatic()) {
+        code.loadParameter(0);
+        code.runtime("FinalFields", "onChange", "(Ljava/lang/Object;)V");
+      }
+    } else if (isCached) {
+      code.runtime("FinalFields", "load", "(Ljava/lang/Object;J)Ljava/lang/Object;");
       code.cast(field.type);
     } else {
       code.getShared(field.type, field.isVolatile());
@@ -82,23 +85,12 @@ final class Accessors {
   private static void returnIfCached(Code code, FieldInfo field) {
     Label missing = new Label();
     accessLocal(code, field, field.isStatic() ? GETSTATIC : GETFIELD);
+    code.visitInsn(DUP);
     code.store(field.type, code.firstFreeSlot());
-    code.load(field.type, code.firstFreeSlot());
-    switch (field.type.getSort()) {
-      case Type.LONG -> compareToZero(code, LCONST_0, LCMP);
-      case Type.FLOAT -> compareToZero(code, FCONST_0, FCMPL);
-      case Type.DOUBLE -> compareToZero(code, DCONST_0, DCMPL);
-      default -> {}
-    }
-    code.visitJumpInsn(field.isReference() ? IFNULL : IFEQ, missing);
+    code.visitJumpInsn(IFNULL, missing);
     code.load(field.type, code.firstFreeSlot());
     code.returnValue();
     code.place(missing);
-  }
-
-  private static void compareToZero(Code code, int zero, int comparison) {
-    code.visitInsn(zero);
-    code.visitInsn(comparison);
   }
 
   /** Stores the long on the stack in the first free slot, and branches on it. */

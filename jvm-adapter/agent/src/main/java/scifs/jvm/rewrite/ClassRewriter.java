@@ -123,7 +123,7 @@ public final class ClassRewriter {
 
   private void addFields() {
     for (FieldInfo field : info.fields) {
-      if (field.mode == FieldInfo.Mode.SHARED) {
+      if (!field.isReadLocally()) {
         generated.add(Accessors.field(field, false));
       }
       if (field.mode == FieldInfo.Mode.SHARED || field.mode == FieldInfo.Mode.COPIED && field.isStatic()) {

@@ -46,6 +46,11 @@ final class FieldInfo {
     return type.getSort() >= Type.ARRAY;
   }
 
+  /** Returns whether every mirror has the current value, so that reading it needs no barrier. */
+  boolean isReadLocally() {
+    return mode != Mode.SHARED || isFinal() && !isReference();
+  }
+
   /** Returns C for a copied field, F for a shared final one, and S for any other shared one. */
   char modeLetter() {
     return mode == Mode.COPIED ? 'C' : isFinal() ? 'F' : 'S';

@@ -156,8 +156,11 @@ final class MethodRewriter {
     if (field == null || field.isStatic() != isStatic) {
       return null;
     }
+    boolean isGet = opcode == GETFIELD || opcode == GETSTATIC;
     Code code = new Code();
-    if (field.mode == FieldInfo.Mode.LOCAL) {
+    if (isGet && field.isReadLocally()) {
+      return null;
+    } else if (field.mode == FieldInfo.Mode.LOCAL) {
       boolean isConstant = opcode == PUTSTATIC && field.isFinal() && field.isReference();
       return isConstant && owner.isJdk && !context.isHidden ? registerConstant(access, field) : null;
     } else if (field.mode == FieldInfo.Mode.COPIED) {
@@ -175,7 +178,6 @@ final class MethodRewriter {
       access.accept(code);
       code.load(field.type, method.maxLocals);
     }
-    boolean isGet = opcode == GETFIELD || opcode == GETSTATIC;
     boolean isInterface = field.owner.isInterface;
     code.visitMethodInsn(
         isStatic ? INVOKESTATIC : INVOKEVIRTUAL,

@@ -132,7 +132,7 @@ public final class Elements {
     }
   }
 
-  /** Returns the length of an array whose local body is empty. */
+  /** Returns the length of a shared array, or zero for a local one. */
   @ForceInline
   public static int length(Object array) {
     long mark = Marks.ofArray(array);

@@ -31,6 +31,7 @@ public final class Heap {
   private static String jvmName;
 
   private static long lowestAddress;
+  private static long bytes;
 
   private Heap() {}
 
@@ -38,7 +39,7 @@ public final class Heap {
     System.load(library);
     jvmName = name;
     lowestAddress = Native.open(path, reportDescriptor);
-    Mirrors.initialize(lowestAddress);
+    bytes = Native.capacity();
     Jdk.initialize();
     if (!Marks.initialize()) {
       throw fail(
@@ -55,6 +56,10 @@ public final class Heap {
 
   static long lowestAddress() {
     return lowestAddress;
+  }
+
+  static long bytes() {
+    return bytes;
   }
 
   /** Ends the job. The result lets callers write {@code throw}. */

@@ -12,6 +12,8 @@ import scifs.jvm.runtime.HeapType.Kind;
 
 /** Creates the mirrors of shared objects that this JVM has not seen, or has discarded. */
 final class Materializer {
+  private static final int BODY_LENGTH_MAX = 32;
+
   private Materializer() {}
 
   /** Returns the mirror of the object that a field or an element refers to. */
@@ -63,7 +65,9 @@ final class Materializer {
     if (kind == Kind.INSTANCE) {
       return createInstance(address, type.shape);
     } else if (kind == Kind.ARRAY || kind == Kind.LARGE_ARRAY) {
-      return Array.newInstance(type.shape.type.getComponentType(), 0);
+      // Without a body, finding the length takes a barrier.
+      int length = Addresses.lengthAt(address);
+      return Array.newInstance(type.shape.type.getComponentType(), length <= BODY_LENGTH_MAX ? length : 0);
     } else if (kind == Kind.STATICS) {
       return new SharedObject();
     }
@@ -86,7 +90,7 @@ final class Materializer {
     }
     Object mirror = allocate(shape.type);
     for (Field field : shape.layout().fields) {
-      if (field.isCopied || field.isFinal && !field.isReference) {
+      if (field.isCopied) {
         field.load(address, mirror);
       }
     }
@@ -116,6 +120,9 @@ final class Materializer {
       Identities.list(mirror, null).address = address;
     } else if (mirror instanceof SharedObject object) {
       Marks.setHash(object, hash);
+      if (type.kind == Kind.INSTANCE) {
+        FinalFields.initialize(object, type.shape, address);
+      }
       if (object.$scifs$address == Addresses.OBSERVED) {
         SpecialClasses.retain(object);
       }

@@ -1,78 +1,76 @@
 package scifs.jvm.runtime;
 
+import static scifs.jvm.runtime.Heap.U;
+
 import java.util.Arrays;
+import jdk.internal.misc.Unsafe;
 import jdk.internal.vm.annotation.ForceInline;
-import jdk.internal.vm.annotation.Stable;
 
 /**
  * Maps each address to its <em>mirror</em>, the one Java object that stands for it in this JVM.
  *
  * <p>The table is indexed by address, like a page table, and holds its entries strongly. Before a
- * collection, or when the entries take up too much of the JVM's heap, they all become weak. Those
- * that are used again become strong again. Except for {@link #cached}, all methods require {@link
- * Heap#LOCK}.
+ * collection, or when the entries take up too much of the JVM's heap, they all move to {@link
+ * WeakMirrors}. Those that are used again return. Except for {@link #cached}, all methods require
+ * {@link Heap#LOCK}.
  */
 final class Mirrors {
   /** No object is smaller than this, so no two share an entry. */
-  private static final int ENTRY_SHIFT = 5;
+  static final int ENTRY_SHIFT = 5;
 
-  private static final int LEAF_SHIFT = 14;
-  private static final int LEAF_ENTRIES = 1 << LEAF_SHIFT - ENTRY_SHIFT;
+  /** Leaves cover this much of the heap, or more if the root would have too many entries. */
+  private static final int LEAF_SHIFT_MIN = 14;
+
+  private static final int ROOT_SHIFT_MAX = 18;
 
   /** An estimate for a mirror, and for its weak reference later. */
   private static final int MIRROR_BYTES = 96;
 
   private static final long STRONG_BYTES_MAX = Runtime.getRuntime().maxMemory() / 6;
 
-  private static final class Weak extends WeakHandle {
-    final long address;
+  /** Final fields make the lookup two loads without checks. */
+  private static final class Table {
+    static final long BASE = Heap.lowestAddress();
+    static final int LEAF_SHIFT =
+        Math.max(LEAF_SHIFT_MIN, Long.SIZE - Long.numberOfLeadingZeros(Heap.bytes()) - ROOT_SHIFT_MAX);
+    static final int LEAF_ENTRIES = 1 << LEAF_SHIFT - ENTRY_SHIFT;
+    static final Object[] EMPTY = new Object[LEAF_ENTRIES];
+    static final Object[][] ROOT = new Object[(int) (Heap.bytes() >>> LEAF_SHIFT) + 1][];
 
-    Weak(Object mirror, long address) {
-      super(mirror);
-      this.address = address;
+    static {
+      Arrays.fill(ROOT, EMPTY);
     }
   }
 
-  @Stable private static long base;
-  private static Object[][] strong = new Object[0][];
-  private static Weak[][] weak = new Weak[0][];
+  /** The addresses of the entries. */
+  private static Longs addresses = new Longs();
 
-  /** The addresses of the strong entries. */
-  private static Longs strongAddresses = new Longs();
-
-  private static long strongBytes;
+  private static long bytes;
 
   private Mirrors() {}
 
-  static void initialize(long lowestAddress) {
-    base = lowestAddress;
-  }
-
   @ForceInline
   private static int leafOf(long address) {
-    return (int) (address - base >>> LEAF_SHIFT);
+    return (int) (address - Table.BASE >>> Table.LEAF_SHIFT);
   }
 
   @ForceInline
   private static int entryOf(long address) {
-    return (int) (address - base >>> ENTRY_SHIFT) & LEAF_ENTRIES - 1;
+    return (int) (address >>> ENTRY_SHIFT) & Table.LEAF_ENTRIES - 1;
   }
 
   /** Returns the mirror if its entry is strong, or null. */
   @ForceInline
   static Object cached(long address) {
-    Object[][] leaves = strong;
-    int index = leafOf(address);
-    Object[] leaf = index < leaves.length ? leaves[index] : null;
-    return leaf == null ? null : leaf[entryOf(address)];
+    Object[] leaf = Table.ROOT[leafOf(address)];
+    return U.getReference(leaf, Elements.BASE + (long) entryOf(address) * Unsafe.ARRAY_OBJECT_INDEX_SCALE);
   }
 
   /** Returns the mirror, or null if there is none. */
   static Object find(long address) {
     Object mirror = cached(address);
     if (mirror == null) {
-      Weak entry = weakAt(address);
-      mirror = entry == null ? null : entry.get();
+      mirror = WeakMirrors.get(address);
       if (mirror != null) {
         add(address, mirror);
       }
@@ -80,82 +78,50 @@ final class Mirrors {
     return mirror;
   }
 
-  private static Weak weakAt(long address) {
-    int index = leafOf(address);
-    return index < weak.length && weak[index] != null ? weak[index][entryOf(address)] : null;
-  }
-
   static void add(long address, Object mirror) {
-    int index = leafOf(address);
-    if (index >= strong.length) {
-      strong = Arrays.copyOf(strong, index + index / 2 + 1);
+    Object[] leaf = Table.ROOT[leafOf(address)];
+    if (leaf == Table.EMPTY) {
+      leaf = new Object[Table.LEAF_ENTRIES];
+      bytes += (long) Table.LEAF_ENTRIES * Unsafe.ARRAY_OBJECT_INDEX_SCALE;
     }
-    if (strong[index] == null) {
-      strong[index] = new Object[LEAF_ENTRIES];
-      strongBytes += LEAF_ENTRIES * 8;
-    }
-    strongAddresses.add(address);
-    Heap.U.storeFence();
-    strong[index][entryOf(address)] = mirror;
-    strongBytes += MIRROR_BYTES + Elements.localBytes(mirror);
+    addresses.add(address);
+    U.storeFence();
+    leaf[entryOf(address)] = mirror;
+    Table.ROOT[leafOf(address)] = leaf;
+    bytes += MIRROR_BYTES + Elements.localBytes(mirror);
     Collector.log(address);
   }
 
   /** Lets the JVM reclaim unused mirrors if they take up too much memory. */
   static void relievePressure() {
-    if (strongBytes > STRONG_BYTES_MAX) {
+    if (bytes > STRONG_BYTES_MAX) {
       weaken();
     }
   }
 
   static void weaken() {
-    weak = Arrays.copyOf(weak, Math.max(weak.length, strong.length));
-    visitWeak(null);
-    for (long address : strongAddresses.toArray()) {
-      Object mirror = cached(address);
-      Promotion.clearStaleReferences(mirror);
-      Weak entry = weakAt(address);
-      if (entry == null || !entry.refersTo(mirror)) {
-        int index = leafOf(address);
-        weak[index] = weak[index] == null ? new Weak[LEAF_ENTRIES] : weak[index];
-        weak[index][entryOf(address)] = new Weak(mirror, address);
-      }
+    WeakMirrors.purge(null);
+    long[] all = addresses.toArray();
+    for (long address : all) {
+      Promotion.clearStaleReferences(cached(address));
+      WeakMirrors.put(address, cached(address));
     }
-    // Readers may still have the old table, and must not find mirrors in it after this point.
-    for (Object[] leaf : strong) {
-      if (leaf != null) {
-        Arrays.fill(leaf, null);
-      }
+    // A reader may still have the leaf, and must not find a mirror in it after this point.
+    for (long address : all) {
+      Table.ROOT[leafOf(address)][entryOf(address)] = null;
     }
-    Arrays.fill(strong, null);
-    strongAddresses = new Longs();
-    strongBytes = 0;
+    for (long address : all) {
+      Table.ROOT[leafOf(address)] = Table.EMPTY;
+    }
+    addresses = new Longs();
+    bytes = 0;
   }
 
   /** Reports the address of every mirror that may be in use. */
   static void addRoots(Longs roots) {
-    for (long address : strongAddresses.toArray()) {
+    for (long address : addresses.toArray()) {
       roots.add(address);
     }
-    visitWeak(roots);
-  }
-
-  /** Removes the cleared entries, and adds the others to a list if there is one. */
-  private static void visitWeak(Longs live) {
-    for (int index = 0; index < weak.length; index++) {
-      Weak[] leaf = weak[index];
-      boolean isEmpty = true;
-      for (int i = 0; leaf != null && i < LEAF_ENTRIES; i++) {
-        if (leaf[i] != null && leaf[i].refersTo(null)) {
-          leaf[i] = null;
-        } else if (leaf[i] != null) {
-          isEmpty = false;
-          if (live != null) {
-            live.add(leaf[i].address);
-          }
-        }
-      }
-      weak[index] = isEmpty ? null : leaf;
-    }
+    WeakMirrors.purge(roots);
   }
 }

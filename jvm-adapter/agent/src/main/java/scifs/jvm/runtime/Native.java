@@ -7,6 +7,9 @@ final class Native {
   /** Maps the heap and attaches to its collector. Returns the lowest address of an object. */
   static native long open(String path, int reportDescriptor);
 
+  /** Returns the size of the range of addresses that objects can have. */
+  static native long capacity();
+
   /** Reports a reason to the launcher and kills this process. */
   static native void abort(String reason);
 

@@ -3,7 +3,6 @@ package scifs.jvm.runtime;
 import static scifs.jvm.runtime.Heap.U;
 
 import java.lang.ref.Reference;
-import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 
 /**
@@ -40,39 +39,6 @@ public final class References {
     Object value = resolve(slot, U.getLongVolatile(null, slot));
     Reference.reachabilityFence(holder);
     return value;
-  }
-
-  /** Loads a final field, and caches it in the local field of its holder. */
-  @ForceInline
-  public static Object getAndCache(Object holder, long slot) {
-    return U.getLong(slot) == 0 ? null : cache(holder, slot);
-  }
-
-  @DontInline
-  private static Object cache(Object holder, long slot) {
-    Object value = get(holder, slot);
-    if (holder instanceof SharedObject object) {
-      Field field = Shape.of(holder.getClass()).layout().fieldAt(slot - object.$scifs$address);
-      if (Mirrors.cached(object.$scifs$address) == null) {
-        // Only the caches of mirrors with strong entries are cleared when memory runs short.
-        synchronized (Heap.LOCK) {
-          Mirrors.find(object.$scifs$address);
-        }
-      }
-      U.putReference(holder, field.localOffset, value);
-    } else {
-      U.putReference(holder, Statics.of((Class<?>) holder).fieldAt(slot).localOffset, value);
-    }
-    return value;
-  }
-
-  /** Reloads the final fields of an object, one of which has been changed by reflection. */
-  public static void refreshFinalFields(Object mirror) {
-    for (Field field : Shape.of(mirror.getClass()).layout().fields) {
-      if (field.isFinal) {
-        field.load(((SharedObject) mirror).$scifs$address, mirror);
-      }
-    }
   }
 
   @ForceInline

@@ -14,8 +14,7 @@ public final class UnsafeAccess {
   @ForceInline
   public static long locate(Object base, long offset) {
     if (base instanceof SharedObject object) {
-      long address = object.$scifs$address;
-      return address <= 0 ? 0 : Shape.of(object.getClass()).layout().locate(address, offset);
+      return object.$scifs$address <= 0 ? 0 : locateField(object, offset);
     } else if (base instanceof Class<?> owner) {
       return Marks.isActive() ? Statics.locate(owner, offset) : 0;
     }
@@ -25,6 +24,10 @@ public final class UnsafeAccess {
     }
     int scale = base instanceof Object[] ? 8 / Unsafe.ARRAY_OBJECT_INDEX_SCALE : 1;
     return Elements.data(base, mark) + (offset - Elements.BASE) * scale;
+  }
+
+  private static long locateField(SharedObject object, long offset) {
+    return Shape.of(object.getClass()).layout().locate(object.$scifs$address, offset);
   }
 
   /** Returns the base for a bulk operation. */
