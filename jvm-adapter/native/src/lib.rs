@@ -173,7 +173,13 @@ fn allocate_page(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
     Ok(unless_full(attachment().heap.alloc_zeroed(PAGE_BYTES)).map_or(0, |page| page.addr().get() as jlong))
 }
 
-fn bind(env: &mut Env<'_>, _: JClass<'_>, name: JString<'_>, address: jlong, may_replace: jboolean) -> Outcome<jboolean> {
+fn bind(
+    env: &mut Env<'_>,
+    _: JClass<'_>,
+    name: JString<'_>,
+    address: jlong,
+    may_replace: jboolean,
+) -> Outcome<jboolean> {
     let (name, object) = (name.try_to_string(env)?, Some(address as usize).filter(|address| *address != 0));
     let result = attachment().local.lock().bind(name.as_bytes(), object, may_replace);
     Ok(matches!(result, Err(Error::Bound { .. })) || unless_full(result).is_some())
@@ -216,7 +222,13 @@ fn unlock(_: &mut Env<'_>, _: JClass<'_>, mutex: jlong) -> Outcome<()> {
     Ok(())
 }
 
-fn futex_wait(_: &mut Env<'_>, _: JClass<'_>, word: jlong, expected: jint, nanos: jlong) -> Outcome<jboolean> {
+fn futex_wait(
+    _: &mut Env<'_>,
+    _: JClass<'_>,
+    word: jlong,
+    expected: jint,
+    nanos: jlong,
+) -> Outcome<jboolean> {
     let timeout = if nanos == jlong::MAX { Duration::MAX } else { Duration::from_nanos(nanos as u64) };
     let woken = or_fail(attachment().context.wait(word as usize, expected as u32, timeout));
     Ok(woken == scifs_client::Woken::Notified)

@@ -11,7 +11,10 @@ use crate::exit::Exit;
 pub(super) enum JavaError {
     #[error("pass --nodes N for a temporary cluster on this machine, or --mount DIR for an existing cluster")]
     NoCluster,
-    #[error("{path} is not on a SciFS mount; mount one with `scifs DIR`, or use --nodes N instead")]
+    #[error(
+        "{path} is not on a SciFS mount; mount one with `scifs DIR`, pass DIR/n1 after `scifs dev up DIR`, or \
+         use --nodes N instead"
+    )]
     NotMounted { path: PathBuf },
     #[error("--heap-file {path} is outside {dir}; choose a path in the directory of --mount")]
     HeapOutside { path: PathBuf, dir: PathBuf },
@@ -49,8 +52,18 @@ pub(super) enum JavaError {
     Absent { ranks: String, name: String, seconds: u64 },
     #[error(transparent)]
     Heap(#[from] scifs_heap::Error),
-    #[error("cannot {operation} {path}: {source}")]
+    #[error("cannot {operation} {path}: {source}{}", hint(source))]
     Io { operation: &'static str, path: PathBuf, source: io::Error },
+}
+
+fn hint(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            "; another user's mount needs -o allow_other and a writable directory"
+        }
+        io::ErrorKind::NotConnected => "; the mount's daemon has exited, so unmount it and mount it again",
+        _ => "",
+    }
 }
 
 impl CommandError for JavaError {

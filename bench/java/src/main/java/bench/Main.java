@@ -163,6 +163,8 @@ public final class Main {
 
   private static ProcessBuilder command(List<String> launcher, Class<?> main, String... args) {
     List<String> command = new ArrayList<>(launcher);
+    // A growing young generation makes the first use of each page part of the measurement.
+    command.add("-Xmn64m");
     command.addAll(List.of("-cp", System.getProperty("java.class.path"), main.getName()));
     command.addAll(List.of(args));
     ProcessBuilder builder =

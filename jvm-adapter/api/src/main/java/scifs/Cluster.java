@@ -30,7 +30,10 @@ public final class Cluster {
    * @throws IndexOutOfBoundsException if the job has no such node
    */
   public static void startAt(Thread thread, int node) {
-    Objects.checkIndex(node, size());
+    if (node < 0 || node >= size()) {
+      throw new IndexOutOfBoundsException(
+          "the job has the ranks 0 to " + (size() - 1) + ", not " + node);
+    }
     start(Objects.requireNonNull(thread), node);
   }
 

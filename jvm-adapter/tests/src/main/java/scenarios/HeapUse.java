@@ -60,6 +60,39 @@ public final class HeapUse {
     print(intact);
   }
 
+  /** Threads and thread-local variables refer to 200 MiB that they must not keep alive. */
+  public static void endedThreads() {
+    int intact = 0;
+    for (int i = 0; i < 200; i++) {
+      Link link = link(i, MIB, null);
+      ThreadLocal<Link> local = ThreadLocal.withInitial(() -> link);
+      intact += compute(() -> countIntact(local.get()));
+    }
+    print(intact);
+  }
+
+  /** Moves references between objects while collections run, so that any missed root shows. */
+  public static void movingReferences() {
+    Link[][] tables = new Link[2][4096];
+    int[] intact = new int[2];
+    parallel(
+        2,
+        id -> {
+          Link[] table = tables[id];
+          Arrays.setAll(table, i -> link(i, 40, link(i + 1, 40, null)));
+          for (int round = 0; round < 3000; round++) {
+            // For a while, only this thread's stack refers to the first link.
+            Link first = table[0];
+            table[0] = link(round, MIB / 16, null);
+            System.arraycopy(table, 1, table, 0, table.length - 1);
+            table[table.length - 1] = first;
+          }
+          intact[id] = Arrays.stream(table).mapToInt(HeapUse::countIntact).sum();
+        });
+    print(
+        intact, Arrays.stream(tables).flatMap(Arrays::stream).mapToInt(HeapUse::countIntact).sum());
+  }
+
   /** Needs a heap of at most 64 MiB. */
   public static void exhaustion() {
     Suite.Action fill =

@@ -14,7 +14,9 @@ import programs.CollectionCases;
 import programs.ConcurrentCases;
 import programs.ExecutorCases;
 import programs.IoCases;
+import programs.JdkStateCases;
 import programs.LanguageCases;
+import programs.LoopCases;
 import programs.MonitorCases;
 import programs.ObjectCases;
 import programs.ReflectionCases;
@@ -25,6 +27,7 @@ import programs.ValueCases;
 import programs.VirtualThreadCases;
 import scenarios.GuavaSuites;
 import scenarios.Libraries;
+import scenarios.Verification;
 
 /** Programs print the same under plain {@code java} and on several JVMs. */
 class DifferentialTest {
@@ -44,6 +47,8 @@ class DifferentialTest {
           ExecutorCases.class,
           IoCases.class,
           VirtualThreadCases.class,
+          LoopCases.class,
+          JdkStateCases.class,
           Libraries.class);
   private static final List<Integer> SIZES = List.of(2, 4);
   private static final List<String> COLLECTORS = List.of("G1", "Parallel", "Serial", "Z");
@@ -82,6 +87,19 @@ class DifferentialTest {
     if (program == ExecutorCases.class) {
       assertEquals(nodes, result.processes("pool"), result::toString);
     }
+  }
+
+  static List<Jdk> jdks() {
+    return Jdk.ALL;
+  }
+
+  @ParameterizedTest
+  @MethodSource("jdks")
+  void rewrittenJdkPassesTheVerifier(Jdk jdk) throws Exception {
+    List<String> flags =
+        List.of("-XX:+UnlockDiagnosticVMOptions", "-XX:+BytecodeVerificationLocal");
+    List<String> program = Job.program(Verification.class, "java.base", "java.xml", "jdk.compiler");
+    assertEquals("verified\n", Job.distributed(jdk, 1, flags, program).assertExit(0).out());
   }
 
   static List<Jdk> guavaJdks() {

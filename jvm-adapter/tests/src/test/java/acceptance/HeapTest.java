@@ -14,7 +14,13 @@ import scenarios.HeapUse;
 /** The shared heap is collected, bounded, and larger than any one JVM or node. */
 class HeapTest {
   @ParameterizedTest(name = "{0}, {2}")
-  @CsvSource({"garbage, 0, G1", "garbage, 1, Z", "exhaustion, 1, G1"})
+  @CsvSource({
+    "garbage, 0, G1",
+    "garbage, 1, Z",
+    "exhaustion, 1, G1",
+    "endedThreads, 0, G1",
+    "movingReferences, 1, Parallel"
+  })
   void smallSharedHeapBehavesAsSmallJavaHeap(String scenario, int jdkIndex, String collector)
       throws Exception {
     for (Jdk jdk : Job.FULL ? Jdk.ALL : List.of(Jdk.at(jdkIndex))) {

@@ -20,7 +20,14 @@ public final class Agent implements ClassFileTransformer {
 
   @Override
   public byte[] transform(
-      Module module, ClassLoader loader, String name, Class<?> redefined, ProtectionDomain domain, byte[] bytes) {
-    return loader != null || module == Object.class.getModule() ? null : Loading.rewriteBootClass(name, bytes);
+      Module module,
+      ClassLoader loader,
+      String name,
+      Class<?> redefined,
+      ProtectionDomain domain,
+      byte[] bytes) {
+    return loader != null || module == Object.class.getModule()
+        ? null
+        : Loading.rewriteBootClass(name, bytes);
   }
 }

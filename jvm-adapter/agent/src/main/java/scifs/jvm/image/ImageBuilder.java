@@ -47,11 +47,15 @@ public final class ImageBuilder extends Hierarchy {
   public static void main(String[] arguments) throws IOException, URISyntaxException {
     ImageBuilder builder = new ImageBuilder();
     builder.add(FileSystems.getFileSystem(URI.create("jrt:/")).getPath("/modules/java.base"));
-    Path self = Path.of(ImageBuilder.class.getProtectionDomain().getCodeSource().getLocation().toURI());
+    Path self =
+        Path.of(ImageBuilder.class.getProtectionDomain().getCodeSource().getLocation().toURI());
     try (FileSystem jar = FileSystems.newFileSystem(self)) {
       builder.add(jar.getPath("/"));
     }
-    builder.classes.keySet().removeIf(name -> name.matches("module-info|scifs/jvm/(Agent|image/.*|patch/.*)"));
+    builder
+        .classes
+        .keySet()
+        .removeIf(name -> name.matches("module-info|scifs/jvm/(Agent|image/.*|patch/.*)"));
     writeJar(Path.of(arguments[0], "java.base.jar"), builder.build());
     Files.write(Path.of(arguments[0], "java.args"), flags());
   }
@@ -73,6 +77,8 @@ public final class ImageBuilder extends Hierarchy {
       // Each virtual thread is then a platform thread, which may block in the adapter.
       flags.add("-XX:+UnlockExperimentalVMOptions");
       flags.add("-XX:-VMContinuations");
+      // The JVM that starts a thread would never see it leave the list.
+      flags.add("-Djdk.trackAllThreads=false");
     }
     return flags;
   }
@@ -88,7 +94,9 @@ public final class ImageBuilder extends Hierarchy {
 
   private Map<String, byte[]> build() {
     Map<String, ClassNode> hooks = new TreeMap<>();
-    classes.keySet().stream().filter(ImageBuilder::hasHooks).forEach(name -> hooks.put(name, parse(classes.get(name))));
+    classes.keySet().stream()
+        .filter(ImageBuilder::hasHooks)
+        .forEach(name -> hooks.put(name, parse(classes.get(name))));
     String table = PatchTable.of(hooks.values());
     Patches patches = new Patches(table);
     Map<String, byte[]> image = new ConcurrentSkipListMap<>(classes);
@@ -98,15 +106,19 @@ public final class ImageBuilder extends Hierarchy {
     checkApplied(patches);
     Set<String> guarded = new TreeSet<>();
     rewritten.forEach(name -> guarded.addAll(find(name).guardedNames()));
-    Map<String, String> constants = Map.of("patchTable", table, "guardedNames", String.join(" ", guarded));
+    Map<String, String> constants =
+        Map.of("patchTable", table, "guardedNames", String.join(" ", guarded));
     for (String name : hooks.keySet()) {
       ClassNode node = parse(image.get(name));
       patches.implementBridges(node);
-      node.methods.stream().filter(method -> constants.containsKey(method.name)).forEach(method -> implement(method, constants.get(method.name)));
+      node.methods.stream()
+          .filter(method -> constants.containsKey(method.name))
+          .forEach(method -> implement(method, constants.get(method.name)));
       image.put(name, serialize(node));
     }
     image.put(Names.RAW, serialize(RawMemory.accessors()));
-    image.put(Names.SHARED_UNSAFE, serialize(RawMemory.unsafeWrappers(parse(classes.get(Names.UNSAFE)))));
+    image.put(
+        Names.SHARED_UNSAFE, serialize(RawMemory.unsafeWrappers(parse(classes.get(Names.UNSAFE)))));
     return image;
   }
 
@@ -130,7 +142,9 @@ public final class ImageBuilder extends Hierarchy {
   private void checkApplied(Patches patches) {
     Set<String> missing = new TreeSet<>();
     for (Patch patch : patches.all()) {
-      if (classes.containsKey(patch.owner) && !patch.kind.equals("Redirect") && !patch.option.equals("true")) {
+      if (classes.containsKey(patch.owner)
+          && !patch.kind.equals("Redirect")
+          && !patch.option.equals("true")) {
         missing.add(patch.hookOwner + "." + patch.hookName);
       }
     }
@@ -140,7 +154,11 @@ public final class ImageBuilder extends Hierarchy {
       }
     }
     if (!missing.isEmpty()) {
-      throw new IllegalStateException("SciFS does not support Java " + Runtime.version() + ", which lacks the targets of " + missing);
+      throw new IllegalStateException(
+          "SciFS does not support Java "
+              + Runtime.version()
+              + ", which lacks the targets of "
+              + missing);
     }
   }
 
@@ -164,7 +182,8 @@ public final class ImageBuilder extends Hierarchy {
 
   /** Stores the classes without compression, because every start of a JVM reads them. */
   private static void writeJar(Path path, Map<String, byte[]> image) throws IOException {
-    try (ZipOutputStream jar = new ZipOutputStream(new BufferedOutputStream(Files.newOutputStream(path)))) {
+    try (ZipOutputStream jar =
+        new ZipOutputStream(new BufferedOutputStream(Files.newOutputStream(path)))) {
       jar.setMethod(ZipOutputStream.STORED);
       for (Map.Entry<String, byte[]> file : image.entrySet()) {
         ZipEntry entry = new ZipEntry(file.getKey() + ".class");

@@ -17,7 +17,10 @@ final class PatchTable {
     List<String> lines = new ArrayList<>();
     for (ClassNode owner : classes) {
       for (MethodNode method : owner.methods) {
-        for (AnnotationNode annotation : method.invisibleAnnotations == null ? List.<AnnotationNode>of() : method.invisibleAnnotations) {
+        for (AnnotationNode annotation :
+            method.invisibleAnnotations == null
+                ? List.<AnnotationNode>of()
+                : method.invisibleAnnotations) {
           if (annotation.desc.startsWith(PACKAGE)) {
             addLines(owner, method, annotation, lines);
           }
@@ -29,7 +32,8 @@ final class PatchTable {
     return String.join("\n", lines);
   }
 
-  private static void addLines(ClassNode owner, MethodNode hook, AnnotationNode annotation, List<String> lines) {
+  private static void addLines(
+      ClassNode owner, MethodNode hook, AnnotationNode annotation, List<String> lines) {
     String kind = annotation.desc.substring(PACKAGE.length(), annotation.desc.length() - 1);
     List<?> targets = List.of();
     String option = "";
@@ -37,7 +41,14 @@ final class PatchTable {
       Object value = annotation.values.get(i + 1);
       switch ((String) annotation.values.get(i)) {
         case "value" -> targets = (List<?>) value;
-        case "when" -> option = value + owner.methods.stream().filter(method -> method.name.equals(value)).findFirst().orElseThrow().desc;
+        case "when" ->
+            option =
+                value
+                    + owner.methods.stream()
+                        .filter(method -> method.name.equals(value))
+                        .findFirst()
+                        .orElseThrow()
+                        .desc;
         default -> option = value.toString();
       }
     }

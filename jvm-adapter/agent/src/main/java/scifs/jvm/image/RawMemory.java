@@ -57,7 +57,8 @@ final class RawMemory {
             code.loadParameters(0);
             code.runtime("References", verb + order, code.desc);
           } else {
-            code.visitMethodInsn(INVOKESTATIC, Names.UNSAFE, "getUnsafe", "()L" + Names.UNSAFE + ";", false);
+            code.visitMethodInsn(
+                INVOKESTATIC, Names.UNSAFE, "getUnsafe", "()L" + Names.UNSAFE + ";", false);
             code.visitInsn(ACONST_NULL);
             code.loadParameters(1);
             code.visitMethodInsn(INVOKEVIRTUAL, Names.UNSAFE, code.name, code.desc, false);
@@ -65,7 +66,9 @@ final class RawMemory {
           }
           code.returnValue();
         }
-        Code code = newMethod(node, (isWrite ? "store" : "load") + Code.kind(type), BASE_AND_OFFSET + "I" + rest);
+        Code code =
+            newMethod(
+                node, (isWrite ? "store" : "load") + Code.kind(type), BASE_AND_OFFSET + "I" + rest);
         code.loadParameter(0);
         for (int i = 0; i < 3; i++) {
           code.loadParameter(i);
@@ -87,14 +90,16 @@ final class RawMemory {
 
   private static void keepAlive(Code code, int parameter) {
     code.loadParameter(parameter);
-    code.visitMethodInsn(INVOKESTATIC, "java/lang/ref/Reference", "reachabilityFence", "(" + OBJECT + ")V", false);
+    code.visitMethodInsn(
+        INVOKESTATIC, "java/lang/ref/Reference", "reachabilityFence", "(" + OBJECT + ")V", false);
   }
 
   /** Generates {@code SharedUnsafe}, which wraps each method that takes an object and an offset. */
   static ClassNode unsafeWrappers(ClassNode unsafe) {
     ClassNode node = newClass(Names.SHARED_UNSAFE);
     for (MethodNode method : unsafe.methods) {
-      if ((method.access & (ACC_PUBLIC | ACC_STATIC)) == ACC_PUBLIC && method.desc.startsWith(BASE_AND_OFFSET)) {
+      if ((method.access & (ACC_PUBLIC | ACC_STATIC)) == ACC_PUBLIC
+          && method.desc.startsWith(BASE_AND_OFFSET)) {
         Code code = newMethod(node, method.name, Code.withReceiver(Names.UNSAFE, method.desc));
         if (method.name.startsWith("copy")) {
           wrapCopy(code, method);
@@ -113,7 +118,8 @@ final class RawMemory {
       for (String part : List.of("base", "offset")) {
         code.loadParameter(base);
         code.loadParameter(base + 1);
-        code.runtime("UnsafeAccess", part, BASE_AND_OFFSET + ")" + (part.equals("base") ? OBJECT : "J"));
+        code.runtime(
+            "UnsafeAccess", part, BASE_AND_OFFSET + ")" + (part.equals("base") ? OBJECT : "J"));
       }
     }
     code.loadParameters(5);

@@ -68,5 +68,6 @@ final class Console {
 
   @Bridge("java/io/FileOutputStream.writeBytes")
   private static native void writeBytes(
-      FileOutputStream stream, byte[] bytes, int offset, int length, boolean append) throws IOException;
+      FileOutputStream stream, byte[] bytes, int offset, int length, boolean append)
+      throws IOException;
 }

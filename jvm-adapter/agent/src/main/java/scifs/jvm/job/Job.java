@@ -15,6 +15,7 @@ final class Job {
   private static Job current;
   private static int rank;
   private static int size;
+  private static long salt;
   private static Node here;
 
   final Node[] nodes;
@@ -47,11 +48,19 @@ final class Job {
       Thread.sleep(POLL_MILLIS);
     }
     if (Runtime.Version.parse(job.jdk).feature() != Runtime.version().feature()) {
-      throw Heap.fail("rank 0 runs Java " + job.jdk + ", but rank " + ownRank + " runs " + Runtime.version() + "; set JAVA_HOME to the same JDK everywhere");
+      throw Heap.fail(
+          "rank 0 runs Java "
+              + job.jdk
+              + ", but rank "
+              + ownRank
+              + " runs "
+              + Runtime.version()
+              + "; set JAVA_HOME to the same JDK everywhere");
     }
     Clock.synchronize(job.clockOrigin);
     rank = ownRank;
     size = ownSize;
+    salt = (long) id.hashCode() << 44;
     here = job.nodes[ownRank];
     current = job;
     new SharedClassPool().install();
@@ -82,6 +91,11 @@ final class Job {
 
   static int rank() {
     return rank;
+  }
+
+  /** Returns a number that differs between jobs, and whose lower 44 bits are zero. */
+  static long salt() {
+    return salt;
   }
 
   static int size() {

@@ -54,7 +54,9 @@ final class Node {
     add(new Request(task, false));
   }
 
-  /** Runs a task in this JVM. Its exception is thrown in the caller, even if it is a checked one. */
+  /**
+   * Runs a task in this JVM. Its exception is thrown in the caller, even if it is a checked one.
+   */
   @SuppressWarnings("unchecked")
   <T> T call(Task<T> task) {
     Request request = new Request(task, true);

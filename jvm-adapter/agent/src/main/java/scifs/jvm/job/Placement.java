@@ -21,6 +21,8 @@ final class Placement {
           "jdk.internal.vm.",
           "scifs.jvm.");
 
+  private static boolean hasWarned;
+
   private Placement() {}
 
   /** Returns null for a thread that the JDK starts for its own purposes. It is not shared. */
@@ -32,15 +34,35 @@ final class Placement {
     if (thread instanceof ServiceThread) {
       return null;
     }
-    StackTraceElement caller = findCaller();
+    StackTraceElement[] stack = new Throwable().getStackTrace();
+    StackTraceElement caller = findCaller(stack);
     boolean isApplication =
         caller == null ? Jdk.stateOf(Thread.currentThread()) != null : !isJdk(caller);
     if (!isApplication) {
       return Jdk.stateOf(thread) == null ? null : Job.here();
     }
-    // Other JVMs have neither the classes of a custom loader nor a custom thread group.
-    boolean isPortable = (caller == null || "app".equals(caller.getClassLoaderName())) && !hasCustomGroup(thread);
-    return isPortable ? Job.current().nodes[Job.current().threads.nextRank()] : Job.here();
+    if (caller != null && !"app".equals(caller.getClassLoaderName())) {
+      warnAboutLoader(caller);
+      return Job.here();
+    }
+    // Another JVM could not use an instance of a class whose initializer waits for the thread.
+    boolean isInitializing = false;
+    for (StackTraceElement frame : stack) {
+      isInitializing |= frame.getMethodName().equals("<clinit>");
+    }
+    return isInitializing || hasCustomGroup(thread)
+        ? Job.here()
+        : Job.current().nodes[Job.current().threads.nextRank()];
+  }
+
+  private static synchronized void warnAboutLoader(StackTraceElement caller) {
+    if (Job.size() > 1 && !hasWarned) {
+      hasWarned = true;
+      System.err.println(
+          "scifs: the threads of "
+              + caller.getClassName()
+              + " stay in one JVM, because that class is not on the class path; compile it with javac and pass it with -cp");
+    }
   }
 
   static boolean hasCustomGroup(Thread thread) {
@@ -52,8 +74,8 @@ final class Placement {
   }
 
   /** Returns null if a pool's worker is starting another. */
-  private static StackTraceElement findCaller() {
-    for (StackTraceElement frame : new Throwable().getStackTrace()) {
+  private static StackTraceElement findCaller(StackTraceElement[] stack) {
+    for (StackTraceElement frame : stack) {
       if (!isIntermediary(frame)) {
         return frame;
       }

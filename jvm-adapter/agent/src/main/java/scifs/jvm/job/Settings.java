@@ -3,6 +3,8 @@ package scifs.jvm.job;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.PrintStream;
+import java.lang.reflect.Field;
+import java.lang.reflect.Modifier;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.HashMap;
@@ -14,8 +16,6 @@ import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Addresses;
 import scifs.jvm.runtime.FinalFields;
-import java.lang.reflect.Field;
-import java.lang.reflect.Modifier;
 
 /** The JDK's static fields belong to each JVM. This makes those that programs rely on job-wide. */
 public final class Settings {

@@ -17,7 +17,13 @@ final class SharedClassPool extends ClassPool {
     }
     if (record.checksum != checksum) {
       throw new LinkageError(
-          "the class " + name + " differs between rank " + record.firstRank + " and rank " + Job.rank() + "; use the same class files everywhere");
+          "the class "
+              + name
+              + " differs between rank "
+              + record.firstRank
+              + " and rank "
+              + Job.rank()
+              + "; use the same class files everywhere");
     }
     return record;
   }

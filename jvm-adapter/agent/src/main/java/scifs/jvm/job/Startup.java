@@ -24,7 +24,11 @@ public final class Startup {
     int size = Integer.parseInt(take("scifs.size", "1"));
     String name = "rank " + rank + " (process " + pid() + ")";
     Loading.initialize();
-    Heap.open(take("scifs.library", null), take("scifs.heap", null), Integer.parseInt(take("scifs.report", "2")), name);
+    Heap.open(
+        take("scifs.library", null),
+        take("scifs.heap", null),
+        Integer.parseInt(take("scifs.report", "2")),
+        name);
     try {
       exportRuntime();
       if (rank > 0) {
@@ -33,6 +37,8 @@ public final class Startup {
       Streams.initialize(rank);
       Threads.initialize(rank);
       Symbols.define("applicationLoader", ClassLoader.getSystemClassLoader(), false);
+      Symbols.define(
+          "applicationModule", ClassLoader.getSystemClassLoader().getUnnamedModule(), false);
       Symbols.define("platformLoader", ClassLoader.getPlatformClassLoader(), false);
       Job.join(take("scifs.job", "job"), rank, size);
       if (rank == 0) {
@@ -63,7 +69,8 @@ public final class Startup {
   /** Rewritten code in any module calls these packages. */
   private static void exportRuntime() {
     for (Class<?> member : new Class<?>[] {Heap.class, Startup.class}) {
-      SharedSecrets.getJavaLangAccess().addExports(Object.class.getModule(), member.getPackageName());
+      SharedSecrets.getJavaLangAccess()
+          .addExports(Object.class.getModule(), member.getPackageName());
     }
   }
 

@@ -1,6 +1,7 @@
 package scifs.jvm.job;
 
 import java.io.FileDescriptor;
+import java.io.FileInputStream;
 import java.io.FileOutputStream;
 import java.io.IOException;
 import java.io.InputStream;
@@ -30,7 +31,8 @@ public final class Streams {
 
   /** On rank 0, this also writes the output that must come first. */
   public static boolean isForwarded(FileOutputStream stream) throws IOException {
-    if (Job.size() <= 1 || stream.getFD() != FileDescriptor.out && stream.getFD() != FileDescriptor.err) {
+    if (Job.size() <= 1
+        || stream.getFD() != FileDescriptor.out && stream.getFD() != FileDescriptor.err) {
       return false;
     }
     if (Job.rank() == 0) {
@@ -40,7 +42,8 @@ public final class Streams {
   }
 
   @Intercept(value = "java/io/FileOutputStream.write([BII)", when = "isForwarded")
-  public static void writeRange(FileOutputStream stream, byte[] bytes, int offset, int length) throws IOException {
+  public static void writeRange(FileOutputStream stream, byte[] bytes, int offset, int length)
+      throws IOException {
     Objects.checkFromIndexSize(offset, length, bytes.length);
     Job.current().console.append(stream.getFD() == FileDescriptor.err, bytes, offset, length);
   }
@@ -53,6 +56,31 @@ public final class Streams {
   @Intercept(value = "java/io/FileOutputStream.write(I)", when = "isForwarded")
   public static void writeByte(FileOutputStream stream, int value) throws IOException {
     writeArray(stream, new byte[] {(byte) value});
+  }
+
+  public static boolean isRemote(FileInputStream stream) throws IOException {
+    return Job.rank() > 0 && stream.getFD() == FileDescriptor.in;
+  }
+
+  @Intercept(value = "java/io/FileInputStream.read()", when = "isRemote")
+  public static int readByte() throws IOException {
+    return input.read();
+  }
+
+  @Intercept(value = "java/io/FileInputStream.read([B)", when = "isRemote")
+  public static int readArray(FileInputStream stream, byte[] bytes) throws IOException {
+    return input.read(bytes);
+  }
+
+  @Intercept(value = "java/io/FileInputStream.read([BII)", when = "isRemote")
+  public static int readRange(FileInputStream stream, byte[] bytes, int offset, int length)
+      throws IOException {
+    return input.read(bytes, offset, length);
+  }
+
+  @Intercept(value = "java/io/FileInputStream.available(", when = "isRemote")
+  public static int available() throws IOException {
+    return input.available();
   }
 
   /** Has no buffer, which would take input away from threads in other JVMs. */

@@ -53,7 +53,9 @@ public final class ThreadAttributes {
   @Intercept(value = "java/lang/Thread.getUncaughtExceptionHandler", when = "isShared")
   public static Thread.UncaughtExceptionHandler getHandler(Thread thread) {
     ThreadState state = stateOf(thread);
-    return state.handler == null || state.phase == ThreadState.Phase.TERMINATED ? getGroup(thread) : state.handler;
+    return state.handler == null || state.phase == ThreadState.Phase.TERMINATED
+        ? getGroup(thread)
+        : state.handler;
   }
 
   @OnReturn("java/lang/Thread.setUncaughtExceptionHandler")
@@ -76,9 +78,17 @@ public final class ThreadAttributes {
     return Job.isActive();
   }
 
-  @Intercept(value = {"java/lang/Thread.nextThreadNum", "java/lang/Thread$ThreadNumbering.next"}, when = "isActive")
+  @Intercept(
+      value = {"java/lang/Thread.nextThreadNum", "java/lang/Thread$ThreadNumbering.next"},
+      when = "isActive")
   public static int nextNumber() {
     return Job.current().threads.nextNumber();
+  }
+
+  /** Reader-writer locks identify threads by this, and can be shared between jobs. */
+  @OnReturn("java/util/concurrent/locks/LockSupport.getThreadId")
+  public static long qualifyId(long id) {
+    return id + Job.salt();
   }
 
   public static boolean isMainGroup(ThreadGroup group) {

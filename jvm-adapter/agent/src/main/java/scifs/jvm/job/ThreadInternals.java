@@ -23,7 +23,8 @@ final class ThreadInternals {
   }
 
   static Runnable task(Thread thread) {
-    return (Runnable) U.getReference(holderOf(thread), offset(thread, HAS_HOLDER ? "task" : "target"));
+    return (Runnable)
+        U.getReference(holderOf(thread), offset(thread, HAS_HOLDER ? "task" : "target"));
   }
 
   static void setTask(Thread thread, Runnable task) {
@@ -84,9 +85,16 @@ final class ThreadInternals {
     }
   }
 
-  @Bridge("java/lang/Thread.<init>(Ljava/lang/ThreadGroup;Ljava/lang/Runnable;Ljava/lang/String;JZ)")
-  static native void construct(
-      Thread thread, ThreadGroup group, Runnable task, String name, long stackSize, boolean inherit);
+  /** Keeps the local object of a thread that runs elsewhere from being retained, or retaining. */
+  static void forget(Thread thread) {
+    setTask(thread, null);
+    if (!HAS_HOLDER) {
+      removeFromGroup(Jdk.get(thread, Thread.class, "group"), thread);
+    }
+  }
+
+  @Bridge(value = "java/lang/ThreadGroup.remove(Ljava/lang/Thread;)", optional = true)
+  private static native void removeFromGroup(Object group, Thread thread);
 
   @Bridge("java/lang/Thread.interrupt()")
   static native void interrupt(Thread thread);

@@ -40,11 +40,9 @@ public final class Threads {
       protected void afterMaterialization(Object mirror) {
         Thread thread = (Thread) mirror;
         ThreadState state = stateOf(thread);
-        Jdk.setState(thread, null);
-        ThreadInternals.construct(thread, mainGroup, null, state.name, 0, false);
+        Jdk.copyFields(new Thread(mainGroup, null, state.name, 0, false), thread, Thread.class);
         ThreadInternals.configure(thread, state);
         Jdk.set(thread, Thread.class, "contextClassLoader", ClassLoader.getSystemClassLoader());
-        Jdk.setState(thread, state);
       }
     }.install();
   }
@@ -63,7 +61,8 @@ public final class Threads {
     state.priority = thread.getPriority();
     state.isDaemon = thread.isDaemon();
     state.id = ThreadInternals.id(thread);
-    state.handler = (Thread.UncaughtExceptionHandler) Jdk.get(thread, Thread.class, "uncaughtExceptionHandler");
+    state.handler =
+        (Thread.UncaughtExceptionHandler) Jdk.get(thread, Thread.class, "uncaughtExceptionHandler");
     state.group = Placement.hasCustomGroup(thread) ? thread.getThreadGroup() : null;
     Thread.State status = ThreadInternals.state(thread);
     ThreadContext context = ThreadContext.of(thread);
@@ -122,6 +121,7 @@ public final class Threads {
     if (node.isHere()) {
       launch(thread);
     } else {
+      ThreadInternals.forget(thread);
       node.post(() -> launch(thread));
     }
   }
@@ -205,6 +205,17 @@ public final class Threads {
     state.node.call(() -> interruptHere(thread));
   }
 
+  public static boolean runsElsewhere(Thread thread) {
+    return isElsewhere(thread) && stateOf(thread).isAlive();
+  }
+
+  @Intercept(
+      value = {"java/lang/Thread.stop(", "java/lang/Thread.suspend(", "java/lang/Thread.resume("},
+      when = "runsElsewhere")
+  public static void refuse() {
+    throw new UnsupportedOperationException("the thread runs in another JVM; interrupt it instead");
+  }
+
   /** Bypasses a subclass's method, which has run in the caller's JVM. */
   static Void interruptHere(Thread thread) {
     ThreadInternals.interrupt(thread);
@@ -230,7 +241,9 @@ public final class Threads {
     return state.node.call(() -> Jdk.isInterrupted(thread));
   }
 
-  @Intercept(value = {"java/lang/Thread.isAlive", "java/lang/Thread.alive"}, when = "isShared")
+  @Intercept(
+      value = {"java/lang/Thread.isAlive", "java/lang/Thread.alive"},
+      when = "isShared")
   public static boolean isAlive(Thread thread) {
     return stateOf(thread).isAlive();
   }
@@ -240,18 +253,23 @@ public final class Threads {
     ThreadState state = stateOf(thread);
     Phase phase = state == null ? Phase.RUNNING : state.phase;
     if (phase != Phase.RUNNING) {
-      return phase == Phase.NEW ? Thread.State.NEW : phase == Phase.STARTING ? Thread.State.RUNNABLE : Thread.State.TERMINATED;
+      return phase == Phase.NEW
+          ? Thread.State.NEW
+          : phase == Phase.STARTING ? Thread.State.RUNNABLE : Thread.State.TERMINATED;
     } else if (state != null && !state.node.isHere()) {
       return state.node.call(() -> ThreadInternals.state(thread));
     }
     ThreadContext context = ThreadContext.find(thread);
     Thread.State blocked = context == null ? null : context.blockedState();
-    return blocked != null ? blocked : state != null && local == Thread.State.NEW ? Thread.State.RUNNABLE : local;
+    return blocked != null
+        ? blocked
+        : state != null && local == Thread.State.NEW ? Thread.State.RUNNABLE : local;
   }
 
   @Redirect("jdk/internal/misc/Unsafe.park")
   public static void park(Unsafe unsafe, boolean isAbsolute, long time) {
-    ThreadContext context = isShared(Thread.currentThread()) ? ThreadContext.of(Thread.currentThread()) : null;
+    ThreadContext context =
+        isShared(Thread.currentThread()) ? ThreadContext.of(Thread.currentThread()) : null;
     if (context == null || context.hasExited) {
       unsafe.park(isAbsolute, time);
     } else {

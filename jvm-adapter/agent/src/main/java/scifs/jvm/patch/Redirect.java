@@ -3,7 +3,10 @@ package scifs.jvm.patch;
 import java.lang.annotation.ElementType;
 import java.lang.annotation.Target;
 
-/** Replaces calls of the target, which may be native. The method receives the receiver and all arguments, with their exact types. */
+/**
+ * Replaces calls of the target, which may be native. The method receives the receiver and all
+ * arguments, with their exact types.
+ */
 @Target(ElementType.METHOD)
 public @interface Redirect {
   String[] value();

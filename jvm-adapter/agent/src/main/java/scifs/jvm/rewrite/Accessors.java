@@ -40,18 +40,25 @@ final class Accessors {
       code.visitInsn(LCMP);
       code.visitJumpInsn(IFLE, local);
     }
+    // Any other reference is cached there too, but each access must validate it.
+    boolean isValidated =
+        field.isReference() && !isSetter && !isCached && !field.isVolatile() && !field.isStatic();
+    if (isValidated) {
+      Label stale = new Label();
+      accessLocal(code, field, GETFIELD);
+      code.visitInsn(DUP);
+      code.store(field.type, code.firstFreeSlot());
+      pushAddress(code, field);
+      returnIfCurrent(code, field.type, code.firstFreeSlot(), stale);
+      code.place(stale);
+      code.loadParameter(0);
+    }
     if (field.isStatic()) {
       code.visitLdcInsn(Type.getObjectType(owner.name));
-      code.visitFieldInsn(GETSTATIC, owner.name, Names.STATICS, "J");
-      code.visitLdcInsn(Type.getObjectType(owner.name));
-      code.runtime("Statics", "address", "(JLjava/lang/Class;)J");
     } else {
       code.loadParameter(0);
-      code.loadParameter(0);
-      code.visitFieldInsn(GETFIELD, owner.name, Names.ADDRESS, "J");
     }
-    code.visitLdcInsn((long) field.offset);
-    code.visitInsn(LADD);
+    pushAddress(code, field);
     if (isSetter) {
       code.loadParameter(code.parameters.length - 1);
       code.putShared(field.type, field.isVolatile());
@@ -62,6 +69,11 @@ final class Accessors {
     } else if (isCached) {
       code.runtime("FinalFields", "load", "(Ljava/lang/Object;J)Ljava/lang/Object;");
       code.cast(field.type);
+    } else if (isValidated) {
+      code.runtime("References", "reload", "(Ljava/lang/Object;J)Ljava/lang/Object;");
+      code.cast(field.type);
+      code.visitInsn(DUP_X1);
+      code.visitFieldInsn(PUTFIELD, owner.name, field.name, field.type.getDescriptor());
     } else {
       code.getShared(field.type, field.isVolatile());
     }
@@ -75,6 +87,54 @@ final class Accessors {
       code.returnValue();
     }
     return code;
+  }
+
+  private static void pushAddress(Code code, FieldInfo field) {
+    String owner = field.owner.name;
+    if (field.isStatic()) {
+      code.visitFieldInsn(GETSTATIC, owner, Names.STATICS, "J");
+      code.visitLdcInsn(Type.getObjectType(owner));
+      code.runtime("Statics", "address", "(JLjava/lang/Class;)J");
+    } else {
+      code.loadParameter(0);
+      code.visitFieldInsn(GETFIELD, owner, Names.ADDRESS, "J");
+    }
+    code.visitLdcInsn((long) field.offset);
+    code.visitInsn(LADD);
+  }
+
+  /** Consumes a cached reference, which is also in a variable, and the address of its slot. */
+  private static void returnIfCurrent(Code code, Type type, int variable, Label stale) {
+    String check = type.getSort() == Type.ARRAY ? "isCurrentArray" : "isCurrent";
+    code.runtime("References", check, "(Ljava/lang/Object;J)Z");
+    code.visitJumpInsn(IFEQ, stale);
+    code.load(type, variable);
+    code.returnValue();
+  }
+
+  /** Returns an element of a shared array of references, whose local body is a cache. */
+  private static void loadCachedElement(Code code, Type type, int dataSlot) {
+    Label stale = new Label();
+    int variable = code.firstFreeSlot() + 2;
+    code.loadParameter(1);
+    code.loadParameter(0);
+    code.visitInsn(ARRAYLENGTH);
+    code.runtime("Elements", "isInBounds", "(II)Z");
+    code.visitJumpInsn(IFEQ, stale);
+    code.loadParameter(0);
+    code.loadParameter(1);
+    code.visitInsn(AALOAD);
+    code.visitInsn(DUP);
+    code.store(type, variable);
+    code.load(Type.LONG_TYPE, dataSlot);
+    code.loadParameter(1);
+    code.runtime("Elements", "slot", "(JI)J");
+    returnIfCurrent(code, type, variable, stale);
+    code.place(stale);
+    code.loadParameter(0);
+    code.loadParameter(1);
+    code.runtime("Elements", "reload", "([Ljava/lang/Object;I)Ljava/lang/Object;");
+    code.cast(type);
   }
 
   private static void accessLocal(Code code, FieldInfo field, int opcode) {
@@ -105,7 +165,8 @@ final class Accessors {
   /** Generates a barrier whose descriptor matches the operands of an array instruction. */
   static Code array(ClassRewriter context, String operation, String descriptor) {
     ClassInfo owner = context.info;
-    Code code = new Code(owner.name, ACC_PRIVATE | ACC_STATIC, Names.PREFIX + operation, descriptor);
+    Code code =
+        new Code(owner.name, ACC_PRIVATE | ACC_STATIC, Names.PREFIX + operation, descriptor);
     if (owner.isJdk) {
       code.forceInline();
     }
@@ -128,17 +189,18 @@ final class Accessors {
     branchOnSign(code, IFGE, local);
     Type type = Type.getType(code.parameters[0].getDescriptor().substring(1));
     boolean isStore = code.parameters.length == 3;
+    int opcode = type.getOpcode(isStore ? IASTORE : IALOAD);
     code.loadParameter(0);
     code.load(Type.LONG_TYPE, code.firstFreeSlot());
-    code.loadParameters(1);
-    int opcode = type.getOpcode(isStore ? IASTORE : IALOAD);
-    if (isStore) {
-      String value = code.parameters[2].getDescriptor();
-      code.runtime("Raw", "store" + Code.kind(type), "(Ljava/lang/Object;JI" + value + ")V");
+    if (opcode == AALOAD) {
+      code.runtime("Elements", "data", "(Ljava/lang/Object;J)J");
+      code.store(Type.LONG_TYPE, code.firstFreeSlot());
+      loadCachedElement(code, type, code.firstFreeSlot());
     } else {
-      String value = opcode == AALOAD ? "Ljava/lang/Object;" : type.getDescriptor();
-      code.runtime("Raw", "load" + Code.kind(type), "(Ljava/lang/Object;JI)" + value);
-      code.cast(type);
+      String rest = code.desc.substring(1 + code.parameters[0].getDescriptor().length());
+      code.loadParameters(1);
+      code.runtime(
+          "Raw", (isStore ? "store" : "load") + Code.kind(type), "(Ljava/lang/Object;J" + rest);
     }
     code.returnValue();
     code.place(local);
@@ -156,17 +218,21 @@ final class Accessors {
     code.visitInsn(LCONST_0);
     code.visitInsn(LCMP);
     code.visitJumpInsn(IFLE, local);
-    code.loadParameter(0);
-    code.loadParameter(data);
-    code.loadParameter(1);
-    code.loadParameter(data - 1);
-    code.visitLdcInsn(Code.shift(type));
-    code.runtime("Elements", "address", "(JIII)J");
-    if (isStore) {
-      code.loadParameter(2);
-      code.putShared(type, false);
+    if (type.getSort() >= Type.ARRAY) {
+      loadCachedElement(code, type, code.firstFreeSlot() - 2);
     } else {
-      code.getShared(type, false);
+      code.loadParameter(0);
+      code.loadParameter(data);
+      code.loadParameter(1);
+      code.loadParameter(data - 1);
+      code.visitLdcInsn(Code.shift(type));
+      code.runtime("Elements", "address", "(JIII)J");
+      if (isStore) {
+        code.loadParameter(2);
+        code.putShared(type, false);
+      } else {
+        code.getShared(type, false);
+      }
     }
     code.returnValue();
     code.place(local);
@@ -174,7 +240,8 @@ final class Accessors {
       code.loadParameter(i);
     }
     if (ifMayBecomeShared != null) {
-      code.instructions.add(ifMayBecomeShared.arrayBarrier("element", code.desc.replace("IJ)", ")")));
+      code.instructions.add(
+          ifMayBecomeShared.arrayBarrier("element", code.desc.replace("IJ)", ")")));
     } else {
       code.visitInsn(type.getOpcode(isStore ? IASTORE : IALOAD));
     }

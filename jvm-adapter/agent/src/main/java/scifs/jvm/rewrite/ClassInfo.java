@@ -42,6 +42,7 @@ public final class ClassInfo {
 
   private final int instanceBytes;
   private final int staticBytes;
+  private boolean hasInitializer;
   private boolean hasNativeMethods;
   private boolean hasNativeInstanceMethods;
 
@@ -69,9 +70,12 @@ public final class ClassInfo {
         !isSharedObject
             || Policy.isBound(name, hasNativeInstanceMethods)
             || superclass != null && superclass.isBound;
-    // A class with native methods probably loads their library, which every JVM must do.
-    hasSharedStatics =
-        !isJdk && !isHidden && !hasNativeMethods && !"java/lang/reflect/Proxy".equals(superName);
+    // Each JVM must load the library of native methods, and register a JDBC driver.
+    boolean isInitializedLocally =
+        hasNativeMethods
+            || List.of(interfaces).contains("java/sql/Driver")
+            || "java/lang/reflect/Proxy".equals(superName);
+    hasSharedStatics = !isJdk && !isHidden && !isInitializedLocally;
     for (FieldInfo field : fields) {
       if (!field.isStatic()) {
         field.mode = isBound ? FieldInfo.Mode.LOCAL : Policy.modeOf(name, field.name);
@@ -80,7 +84,8 @@ public final class ClassInfo {
         field.mode = isCopied ? FieldInfo.Mode.COPIED : FieldInfo.Mode.SHARED;
       }
     }
-    instanceBytes = place(false, superclass == null ? Names.HEADER_BYTES : superclass.instanceBytes);
+    instanceBytes =
+        place(false, superclass == null ? Names.HEADER_BYTES : superclass.instanceBytes);
     staticBytes = place(true, Names.HEADER_BYTES);
   }
 
@@ -102,20 +107,32 @@ public final class ClassInfo {
     return field.isStatic() == statics && field.mode != FieldInfo.Mode.LOCAL;
   }
 
+  /** Returns whether initializing the class certainly runs none of the application's code. */
+  boolean isInitializedSilently() {
+    return isJdk
+        || !hasInitializer
+            && interfaces.length == 0
+            && (superclass == null || superclass.isInitializedSilently());
+  }
+
   boolean hasStaticFields() {
     return staticBytes > Names.HEADER_BYTES;
   }
 
   /**
    * Describes the declared fields as words that are separated by semicolons, which no name can
-   * contain. Each field has its name, and a word made of its mode, its type and its offset, such as {@code SI24}.
+   * contain. Each field has its name, and a word made of its mode, its type and its offset, such as
+   * {@code SI24}.
    */
   String layout(boolean statics) {
     StringBuilder layout = new StringBuilder();
     for (FieldInfo field : fields) {
       if (isInLayout(field, statics)) {
         layout.append(field.name).append(';').append(field.modeLetter());
-        layout.append(field.isReference() ? "L" : field.type.getDescriptor()).append(field.offset).append(';');
+        layout
+            .append(field.isReference() ? "L" : field.type.getDescriptor())
+            .append(field.offset)
+            .append(';');
       }
     }
     return layout.toString();
@@ -149,6 +166,7 @@ public final class ClassInfo {
         int access, String method, String descriptor, String signature, String[] exceptions) {
       boolean isNative = (access & ACC_NATIVE) != 0;
       boolean isStatic = (access & ACC_STATIC) != 0;
+      hasInitializer |= method.equals("<clinit>");
       hasNativeMethods |= isNative;
       hasNativeInstanceMethods |= isNative && !isStatic;
       if (method.startsWith(Names.PREFIX) || !Guards.mayGuard(name, method)) {

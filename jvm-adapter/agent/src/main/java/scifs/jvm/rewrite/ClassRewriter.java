@@ -47,7 +47,8 @@ public final class ClassRewriter {
     reader.accept(node, ClassReader.EXPAND_FRAMES);
   }
 
-  public static byte[] rewrite(byte[] bytes, boolean isHidden, Hierarchy hierarchy, Patches patches) {
+  public static byte[] rewrite(
+      byte[] bytes, boolean isHidden, Hierarchy hierarchy, Patches patches) {
     return new ClassRewriter(bytes, isHidden, hierarchy, patches).rewrite();
   }
 
@@ -83,6 +84,16 @@ public final class ClassRewriter {
     return hierarchy.findField(named, access.name, access.desc);
   }
 
+  /** Returns whether accessing a field from this class can run a static initializer. */
+  boolean mayInitialize(FieldInfo field) {
+    ClassInfo declaring = field.owner;
+    return field.isStatic()
+        && declaring != info
+        && !declaring.isInitializedSilently()
+        && !hierarchy.isSubclass(info.name, declaring.name)
+        && !hierarchy.isInitialized(declaring.name);
+  }
+
   boolean replacesSuperclass() {
     return info.isSharedObject && info.superclass == null;
   }
@@ -96,7 +107,10 @@ public final class ClassRewriter {
         changes.append(method.name).append(method.desc).append(' ');
       }
       boolean isCalledOnInstance = (method.access & (ACC_STATIC | ACC_PRIVATE)) == 0;
-      if (info.isBound && info.isSharedObject && isCalledOnInstance && !method.name.equals("<init>")) {
+      if (info.isBound
+          && info.isSharedObject
+          && isCalledOnInstance
+          && !method.name.equals("<init>")) {
         Code check = new Code();
         check.visitVarInsn(ALOAD, 0);
         check.runtime("BoundObjects", "checkLocal", "(L" + Names.SHARED_OBJECT + ";)V");
@@ -126,7 +140,8 @@ public final class ClassRewriter {
       if (!field.isReadLocally()) {
         generated.add(Accessors.field(field, false));
       }
-      if (field.mode == FieldInfo.Mode.SHARED || field.mode == FieldInfo.Mode.COPIED && field.isStatic()) {
+      if (field.mode == FieldInfo.Mode.SHARED
+          || field.mode == FieldInfo.Mode.COPIED && field.isStatic()) {
         generated.add(Accessors.field(field, true));
       }
     }
@@ -152,7 +167,8 @@ public final class ClassRewriter {
   }
 
   private void addConstant(String name, String descriptor, Object value) {
-    int access = (info.isInterface ? ACC_PUBLIC : ACC_PRIVATE) | ACC_STATIC | ACC_FINAL | ACC_SYNTHETIC;
+    int access =
+        (info.isInterface ? ACC_PUBLIC : ACC_PRIVATE) | ACC_STATIC | ACC_FINAL | ACC_SYNTHETIC;
     node.fields.add(new FieldNode(access, name, descriptor, null, value));
   }
 

@@ -99,7 +99,8 @@ final class Guards {
   /** Pushes the arguments, with copies in place of arrays, and returns the number of loans. */
   private static int lendArguments(ClassInfo owner, Code code) {
     // In these packages, two integers after an array are always an offset and a length.
-    boolean hasRanges = owner.name.startsWith("java/io/") || owner.name.startsWith("java/util/zip/");
+    boolean hasRanges =
+        owner.name.startsWith("java/io/") || owner.name.startsWith("java/util/zip/");
     Type[] parameters = code.parameters;
     int loans = 0;
     for (int i = 0; i < parameters.length; i++) {
@@ -108,7 +109,8 @@ final class Guards {
         continue;
       }
       boolean isElement = parameters[i].getSort() != Type.ARRAY;
-      boolean isRange = isElement || hasRanges && isInt(parameters, i + 1) && isInt(parameters, i + 2);
+      boolean isRange =
+          isElement || hasRanges && isInt(parameters, i + 1) && isInt(parameters, i + 2);
       if (isRange) {
         code.loadParameter(i + 1);
         if (isElement) {

@@ -43,7 +43,10 @@ public abstract class Hierarchy {
     if (found == null) {
       byte[] bytes = name.startsWith("[") ? null : read(name);
       try {
-        found = bytes == null ? MISSING : new ClassInfo(new ClassReader(bytes), isJdk(name), false, this);
+        found =
+            bytes == null
+                ? MISSING
+                : new ClassInfo(new ClassReader(bytes), isJdk(name), false, this);
       } catch (NoClassDefFoundError missingSuperclass) {
         found = MISSING;
       }

@@ -70,7 +70,8 @@ final class Loop {
       Loop loop = create(code, range.getKey(), range.getValue(), jumps);
       if (loop != null) {
         for (Loop outer : loops) {
-          loop.parent = outer.contains(loop.start) && outer.contains(loop.end) ? outer : loop.parent;
+          loop.parent =
+              outer.contains(loop.start) && outer.contains(loop.end) ? outer : loop.parent;
         }
         loops.add(loop);
       }
@@ -109,7 +110,9 @@ final class Loop {
     for (int i = start; i <= end; i++) {
       if (code.get(i) instanceof IincInsnNode increment) {
         loop.assigned.set(increment.var);
-      } else if (code.get(i) instanceof VarInsnNode store && store.getOpcode() >= ISTORE && store.getOpcode() <= ASTORE) {
+      } else if (code.get(i) instanceof VarInsnNode store
+          && store.getOpcode() >= ISTORE
+          && store.getOpcode() <= ASTORE) {
         loop.assigned.set(store.var);
       }
     }

@@ -62,7 +62,8 @@ final class LoopRewriter {
 
   void rewrite() {
     AbstractInsnNode[] code = method.instructions.toArray();
-    List<Loop> loops = code.length > INSTRUCTIONS_MAX || !accessesArrays(code) ? List.of() : Loop.findAll(method);
+    List<Loop> loops =
+        code.length > INSTRUCTIONS_MAX || !accessesArrays(code) ? List.of() : Loop.findAll(method);
     if (loops.isEmpty()) {
       return;
     }
@@ -78,7 +79,8 @@ final class LoopRewriter {
       int depth = arrayDepth(code[i].getOpcode());
       Operand array = depth < 0 || innermost[i] == null ? null : operands.peek(depth);
       if (array != null && array.isInvariantIn(innermost[i])) {
-        replacements.put(code[i], access(code[i].getOpcode(), hoist(array, innermost[i]), innermost[i]));
+        replacements.put(
+            code[i], access(code[i].getOpcode(), hoist(array, innermost[i]), innermost[i]));
       }
       operands.execute(code[i]);
     }
@@ -116,14 +118,21 @@ final class LoopRewriter {
     if (instruction instanceof MethodInsnNode call) {
       return switch (call.owner) {
         case "java/lang/Math", "java/lang/StrictMath" -> true;
-        case "java/lang/Integer", "java/lang/Long", "java/lang/Float", "java/lang/Double" -> opcode == INVOKESTATIC && call.desc.indexOf('L') < 0;
+        case "java/lang/Integer", "java/lang/Long", "java/lang/Float", "java/lang/Double" ->
+            opcode == INVOKESTATIC && call.desc.indexOf('L') < 0;
         default -> false;
       };
     } else if (instruction instanceof FieldInsnNode access) {
       FieldInfo field = context.resolve(access);
-      return field != null && !field.isVolatile() && (opcode == GETFIELD || opcode == GETSTATIC || !field.isReference());
+      return field != null
+          && !field.isVolatile()
+          && !context.mayInitialize(field)
+          && (opcode == GETFIELD || opcode == GETSTATIC || !field.isReference());
     }
-    return opcode != AASTORE && opcode != INVOKEDYNAMIC && opcode != MONITORENTER && opcode != MONITOREXIT;
+    return opcode != AASTORE
+        && opcode != INVOKEDYNAMIC
+        && opcode != MONITORENTER
+        && opcode != MONITOREXIT;
   }
 
   /** Assigns variables to a reference, and makes its producer use them. */
@@ -175,7 +184,8 @@ final class LoopRewriter {
     code.visitVarInsn(LLOAD, array.dataSlot());
     String descriptor = "(" + type + (opcode <= SALOAD ? "IIJ)" + element : "I" + element + "IJ)V");
     // In an impure loop, a local array can become shared.
-    code.instructions.add(context.arrayBarrier(loop.isPure ? "hoisted" : "hoistedIfShared", descriptor));
+    code.instructions.add(
+        context.arrayBarrier(loop.isPure ? "hoisted" : "hoistedIfShared", descriptor));
     return code;
   }
 

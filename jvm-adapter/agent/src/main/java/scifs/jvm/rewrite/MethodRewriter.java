@@ -42,13 +42,16 @@ final class MethodRewriter {
       new LoopRewriter(context, method).rewrite();
     }
     for (AbstractInsnNode instruction : method.instructions.toArray()) {
-      Code code = instruction.getOpcode() < 0 || types.stack == null ? null : replacement(instruction);
+      Code code =
+          instruction.getOpcode() < 0 || types.stack == null ? null : replacement(instruction);
       instruction.accept(types);
       if (code != null) {
         method.instructions.insertBefore(instruction, code.instructions);
         method.instructions.remove(instruction);
       }
     }
+    // The assignment of a final field uses a temporary variable.
+    method.maxLocals += 2;
     new MonitorRewriter(owner, method).rewrite();
   }
 
@@ -103,13 +106,14 @@ final class MethodRewriter {
     String element = array.substring(1);
     Code code = new Code();
     String rest = depth == 0 ? ")I" : depth == 1 ? "I)" + element : "I" + element + ")V";
-    code.instructions.add(context.arrayBarrier(depth == 0 ? "length" : "element", "(" + array + rest));
+    code.instructions.add(
+        context.arrayBarrier(depth == 0 ? "length" : "element", "(" + array + rest));
     return code;
   }
 
   /**
-   * Lets the runtime place a large array in the shared heap if the JVM's heap is short of room. Within
-   * the JDK, this applies only to the tables of collections that are shared already.
+   * Lets the runtime place a large array in the shared heap if the JVM's heap is short of room.
+   * Within the JDK, this applies only to the tables of collections that are shared already.
    */
   private Code newArray(AbstractInsnNode instruction) {
     boolean isPrimitive = instruction.getOpcode() == NEWARRAY;
@@ -162,7 +166,9 @@ final class MethodRewriter {
       return null;
     } else if (field.mode == FieldInfo.Mode.LOCAL) {
       boolean isConstant = opcode == PUTSTATIC && field.isFinal() && field.isReference();
-      return isConstant && owner.isJdk && !context.isHidden ? registerConstant(access, field) : null;
+      return isConstant && owner.isJdk && !context.isHidden
+          ? registerConstant(access, field)
+          : null;
     } else if (field.mode == FieldInfo.Mode.COPIED) {
       if (opcode != PUTSTATIC) {
         return null;
@@ -188,13 +194,16 @@ final class MethodRewriter {
     return code;
   }
 
-  /** Names the value of one of the JDK's static final fields, so that other JVMs can find theirs. */
+  /**
+   * Names the value of one of the JDK's static final fields, so that other JVMs can find theirs.
+   */
   private Code registerConstant(FieldInsnNode access, FieldInfo field) {
     Code code = new Code();
     Patch filter = context.patches.findStaticFilter(owner.name, field.name);
     if (filter != null) {
       code.visitLdcInsn(owner.name + "." + field.name);
-      code.visitMethodInsn(INVOKESTATIC, filter.hookOwner, filter.hookName, filter.hookDescriptor, false);
+      code.visitMethodInsn(
+          INVOKESTATIC, filter.hookOwner, filter.hookName, filter.hookDescriptor, false);
       code.cast(field.type);
     } else {
       code.visitInsn(DUP);
@@ -218,7 +227,8 @@ final class MethodRewriter {
       if (!(operand(0) instanceof String receiver && receiver.startsWith("["))) {
         return null;
       }
-      code.instructions.add(context.arrayBarrier("clone", "(" + erase(receiver) + ")Ljava/lang/Object;"));
+      code.instructions.add(
+          context.arrayBarrier("clone", "(" + erase(receiver) + ")Ljava/lang/Object;"));
     } else if (call.owner.equals(Names.UNSAFE) && owner.name.equals(Names.UNSAFE)) {
       return null;
     } else if (call.owner.equals(Names.UNSAFE) && call.desc.startsWith("(Ljava/lang/Object;J")) {
@@ -226,9 +236,11 @@ final class MethodRewriter {
       code.visitMethodInsn(INVOKESTATIC, Names.SHARED_UNSAFE, call.name, descriptor, false);
     } else {
       Patch redirect =
-          context.patches.findRedirect(owner, context.hierarchy, call.owner, call.name, call.desc, isStatic);
+          context.patches.findRedirect(
+              owner, context.hierarchy, call.owner, call.name, call.desc, isStatic);
       if (redirect != null) {
-        code.visitMethodInsn(INVOKESTATIC, redirect.hookOwner, redirect.hookName, redirect.hookDescriptor, false);
+        code.visitMethodInsn(
+            INVOKESTATIC, redirect.hookOwner, redirect.hookName, redirect.hookDescriptor, false);
         return code;
       }
       ClassInfo guarding = findGuard(call);

@@ -45,7 +45,8 @@ final class MonitorRewriter {
       }
     }
     boolean isStatic = (method.access & ACC_STATIC) != 0;
-    if ((method.access & ACC_SYNCHRONIZED) != 0 && (isStatic ? !owner.isJdk : owner.isSharedObject)) {
+    if ((method.access & ACC_SYNCHRONIZED) != 0
+        && (isStatic ? !owner.isJdk : owner.isSharedObject)) {
       rewriteSynchronizedMethod(isStatic);
     }
     if (!sources.isEmpty()) {

@@ -29,7 +29,9 @@ final class Operand {
 
   boolean isInvariantIn(Loop loop) {
     boolean isInvariant =
-        producer instanceof VarInsnNode variable ? !loop.assigned.get(variable.var) : loop.isPure || !readsMutable;
+        producer instanceof VarInsnNode variable
+            ? !loop.assigned.get(variable.var)
+            : loop.isPure || !readsMutable;
     for (Operand input : inputs) {
       isInvariant &= input.isInvariantIn(loop);
     }
@@ -39,7 +41,8 @@ final class Operand {
   /** Returns a text that is equal for equal expressions. */
   @Override
   public String toString() {
-    StringBuilder text = new StringBuilder().append(producer.getOpcode()).append(' ').append(type).append(' ');
+    StringBuilder text =
+        new StringBuilder().append(producer.getOpcode()).append(' ').append(type).append(' ');
     if (producer instanceof VarInsnNode variable) {
       text.append(variable.var);
     } else if (producer instanceof IntInsnNode constant) {

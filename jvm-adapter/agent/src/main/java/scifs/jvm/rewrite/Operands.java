@@ -13,7 +13,9 @@ import org.objectweb.asm.tree.LdcInsnNode;
 import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
 
-/** Tracks the {@link Operand} in each slot of the stack. It is null if the value is of no interest. */
+/**
+ * Tracks the {@link Operand} in each slot of the stack. It is null if the value is of no interest.
+ */
 final class Operands {
   private final ClassRewriter context;
   private final AnalyzerAdapter types;
@@ -54,7 +56,9 @@ final class Operands {
       stack.set(height - 2, second);
     }
     String type = types.stack.get(height - 1) instanceof String name ? name : null;
-    stack.set(height - 1, opcode == DUP || opcode == DUP2 ? first : result(instruction, type, second, first));
+    stack.set(
+        height - 1,
+        opcode == DUP || opcode == DUP2 ? first : result(instruction, type, second, first));
   }
 
   /** Returns the number of slots on top of the stack that an instruction has written. */
@@ -65,7 +69,8 @@ final class Operands {
             ? call.desc
             : instruction instanceof InvokeDynamicInsnNode dynamic ? dynamic.desc : "";
     boolean isStore = opcode >= ISTORE && opcode <= SASTORE;
-    boolean isBranch = opcode >= IFEQ && opcode <= RETURN || opcode == IFNULL || opcode == IFNONNULL;
+    boolean isBranch =
+        opcode >= IFEQ && opcode <= RETURN || opcode == IFNULL || opcode == IFNONNULL;
     if (isStore || isBranch || descriptor.endsWith(")V")) {
       return 0;
     }
@@ -91,8 +96,13 @@ final class Operands {
             || instruction instanceof LdcInsnNode constant && constant.cst instanceof Integer;
     if (isInteger || opcode == ALOAD && type != null) {
       return new Operand(instruction, type, false);
-    } else if (opcode == IADD || opcode == ISUB || opcode == IMUL || opcode == AALOAD && type != null) {
-      return left == null || right == null ? null : new Operand(instruction, type, opcode == AALOAD, left, right);
+    } else if (opcode == IADD
+        || opcode == ISUB
+        || opcode == IMUL
+        || opcode == AALOAD && type != null) {
+      return left == null || right == null
+          ? null
+          : new Operand(instruction, type, opcode == AALOAD, left, right);
     } else if (type == null || opcode != GETSTATIC && (opcode != GETFIELD || right == null)) {
       return null;
     }
@@ -105,8 +115,6 @@ final class Operands {
     if (opcode == GETFIELD) {
       return new Operand(instruction, type, isMutable, right);
     }
-    // Reading a static field early must not initialize its class early.
-    boolean isInitialized = field.owner == context.info || context.hierarchy.isInitialized(field.owner.name);
-    return isInitialized ? new Operand(instruction, type, isMutable) : null;
+    return context.mayInitialize(field) ? null : new Operand(instruction, type, isMutable);
   }
 }

@@ -37,7 +37,12 @@ public final class Patches {
 
   /** Returns the redirection of a call, or null. */
   Patch findRedirect(
-      ClassInfo caller, Hierarchy hierarchy, String owner, String name, String desc, boolean isStatic) {
+      ClassInfo caller,
+      Hierarchy hierarchy,
+      String owner,
+      String name,
+      String desc,
+      boolean isStatic) {
     for (Patch patch : redirectsByName.getOrDefault(name, List.of())) {
       if (patch.hookDescriptor.equals(isStatic ? desc : Code.withReceiver(patch.owner, desc))
           && !(caller.isJdk && patch.option.equals("true"))
@@ -75,7 +80,8 @@ public final class Patches {
       Type[] parameters = Code.parametersOf(owner, method.access, method.desc);
       Code prologue = new Code();
       switch (patch.kind) {
-        case "OnEntry" -> call(prologue, parameters, patch, patch.hookName, patch.hookDescriptor, 0);
+        case "OnEntry" ->
+            call(prologue, parameters, patch, patch.hookName, patch.hookDescriptor, 0);
         case "OnReturn" -> callOnReturn(method, parameters, patch);
         case "Intercept" -> intercept(prologue, method, parameters, patch);
         case "FilterArgument" -> filterArguments(prologue, parameters, patch);
@@ -102,7 +108,13 @@ public final class Patches {
       int opcode = instruction.getOpcode();
       if (opcode >= IRETURN && opcode <= RETURN) {
         Code code = new Code();
-        call(code, parameters, patch, patch.hookName, patch.hookDescriptor, opcode == RETURN ? 0 : 1);
+        call(
+            code,
+            parameters,
+            patch,
+            patch.hookName,
+            patch.hookDescriptor,
+            opcode == RETURN ? 0 : 1);
         method.instructions.insertBefore(instruction, code.instructions);
       }
     }
@@ -112,10 +124,19 @@ public final class Patches {
     Label body = new Label();
     if (!patch.option.isEmpty()) {
       int split = patch.option.indexOf('(');
-      call(code, parameters, patch, patch.option.substring(0, split), patch.option.substring(split), 0);
+      call(
+          code,
+          parameters,
+          patch,
+          patch.option.substring(0, split),
+          patch.option.substring(split),
+          0);
       code.visitJumpInsn(IFEQ, body);
     }
     call(code, parameters, patch, patch.hookName, patch.hookDescriptor, 0);
+    if (!Type.getReturnType(method.desc).equals(Type.getReturnType(patch.hookDescriptor))) {
+      code.cast(Type.getReturnType(method.desc));
+    }
     code.visitInsn(Type.getReturnType(method.desc).getOpcode(IRETURN));
     code.place(body, parameters);
     // The body may start with a frame of its own.
@@ -126,7 +147,8 @@ public final class Patches {
     for (int i = 0; i < parameters.length; i++) {
       if (parameters[i].equals(Type.getReturnType(patch.hookDescriptor))) {
         code.load(parameters[i], Code.slot(parameters, i));
-        code.visitMethodInsn(INVOKESTATIC, patch.hookOwner, patch.hookName, patch.hookDescriptor, false);
+        code.visitMethodInsn(
+            INVOKESTATIC, patch.hookOwner, patch.hookName, patch.hookDescriptor, false);
         code.store(parameters[i], Code.slot(parameters, i));
       }
     }
@@ -135,7 +157,8 @@ public final class Patches {
   /** Adds the public methods through which bridges reach the class's members. */
   void addBridges(ClassNode target) {
     for (Patch patch : byOwner.getOrDefault(target.name, List.of())) {
-      for (MethodNode method : patch.kind.equals("Bridge") ? target.methods : List.<MethodNode>of()) {
+      for (MethodNode method :
+          patch.kind.equals("Bridge") ? target.methods : List.<MethodNode>of()) {
         if (patch.matches(method.name, method.desc)) {
           target.methods.add(bridge(target.name, method, patch));
           target.access |= ACC_PUBLIC;
@@ -147,7 +170,9 @@ public final class Patches {
   }
 
   private static Code bridge(String owner, MethodNode method, Patch patch) {
-    Code code = new Code(owner, ACC_PUBLIC | ACC_STATIC, Names.PREFIX + patch.hookName, patch.hookDescriptor);
+    Code code =
+        new Code(
+            owner, ACC_PUBLIC | ACC_STATIC, Names.PREFIX + patch.hookName, patch.hookDescriptor);
     Type[] expected = Code.parametersOf(owner, method.access, method.desc);
     int created = expected.length - code.parameters.length;
     if (created > 0) {
@@ -174,7 +199,8 @@ public final class Patches {
             && patch.hookName.equals(method.name)) {
           Code code = new Code(hooks.name, ACC_STATIC, method.name, method.desc);
           code.loadParameters(0);
-          code.visitMethodInsn(INVOKESTATIC, patch.owner, Names.PREFIX + method.name, method.desc, false);
+          code.visitMethodInsn(
+              INVOKESTATIC, patch.owner, Names.PREFIX + method.name, method.desc, false);
           code.returnValue();
           method.access &= ~ACC_NATIVE;
           method.instructions = code.instructions;

@@ -30,7 +30,6 @@ final class Policy {
     "java/lang/ClassFrameInfo",
     "java/lang/ClassLoader",
     "java/lang/ClassValue$",
-    "java/lang/ref/Cleaner",
     "java/lang/ref/FinalReference",
     "java/lang/ref/PhantomReference",
     "java/lang/reflect/AccessibleObject",
@@ -46,6 +45,9 @@ final class Policy {
     "java/util/zip/ZipFile",
     "jdk/internal/foreign/",
     "jdk/internal/net/http/",
+    "sun/awt/image/SurfaceManager",
+    "sun/java2d/SunGraphics2D",
+    "sun/java2d/SurfaceData",
     "sun/net/httpserver/",
     "sun/net/www/protocol/http",
     "sun/nio/ch/",
@@ -120,8 +122,13 @@ final class Policy {
         boolean isCopied = field.equals(Names.THREAD_STATE) || field.equals("referent");
         return isCopied ? FieldInfo.Mode.COPIED : FieldInfo.Mode.LOCAL;
       }
-      case "java/lang/String", "java/lang/ref/ReferenceQueue", "java/lang/ref/SoftReference" ->
+      case "java/lang/ClassValue",
+          "java/lang/String",
+          "java/lang/ref/Cleaner",
+          "java/lang/ref/ReferenceQueue",
+          "java/lang/ref/SoftReference" ->
           isLocal = true;
+      case "java/awt/Image" -> isLocal = field.equals("surfaceManager");
       case "java/lang/Throwable" -> isLocal = field.equals("backtrace") || field.equals("depth");
       default -> isLocal = false;
     }

@@ -78,7 +78,8 @@ public final class Addresses {
   }
 
   /** Objects are aligned to 16 bytes, so only large arrays have aligned elements. */
-  private static long fromData(long data) {
+  @ForceInline
+  static long fromData(long data) {
     return data - ((data & 8) == 0 ? PAGE_BYTES : HEADER_BYTES);
   }
 

@@ -9,6 +9,8 @@ import jdk.internal.vm.annotation.ForceInline;
  * an object. Other JVMs get an instance of the same class, whose methods throw an exception.
  */
 public final class BoundObjects {
+  private static volatile boolean hasWarned;
+
   private BoundObjects() {}
 
   /** Holds state, which this class must not have while the JVM starts. */
@@ -32,7 +34,7 @@ public final class BoundObjects {
     Class<?> type = parts[0].startsWith("#") ? Object.class : ClassKeys.resolve(parts[0]);
     // The methods of such classes have no check, or would find inherited fields empty.
     if (!SharedObject.class.isAssignableFrom(type) || Shape.of(type).layout().fields.length > 0) {
-      throw new IllegalStateException(parts[1]);
+      throw refusal(parts[1]);
     }
     SharedObject foreign = (SharedObject) Materializer.allocate(type);
     Marks.setHash(foreign, hash);
@@ -53,8 +55,19 @@ public final class BoundObjects {
   }
 
   private static RuntimeException foreignUse(SharedObject object) {
+    String message;
     synchronized (Foreign.MESSAGES) {
-      return new IllegalStateException(Foreign.MESSAGES.get(Identities.find(object)));
+      message = Foreign.MESSAGES.get(Identities.find(object));
     }
+    return refusal(message);
+  }
+
+  /** Also reports the first case on standard error, because libraries often ignore exceptions. */
+  private static RuntimeException refusal(String message) {
+    if (!hasWarned) {
+      hasWarned = true;
+      System.err.println("scifs: " + message);
+    }
+    return new IllegalStateException(message);
   }
 }

@@ -7,8 +7,8 @@ import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 
 /**
- * Identifies classes across JVMs. The key of a class from the JDK or the class path is its name. The
- * others start with a character that gives their kind.
+ * Identifies classes across JVMs. The key of a class from the JDK or the class path is its name.
+ * The others start with a character that gives their kind.
  */
 final class ClassKeys {
   private static final char ARRAY = '[';
@@ -22,7 +22,15 @@ final class ClassKeys {
 
   static {
     Class<?>[] primitives = {
-      void.class, boolean.class, byte.class, char.class, short.class, int.class, long.class, float.class, double.class
+      void.class,
+      boolean.class,
+      byte.class,
+      char.class,
+      short.class,
+      int.class,
+      long.class,
+      float.class,
+      double.class
     };
     for (Class<?> type : primitives) {
       KNOWN.put(type.getName(), type);
@@ -54,7 +62,8 @@ final class ClassKeys {
         key.append(of(implemented)).append(' ');
       }
       return key.toString();
-    } else if (!type.isHidden() && (isJdk || ClassPool.find(type) != null || Loading.isInJdkModule(type))) {
+    } else if (!type.isHidden()
+        && (isJdk || ClassPool.find(type) != null || Loading.isInJdkModule(type))) {
       return type.getName();
     }
     String jvm = Heap.jvmName().replace(' ', '_');
@@ -81,7 +90,9 @@ final class ClassKeys {
       return switch (key.charAt(0)) {
         case ARRAY -> resolve(key.substring(1)).arrayType();
         case LAMBDA -> Lambdas.link(key.substring(1));
-        case PROXY -> Proxy.newProxyInstance(loader, resolveAll(key.substring(1)), (p, m, a) -> null).getClass();
+        case PROXY ->
+            Proxy.newProxyInstance(loader, resolveAll(key.substring(1)), (p, m, a) -> null)
+                .getClass();
         case PRIVATE -> {
           String[] parts = key.split(String.valueOf(PRIVATE));
           throw new IllegalStateException(
@@ -96,7 +107,9 @@ final class ClassKeys {
       };
     } catch (ReflectiveOperationException e) {
       String name = key.split(" ")[0].replace(String.valueOf(LAMBDA), "a lambda in ");
-      Error error = new NoClassDefFoundError(name + " is missing in " + Heap.jvmName() + "; use the same class path everywhere");
+      Error error =
+          new NoClassDefFoundError(
+              name + " is missing in " + Heap.jvmName() + "; use the same class path everywhere");
       error.initCause(e);
       throw error;
     }

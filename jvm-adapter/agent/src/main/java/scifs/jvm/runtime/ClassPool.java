@@ -3,11 +3,15 @@ package scifs.jvm.runtime;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** The job's record of its classes. The job installs it before any of the application's code runs. */
+/**
+ * The job's record of its classes. The job installs it before any of the application's code runs.
+ */
 public abstract class ClassPool {
   /** The state of one class that all JVMs share. */
   public interface Entry {
-    /** Returns the object that holds the static fields, which is the candidate for the first caller. */
+    /**
+     * Returns the object that holds the static fields, which is the candidate for the first caller.
+     */
     Object statics(Object candidate);
 
     /**

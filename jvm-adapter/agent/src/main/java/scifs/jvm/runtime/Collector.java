@@ -38,6 +38,7 @@ final class Collector implements Runnable {
         synchronized (Heap.LOCK) {
           Mirrors.weaken();
         }
+        Referents.purge();
         System.gc();
       }
       synchronized (Heap.LOCK) {

@@ -2,10 +2,10 @@ package scifs.jvm.runtime;
 
 import java.lang.invoke.MethodType;
 import java.lang.reflect.Member;
-import java.lang.reflect.Modifier;
-import scifs.jvm.patch.Bridge;
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.util.Arrays;
+import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.rewrite.Names;
@@ -73,7 +73,8 @@ public final class Concealment {
 
   private static boolean isInjected(Object item) {
     if (item instanceof StackTraceElement frame) {
-      return frame.getMethodName().startsWith(Names.PREFIX) || frame.getClassName().startsWith("scifs.jvm.");
+      return frame.getMethodName().startsWith(Names.PREFIX)
+          || frame.getClassName().startsWith("scifs.jvm.");
     }
     return ((Member) item).getName().startsWith(Names.PREFIX);
   }

@@ -1,6 +1,7 @@
 package scifs.jvm.runtime;
 
 import scifs.jvm.patch.Intercept;
+import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 
 /**
@@ -28,6 +29,12 @@ public final class Constants {
       Marks.setHash(value, Marks.mix(name.hashCode()));
       Identities.list(value, name);
     }
+  }
+
+  /** Currencies are compared by identity. */
+  @OnReturn("java/util/Currency.<init>")
+  public static void registerCurrency(Object currency, String code) {
+    register(currency, "currency " + code);
   }
 
   /** Names an object that no static final field holds; see {@link Symbols#define}. */

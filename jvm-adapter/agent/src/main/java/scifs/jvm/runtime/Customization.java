@@ -25,7 +25,7 @@ public abstract class Customization {
         return customization;
       }
     }
-    return null;
+    return Images.customization(type);
   }
 
   /** Saves local state in fields. It runs under {@link Heap#LOCK}, possibly more than once. */

@@ -66,7 +66,7 @@ public final class Elements {
 
   /** Returns the address of the first element of a shared array. */
   @ForceInline
-  static long data(Object array, long mark) {
+  public static long data(Object array, long mark) {
     return Marks.hasAddress(mark) ? Marks.data(mark) : listedData(array);
   }
 
@@ -100,7 +100,8 @@ public final class Elements {
 
   @DontInline
   private static RuntimeException outOfBounds(int index, int length) {
-    return new ArrayIndexOutOfBoundsException("Index " + index + " out of bounds for length " + length);
+    return new ArrayIndexOutOfBoundsException(
+        "Index " + index + " out of bounds for length " + length);
   }
 
   // The next three serve accesses that have been moved out of a loop.
@@ -176,7 +177,8 @@ public final class Elements {
       innermost = i == 0 ? type : innermost.getComponentType();
     }
     boolean isShared =
-        elements > MIRRORED_LENGTH_MAX && isShortOfRoom((long) (elements * (1 << Shape.of(innermost).elementShift)));
+        elements > MIRRORED_LENGTH_MAX
+            && isShortOfRoom((long) (elements * (1 << Shape.of(innermost).elementShift)));
     return newArrays(type, lengths, 0, isShared);
   }
 
@@ -209,6 +211,21 @@ public final class Elements {
     return mirror;
   }
 
+  @ForceInline
+  public static long slot(long data, int index) {
+    return data + 8L * index;
+  }
+
+  /** Loads an element of a shared array, and caches it if the mirror has a body. */
+  @DontInline
+  public static Object reload(Object[] array, int index) {
+    Object value = get(array, index);
+    if (index < array.length) {
+      array[index] = value;
+    }
+    return value;
+  }
+
   static Object get(Object[] array, int index) {
     long mark = Marks.ofArray(array);
     return mark >= 0 ? array[index] : References.get(array, address(array, mark, index, 3));
@@ -229,7 +246,8 @@ public final class Elements {
     int length = getLength(array);
     Class<?> type = array.getClass();
     boolean isShared = length > MIRRORED_LENGTH_MAX && array instanceof Object[];
-    Object copy = isShared ? newShared(length, type) : Array.newInstance(type.getComponentType(), length);
+    Object copy =
+        isShared ? newShared(length, type) : Array.newInstance(type.getComponentType(), length);
     copy(array, 0, copy, 0, length);
     return copy;
   }
@@ -247,7 +265,9 @@ public final class Elements {
     "java/lang/reflect/Constructor.newInstanceWithCaller"
   })
   public static Object[] localArguments(Object[] arguments) {
-    return Marks.ofArray(arguments) < 0 ? (Object[]) localCopy(arguments, 0, length(arguments)) : arguments;
+    return Marks.ofArray(arguments) < 0
+        ? (Object[]) localCopy(arguments, 0, length(arguments))
+        : arguments;
   }
 
   public static boolean isLargeAndShared(Object[] array, int newLength) {
@@ -255,7 +275,9 @@ public final class Elements {
   }
 
   /** Grows a shared list without creating a mirror for each element. */
-  @Intercept(value = "java/util/Arrays.copyOf([Ljava/lang/Object;ILjava/lang/Class;)", when = "isLargeAndShared")
+  @Intercept(
+      value = "java/util/Arrays.copyOf([Ljava/lang/Object;ILjava/lang/Class;)",
+      when = "isLargeAndShared")
   public static Object[] resize(Object[] array, int newLength, Class<?> type) {
     Object[] copy = (Object[]) newShared(newLength, type);
     copy(array, 0, copy, 0, Math.min(length(array), newLength));
@@ -274,7 +296,10 @@ public final class Elements {
 
   @DontInline
   private static void copyShared(Object from, int fromIndex, Object to, int toIndex, int count) {
-    if (from == null || to == null || from.getClass() != to.getClass() || !from.getClass().isArray()) {
+    if (from == null
+        || to == null
+        || from.getClass() != to.getClass()
+        || !from.getClass().isArray()) {
       // This checks only the types.
       System.arraycopy(from, 0, to, 0, 0);
     }
@@ -321,7 +346,12 @@ public final class Elements {
       return;
     }
     Class<?> component = array.getClass().getComponentType();
-    String bounds = " out of bounds for " + (component.isPrimitive() ? component : "object array") + "[" + length + "]";
+    String bounds =
+        " out of bounds for "
+            + (component.isPrimitive() ? component : "object array")
+            + "["
+            + length
+            + "]";
     String problem =
         index < 0
             ? role + " index " + index + bounds

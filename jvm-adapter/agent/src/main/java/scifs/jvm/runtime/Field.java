@@ -13,7 +13,9 @@ final class Field {
   /** Each mirror has a copy of the value, which never changes. */
   final boolean isCopied;
 
-  /** Mirrors cache the value. They load a primitive one at once, and a reference when it is used. */
+  /**
+   * Mirrors cache the value. They load a primitive one at once, and a reference when it is used.
+   */
   final boolean isFinal;
 
   final char descriptor;

@@ -3,6 +3,7 @@ package scifs.jvm.runtime;
 import static scifs.jvm.runtime.Heap.U;
 
 import java.lang.ref.Reference;
+import java.lang.reflect.AccessibleObject;
 import java.util.function.LongConsumer;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
@@ -41,12 +42,6 @@ public final class FinalFields {
     Object value = References.get(holder, slot);
     if (holder instanceof SharedObject object) {
       Field field = Shape.of(holder.getClass()).layout().fieldAt(slot - object.$scifs$address);
-      if (Mirrors.cached(object.$scifs$address) == null) {
-        // Only the caches of mirrors with strong entries are cleared when memory runs short.
-        synchronized (Heap.LOCK) {
-          Mirrors.find(object.$scifs$address);
-        }
-      }
       U.putReference(holder, field.localOffset, value);
     } else {
       U.putReference(holder, Statics.of((Class<?>) holder).fieldAt(slot).localOffset, value);
@@ -55,19 +50,25 @@ public final class FinalFields {
   }
 
   /**
-   * Updates all mirrors of an object. This is slow, and happens only if the object was shared before
-   * its constructor had finished, or if reflection has changed the field.
+   * Updates all mirrors of an object. This is slow, and happens only if the object was shared
+   * before its constructor had finished, or if reflection has changed the field.
    */
   @DontInline
   public static void onChange(Object object) {
-    broadcast.accept(((SharedObject) object).$scifs$address);
+    broadcast.accept(Addresses.find(object));
     Reference.reachabilityFence(object);
   }
 
   /** Creates no mirror, because the caller may be initializing the object's class. */
   public static void refresh(long address) {
     synchronized (Heap.LOCK) {
-      if (Mirrors.find(address) instanceof SharedObject mirror) {
+      Object found = Mirrors.find(address);
+      if (found instanceof AccessibleObject member) {
+        Members.loadAccessibility(member, address);
+      } else if (found instanceof Reference<?> reference) {
+        Referents.refresh(reference);
+      }
+      if (found instanceof SharedObject mirror && mirror.$scifs$address > 0) {
         initialize(mirror, Shape.of(mirror.getClass()), address);
         Promotion.clearStaleReferences(mirror);
       }

@@ -47,7 +47,9 @@ final class HeapType {
       isPlain &= !(field.isCopied && field.isReference);
     }
     isSimple =
-        shape != null ? isPlain && shape.customization == null : kind != Kind.SYMBOL && kind != Kind.STUB;
+        shape != null
+            ? isPlain && shape.customization == null
+            : kind != Kind.SYMBOL && kind != Kind.STUB;
   }
 
   static int ofInstance(Shape shape) {
@@ -96,7 +98,10 @@ final class HeapType {
       Kind kind, int fingerprint, String key, int bytes, int[] references, int elementBytes) {
     String name = "java " + kind + " " + Integer.toHexString(fingerprint) + " " + key;
     boolean isImmutable = kind.compareTo(Kind.LATIN1) >= 0;
-    return (int) Heap.check(Native.defineType(name, bytes - HEAP_HEADER_BYTES, references, elementBytes, isImmutable));
+    return (int)
+        Heap.check(
+            Native.defineType(
+                name, bytes - HEAP_HEADER_BYTES, references, elementBytes, isImmutable));
   }
 
   /** Returns the type of a live object, or null if it has not been resolved yet. */
@@ -120,7 +125,8 @@ final class HeapType {
     for (Kind candidate : Kind.values()) {
       kind = candidate.name().equals(words[1]) ? candidate : kind;
     }
-    Shape shape = kind.compareTo(Kind.LARGE_ARRAY) <= 0 ? Shape.of(ClassKeys.resolve(words[3])) : null;
+    Shape shape =
+        kind.compareTo(Kind.LARGE_ARRAY) <= 0 ? Shape.of(ClassKeys.resolve(words[3])) : null;
     if (kind == Kind.INSTANCE) {
       if (Integer.parseUnsignedInt(words[2], 16) != shape.layout().fingerprint || shape.isBound) {
         throw new IncompatibleClassChangeError(

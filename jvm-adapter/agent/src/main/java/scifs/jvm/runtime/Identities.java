@@ -49,7 +49,9 @@ final class Identities {
       }
       Heap.U.storeFence();
       insert(table, entry);
-      if (object instanceof SharedObject s && s.$scifs$address >= Addresses.OBSERVED && s.$scifs$address <= 0) {
+      if (object instanceof SharedObject s
+          && s.$scifs$address >= Addresses.OBSERVED
+          && s.$scifs$address <= 0) {
         s.$scifs$address = Addresses.LISTED;
       }
     }

@@ -1,5 +1,6 @@
 package scifs.jvm.runtime;
 
+import java.lang.reflect.Modifier;
 import jdk.internal.misc.Unsafe;
 import jdk.internal.vm.annotation.ForceInline;
 import jdk.internal.vm.annotation.Stable;
@@ -36,6 +37,24 @@ public final class Jdk {
     Unsafe.getUnsafe().putLongVolatile(object, offset(owner, field), value);
   }
 
+  /** Gives a new mirror the state that a constructor has given to a template. */
+  public static void copyFields(Object template, Object mirror, Class<?> owner) {
+    for (java.lang.reflect.Field field : owner.getDeclaredFields()) {
+      if (Modifier.isStatic(field.getModifiers())) {
+        continue;
+      }
+      long offset = offset(owner, field.getName());
+      Class<?> type = field.getType();
+      if (type.isPrimitive()) {
+        for (int i = 0; i < 1 << Field.shift(type.descriptorString().charAt(0)); i++) {
+          Heap.U.putByte(mirror, offset + i, Heap.U.getByte(template, offset + i));
+        }
+      } else {
+        Heap.U.putReference(mirror, offset, Heap.U.getReference(template, offset));
+      }
+    }
+  }
+
   /** Returns the shared state of a thread, or null if it has not been shared. */
   @ForceInline
   public static Object stateOf(Thread thread) {
@@ -48,7 +67,9 @@ public final class Jdk {
 
   @ForceInline
   static ThreadContext contextOf(Thread thread) {
-    return threadContext == 0 ? null : (ThreadContext) Heap.U.getReferenceVolatile(thread, threadContext);
+    return threadContext == 0
+        ? null
+        : (ThreadContext) Heap.U.getReferenceVolatile(thread, threadContext);
   }
 
   static void setContextIfAbsent(Thread thread, ThreadContext context) {

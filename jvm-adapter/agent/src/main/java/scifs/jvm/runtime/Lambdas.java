@@ -1,8 +1,8 @@
 package scifs.jvm.runtime;
 
 import java.lang.invoke.MethodHandle;
-import java.lang.invoke.MethodHandles.Lookup;
 import java.lang.invoke.MethodHandleInfo;
+import java.lang.invoke.MethodHandles.Lookup;
 import java.lang.invoke.MethodType;
 import java.util.ArrayList;
 import java.util.List;
@@ -32,7 +32,9 @@ public final class Lambdas {
     MethodHandleInfo implementation = (MethodHandleInfo) get(factory, "implInfo");
     long serializable = Jdk.offset(factory.getClass().getSuperclass(), "isSerializable");
     StringBuilder words = new StringBuilder(hostOf(factory).getName());
-    words.append(' ').append(Members.describe((Class<?>) get(factory, "implClass"), implementation));
+    words
+        .append(' ')
+        .append(Members.describe((Class<?>) get(factory, "implClass"), implementation));
     words.append(' ').append(get(factory, "interfaceMethodName"));
     for (String type : List.of("factoryType", "interfaceMethodType", "dynamicMethodType")) {
       words.append(' ').append(((MethodType) get(factory, type)).toMethodDescriptorString());

@@ -21,7 +21,8 @@ final class Layout {
     for (Field field : fields) {
       end = Math.max(end, field.sharedOffset + field.bytes);
       localEnd = Math.max(localEnd, field.localOffset + field.bytes);
-      hash = ((hash * 31 + field.name.hashCode()) * 31 + field.sharedOffset) * 31 + field.descriptor;
+      hash =
+          ((hash * 31 + field.name.hashCode()) * 31 + field.sharedOffset) * 31 + field.descriptor;
     }
     bytes = end + 7 & -8;
     fingerprint = hash;
@@ -35,7 +36,8 @@ final class Layout {
 
   /** Returns the address of the field that {@code Unsafe} knows by this offset, or zero. */
   long locate(long address, long localOffset) {
-    int offset = localOffset >= 0 && localOffset < translation.length ? translation[(int) localOffset] : 0;
+    int offset =
+        localOffset >= 0 && localOffset < translation.length ? translation[(int) localOffset] : 0;
     return offset == 0 ? 0 : address + offset;
   }
 

@@ -84,7 +84,10 @@ public final class Loading {
   private static byte[] prepare(ClassLoader loader, String name, byte[] bytes, boolean isHidden) {
     // The agent gets the boot loader's classes. JDK 17 generates reflective accessors that rely on
     // their superclass to bypass access checks, and get only local arguments.
-    if (!isHidden && (loader == null || jdkPackages == null || name != null && name.startsWith("jdk/internal/reflect/"))) {
+    if (!isHidden
+        && (loader == null
+            || jdkPackages == null
+            || name != null && name.startsWith("jdk/internal/reflect/"))) {
       return bytes;
     }
     try {
@@ -98,7 +101,13 @@ public final class Loading {
 
   @Redirect("java/lang/ClassLoader.defineClass1")
   public static Class<?> defineClass(
-      ClassLoader loader, String name, byte[] array, int offset, int length, ProtectionDomain domain, String source) {
+      ClassLoader loader,
+      String name,
+      byte[] array,
+      int offset,
+      int length,
+      ProtectionDomain domain,
+      String source) {
     byte[] original = (byte[]) Elements.localCopy(array, offset, length);
     byte[] bytes = prepare(loader, name, original, false);
     boolean isFromClassPath =
@@ -114,7 +123,13 @@ public final class Loading {
 
   @Redirect("java/lang/ClassLoader.defineClass2")
   public static Class<?> defineFromBuffer(
-      ClassLoader loader, String name, ByteBuffer buffer, int offset, int length, ProtectionDomain domain, String source) {
+      ClassLoader loader,
+      String name,
+      ByteBuffer buffer,
+      int offset,
+      int length,
+      ProtectionDomain domain,
+      String source) {
     byte[] bytes = new byte[length];
     buffer.get(offset, bytes);
     return defineClass(loader, name, bytes, 0, length, domain, source);
@@ -134,12 +149,19 @@ public final class Loading {
       Object data) {
     byte[] original = (byte[]) Elements.localCopy(array, offset, length);
     byte[] bytes = prepare(loader, name, original, (flags & HIDDEN) != 0);
-    return defineClass0(loader, lookup, name, bytes, 0, bytes.length, domain, initialize, flags, data);
+    return defineClass0(
+        loader, lookup, name, bytes, 0, bytes.length, domain, initialize, flags, data);
   }
 
   @Bridge("java/lang/ClassLoader.defineClass1")
   private static native Class<?> defineClass1(
-      ClassLoader loader, String name, byte[] bytes, int offset, int length, ProtectionDomain domain, String source);
+      ClassLoader loader,
+      String name,
+      byte[] bytes,
+      int offset,
+      int length,
+      ProtectionDomain domain,
+      String source);
 
   @Bridge("java/lang/ClassLoader.defineClass0")
   private static native Class<?> defineClass0(
@@ -178,12 +200,15 @@ public final class Loading {
     @Override
     protected boolean mayBeGuarded(String owner, String method, String descriptor) {
       boolean isInImage = jdkModuleOf(owner) == Object.class.getModule();
-      return isInImage ? GUARDED_IN_IMAGE.contains(owner + "." + method) : descriptor.indexOf('[') >= 0;
+      return isInImage
+          ? GUARDED_IN_IMAGE.contains(owner + "." + method)
+          : descriptor.indexOf('[') >= 0;
     }
 
     @Override
     protected boolean isInitialized(String name) {
-      return loader.get() == ClassLoader.getSystemClassLoader() && ClassPool.installed.isInitialized(name.replace('/', '.'));
+      return loader.get() == ClassLoader.getSystemClassLoader()
+          && ClassPool.installed.isInitialized(name.replace('/', '.'));
     }
 
     @Override
@@ -197,7 +222,9 @@ public final class Loading {
       try (InputStream in =
           module != null
               ? module.getResourceAsStream(file)
-              : source != null ? source.getResourceAsStream(file) : ClassLoader.getSystemResourceAsStream(file)) {
+              : source != null
+                  ? source.getResourceAsStream(file)
+                  : ClassLoader.getSystemResourceAsStream(file)) {
         return in == null ? null : in.readAllBytes();
       } catch (IOException e) {
         throw new LinkageError("cannot read " + file, e);

@@ -5,6 +5,7 @@ import static scifs.jvm.runtime.Addresses.HEADER_BYTES;
 import static scifs.jvm.runtime.Heap.U;
 
 import java.lang.ref.Reference;
+import java.lang.reflect.AccessibleObject;
 import java.lang.reflect.Array;
 import java.nio.charset.StandardCharsets;
 import jdk.internal.vm.annotation.DontInline;
@@ -13,6 +14,7 @@ import scifs.jvm.runtime.HeapType.Kind;
 /** Creates the mirrors of shared objects that this JVM has not seen, or has discarded. */
 final class Materializer {
   private static final int BODY_LENGTH_MAX = 32;
+  private static final int CACHED_LENGTH_MAX = 1 << 16;
 
   private Materializer() {}
 
@@ -65,9 +67,11 @@ final class Materializer {
     if (kind == Kind.INSTANCE) {
       return createInstance(address, type.shape);
     } else if (kind == Kind.ARRAY || kind == Kind.LARGE_ARRAY) {
-      // Without a body, finding the length takes a barrier.
+      // A body caches references, and makes the length available without a barrier.
       int length = Addresses.lengthAt(address);
-      return Array.newInstance(type.shape.type.getComponentType(), length <= BODY_LENGTH_MAX ? length : 0);
+      boolean hasBody =
+          length <= (type.shape.hasReferenceElements ? CACHED_LENGTH_MAX : BODY_LENGTH_MAX);
+      return Array.newInstance(type.shape.type.getComponentType(), hasBody ? length : 0);
     } else if (kind == Kind.STATICS) {
       return new SharedObject();
     }
@@ -75,7 +79,9 @@ final class Materializer {
     U.copyMemory(null, address + HEADER_BYTES, bytes, Elements.BASE, bytes.length);
     if (kind == Kind.SYMBOL || kind == Kind.STUB) {
       String text = new String(bytes, StandardCharsets.UTF_8);
-      return kind == Kind.SYMBOL ? Symbols.resolve(text) : BoundObjects.createForeign(text, U.getInt(address + HASH));
+      return kind == Kind.SYMBOL
+          ? Symbols.resolve(text)
+          : BoundObjects.createForeign(text, U.getInt(address + HASH));
     }
     String string = Strings.fromBytes(bytes, kind == Kind.LATIN1 || kind == Kind.INTERNED_LATIN1);
     return kind == Kind.LATIN1 || kind == Kind.UTF16 ? string : string.intern();
@@ -117,6 +123,9 @@ final class Materializer {
       return mirror;
     }
     if (type.kind == Kind.SYMBOL || type.kind == Kind.STUB) {
+      if (mirror instanceof AccessibleObject member) {
+        Members.loadAccessibility(member, address);
+      }
       Identities.list(mirror, null).address = address;
     } else if (mirror instanceof SharedObject object) {
       Marks.setHash(object, hash);
@@ -124,7 +133,7 @@ final class Materializer {
         FinalFields.initialize(object, type.shape, address);
       }
       if (object.$scifs$address == Addresses.OBSERVED) {
-        SpecialClasses.retain(object);
+        Referents.retain(object);
       }
       object.$scifs$address = address;
     } else if (hash == 0) {

@@ -31,10 +31,31 @@ public final class Members {
     return MethodType.fromMethodDescriptorString(descriptor, ClassLoader.getSystemClassLoader());
   }
 
+  /** Records the accessibility of a shared member in place of its symbol's hash. */
   @SuppressWarnings("deprecation")
+  static void storeAccessibility(AccessibleObject member, long address) {
+    Heap.U.putInt(address + Addresses.HASH, member.isAccessible() ? 1 : 0);
+  }
+
+  static void loadAccessibility(AccessibleObject member, long address) {
+    boolean isAccessible = Heap.U.getInt(address + Addresses.HASH) != 0;
+    Heap.U.putBoolean(member, Jdk.offset(AccessibleObject.class, "override"), isAccessible);
+  }
+
+  @OnReturn("java/lang/reflect/AccessibleObject.setAccessible0")
+  public static boolean afterSettingAccessibility(boolean isAccessible, AccessibleObject member) {
+    long address = Addresses.find(member);
+    if (address > 0 && isAccessible != (Heap.U.getInt(address + Addresses.HASH) != 0)) {
+      storeAccessibility(member, address);
+      FinalFields.onChange(member);
+    }
+    return isAccessible;
+  }
+
   static String describe(Member member) {
     StringBuilder words = new StringBuilder(ClassKeys.of(member.getDeclaringClass()));
-    words.append(' ').append(((AccessibleObject) member).isAccessible());
+    // Each copy of a member has its own accessibility.
+    words.append(' ').append(System.identityHashCode(member) + Heap.jvmName().hashCode());
     words.append(' ').append(member instanceof Constructor ? "<init>" : member.getName());
     if (member instanceof Executable executable) {
       words.append(' ');
@@ -56,7 +77,6 @@ public final class Members {
     } else {
       member = owner.getDeclaredMethod(words[2], ClassKeys.resolveAll(words[3]));
     }
-    member.setAccessible(Boolean.parseBoolean(words[1]));
     return member;
   }
 
@@ -65,7 +85,9 @@ public final class Members {
     try {
       MethodHandleInfo info = trusted().revealDirect(handle);
       int kind = info.getReferenceKind();
-      boolean isVirtual = kind == MethodHandleInfo.REF_invokeVirtual || kind == MethodHandleInfo.REF_invokeInterface;
+      boolean isVirtual =
+          kind == MethodHandleInfo.REF_invokeVirtual
+              || kind == MethodHandleInfo.REF_invokeInterface;
       Class<?> owner = isVirtual ? handle.type().parameterType(0) : info.getDeclaringClass();
       return "handle " + describe(owner, info);
     } catch (IllegalArgumentException notDirect) {
@@ -76,23 +98,33 @@ public final class Members {
   /** Returns four words for {@link #find}. */
   static String describe(Class<?> owner, MethodHandleInfo info) {
     String descriptor = info.getMethodType().toMethodDescriptorString();
-    return info.getReferenceKind() + " " + ClassKeys.of(owner) + " " + info.getName() + " " + descriptor;
+    return info.getReferenceKind()
+        + " "
+        + ClassKeys.of(owner)
+        + " "
+        + info.getName()
+        + " "
+        + descriptor;
   }
 
   static MethodHandle resolveMethodHandle(String description) throws ReflectiveOperationException {
     return find(trusted(), description.split(" "), 0);
   }
 
-  static MethodHandle find(Lookup lookup, String[] words, int start) throws ReflectiveOperationException {
+  static MethodHandle find(Lookup lookup, String[] words, int start)
+      throws ReflectiveOperationException {
     Class<?> owner = ClassKeys.resolve(words[start + 1]);
     String name = words[start + 2];
     MethodType type = methodType(words[start + 3]);
     Class<?> caller = lookup == trusted() ? owner : lookup.lookupClass();
     return switch (Integer.parseInt(words[start])) {
       case MethodHandleInfo.REF_getField -> lookup.findGetter(owner, name, type.returnType());
-      case MethodHandleInfo.REF_getStatic -> lookup.findStaticGetter(owner, name, type.returnType());
-      case MethodHandleInfo.REF_putField -> lookup.findSetter(owner, name, type.lastParameterType());
-      case MethodHandleInfo.REF_putStatic -> lookup.findStaticSetter(owner, name, type.lastParameterType());
+      case MethodHandleInfo.REF_getStatic ->
+          lookup.findStaticGetter(owner, name, type.returnType());
+      case MethodHandleInfo.REF_putField ->
+          lookup.findSetter(owner, name, type.lastParameterType());
+      case MethodHandleInfo.REF_putStatic ->
+          lookup.findStaticSetter(owner, name, type.lastParameterType());
       case MethodHandleInfo.REF_invokeStatic -> lookup.findStatic(owner, name, type);
       case MethodHandleInfo.REF_invokeSpecial -> lookup.findSpecial(owner, name, type, caller);
       case MethodHandleInfo.REF_newInvokeSpecial -> lookup.findConstructor(owner, type);
@@ -103,17 +135,20 @@ public final class Members {
   // A var handle does not know its field's name, so it gets its symbol when it is created.
 
   @OnReturn("java/lang/invoke/MethodHandles$Lookup.findVarHandle")
-  public static VarHandle nameField(VarHandle handle, Lookup lookup, Class<?> owner, String name, Class<?> type) {
+  public static VarHandle nameField(
+      VarHandle handle, Lookup lookup, Class<?> owner, String name, Class<?> type) {
     return name(handle, owner, "field " + name + " ", type);
   }
 
   @OnReturn("java/lang/invoke/MethodHandles$Lookup.findStaticVarHandle")
-  public static VarHandle nameStatic(VarHandle handle, Lookup lookup, Class<?> owner, String name, Class<?> type) {
+  public static VarHandle nameStatic(
+      VarHandle handle, Lookup lookup, Class<?> owner, String name, Class<?> type) {
     return name(handle, owner, "static " + name + " ", type);
   }
 
   @OnReturn("java/lang/invoke/MethodHandles$Lookup.unreflectVarHandle")
-  public static VarHandle nameReflected(VarHandle handle, Lookup lookup, java.lang.reflect.Field field) {
+  public static VarHandle nameReflected(
+      VarHandle handle, Lookup lookup, java.lang.reflect.Field field) {
     String kind = Modifier.isStatic(field.getModifiers()) ? "static " : "field ";
     return name(handle, field.getDeclaringClass(), kind + field.getName() + " ", field.getType());
   }
@@ -131,7 +166,8 @@ public final class Members {
   private static VarHandle name(VarHandle handle, Class<?> owner, String details, Class<?> type) {
     // The JDK's handles for its own fields are constants.
     if (Marks.isActive() && (owner.isArray() || owner.getClassLoader() != null)) {
-      Identities.list(handle, "variable " + ClassKeys.of(owner) + " " + details + ClassKeys.of(type));
+      Identities.list(
+          handle, "variable " + ClassKeys.of(owner) + " " + details + ClassKeys.of(type));
     }
     return handle;
   }
@@ -146,7 +182,8 @@ public final class Members {
       case "element" -> MethodHandles.arrayElementVarHandle(owner);
       default -> {
         boolean isBig = words[2].equals(ByteOrder.BIG_ENDIAN.toString());
-        yield MethodHandles.byteArrayViewVarHandle(owner, isBig ? ByteOrder.BIG_ENDIAN : ByteOrder.LITTLE_ENDIAN);
+        yield MethodHandles.byteArrayViewVarHandle(
+            owner, isBig ? ByteOrder.BIG_ENDIAN : ByteOrder.LITTLE_ENDIAN);
       }
     };
   }

@@ -32,7 +32,8 @@ final class Mirrors {
   private static final class Table {
     static final long BASE = Heap.lowestAddress();
     static final int LEAF_SHIFT =
-        Math.max(LEAF_SHIFT_MIN, Long.SIZE - Long.numberOfLeadingZeros(Heap.bytes()) - ROOT_SHIFT_MAX);
+        Math.max(
+            LEAF_SHIFT_MIN, Long.SIZE - Long.numberOfLeadingZeros(Heap.bytes()) - ROOT_SHIFT_MAX);
     static final int LEAF_ENTRIES = 1 << LEAF_SHIFT - ENTRY_SHIFT;
     static final Object[] EMPTY = new Object[LEAF_ENTRIES];
     static final Object[][] ROOT = new Object[(int) (Heap.bytes() >>> LEAF_SHIFT) + 1][];
@@ -63,7 +64,8 @@ final class Mirrors {
   @ForceInline
   static Object cached(long address) {
     Object[] leaf = Table.ROOT[leafOf(address)];
-    return U.getReference(leaf, Elements.BASE + (long) entryOf(address) * Unsafe.ARRAY_OBJECT_INDEX_SCALE);
+    return U.getReference(
+        leaf, Elements.BASE + (long) entryOf(address) * Unsafe.ARRAY_OBJECT_INDEX_SCALE);
   }
 
   /** Returns the mirror, or null if there is none. */
@@ -100,10 +102,8 @@ final class Mirrors {
   }
 
   static void weaken() {
-    WeakMirrors.purge(null);
     long[] all = addresses.toArray();
     for (long address : all) {
-      Promotion.clearStaleReferences(cached(address));
       WeakMirrors.put(address, cached(address));
     }
     // A reader may still have the leaf, and must not find a mirror in it after this point.
@@ -115,6 +115,7 @@ final class Mirrors {
     }
     addresses = new Longs();
     bytes = 0;
+    WeakMirrors.clearCaches();
   }
 
   /** Reports the address of every mirror that may be in use. */

@@ -11,8 +11,8 @@ import scifs.jvm.patch.Redirect;
  * Implements {@code synchronized}, {@code wait} and {@code notify} for shared objects, with a mutex
  * and a {@link WaitSet} in the object's header.
  *
- * <p>Rewritten code passes an object to {@link #enter}, locks the result with the JVM's monitor, and
- * passes it to {@link #exit} afterwards. The result is the object itself if that is local.
+ * <p>Rewritten code passes an object to {@link #enter}, locks the result with the JVM's monitor,
+ * and passes it to {@link #exit} afterwards. The result is the object itself if that is local.
  */
 public final class Monitors {
   /** A thread's ownership of a shared monitor. */
@@ -41,13 +41,16 @@ public final class Monitors {
 
   @ForceInline
   public static Object enter(Object object) {
-    return object instanceof SharedObject s && s.$scifs$address == 0 ? object : enter(object, false);
+    return object instanceof SharedObject s && s.$scifs$address == 0
+        ? object
+        : enter(object, false);
   }
 
   /** Also locks classes, literals and constants in all JVMs at once, unlike the JDK's own code. */
   @ForceInline
   public static Object enterFromApplication(Object object) {
-    boolean isLocal = object instanceof SharedObject s && s.$scifs$address == 0 && !mayBeSymbol(object);
+    boolean isLocal =
+        object instanceof SharedObject s && s.$scifs$address == 0 && !mayBeSymbol(object);
     return isLocal ? object : enter(object, true);
   }
 
@@ -114,7 +117,10 @@ public final class Monitors {
     context.blockedState = Thread.State.BLOCKED;
     if (!Native.lock(mutex, context.id)) {
       Native.unlock(mutex);
-      throw Heap.fail("a JVM died while it held the monitor of a " + hold.object.getClass().getName());
+      throw Heap.fail(
+          "another JVM ended while it held the monitor of a shared "
+              + hold.object.getClass().getTypeName()
+              + ", whose data may be inconsistent; the monitor is now free");
     }
     context.blockedState = null;
   }
@@ -248,7 +254,8 @@ public final class Monitors {
     Hold hold = isValid ? require(object) : null;
     if (hold != null) {
       long timeout = TimeUnit.MILLISECONDS.toNanos(millis);
-      awaitShared(hold, timeout == 0 && nanos == 0 ? Long.MAX_VALUE : Math.max(timeout, timeout + nanos));
+      awaitShared(
+          hold, timeout == 0 && nanos == 0 ? Long.MAX_VALUE : Math.max(timeout, timeout + nanos));
     } else if (nanos == 0) {
       object.wait(millis);
     } else {

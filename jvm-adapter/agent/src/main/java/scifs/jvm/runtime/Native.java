@@ -1,6 +1,8 @@
 package scifs.jvm.runtime;
 
-/** The functions of {@code libscifs_jvm.so}. Those that allocate return zero if the heap is full. */
+/**
+ * The functions of {@code libscifs_jvm.so}. Those that allocate return zero if the heap is full.
+ */
 final class Native {
   private Native() {}
 

@@ -4,8 +4,8 @@ import static scifs.jvm.runtime.Addresses.HASH;
 import static scifs.jvm.runtime.Addresses.HEADER_BYTES;
 import static scifs.jvm.runtime.Heap.U;
 
+import java.lang.reflect.AccessibleObject;
 import java.nio.charset.StandardCharsets;
-import java.util.Arrays;
 import java.util.function.LongSupplier;
 import scifs.jvm.runtime.HeapType.Kind;
 
@@ -93,19 +93,22 @@ final class Promotion implements LongSupplier {
       byte[] stub = BoundObjects.describe(shape.type, path()).getBytes(StandardCharsets.UTF_8);
       address = allocateBytes(Kind.STUB, stub);
       U.putInt(address + HASH, System.identityHashCode(object));
-      SpecialClasses.retain(object);
+      Referents.retain(object);
       return list(object, null, address);
     }
     return object instanceof SharedObject s ? visitInstance(s, shape) : visitMarked(object, shape);
   }
 
   private static long list(Object object, String symbol, long address) {
+    if (object instanceof AccessibleObject member) {
+      Members.storeAccessibility(member, address);
+    }
     Identities.list(object, symbol).address = address;
     if (Mirrors.find(address) == null) {
       Mirrors.add(address, object);
     } else {
       // An equivalent object is the mirror. It keeps the address valid for this one too.
-      SpecialClasses.retain(Mirrors.find(address));
+      Referents.retain(Mirrors.find(address));
     }
     return address;
   }
@@ -149,7 +152,9 @@ final class Promotion implements LongSupplier {
     boolean isArray = shape.type.isArray();
     int length = isArray ? java.lang.reflect.Array.getLength(object) : 0;
     long address =
-        isArray ? Elements.allocate(shape, length) : Heap.check(Native.allocate(HeapType.ofInstance(shape), 0));
+        isArray
+            ? Elements.allocate(shape, length)
+            : Heap.check(Native.allocate(HeapType.ofInstance(shape), 0));
     long data = address + Elements.dataOffset(shape, length);
     if (isArray) {
       enqueue(object, address);
@@ -209,7 +214,7 @@ final class Promotion implements LongSupplier {
         shareIdentity(object, item.address);
       }
       if (isShared && item.previousState == Addresses.OBSERVED) {
-        SpecialClasses.retain(object);
+        Referents.retain(object);
       }
       U.storeFence();
       object.$scifs$address = isShared ? item.address : item.previousState;

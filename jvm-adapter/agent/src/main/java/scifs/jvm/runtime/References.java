@@ -3,6 +3,7 @@ package scifs.jvm.runtime;
 import static scifs.jvm.runtime.Heap.U;
 
 import java.lang.ref.Reference;
+import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 
 /**
@@ -32,6 +33,31 @@ public final class References {
     Object value = load(slot);
     Reference.reachabilityFence(holder);
     return value;
+  }
+
+  /** Returns whether a slot refers to the object that a mirror has cached for it. */
+  @ForceInline
+  public static boolean isCurrent(Object cached, long slot) {
+    long address = U.getLong(slot);
+    return address == 0
+        ? cached == null
+        : cached instanceof SharedObject s && s.$scifs$address == address;
+  }
+
+  @ForceInline
+  public static boolean isCurrentArray(Object cached, long slot) {
+    long address = U.getLong(slot);
+    if (cached == null) {
+      return address == 0;
+    }
+    long mark = Marks.ofArray(cached);
+    return mark < 0 && Marks.hasAddress(mark) && Addresses.fromData(Marks.data(mark)) == address;
+  }
+
+  /** Loads a reference that is not cached. The call keeps the callers' compiled code small. */
+  @DontInline
+  public static Object reload(Object holder, long slot) {
+    return get(holder, slot);
   }
 
   @ForceInline

@@ -6,7 +6,9 @@ import java.util.ArrayList;
 import java.util.List;
 import scifs.jvm.rewrite.Names;
 
-/** What the runtime knows about a class. It is stored in a field that is injected into the class. */
+/**
+ * What the runtime knows about a class. It is stored in a field that is injected into the class.
+ */
 final class Shape {
   private static final long SHAPE = Jdk.offset(Class.class, Names.CLASS_SHAPE);
 

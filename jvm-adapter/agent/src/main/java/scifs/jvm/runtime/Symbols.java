@@ -1,5 +1,8 @@
 package scifs.jvm.runtime;
 
+import java.io.FileDescriptor;
+import java.io.FileInputStream;
+import java.io.FileOutputStream;
 import java.lang.invoke.MethodHandle;
 import java.lang.invoke.MethodHandles.Lookup;
 import java.lang.invoke.MethodType;
@@ -8,6 +11,7 @@ import java.nio.file.FileSystem;
 import java.nio.file.FileSystems;
 import java.security.Provider;
 import java.security.Security;
+import java.util.Currency;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 
@@ -50,7 +54,9 @@ public final class Symbols {
     return object instanceof Character box && box == Character.valueOf(box.charValue());
   }
 
-  /** Returns the symbol of an object, or null if it has none. It loads no class of the application. */
+  /**
+   * Returns the symbol of an object, or null if it has none. It loads no class of the application.
+   */
   static String describe(Object object, Shape shape) {
     boolean mayBeListed =
         object instanceof SharedObject s
@@ -78,12 +84,31 @@ public final class Symbols {
       return "module " + module.getName();
     } else if (object instanceof Provider provider && shape.type.getModule().isNamed()) {
       return "provider " + provider.getName();
+    } else if (object instanceof Provider.Service service
+        && service.getProvider().getClass().getModule().isNamed()) {
+      return "service "
+          + service.getProvider().getName()
+          + " "
+          + service.getType()
+          + " "
+          + service.getAlgorithm();
+    } else if (shape.type == FileOutputStream.class || shape.type == FileInputStream.class) {
+      Object file = Jdk.get(object, shape.type, "fd");
+      return file == FileDescriptor.in
+          ? "standard in"
+          : file == FileDescriptor.out
+              ? "standard out"
+              : file == FileDescriptor.err ? "standard err" : null;
     } else if (object instanceof FileSystem && object == FileSystems.getDefault()) {
       return "fileSystem default";
     }
     // Naming the class would load its module's classes, which need not be present.
     Object name = shape.type.getName().equals(LOGGER) ? Jdk.get(object, shape.type, "name") : null;
     return name == null ? null : "logger " + name;
+  }
+
+  private static Object findService(String[] words) {
+    return Security.getProvider(words[0]).getService(words[1], words[2]);
   }
 
   static Object resolve(String symbol) {
@@ -102,13 +127,21 @@ public final class Symbols {
         case "class" -> ClassKeys.resolve(details);
         case "lookup" -> Members.lookupIn(ClassKeys.resolve(details));
         case "methodType" -> Members.methodType(details);
+        case "currency" -> Currency.getInstance(details);
+        case "service" -> findService(details.split(" ", 3));
+        case "standard" ->
+            details.equals("in")
+                ? new FileInputStream(FileDescriptor.in)
+                : new FileOutputStream(
+                    details.equals("out") ? FileDescriptor.out : FileDescriptor.err);
         case "member" -> Members.resolveMember(details);
         case "handle" -> Members.resolveMethodHandle(details);
         case "variable" -> Members.resolveVarHandle(details);
         case "module" -> ModuleLayer.boot().findModule(details).orElseThrow();
         case "provider" -> Security.getProvider(details);
         case "fileSystem" -> FileSystems.getDefault();
-        case "logger" -> ClassKeys.resolve(LOGGER).getMethod("getLogger", String.class).invoke(null, details);
+        case "logger" ->
+            ClassKeys.resolve(LOGGER).getMethod("getLogger", String.class).invoke(null, details);
         default -> Defined.BY_SYMBOL.get(symbol);
       };
     } catch (ReflectiveOperationException e) {

@@ -64,7 +64,8 @@ public final class ThreadContext {
 
   /** Parks the current thread, with the arguments of {@code Unsafe.park}. */
   public void park(boolean isAbsolute, long time) {
-    long nanos = isAbsolute ? TimeUnit.MILLISECONDS.toNanos(time - System.currentTimeMillis()) : time;
+    long nanos =
+        isAbsolute ? TimeUnit.MILLISECONDS.toNanos(time - System.currentTimeMillis()) : time;
     boolean isForever = !isAbsolute && time == 0;
     long word = page() + Parker.PERMIT;
     if (Jdk.isInterrupted(Thread.currentThread()) || nanos <= 0 && !isForever) {

@@ -53,7 +53,19 @@ final class WeakMirrors {
     count++;
   }
 
-  /** Removes the cleared entries, and adds the addresses of the others to a list if there is one. */
+  /** Keeps the mirrors that are in use from retaining others. */
+  static void clearCaches() {
+    purge(null);
+    for (Entry first : buckets) {
+      for (Entry entry = first; entry != null; entry = entry.next) {
+        Promotion.clearStaleReferences(entry.get());
+      }
+    }
+  }
+
+  /**
+   * Removes the cleared entries, and adds the addresses of the others to a list if there is one.
+   */
   static void purge(Longs live) {
     Entry[] old = buckets;
     buckets = new Entry[Math.max(BUCKETS_MIN, Integer.highestOneBit(count) * 2)];

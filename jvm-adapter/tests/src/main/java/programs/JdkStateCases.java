@@ -1,0 +1,124 @@
+package programs;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static programs.Suite.compute;
+import static programs.Suite.print;
+import static programs.Suite.remotely;
+import static programs.Suite.thrown;
+
+import java.awt.Color;
+import java.awt.Graphics2D;
+import java.awt.image.BufferedImage;
+import java.io.FileDescriptor;
+import java.io.FileOutputStream;
+import java.io.PrintStream;
+import java.lang.ref.Cleaner;
+import java.lang.ref.WeakReference;
+import java.lang.reflect.Method;
+import java.util.Currency;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.CountDownLatch;
+import javax.crypto.Mac;
+import javax.crypto.spec.SecretKeySpec;
+
+/** Objects of the JDK that depend on native code or on the state of one JVM. */
+public final class JdkStateCases {
+  /** Waits in its class's initializer for a thread that uses it. */
+  private static final class Singleton implements Runnable {
+    static final Singleton INSTANCE = new Singleton();
+
+    final CountDownLatch started = new CountDownLatch(2);
+
+    Singleton() {
+      // At least one of them is due in another JVM.
+      new Thread(this).start();
+      new Thread(this).start();
+      thrown(started::await);
+    }
+
+    @Override
+    public void run() {
+      started.countDown();
+    }
+  }
+
+  public static void main(String[] args) throws Exception {
+    System.setProperty("java.awt.headless", "true");
+    Suite.run(JdkStateCases.class, args);
+  }
+
+  private static void fill(Graphics2D graphics, Color color, int x) {
+    graphics.setColor(color);
+    graphics.fillRect(x, 0, 1, 1);
+  }
+
+  public static void drawingOnASharedImage() {
+    BufferedImage image = new BufferedImage(5, 1, BufferedImage.TYPE_INT_RGB);
+    Graphics2D early = image.createGraphics();
+    fill(early, Color.RED, 0);
+    remotely(() -> fill(image.createGraphics(), Color.GREEN, 1));
+    remotely(() -> image.setRGB(2, 0, 0x123456));
+    fill(early, Color.BLUE, 3);
+    fill(image.createGraphics(), Color.GRAY, 4);
+    BufferedImage copy = new BufferedImage(5, 1, BufferedImage.TYPE_INT_ARGB);
+    copy.createGraphics().drawImage(image, 0, 0, null);
+    print(copy.getRGB(0, 0, 5, 1, null, 0, 5), compute(() -> image.getRGB(0, 0, 5, 1, null, 0, 5)));
+  }
+
+  public static void currencies() {
+    Map<Currency, String> names = new HashMap<>(Map.of(Currency.getInstance("EUR"), "euro"));
+    print(compute(() -> names.get(Currency.getInstance("EUR"))));
+  }
+
+  public static void classValue() {
+    ClassValue<String> names =
+        new ClassValue<>() {
+          @Override
+          protected String computeValue(Class<?> type) {
+            return type.getSimpleName();
+          }
+        };
+    print(names.get(String.class), compute(() -> names.get(Long.class) + names.get(String.class)));
+  }
+
+  public static void cleaner() {
+    Cleaner cleaner = Cleaner.create();
+    int[] runs = {0};
+    remotely(() -> cleaner.register(new Object(), () -> runs[0]++).clean());
+    print(runs);
+  }
+
+  public static void clearedReference() {
+    Object referent = new StringBuilder("referent");
+    WeakReference<Object> reference = new WeakReference<>(referent);
+    print(compute(() -> reference.get() == referent));
+    remotely(reference::clear);
+    print(reference.get(), compute(reference::get));
+  }
+
+  public static void accessibilityChangesAfterSharing() throws Exception {
+    Method method = Suite.class.getDeclaredMethod("join", Thread.class);
+    remotely(() -> print(thrown(() -> method.invoke(null, new Thread()))));
+    method.setAccessible(true);
+    for (int i = 0; i < 3; i++) {
+      remotely(() -> print(thrown(() -> method.invoke(null, new Thread()))));
+    }
+  }
+
+  public static void messageAuthentication() throws Exception {
+    Mac mac = Mac.getInstance("HmacSHA256");
+    remotely(() -> mac.init(new SecretKeySpec(new byte[16], "HmacSHA256")));
+    mac.update("text".getBytes(UTF_8));
+    print(compute(() -> mac.doFinal()));
+  }
+
+  public static void ownStreamOnStandardOutput() {
+    PrintStream out = new PrintStream(new FileOutputStream(FileDescriptor.out), true, UTF_8);
+    remotely(() -> out.println("through the descriptor"));
+  }
+
+  public static void threadStartedByAnInitializer() {
+    print(Singleton.INSTANCE.started.getCount());
+  }
+}
