@@ -5,7 +5,9 @@ import static programs.Suite.parallel;
 import static programs.Suite.print;
 import static programs.Suite.thrown;
 
+import java.util.ArrayDeque;
 import java.util.Arrays;
+import java.util.Deque;
 import programs.Suite;
 
 /** Workloads for the collector of the shared heap. */
@@ -71,26 +73,30 @@ public final class HeapUse {
     print(intact);
   }
 
-  /** Moves references between objects while collections run, so that any missed root shows. */
+  /**
+   * Takes objects out of the heap while collections run, so that only a stack refers to them, and
+   * puts them back. Garbage of the same size overwrites any that has been freed.
+   */
   public static void movingReferences() {
-    Link[][] tables = new Link[2][4096];
-    int[] intact = new int[2];
+    int batch = 256;
+    Link[][] tables = new Link[2][64 * batch];
     parallel(
         2,
         id -> {
           Link[] table = tables[id];
-          Arrays.setAll(table, i -> link(i, 40, link(i + 1, 40, null)));
-          for (int round = 0; round < 3000; round++) {
-            // For a while, only this thread's stack refers to the first link.
-            Link first = table[0];
-            table[0] = link(round, MIB / 16, null);
-            System.arraycopy(table, 1, table, 0, table.length - 1);
-            table[table.length - 1] = first;
+          Arrays.setAll(table, i -> link(i, 100, null));
+          Deque<Link> taken = new ArrayDeque<>();
+          for (int i = 0; i < 8 * table.length; i++) {
+            taken.add(table[i % table.length]);
+            table[i % table.length] = link(-1, i % batch == 0 ? MIB / 4 : 100, null);
+            if (taken.size() > 8 * batch) {
+              Link link = taken.remove();
+              table[link.value] = link;
+            }
           }
-          intact[id] = Arrays.stream(table).mapToInt(HeapUse::countIntact).sum();
+          taken.forEach(link -> table[link.value] = link);
         });
-    print(
-        intact, Arrays.stream(tables).flatMap(Arrays::stream).mapToInt(HeapUse::countIntact).sum());
+    print(Arrays.stream(tables).flatMap(Arrays::stream).mapToInt(HeapUse::countIntact).sum());
   }
 
   /** Needs a heap of at most 64 MiB. */
