@@ -6,6 +6,7 @@ import static programs.Suite.print;
 import static programs.Suite.remotely;
 import static programs.Suite.thrown;
 
+import com.sun.net.httpserver.HttpServer;
 import java.awt.Color;
 import java.awt.Graphics2D;
 import java.awt.image.BufferedImage;
@@ -15,6 +16,9 @@ import java.io.PrintStream;
 import java.lang.ref.Cleaner;
 import java.lang.ref.WeakReference;
 import java.lang.reflect.Method;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.util.Currency;
 import java.util.HashMap;
 import java.util.Map;
@@ -48,6 +52,14 @@ public final class JdkStateCases {
     Suite.run(JdkStateCases.class, args);
   }
 
+  private static void await(Object monitor) {
+    try {
+      monitor.wait();
+    } catch (InterruptedException e) {
+      throw new IllegalStateException(e);
+    }
+  }
+
   private static void fill(Graphics2D graphics, Color color, int x) {
     graphics.setColor(color);
     graphics.fillRect(x, 0, 1, 1);
@@ -64,6 +76,45 @@ public final class JdkStateCases {
     BufferedImage copy = new BufferedImage(5, 1, BufferedImage.TYPE_INT_ARGB);
     copy.createGraphics().drawImage(image, 0, 0, null);
     print(copy.getRGB(0, 0, 5, 1, null, 0, 5), compute(() -> image.getRGB(0, 0, 5, 1, null, 0, 5)));
+  }
+
+  /** The second thread promotes the monitor's object while the server's thread waits on it. */
+  public static void callbackOnAThreadOfTheJdk() throws Exception {
+    StringBuilder state = new StringBuilder();
+    HttpServer server =
+        HttpServer.create(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0), 0);
+    server.createContext(
+        "/",
+        exchange -> {
+          synchronized (state) {
+            state.append("waiting");
+            while (state.length() < 10) {
+              await(state);
+            }
+          }
+          exchange.sendResponseHeaders(204, -1);
+        });
+    server.start();
+    try (Socket client =
+        new Socket(InetAddress.getLoopbackAddress(), server.getAddress().getPort())) {
+      client.getOutputStream().write("GET / HTTP/1.0\r\n\r\n".getBytes(UTF_8));
+      boolean isWaiting = false;
+      while (!isWaiting) {
+        Thread.sleep(1);
+        synchronized (state) {
+          isWaiting = state.length() > 0;
+        }
+      }
+      remotely(
+          () -> {
+            synchronized (state) {
+              state.append(", notified").notifyAll();
+            }
+          });
+      print(new String(client.getInputStream().readNBytes(12), UTF_8), state);
+    } finally {
+      server.stop(0);
+    }
   }
 
   public static void currencies() {

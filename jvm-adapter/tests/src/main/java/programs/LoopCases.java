@@ -182,6 +182,45 @@ public final class LoopCases {
     print(sum);
   }
 
+  public static void loopBodyStartsWithTry() {
+    int[] values = compute(() -> new int[3]);
+    int count = 0;
+    while (true) {
+      try {
+        values[count++] = count;
+      } catch (ArrayIndexOutOfBoundsException e) {
+        if (count > 4) {
+          break;
+        }
+      }
+    }
+    do {
+      try {
+        values[count % 3]++;
+      } finally {
+        count++;
+      }
+    } while (count < 9);
+    print(values, count);
+  }
+
+  private static final class Guarded {
+    final int number;
+    final String text;
+
+    Guarded(Object lock) {
+      synchronized (lock) {
+        number = lock.toString().length();
+        text = lock.toString();
+      }
+    }
+  }
+
+  public static void finalFieldsAreAssignedUnderALock() {
+    Guarded guarded = compute(() -> new Guarded(new StringBuilder("lock")));
+    print(guarded.number, guarded.text);
+  }
+
   public static void finalFieldsAreAssignedAfterTheObjectEscapes() {
     Escaping object = new Escaping();
     for (int i = 0; i < 4; i++) {

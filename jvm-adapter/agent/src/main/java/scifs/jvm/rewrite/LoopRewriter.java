@@ -3,6 +3,7 @@ package scifs.jvm.rewrite;
 import static org.objectweb.asm.Opcodes.*;
 
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -15,6 +16,7 @@ import org.objectweb.asm.tree.JumpInsnNode;
 import org.objectweb.asm.tree.LabelNode;
 import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
+import org.objectweb.asm.tree.TryCatchBlockNode;
 import org.objectweb.asm.tree.VarInsnNode;
 
 /**
@@ -217,6 +219,13 @@ final class LoopRewriter {
         frame.local = declare(frame.local, references);
       } else if (original[i] instanceof JumpInsnNode jump && jump.label == loop.header) {
         jump.label = next;
+      }
+    }
+    // The frame of a handler within the loop declares variables that the preheader has yet to set.
+    for (TryCatchBlockNode block : method.tryCatchBlocks) {
+      if (block.start == loop.header
+          && Arrays.asList(original).subList(loop.start, loop.end).contains(block.handler)) {
+        block.start = next;
       }
     }
     method.instructions.insert(loop.frame, code.instructions);

@@ -84,6 +84,7 @@ public final class Patches {
             call(prologue, parameters, patch, patch.hookName, patch.hookDescriptor, 0);
         case "OnReturn" -> callOnReturn(method, parameters, patch);
         case "Intercept" -> intercept(prologue, method, parameters, patch);
+        case "OnArguments" -> passArguments(prologue, method, parameters, patch);
         case "FilterArgument" -> filterArguments(prologue, parameters, patch);
         default -> {
           continue;
@@ -141,6 +142,16 @@ public final class Patches {
     code.place(body, parameters);
     // The body may start with a frame of its own.
     code.visitInsn(NOP);
+  }
+
+  private static void passArguments(Code code, MethodNode method, Type[] parameters, Patch patch) {
+    for (int i = (method.access & ACC_STATIC) != 0 ? 0 : 1; i < parameters.length; i++) {
+      if (parameters[i].getSort() == Type.OBJECT) {
+        code.load(parameters[i], Code.slot(parameters, i));
+        code.visitMethodInsn(
+            INVOKESTATIC, patch.hookOwner, patch.hookName, patch.hookDescriptor, false);
+      }
+    }
   }
 
   private static void filterArguments(Code code, Type[] parameters, Patch patch) {

@@ -56,6 +56,7 @@ final class Policy {
 
   private static final Set<String> BOUND =
       Set.of(
+          "java/awt/Component",
           "java/io/Console",
           "java/net/DatagramSocket",
           "java/net/ServerSocket",
