@@ -95,11 +95,11 @@ public final class Threads {
 
   @Redirect("java/lang/Thread.start0")
   public static void start(Thread thread) {
-    ThreadContext context = Job.isActive() ? ThreadContext.of(thread) : null;
-    if (context == null) {
+    if (!Job.isActive()) {
       startNatively(thread);
       return;
     }
+    ThreadContext context = ThreadContext.of(thread);
     Node node = Placement.choose(thread);
     if (node == null) {
       context.isCounted = Job.rank() > 0 && !thread.isDaemon();

@@ -153,13 +153,15 @@ final class Accessors {
     code.place(missing);
   }
 
-  /** Stores the long on the stack in the first free slot, and branches on it. */
-  private static void branchOnSign(Code code, int opcode, Label target) {
+  /** Stores the mark word of the first parameter in the first free slot, and branches on it. */
+  private static void branchIfLocal(Code code, Label target) {
+    code.loadParameter(0);
+    code.runtime("Marks", "ofArray", "(Ljava/lang/Object;)J");
     code.visitInsn(DUP2);
     code.store(Type.LONG_TYPE, code.firstFreeSlot());
     code.visitInsn(LCONST_0);
     code.visitInsn(LCMP);
-    code.visitJumpInsn(opcode, target);
+    code.visitJumpInsn(IFGE, target);
   }
 
   /** Generates a barrier whose descriptor matches the operands of an array instruction. */
@@ -184,9 +186,7 @@ final class Accessors {
 
   private static void accessElement(Code code) {
     Label local = new Label();
-    code.loadParameter(0);
-    code.runtime("Marks", "ofArray", "(Ljava/lang/Object;)J");
-    branchOnSign(code, IFGE, local);
+    branchIfLocal(code, local);
     Type type = Type.getType(code.parameters[0].getDescriptor().substring(1));
     boolean isStore = code.parameters.length == 3;
     int opcode = type.getOpcode(isStore ? IASTORE : IALOAD);
@@ -263,9 +263,7 @@ final class Accessors {
 
   private static void cloneArray(Code code) {
     Label local = new Label();
-    code.loadParameter(0);
-    code.runtime("Marks", "ofArray", "(Ljava/lang/Object;)J");
-    branchOnSign(code, IFGE, local);
+    branchIfLocal(code, local);
     code.loadParameter(0);
     code.runtime("Elements", "copyOf", "(Ljava/lang/Object;)Ljava/lang/Object;");
     code.returnValue();

@@ -10,7 +10,7 @@ final class FieldInfo {
     LOCAL,
     /** The value never changes once it is shared, so each JVM reads a copy. */
     COPIED,
-    /** Once its object is shared, every access goes to the shared heap. */
+    /** Once its object is shared, the value is in the shared heap, and mirrors only cache it. */
     SHARED
   }
 

@@ -39,17 +39,23 @@ public final class Addresses {
     return object instanceof SharedObject s ? s.$scifs$address > 0 : Marks.ofArray(object) < 0;
   }
 
-  /** Returns the address by which a shared field refers to the object, promoting it if needed. */
-  @ForceInline
   static long share(Object object) {
+    return share(object, null, 0);
+  }
+
+  /**
+   * Returns the address by which a shared field refers to the object, promoting it if needed. The
+   * holder and the slot serve only to explain why an object cannot be used elsewhere.
+   */
+  @ForceInline
+  static long share(Object object, Object holder, long slot) {
     if (object instanceof SharedObject s && s.$scifs$address > 0) {
       return s.$scifs$address;
     }
-    return object == null ? 0 : shareSlowly(object, null, 0);
+    return object == null ? 0 : shareSlowly(object, holder, slot);
   }
 
-  /** The holder and the slot serve only to explain why an object cannot be used elsewhere. */
-  static long shareSlowly(Object object, Object holder, long slot) {
+  private static long shareSlowly(Object object, Object holder, long slot) {
     long address = find(object);
     return address > 0 ? address : Promotion.promote(object, holder, slot);
   }

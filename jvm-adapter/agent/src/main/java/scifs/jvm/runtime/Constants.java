@@ -37,7 +37,7 @@ public final class Constants {
     register(currency, "currency " + code);
   }
 
-  /** Names an object that no static final field holds; see {@link Symbols#define}. */
+  /** Names an object whose monitor even the JDK's code locks in all JVMs at once. */
   static void registerWithMonitor(Object value, String name) {
     register(value, name);
     ((SharedObject) value).$scifs$address = Addresses.LISTED_WITH_MONITOR;

@@ -46,6 +46,13 @@ final class Field {
     return fields;
   }
 
+  /** Returns the field at an address. The holder is the class of a static field. */
+  static Field at(Object holder, long slot) {
+    return holder instanceof SharedObject object
+        ? Shape.of(holder.getClass()).layout().fieldAt(slot - object.$scifs$address)
+        : Statics.of((Class<?>) holder).fieldAt(slot);
+  }
+
   /** Returns the binary logarithm of the size that a type has in the shared heap. */
   static int shift(char descriptor) {
     return switch (descriptor) {

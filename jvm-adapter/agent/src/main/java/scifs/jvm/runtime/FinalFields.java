@@ -40,12 +40,7 @@ public final class FinalFields {
   @DontInline
   private static Object loadAndCache(Object holder, long slot) {
     Object value = References.get(holder, slot);
-    if (holder instanceof SharedObject object) {
-      Field field = Shape.of(holder.getClass()).layout().fieldAt(slot - object.$scifs$address);
-      U.putReference(holder, field.localOffset, value);
-    } else {
-      U.putReference(holder, Statics.of((Class<?>) holder).fieldAt(slot).localOffset, value);
-    }
+    U.putReference(holder, Field.at(holder, slot).localOffset, value);
     return value;
   }
 

@@ -7,10 +7,6 @@ final class Longs {
   private long[] values = new long[16];
   private int size;
 
-  int size() {
-    return size;
-  }
-
   void add(long value) {
     if (size == values.length) {
       values = Arrays.copyOf(values, size * 2);

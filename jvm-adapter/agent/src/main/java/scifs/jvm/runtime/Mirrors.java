@@ -28,7 +28,7 @@ final class Mirrors {
 
   private static final long STRONG_BYTES_MAX = Runtime.getRuntime().maxMemory() / 6;
 
-  /** Final fields make the lookup two loads without checks. */
+  /** The JIT treats these as constants, which leaves two loads for a lookup. */
   private static final class Table {
     static final long BASE = Heap.lowestAddress();
     static final int LEAF_SHIFT =

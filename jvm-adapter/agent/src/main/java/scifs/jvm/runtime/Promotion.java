@@ -104,11 +104,12 @@ final class Promotion implements LongSupplier {
       Members.storeAccessibility(member, address);
     }
     Identities.list(object, symbol).address = address;
-    if (Mirrors.find(address) == null) {
+    Object mirror = Mirrors.find(address);
+    if (mirror == null) {
       Mirrors.add(address, object);
     } else {
       // An equivalent object is the mirror. It keeps the address valid for this one too.
-      Referents.retain(Mirrors.find(address));
+      Referents.retain(mirror);
     }
     return address;
   }
@@ -266,10 +267,9 @@ final class Promotion implements LongSupplier {
     }
     String origin = null;
     if (item == null && holder instanceof SharedObject s) {
-      Field stored = Shape.of(s.getClass()).layout().fieldAt(slot - s.$scifs$address);
-      origin = step(s.getClass(), stored);
-    } else if (item == null && holder instanceof Class<?> owner) {
-      origin = "the static field " + Statics.of(owner).fieldAt(slot);
+      origin = step(s.getClass(), Field.at(s, slot));
+    } else if (item == null && holder instanceof Class) {
+      origin = "the static field " + Field.at(holder, slot);
     } else if (item == null && holder != null) {
       origin = step(holder.getClass(), null);
     }

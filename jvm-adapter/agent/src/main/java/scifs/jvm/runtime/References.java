@@ -68,14 +68,6 @@ public final class References {
   }
 
   @ForceInline
-  private static long addressOf(Object value, Object holder, long slot) {
-    if (value instanceof SharedObject s && s.$scifs$address > 0) {
-      return s.$scifs$address;
-    }
-    return value == null ? 0 : Addresses.shareSlowly(value, holder, slot);
-  }
-
-  @ForceInline
   private static void keepAlive(Object holder, Object value) {
     Reference.reachabilityFence(holder);
     Reference.reachabilityFence(value);
@@ -83,13 +75,13 @@ public final class References {
 
   @ForceInline
   public static void put(Object holder, long slot, Object value) {
-    U.putLong(slot, addressOf(value, holder, slot));
+    U.putLong(slot, Addresses.share(value, holder, slot));
     keepAlive(holder, value);
   }
 
   @ForceInline
   public static void putVolatile(Object holder, long slot, Object value) {
-    U.putLongVolatile(null, slot, addressOf(value, holder, slot));
+    U.putLongVolatile(null, slot, Addresses.share(value, holder, slot));
     keepAlive(holder, value);
   }
 
@@ -99,7 +91,7 @@ public final class References {
 
   /** Compares mirrors, because a literal or a constant may not know its address yet. */
   public static Object compareAndExchange(Object holder, long slot, Object expected, Object value) {
-    long next = addressOf(value, holder, slot);
+    long next = Addresses.share(value, holder, slot);
     long current = expected == null ? 0 : Addresses.find(expected);
     boolean isKnown = current > 0 || expected == null;
     while (!isKnown || !U.compareAndSetLong(null, slot, current, next)) {
