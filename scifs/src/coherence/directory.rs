@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use super::copyset::CopySet;
+use super::diff::Diff;
 use super::ids::{Epoch, MemberNo};
 use super::protocol::{GetRequest, Holders};
 
@@ -12,8 +14,14 @@ pub(super) const NEVER_WRITTEN: u64 = 0;
 /// failure has erased a page's previous version.
 const VERSION_EPOCH_SHIFT: u32 = 32;
 
+/// Returns the next even version.
 pub(super) fn next_version(version: u64, epoch: Epoch) -> u64 {
-    (epoch.0 << VERSION_EPOCH_SHIFT).max(version.saturating_add(1))
+    (epoch.0 << VERSION_EPOCH_SHIFT).max(with_diffs_in_flight(version).saturating_add(1))
+}
+
+/// Returns the odd version that marks a page as written by diffs. Its copies differ while one is in flight.
+pub(super) fn with_diffs_in_flight(version: u64) -> u64 {
+    version | 1
 }
 
 pub(super) fn epoch_of_version(version: u64) -> Epoch {
@@ -36,12 +44,22 @@ pub(super) struct Entry {
 pub(super) struct Busy {
     /// The open transaction. It blocks the entry until it completes.
     pub(super) transaction: Option<Transaction>,
-    /// Waiting requests in FIFO order: at most one `Get` and one `Put` per member.
+    /// Set if the open transaction propagates a diff.
+    pub(super) update: Option<Update>,
+    /// Waiting requests: the diffs, then at most one `Get` and one `Put` per member, each in FIFO order.
     pub(super) queue: VecDeque<Request>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Update {
+    pub(super) writer: MemberNo,
+    /// The holders that have not acked the diff.
+    pub(super) awaiting: CopySet,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Request {
+    Diff(MemberNo, Diff),
     Get(GetRequest),
     Put(MemberNo),
 }
@@ -96,15 +114,19 @@ impl Entry {
         self.busy.as_deref().and_then(|b| b.transaction)
     }
 
-    /// Queues a request unless the member already has one of the same kind queued.
-    pub(super) fn enqueue(&mut self, request: Request) {
+    /// Queues a request unless the member already has one of the same kind queued. A diff goes before all
+    /// other requests, so that every later grant includes it.
+    pub(super) fn enqueue(&mut self, request: Request, diffs_first: bool) {
         let same = |other: &Request| match (other, &request) {
             (Request::Get(a), Request::Get(b)) => a.requester == b.requester,
             (Request::Put(a), Request::Put(b)) => a == b,
             _ => false,
         };
         let queue = &mut self.busy().queue;
-        if !queue.iter().any(same) {
+        let is_diff = |request: &Request| matches!(request, Request::Diff(..));
+        if is_diff(&request) && diffs_first {
+            queue.insert(queue.iter().rposition(is_diff).map_or(0, |last| last + 1), request);
+        } else if !queue.iter().any(same) {
             queue.push_back(request);
         }
     }

@@ -5,10 +5,10 @@
 
 use smallvec::SmallVec;
 
-use super::ids::{MemberNo, Mode};
+use super::ids::{Epoch, MemberNo, Mode, PageId};
 use super::input::Effect;
 use super::limits::RUN_PAGES_MAX;
-use super::message::{Body, Message};
+use super::message::{Body, DiffBatch, DiffMessage, Message};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Effects(SmallVec<[Effect; INLINE_EFFECTS]>);
@@ -44,6 +44,26 @@ impl Effects {
         }
     }
 
+    /// Queues a diff message, adding it to the previous message to the same member if possible. That message
+    /// moves to the end of the list, because an ack must follow the effects that it confirms.
+    pub(super) fn send_batched(&mut self, to: MemberNo, epoch: Epoch, page: PageId, item: DiffMessage) {
+        let is_for_member =
+            |effect: &Effect| matches!(effect, Effect::Send { to: other, .. } if *other == to);
+        let first = page.extent().first();
+        if let Some(back) = self.0.iter().rev().take(LOOK_BACK).position(is_for_member)
+            && let at = self.0.len() - 1 - back
+            && let Effect::Send { message, .. } = &mut self.0[at]
+            && (message.page, message.epoch) == (first, epoch)
+            && let Body::Diffs(batch) = &mut message.body
+            && batch.has_room_for(&item)
+        {
+            batch.push(page, item);
+            return self.0[at..].rotate_left(1);
+        }
+        let message = Message { epoch, page: first, run: 1, body: Body::Diffs(DiffBatch::of(page, item)) };
+        self.0.push(Effect::Send { to, message });
+    }
+
     /// Tries to append `message` to the last message queued for `to`. Extending an earlier one would break
     /// per-peer ordering.
     ///
@@ -56,6 +76,7 @@ impl Effects {
                 // A mapper may modify the frame as soon as it has write access.
                 Effect::Fill { page }
                 | Effect::Zero { page }
+                | Effect::Patch { page, .. }
                 | Effect::Install { page, mode: Mode::Write, .. }
                     if has_data && *page == message.page =>
                 {

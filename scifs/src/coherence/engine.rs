@@ -3,7 +3,7 @@
 //! # Contract with the driver
 //!
 //! - [`Engine::handle`] is called under the shard lock. Its effects are performed in order before the shard's
-//!   next input. The engine never blocks, reads a clock, uses randomness or touches page data.
+//!   next input. The engine never blocks, reads a clock, uses randomness or touches a frame.
 //! - All members shard pages identically (by `ExtentId::hash`). Shard `n` talks only to shard `n` of its
 //!   peers.
 //! - Within an epoch, messages between two members are delivered exactly once and in order, except as allowed
@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use scios::Nanos;
@@ -25,8 +26,9 @@ use smallvec::SmallVec;
 
 use super::directory::Entry;
 use super::effects::Effects;
-use super::ids::{Epoch, ExtentId, MemberNo, PageId};
+use super::ids::{Epoch, ExtentId, MemberNo, Mode, PageId};
 use super::input::{Effect, Input, View, Violation};
+use super::lazy::UnackedDiffs;
 use super::leave::LeavePhase;
 use super::limits::FUTURE_MESSAGES_MAX;
 use super::local_page::LocalPage;
@@ -35,7 +37,7 @@ use super::message::{Body, Doubt, Message};
 use super::mutation::Mutation;
 use super::page_map::PageMap;
 use super::placement::{Placement, Registrars};
-use super::protocol::Protocol;
+use super::protocol::{GetRequest, Protocol};
 use super::rebuild::Rebuilds;
 use super::recovery::Barrier;
 use super::registry::{Backup, Extent};
@@ -47,6 +49,8 @@ pub struct Config {
     pub hold_min: Duration,
     pub placement: Arc<dyn Placement>,
     pub protocol: Arc<dyn Protocol>,
+    /// Non-zero while any shard of the node may have lazy writes that other nodes have not seen.
+    pub unflushed: Arc<AtomicUsize>,
     #[cfg(feature = "mutations")]
     pub mutation: Option<Mutation>,
 }
@@ -62,6 +66,7 @@ pub struct Engine {
     pub(super) held: PageMap<LocalPage>,
     /// The pages in `held` that have transient state. Recovery visits only these.
     pub(super) active_pages: BTreeSet<PageId>,
+    pub(super) diffs: UnackedDiffs,
     /// Directory entries for the touched pages homed on this node.
     pub(super) directory: PageMap<Entry>,
     /// The entries in `directory` that have an open transaction or queued requests.
@@ -107,6 +112,7 @@ impl Engine {
             view: Arc::new(view),
             registrars,
             held: PageMap::default(),
+            diffs: UnackedDiffs::new(),
             directory: PageMap::default(),
             extents: BTreeMap::new(),
             registered: BTreeMap::new(),
@@ -143,6 +149,7 @@ impl Engine {
             hold_min: Duration::ZERO,
             placement: Arc::new(super::FirstTouch),
             protocol: Arc::new(super::Strict),
+            unflushed: Arc::default(),
             #[cfg(feature = "mutations")]
             mutation: None,
         };
@@ -169,6 +176,13 @@ impl Engine {
                     self.released(&mut cx, page, mapper, left);
                 }
             }
+            Input::Diffs { diffs, token } => {
+                diffs.into_iter().for_each(|(page, diff)| self.submit_diff(&mut cx, page, diff, token));
+            }
+            Input::Flushed { pages, epoch } => {
+                pages.into_iter().for_each(|page| self.flushed(&mut cx, page, epoch));
+            }
+            Input::Protect { page, pin } => self.protect(&mut cx, page, pin),
             Input::Evict { page } => self.evict(&mut cx, page),
             Input::Timer { page } => self.timer(&mut cx, page),
             Input::Message { from, message } => self.receive(&mut cx, from, message),
@@ -230,7 +244,17 @@ impl Engine {
             Body::HomeReply { home } => self.on_home_reply(cx, from, page.extent(), home),
             Body::HomeBackup { home } => self.on_home_backup(cx, from, page.extent(), home),
             Body::HomeBackupAck => self.on_home_backup_ack(cx, from, page.extent()),
-            Body::Get { mode, overwrite } => self.on_get(cx, from, page, mode, overwrite),
+            Body::Get { mode, overwrite } => {
+                self.on_get(cx, page, GetRequest { requester: from, mode, overwrite, lazy: false });
+            }
+            Body::GetLazy => {
+                self.on_get(
+                    cx,
+                    page,
+                    GetRequest { requester: from, mode: Mode::Write, overwrite: false, lazy: true },
+                );
+            }
+            Body::Diffs(batch) => self.on_diff_batch(cx, from, page, batch),
             Body::Put => self.on_put(cx, from, page),
             Body::Unblock => self.on_unblock(cx, from, page),
             Body::Forward(request) => self.on_forward(cx, from, page, request),

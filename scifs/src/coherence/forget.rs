@@ -23,6 +23,7 @@ impl Engine {
             unanswered.extend(waiters.filter_map(|waiter| Some((page, waiter.token?))));
         }
         self.directory.take(pages.clone());
+        self.diffs.extract_if(pages.clone(), |_, _| true).for_each(drop);
         self.extents.extract_if(extents.clone(), |_, _| true).for_each(drop);
         self.registered.extract_if(extents.clone(), |_, _| true).for_each(drop);
         self.backups.extract_if(extents.clone(), |_, _| true).for_each(drop);
@@ -50,6 +51,7 @@ mod tests {
         let page = PageId { segment: SegmentId(segment), index: 7 };
         let token = Token(token);
         Input::Fault(Fault {
+            consistency: crate::coherence::Consistency::Strict,
             page,
             mapper: MapperId::FILE,
             mode: Mode::Write,

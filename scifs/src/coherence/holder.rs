@@ -14,26 +14,25 @@ use super::protocol::Revocation;
 
 impl Engine {
     pub(super) fn fault(&mut self, cx: &mut Context, fault: Fault) {
-        let Fault { page, mapper, mode, overwrite, run, token } = fault;
+        let Fault { page, mapper, mode, overwrite, run, token, consistency } = fault;
+        self.held.get_or_default(page).consistency = consistency;
         self.request_access(cx, page, Waiter { mapper, mode, overwrite, token: Some(token) });
         // The page cache is filled on demand, so pages prefetched for it are only placed in local frames.
-        let mapper = if mapper.has_private_copy() { MapperId::DIRECT } else { mapper };
+        let mapper = if mapper.has_private_copy() { MapperId::PREFETCH } else { mapper };
+        let waiter = Waiter { mapper, mode, overwrite: false, token: None };
+        let is_home_known = self.home_of(page).is_some();
         for ahead in (1..u32::from(run)).map_while(|n| page.offset_in_extent(n)) {
-            if mapper != MapperId::DIRECT || !self.prefetch(cx, ahead, mode) {
-                self.request_access(cx, ahead, Waiter { mapper, mode, overwrite: false, token: None });
+            let held = self.held.get_or_default(ahead);
+            held.consistency = consistency;
+            if mapper.is_transient() && is_home_known && held.is_unused() {
+                // A prefetch that fails needs no retry, so it needs no waiter either.
+                let (mode, request) = held.request(&[waiter]);
+                self.send_get(cx, ahead, mode, request);
+                self.active_pages.insert(ahead);
+            } else {
+                self.request_access(cx, ahead, waiter);
             }
         }
-    }
-
-    /// Requests a page for which this node has no state, without queueing a waiter. A prefetch that fails
-    /// needs no retry. Returns false if the page already has state or its home is unknown.
-    fn prefetch(&mut self, cx: &mut Context, page: PageId, mode: Mode) -> bool {
-        let can_prefetch = self.held.get(&page).is_none() && self.home_of(page).is_some();
-        if can_prefetch && self.transition(cx, self.me, page, PageEvent::Request(mode)) {
-            self.active_pages.insert(page);
-            self.send_home(cx, page, Body::Get { mode, overwrite: false });
-        }
-        can_prefetch
     }
 
     /// Serves a local request immediately if possible, and queues it otherwise.
@@ -116,9 +115,14 @@ impl Engine {
             let progressed = match held.next(cx.now, &*self.config.protocol) {
                 Step::Nothing => false,
                 Step::Revoke(conflicts) => self.revoke_conflicts(cx, page, conflicts),
+                Step::Perform(_) if self.must_flush_before_sharing(held) => self.request_flush(cx, page),
                 Step::Perform(forward) => self.perform(cx, page, forward),
+                Step::Update => {
+                    let update = self.held.get_or_default(page).busy().update.take();
+                    update.map(|update| self.apply_update(cx, page, update)).is_some()
+                }
                 Step::Install(waiter) => self.serve(cx, page, waiter),
-                Step::Request { mode, overwrite } => self.send_get(cx, page, mode, overwrite),
+                Step::Request(mode, request) => self.send_get(cx, page, mode, request),
                 Step::SetTimer(at) => self.set_timer(cx, page, at),
             };
             if !progressed {
@@ -168,7 +172,7 @@ impl Engine {
         busy.grant_unused = false;
         let last = busy.waiters.is_empty();
         held.map(waiter.mapper, waiter.mode);
-        if waiter.mapper == MapperId::DIRECT && last && held.mappers.is_empty() {
+        if waiter.mapper.is_transient() && last && held.mappers.is_empty() {
             // A direct access completes immediately, so holding the page longer has no benefit.
             held.hold_until = Nanos::ZERO;
         }
@@ -176,15 +180,21 @@ impl Engine {
         true
     }
 
-    fn send_get(&mut self, cx: &mut Context, page: PageId, mode: Mode, overwrite: bool) -> bool {
+    fn send_get(&mut self, cx: &mut Context, page: PageId, mode: Mode, request: Body) -> bool {
         if self.home_of(page).is_none() {
             self.look_up_home(cx, page.extent());
             return false;
         }
         if self.transition(cx, self.me, page, PageEvent::Request(mode)) {
-            self.send_home(cx, page, Body::Get { mode, overwrite });
+            self.send_home(cx, page, request);
             return true;
         }
+        false
+    }
+
+    fn request_flush(&mut self, cx: &mut Context, page: PageId) -> bool {
+        self.held.get_or_default(page).busy().flushing = true;
+        cx.effects.push(Effect::Flush { page, epoch: self.epoch() });
         false
     }
 
@@ -197,7 +207,7 @@ impl Engine {
     }
 
     /// Executes a forwarded request after all conflicting mappers have released the page.
-    fn perform(&mut self, cx: &mut Context, page: PageId, forward: PendingForward) -> bool {
+    pub(super) fn perform(&mut self, cx: &mut Context, page: PageId, forward: PendingForward) -> bool {
         let ForwardedRequest { kind, to, acks, version } = forward.request;
         if let Some(held) = self.held.get_mut(&page) {
             held.busy().forward = None;
@@ -205,12 +215,13 @@ impl Engine {
         if !self.ignores(page, kind) && !self.transition(cx, forward.from, page, event_of(kind)) {
             return false;
         }
+        let shared_version = self.version_to_share(page, version);
         match kind {
             ForwardKind::FwdGetShared if forward.from == self.me && self.is_primary_sharer(page) => {
-                self.send(cx, to, page, read_grant(version, Confirm::None));
+                self.send(cx, to, page, read_grant(shared_version, Confirm::None));
                 self.send_home(cx, page, Body::Unblock);
             }
-            ForwardKind::FwdGetShared => self.send(cx, to, page, read_grant(version, Confirm::Home)),
+            ForwardKind::FwdGetShared => self.send(cx, to, page, read_grant(shared_version, Confirm::Home)),
             ForwardKind::FwdGetExclusive => {
                 let grant = Grant {
                     mode: Mode::Write,
@@ -227,7 +238,7 @@ impl Engine {
             }
             ForwardKind::Invalidate => {
                 cx.effects.push(Effect::Free { page });
-                self.send(cx, to, page, Body::InvAck);
+                self.ack_invalidation(cx, page, to);
             }
             ForwardKind::Evict => {
                 cx.effects.push(Effect::Free { page });
@@ -247,7 +258,9 @@ impl Engine {
         version: u64,
     ) -> bool {
         let protocol = &*self.config.protocol;
-        let idle = self.held.get(&page).is_some_and(|held| held.can_share_now(cx.now, protocol));
+        let idle = self.held.get(&page).is_some_and(|held| {
+            held.can_share_now(cx.now, protocol) && !self.must_flush_before_sharing(held)
+        });
         let shared = idle
             && (self.ignores(page, ForwardKind::FwdGetShared)
                 || self.transition(cx, self.me, page, PageEvent::Share));

@@ -22,7 +22,7 @@ impl Engine {
         let held = self.held.get_or_default(page);
         if let Err(why) = held.state.on(event_of(request.kind)) {
             cx.violation(from, page, why);
-        } else if held.busy().forward.is_some() {
+        } else if held.busy().forward.is_some() || held.busy().update.is_some() {
             cx.violation(from, page, Violation::Unsolicited);
         } else {
             held.busy().forward = Some(PendingForward { request, from });

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::directory::{Entry, Request, Transaction, next_version};
+use super::directory::{Entry, NEVER_WRITTEN, Request, Transaction, next_version};
 use super::engine::{Config, Context, Engine, mutant};
 use super::ids::{ExtentId, MapperId, MemberNo, Mode, PageId};
 use super::input::{Effect, Violation};
@@ -13,35 +13,28 @@ use super::protocol::{GetRequest, Holders, Plan, Source};
 use super::registry::Extent;
 
 impl Engine {
-    pub(super) fn on_get(
-        &mut self,
-        cx: &mut Context,
-        from: MemberNo,
-        page: PageId,
-        mode: Mode,
-        overwrite: bool,
-    ) {
+    pub(super) fn on_get(&mut self, cx: &mut Context, page: PageId, request: GetRequest) {
         if mutant!(self, DropQueued) && self.directory.get(&page).is_some_and(|e| e.busy.is_some()) {
             return;
         }
-        self.enqueue(cx, from, page, Request::Get(GetRequest { requester: from, mode, overwrite }));
+        self.enqueue(cx, request.requester, page, Request::Get(request));
     }
 
     pub(super) fn on_put(&mut self, cx: &mut Context, from: MemberNo, page: PageId) {
         self.enqueue(cx, from, page, Request::Put(from));
     }
 
-    fn enqueue(&mut self, cx: &mut Context, from: MemberNo, page: PageId, request: Request) {
+    pub(super) fn enqueue(&mut self, cx: &mut Context, from: MemberNo, page: PageId, request: Request) {
         if !self.add_user(page.extent(), from) {
             return cx.violation(from, page, Violation::NotHome);
         }
-        let accepts_requests = self.accepts_requests(page);
+        let (accepts_requests, diffs_first) = (self.accepts_requests(page), !mutant!(self, QueueDiffsLast));
         let entry = self.entry(page);
         if accepts_requests && entry.busy.is_none() {
             // The entry is idle: avoid allocating a queue.
             return self.begin(cx, page, request);
         }
-        entry.enqueue(request);
+        entry.enqueue(request, diffs_first);
         self.blocked_entries.insert(page);
         self.start(cx, page);
     }
@@ -102,12 +95,13 @@ impl Engine {
     }
 
     fn begin(&mut self, cx: &mut Context, page: PageId, request: Request) {
-        if self.declines(page, request) {
+        if self.declines(page, &request) {
             return;
         }
         let transaction = match request {
             Request::Get(request) => self.grant(cx, page, request),
             Request::Put(requester) => self.evict_copy(cx, page, requester),
+            Request::Diff(writer, diff) => self.begin_update(cx, page, writer, &diff),
         };
         if transaction.is_some() && !mutant!(self, DontWaitForUnblock) {
             self.entry(page).busy().transaction = transaction;
@@ -115,9 +109,12 @@ impl Engine {
         }
     }
 
-    fn grant(&mut self, cx: &mut Context, page: PageId, request: GetRequest) -> Option<Transaction> {
+    fn grant(&mut self, cx: &mut Context, page: PageId, mut request: GetRequest) -> Option<Transaction> {
         let me = self.me;
         let entry = entry(&mut self.directory, &self.extents, page);
+        if request.lazy && entry.version != NEVER_WRITTEN && entry.holders != Holders::Untouched {
+            request.mode = Mode::Read;
+        }
         let mut plan = self.config.protocol.plan(&entry.holders, me, request);
         mutate_plan(&self.config, &mut plan, request);
         if plan.source == Source::Lost {

@@ -97,8 +97,15 @@ impl MapperId {
     pub const FILE: Self = Self(0);
     /// All local processes that map frames directly (the userfaultfd fast path).
     pub const VM: Self = Self(1);
-    /// A single access by the daemon itself (`read`, `write`, prefetch). It leaves no mapping behind.
+    /// Fetches pages for a later access. Unlike `DIRECT`, it accepts a shared copy for a lazy write.
+    pub const PREFETCH: Self = Self(u32::MAX - 1);
+    /// A single access by the daemon itself (`read` or `write`).
     pub const DIRECT: Self = Self(u32::MAX);
+
+    /// Returns whether an access by this mapper leaves no mapping behind.
+    pub fn is_transient(self) -> bool {
+        self == Self::DIRECT || self == Self::PREFETCH
+    }
 
     /// Returns whether this mapper works on a private copy instead of the shared frame.
     pub fn has_private_copy(self) -> bool {

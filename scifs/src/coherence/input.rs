@@ -1,6 +1,8 @@
 //! The engine's inputs, effects and errors.
 
+use super::diff::Diff;
 use super::ids::{Epoch, MapperId, MemberNo, Mode, PageId, Token};
+use super::local_page::Consistency;
 use super::message::Message;
 use super::page_state::IllegalTransition;
 use scios::Nanos;
@@ -19,6 +21,14 @@ pub enum Input {
     /// also sent unsolicited on unmap or process exit. Covers `run` pages within one extent, so that the
     /// resulting messages can be coalesced.
     Released { page: PageId, run: u16, mapper: MapperId, left: Option<Mode> },
+    /// The stores to pages that need a twin (`Engine::needs_twin`) since their previous diff. Each diff
+    /// results in one `DiffDone`. The driver must submit a mapper's stores before it reports the page as
+    /// `Released`.
+    Diffs { diffs: Vec<(PageId, Diff)>, token: Token },
+    /// Answers `Effect::Flush`.
+    Flushed { pages: Vec<PageId>, epoch: Epoch },
+    /// Downgrades a mapper that writes the page through a twin. `pin` also makes the page strict.
+    Protect { page: PageId, pin: bool },
     /// Tries to evict an unused page. Results in `Free` if the eviction succeeds.
     Evict { page: PageId },
     /// A message from a peer. The driver keeps any page data until it has performed the effects.
@@ -51,6 +61,8 @@ pub struct Fault {
     /// The number of pages to fetch, including `page`. Clamped to the end of the extent.
     pub run: u16,
     pub token: Token,
+    /// How this node treats the pages from now on.
+    pub consistency: Consistency,
 }
 
 /// The cluster membership. Views arrive in log order without skipping an epoch. A join produces a new view
@@ -106,6 +118,13 @@ pub enum Effect {
     Revoke { page: PageId, mapper: MapperId },
     /// Write-protect the mapping, write its changes to the frame and answer with `Released`.
     Downgrade { page: PageId, mapper: MapperId },
+    /// Store the bytes of a diff in the page's frame and twin. Mappers may store to the other bytes
+    /// meanwhile.
+    Patch { page: PageId, diff: Diff },
+    /// A submitted diff has reached all copies of its page, or the page is lost.
+    DiffDone { token: Token, lost: bool },
+    /// Submit all lazy writes of this node, wait until its diffs are done, and answer with `Flushed`.
+    Flush { page: PageId, epoch: Epoch },
     /// Free the page's frame.
     Free { page: PageId },
     /// Fail the request identified by `token`.

@@ -202,6 +202,7 @@ mod tests {
             engine.handle(
                 Nanos(1),
                 Input::Fault(Fault {
+                    consistency: crate::coherence::Consistency::Strict,
                     page: page(index),
                     mapper: MapperId::VM,
                     mode,

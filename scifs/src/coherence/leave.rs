@@ -102,6 +102,7 @@ impl Engine {
     fn is_quiescent(&self) -> bool {
         let is_idle = |page: &PageId| self.directory.get(page).is_none_or(|e| e.transaction().is_none());
         self.blocked_entries.iter().all(is_idle)
+            && self.diffs.is_empty()
             && self.held.iter().all(|(page, held)| {
                 self.home_of(page) == Some(self.me)
                     && held.state != PageState::InTransfer
@@ -171,7 +172,7 @@ impl Engine {
     }
 
     fn handover_state_of(&self, page: PageId, held: &LocalPage) -> Option<HandoverState> {
-        if held.retained.is_some() && !mutant!(self, LeaveWithRetainedCopy) {
+        if held.has_diffs || held.retained.is_some() && !mutant!(self, LeaveWithRetainedCopy) {
             return Some(HandoverState::Busy);
         }
         if self.home_of(page) != Some(self.me) {
@@ -218,8 +219,8 @@ impl Engine {
 
     /// Returns whether a leaving home ignores this request. Evicting a redundant copy is still allowed,
     /// because it frees memory for the pages being handed over.
-    pub(super) fn declines(&self, page: PageId, request: Request) -> bool {
-        let Request::Put(requester) = request else { return false };
+    pub(super) fn declines(&self, page: PageId, request: &Request) -> bool {
+        let Request::Put(requester) = *request else { return false };
         let is_last_remote_copy = || match self.directory.get(&page).map(|entry| &entry.holders) {
             Some(Holders::Shared(set)) => !set.iter().any(|no| no != requester && self.is_peer(no)),
             _ => true,

@@ -9,6 +9,12 @@ pub const CARRIED_PAGES_MAX: u16 = 16;
 /// Maximum pages covered by one message. Bounds the time for which the receiver holds the shard lock.
 pub const RUN_PAGES_MAX: u16 = 64;
 
+/// Maximum size of a batch of diff messages, bounded by `MESSAGE_BYTES_MAX`.
+pub const DIFF_BATCH_BYTES_MAX: usize = 64 << 10;
+
+/// Maximum size of a diff message, apart from the lines of its diff.
+pub const DIFF_HEADER_BYTES: usize = 20;
+
 /// Maximum extents in one report message, bounded by `MESSAGE_BYTES_MAX`.
 pub const REPORT_ITEMS_MAX: usize = 1024;
 

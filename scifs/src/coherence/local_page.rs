@@ -3,13 +3,15 @@
 //! [`LocalPage::next`] is a pure function that chooses the next step for a page, and `holder.rs` executes it.
 //! Transient state is boxed to keep idle pages small.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU8, NonZeroU32};
 
 use scios::Nanos;
 use smallvec::SmallVec;
 
+use super::diff::Diff;
+use super::directory::NEVER_WRITTEN;
 use super::ids::{MapperId, MemberNo, Mode, Token};
-use super::message::{Confirm, ForwardKind, ForwardedRequest};
+use super::message::{Body, Confirm, ForwardKind, ForwardedRequest};
 use super::page_state::{PageEvent, PageState};
 use super::protocol::{Protocol, Revocation};
 
@@ -19,6 +21,9 @@ pub(super) struct LocalPage {
     /// This node was the owner when the page became shared, so its copy is the one to retain. Only a local
     /// estimate of the directory's `Entry::primary`.
     pub(super) is_primary: bool,
+    pub(super) consistency: Consistency,
+    /// This node has unacked diffs for the page.
+    pub(super) has_diffs: bool,
     pub(super) version: u64,
     /// Set if the frame holds a retained copy: one that cannot be accessed, but may be the last. The copy was
     /// current until the start of this epoch.
@@ -27,6 +32,32 @@ pub(super) struct LocalPage {
     pub(super) hold_until: Nanos,
     pub(super) mappers: SmallVec<[(MapperId, Mode); 2]>,
     pub(super) busy: Option<Box<Busy>>,
+}
+
+/// How a node treats a page. The nodes need not agree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Consistency {
+    /// Only the owner may write.
+    Strict,
+    /// Mappers may also write a shared copy.
+    Lazy(UpdateCredit),
+}
+
+/// The number of diffs with which a copy that shows no sign of use is patched. The next one invalidates it.
+/// Stored with an offset of one, so that a `Consistency` takes a single byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct UpdateCredit(NonZeroU8);
+
+impl Consistency {
+    pub fn lazy(updates: u8) -> Self {
+        Self::Lazy(UpdateCredit(NonZeroU8::MIN.saturating_add(updates)))
+    }
+
+    /// Takes one update from the credit. Returns false if none is left.
+    pub(super) fn use_credit(&mut self) -> bool {
+        let Self::Lazy(UpdateCredit(credit)) = self else { return false };
+        NonZeroU8::new(credit.get() - 1).map(|left| *credit = left).is_some()
+    }
 }
 
 /// Marks a retained copy that its recipient may have modified. No epoch precedes the first.
@@ -39,6 +70,10 @@ pub(super) struct Busy {
     pub(super) waiters: SmallVec<[Waiter; 1]>,
     /// The pending forwarded request. There is at most one, because the home serializes transactions.
     pub(super) forward: Option<PendingForward>,
+    /// The forwarded request is waiting for `Input::Flushed`.
+    pub(super) flushing: bool,
+    /// Another node's diff, in place of a forwarded request.
+    pub(super) update: Option<PendingUpdate>,
     /// Mappers with an outstanding `Revoke` or `Downgrade`.
     pub(super) revoking: SmallVec<[MapperId; 4]>,
     /// A grant has arrived but the first waiter has not used it yet. Forwarded requests wait until it has.
@@ -73,6 +108,16 @@ pub(super) struct PendingForward {
     pub(super) from: MemberNo,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct PendingUpdate {
+    /// The page's home.
+    pub(super) from: MemberNo,
+    pub(super) diff: Diff,
+    pub(super) version: u64,
+    /// The copy is dropped instead of patched.
+    pub(super) drop: bool,
+}
+
 /// Conflicting mappers and the access to revoke from each.
 pub(super) type Conflicts = SmallVec<[(MapperId, Revocation); 2]>;
 
@@ -82,11 +127,10 @@ pub(super) enum Step {
     /// Revoke or downgrade the conflicting mappers.
     Revoke(Conflicts),
     Perform(PendingForward),
+    Update,
     Install(Waiter),
-    Request {
-        mode: Mode,
-        overwrite: bool,
-    },
+    /// Send this request to the home.
+    Request(Mode, Body),
     SetTimer(Nanos),
 }
 
@@ -95,6 +139,8 @@ impl Default for LocalPage {
         Self {
             state: PageState::Invalid,
             is_primary: false,
+            consistency: Consistency::Strict,
+            has_diffs: false,
             version: 0,
             retained: None,
             hold_until: Nanos::ZERO,
@@ -114,6 +160,55 @@ impl LocalPage {
             && self.busy.is_none()
             && self.mappers.is_empty()
             && self.retained.is_none()
+            && !self.has_diffs
+    }
+
+    /// Returns whether a store must be recorded for other copies. That includes the copies of later sharers,
+    /// which would otherwise be overwritten by an unacked diff.
+    pub(super) fn needs_twin(&self) -> bool {
+        self.state != PageState::Exclusive || self.has_diffs
+    }
+
+    /// Returns whether a mapper may write the page without owning it.
+    fn is_lazy_for(&self, mapper: MapperId) -> bool {
+        self.consistency != Consistency::Strict && mapper != MapperId::DIRECT
+    }
+
+    fn permits(&self, waiter: Waiter) -> bool {
+        match waiter.mode {
+            Mode::Write if !self.needs_twin() => true,
+            // The directory may drop all copies of a page that was never written.
+            Mode::Write if !self.is_lazy_for(waiter.mapper) || self.version == NEVER_WRITTEN => false,
+            _ => self.state.permits(Mode::Read),
+        }
+    }
+
+    /// Returns whether the copy is known to be needed, so that an update must not drop it. The page cache
+    /// gets write access for loads too.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.state != PageState::Shared
+            || self.has_diffs
+            || self.busy.is_some()
+            || self.mappers.iter().any(|(mapper, mode)| *mode == Mode::Write && !mapper.has_private_copy())
+    }
+
+    /// Returns the mappers that must release the page before an update. A shared frame is patched in place.
+    pub(super) fn update_conflicts(&self, update: &PendingUpdate) -> Conflicts {
+        self.conflicts(|mapper, _| match update.drop || mapper.has_private_copy() {
+            true => Revocation::All,
+            false => Revocation::Nothing,
+        })
+    }
+
+    /// Builds one request for the strongest mode any waiter needs, which saves a second round trip for an
+    /// upgrade. It counts as an overwrite only if no waiter needs the old contents.
+    pub(super) fn request(&self, waiters: &[Waiter]) -> (Mode, Body) {
+        let mode = waiters.iter().map(|w| w.mode).max().unwrap_or(Mode::Read);
+        let is_lazy = waiters.iter().all(|w| w.mode == Mode::Read || self.is_lazy_for(w.mapper));
+        if mode == Mode::Write && is_lazy && self.state == PageState::Invalid {
+            return (mode, Body::GetLazy);
+        }
+        (mode, Body::Get { mode, overwrite: mode == Mode::Write && waiters.iter().all(|w| w.overwrite) })
     }
 
     /// Frees the transient state if it is unused and resets the fields that an invalid page does not use.
@@ -133,11 +228,15 @@ impl LocalPage {
     /// peers. The request that obtained the grant is always served first, so peers cannot starve this node.
     pub(super) fn next(&self, now: Nanos, protocol: &dyn Protocol) -> Step {
         let Some(busy) = self.busy.as_deref() else { return Step::Nothing };
-        if !busy.revoking.is_empty() {
+        if !busy.revoking.is_empty() || busy.flushing {
             return Step::Nothing;
         }
+        if let Some(update) = &busy.update {
+            let conflicts = self.update_conflicts(update);
+            return if conflicts.is_empty() { Step::Update } else { Step::Revoke(conflicts) };
+        }
         let first = busy.waiters.first().copied();
-        let grant_unused = busy.grant_unused && first.is_some_and(|w| self.state.permits(w.mode));
+        let grant_unused = busy.grant_unused && first.is_some_and(|w| self.permits(w));
         let held = now < self.hold_until;
         match busy.forward {
             Some(forward) if !grant_unused && !held => self.next_for_forward(forward, protocol),
@@ -174,9 +273,12 @@ impl LocalPage {
         forward: bool,
         protocol: &dyn Protocol,
     ) -> Step {
-        if !self.state.permits(waiter.mode) {
+        if !self.permits(waiter) {
             return match self.state {
-                PageState::Invalid | PageState::Shared => busy.request(),
+                PageState::Invalid | PageState::Shared => {
+                    let (mode, request) = self.request(&busy.waiters);
+                    Step::Request(mode, request)
+                }
                 _ if forward && held => self.wait_for_hold(busy),
                 _ => Step::Nothing,
             };
@@ -200,9 +302,7 @@ impl LocalPage {
 
     /// Returns whether a request can be served immediately, without queueing.
     pub(super) fn can_serve_now(&self, waiter: Waiter, protocol: &dyn Protocol) -> bool {
-        self.busy.is_none()
-            && self.state.permits(waiter.mode)
-            && self.local_conflicts(waiter, protocol).is_empty()
+        self.busy.is_none() && self.permits(waiter) && self.local_conflicts(waiter, protocol).is_empty()
     }
 
     fn local_conflicts(&self, waiter: Waiter, protocol: &dyn Protocol) -> Conflicts {
@@ -213,7 +313,7 @@ impl LocalPage {
     }
 
     pub(super) fn map(&mut self, mapper: MapperId, mode: Mode) {
-        if mapper == MapperId::DIRECT {
+        if mapper.is_transient() {
             return;
         }
         match self.mappers.iter_mut().find(|(m, _)| *m == mapper) {
@@ -234,14 +334,5 @@ impl LocalPage {
                 }
             }
         }
-    }
-}
-
-impl Busy {
-    /// Builds one request for the strongest mode any waiter needs, which saves a second round trip for an
-    /// upgrade. It counts as an overwrite only if no waiter needs the old contents.
-    fn request(&self) -> Step {
-        let mode = self.waiters.iter().map(|w| w.mode).max().unwrap_or(Mode::Read);
-        Step::Request { mode, overwrite: mode == Mode::Write && self.waiters.iter().all(|w| w.overwrite) }
     }
 }

@@ -4,8 +4,11 @@
 //! It is followed by `run * PAGE_BYTES` bytes of page data if and only if its body specifies
 //! [`Data::Carried`].
 
+use super::diff::{Diff, LINE_BYTES};
 use super::ids::{Epoch, ExtentId, MemberNo, Mode, PageId};
-use super::limits::{CARRIED_PAGES_MAX, RUN_PAGES_MAX};
+use super::limits::{
+    CARRIED_PAGES_MAX, DIFF_BATCH_BYTES_MAX, DIFF_HEADER_BYTES, EXTENT_PAGES, RUN_PAGES_MAX,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Message {
@@ -48,6 +51,12 @@ pub enum Body {
     /// Holder to home: request an eviction. The home may ignore it.
     Put,
 
+    // Lazy pages.
+    /// Requester to home: like a `Get` for writing, but a shared copy suffices.
+    GetLazy,
+    /// Messages about the diffs of any pages in the extent.
+    Diffs(DiffBatch),
+
     // Recovery after an epoch change.
     /// To every member: the affected extents of which it is the home or a witness.
     Report(Box<Report>),
@@ -69,6 +78,73 @@ pub enum Body {
     Leave(Box<Report>),
     /// To the leaving member: all its earlier grants have arrived.
     LeaveAck,
+}
+
+/// A step in the propagation of a diff.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum DiffMessage {
+    /// Writer to home: apply this diff to all other copies.
+    Diff(Diff),
+    /// Home to holder: apply the diff, or drop the copy if that is allowed.
+    Update { diff: Diff, version: u64, may_drop: bool },
+    /// Holder to home: the copy has been patched or dropped.
+    UpdateAck { dropped: bool },
+    /// Home to writer: all copies have its oldest diff. With `alone`, it is the only sharer left.
+    DiffAck { version: u64, alone: bool },
+    /// Home to writer: the page of its oldest diff is lost.
+    DiffLost,
+    /// Sharer to home: send an `InvAck` to the requester on its behalf.
+    RelayInvAck { to: MemberNo },
+}
+
+/// Diff messages, each with the position of its page in the extent. Dirty pages are often not adjacent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct DiffBatch {
+    items: Vec<(u16, DiffMessage)>,
+    /// An upper bound on the encoded size.
+    bytes: usize,
+}
+
+impl DiffBatch {
+    pub(super) fn of(page: PageId, item: DiffMessage) -> Self {
+        [((page.index % EXTENT_PAGES) as u16, item)].into_iter().collect()
+    }
+
+    pub fn items(&self) -> &[(u16, DiffMessage)] {
+        &self.items
+    }
+
+    pub(super) fn into_items(self) -> Vec<(u16, DiffMessage)> {
+        self.items
+    }
+
+    pub(super) fn has_room_for(&self, item: &DiffMessage) -> bool {
+        self.bytes + item.bytes() <= DIFF_BATCH_BYTES_MAX
+    }
+
+    pub(super) fn push(&mut self, page: PageId, item: DiffMessage) {
+        self.bytes += item.bytes();
+        self.items.push(((page.index % EXTENT_PAGES) as u16, item));
+    }
+}
+
+impl FromIterator<(u16, DiffMessage)> for DiffBatch {
+    fn from_iter<I: IntoIterator<Item = (u16, DiffMessage)>>(items: I) -> Self {
+        let items: Vec<_> = items.into_iter().collect();
+        Self { bytes: items.iter().map(|(_, item)| item.bytes()).sum(), items }
+    }
+}
+
+impl DiffMessage {
+    /// Returns an upper bound on the encoded size.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Diff(diff) | Self::Update { diff, .. } => {
+                DIFF_HEADER_BYTES + diff.lines().len() * (LINE_BYTES + size_of::<u64>())
+            }
+            _ => DIFF_HEADER_BYTES,
+        }
+    }
 }
 
 /// A request that the home forwards to a holder on behalf of the requester, `to`.
@@ -201,7 +277,7 @@ impl Message {
 
     /// Returns whether this message is on the critical path of a fault.
     pub fn is_urgent(&self) -> bool {
-        matches!(self.body, Body::Get { .. } | Body::Forward(_) | Body::Grant(_))
+        matches!(self.body, Body::Get { .. } | Body::GetLazy | Body::Forward(_) | Body::Grant(_))
     }
 
     /// Returns whether this message may be delivered before an earlier deferrable ack for the given run.
@@ -225,6 +301,10 @@ impl Body {
 
     /// Returns the maximum run length for this kind of message.
     pub fn run_max(&self) -> u16 {
-        if self.carries_pages() { CARRIED_PAGES_MAX } else { RUN_PAGES_MAX }
+        match self {
+            Self::Diffs(_) => 1,
+            _ if self.carries_pages() => CARRIED_PAGES_MAX,
+            _ => RUN_PAGES_MAX,
+        }
     }
 }

@@ -100,6 +100,28 @@ pub enum Mutation {
     ReturnBeforeLookups,
     /// A member leaves gracefully with a retained copy.
     LeaveWithRetainedCopy,
+    /// A holder acks an update without applying it.
+    AckWithoutPatch,
+    /// The home acks a diff before the other holders have it.
+    AckDiffEarly,
+    /// Holders may drop their copies although the writer has none.
+    DropLastCopyOnUpdate,
+    /// An update overwrites bytes of the holder's own unacked diff.
+    OverwriteOwnDiff,
+    /// A queued request is served before a diff.
+    QueueDiffsLast,
+    /// A sharer with unacked diffs sends its `InvAck` directly to the requester.
+    DontRelayInvAck,
+    /// A strict page leaves the node before its lazy writes are flushed.
+    ShareWithoutFlush,
+    /// Unacked diffs are not sent again in a new epoch.
+    DontResendDiffs,
+    /// The diffs of a page are sent again in the wrong order.
+    ResendDiffsInReverse,
+    /// A rebuild keeps copies that may differ in the diffs of a failed writer.
+    KeepDivergentCopies,
+    /// The home forgets that the holders dropped a page in favour of a writer that then failed.
+    ForgetUpdateWriter,
 }
 
 impl Mutation {
@@ -149,6 +171,21 @@ impl Mutation {
         Self::ForgetEarlierFailures,
         Self::ReturnBeforeLookups,
         Self::LeaveWithRetainedCopy,
+    ];
+
+    /// The mutations that only affect lazy pages.
+    pub const LAZY: [Self; 11] = [
+        Self::AckWithoutPatch,
+        Self::AckDiffEarly,
+        Self::DropLastCopyOnUpdate,
+        Self::OverwriteOwnDiff,
+        Self::QueueDiffsLast,
+        Self::DontRelayInvAck,
+        Self::ShareWithoutFlush,
+        Self::DontResendDiffs,
+        Self::ResendDiffsInReverse,
+        Self::KeepDivergentCopies,
+        Self::ForgetUpdateWriter,
     ];
 
     /// Applies the mutations that affect the home's plan.

@@ -5,6 +5,7 @@
 //!           Invalid ──Request(Write)─▶ WritePending ──DataWrite──▶ AcksPending
 //!           Shared ───Request(Write)─▶ UpgradePending
 //!           WritePending (zero fill), AcksPending, UpgradePending ──GrantWrite──▶ Exclusive
+//!           WritePending ──GrantRead──▶ Shared   (for a lazy write)
 //!           ReadPending, WritePending ──Lost──▶ Invalid
 //!
 //! release   Exclusive ──Share──▶ Shared        Shared, UpgradePending ──Share──▶ unchanged
@@ -108,7 +109,7 @@ impl PageState {
             (S::Invalid, E::Request(Mode::Write)) => S::WritePending,
             (S::Shared, E::Request(Mode::Write)) => S::UpgradePending,
 
-            (S::ReadPending, E::GrantRead) => S::Shared,
+            (S::ReadPending | S::WritePending, E::GrantRead) => S::Shared,
             (S::WritePending, E::DataWrite) => S::AcksPending,
             (S::WritePending | S::AcksPending | S::UpgradePending, E::GrantWrite) => S::Exclusive,
             (S::ReadPending | S::WritePending, E::Lost) => S::Invalid,
@@ -192,6 +193,7 @@ mod tests {
         (S::ReadPending, E::GrantRead, S::Shared),
         (S::ReadPending, E::Lost, S::Invalid),
         (S::ReadPending, E::Fence, S::Invalid),
+        (S::WritePending, E::GrantRead, S::Shared),
         (S::WritePending, E::DataWrite, S::AcksPending),
         (S::WritePending, E::GrantWrite, S::Exclusive),
         (S::WritePending, E::Lost, S::Invalid),

@@ -26,6 +26,8 @@ pub struct GetRequest {
     pub requester: MemberNo,
     pub mode: Mode,
     pub overwrite: bool,
+    /// The requester can write a shared copy, so it gets ownership only of a page that was never written.
+    pub lazy: bool,
 }
 
 /// How the home satisfies a request.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use super::copyset::CopySet;
-use super::directory::{Busy, Transaction};
+use super::directory::{Busy, Transaction, with_diffs_in_flight};
 use super::engine::{Context, Engine, mutant};
 use super::ids::{Epoch, ExtentId, MemberNo, PageId};
 use super::input::Effect;
@@ -174,8 +174,13 @@ impl Engine {
         entry.version = resolution.version;
         let queue = entry.busy.take().map(|b| b.queue).unwrap_or_default();
         if transaction.is_some() || !queue.is_empty() {
-            entry.busy = Some(Box::new(Busy { transaction, queue }));
+            entry.busy = Some(Box::new(Busy { transaction, update: None, queue }));
             self.blocked_entries.insert(page);
+        }
+        let may_differ =
+            evidence.copies.iter().any(|copy| copy.version == with_diffs_in_flight(copy.version));
+        if may_differ && !mutant!(self, KeepDivergentCopies) {
+            self.reconcile_copies(page);
         }
         resolution.holders
     }

@@ -45,6 +45,7 @@ impl Engine {
         self.review_homed_extents(&before);
         self.reassign(before.epoch, &registrars);
         self.doubt_retained_extents();
+        self.resend_diffs(cx);
         self.begin_barrier(cx);
         for page in self.active_pages.clone() {
             if !mutant!(self, DontReissueRequests) {
@@ -78,6 +79,7 @@ impl Engine {
         self.backups.clear();
         self.extents.retain(|_, extent| extent.home.is_some());
         self.rebuilds.restart();
+        self.doubt_unacked_diffs(before.next());
         for page in self.active_pages.clone() {
             if self.fence_page(page, before) && !mutant!(self, IgnoreAbortedRequest) {
                 self.queue_report(page.extent(), Some(Doubt::since(before.next())));

@@ -127,6 +127,12 @@ impl DaemonHooks {
         let ended = self.ended.lock().take();
         if let Some(ended) = ended.or(failed) {
             *self.retained.lock() = ended.pager().retire();
+            // Applying these writes later could overwrite those of a lock's next holder.
+            let unflushed = ended.pager().take_unflushed_files();
+            if let Some(service) = self.service().filter(|_| !unflushed.is_empty()) {
+                tracing::error!(inodes = ?unflushed, "discarded unreleased writes to lazy files; reopen them");
+                service.on_locks_lost(&unflushed);
+            }
             self.history.lock().save_sizes(files);
         }
     }

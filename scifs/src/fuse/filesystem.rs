@@ -88,8 +88,8 @@ impl Filesystem for SciFs {
                 "the kernel is older than Linux 6.6: MAP_SHARED fails with ENODEV, except under \
                  `scifs exec` or through scifs_map"
             );
-        } else if let Some(barrier) = WritebackBarrier::if_needed(config.kernel_abi(), &self.mountpoint)? {
-            self.state.page_cache.set_barrier(barrier);
+        } else {
+            self.state.page_cache.set_barrier(WritebackBarrier::new(config.kernel_abi(), &self.mountpoint)?);
         }
         Ok(())
     }

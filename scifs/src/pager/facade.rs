@@ -1,6 +1,8 @@
 //! The pager's public interface, which assembles the components and forwards each call to one of them.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +27,7 @@ use super::query::{
     self, Capacity, CapacityQuery, CapacityReporter, Damage, DirectoryScan, FileStat, Seeker, Usage,
 };
 use super::reclaim::Reclaimer;
-use super::request::{CacheFault, FaultRange, MapGrant, PendingWrite, ProcessFault};
+use super::request::{CacheFault, FaultRange, MapGrant, PendingWrite, ProcessFault, Release, Releases};
 use super::service::PagerService;
 use super::shard::{ShardEnv, Shards};
 use crate::coherence::{Config, Input, MemberNo, Mode, Strict};
@@ -98,7 +100,10 @@ impl Pager {
         let metrics = Arc::new(Metrics::default());
         let constants = Region::new("scifs-constants", 2 * PAGE_BYTES as u64)?.whole();
         constants.write_at(PAGE_BYTES, &[1])?;
+        let releases = Arc::new(Releases::default());
         let shards = Arc::new(Shards::new(ShardEnv {
+            releases: Arc::clone(&releases),
+            has_twins: Default::default(),
             files: Arc::clone(&files),
             peers: Arc::clone(&peers),
             processes: Arc::clone(&processes),
@@ -111,6 +116,7 @@ impl Pager {
             hold_min,
             placement: Arc::new(FirstTouchPlacement::new(&free)),
             protocol: Arc::new(Strict),
+            unflushed: Arc::clone(releases.unflushed()),
             #[cfg(feature = "mutations")]
             mutation: None,
         });
@@ -296,7 +302,15 @@ impl Pager {
         done: impl FnOnce(Result<MapGrant<'_>, PagerError>) + Send + 'static,
     ) {
         let (file, started_at, done) = (Arc::clone(file), self.gate.now(), Box::new(done));
-        self.io.process_fault(ProcessFault { file, range, mode, started_at, local: true, done });
+        self.io.process_fault(ProcessFault {
+            file,
+            range,
+            expected: None,
+            mode,
+            started_at,
+            local: true,
+            done,
+        });
     }
 
     /// Starts fetching a byte range, clipped to the file size. Stops at the first error or when memory is
@@ -326,6 +340,32 @@ impl Pager {
     /// not prolong the wait.
     pub fn flush_page_cache(&self, file: &Arc<File>) {
         self.dispatcher.flush_page_cache(file);
+    }
+}
+
+/// Lazy release consistency.
+impl Pager {
+    /// Makes all earlier stores of this node to lazy pages visible to the other nodes. `done` runs once,
+    /// possibly on another thread, and must not block.
+    pub fn release(&self, done: impl FnOnce(Result<(), PagerError>) + Send + 'static) {
+        if self.dispatcher.shards().releases().count() == 0 {
+            return done(Ok(()));
+        }
+        self.dispatcher.release(Release::Request(Box::new(done)));
+    }
+
+    /// Sets the consistency model of a file that is not in use on this node, and forgets its pins. Blocks.
+    pub fn set_lazy(&self, file: &Arc<File>, lazy: bool) {
+        file.set_lazy(lazy, || self.dispatcher.pin(file, &(0..=u32::MAX)));
+    }
+
+    /// Makes pages of a lazy file strict on this node, so that atomic instructions work on them. Blocks.
+    pub fn pin(&self, file: &Arc<File>, pages: RangeInclusive<u32>) -> Result<(), PagerError> {
+        if pages.is_empty() {
+            return Err(PagerError::Range);
+        }
+        file.pin(&pages, |pages| self.dispatcher.pin(file, pages));
+        Ok(())
     }
 }
 
@@ -458,6 +498,11 @@ impl Pager {
     /// Ends the membership, revokes all mappings and returns the pages for the next one. Blocks.
     pub fn retire(&self) -> RetainedPages {
         self.lifecycle.retire(&self.files)
+    }
+
+    /// Returns the files with lazy writes that `retire` had to discard.
+    pub fn take_unflushed_files(&self) -> BTreeSet<u64> {
+        self.dispatcher.shards().releases().take_abandoned()
     }
 
     /// Takes over the pages of an earlier membership, before the first view.

@@ -166,3 +166,38 @@ pub(super) const CAPACITY_QUERIES_MAX: usize = 16;
 
 /// The maximum size of one read or write.
 pub(super) const ACCESS_PAGES_MAX: u64 = 65_536;
+
+/// Twins may take up the memory budget divided by this. Further writes need ownership of their pages.
+pub(super) const TWIN_MEMORY_DIVISOR: u64 = 8;
+
+/// A twinned page is write-protected after this many flushes without a change. A flush compares it in about
+/// a tenth of the time of a write fault.
+pub(super) const TWIN_IDLE_FLUSHES: u8 = 8;
+
+/// Twins compared per acquisition of a shard lock.
+pub(super) const FLUSH_BATCH_PAGES: usize = 64;
+
+/// A release with more twins and unacked diffs than this runs on the flush thread.
+pub(super) const INLINE_FLUSH_PAGES_MAX: usize = 1024;
+
+/// The flush thread pauses while this many diffs are unacked.
+pub(super) const UNACKED_DIFFS_MAX: usize = 2048;
+
+/// The interval at which lazy writes are flushed even without a release.
+pub(super) const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Separate ranges of a lazy file that can be pinned. Further ones are merged with a neighbour.
+pub(super) const PINNED_RANGES_MAX: usize = 4096;
+
+/// The diffs that a lazy page receives without a sign of use, once its extent has had an invalidation.
+pub(super) const UPDATE_CREDIT: u8 = 64;
+
+/// After this many scattered faults in an extent of a lazy file, the whole extent is fetched. That takes
+/// about as long as they did.
+pub(super) const DENSE_FAULTS: u32 = 12;
+
+/// Extents of a lazy file whose faults are counted.
+pub(super) const TRACKED_EXTENTS_MAX: usize = 4096;
+
+/// The longest range that is requested at once because it was accessed before.
+pub(super) const REPEAT_PAGES_MAX: u32 = 1024;

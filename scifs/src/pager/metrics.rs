@@ -18,6 +18,9 @@ pub(super) struct Metrics {
     pub(super) pages_revoked: Counter,
     pub(super) readahead_pages: Counter,
     pub(super) prefilled_pages: Counter,
+    pub(super) twins: Counter,
+    pub(super) diffs_sent: Counter,
+    pub(super) diffs_applied: Counter,
     pub(super) protocol_violations: Counter,
     local_latency: OnceLock<Histogram>,
     remote_latency: OnceLock<Histogram>,
@@ -67,6 +70,13 @@ impl Metrics {
                 "scifs_pages_revoked_total",
                 "Pages revoked from the page cache or from processes.",
                 &self.pages_revoked,
+            ),
+            ("scifs_twins_total", "Shared copies of lazy pages that were prepared for writing.", &self.twins),
+            ("scifs_diffs_sent_total", "Diffs of lazy pages sent to their homes.", &self.diffs_sent),
+            (
+                "scifs_diffs_applied_total",
+                "Diffs of other members applied to local copies.",
+                &self.diffs_applied,
             ),
             ("scifs_pages_ahead_total", "Pages requested by readahead.", &self.readahead_pages),
             (

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scifs::coherence::{
-    Body, Data, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId, MemberNo, Message,
-    Mode, PageId, Retained, Token,
+    Body, Consistency, Data, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId, MemberNo,
+    Message, Mode, PageId, Retained, Token,
 };
 use scios::Nanos;
 
@@ -134,7 +134,15 @@ impl Host {
         let token = Token(thread as u64);
         self.feed(
             now,
-            Input::Fault(Fault { page, mapper, mode, overwrite, run, token }),
+            Input::Fault(Fault {
+                page,
+                mapper,
+                mode,
+                overwrite,
+                run,
+                token,
+                consistency: Consistency::Strict,
+            }),
             &[],
             last_writes,
             out,
@@ -350,6 +358,10 @@ impl Host {
                 Effect::ProtocolViolation { peer, page, why } => {
                     return Err(Violation::Protocol { peer, page, why });
                 }
+                Effect::Patch { page, .. } | Effect::Flush { page, .. } => {
+                    return Err(Violation::MissingData(page));
+                }
+                Effect::DiffDone { .. } => {}
                 Effect::Rejoin => return Err(Violation::Rejoin),
             }
         }

@@ -32,6 +32,7 @@ fn config() -> Arc<Config> {
         hold_min: Duration::ZERO,
         placement: Arc::new(BySegment),
         protocol: Arc::new(Strict),
+        unflushed: Arc::default(),
         mutation: None,
     })
 }

@@ -185,7 +185,13 @@ struct Setup {
 }
 
 fn config(hold_min: Duration, placement: Arc<dyn Placement>) -> Arc<Config> {
-    Arc::new(Config { hold_min, placement, protocol: Arc::new(Strict), mutation: None })
+    Arc::new(Config {
+        hold_min,
+        placement,
+        protocol: Arc::new(Strict),
+        unflushed: Arc::default(),
+        mutation: None,
+    })
 }
 
 impl Setup {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::{
-    Body, Config, Confirm, Data, Effect, Effects, Engine, Epoch, Fault, FirstTouch, ForwardKind,
+    Body, Config, Confirm, Consistency, Data, Effect, Effects, Engine, Epoch, Fault, FirstTouch, ForwardKind,
     ForwardedRequest, Grant, HeldAs, Input, MapperId, Member, MemberNo, Message, Mode, PageId, PageReport,
     SegmentId, Strict, Token, View,
 };
@@ -36,6 +36,7 @@ impl Net {
             hold_min: Duration::ZERO,
             placement: Arc::new(FirstTouch),
             protocol: Arc::new(Strict),
+            unflushed: Arc::default(),
             mutation: None,
         });
         let engine = |no| Engine::new(MemberNo(no), Arc::clone(&config), view.clone()).0;
@@ -50,7 +51,15 @@ impl Net {
     }
 
     fn fault(&mut self, node: usize, page: PageId, mode: Mode, run: u16) {
-        let fault = Fault { page, mapper: PROCESS, mode, overwrite: false, run, token: Token(0) };
+        let fault = Fault {
+            page,
+            mapper: PROCESS,
+            mode,
+            overwrite: false,
+            run,
+            token: Token(0),
+            consistency: Consistency::Strict,
+        };
         self.feed(node, Input::Fault(fault));
     }
 

@@ -104,8 +104,11 @@ impl PageCache {
     /// be unsafe. Does not block.
     pub(crate) fn prepare_fill(&self, file: &Arc<File>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         // A later writer cannot store to this page, because mmap(2) empties the file's page cache.
-        let Some(barrier) = self.barrier.get().filter(|_| file.has_writers()) else { return done(Ok(())) };
-        let file = Arc::clone(file);
+        let barrier = self.barrier.get().filter(|barrier| barrier.is_needed() || file.is_lazy());
+        let Some(barrier) = barrier.filter(|_| file.has_writers()) else { return done(Ok(())) };
+        // Without a descriptor, a release invalidates the pages instead.
+        let (file, is_needed) = (Arc::clone(file), barrier.is_needed());
+        let done = move |result| done(if is_needed { result } else { Ok(()) });
         barrier.register(file.inode(), move || file.has_writers(), done);
     }
 
@@ -169,6 +172,10 @@ impl KernelCache for PageCache {
         if let Some((barrier, connection)) = self.barrier.get().zip(self.connection.get()) {
             connection.retry(file.inode(), || barrier.wait(file.inode(), offset, bytes));
         }
+    }
+
+    fn write_back(&self, inode: u64) -> bool {
+        self.barrier.get().is_some_and(|barrier| barrier.write_back(inode))
     }
 
     fn prefill(&self, inode: u64, grant: &mut dyn FnMut() -> Option<PrefillPages>) {

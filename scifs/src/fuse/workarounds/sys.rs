@@ -1,4 +1,4 @@
-//! A safe wrapper for open_by_handle_at(2), which neither rustix nor nix provides.
+//! Safe wrappers for open_by_handle_at(2) and sync_file_range(2), which neither rustix nor nix provides.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -32,4 +32,13 @@ pub(super) fn open_inode(mount: impl AsFd, inode: u64) -> io::Result<File> {
     let fd = Errno::result(result)?;
     // SAFETY: `fd` was just opened and has no other owner.
     Ok(unsafe { File::from_raw_fd(fd) })
+}
+
+/// Writes back the dirty pages of a file. Unlike fsync(2), this does not lock the inode or send FSYNC.
+pub(super) fn sync_file_range(file: impl AsFd) -> io::Result<()> {
+    let flags =
+        libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: the call takes no pointers. A length of 0 extends to the end of the file.
+    Errno::result(unsafe { libc::sync_file_range(file.as_fd().as_raw_fd(), 0, 0, flags) })?;
+    Ok(())
 }

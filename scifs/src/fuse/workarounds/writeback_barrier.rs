@@ -8,7 +8,9 @@
 //! The kernel does wait for the WRITE before it reads the same page again. The barrier is therefore a
 //! buffered read of each invalidated page, which the daemon issues on its own mount and fails with EIO.
 //!
-//! This needs a descriptor for each file that is mapped writable, and no page of such a file enters the cache
+//! On later kernels, the same descriptors let a release have the dirty pages of a lazy file written back.
+//!
+//! Both need a descriptor for each file that is mapped writable, and no page of such a file enters the cache
 //! before it is open. The file may have been renamed or unlinked, so it is opened by inode number:
 //!
 //! - A privileged daemon opens it by handle through a detached clone of the mount. The clone does not make
@@ -78,6 +80,8 @@ impl Opener {
 }
 
 pub(crate) struct WritebackBarrier {
+    /// The kernel writes back temporary copies.
+    is_needed: bool,
     mountpoint: PathBuf,
     /// The `st_dev` of the mount.
     device: u64,
@@ -96,21 +100,28 @@ impl WritebackBarrier {
     /// descriptors without waiting for its own reply.
     pub(crate) const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
 
-    /// Creates the barrier if this kernel needs it.
-    pub(crate) fn if_needed(kernel: Version, mountpoint: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn new(kernel: Version, mountpoint: &Path) -> io::Result<Self> {
         // Lets tests exercise the barrier on newer kernels.
         let is_forced = cfg!(debug_assertions) && std::env::var_os("SCIFS_FORCE_WRITEBACK_BARRIER").is_some();
-        if kernel >= FIXED_IN && !is_forced {
-            return Ok(None);
-        }
-        Ok(Some(Self {
+        Ok(Self {
+            is_needed: kernel < FIXED_IN || is_forced,
             device: device_of(CWD, mountpoint)?,
             mountpoint: mountpoint.into(),
             files: RwLock::default(),
             opener: Opener::default(),
             pool: WorkerPool::new("fuse-barrier", 1, QUEUED_OPENS_MAX),
             waiters: WorkerPool::new("fuse-first-fill", WAITERS_MAX, QUEUED_OPENS_MAX),
-        }))
+        })
+    }
+
+    pub(crate) fn is_needed(&self) -> bool {
+        self.is_needed
+    }
+
+    /// Blocks until the daemon has received the dirty pages of a file. Returns false if it cannot tell.
+    pub(crate) fn write_back(&self, inode: u64) -> bool {
+        let file = self.files.read().get(&inode).filter(|_| !self.is_needed).cloned();
+        file.is_some_and(|file| sys::sync_file_range(&*file).is_ok())
     }
 
     /// Returns whether a request from `pid` was issued by the barrier itself.
@@ -152,7 +163,9 @@ impl WritebackBarrier {
     /// Blocks until the daemon has received all in-flight writeback for a range that was just invalidated.
     pub(crate) fn wait(&self, inode: u64, offset: u64, bytes: u64) -> io::Result<()> {
         // Without a descriptor, the kernel has no writable pages of the file.
-        let Some(file) = self.files.read().get(&inode).cloned() else { return Ok(()) };
+        let Some(file) = self.files.read().get(&inode).filter(|_| self.is_needed).cloned() else {
+            return Ok(());
+        };
         for page in (offset..offset.saturating_add(bytes)).step_by(PAGE_BYTES) {
             // This succeeds only if a process has faulted the page back in, which also waits for the WRITE.
             if let Err(error) = file.read_at(&mut [0], page)

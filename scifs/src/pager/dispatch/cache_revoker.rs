@@ -113,6 +113,12 @@ impl CacheRevoker {
         }
     }
 
+    /// Blocks until the kernel has written back a file's dirty pages, which stay cached. Returns false if
+    /// that is not possible.
+    pub(super) fn write_back(&self, file: &File) -> bool {
+        self.cache.write_back(file.inode())
+    }
+
     /// Blocks briefly, or until another thread finishes a revocation.
     pub(super) fn wait_for_progress(&self) {
         self.progress.1.wait_for(&mut self.progress.0.lock(), POLL_INTERVAL);

@@ -3,6 +3,7 @@
 mod admission;
 mod background;
 mod cache_revoker;
+mod flusher;
 mod process_revoker;
 mod timers;
 
@@ -19,7 +20,7 @@ pub(super) use self::cache_revoker::CacheRevoker;
 pub(super) use self::process_revoker::ProcessRevoker;
 use self::timers::Timers;
 use crate::coherence::{Input, MapperId, Mode, PageId, SegmentId};
-use crate::pager::file::{File, Run, coalesce, inode_of, segments};
+use crate::pager::file::{File, Run, coalesce, inode_of, pages_of, segments};
 use crate::pager::host::Membership;
 use crate::pager::limits::{SHARDS, SPIN_MAX};
 use crate::pager::net::Peers;
@@ -42,6 +43,8 @@ pub(super) struct Dispatcher {
     /// Starts the rebuilds of recovery, one extent at a time, so that no other thread is busy with it for
     /// long.
     recovery_thread: BackgroundThread,
+    /// Performs the releases that are large or must wait for the kernel.
+    flush_thread: BackgroundThread,
 }
 
 impl Dispatcher {
@@ -72,6 +75,7 @@ impl Dispatcher {
                 revoke_thread: BackgroundThread::start("revoker"),
                 reply_thread: BackgroundThread::start("read-replies"),
                 recovery_thread: BackgroundThread::start("recovery"),
+                flush_thread: BackgroundThread::start("flusher"),
             }
         })
     }
@@ -137,6 +141,12 @@ impl Dispatcher {
             self.processes.revoke(batch.process_revocations, deferred);
             self.invalidate(batch.invalidations, batch.file_hint, deferred);
             self.set_timers(batch.timers, deferred);
+            if !batch.finished_diffs.is_empty() {
+                self.shards.releases().on_diffs_done(&batch.finished_diffs, batch.lost_diffs);
+            }
+            if !batch.flushes.is_empty() {
+                self.release_before_sharing(batch.flushes);
+            }
             self.peers.dial_pending();
         }
     }
@@ -251,6 +261,7 @@ impl Dispatcher {
         self.revoke_thread.stop();
         self.reply_thread.stop();
         self.recovery_thread.stop();
+        self.flush_thread.stop();
     }
 }
 
@@ -260,10 +271,8 @@ fn find_mapped(
     segments: &RangeInclusive<SegmentId>,
     matches: impl Fn(MapperId, Mode) -> bool,
 ) -> (Vec<PageId>, Vec<PageId>) {
-    let first = PageId { segment: *segments.start(), index: 0 };
-    let last = PageId { segment: *segments.end(), index: u32::MAX };
     let (mut in_cache, mut in_processes) = (Vec::new(), Vec::new());
-    for view in shard.engine().into_iter().flat_map(|engine| engine.pages_in(first..=last)) {
+    for view in shard.engine().into_iter().flat_map(|engine| engine.pages_in(pages_of(segments))) {
         for (id, pages) in [(MapperId::VM, &mut in_processes), (MapperId::FILE, &mut in_cache)] {
             if view.mappers.iter().any(|&(mapper, mode)| mapper == id && matches(mapper, mode)) {
                 pages.push(view.page);

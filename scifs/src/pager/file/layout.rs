@@ -102,6 +102,10 @@ pub(crate) fn segments(inode: u64) -> std::ops::RangeInclusive<SegmentId> {
     segment(inode, 0)..=segment(inode, (1 << GENERATION_BITS) - 1)
 }
 
+pub(crate) fn pages_of(segments: &RangeInclusive<SegmentId>) -> RangeInclusive<PageId> {
+    PageId { segment: *segments.start(), index: 0 }..=PageId { segment: *segments.end(), index: u32::MAX }
+}
+
 pub(crate) fn inode_of(page: PageId) -> u64 {
     page.segment.0 >> GENERATION_BITS
 }

@@ -2,6 +2,7 @@
 
 mod layout;
 mod mru;
+mod pins;
 mod poison;
 mod readahead;
 mod run;
@@ -9,8 +10,9 @@ mod state;
 mod table;
 
 pub use layout::{Layout, Piece};
-pub(super) use layout::{generation_of, inode_of, segment, segments};
+pub(super) use layout::{generation_of, inode_of, pages_of, segment, segments};
 pub(crate) use mru::MruList;
+pub(super) use readahead::Prediction;
 pub(super) use run::{Run, coalesce, message_runs};
 pub(super) use state::{FILE_PAGES, Frames, page_range};
 pub use state::{File, Runs};

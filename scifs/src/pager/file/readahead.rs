@@ -1,9 +1,24 @@
-//! Detects sequential access streams in a file and sizes their readahead windows.
+//! Predicts which pages of a file will be accessed next.
+//!
+//! - A sequential *stream* gets a growing readahead window. If its process writes the pages that it reads,
+//!   they are fetched for writing at once.
+//! - When a stream starts over, as in each iteration of a program, its whole range is requested together.
+//! - In a lazy file, sharing a page does not take it from its writers, so an extent with many scattered
+//!   faults is fetched entirely.
+//!
+//! A prediction only fetches pages. Mapping them for loads first, and leaving out the last one, causes a few
+//! local faults that show whether it was right.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
+
+use rustc_hash::FxHashMap;
 
 use super::mru::MruList;
-use crate::pager::limits::READAHEAD_PAGES_MAX;
+use crate::coherence::Mode;
+use crate::coherence::limits::EXTENT_PAGES;
+use crate::pager::limits::{
+    DENSE_FAULTS, READAHEAD_PAGES_MAX, REPEAT_PAGES_MAX, TRACKED_EXTENTS_MAX, UPDATE_CREDIT,
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct Readahead {
@@ -12,10 +27,29 @@ pub(crate) struct Readahead {
     backoff: u32,
     /// The length of the latest backoff. The next one is twice as long.
     last_backoff: u32,
+    /// The extents of a lazy file that have had faults or invalidations.
+    extents: FxHashMap<u32, Extent>,
+}
+
+/// What to do about a page fault, apart from fetching its page.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Prediction {
+    /// The first page and length of the range to request, and the access to request.
+    pub(crate) fetch: Option<(u32, u32)>,
+    pub(crate) mode: Mode,
+    /// The pages to map as far as they are available, if the usual fault-around does not apply.
+    pub(crate) expected: Option<Range<u32>>,
+}
+
+#[derive(Debug, Default)]
+struct Extent {
+    was_invalidated: bool,
+    /// The scattered read and write faults.
+    faults: [u32; 2],
 }
 
 /// One sequential reader.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Stream {
     /// The page at which the next sequential read starts.
     next: u32,
@@ -23,7 +57,36 @@ struct Stream {
     fetched: u32,
     /// The readahead distance in pages. It doubles with each sequential read.
     window: u32,
+    /// The page and access of the first fault, if the stream consists of page faults.
+    origin: Option<(u32, Mode)>,
+    /// The page of the latest fault.
+    last: u32,
+    /// The latest fault was a load, and no store to its page has followed.
+    is_unwritten: bool,
+    /// How often in a row a store has followed a load. Negative after a wrong prediction.
+    upgrades: i8,
+    /// The end of the range that is being repeated.
+    repeat_end: u32,
 }
+
+impl Stream {
+    /// Records a fault, and returns the access with which to fetch the following pages.
+    fn advance(&mut self, page: u32, mode: Mode) -> Mode {
+        if self.is_unwritten {
+            self.upgrades =
+                if self.upgrades >= MIGRATORY_AFTER { -MISPREDICTION_PENALTY } else { self.upgrades.min(0) };
+        }
+        (self.last, self.is_unwritten) = (page, mode == Mode::Read);
+        if self.upgrades >= MIGRATORY_AFTER { Mode::Write } else { mode }
+    }
+}
+
+/// The number of loads that must have been followed by a store before pages are fetched for writing.
+const MIGRATORY_AFTER: i8 = 2;
+const MISPREDICTION_PENALTY: i8 = 8;
+
+/// The faults for which a dense extent is mapped entirely. Its pages may take that long to arrive.
+const DENSE_MAPPINGS: u32 = 4;
 
 /// The initial window is small because most files are short.
 const INITIAL_WINDOW: u32 = 16;
@@ -50,6 +113,70 @@ impl Readahead {
         }
     }
 
+    fn extent(&mut self, page: u32) -> &mut Extent {
+        if self.extents.len() >= TRACKED_EXTENTS_MAX {
+            self.extents.clear();
+        }
+        self.extents.entry(page / EXTENT_PAGES).or_default()
+    }
+
+    /// Records that a page of a lazy file was invalidated.
+    pub(crate) fn on_invalidated(&mut self, page: u32) {
+        self.extent(page).was_invalidated = true;
+    }
+
+    /// Returns the diffs that a lazy page should receive. A node that returns to an invalidated extent
+    /// probably does so in every iteration.
+    pub(crate) fn update_credit(&self, page: u32) -> u8 {
+        let extent = self.extents.get(&(page / EXTENT_PAGES));
+        if extent.is_some_and(|extent| extent.was_invalidated) { UPDATE_CREDIT } else { 0 }
+    }
+
+    /// Records a fault on the fast path.
+    pub(crate) fn on_fault(&mut self, page: u32, mode: Mode, is_lazy: bool) -> Prediction {
+        let upgrades = |stream: &Stream| mode == Mode::Write && stream.is_unwritten && stream.last == page;
+        if let Some(stream) = self.streams.find(upgrades) {
+            (stream.is_unwritten, stream.upgrades) = (false, (stream.upgrades + 1).min(MIGRATORY_AFTER));
+            let fetch =
+                (stream.upgrades >= MIGRATORY_AFTER).then(|| (page, stream.fetched.max(stream.next) - page));
+            return Prediction { fetch, mode, expected: Some(page..stream.next) };
+        }
+        if let Some(stream) = self.streams.find(|stream| stream.next == page && page < stream.repeat_end) {
+            stream.next = page + 1;
+            let expected = Some(page..(stream.repeat_end - 1).max(page + 1));
+            return Prediction { fetch: None, mode: stream.advance(page, mode), expected };
+        }
+        if let Some(stream) = self.streams.find(|stream| stream.origin == Some((page, mode))) {
+            let pages = (stream.last.saturating_sub(page) + 1).min(REPEAT_PAGES_MAX);
+            let end = page.saturating_add(pages);
+            (stream.next, stream.fetched, stream.window, stream.repeat_end) =
+                (page.saturating_add(1), end, 0, end);
+            let fetched = stream.advance(page, mode);
+            let fetch = (pages > 1 || fetched > mode).then_some((page, pages));
+            return Prediction { fetch, mode: fetched, expected: (pages > 1).then(|| page..end - 1) };
+        }
+        let fetch = self.on_read(page, 1);
+        let Some(stream) = self.streams.find(|_| true) else {
+            return Prediction { fetch, mode, expected: None };
+        };
+        let is_new = stream.window == 0 && *stream.origin.get_or_insert((page, mode)) == (page, mode);
+        let prediction = Prediction { fetch, mode: stream.advance(page, mode), expected: None };
+        if is_new && is_lazy { self.on_scattered_fault(page, mode).unwrap_or(prediction) } else { prediction }
+    }
+
+    /// Fetches the extent whenever the number of its faults has doubled.
+    fn on_scattered_fault(&mut self, page: u32, mode: Mode) -> Option<Prediction> {
+        let faults = &mut self.extent(page).faults[usize::from(mode == Mode::Write)];
+        *faults = faults.saturating_add(1);
+        let since_fetch = *faults - (DENSE_FAULTS << (*faults / DENSE_FAULTS).checked_ilog2()?);
+        let first = page - page % EXTENT_PAGES;
+        let (fetch, expected) = (
+            (since_fetch == 0).then_some((first, EXTENT_PAGES)),
+            Some(first..first.saturating_add(EXTENT_PAGES)),
+        );
+        (since_fetch < DENSE_MAPPINGS).then_some(Prediction { fetch, mode, expected })
+    }
+
     /// Returns the window of the most recent stream, or 0 if it is not sequential.
     pub(crate) fn window(&self) -> u32 {
         self.streams.first().map_or(0, |stream| stream.window)
@@ -60,7 +187,7 @@ impl Readahead {
         let end = page.saturating_add(pages);
         let Some(stream) = self.streams.find(|stream| stream.next == page && page > 0) else {
             self.backoff = self.backoff.saturating_sub(1);
-            self.streams.put(Stream { next: end, fetched: end, window: 0 });
+            self.streams.put(Stream { next: end, fetched: end, ..Stream::default() });
             return None;
         };
         stream.next = end;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -15,6 +15,7 @@ use scios::memory::{Memory, MemoryError, MetadataCharge, RegionSlice, SegmentMem
 use smallvec::SmallVec;
 
 use super::layout::{self, Layout, Piece, generation_of};
+use super::pins::Pins;
 use super::poison::PoisonedPages;
 use super::readahead::Readahead;
 use crate::coherence::PageId;
@@ -62,6 +63,10 @@ pub struct File {
     /// A deleted file can still be open here, through a handle from an earlier membership.
     deleted: AtomicBool,
     poisoned: PoisonedPages,
+    lazy: AtomicBool,
+    pins: RwLock<Pins>,
+    /// Held until a change of `lazy` or `pins` has reached the shards.
+    pinning: Mutex<()>,
 }
 
 /// The inputs from which the cached size is computed.
@@ -148,6 +153,9 @@ impl File {
             inline_revocations: RwLock::default(),
             deleted: AtomicBool::new(false),
             poisoned: PoisonedPages::default(),
+            lazy: AtomicBool::new(false),
+            pins: RwLock::default(),
+            pinning: Mutex::default(),
         }
     }
 
@@ -165,6 +173,40 @@ impl File {
 
     pub(in crate::pager) fn readahead(&self) -> MutexGuard<'_, Readahead> {
         self.readahead.lock()
+    }
+
+    pub fn is_lazy(&self) -> bool {
+        self.lazy.load(Ordering::SeqCst)
+    }
+
+    /// Sets the consistency model and forgets all pins. Calls `make_strict` if the file was lazy and no
+    /// longer is.
+    pub(in crate::pager) fn set_lazy(&self, lazy: bool, make_strict: impl FnOnce()) {
+        let _pinning = self.pinning.lock();
+        let was_lazy = self.lazy.swap(lazy, Ordering::SeqCst);
+        *self.pins.write() = Pins::default();
+        if was_lazy && !lazy {
+            make_strict();
+        }
+    }
+
+    /// Pins pages of a lazy file, and calls `make_strict` unless they already were.
+    pub(in crate::pager) fn pin(
+        &self,
+        pages: &RangeInclusive<u32>,
+        make_strict: impl FnOnce(&RangeInclusive<u32>),
+    ) {
+        let _pinning = self.pinning.lock();
+        if self.is_lazy() && !self.pins.read().contains(pages) {
+            let added = self.pins.write().insert(pages.clone());
+            make_strict(&added);
+        }
+    }
+
+    /// Returns whether a page of a lazy file is not pinned, and how many of the `pages` from it on are alike.
+    pub(in crate::pager) fn lazy_run(&self, first: u32, pages: u32) -> (bool, u32) {
+        let (is_pinned, pages) = self.pins.read().run(first, pages);
+        (!is_pinned, pages)
     }
 
     /// Returns the cached size.

@@ -26,6 +26,12 @@ pub trait KernelCache: Send + Sync + 'static {
         self.invalidate(file.inode(), offset, bytes);
     }
 
+    /// Blocks until the kernel has written back the dirty pages of a file, without dropping any. Returns
+    /// false if that is not possible.
+    fn write_back(&self, _inode: u64) -> bool {
+        false
+    }
+
     /// Stores pages in the cache before the kernel requests them. Blocks while one of them is being read.
     ///
     /// `grant` obtains the engine's permission and returns the pages. Any later invalidation of them must

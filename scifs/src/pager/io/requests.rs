@@ -11,7 +11,7 @@ use crate::coherence::limits::RUN_PAGES_MAX;
 use crate::coherence::{MapperId, Mode};
 use crate::pager::dispatch::{Admission, CacheRevoker, Dispatcher};
 use crate::pager::error::PagerError;
-use crate::pager::file::{File, Run, page_range, segments};
+use crate::pager::file::{File, Prediction, Run, page_range, segments};
 use crate::pager::host::PrefillPages;
 use crate::pager::limits::{ACCESS_PAGES_MAX, PREFILL_PAGES_MAX, READAHEAD_WRITE_PAGES_MAX};
 use crate::pager::membership::Gate;
@@ -160,16 +160,24 @@ impl PageIo {
         })
     }
 
-    pub(crate) fn process_fault(self: &Arc<Self>, fault: ProcessFault) {
-        let (file, mode) = (Arc::clone(&fault.file), fault.mode);
-        let readahead = file.readahead().on_read(fault.range.page, 1);
+    pub(crate) fn process_fault(self: &Arc<Self>, mut fault: ProcessFault) {
+        let file = Arc::clone(&fault.file);
+        let Prediction { fetch, mode, expected } =
+            file.readahead().on_fault(fault.range.page, fault.mode, file.is_lazy());
+        fault.expected = expected;
+        // A range that includes the faulting page goes first, so that one request covers both.
+        let (first, later) = match fetch {
+            Some((start, _)) if start <= fault.range.page => (fetch, None),
+            _ => (None, fetch),
+        };
+        self.read_ahead(&file, first, mode, Holes::Fetch);
         self.when_admitted(fault.started_at, move |this| match this {
             Some(this) => {
                 this.dispatcher.run(|deferred| this.admission.submit_process_fault(fault, deferred))
             }
             None => (fault.done)(Err(PagerError::MembershipEnded)),
         });
-        self.read_ahead(&file, readahead, mode, Holes::Fetch);
+        self.read_ahead(&file, later, mode, Holes::Fetch);
     }
 
     pub(super) fn may_prefetch(&self) -> bool {

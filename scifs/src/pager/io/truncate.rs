@@ -78,7 +78,11 @@ pub(crate) fn zero_cached_tail(shards: &Shards, file: &File, offset: u64) -> usi
     };
     let page = file.page(index);
     shards.with(shard_of(page), &mut DeferredActions::default(), |shard| {
-        if shard.is_cached(page, Mode::Write) && file.zero_tail(page, offset) {
+        let is_cached = shard.is_cached(page, Mode::Write);
+        if is_cached {
+            shard.create_twin(file, page);
+        }
+        if is_cached && file.zero_tail(page, offset) {
             file.set_tail_truncation(offset);
             0
         } else {

@@ -6,6 +6,7 @@ mod watchdog;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 
@@ -16,7 +17,7 @@ use crate::coherence::{Config, Engine, Input, MemberNo, PageId, Retained};
 use crate::pager::dispatch::{BackgroundThread, Dispatcher};
 use crate::pager::file::{FILE_PAGES, FileTable, Layout, generation_of, inode_of};
 use crate::pager::host::{KernelCache, NodeView};
-use crate::pager::limits::SHARDS;
+use crate::pager::limits::{FLUSH_INTERVAL, SHARDS};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::net::Peers;
 
@@ -29,6 +30,7 @@ pub(super) struct Lifecycle {
     cache: Arc<dyn KernelCache>,
     engine_config: Arc<Config>,
     isolation_thread: BackgroundThread,
+    next_flush: Mutex<Nanos>,
 }
 
 impl Lifecycle {
@@ -48,6 +50,7 @@ impl Lifecycle {
             cache: Arc::clone(cache),
             engine_config: Arc::clone(engine_config),
             isolation_thread: BackgroundThread::start("isolation"),
+            next_flush: Mutex::default(),
         }
     }
 
@@ -77,9 +80,14 @@ impl Lifecycle {
     /// Pages that were already requested may still arrive, and are then stored as usual.
     pub(super) fn tick(&self, now: Nanos) {
         self.gate.resume_held();
+        if let Some(mut next_flush) = self.next_flush.try_lock().filter(|next| now >= **next) {
+            *next_flush = now + FLUSH_INTERVAL;
+            self.dispatcher.release_in_background();
+        }
         if !self.gate.expire_held(now) {
             return;
         }
+        self.dispatcher.shards().releases().time_out();
         self.dispatcher.run(|deferred| {
             let time_out =
                 |index| self.dispatcher.shards().with(index, deferred, |shard| shard.time_out_requests());
@@ -95,6 +103,7 @@ impl Lifecycle {
         }
         self.dispatcher.with_each_shard(|shard| shard.shut_down());
         self.gate.resume_held();
+        self.dispatcher.shards().releases().end();
         self.reclaim.stop();
         self.dispatcher.stop_timers();
     }

@@ -45,6 +45,8 @@ pub(crate) struct OutgoingMessage<'a, M> {
     pub(crate) message: &'a M,
     pub(crate) body: &'a [RegionSlice],
     pub(crate) order: SendOrder,
+    /// The message does not count towards the queue limit, because a flush limits the diffs in flight.
+    pub(crate) is_paced: bool,
 }
 
 #[derive(Debug)]
@@ -52,6 +54,8 @@ struct Queued {
     epoch: u64,
     kind: u16,
     bytes: Vec<u8>,
+    /// The bytes that count towards the queue limit.
+    charged: usize,
 }
 
 impl Link {
@@ -92,7 +96,7 @@ impl Link {
         outgoing: OutgoingMessage<'_, M>,
         epoch: u64,
     ) -> bool {
-        let OutgoingMessage { message, body, order } = outgoing;
+        let OutgoingMessage { message, body, order, .. } = outgoing;
         if self.has_lost(message_epoch) {
             return false;
         }
@@ -107,17 +111,17 @@ impl Link {
                 }
             }
         }
-        self.send_or_queue(rpc, message_epoch, message, body, epoch)
+        self.send_or_queue(rpc, message_epoch, outgoing, epoch)
     }
 
     fn send_or_queue<M: Message>(
         &self,
         rpc: &Rpc,
         message_epoch: u64,
-        message: &M,
-        body: &[RegionSlice],
+        outgoing: OutgoingMessage<'_, M>,
         epoch: u64,
     ) -> bool {
+        let OutgoingMessage { message, body, is_paced, .. } = outgoing;
         let mut writer = Writer::new();
         message.encode(&mut writer);
         let Ok(head) = writer.finish() else {
@@ -129,13 +133,14 @@ impl Link {
             bytes.extend(slice.to_vec());
         }
         let mut state = self.state.lock();
-        if state.bytes + bytes.len() > LINK_QUEUE_BYTES_MAX {
+        let charged = if is_paced { 0 } else { bytes.len() };
+        if state.bytes + charged > LINK_QUEUE_BYTES_MAX {
             drop(state);
             self.mark_lost(&CallError::Full, epoch);
             return false;
         }
-        state.bytes += bytes.len();
-        state.queue.push_back(Queued { epoch: message_epoch, kind: M::KIND, bytes });
+        state.bytes += charged;
+        state.queue.push_back(Queued { epoch: message_epoch, kind: M::KIND, bytes, charged });
         self.open.store(false, Ordering::Release);
         if state.connected {
             self.drain_locked(&mut state, rpc, epoch);
@@ -173,7 +178,7 @@ impl Link {
     /// Sends the queued messages in order, and enables direct sends once the queue is empty.
     fn drain_locked(&self, state: &mut State, rpc: &Rpc, epoch: u64) {
         while let Some(queued) = state.queue.pop_front() {
-            let Queued { epoch: message_epoch, kind, bytes } = &queued;
+            let Queued { epoch: message_epoch, kind, bytes, charged } = &queued;
             if !self.has_lost(*message_epoch) {
                 self.mark_used();
                 match rpc.one_way_bytes(self.node, *kind, false, bytes, &[]) {
@@ -189,7 +194,7 @@ impl Link {
                     }
                 }
             }
-            state.bytes = state.bytes.saturating_sub(bytes.len());
+            state.bytes = state.bytes.saturating_sub(*charged);
         }
         self.open.store(true, Ordering::Release);
     }

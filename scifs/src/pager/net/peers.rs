@@ -126,7 +126,11 @@ impl Peers {
     pub(crate) fn send_to(&self, to: MemberNo, epoch: u64, message: &impl Message) -> bool {
         let roster = self.roster();
         let Some(link) = roster.link(to) else { return false };
-        self.send(link, epoch, OutgoingMessage { message, body: &[], order: SendOrder::InOrder });
+        self.send(
+            link,
+            epoch,
+            OutgoingMessage { message, body: &[], order: SendOrder::InOrder, is_paced: false },
+        );
         self.dial_pending();
         true
     }

@@ -4,10 +4,12 @@
 use scios::limits::PAGE_BYTES;
 use scios::rpc::codec::{DecodeError, Message as Wire, Reader, Writer};
 
-use crate::coherence::limits::{CARRIED_PAGES_MAX, EXTENT_PAGES, REPORT_ITEMS_MAX};
+use crate::coherence::limits::{
+    CARRIED_PAGES_MAX, DIFF_BATCH_BYTES_MAX, DIFF_HEADER_BYTES, EXTENT_PAGES, REPORT_ITEMS_MAX,
+};
 use crate::coherence::{
-    Body, Confirm, Data, Doubt, Epoch, ExtentId, ExtentReport, ForwardKind, ForwardedRequest, Grant, HeldAs,
-    MemberNo, Message, Mode, PageId, PageReport, Report, SegmentId,
+    Body, Confirm, Data, Diff, DiffMessage, Doubt, Epoch, ExtentId, ExtentReport, ForwardKind,
+    ForwardedRequest, Grant, HeldAs, Line, MemberNo, Message, Mode, PageId, PageReport, Report, SegmentId,
 };
 
 #[cfg(test)]
@@ -104,8 +106,8 @@ fn decode_tag<T: Copy>(what: &'static str, number: u8, values: &[T]) -> Result<T
 fn put_body(to: &mut Writer, body: &Body) {
     match body {
         Body::HomeLookup => to.u8(0),
-        Body::HomeReply { home } => put_home(to, 1, *home),
-        Body::HomeBackup { home } => put_home(to, 2, *home),
+        Body::HomeReply { home } => put_member(to, 1, *home),
+        Body::HomeBackup { home } => put_member(to, 2, *home),
         Body::HomeBackupAck => to.u8(3),
         Body::Get { mode, overwrite } => {
             to.u8(4);
@@ -146,6 +148,16 @@ fn put_body(to: &mut Writer, body: &Body) {
             to.list("page list", pages, EXTENT_PAGES as usize, put_page_report);
         }
         Body::Discard => to.u8(20),
+        Body::GetLazy => to.u8(21),
+        Body::Diffs(batch) => {
+            to.u8(22);
+            to.list(
+                "diff messages",
+                batch.items(),
+                DIFF_BATCH_BYTES_MAX / DIFF_HEADER_BYTES,
+                put_diff_message,
+            );
+        }
     }
 }
 
@@ -172,11 +184,75 @@ fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
         18 => Body::PageQuery,
         19 => Body::PageList(from.list("page list", EXTENT_PAGES as usize, get_page_report)?.into()),
         20 => Body::Discard,
+        21 => Body::GetLazy,
+        22 => {
+            let items =
+                from.list("diff messages", DIFF_BATCH_BYTES_MAX / DIFF_HEADER_BYTES, get_diff_message)?;
+            Body::Diffs(items.into_iter().collect())
+        }
         other => return Err(DecodeError::Invalid { what: "coherence message", value: u64::from(other) }),
     })
 }
 
-fn put_home(to: &mut Writer, tag: u8, home: MemberNo) {
+fn put_diff_message(to: &mut Writer, (offset, message): &(u16, DiffMessage)) {
+    to.u16(*offset);
+    match message {
+        DiffMessage::Diff(diff) => {
+            to.u8(0);
+            put_diff(to, diff);
+        }
+        DiffMessage::Update { diff, version, may_drop } => {
+            to.u8(1);
+            to.u64(*version);
+            to.bool(*may_drop);
+            put_diff(to, diff);
+        }
+        DiffMessage::UpdateAck { dropped } => {
+            to.u8(2);
+            to.bool(*dropped);
+        }
+        DiffMessage::DiffAck { version, alone } => {
+            to.u8(3);
+            to.u64(*version);
+            to.bool(*alone);
+        }
+        DiffMessage::DiffLost => to.u8(4),
+        DiffMessage::RelayInvAck { to: requester } => put_member(to, 5, *requester),
+    }
+}
+
+fn get_diff_message(from: &mut Reader<'_>) -> Result<(u16, DiffMessage), DecodeError> {
+    let offset = from.u16()?;
+    let message = match from.u8()? {
+        0 => DiffMessage::Diff(get_diff(from)?),
+        1 => DiffMessage::Update { version: from.u64()?, may_drop: from.bool()?, diff: get_diff(from)? },
+        2 => DiffMessage::UpdateAck { dropped: from.bool()? },
+        3 => DiffMessage::DiffAck { version: from.u64()?, alone: from.bool()? },
+        4 => DiffMessage::DiffLost,
+        5 => DiffMessage::RelayInvAck { to: MemberNo(from.u32()?) },
+        other => return Err(DecodeError::Invalid { what: "diff message", value: other.into() }),
+    };
+    Ok((offset, message))
+}
+
+fn put_diff(to: &mut Writer, diff: &Diff) {
+    to.u64(diff.lines().iter().fold(0, |present, line| present | 1 << line.index));
+    for line in diff.lines() {
+        to.u64(line.mask);
+        to.raw(&line.bytes);
+    }
+}
+
+fn get_diff(from: &mut Reader<'_>) -> Result<Diff, DecodeError> {
+    let present = from.u64()?;
+    let mut lines = Vec::with_capacity(present.count_ones() as usize);
+    for index in (0..u64::BITS as u8).filter(|index| present >> index & 1 == 1) {
+        lines.push(Line { index, mask: from.u64()?, bytes: from.array()? });
+    }
+    Ok(Diff::new(lines))
+}
+
+fn put_member(to: &mut Writer, tag: u8, home: MemberNo) {
     to.u8(tag);
     to.u32(home.0);
 }

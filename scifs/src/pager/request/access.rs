@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, RegionSlice};
 
-use crate::coherence::Mode;
+use crate::coherence::{MapperId, Mode};
 use crate::pager::error::PagerError;
 use crate::pager::file::File;
 use crate::pager::limits::LONG_READ_BYTES;
@@ -80,6 +80,10 @@ impl Access {
             into.copy_from_slice(from);
         }
         Ok(())
+    }
+
+    pub(crate) fn mapper(&self) -> MapperId {
+        if self.length == 0 { MapperId::PREFETCH } else { MapperId::DIRECT }
     }
 
     /// Returns whether the access overwrites the whole page.

@@ -1,5 +1,6 @@
 //! In-flight page faults on the FUSE path and the fast path.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use scios::Nanos;
@@ -33,6 +34,9 @@ impl CacheFault {
 pub(crate) struct ProcessFault {
     pub(crate) file: Arc<File>,
     pub(crate) range: FaultRange,
+    /// The pages that the process is expected to access, if that is known. They replace the fault-around
+    /// limits.
+    pub(crate) expected: Option<Range<u32>>,
     pub(crate) mode: Mode,
     pub(crate) started_at: Nanos,
     /// Cleared if the fault cannot be served immediately from local state.
@@ -55,6 +59,8 @@ pub struct FaultRange {
 pub struct MapGrant<'a> {
     pub mode: Mode,
     pub pages: u32,
+    /// The number of pages before the faulting page that may be mapped too.
+    pub pages_before: u32,
     /// The contents of the page, if it has just arrived and has no frame yet.
     pub arrived: Option<ReceivedPage<'a>>,
     /// Whether the fault was served without another node.

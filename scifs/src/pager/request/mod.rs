@@ -2,6 +2,7 @@
 
 mod access;
 mod fault;
+mod release;
 
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ pub use access::PendingWrite;
 pub(super) use access::{Access, AccessDone, part_of};
 pub(super) use fault::{CacheFault, ProcessFault};
 pub use fault::{FaultRange, MapGrant, ReceivedPage};
+pub(super) use release::{Release, Releases};
 
 /// A request for one page, while it waits for memory or for the engine.
 pub(crate) enum PageRequest {

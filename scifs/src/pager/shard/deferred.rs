@@ -5,7 +5,7 @@ use std::sync::Arc;
 use scios::{Nanos, NodeId};
 use smallvec::SmallVec;
 
-use crate::coherence::{Mode, PageId};
+use crate::coherence::{Epoch, Mode, PageId, Token};
 use crate::pager::error::PagerError;
 use crate::pager::file::File;
 use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
@@ -32,6 +32,11 @@ pub(crate) struct DeferredActions {
     /// Usually the file of the last invalidation, which saves a table lookup.
     pub(crate) file_hint: Option<Arc<File>>,
     pub(crate) process_revocations: Vec<ProcessRevocation>,
+    /// The tokens of the diffs that are done, and how many of them were lost.
+    pub(crate) finished_diffs: Vec<Token>,
+    pub(crate) lost_diffs: usize,
+    /// Strict pages that may leave this node once it has performed a release.
+    pub(crate) flushes: Vec<(PageId, Epoch)>,
     /// Peers that violated the protocol.
     pub(crate) disconnects: Vec<NodeId>,
     /// The deadline, shard index and page of each timer to set.
@@ -52,6 +57,8 @@ impl DeferredActions {
             && self.process_retries.is_empty()
             && self.invalidations.is_empty()
             && self.process_revocations.is_empty()
+            && self.finished_diffs.is_empty()
+            && self.flushes.is_empty()
             && self.disconnects.is_empty()
             && self.timers.is_empty()
             && self.recoveries.is_empty()

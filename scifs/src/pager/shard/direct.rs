@@ -18,7 +18,7 @@ impl ShardContext<'_> {
                 self.deferred.finish_part(access);
                 continue;
             };
-            if engine.is_accessible(page, MapperId::DIRECT, access.mode) {
+            if engine.is_accessible(page, access.mapper(), access.mode) {
                 self.copy_page(page, access);
             } else if !access.file.is_current(page)
                 || !access.file.memory().is_resident(u64::from(page.index))
@@ -36,12 +36,15 @@ impl ShardContext<'_> {
         self.env.metrics.faults.add(run.pages.into());
         for page in run.iter() {
             let token = self.shard.waiting.put(Some(PageRequest::Access(Arc::clone(access), page.index)));
+            let pages = if page == run.first { run.pages } else { 1 };
+            let (consistency, pages) = self.consistency(Run { first: page, pages }, access.mode);
             self.input(Input::Fault(Fault {
                 page,
-                mapper: MapperId::DIRECT,
+                consistency,
+                mapper: access.mapper(),
                 mode: access.mode,
                 overwrite: access.covers(page.index),
-                run: if page == run.first { run.pages } else { 1 },
+                run: pages,
                 token,
             }));
         }
@@ -102,7 +105,7 @@ impl ShardContext<'_> {
         drop(known);
         for run in message_runs(&missing) {
             self.env.metrics.readahead_pages.add(run.pages.into());
-            self.speculative_fault(run, MapperId::DIRECT, mode);
+            self.speculative_fault(run, MapperId::PREFETCH, mode);
         }
     }
 }

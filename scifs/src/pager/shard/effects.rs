@@ -14,7 +14,7 @@ use crate::coherence::{
     SegmentId, Token, View,
 };
 use crate::pager::error::PagerError;
-use crate::pager::file::Run;
+use crate::pager::file::{Run, inode_of, pages_of};
 use crate::pager::net::Roster;
 use crate::pager::request::{Access, PageRequest};
 
@@ -38,22 +38,33 @@ impl ShardContext<'_> {
         if self.shard.ended && !matches!(input, Input::Released { .. }) {
             return;
         }
-        let now = self.now();
-        let mut effects = Effects::default();
-        let mut next = input;
-        loop {
-            let Some(engine) = &mut self.shard.engine else { return };
-            let read_only = is_read_grant(&next);
-            engine.step(now, next, &mut effects);
-            self.drain_staging(effects.as_slice());
-            self.fill_batch(effects.as_slice(), read_only);
-            self.perform_all(&mut effects);
-            self.filled = Filled::default();
-            self.complete_fault_arounds();
-            self.store_received_page();
-            let Some(follow_up) = self.follow_ups.pop_front() else { return };
-            next = follow_up;
+        self.follow_ups.push_front(input);
+        self.apply_follow_ups();
+    }
+
+    pub(super) fn apply_follow_ups(&mut self) {
+        while let Some(input) = self.follow_ups.pop_front() {
+            if let Input::Released { page, run, mapper, .. } = input
+                && !self.shard.twins.is_empty()
+            {
+                self.retire_twins(Run { first: page, pages: run }, mapper);
+            }
+            self.step(input);
         }
+    }
+
+    /// Applies one input and performs its effects.
+    pub(super) fn step(&mut self, input: Input) {
+        let (now, read_only) = (self.now(), is_read_grant(&input));
+        let Some(engine) = &mut self.shard.engine else { return };
+        let mut effects = Effects::default();
+        engine.step(now, input, &mut effects);
+        self.drain_staging(effects.as_slice());
+        self.fill_batch(effects.as_slice(), read_only);
+        self.perform_all(&mut effects);
+        self.filled = Filled::default();
+        self.complete_fault_arounds();
+        self.store_received_page();
     }
 
     /// Performs effects in order, except that local waiters are served before messages without a payload are
@@ -87,6 +98,15 @@ impl ShardContext<'_> {
             Effect::Install { page, mapper, mode, token } => self.install(page, mapper, mode, token),
             Effect::Revoke { page, mapper } => self.revoke(page, mapper, None),
             Effect::Downgrade { page, mapper } => self.revoke(page, mapper, Some(Mode::Read)),
+            Effect::Patch { page, diff } => self.patch(page, &diff),
+            Effect::DiffDone { token, lost } => {
+                if lost {
+                    tracing::error!("discarded lazy writes to a lost page; the next release will fail");
+                }
+                self.deferred.finished_diffs.push(token);
+                self.deferred.lost_diffs += usize::from(lost);
+            }
+            Effect::Flush { page, epoch } => self.deferred.flushes.push((page, epoch)),
             Effect::Free { page } => self.free(page),
             Effect::Failed { page, token, error } => {
                 if let Some(request) = self.shard.waiting.take(token).flatten() {
@@ -105,6 +125,9 @@ impl ShardContext<'_> {
 
     /// Completes the request for which the engine has granted a page.
     fn install(&mut self, page: PageId, mapper: MapperId, mode: Mode, token: Option<Token>) {
+        if mode == Mode::Write {
+            self.track_writer(page, mapper);
+        }
         let Some(token) = token else { return };
         if mapper == MapperId::FILE
             && mode == Mode::Read
@@ -112,8 +135,10 @@ impl ShardContext<'_> {
             && fault.file.has_writers()
         {
             // The file was opened for writing while the fault was pending, so a read grant is not enough.
+            let (consistency, _) = self.consistency(Run::single(page), Mode::Write);
             self.follow_ups.push_back(Input::Released { page, run: 1, mapper, left: None });
             self.follow_ups.push_back(Input::Fault(Fault {
+                consistency,
                 page,
                 mapper,
                 mode: Mode::Write,
@@ -174,7 +199,8 @@ impl ShardContext<'_> {
     pub(super) fn fault(&mut self, page: PageId, mapper: MapperId, mode: Mode, request: PageRequest) -> bool {
         self.env.metrics.faults.increment();
         let token = self.shard.waiting.put(Some(request));
-        self.input(Input::Fault(Fault { page, mapper, mode, overwrite: false, run: 1, token }));
+        let (consistency, _) = self.consistency(Run::single(page), mode);
+        self.input(Input::Fault(Fault { page, mapper, mode, overwrite: false, run: 1, token, consistency }));
         match self.shard.waiting.get_mut(token) {
             Some(Some(PageRequest::Cache(fault))) => fault.local = false,
             Some(Some(PageRequest::Process(fault))) => fault.local = false,
@@ -184,16 +210,14 @@ impl ShardContext<'_> {
     }
 
     /// Submits a fault for which no request waits.
-    pub(super) fn speculative_fault(&mut self, run: Run, mapper: MapperId, mode: Mode) {
-        let token = self.shard.waiting.put(None);
-        self.input(Input::Fault(Fault {
-            page: run.first,
-            mapper,
-            mode,
-            overwrite: false,
-            run: run.pages,
-            token,
-        }));
+    pub(super) fn speculative_fault(&mut self, mut rest: Run, mapper: MapperId, mode: Mode) {
+        loop {
+            let (page, (consistency, run)) = (rest.first, self.consistency(rest, mode));
+            let token = self.shard.waiting.put(None);
+            self.input(Input::Fault(Fault { page, mapper, mode, overwrite: false, run, token, consistency }));
+            let Some(first) = page.offset_in_extent(run.into()).filter(|_| run < rest.pages) else { return };
+            rest = Run { first, pages: rest.pages - run };
+        }
     }
 
     /// Passes a view to the engine. The first view creates it.
@@ -220,6 +244,7 @@ impl ShardContext<'_> {
 
     /// Discards all state for `segments`. Pending requests fail with `error`, or are retried if it is `None`.
     pub(crate) fn forget(&mut self, segments: RangeInclusive<SegmentId>, error: Option<PagerError>) {
+        self.forget_twins(pages_of(&segments));
         let waiting = self.shard.engine.as_mut().map(|engine| engine.forget(segments)).unwrap_or_default();
         self.cancel(waiting, error);
     }
@@ -262,6 +287,8 @@ impl ShardContext<'_> {
         self.shard.ended = true;
         self.shard.early_messages.clear();
         if let Some(engine) = &mut self.shard.engine {
+            let unacked = engine.unacked_diffs(pages_of(&(SegmentId(0)..=SegmentId(u64::MAX))));
+            unacked.for_each(|(page, _)| self.env.releases.abandon(inode_of(page)));
             self.freed.extend(engine.freeze());
         }
         self.fail_requests(|_| true);

@@ -192,6 +192,9 @@ impl<'a> ShardContext<'a> {
         // Do not recreate a deleted file.
         if let Some(file) = self.existing_file(page) {
             file.readahead().on_page_lost(page.index);
+            if file.is_lazy() {
+                file.readahead().on_invalidated(page.index);
+            }
             if file.memory().is_resident(page.index.into()) {
                 self.freed.push(page);
             }

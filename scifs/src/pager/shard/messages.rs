@@ -152,7 +152,12 @@ impl ShardContext<'_> {
             tracing::debug!(?to, "dropped a message for a former member");
             return;
         };
-        self.env.peers.send(link, message.epoch.0, OutgoingMessage { message: &message, body: &body, order });
+        let is_paced = matches!(message.body, Body::Diffs(_));
+        self.env.peers.send(
+            link,
+            message.epoch.0,
+            OutgoingMessage { message: &message, body: &body, order, is_paced },
+        );
     }
 
     /// Treats a grant that cannot be sent or accepted as lost in transit. The previous owner keeps the page,
@@ -210,7 +215,12 @@ impl ShardContext<'_> {
             self.env.peers.send(
                 link,
                 epoch,
-                OutgoingMessage { message: &FlushAcks { page }, body: &[], order: SendOrder::InOrder },
+                OutgoingMessage {
+                    message: &FlushAcks { page },
+                    body: &[],
+                    order: SendOrder::InOrder,
+                    is_paced: false,
+                },
             );
         }
     }

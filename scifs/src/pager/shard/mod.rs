@@ -2,8 +2,8 @@
 //!
 //! Extents are hashed to shards. [`Shards`] locks one and lends it out as a [`ShardContext`], which steps the
 //! engine and performs its effects (`effects`), exchanges messages (`messages`), stores page data (`frames`)
-//! and serves the three mappers (`direct`, `page_cache`, `processes`). It never calls a higher layer of the
-//! pager, and records such work in [`DeferredActions`] instead.
+//! and serves the three mappers (`direct`, `page_cache`, `processes`), whose lazy writes it tracks (`twins`).
+//! It never calls a higher layer of the pager, and records such work in [`DeferredActions`] instead.
 
 mod acks;
 mod deferred;
@@ -16,6 +16,7 @@ mod processes;
 mod spare_frames;
 mod staging;
 mod tokens;
+mod twins;
 mod writeback;
 
 use std::collections::VecDeque;
@@ -43,7 +44,7 @@ use crate::pager::limits::{FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::metrics::Metrics;
 use crate::pager::net::{Peers, Roster};
-use crate::pager::request::{PageRequest, ProcessFault, part_of};
+use crate::pager::request::{PageRequest, ProcessFault, Releases, part_of};
 
 /// The state behind one shard lock.
 #[derive(Default)]
@@ -66,6 +67,7 @@ struct Shard {
     unmapping: FxHashSet<PageId>,
     spare: SpareFrames,
     staging: StagingBuffer,
+    twins: twins::Twins,
 }
 
 /// The services that may be used under a shard lock.
@@ -75,6 +77,9 @@ pub(super) struct ShardEnv {
     pub(super) processes: Arc<dyn ProcessMappings>,
     pub(super) reclaim: Arc<ReclaimQueue>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) releases: Arc<Releases>,
+    /// Whether each shard has twins. Changed under its lock.
+    pub(super) has_twins: [AtomicBool; SHARDS],
     /// One page of zeros, sent in place of stale pages.
     pub(super) zeros: RegionSlice,
     /// The bytes 0 and 1, from which the poison flags of a message are gathered.
@@ -196,7 +201,8 @@ impl Shards {
         context.payload = scope.map(|run| run.first).zip(payload);
         let result = f(&mut context);
         context.retire_freed_frames();
-        self.charges[index].set(context.engine().map_or(0, |engine| engine.heap_bytes(FRAME_INDEX_BYTES)));
+        let engine_bytes = context.engine().map_or(0, |engine| engine.heap_bytes(FRAME_INDEX_BYTES));
+        self.charges[index].set(engine_bytes + context.shard.twins.len() * PAGE_BYTES);
         if !context.deferred.invalidations.is_empty() {
             context.deferred.file_hint = context.file.take();
         }
@@ -213,6 +219,14 @@ impl Shards {
         for index in 0..SHARDS {
             self.inspect(index, &mut f);
         }
+    }
+
+    pub(super) fn releases(&self) -> &Releases {
+        &self.env.releases
+    }
+
+    pub(super) fn has_twins(&self, index: usize) -> bool {
+        self.env.has_twins[index].load(Ordering::SeqCst)
     }
 
     pub(super) fn local_member(&self) -> Option<MemberNo> {

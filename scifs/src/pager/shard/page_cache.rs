@@ -16,8 +16,7 @@ use crate::pager::request::{CacheFault, PageRequest};
 impl ShardContext<'_> {
     /// Returns whether the page cache may hold the page with at least this permission.
     pub(crate) fn is_cached(&self, page: PageId, mode: Mode) -> bool {
-        let mappers = self.engine().and_then(|engine| engine.page(page)).map(|page| page.mappers);
-        mappers.is_some_and(|all| all.iter().any(|(mapper, held)| *mapper == MapperId::FILE && *held >= mode))
+        self.mode_of(page, MapperId::FILE) >= Some(mode)
     }
 
     /// Serves or submits a fault. A page that the cache already holds is served even during a revocation,
@@ -93,10 +92,11 @@ impl ShardContext<'_> {
         Some((eligible as u32, file.gather(first, eligible as u16, &self.env.zeros)?))
     }
 
-    pub(super) fn apply_writeback(&self, file: &File, page: PageId, offset: usize, bytes: &[u8]) {
+    pub(super) fn apply_writeback(&mut self, file: &File, page: PageId, offset: usize, bytes: &[u8]) {
         if !self.is_cached(page, Mode::Write) {
             return tracing::debug!(?page, "ignored writeback of a page that the cache no longer owns");
         }
+        self.create_twin(file, page);
         file.store(page, offset, bytes, Step::Writeback);
         if file.take_tail_truncation(page.index).is_some_and(|size| !file.zero_tail(page, size)) {
             file.poison(page);

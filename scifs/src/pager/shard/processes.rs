@@ -17,8 +17,12 @@ use crate::pager::request::{FaultRange, MapGrant, PageRequest, ProcessFault, Rec
 impl ShardContext<'_> {
     /// Returns the permission that processes hold for a page.
     pub(crate) fn process_mode(&self, page: PageId) -> Option<Mode> {
+        self.mode_of(page, MapperId::VM)
+    }
+
+    pub(super) fn mode_of(&self, page: PageId, mapper: MapperId) -> Option<Mode> {
         let view = self.engine()?.page(page)?;
-        view.mappers.iter().find(|(mapper, _)| *mapper == MapperId::VM).map(|(_, mode)| *mode)
+        view.mappers.iter().find(|(other, _)| *other == mapper).map(|(_, mode)| *mode)
     }
 
     pub(crate) fn start_process_fault(&mut self, page: PageId, fault: ProcessFault) {
@@ -49,6 +53,10 @@ impl ShardContext<'_> {
     fn map_with_fault_around(&mut self, page: PageId, fault: ProcessFault) {
         let mode = self.process_mode(page);
         let FaultRange { pages_max, shared_max, .. } = fault.range;
+        let (pages_max, shared_max) = match &fault.expected {
+            Some(expected) => (expected.end.saturating_sub(page.index).max(1), 1),
+            None => (pages_max, shared_max),
+        };
         let mut pages = 1;
         if let (Some(next), Some(mode)) = (page.offset_in_extent(1), mode) {
             let mappable = self.mappable_pages(next, pages_max.max(shared_max) - 1, &fault);
@@ -62,7 +70,27 @@ impl ShardContext<'_> {
             pages += self.engine().map_or(0, same_mode);
         }
         fault.file.readahead().on_mapped(fault.range.page, pages);
-        self.map(page, fault, pages);
+        let before = self.register_preceding(page, &fault);
+        self.map(page, fault, before, pages);
+    }
+
+    /// Registers processes as a mapper of the expected pages directly before `page`. Returns their number.
+    fn register_preceding(&mut self, page: PageId, fault: &ProcessFault) -> u32 {
+        let Some(expected) = fault.expected.as_ref().filter(|_| self.process_mode(page) == Some(fault.mode))
+        else {
+            return 0;
+        };
+        let preceding = || {
+            (expected.start.max(page.extent().first().index)..page.index)
+                .rev()
+                .map(|index| PageId { index, ..page })
+        };
+        let is_mappable =
+            |page: &PageId| fault.file.page(page.index) == *page && self.mappable_pages(*page, 1, fault) == 1;
+        let Some(first) = preceding().take_while(is_mappable).last() else { return 0 };
+        self.register_mapping(first, (page.index - first.index) as u16, fault.mode);
+        preceding().take_while(|page| *page >= first && self.process_mode(*page) == Some(fault.mode)).count()
+            as u32
     }
 
     /// Counts the leading pages that can be mapped without waiting.
@@ -85,10 +113,10 @@ impl ShardContext<'_> {
     /// Completes a fault that the engine has granted. Fault-around waits until the end of the step, when the
     /// other pages of the same message are in their frames.
     pub(super) fn complete_process_fault(&mut self, page: PageId, fault: ProcessFault) {
-        if fault.range.pages_max > 1 {
+        if fault.range.pages_max > 1 || fault.expected.as_ref().is_some_and(|expected| expected.len() > 1) {
             self.fault_arounds.push((page, fault));
         } else {
-            self.map(page, fault, 1);
+            self.map(page, fault, 0, 1);
         }
     }
 
@@ -98,15 +126,16 @@ impl ShardContext<'_> {
         }
     }
 
-    fn map(&mut self, page: PageId, fault: ProcessFault, pages: u32) {
+    fn map(&mut self, page: PageId, fault: ProcessFault, before: u32, pages: u32) {
         // Registering the neighbouring pages may have revoked this one.
         let Some(mode) = self.process_mode(page) else { return self.deferred.process_retries.push(fault) };
         if self.shard.unmapping.contains(&page) {
             return (fault.done)(Err(PagerError::Busy));
         }
-        if pages > 1 {
+        let first = PageId { index: page.index - before, ..page };
+        if before + pages > 1 {
             self.store_received_page();
-            fault.file.expose(page, pages, false);
+            fault.file.expose(first, before + pages, false);
         }
         if fault.file.is_poisoned(page) {
             return (fault.done)(Err(PagerError::BadFrame));
@@ -114,12 +143,13 @@ impl ShardContext<'_> {
         let (file, mut fault) = (Arc::clone(&fault.file), Some(fault));
         let now = self.now();
         // Keep the layout locked, so that the frame cannot pass to a newer page before it is mapped.
-        file.while_current(page, pages, |pages| {
-            if let Some(fault) = fault.take() {
+        file.while_current(first, before + pages, |current| {
+            if let Some(fault) = fault.take_if(|_| current > before) {
+                let (pages_before, pages) = (before, current - before);
                 self.env.metrics.record_fault(now.since(fault.started_at), fault.local);
                 let unstored = self.unstored.take_if(|(unstored, _)| *unstored == page);
                 let arrived = unstored.map(|(page, bytes)| ReceivedPage::new(&file, page, bytes));
-                (fault.done)(Ok(MapGrant { mode, pages, arrived, local: fault.local }));
+                (fault.done)(Ok(MapGrant { mode, pages, pages_before, arrived, local: fault.local }));
             }
         });
         if let Some(fault) = fault {
@@ -131,7 +161,7 @@ impl ShardContext<'_> {
     pub(super) fn revoke_from_processes(&mut self, page: PageId, retained: Option<Mode>) {
         // Grants that precede this revocation must take effect before it.
         for (page, fault) in std::mem::take(&mut self.fault_arounds) {
-            self.map(page, fault, 1);
+            self.map(page, fault, 0, 1);
         }
         let writable = self.process_mode(page) == Some(Mode::Write);
         if self.env.processes.may_be_mapped(inode_of(page), page.index) {

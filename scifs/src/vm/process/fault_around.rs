@@ -13,6 +13,8 @@ struct Stream {
     /// The page that faults next if the stream continues.
     next: u32,
     pages: u32,
+    /// The page of the latest fault.
+    last: u32,
 }
 
 impl FaultAround {
@@ -20,11 +22,17 @@ impl FaultAround {
     pub(super) fn touch(&mut self, inode: u64, page: u32) -> u32 {
         let next = page.saturating_add(1);
         let continues = |stream: &Stream| (stream.inode, stream.next) == (inode, page) && page > 0;
+        // A store that follows a load belongs to the same step.
+        if self.0.find(continues).is_none()
+            && let Some(stream) = self.0.find(|stream| (stream.inode, stream.last) == (inode, page))
+        {
+            return stream.next.saturating_sub(page).max(1);
+        }
         let Some(stream) = self.0.find(continues) else {
-            self.0.put(Stream { inode, next, pages: 1 });
+            self.0.put(Stream { inode, next, pages: 1, last: page });
             return 1;
         };
-        stream.next = next;
+        (stream.next, stream.last) = (next, page);
         stream.pages = (stream.pages * 2).min(RUN_PAGES_MAX);
         stream.pages
     }

@@ -301,13 +301,46 @@ impl Process {
         Ok(state.ranges.find(fault.address).is_some())
     }
 
-    /// Maps frames at the fault address and wakes the thread. With `nonblocking`, avoids UFFDIO_WRITEPROTECT,
-    /// which waits for the process's mmap lock.
+    /// Maps the neighbours of a faulting page, given as the number of pages before it and from it on. A page
+    /// that this misses only costs another fault, so errors are ignored.
+    pub(super) fn install_around(
+        &self,
+        location: FilePage,
+        fault: &PageFault,
+        (before, pages): (u32, u32),
+        writable: bool,
+        nonblocking: bool,
+    ) {
+        let mut state = self.state.lock();
+        let FilePage { inode, page, .. } = location;
+        let Some(at) = state.ranges.find(fault.address).filter(|at| (at.inode, at.page) == (inode, page))
+        else {
+            return;
+        };
+        // The range may have shrunk since the fault.
+        let (before, pages) = (before.min(at.pages_before), pages.min(at.pages));
+        let neighbours = (page - before..page).chain((1..pages).map(|n| page + n));
+        let neighbours: Vec<_> = neighbours.map(|index| (index, state.presence.has(inode, index))).collect();
+        for run in neighbours.chunk_by(|a, b| a.0 + 1 == b.0 && a.1 == b.1) {
+            let (first, is_present) = run[0];
+            let start = fault.address - u64::from(before) * PAGE + u64::from(first - (page - before)) * PAGE;
+            let span = Span { start, bytes: run.len() as u64 * PAGE };
+            run.iter().for_each(|(index, _)| state.presence.add(inode, *index));
+            // The kernel may have unmapped pages that count as present.
+            if self.uffd.map(span, writable) == Err(Errno::EXIST) && is_present && writable && !nonblocking {
+                let _ = self.uffd.protect(span, true);
+            }
+        }
+        state.fault_around.mapped(inode, page, pages);
+    }
+
+    /// Maps the frame at the fault address and wakes the thread. With `nonblocking`, avoids
+    /// UFFDIO_WRITEPROTECT, which waits for the process's mmap lock.
     pub(super) fn install(
         &self,
         location: FilePage,
         fault: &PageFault,
-        (writable, pages, nonblocking): (bool, u32, bool),
+        (writable, nonblocking): (bool, bool),
         arrived: Option<ReceivedPage<'_>>,
     ) -> MapOutcome {
         let mut state = self.state.lock();
@@ -318,11 +351,8 @@ impl Process {
         {
             return if self.gone.load(Ordering::Acquire) { MapOutcome::Exited } else { MapOutcome::Moved };
         }
-        // The range may have shrunk since the fault.
-        let pages = state.ranges.find(fault.address).map_or(1, |at| pages.clamp(1, at.pages));
-        let first = Span { start: fault.address, bytes: PAGE };
-        let span = Span { bytes: u64::from(pages) * PAGE, ..first };
-        (0..pages).for_each(|n| state.presence.add(location.inode, location.page + n));
+        let span = Span { start: fault.address, bytes: PAGE };
+        state.presence.add(location.inode, location.page);
         // UFFDIO_COPY allocates, fills and maps the frame in one call.
         let mut copied = false;
         if let Some(arrived) = arrived {
@@ -333,25 +363,22 @@ impl Process {
                 return MapOutcome::NoFrame;
             }
         }
-        let unprotect = |span| if nonblocking { Err(Errno::BUSY) } else { self.uffd.protect(span, true) };
-        let map = |span| {
-            if fault.protected && writable {
-                return unprotect(span);
-            }
+        let unprotect = || if nonblocking { Err(Errno::BUSY) } else { self.uffd.protect(span, true) };
+        let outcome = if copied {
+            Ok(())
+        } else if fault.protected && writable {
+            unprotect()
+        } else {
             match self.uffd.map(span, writable) {
-                Err(Errno::EXIST) if writable => unprotect(first),
-                Err(Errno::EXIST) => self.uffd.wake(first),
+                Err(Errno::EXIST) if writable => unprotect(),
+                Err(Errno::EXIST) => self.uffd.wake(span),
                 result => result,
             }
         };
-        let all = if copied { Ok(()) } else { map(span) };
-        // mprotect and madvise split a VMA without an event, and these ioctls cannot span VMAs.
-        let outcome = if all == Err(Errno::NOENT) && pages > 1 { map(first) } else { all };
         match outcome {
             Ok(()) => {
                 self.stalled_since_ms.store(0, Ordering::Relaxed);
                 state.poisoned.remove(&fault.address);
-                state.fault_around.mapped(location.inode, location.page, pages);
                 MapOutcome::Done
             }
             Err(Errno::FAULT) => MapOutcome::NoFrame,

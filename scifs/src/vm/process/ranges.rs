@@ -27,6 +27,7 @@ pub(crate) struct FilePage {
     pub(crate) page: u32,
     /// Pages remaining in the range, including this one.
     pub(crate) pages: u32,
+    pub(crate) pages_before: u32,
 }
 
 /// Non-overlapping ranges, keyed by start address.
@@ -91,7 +92,8 @@ impl Ranges {
         let (start, range) = self.0.range(..=address).next_back()?;
         let pages = range.end.checked_sub(address).filter(|bytes| *bytes > 0)? / PAGE;
         let pages = u32::try_from(pages).unwrap_or(u32::MAX);
-        Some(FilePage { inode: range.inode, page: range.page(*start, address), pages })
+        let page = range.page(*start, address);
+        Some(FilePage { inode: range.inode, page, pages, pages_before: page - range.first_page })
     }
 
     /// Extends the range that ends at `address` by one page. Returns false if there is none.

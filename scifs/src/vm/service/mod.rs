@@ -298,15 +298,24 @@ impl Vm {
     ) {
         use pager::PagerError as FaultError;
         match result {
-            Ok(MapGrant { mode, pages, arrived, local }) => {
-                let options = (mode == Mode::Write, pages, self.has_fuse_mappings());
+            Ok(MapGrant { mode, pages, pages_before, arrived, local }) => {
+                if pages_before + pages > 1 {
+                    process.install_around(
+                        location,
+                        &fault,
+                        (pages_before, pages),
+                        mode == Mode::Write,
+                        self.has_fuse_mappings(),
+                    );
+                }
+                let options = (mode == Mode::Write, self.has_fuse_mappings());
                 let mut outcome = process.install(location, &fault, options, arrived);
                 if outcome == MapOutcome::NoFrame && shared.file.allocate_frame(location.page) {
                     outcome = process.install(location, &fault, options, None);
                 }
                 if outcome == MapOutcome::WriteProtected && shared.file.unmap_frame(location.page) {
                     let fault = PageFault { protected: false, ..fault };
-                    outcome = process.install(location, &fault, (true, 1, true), None);
+                    outcome = process.install(location, &fault, (true, true), None);
                 }
                 if mode == Mode::Write {
                     self.host.mark_written(location.inode);
