@@ -57,7 +57,6 @@ impl Observer for NamespaceObserver {
                 let _ = self.events.send(Message::UntrackedLayout { incarnation, inode, layout });
                 return EventStatus::Done;
             }
-            Event::Consistency { .. } => return EventStatus::Done,
             Event::Grown { .. } | Event::LayoutChanged { .. } => EventStatus::Deferred,
             _ => EventStatus::Done,
         };
@@ -146,7 +145,6 @@ impl EventLoop {
                     tracing::warn!(%error, parent, "failed to spawn a thread to invalidate a dentry");
                 }
             }
-            Event::Consistency { .. } => {}
         }
     }
 

@@ -9,7 +9,7 @@ use super::fields;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewInode {
     /// A regular file of `size` zero bytes. Without an `address`, one is assigned on first use. `delegate`
-    /// requests the size delegation for a member.
+    /// requests the size delegation for a member. `consistency` applies unless the directory sets a model.
     File {
         consistency: Consistency,
         address: Option<u64>,

@@ -1,6 +1,6 @@
 //! Change notifications that a node's replica emits as it applies the log.
 
-use super::attr::{Attr, Consistency, Inode, Layout};
+use super::attr::{Attr, Inode, Layout};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -14,8 +14,6 @@ pub enum Event {
     Orphaned { inode: Inode },
     /// The inode was deleted. All state for it and its generations must be discarded.
     Deleted { inode: Inode },
-    /// The consistency model of an empty file changed.
-    Consistency { inode: Inode, consistency: Consistency },
     /// The replica was restored from a snapshot, so earlier events may have been missed.
     Restored,
 }

@@ -10,6 +10,7 @@ use super::event::Event;
 use super::inode::{Body, File, INODE_WEIGHT, InodeData, MODE_BITS, SET_GID, entry_weight};
 use super::limits::{FILE_BYTES_MAX, INODE_MAX, LINKS_MAX};
 use super::state::Namespace;
+use super::xattrs::inherit_consistency;
 
 /// The type, mode and owner of an inode to create.
 pub(super) struct CreateArgs<'a> {
@@ -85,14 +86,16 @@ impl Namespace {
         })
     }
 
-    /// Applies setgid inheritance: a new inode gets the parent's group, and a new directory also the bit.
+    /// Applies the parent's consistency model and its setgid bit, with which a new inode gets the parent's
+    /// group, and a new directory also the bit.
     fn inherit(&self, parent: Inode, node: &mut InodeData) {
-        let Some(parent) = self.inodes.get(&parent).filter(|parent| parent.mode & SET_GID != 0) else {
-            return;
-        };
-        node.gid = parent.gid;
-        if node.is_directory() {
-            node.mode |= SET_GID;
+        let Some(parent) = self.inodes.get(&parent) else { return };
+        inherit_consistency(parent, node);
+        if parent.mode & SET_GID != 0 {
+            node.gid = parent.gid;
+            if node.is_directory() {
+                node.mode |= SET_GID;
+            }
         }
     }
 

@@ -1,10 +1,9 @@
 //! Extended attributes. Most are stored verbatim; `user.scifs.address` and `user.scifs.consistency` expose
-//! properties of the file.
+//! properties of a regular file. On a directory, the latter is stored, and new entries inherit it.
 
 use super::attr::{Consistency, Inode, Time};
 use super::command::{CommandResult, XattrMode};
 use super::error::FsError;
-use super::event::Event;
 use super::inode::{InodeData, xattr_weight};
 use super::limits::XATTRS_BYTES_MAX;
 use super::state::Namespace;
@@ -40,7 +39,9 @@ impl Namespace {
     ) -> Result<CommandResult, FsError> {
         let node = self.node(inode)?;
         check_namespace(name)?;
-        if name.starts_with(PROPERTY_PREFIX) {
+        if is_inherited(node, name) {
+            Consistency::from_name(value).ok_or(FsError::BadConsistency)?;
+        } else if name.starts_with(PROPERTY_PREFIX) {
             return self.set_property(inode, name, value, mode, now);
         }
         let before = node.xattrs.get(name).map(|old| xattr_weight(name, old));
@@ -66,7 +67,7 @@ impl Namespace {
     ) -> Result<CommandResult, FsError> {
         let node = self.node_mut(inode)?;
         check_namespace(name)?;
-        if name.starts_with(PROPERTY_PREFIX) {
+        if name.starts_with(PROPERTY_PREFIX) && !is_inherited(node, name) {
             return Err(FsError::XattrFixed);
         }
         let value = node.xattrs.remove(name).ok_or(FsError::NoXattr)?;
@@ -80,8 +81,7 @@ impl Namespace {
         Ok(CommandResult::Done)
     }
 
-    /// Sets a `user.scifs.*` property. Allowed only while the file is empty, when no node holds any of its
-    /// pages.
+    /// Sets a `user.scifs.*` property of a regular file.
     fn set_property(
         &mut self,
         inode: Inode,
@@ -92,13 +92,14 @@ impl Namespace {
     ) -> Result<CommandResult, FsError> {
         let file = self.node(inode)?.file()?;
         let (empty, old) = (file.size == 0, file.address);
-        self.require_undelegated(inode)?;
-        let require_empty = if empty { Ok(()) } else { Err(FsError::NotEmptyFile) };
         match name {
             XATTR_ADDRESS => {
+                self.require_undelegated(inode)?;
                 let address = parse_address(value).ok_or(FsError::BadAddress)?;
                 check_mode(old.is_some(), mode)?;
-                require_empty?;
+                if !empty {
+                    return Err(FsError::NotEmptyFile);
+                }
                 self.addresses.check(address, 0, old)?;
                 if let Some(old) = old {
                     self.addresses.release(old);
@@ -109,9 +110,7 @@ impl Namespace {
             XATTR_CONSISTENCY => {
                 let consistency = Consistency::from_name(value).ok_or(FsError::BadConsistency)?;
                 check_mode(true, mode)?;
-                require_empty?;
                 self.file_mut(inode)?.consistency = consistency;
-                self.emit(Event::Consistency { inode, consistency });
             }
             _ => return Err(FsError::UnknownProperty),
         }
@@ -130,6 +129,21 @@ impl Namespace {
         let address = self.addresses.allocate(inode, size)?;
         self.file_mut(inode)?.address = Some(address);
         Ok(CommandResult::Address(address))
+    }
+}
+
+fn is_inherited(node: &InodeData, name: &[u8]) -> bool {
+    node.is_directory() && name == XATTR_CONSISTENCY
+}
+
+/// Gives a new file or directory the consistency model that its parent sets, if any.
+pub(super) fn inherit_consistency(parent: &InodeData, node: &mut InodeData) {
+    let stored = parent.xattrs.get(XATTR_CONSISTENCY);
+    let Some(consistency) = stored.and_then(|value| Consistency::from_name(value)) else { return };
+    if let Ok(file) = node.file_mut() {
+        file.consistency = consistency;
+    } else if node.is_directory() {
+        node.xattrs.insert(XATTR_CONSISTENCY.into(), consistency.name().into());
     }
 }
 

@@ -52,7 +52,7 @@ fn address_and_delegation_are_mutually_exclusive() {
     let inode = log.create_in(ROOT, "f", delegated_file(1));
     let rejected = Err(FsError::SizeDelegated { holder: 1, inode });
     assert_eq!(log.run(&Command::AssignAddress { inode }), rejected);
-    assert_eq!(log.set_xattr(inode, XATTR_CONSISTENCY, b"lazy"), rejected);
+    assert_eq!(log.set_xattr(inode, XATTR_ADDRESS, b"0x200000000000"), rejected);
     log.run(&Command::ReportWrites { member: 1, files: vec![report(inode, 0, false)] }).unwrap();
     log.run(&Command::AssignAddress { inode }).unwrap();
     let now = log.now();

@@ -67,19 +67,34 @@ fn deletion_frees_the_address_range() {
 }
 
 #[test]
-fn properties_change_only_while_a_file_is_empty() {
+fn only_the_address_is_fixed_once_a_file_has_data() {
     let mut log = Log::new();
     let inode = log.file("f");
     log.set_xattr(inode, XATTR_CONSISTENCY, b"lazy").unwrap();
-    assert_eq!(log.events, [Event::Consistency { inode, consistency: Consistency::Lazy }]);
+    assert_eq!(log.info(inode).consistency, Consistency::Lazy);
     log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes()).unwrap();
     log.set_xattr(inode, XATTR_ADDRESS, (AT + ADDRESS_UNIT).to_string().as_bytes()).unwrap();
     assert_eq!(assign_address(&mut log, inode), Ok(AT + ADDRESS_UNIT));
     log.resize(inode, 1).unwrap();
-    assert_eq!(log.set_xattr(inode, XATTR_CONSISTENCY, b"strict"), Err(FsError::NotEmptyFile));
+    log.set_xattr(inode, XATTR_CONSISTENCY, b"strict").unwrap();
+    assert_eq!(log.info(inode).consistency, Consistency::Strict);
     assert_eq!(log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes()), Err(FsError::NotEmptyFile));
     log.resize(inode, 0).unwrap();
     log.set_xattr(inode, XATTR_ADDRESS, address_text(AT).as_bytes()).unwrap();
+}
+
+#[test]
+fn new_entries_inherit_the_consistency_model_of_their_directory() {
+    let mut log = Log::new();
+    assert_eq!(log.set_xattr(ROOT, XATTR_CONSISTENCY, b"loose"), Err(FsError::BadConsistency));
+    log.set_xattr(ROOT, XATTR_CONSISTENCY, b"lazy").unwrap();
+    let directory = log.create_in(ROOT, "d", NewInode::Directory);
+    log.run(&Command::RemoveXattr { inode: ROOT, name: XATTR_CONSISTENCY.into(), now: log.now() }).unwrap();
+    let (inside, outside) = (log.create_in(directory, "f", empty_file()), log.file("f"));
+    assert_eq!(log.info(inside).consistency, Consistency::Lazy);
+    assert_eq!(log.info(outside).consistency, Consistency::Strict);
+    // Decoding recomputes the weights.
+    assert_eq!(Namespace::from_snapshot(&log.namespace.snapshot()).unwrap(), log.namespace);
 }
 
 #[test]
