@@ -44,7 +44,8 @@ pub const NOTIFY: u32 = request_code_write!(IOC_TYPE, 4, Notify::BYTES) as u32;
 pub const BARRIER: u32 = request_code_write!(IOC_TYPE, 5, Barrier::BYTES) as u32;
 /// Takes a [`Prefetch`] and returns without waiting for the pages. Regular files only.
 pub const PREFETCH: u32 = request_code_write!(IOC_TYPE, 6, Prefetch::BYTES) as u32;
-/// Returns the [`FileKey`] of a regular file that is open for reading.
+/// Returns the [`FileKey`] of a regular file that is open for reading. The ioctl's result is 1 if the file is
+/// lazily consistent and 0 otherwise, and stays the same while the file is open or mapped on this node.
 pub const KEY: u32 = request_code_read!(IOC_TYPE, 7, FileKey::BYTES) as u32;
 /// Takes a [`KeyedWait`] and behaves like [`WAIT`]. Control file only.
 pub const KEYED_WAIT: u32 = request_code_write!(IOC_TYPE, 8, KeyedWait::BYTES) as u32;
@@ -57,12 +58,34 @@ pub const LEAVE: u32 = request_code_none!(IOC_TYPE, 11) as u32;
 /// Takes a [`Connect`]. Fails with EACCES without a ticket, and with EPERM if the daemon may not ptrace the
 /// caller.
 pub const CONNECT: u32 = request_code_write!(IOC_TYPE, 12, Connect::BYTES) as u32;
+/// Blocks until all earlier stores of this node to lazily consistent files are visible on every node.
+pub const RELEASE: u32 = request_code_none!(IOC_TYPE, 13) as u32;
+/// Takes a [`Pin`]. Regular files that are open for reading only.
+pub const PIN: u32 = request_code_write!(IOC_TYPE, 14, Pin::BYTES) as u32;
+/// Takes a [`KeyedPin`] and behaves like [`PIN`]. Control file only.
+pub const KEYED_PIN: u32 = request_code_write!(IOC_TYPE, 15, KeyedPin::BYTES) as u32;
 
-pub const ALL: [u32; 12] =
-    [ATTACH, INFO, WAIT, NOTIFY, BARRIER, PREFETCH, KEY, KEYED_WAIT, KEYED_NOTIFY, CLAIM, LEAVE, CONNECT];
+pub const ALL: [u32; 15] = [
+    ATTACH,
+    INFO,
+    WAIT,
+    NOTIFY,
+    BARRIER,
+    PREFETCH,
+    KEY,
+    KEYED_WAIT,
+    KEYED_NOTIFY,
+    CLAIM,
+    LEAVE,
+    CONNECT,
+    RELEASE,
+    PIN,
+    KEYED_PIN,
+];
 
 /// The name of the control file. It exists in every directory of a mount without being listed, is empty, and
-/// can be opened for reading and mapped privately by every user.
+/// can be opened for reading and mapped privately by every user. If it is opened with O_SYNC, closing a
+/// descriptor performs a [`RELEASE`].
 pub const CONTROL_NAME: &str = ".scifs-control";
 
 /// The `timeout_ns` value that disables the timeout.
@@ -250,6 +273,22 @@ layout! {
     KeyedNotify {
         key: FileKey,
         notify: Notify,
+    }
+}
+
+layout! {
+    /// Makes the pages of a non-empty byte range strictly coherent on this node, until the file is no longer
+    /// open or mapped on it. Fails with EINVAL if one of the pages is beyond the end of the file.
+    Pin {
+        offset: u64,
+        bytes: u64,
+    }
+}
+
+layout! {
+    KeyedPin {
+        key: FileKey,
+        pin: Pin,
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) struct Args {
     /// File size, such as 4096, 512M or 1T
     #[arg(long)]
     size: String,
-    /// Consistency model: strict (default: the mount's setting)
+    /// Consistency model: strict or lazy (default: the directory's setting, or else the mount's)
     #[arg(long)]
     consistency: Option<String>,
     /// Virtual address, decimal or 0x hex: a multiple of 2 MiB in [0x200000000000, 0x400000000000)
@@ -52,7 +52,7 @@ pub(crate) enum CreateError {
     Exists { path: PathBuf },
     #[error("cannot create {path}: {source}")]
     Create { path: PathBuf, source: io::Error },
-    #[error("cannot set consistency {value:?}: {source}; use strict or omit --consistency")]
+    #[error("cannot set consistency {value:?}: {source}; use strict or lazy")]
     Consistency { value: String, source: io::Error },
     #[error(
         "the range at {value} overlaps another file (see its user.scifs.address); choose another \
@@ -205,7 +205,7 @@ fn random_suffix() -> io::Result<u64> {
     Ok(u64::from_ne_bytes(bytes))
 }
 
-/// Sets the attributes and then the size. The attributes can only be changed while the file is empty.
+/// Sets the attributes and then the size. An open file accepts the attributes only while it is empty.
 fn apply_spec(temp: &TempFile, spec: &FileSpec) -> Result<(), CreateError> {
     let set = |name: &str, value: &str| {
         rustix::fs::fsetxattr(&temp.file, name, value.as_bytes(), XattrFlags::empty())

@@ -116,8 +116,7 @@ fn node_exit(error: &NodeError) -> Exit {
 fn mount_exit(error: &StartError) -> Exit {
     match error {
         StartError::Node(error) => node_exit(error),
-        StartError::Lazy
-        | StartError::Mount(MountError::MountPoint { .. } | MountError::NotADirectory { .. }) => Exit::Usage,
+        StartError::Mount(MountError::MountPoint { .. } | MountError::NotADirectory { .. }) => Exit::Usage,
         StartError::Mount(
             MountError::Refused { .. } | MountError::HelperRefused { .. } | MountError::Unmount { .. },
         ) => Exit::Failed,

@@ -71,7 +71,8 @@ pub(super) const MOUNT_OPTIONS: &str = concat!(
     "
 
 Mount options (-o):
-  consistency=strict    consistency model of new files (lazy is not implemented yet)
+  consistency=MODEL     strict (default) or lazy: the consistency model of files created through
+                        this mount, unless their directory sets user.scifs.consistency
   allow_other           allow access by other users, subject to file permissions
   fast_path_users=LIST  users besides root and the mount's owner that may use the fast path, as
                         NAME:NAME:... or all; they are trusted not to stall the node
@@ -102,11 +103,11 @@ All nodes can use the same entry. Here, n1 creates the cluster if no other node 
 
 pub(super) const ATTRIBUTES: &str = "\
 user.scifs.address      the file's cluster-wide virtual address
-user.scifs.consistency  the consistency model: strict
+user.scifs.consistency  the consistency model, strict or lazy; on a directory, that of new entries
 user.scifs.home         the nodes holding the coherence directory for its pages (read-only)
 user.scifs.replicas     copies kept of each page; 1 means no redundancy (read-only)
 user.scifs.stats        cluster-wide page counts, by state and by node (read-only)
-The first two can be set while the file is empty.";
+The address can be set while the file is empty, and the model while it is not open or mapped.";
 
 pub(super) const ENVIRONMENT: &str = "\
 SCIFS_LOG          log level (error, warn, info, debug, trace) or filter (warn,scios::verbs=debug)

@@ -69,8 +69,8 @@ fn read_info(path: &Path) -> Result<Value, StatError> {
     info.insert("mountpoint".into(), mounted.mountpoint.to_string_lossy().into());
     info.insert("inode".into(), metadata.ino().into());
     info.insert("size_bytes".into(), metadata.len().into());
-    // Only regular files have these attributes.
-    for (key, name) in ATTRIBUTES.into_iter().filter(|_| metadata.is_file()) {
+    let applies = |key: &str| metadata.is_file() || metadata.is_dir() && key == "consistency";
+    for (key, name) in ATTRIBUTES.into_iter().filter(|(key, _)| applies(key)) {
         match attribute(path, name) {
             Ok(text) => {
                 info.insert(key.into(), value(key, &text));

@@ -38,7 +38,7 @@ pub struct MountConfig {
     pub fast_path_users: FastPathUsers,
     /// The number of FUSE worker threads, or 0 for the default.
     pub workers: usize,
-    /// The consistency model of new files.
+    /// The consistency model of new files in directories that set none.
     pub consistency: Consistency,
 }
 
@@ -48,8 +48,6 @@ pub enum StartError {
     Node(#[from] NodeError),
     #[error(transparent)]
     Mount(#[from] MountError),
-    #[error("consistency=lazy is not implemented yet; use strict or omit the option")]
-    Lazy,
     #[error("cannot start the file system services: {0}")]
     Services(String),
 }
@@ -76,9 +74,6 @@ pub struct Mount {
 impl Mount {
     /// Joins or creates the cluster and mounts. The file system is ready when this returns.
     pub fn start(config: MountConfig) -> Result<Self, StartError> {
-        if config.consistency == Consistency::Lazy {
-            return Err(StartError::Lazy);
-        }
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
         let donor = Donor::start_with(config.node, config.consistency, workers)?;
         let session = donor.mount(&config.mountpoint, &config.kernel_options, config.fast_path_users)?;

@@ -72,12 +72,16 @@ impl SciFs {
         reply: Reply<R>,
         operation: impl FnOnce(&Backend, Vec<u8>) -> Result<R::Value, Errno> + Send + 'static,
     ) {
-        if ino == control::INODE || xattr::is_unsupported(name.as_bytes()) {
+        if is_unsupported_xattr(ino, name) {
             return reply.error(Errno::OPNOTSUPP);
         }
         let name = name.as_bytes().to_vec();
         self.blocking(reply, |backend| operation(backend, name));
     }
+}
+
+fn is_unsupported_xattr(ino: INodeNo, name: &OsStr) -> bool {
+    ino == control::INODE || xattr::is_unsupported(name.as_bytes())
 }
 
 impl Filesystem for SciFs {
@@ -106,6 +110,10 @@ impl Filesystem for SciFs {
     fn interrupt(&self, _: &Request, RequestId(id): RequestId) -> Result<(), fuser::Errno> {
         if let Ok(backend) = self.state.backends.current() {
             backend.interrupt(id);
+            // Applications do not repeat an unlock or a close after EINTR, so a release normally continues.
+            if backend.is_isolated() {
+                self.state.releases.complete(id, Err(Errno::IO));
+            }
         }
         // The request may not have started waiting yet, or this node may lose its lease before the request is
         // cancelled. EAGAIN makes `fuser` retry while it is pending.
@@ -320,11 +328,15 @@ impl Filesystem for SciFs {
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        open::flush(&self.state, ino.0, fh.0, owner.0, self.begin("flush", req, reply));
+        let reply = self.begin("flush", req, reply);
+        if ino == control::INODE {
+            return control::flush(&self.state, reply);
+        }
+        open::flush(&self.state, ino.0, fh.0, owner.0, reply);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        open::sync_metadata(&self.state, ino.0, false, self.begin("fsync", req, reply));
+        open::fsync(&self.state, ino.0, self.begin("fsync", req, reply));
     }
 
     fn release(
@@ -439,10 +451,11 @@ impl Filesystem for SciFs {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let (reply, value) = (self.begin("setxattr", req, reply), value.to_vec());
-        self.with_xattr(ino, name, reply, move |backend, name| {
-            xattr::set(backend, ino.0, name, value, flags)
-        });
+        let reply = self.begin("setxattr", req, reply);
+        if is_unsupported_xattr(ino, name) {
+            return reply.error(Errno::OPNOTSUPP);
+        }
+        xattr::set(&self.state, ino.0, name.as_bytes().to_vec(), value.to_vec(), flags, reply);
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {

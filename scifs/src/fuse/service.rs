@@ -35,7 +35,7 @@ const ORPHAN_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 pub struct FuseConfig {
-    /// The consistency model of new files.
+    /// The consistency model of new files in directories that set none.
     pub consistency: Consistency,
     /// The thread limit of each pool for blocking operations.
     pub threads_per_pool: usize,

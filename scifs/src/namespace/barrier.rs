@@ -29,6 +29,11 @@ impl NamespaceClient {
         self.barrier_for_file(index, ROOT).map(drop)
     }
 
+    /// Returns whether another member has `inode` open. Blocks.
+    pub fn is_open_elsewhere(&self, inode: Inode) -> Result<bool, NamespaceError> {
+        self.barrier_for_file(0, inode)
+    }
+
     /// Runs a barrier and returns whether another member has `inode` open, or is opening it based on its
     /// state before `index`.
     pub fn barrier_for_file(&self, index: u64, inode: Inode) -> Result<bool, NamespaceError> {

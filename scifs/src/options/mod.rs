@@ -42,7 +42,7 @@ pub struct Options {
     /// The frame budget, validated against the host's memory.
     pub memory_bytes: u64,
     pub secret: Option<PathBuf>,
-    /// The consistency model of new files.
+    /// The consistency model of new files in directories that set none.
     pub consistency: Consistency,
     pub spin_us: u64,
     pub failure_timeout_ms: u64,

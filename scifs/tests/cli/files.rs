@@ -116,7 +116,6 @@ fn failed_create_leaves_no_file() {
         (&["--size", "4M", "--address", "0x300000000001"], "multiple of 2 MiB"),
         (&["--size", "4M", "--address", "0x1000"], "multiple of 2 MiB"),
         (&["--size", "4M", "--consistency", "sloppy"], "use strict"),
-        (&["--size", "4M", "--consistency", "lazy"], "use strict"),
         (&["--size", "8000000T"], "8000000T"),
     ] {
         let second = file("second");

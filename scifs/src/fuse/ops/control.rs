@@ -6,11 +6,12 @@
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use fuser::{FileAttr, FileHandle, FileType, FopenFlags, INodeNo, ReplyIoctl, ReplyOpen};
-use nix::libc::{O_ACCMODE, O_RDONLY};
+use fuser::{FileAttr, FileHandle, FileType, FopenFlags, INodeNo, ReplyEmpty, ReplyIoctl, ReplyOpen};
+use nix::libc::{O_ACCMODE, O_RDONLY, O_SYNC};
 use rustix::io::Errno;
 use scifs_client::abi;
 
+use super::{lazy, lock};
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, claim_lock_id};
@@ -40,9 +41,6 @@ pub(crate) const ATTR: FileAttr = FileAttr {
     flags: 0,
 };
 
-/// Without DIRECT_IO, the kernel sends no READ for an empty file. Closing a descriptor releases nothing.
-const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
-
 /// Exclusive upper bound on the number of a claim.
 const CLAIM_NUMBER_END: u64 = 1 << 62;
 
@@ -50,12 +48,25 @@ pub(crate) fn open(state: &MountState, flags: i32, reply: Reply<ReplyOpen>) {
     if flags & O_ACCMODE != O_RDONLY {
         return reply.error(Errno::PERM);
     }
-    reply.finish().opened(FileHandle(state.control_files.open()), OPEN_FLAGS);
+    // Without DIRECT_IO, the kernel sends no READ for an empty file.
+    let mut open_flags = FopenFlags::FOPEN_KEEP_CACHE;
+    open_flags.set(FopenFlags::FOPEN_NOFLUSH, flags & O_SYNC != O_SYNC);
+    reply.finish().opened(FileHandle(state.control_files.open()), open_flags);
 }
 
-/// Releases the claims of a handle and breaks its barriers. Those of an earlier incarnation have ended with
-/// it.
-pub(crate) fn release(state: &MountState, fh: u64) {
+/// Publishes lazy stores when a descriptor with O_SYNC is closed, which makes a process's exit wait for that.
+pub(crate) fn flush(state: &Arc<MountState>, reply: Reply<ReplyEmpty>) {
+    lazy::release_then(state, reply, |_, reply| reply.send(Ok(())));
+}
+
+/// Publishes lazy stores, then releases the claims of a handle and breaks its barriers. Those of an earlier
+/// incarnation have ended with it.
+pub(crate) fn release(state: &Arc<MountState>, fh: u64) {
+    let shared = Arc::clone(state);
+    lazy::release(state, move |_| finish_release(&shared, fh));
+}
+
+fn finish_release(state: &MountState, fh: u64) {
     let claimed = state.control_files.remove(fh);
     let Ok(backend) = state.backends.current() else { return };
     if let Ok(futexes) = backend.futexes() {
@@ -85,7 +96,7 @@ pub(super) fn keyed_file(state: &MountState, key: abi::FileKey) -> Result<Arc<Fi
     file.filter(|file| !file.is_deleted()).ok_or(Errno::STALE)
 }
 
-pub(super) fn claim(state: &MountState, fh: u64, claim: abi::Claim, reply: Reply<ReplyIoctl>) {
+pub(super) fn claim(state: &Arc<MountState>, fh: u64, claim: abi::Claim, reply: Reply<ReplyIoctl>) {
     let abi::Claim { key, number, operation, reserved } = claim;
     let kind = match (operation, reserved, number) {
         (abi::claim::SHARED, 0, ..CLAIM_NUMBER_END) => Some(Kind::Read),
@@ -105,6 +116,8 @@ pub(super) fn claim(state: &MountState, fh: u64, claim: abi::Claim, reply: Reply
         });
     } else {
         state.control_files.add_claim(fh, key.inode);
-        locks.set(lock_id, request, reply.id(), |result| reply.send(result.map(|()| 0)));
+        lock::release_and_set(state, locks, lock_id, request, reply, |result, reply| {
+            reply.send(result.map(|()| 0))
+        });
     }
 }

@@ -7,6 +7,7 @@ use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_client::abi;
 
+use super::lazy;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Backend, MountState, Pool};
 use crate::namespace::Inode;
@@ -25,6 +26,8 @@ pub(super) fn wait(
         (Ok(backend), Ok(file)) => (backend, file),
         (Err(errno), _) | (_, Err(errno)) => return reply.error(errno),
     };
+    // The next release then has less to do. A failure leaves the stores unpublished, so that one reports it.
+    backend.pager.release(|_| ());
     if is_in_bounds(&wait, file.size()) {
         return start_wait(&backend, file, wait, reply);
     }
@@ -36,7 +39,7 @@ pub(super) fn wait(
 }
 
 pub(super) fn notify(
-    state: &MountState,
+    state: &Arc<MountState>,
     inode: Result<Inode, Errno>,
     notify: abi::Notify,
     reply: Reply<ReplyIoctl>,
@@ -45,7 +48,9 @@ pub(super) fn notify(
         _ if notify.reserved != 0 || !notify.offset.is_multiple_of(4) => reply.error(Errno::INVAL),
         (Ok(futexes), Ok(inode)) => {
             let word = FutexWord { inode, offset: notify.offset };
-            futexes.notify(word, notify.count, reply.id(), move |result| reply.send(result));
+            lazy::release_then(state, reply, move |_, reply| {
+                futexes.notify(word, notify.count, reply.id(), move |result| reply.send(result));
+            });
         }
         (Err(errno), _) | (_, Err(errno)) => reply.error(errno),
     }
@@ -53,7 +58,7 @@ pub(super) fn notify(
 
 /// Waits at a barrier. A handle of the control file stands for the arriving process.
 pub(super) fn barrier(
-    state: &MountState,
+    state: &Arc<MountState>,
     uid: u32,
     control: Option<u64>,
     input: &[u8],
@@ -67,16 +72,18 @@ pub(super) fn barrier(
         Ok(_) if control.is_some_and(|fh| state.control_files.take_lost_barrier(fh, name)) => {
             reply.error(Errno::OWNERDEAD);
         }
-        Ok(futexes) => {
-            futexes.arrive(name, barrier.parties, control, timeout, reply.id(), |result| reply.send(result))
-        }
+        Ok(futexes) => lazy::release_then(state, reply, move |_, reply| {
+            futexes.arrive(name, barrier.parties, control, timeout, reply.id(), |result| reply.send(result));
+        }),
         Err(errno) => reply.error(errno),
     }
 }
 
-pub(super) fn leave(state: &MountState, control: u64, reply: Reply<ReplyIoctl>) {
+pub(super) fn leave(state: &Arc<MountState>, control: u64, reply: Reply<ReplyIoctl>) {
     match futexes(state) {
-        Ok(futexes) => futexes.leave(control, reply.id(), |result| reply.send(result)),
+        Ok(futexes) => lazy::release_then(state, reply, move |_, reply| {
+            futexes.leave(control, reply.id(), |result| reply.send(result));
+        }),
         Err(errno) => reply.error(errno),
     }
 }

@@ -6,7 +6,7 @@ use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_client::abi;
 
-use super::{control, futex};
+use super::{control, futex, lazy};
 use crate::coherence::Mode;
 use crate::fuse::convert::{namespace_errno, pager_errno};
 use crate::fuse::reply::Reply;
@@ -57,9 +57,18 @@ pub(crate) fn dispatch(
         }),
         (abi::CONNECT, _) => connect(state, caller, input, reply),
         (abi::PREFETCH, Target::File(fh)) => prefetch(state, fh, input, reply),
-        (abi::KEY, Target::File(fh)) => {
-            let key = readable_file(state, fh).map(|file| state.control_files.key(file.inode()));
-            send_output(reply, key.map(|key| key.to_bytes()));
+        (abi::KEY, Target::File(fh)) => match key(state, fh) {
+            Ok((key, is_lazy)) => reply.finish().ioctl(is_lazy.into(), &key.to_bytes()),
+            Err(errno) => reply.error(errno),
+        },
+        (abi::RELEASE, _) => lazy::release_then(state, reply, |_, reply| reply.send(Ok(0))),
+        (abi::PIN, Target::File(fh)) => with_input(abi::Pin::from_bytes(input), reply, |pin, reply| {
+            lazy::pin(state, readable_file(state, fh), pin, reply);
+        }),
+        (abi::KEYED_PIN, Target::Control(_)) => {
+            with_input(abi::KeyedPin::from_bytes(input), reply, |keyed, reply| {
+                lazy::pin(state, control::keyed_file(state, keyed.key), keyed.pin, reply);
+            });
         }
         (abi::WAIT, Target::File(fh)) => with_input(abi::Wait::from_bytes(input), reply, |wait, reply| {
             futex::wait(state, readable_file(state, fh), wait, reply);
@@ -104,6 +113,12 @@ fn with_input<T>(
 fn readable_file(state: &MountState, fh: u64) -> Result<Arc<File>, Errno> {
     let handle = state.live_handle(fh)?;
     handle.readable.then(|| Arc::clone(&handle.file)).ok_or(Errno::BADF)
+}
+
+/// Returns the key of an open file, and whether the file is lazy.
+fn key(state: &MountState, fh: u64) -> Result<(abi::FileKey, bool), Errno> {
+    let file = readable_file(state, fh)?;
+    Ok((state.control_files.key(file.inode()), state.open_files.model(file.inode())?.report(&file)))
 }
 
 fn send_output(reply: Reply<ReplyIoctl>, output: Result<impl AsRef<[u8]>, Errno>) {

@@ -7,8 +7,8 @@ use fuser::{ReplyEmpty, ReplyLock};
 use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
 use rustix::io::Errno;
 
-use super::control;
-use crate::fuse::reply::Reply;
+use super::{control, lazy};
+use crate::fuse::reply::{Reply, SendError};
 use crate::fuse::state::{MountState, Pool, RELEASE_DELAY_MAX};
 use crate::namespace::Inode;
 use crate::sync::locks::{Kind, LockRequest, Locks};
@@ -52,13 +52,28 @@ fn submit(
         Ok(locks) => locks,
         Err(errno) => return reply.error(errno),
     };
-    let state = Arc::clone(state);
-    locks.set(inode, request, reply.id(), move |result| match result {
+    let shared = Arc::clone(state);
+    release_and_set(state, locks, inode, request, reply, move |result, reply| match result {
         Err(Errno::WOULDBLOCK) if retry_on_conflict => {
-            retry_after_release(&state, inode, request, reply, Instant::now() + RELEASE_DELAY_MAX);
+            retry_after_release(&shared, inode, request, reply, Instant::now() + RELEASE_DELAY_MAX);
         }
         result => reply.send(result),
     });
+}
+
+/// Passes a request to the lock manager. If it gives up any lock, lazy stores are published first.
+pub(super) fn release_and_set<R: SendError>(
+    state: &Arc<MountState>,
+    locks: Arc<Locks>,
+    lock_id: u64,
+    request: LockRequest,
+    reply: Reply<R>,
+    done: impl FnOnce(Result<(), Errno>, Reply<R>) + Send + 'static,
+) {
+    // Releases complete in order, so this also keeps a request from overtaking an earlier close(2).
+    let must_release = locks.may_unlock(lock_id, &request) || state.open_files.is_releasing(lock_id);
+    let set = move |reply: Reply<R>| locks.set(lock_id, request, reply.id(), |result| done(result, reply));
+    if must_release { lazy::release_then(state, reply, |_, reply| set(reply)) } else { set(reply) }
 }
 
 /// Retries once no RELEASE is expected for the inode. close(2) returns before RELEASE has dropped the file's

@@ -7,6 +7,7 @@ use nix::libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_RDWR, O_WRONLY};
 use rustix::io::Errno;
 
 use super::dir::{self, Entry};
+use super::lazy;
 use crate::fuse::convert::file_attr;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::publish;
@@ -75,6 +76,7 @@ fn open_handle(
 ) -> Result<(Attr, FileHandle), Errno> {
     state.open_files.add_ref(inode)?;
     let (file, info) = refresh().inspect_err(|_| state.open_files.drop_ref(inode))?;
+    state.open_files.model(inode)?.select(&backend.pager, &file, info.consistency);
     let handle = Handle::new(file, is_readable(flags), is_writable(flags));
     if handle.allows_writable_mapping() {
         // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
@@ -83,7 +85,8 @@ fn open_handle(
     Ok((info.attr, FileHandle(state.open_files.insert(handle))))
 }
 
-/// Handles close(2) of one descriptor: releases the process's record locks and publishes the metadata.
+/// Handles close(2) of one descriptor: publishes lazy stores, releases the process's record locks and
+/// publishes the metadata.
 pub(crate) fn flush(
     state: &Arc<MountState>,
     inode: Inode,
@@ -91,23 +94,29 @@ pub(crate) fn flush(
     lock_owner: u64,
     reply: Reply<ReplyEmpty>,
 ) {
-    state.open_files.begin_close(inode, fh);
-    let backend = state.backends.current().ok();
-    let state = Arc::clone(state);
-    let sync = move || sync_metadata(&state, inode, true, reply);
-    match backend.as_ref().and_then(|backend| backend.locks.get()) {
-        Some(locks) => locks.release_owner(inode, LockSpace::Posix, lock_owner, sync),
-        None => sync(),
-    }
+    let shared = Arc::clone(state);
+    lazy::release_for(state, reply.id(), move |released| {
+        shared.open_files.begin_close(inode, fh);
+        let backend = shared.backends.current().ok();
+        let sync = move || match released {
+            Ok(()) => sync_metadata(&shared, inode, true, reply),
+            Err(errno) => reply.error(errno),
+        };
+        // The descriptor is closed even after an error, so its locks must not remain.
+        match backend.as_ref().and_then(|backend| backend.locks.get()) {
+            Some(locks) => locks.release_owner(inode, LockSpace::Posix, lock_owner, sync),
+            None => sync(),
+        }
+    });
+}
+
+/// Handles fsync(2), fdatasync(2) and msync(2).
+pub(crate) fn fsync(state: &Arc<MountState>, inode: Inode, reply: Reply<ReplyEmpty>) {
+    lazy::release_then(state, reply, move |state, reply| sync_metadata(state, inode, false, reply));
 }
 
 /// Replies once the file's size and modification time are published.
-pub(crate) fn sync_metadata(
-    state: &Arc<MountState>,
-    inode: Inode,
-    is_closing: bool,
-    reply: Reply<ReplyEmpty>,
-) {
+fn sync_metadata(state: &Arc<MountState>, inode: Inode, is_closing: bool, reply: Reply<ReplyEmpty>) {
     if !publish::is_dirty(state, inode) {
         return reply.send(Ok(()));
     }
@@ -124,7 +133,7 @@ pub(crate) fn sync_metadata(
 }
 
 /// Handles the last close of an open file. The kernel sends RELEASE asynchronously.
-pub(crate) fn release(state: &MountState, inode: Inode, fh: u64, may_hold_flock: bool) {
+pub(crate) fn release(state: &Arc<MountState>, inode: Inode, fh: u64, may_hold_flock: bool) {
     let Some(handle) = state.open_files.remove(fh) else { return };
     if let Some(fast_path) = state.fast_path.get() {
         fast_path.on_release(fh);
@@ -132,6 +141,13 @@ pub(crate) fn release(state: &MountState, inode: Inode, fh: u64, may_hold_flock:
     if handle.allows_writable_mapping() {
         state.page_cache.remove_writer(&handle.file);
     }
+    // Stores through a mapping may have followed the last FLUSH. No process is left to receive an error.
+    state.open_files.begin_release(inode);
+    let shared = Arc::clone(state);
+    lazy::release(state, move |_| finish_release(&shared, inode, fh, may_hold_flock));
+}
+
+fn finish_release(state: &MountState, inode: Inode, fh: u64, may_hold_flock: bool) {
     if let Ok(backend) = state.backends.current()
         && let Ok(locks) = backend.locks()
     {

@@ -1,14 +1,18 @@
 //! Extended attributes. The `user.scifs.` attributes expose a file's address, consistency and placement.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use fuser::ReplyEmpty;
 use nix::libc::{XATTR_CREATE, XATTR_REPLACE};
 use rustix::io::Errno;
 use serde_json::{Value, json};
 
+use super::lazy::ModelChange;
 use crate::fuse::convert::{self, namespace_errno, unexpected_response};
-use crate::fuse::state::Backend;
+use crate::fuse::reply::Reply;
+use crate::fuse::state::{Backend, MountState, Pool};
 use crate::namespace::{Command, Consistency, Inode, Query, QueryResult, XattrMode, address_text};
 use crate::pager::FileStat;
 
@@ -28,12 +32,8 @@ pub(crate) fn is_unsupported(name: &[u8]) -> bool {
 pub(crate) fn get(backend: &Backend, inode: Inode, name: Vec<u8>) -> Result<Vec<u8>, Errno> {
     match name.as_slice() {
         ADDRESS => Ok(address_text(backend.namespace.address(inode).map_err(namespace_errno)?).into_bytes()),
-        CONSISTENCY => match backend.query(&Query::File { inode })? {
-            QueryResult::File(info) => Ok(info.consistency.name().into()),
-            _ => Err(unexpected_response("file")),
-        },
         HOME | REPLICAS | STATS => stats(backend, inode, &name),
-        reserved if reserved.starts_with(RESERVED_PREFIX) => Err(Errno::INVAL),
+        reserved if reserved.starts_with(RESERVED_PREFIX) && reserved != CONSISTENCY => Err(Errno::INVAL),
         _ => match backend.query(&Query::GetXattr { inode, name })? {
             QueryResult::Value(value) => Ok(value),
             _ => Err(unexpected_response("getxattr")),
@@ -100,34 +100,32 @@ fn pages(by_node: &BTreeMap<String, Option<FileStat>>) -> Value {
 }
 
 pub(crate) fn set(
-    backend: &Backend,
+    state: &Arc<MountState>,
     inode: Inode,
     name: Vec<u8>,
     value: Vec<u8>,
     flags: i32,
-) -> Result<(), Errno> {
-    match name.as_slice() {
-        ADDRESS => {}
-        CONSISTENCY => match Consistency::from_name(&value) {
-            Some(Consistency::Lazy) => {
-                tracing::warn!(inode, "consistency=lazy is not implemented; the file remains strict");
-                return Err(Errno::OPNOTSUPP);
-            }
-            Some(Consistency::Strict) => {}
-            None => return Err(Errno::INVAL),
-        },
-        HOME | REPLICAS | STATS => return Err(Errno::INVAL),
-        reserved if reserved.starts_with(RESERVED_PREFIX) => return Err(Errno::INVAL),
-        _ => {}
+    reply: Reply<ReplyEmpty>,
+) {
+    let consistency = Consistency::from_name(&value).filter(|_| name == CONSISTENCY);
+    if name.starts_with(RESERVED_PREFIX) && name != ADDRESS && consistency.is_none() {
+        return reply.error(Errno::INVAL);
     }
     let mode = match flags {
         0 => XattrMode::Either,
         XATTR_CREATE => XattrMode::Create,
         XATTR_REPLACE => XattrMode::Replace,
-        _ => return Err(Errno::INVAL),
+        _ => return reply.error(Errno::INVAL),
     };
     let command = Command::SetXattr { inode, name, value, mode, now: convert::now() };
-    backend.commit(&command).map(drop)
+    match consistency {
+        Some(consistency) => {
+            ModelChange { inode, consistency, command, started: Instant::now() }.submit(state, reply)
+        }
+        None => {
+            state.reply_from(Pool::Namespace, reply, move |_, backend| backend.commit(&command).map(drop))
+        }
+    }
 }
 
 /// Returns the NUL-terminated names. As on other file systems, only root sees `trusted.` attributes.
@@ -142,9 +140,6 @@ pub(crate) fn list(backend: &Backend, inode: Inode, is_root: bool) -> Result<Vec
 }
 
 pub(crate) fn remove(backend: &Backend, inode: Inode, name: Vec<u8>) -> Result<(), Errno> {
-    if name.starts_with(RESERVED_PREFIX) {
-        return Err(Errno::PERM);
-    }
     let command = Command::RemoveXattr { inode, name, now: convert::now() };
     backend.commit(&command).map(drop)
 }

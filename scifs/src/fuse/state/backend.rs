@@ -47,12 +47,14 @@ impl Backend {
     /// then fails at once, because not even SIGKILL ends a process that waits for it.
     pub(crate) fn interrupt(&self, unique: u64) {
         let (Ok(locks), Ok(futexes)) = (self.locks(), self.futexes()) else { return };
-        if (locks.interrupt(unique) || futexes.interrupt(unique))
-            && self.cluster.status().standing == Standing::Isolated
-        {
+        if (locks.interrupt(unique) || futexes.interrupt(unique)) && self.is_isolated() {
             locks.abandon(unique);
             futexes.abandon(unique);
         }
+    }
+
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.cluster.status().standing == Standing::Isolated
     }
 
     /// Runs a linearizable namespace query.

@@ -4,9 +4,11 @@ mod backend;
 mod cluster_lock;
 mod control_files;
 mod delegations;
+mod local_model;
 mod mtimes;
 mod open_files;
 mod page_cache;
+mod pending;
 mod pools;
 
 use std::sync::{Arc, OnceLock};
@@ -24,6 +26,7 @@ use self::mtimes::Mtimes;
 use self::open_files::OpenFiles;
 pub(super) use self::open_files::{Completion, Handle, RELEASE_DELAY_MAX};
 pub(super) use self::page_cache::{PageCache, mark_fuse_worker};
+use self::pending::PendingRequests;
 pub(super) use self::pools::Pool;
 use self::pools::Pools;
 use super::reply::{Reply, SendError, SendValue};
@@ -32,7 +35,7 @@ use crate::pager::{File, FileTable};
 use crate::vm::FastPath;
 
 pub(super) struct MountState {
-    /// The consistency model of new files.
+    /// The consistency model of new files in directories that set none.
     pub(super) consistency: Consistency,
     pub(super) files: Arc<FileTable>,
     pub(super) backends: Backends,
@@ -42,6 +45,7 @@ pub(super) struct MountState {
     pub(super) pools: Pools,
     pub(super) mtimes: Mtimes,
     pub(super) delegations: Arc<Delegations>,
+    pub(super) releases: PendingRequests,
     pub(super) fast_path: OnceLock<Arc<dyn FastPath>>,
 }
 
@@ -62,6 +66,7 @@ impl MountState {
             pools: Pools::new(threads_per_pool),
             mtimes: Mtimes::default(),
             delegations: Arc::default(),
+            releases: PendingRequests::default(),
             fast_path: OnceLock::new(),
         }
     }

@@ -13,6 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::{FxHashMap, FxHashSet};
 use rustix::io::Errno;
 
+use super::local_model::LocalModel;
 use crate::namespace::Inode;
 use crate::pager::File;
 
@@ -66,6 +67,10 @@ struct InodeState {
     missed_update: bool,
     /// Handles with a recent FLUSH, for which a RELEASE may follow.
     closing: Vec<(u64, Instant)>,
+    /// Handles whose RELEASE has arrived, and that keep their locks until the node's stores are published.
+    releasing: u32,
+    /// Present only while `refs` is positive.
+    model: Option<Arc<LocalModel>>,
 }
 
 /// Exceeds the delay between the last close(2) and its RELEASE, even under CPU contention.
@@ -147,6 +152,7 @@ impl OpenFiles {
         let mut inodes = self.inodes.lock();
         let Some(entry) = inodes.by_inode.get_mut(&inode) else { return };
         entry.refs = entry.refs.saturating_sub(1);
+        entry.model.take_if(|_| entry.refs == 0);
         if entry.refs == 0 && entry.orphan {
             inodes.unused_orphans.push((Instant::now(), inode));
         }
@@ -161,10 +167,23 @@ impl OpenFiles {
         }
     }
 
+    /// Records the arrival of a RELEASE.
+    pub(crate) fn begin_release(&self, inode: Inode) {
+        if let Some(entry) = self.inodes.lock().by_inode.get_mut(&inode) {
+            entry.releasing += 1;
+        }
+    }
+
+    /// Returns whether a RELEASE has arrived and has not dropped its handle's locks yet.
+    pub(crate) fn is_releasing(&self, inode: Inode) -> bool {
+        self.inodes.lock().by_inode.get(&inode).is_some_and(|entry| entry.releasing > 0)
+    }
+
     /// Records that RELEASE has dropped the handle's locks.
     pub(crate) fn end_close(&self, inode: Inode, fh: u64) {
         if let Some(entry) = self.inodes.lock().by_inode.get_mut(&inode) {
             entry.closing.retain(|(other, _)| *other != fh);
+            entry.releasing = entry.releasing.saturating_sub(1);
         }
     }
 
@@ -205,6 +224,13 @@ impl OpenFiles {
 
     pub(crate) fn is_open(&self, inode: Inode) -> bool {
         self.inodes.lock().by_inode.get(&inode).is_some_and(|entry| entry.refs > 0)
+    }
+
+    /// Returns the model of a file that is open, or fails with ESTALE.
+    pub(crate) fn model(&self, inode: Inode) -> Result<Arc<LocalModel>, Errno> {
+        let mut inodes = self.inodes.lock();
+        let entry = inodes.by_inode.get_mut(&inode).filter(|entry| entry.refs > 0).ok_or(Errno::STALE)?;
+        Ok(Arc::clone(entry.model.get_or_insert_default()))
     }
 
     pub(crate) fn is_open_once(&self, inode: Inode) -> bool {

@@ -72,6 +72,14 @@ impl Locks {
         );
     }
 
+    /// Returns whether `request` is an unlock, or may weaken a lock that its owner holds.
+    pub fn may_unlock(&self, inode: u64, request: &LockRequest) -> bool {
+        let Some(Request { space, owner, range, kind, .. }) = request.validate() else { return false };
+        // Converting a `flock` releases it first.
+        let (owner, kept) = (LocalOwner { space, id: owner }, kind.filter(|_| space == LockSpace::Posix));
+        kind.is_none() || self.driver.state().protocol().local_locks.exceeds(inode, owner, range, kept)
+    }
+
     /// Looks for a lock that conflicts with `request` (`F_GETLK`).
     pub fn test(
         &self,

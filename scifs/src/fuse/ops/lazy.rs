@@ -1,0 +1,126 @@
+//! The operations of lazy consistency: releasing, pinning and changing a file's model.
+//!
+//! A release publishes the stores of the whole node. It precedes every operation through which another node
+//! could learn that they were made, even on a strict file, whose locks may protect data in a lazy one.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fuser::{ReplyEmpty, ReplyIoctl};
+use rustix::io::Errno;
+use scifs_client::abi;
+
+use crate::fuse::convert::{PAGE, namespace_errno, pager_errno};
+use crate::fuse::reply::{Reply, SendError};
+use crate::fuse::state::{Backend, MountState, Pool};
+use crate::namespace::{Command, Consistency, Inode, pages};
+use crate::pager::File;
+
+/// How long a change of model waits for a file to be closed. The daemon learns of the last close(2) or
+/// munmap(2) only after the call has returned.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Performs a release. `done` runs on any thread and must not block.
+pub(super) fn release(state: &MountState, done: impl FnOnce(Result<(), Errno>) + Send + 'static) {
+    // During a rejoin, the previous incarnation knows whether any stores are unpublished.
+    let Ok(backend) = state.backends.latest() else { return done(Ok(())) };
+    backend.pager.release(|result| {
+        let result = result.inspect_err(|error| tracing::warn!(%error, "failed to publish lazy stores"));
+        done(result.map_err(|_| Errno::IO));
+    });
+}
+
+/// Performs a release for the FUSE request `id`, which an interrupt may fail early.
+pub(super) fn release_for(
+    state: &Arc<MountState>,
+    id: u64,
+    done: impl FnOnce(Result<(), Errno>) + Send + 'static,
+) {
+    state.releases.insert(id, done);
+    let shared = Arc::clone(state);
+    release(state, move |result| shared.releases.complete(id, result));
+}
+
+/// Performs a release and continues with `operation`, or fails the request.
+pub(super) fn release_then<R: SendError>(
+    state: &Arc<MountState>,
+    reply: Reply<R>,
+    operation: impl FnOnce(&Arc<MountState>, Reply<R>) + Send + 'static,
+) {
+    let shared = Arc::clone(state);
+    release_for(state, reply.id(), move |result| match result {
+        Ok(()) => operation(&shared, reply),
+        Err(errno) => reply.error(errno),
+    });
+}
+
+/// Pins a range of `file`, which is the result of looking up a handle or a key.
+pub(super) fn pin(
+    state: &Arc<MountState>,
+    file: Result<Arc<File>, Errno>,
+    pin: abi::Pin,
+    reply: Reply<ReplyIoctl>,
+) {
+    state.reply_from(Pool::Invalidate, reply, move |state, backend| {
+        let end = pin.offset.checked_add(pin.bytes).filter(|_| pin.bytes > 0).ok_or(Errno::INVAL)?;
+        let (file, end) = (file?, pages(end));
+        let known = file.size();
+        let size = pages(if end <= pages(known) { known } else { backend.current_size(file.inode())? });
+        if end > size {
+            return Err(Errno::INVAL);
+        }
+        if file.is_lazy() {
+            // The page numbers of a file fit in 32 bits.
+            let requested = (pin.offset / PAGE) as u32..=(end - 1) as u32;
+            let pages = state.open_files.model(file.inode())?.admit_pin(requested, (size - 1) as u32);
+            backend.pager.pin(&file, pages).map_err(pager_errno)?;
+        }
+        Ok(0)
+    });
+}
+
+/// A request to set `user.scifs.consistency`.
+pub(super) struct ModelChange {
+    pub(super) inode: Inode,
+    pub(super) consistency: Consistency,
+    pub(super) command: Command,
+    pub(super) started: Instant,
+}
+
+impl ModelChange {
+    /// Commits the change, or fails with EBUSY if the file stays in use.
+    pub(super) fn submit(self, state: &Arc<MountState>, reply: Reply<ReplyEmpty>) {
+        state.defer(Pool::Invalidate, move |state| {
+            match state.backends.current().and_then(|backend| self.attempt(state, &backend)) {
+                // Requeue after each poll, so that other jobs in the pool can run.
+                Err(Errno::BUSY) if self.started.elapsed() < CLOSE_TIMEOUT => {
+                    std::thread::sleep(CLOSE_POLL_INTERVAL);
+                    self.submit(state, reply);
+                }
+                result => reply.send(result),
+            }
+        });
+    }
+
+    /// An open that races with the change may keep the old model, which the protocol tolerates.
+    fn attempt(&self, state: &MountState, backend: &Backend) -> Result<(), Errno> {
+        let (file, info) = match backend.refresh(self.inode) {
+            Ok((file, info)) if info.consistency != self.consistency => (file, info),
+            Ok(_) | Err(Errno::ISDIR) => return backend.commit(&self.command).map(drop),
+            Err(errno) => return Err(errno),
+        };
+        // SETXATTR carries no handle. The only descriptor of an empty file is presumably its creator's.
+        let is_new = info.attr.size == 0 && state.open_files.is_open_once(self.inode);
+        if state.open_files.model(self.inode).is_ok_and(|model| !is_new || model.is_reported())
+            || backend.namespace.is_open_elsewhere(self.inode).map_err(namespace_errno)?
+        {
+            return Err(Errno::BUSY);
+        }
+        backend.commit(&self.command)?;
+        if let Some(model) = state.open_files.model(self.inode).ok().filter(|_| is_new) {
+            model.change(&backend.pager, &file, self.consistency);
+        }
+        Ok(())
+    }
+}
