@@ -9,10 +9,11 @@
  * Link with -lscifs (pkg-config --cflags --libs scifs). Files must be on a SciFS mount; see scifs(8).
  *
  * Memory model. Each file has the same virtual address on every node, so it may contain pointers into itself.
- * Processes on all nodes observe stores as threads on one x86-64 machine would: C11 and C++11 atomics and
- * lock-free algorithms work. The fast path (userfaultfd) and the FUSE path differ only in speed; see
- * scifs_how. With SCIFS_USER_MODE_ONLY=1 in the environment, users without access to userfaultfd get the fast
- * path too, but their system calls on mapped memory can fail with EFAULT.
+ * In a strict file, the default, processes on all nodes observe stores as threads on one x86-64 machine
+ * would: C11 and C++11 atomics and lock-free algorithms work. For lazy files, see "Lazy consistency" below.
+ * The fast path (userfaultfd) and the FUSE path differ only in speed; see scifs_how. With
+ * SCIFS_USER_MODE_ONLY=1 in the environment, users without access to userfaultfd get the fast path too, but
+ * their system calls on mapped memory can fail with EFAULT.
  *
  * Errors. On failure, functions set errno and, unless noted, return -1 or NULL; scifs_strerror has details. A
  * load or store raises SIGBUS if the page is beyond the end of the file, if its only copy was on a node that
@@ -55,7 +56,8 @@ void *scifs_map(const char *path, int prot);
  * NULL, the kernel chooses one. Intended for data that contains no pointers. */
 void *scifs_map_at(const char *path, int prot, void *address, uint64_t offset, size_t length);
 
-/* Removes the mapping that starts at `address` and releases its scifs_lock locks. */
+/* Removes the mapping that starts at `address` and releases its scifs_lock locks. For a lazy file, it first
+ * performs a release. If that fails with EIO, the mapping is removed all the same. */
 int scifs_unmap(void *address);
 
 /* Returns the length of the mapping that starts at `address`. Returns 0 and sets errno if there is none. */
@@ -70,8 +72,9 @@ const char *scifs_how(const void *address);
  *
  * These objects are stored in a writable mapping from scifs_map, scifs_map_at or scifs_heap_open, and work
  * between threads, processes and nodes. Zeroed memory is a valid unlocked object, and nothing has to be
- * destroyed. An uncontended operation makes no system call, except for the first one of a process in a file.
- * No waiter starves. Signals do not interrupt the calls. Timeouts are relative; SCIFS_FOREVER disables them.
+ * destroyed. An uncontended operation makes no system call, except for the first one of a process in a file,
+ * or in each page of a lazy file. No waiter starves. Signals do not interrupt the calls. Timeouts are
+ * relative; SCIFS_FOREVER disables them.
  *
  * Like their pthread counterparts, the functions return 0 or an error number, which they also store in errno:
  *
@@ -177,13 +180,34 @@ int scifs_lock(const void *address, size_t length, int mode);
  * EPERM. */
 int scifs_unlock(const void *address, size_t length, int mode);
 
-/* ---- Memory ordering ---- */
+/* ---- Lazy consistency ----
+ *
+ * In a file created with `scifs create --consistency lazy`, several nodes can write to one page at once, and
+ * see each other's stores only after a release. Programs without data races need no changes: every unlock,
+ * barrier, signal and notification in this header is a release, and so is any store to a strict page. The
+ * objects may be in files of either model.
+ *
+ * msync is NOT a release for a mapping from scifs_map, except under `scifs exec`. Call scifs_release. */
 
-/* Under strict coherence, the default, both are just full CPU and compiler fences. A future version may add
- * lazy consistency, where release publishes this thread's stores and acquire makes released stores visible.
- * Code that uses them is correct under both models. Locks, barriers, wait and notify imply them. */
+/* Blocks until this node's earlier stores to lazy files are visible on all nodes. Call it before telling
+ * another node about them by other means, such as a socket. It is only a fence, and cannot fail, if none of
+ * the files that this library or `scifs exec` has mapped is lazy.
+ *
+ * EIO: the stores may not have been published, because this node has lost contact with the cluster. */
+int scifs_release(void);
+
+/* Orders later loads after a release that the caller has learned of. It is only a fence. */
 void scifs_acquire(void);
-void scifs_release(void);
+
+/* Makes the pages of a range strictly coherent on this node. Atomic instructions in a lazy file are atomic
+ * across nodes only if every process that uses them has called this first. The effect lasts at least as long
+ * as the mapping. It does nothing in a strict file.
+ *
+ * The objects above, scifs_wait and scifs_notify do this for their own pages, and scifs_heap_open for the
+ * whole heap. Keep them off pages whose data several nodes write at once.
+ *
+ * EINVAL: the range is empty, or includes a page beyond the end of a lazy file. */
+int scifs_make_strict(const void *address, size_t length);
 
 /* ---- Barriers and futexes ---- */
 

@@ -72,7 +72,7 @@ pub struct FastMapping {
 
 /// Obtains a ticket with the ATTACH ioctl.
 fn request_ticket(file: BorrowedFd<'_>) -> Result<Attach, Why> {
-    let reply = sys::ioctl::attach(file).map_err(Why::NotOffered)?;
+    let (_, reply) = sys::ioctl::attach(file).map_err(Why::NotOffered)?;
     let attach = Attach::from_bytes(&reply).map_err(|_| Why::Version)?;
     if attach.version != abi::VERSION {
         return Err(Why::Version);

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use crate::abi::{self, CONTROL_NAME};
 use crate::attach::page_bytes;
 use crate::descriptor::move_to_high_number;
-use crate::ranges::File;
+use crate::ranges::{self, File};
 use crate::sys::{self, Request};
 
 /// Mounts whose control file stays open. Requests to further mounts open it each time.
@@ -23,9 +23,17 @@ const CACHED_MAX: usize = 16;
 /// Longer lines of the mount table are ignored.
 const LINE_BYTES_MAX: usize = 2048;
 
-/// Each entry is zero, or a device number in the high half and a descriptor in the low half. These
-/// descriptors carry no claims, so a forked child can keep using them.
-static CACHE: [AtomicU64; CACHED_MAX] = [const { AtomicU64::new(0) }; CACHED_MAX];
+/// Descriptors of control files, at most one per mount. They carry no claims, so a forked child can keep using
+/// them.
+pub(crate) struct Cache {
+    flags: OFlags,
+    /// Each is zero, or a device number in the high half and a descriptor in the low half.
+    entries: [AtomicU64; CACHED_MAX],
+}
+
+static REQUESTS: Cache = Cache::new(OFlags::empty());
+/// Closing one of these descriptors performs a release.
+pub(crate) static RELEASING: Cache = Cache::new(OFlags::SYNC);
 /// The control file's inode number, which is the same on all mounts.
 static INODE: AtomicU64 = AtomicU64::new(0);
 
@@ -81,6 +89,10 @@ fn parse_mount(line: &mut [u8]) -> Option<(u64, &CStr)> {
 /// Opens the control file of the mount with this device number. Fails with ENODEV if no directory of the
 /// mount is accessible.
 pub(crate) fn open(device: u64) -> Result<OwnedFd, Errno> {
+    open_with(device, OFlags::empty())
+}
+
+fn open_with(device: u64, flags: OFlags) -> Result<OwnedFd, Errno> {
     let mut error = Errno::NODEV;
     let open_in = |path: &CStr| {
         let directory = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
@@ -88,8 +100,12 @@ pub(crate) fn open(device: u64) -> Result<OwnedFd, Errno> {
         if identity(directory.as_fd())?.0 != device {
             return Err(Errno::NODEV);
         }
-        let file =
-            rustix::fs::openat(directory, CONTROL_NAME, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
+        let file = rustix::fs::openat(
+            directory,
+            CONTROL_NAME,
+            flags | OFlags::RDONLY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
         INODE.store(identity(file.as_fd())?.1, SeqCst);
         Ok(move_to_high_number(file))
     };
@@ -109,43 +125,67 @@ pub(crate) fn call<T>(
     device: u64,
     request: impl FnOnce(BorrowedFd<'_>) -> Result<T, Errno>,
 ) -> Result<T, Errno> {
-    for slot in &CACHE {
-        let entry = slot.load(SeqCst);
-        if entry >> 32 == device {
-            match validate(entry) {
-                Some(file) => return request(file),
-                None => drop(slot.compare_exchange(entry, 0, SeqCst, SeqCst)),
-            }
-        }
-    }
-    sys::without_cancellation(|| open_and_call(device, request))
-}
-
-#[cold]
-fn open_and_call<T>(
-    device: u64,
-    request: impl FnOnce(BorrowedFd<'_>) -> Result<T, Errno>,
-) -> Result<T, Errno> {
-    let file = open(device)?;
-    let entry = device << 32 | u64::from(file.as_raw_fd().unsigned_abs());
-    if device >> 32 != 0 || !CACHE.iter().any(|slot| slot.compare_exchange(0, entry, SeqCst, SeqCst).is_ok())
-    {
-        return request(file.as_fd());
-    }
-    // SAFETY: the cache keeps the descriptor open while the process maps a file of this mount.
-    request(unsafe { BorrowedFd::borrow_raw(file.into_raw_fd()) })
+    REQUESTS.call(device, request)
 }
 
 /// Closes the cached descriptors of mounts that are no longer in use, so that they can be unmounted.
-pub(crate) fn close_unused(is_used: impl Fn(u64) -> bool) {
-    for slot in &CACHE {
-        let entry = slot.load(SeqCst);
-        let is_removed =
-            entry != 0 && !is_used(entry >> 32) && slot.compare_exchange(entry, 0, SeqCst, SeqCst).is_ok();
-        if let Some(file) = is_removed.then(|| validate(entry)).flatten() {
-            // SAFETY: the descriptor belonged to the cache entry that this thread removed.
-            let file = unsafe { OwnedFd::from_raw_fd(file.as_raw_fd()) };
-            sys::without_cancellation(|| drop(file));
+pub(crate) fn close_unused() {
+    REQUESTS.close_unused(|device| ranges::search(|range| range.file.device == device).is_some());
+    RELEASING.close_unused(|device| {
+        ranges::search(|range| range.file.device == device && range.file.is_lazy).is_some()
+    });
+}
+
+impl Cache {
+    const fn new(flags: OFlags) -> Self {
+        Self { flags, entries: [const { AtomicU64::new(0) }; CACHED_MAX] }
+    }
+
+    pub(crate) fn call<T>(
+        &self,
+        device: u64,
+        request: impl FnOnce(BorrowedFd<'_>) -> Result<T, Errno>,
+    ) -> Result<T, Errno> {
+        for slot in &self.entries {
+            let entry = slot.load(SeqCst);
+            if entry >> 32 == device {
+                match validate(entry) {
+                    Some(file) => return request(file),
+                    None => drop(slot.compare_exchange(entry, 0, SeqCst, SeqCst)),
+                }
+            }
+        }
+        sys::without_cancellation(|| self.open_and_call(device, request))
+    }
+
+    #[cold]
+    fn open_and_call<T>(
+        &self,
+        device: u64,
+        request: impl FnOnce(BorrowedFd<'_>) -> Result<T, Errno>,
+    ) -> Result<T, Errno> {
+        let file = open_with(device, self.flags)?;
+        let entry = device << 32 | u64::from(file.as_raw_fd().unsigned_abs());
+        if device >> 32 != 0
+            || !self.entries.iter().any(|slot| slot.compare_exchange(0, entry, SeqCst, SeqCst).is_ok())
+        {
+            return request(file.as_fd());
+        }
+        // SAFETY: the cache keeps the descriptor open while the process maps a file of this mount.
+        request(unsafe { BorrowedFd::borrow_raw(file.into_raw_fd()) })
+    }
+
+    fn close_unused(&self, is_used: impl Fn(u64) -> bool) {
+        for slot in &self.entries {
+            let entry = slot.load(SeqCst);
+            let is_removed = entry != 0
+                && !is_used(entry >> 32)
+                && slot.compare_exchange(entry, 0, SeqCst, SeqCst).is_ok();
+            if let Some(file) = is_removed.then(|| validate(entry)).flatten() {
+                // SAFETY: the descriptor belonged to the cache entry that this thread removed.
+                let file = unsafe { OwnedFd::from_raw_fd(file.as_raw_fd()) };
+                sys::without_cancellation(|| drop(file));
+            }
         }
     }
 }

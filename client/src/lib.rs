@@ -8,6 +8,7 @@
 //! - C applications use `include/scifs.h`, which the `scifs-c` package implements on top of [`raw`].
 //! - Unmodified applications run under `scifs exec`, whose `scifs-preload` library uses [`attach`].
 //! - [`primitives`] has the mutexes and other objects that can be stored in a mapping.
+//! - [`lazy`] publishes stores to lazily consistent files, and pins their pages.
 //! - [`abi`] defines the interface to the daemon.
 
 pub mod abi;
@@ -17,12 +18,14 @@ mod control;
 mod descriptor;
 mod error;
 mod inherit;
+pub mod lazy;
 mod locks;
 mod mapping;
 mod memory;
 mod mount;
 mod node;
 pub mod packets;
+mod pinned;
 pub mod primitives;
 pub mod ranges;
 pub mod raw;

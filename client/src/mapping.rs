@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::ranges::{self, Range};
 use crate::registry::{Backend, Mapping, registry};
 use crate::sys::{self, Request};
-use crate::threads;
+use crate::{lazy, threads};
 
 const ADDRESS_XATTR: &str = "user.scifs.address";
 /// Large enough for "0x" and sixteen hex digits.
@@ -118,17 +118,19 @@ fn map_part(path: &Path, file: OwnedFd, protection: i32, part: Part) -> Result<A
     };
     let (address, backend) = map_with_fallback(&path, file.as_fd(), &request)?;
     let range = |file| Range { start: address, end: address + length, offset: part.offset, file };
-    if let Err(errno) = ranges::File::of(file.as_fd()).map(range).and_then(ranges::insert) {
+    let record = |file: ranges::File| ranges::insert(range(file)).map(|()| file.is_lazy);
+    let is_lazy = ranges::File::of(file.as_fd()).and_then(record).map_err(|errno| {
         // SAFETY: the mapping has not been published.
         #[allow(unsafe_code)]
         let _ = unsafe { sys::unmap(address, length) };
-        return Err(if errno == Errno::NOTTY { Error::Version } else { Error::Map { path, errno } });
-    }
+        if errno == Errno::NOTTY { Error::Version } else { Error::Map { path: path.clone(), errno } }
+    })?;
     let file = Arc::new(Descriptor::new(file).map_err(failed)?);
     let mut registry = registry();
     registry.mappings_created += 1;
     let number = registry.mappings_created;
-    let mapping = Mapping { path, address, length, offset: part.offset, protection, file, backend, number };
+    let mapping =
+        Mapping { path, address, length, offset: part.offset, protection, file, backend, is_lazy, number };
     let mapping = Arc::new(mapping);
     registry.mappings.insert(address, Arc::clone(&mapping));
     Ok(mapping)
@@ -173,7 +175,7 @@ fn map_with_fallback(
     }
 }
 
-/// Removes the mapping that starts at `address`.
+/// Removes the mapping that starts at `address`, even if publishing its lazy stores fails.
 ///
 /// # Safety
 /// The mapping must no longer be in use.
@@ -186,12 +188,14 @@ pub(crate) unsafe fn unmap(address: usize) -> Result<(), Error> {
         registry.spare.retain(|(owner, _)| *owner != address);
         mapping
     };
+    let release = || lazy::release_through(mapping.file.device(), mapping.file.get().ok());
+    let released = if mapping.is_lazy { release() } else { Ok(()) };
     let unmapped = ranges::remove(address, address + mapping.length)
         // SAFETY: guaranteed by the caller.
         .and_then(|()| unsafe { sys::unmap(address, mapping.length) });
     threads::release_unmapped();
     barriers::leave_if_unmapped(mapping.file.device());
-    unmapped.map_err(|errno| Error::Map { path: mapping.path.clone(), errno })
+    unmapped.map_err(|errno| Error::Map { path: mapping.path.clone(), errno }).and(released)
 }
 
 /// Returns the mapping that starts at `address`.

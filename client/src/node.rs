@@ -21,7 +21,7 @@ pub fn is_on_mount(file: BorrowedFd<'_>) -> bool {
 }
 
 pub(crate) fn info_of(file: Result<BorrowedFd<'_>, Errno>) -> Result<Info, Error> {
-    let reply = file.and_then(sys::ioctl::info).map_err(|errno| match errno {
+    let (_, reply) = file.and_then(sys::ioctl::info).map_err(|errno| match errno {
         Errno::NOTTY | Errno::NOSYS => Error::NotOffered { what: "statistics" },
         errno => Error::Node { what: "reading node statistics", errno },
     })?;

@@ -16,25 +16,28 @@ use nix::sys::signal::{SigSet, SigmaskHow};
 use rustix::io::Errno;
 
 use crate::abi::FileKey;
+use crate::pinned::PinnedPages;
 use crate::{control, sys, threads};
 
 /// Slightly above the default `vm.max_map_count`. Unused entries occupy no memory.
 const RANGES_MAX: usize = 1 << 16;
 /// A function of the preload library that returns [`own_table`]. The suffix versions the table's layout.
-const EXPORTED_TABLE: &CStr = c"scifs_preload_ranges_v1";
+const EXPORTED_TABLE: &CStr = c"scifs_preload_ranges_v2";
 
 /// A file on a particular mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct File {
     pub(crate) device: u64,
     pub(crate) key: FileKey,
+    pub(crate) is_lazy: bool,
 }
 
 impl File {
     /// Identifies an open file. Fails if it is not on a SciFS mount.
     pub fn of(file: BorrowedFd<'_>) -> Result<Self, Errno> {
-        let key = FileKey::from_bytes(&sys::ioctl::key(file)?).map_err(|_| Errno::PROTO)?;
-        Ok(Self { device: control::identity(file)?.0, key })
+        let (is_lazy, key) = sys::ioctl::key(file)?;
+        let key = FileKey::from_bytes(&key).map_err(|_| Errno::PROTO)?;
+        Ok(Self { device: control::identity(file)?.0, key, is_lazy: is_lazy != 0 })
     }
 }
 
@@ -64,15 +67,18 @@ pub struct Table {
     count: AtomicUsize,
     /// Held by a writer, and across fork.
     is_locked: AtomicBool,
+    /// Consulted only for lazy ranges, and cleared before one is inserted.
+    pinned: PinnedPages,
     /// Sorted by descending address, the order in which the kernel tends to place mappings.
-    entries: [[AtomicU64; 6]; RANGES_MAX],
+    entries: [[AtomicU64; 7]; RANGES_MAX],
 }
 
 static OWN: Table = Table {
     version: AtomicU64::new(0),
     count: AtomicUsize::new(0),
     is_locked: AtomicBool::new(false),
-    entries: [const { [const { AtomicU64::new(0) }; 6] }; RANGES_MAX],
+    pinned: PinnedPages::new(),
+    entries: [const { [const { AtomicU64::new(0) }; 7] }; RANGES_MAX],
 };
 static CURRENT: AtomicPtr<Table> = AtomicPtr::new((&raw const OWN).cast_mut());
 
@@ -103,6 +109,11 @@ pub(crate) fn version() -> u64 {
     table().version.load(Acquire)
 }
 
+#[inline]
+pub(crate) fn pinned() -> &'static PinnedPages {
+    &table().pinned
+}
+
 /// Returns the highest range that overlaps `start..end`.
 #[inline]
 pub fn overlapping(start: usize, end: usize) -> Option<Range> {
@@ -128,6 +139,9 @@ pub(crate) fn search(predicate: impl Fn(&Range) -> bool) -> Option<Range> {
 /// Records a new mapping, which replaces any that it overlaps. Fails with ENOMEM if the table is full.
 pub fn insert(range: Range) -> Result<(), Errno> {
     threads::init();
+    if range.file.is_lazy {
+        pinned().clear();
+    }
     replace(range.start, range.end, Some(range))
 }
 
@@ -159,7 +173,7 @@ impl Table {
     }
 
     #[inline]
-    fn used(&self) -> &[[AtomicU64; 6]] {
+    fn used(&self) -> &[[AtomicU64; 7]] {
         &self.entries[..self.count.load(Relaxed).min(RANGES_MAX)]
     }
 
@@ -171,14 +185,22 @@ impl Table {
 
     #[inline]
     fn get(&self, index: usize) -> Option<Range> {
-        let [start, end, offset, device, inode, secret] =
+        let [start, end, offset, device, inode, secret, is_lazy] =
             self.used().get(index)?.each_ref().map(|word| word.load(Relaxed));
-        let file = File { device, key: FileKey { inode, secret } };
+        let file = File { device, key: FileKey { inode, secret }, is_lazy: is_lazy != 0 };
         Some(Range { start: start as usize, end: end as usize, offset, file })
     }
 
     fn set(&self, index: usize, Range { start, end, offset, file }: Range) {
-        let words = [start as u64, end as u64, offset, file.device, file.key.inode, file.key.secret];
+        let words = [
+            start as u64,
+            end as u64,
+            offset,
+            file.device,
+            file.key.inode,
+            file.key.secret,
+            file.is_lazy.into(),
+        ];
         self.entries[index].iter().zip(words).for_each(|(entry, word)| entry.store(word, Relaxed));
     }
 
@@ -239,7 +261,7 @@ mod tests {
         for inode in 0..2000 {
             let start = below(model.len());
             let end = start + 1 + below((model.len() - start).min(9));
-            let file = File { device: 1, key: FileKey { inode, secret: 2 } };
+            let file = File { device: 1, key: FileKey { inode, secret: 2 }, is_lazy: false };
             let is_mapping = below(3) > 0;
             let range = Range { start: BASE + start, end: BASE + end, offset: 100, file };
             if is_mapping { insert(range) } else { remove(range.start, range.end) }.unwrap();

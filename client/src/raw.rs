@@ -11,7 +11,7 @@ use crate::attach::Why;
 use crate::error::Error;
 use crate::locks::{self, Mode};
 use crate::mapping::{self, Part};
-use crate::sync;
+use crate::{lazy, sync};
 
 /// Maps the whole file at its cluster-wide address and returns that address.
 pub fn map(path: &Path, protection: i32) -> Result<usize, Error> {
@@ -57,14 +57,15 @@ pub fn unlock(address: usize, length: usize, mode: Mode) -> Result<(), Error> {
     locks::unlock(address, length, mode)
 }
 
-/// Makes previously released stores visible. Under strict coherence a fence is sufficient.
+/// Orders later loads after a release that the caller has learned of. A fence suffices under both models,
+/// because a release updates or invalidates all other copies before it completes.
 pub fn acquire() {
     fence(Ordering::SeqCst);
 }
 
-/// Publishes earlier stores to later acquirers. Under strict coherence a fence is sufficient.
-pub fn release() {
-    fence(Ordering::SeqCst);
+/// Makes the pages of a range strictly coherent on this node.
+pub fn make_strict(address: usize, length: usize) -> Result<(), Error> {
+    lazy::pin(address, length)
 }
 
 pub fn wait(address: usize, expected: u64, width: usize, timeout: Option<Duration>) -> Result<(), Error> {

@@ -27,6 +27,7 @@ pub(crate) struct Mapping {
     pub(crate) file: Arc<Descriptor>,
     pub(crate) protection: i32,
     pub(crate) backend: Backend,
+    pub(crate) is_lazy: bool,
     /// Creation order. The oldest mapping determines the default mount.
     pub(crate) number: u64,
 }

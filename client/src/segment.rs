@@ -17,7 +17,7 @@ use crate::mapping::{self, Part};
 use crate::primitives::Object;
 use crate::registry::Mapping;
 use crate::sync::{self, Woken};
-use crate::{memory, node};
+use crate::{lazy, memory, node, raw};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -38,6 +38,10 @@ impl Access {
 /// accessible through copies and atomics.
 ///
 /// Accessing a truncated page, or one whose only copy was on a failed node, raises SIGBUS.
+///
+/// In a lazily consistent file, other nodes see stores only after a release, such as an unlock or a barrier.
+/// Borrowing an atomic or another object makes its page strict, so use [`Self::read`], [`Self::write`] or
+/// [`Self::as_ptr`] for ordinary data.
 #[derive(Debug)]
 pub struct Segment {
     mapping: Arc<Mapping>,
@@ -86,7 +90,35 @@ impl Segment {
 
     /// Borrows the mutex or other object of [`crate::primitives`] at `offset`. The mapping must be writable.
     pub fn object<T: Object>(&self, offset: usize) -> Result<&T, Error> {
-        if self.mapping.writable() { memory::object(&self.mapping, offset) } else { Err(Error::Protection) }
+        if !self.mapping.writable() {
+            return Err(Error::Protection);
+        }
+        let object = memory::object(&self.mapping, offset)?;
+        if self.is_lazy() {
+            self.make_strict(offset, size_of::<T>())?;
+        }
+        Ok(object)
+    }
+
+    /// Returns whether the file is lazily consistent.
+    pub fn is_lazy(&self) -> bool {
+        self.mapping.is_lazy
+    }
+
+    /// Makes the pages of a range strictly coherent on this node, so that atomic instructions work there.
+    /// Every process that uses them must call this first. Does nothing in a strict file.
+    pub fn make_strict(&self, offset: usize, length: usize) -> Result<(), Error> {
+        lazy::pin(self.at(offset), length)
+    }
+
+    /// Blocks until earlier stores to lazy files are visible on all nodes; see [`lazy::release`].
+    pub fn release(&self) -> Result<(), Error> {
+        lazy::release()
+    }
+
+    /// Orders later loads after a release that the caller has learned of. It is only a fence.
+    pub fn acquire(&self) {
+        raw::acquire();
     }
 
     pub fn read(&self, offset: usize, bytes: &mut [u8]) -> Result<(), Error> {
@@ -99,15 +131,15 @@ impl Segment {
 
     /// Blocks until the range is locked. Dropping the guard releases the lock.
     pub fn lock(&self, offset: usize, length: usize, mode: Mode) -> Result<Guard<'_>, Error> {
-        self.acquire(offset, length, mode, true)
+        self.lock_range(offset, length, mode, true)
     }
 
     /// Locks the range, or fails with [`Error::Locked`] instead of blocking.
     pub fn try_lock(&self, offset: usize, length: usize, mode: Mode) -> Result<Guard<'_>, Error> {
-        self.acquire(offset, length, mode, false)
+        self.lock_range(offset, length, mode, false)
     }
 
-    fn acquire(&self, offset: usize, length: usize, mode: Mode, wait: bool) -> Result<Guard<'_>, Error> {
+    fn lock_range(&self, offset: usize, length: usize, mode: Mode, wait: bool) -> Result<Guard<'_>, Error> {
         let address = self.at(offset);
         locks::lock(address, length, mode, wait)?;
         Ok(Guard { _segment: self, address, length, mode })
@@ -172,7 +204,7 @@ impl Segment {
 
 impl Drop for Segment {
     fn drop(&mut self) {
-        // Fails only if `raw::unmap` already removed the mapping.
+        // Call `release` first to learn whether publishing lazy stores fails.
         // SAFETY: all references into the mapping borrow from `self`.
         let _ = unsafe { mapping::unmap(self.mapping.address) };
     }

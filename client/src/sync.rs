@@ -10,7 +10,7 @@ use crate::abi::{self, Barrier, FOREVER, NAME_BYTES, Notify, Prefetch, Wait};
 use crate::error::Error;
 use crate::locks::Mode;
 use crate::registry::{Mapping, registry};
-use crate::{barriers, control, mount, sys};
+use crate::{barriers, control, lazy, mount, sys};
 
 /// The outcome of a futex wait. Always recheck the futex word afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +54,7 @@ pub(crate) fn wait(
         return Err(Error::Word);
     }
     let (mapping, offset) = resolve(address, width)?;
+    lazy::pin(address, width)?;
     let width = width as u32;
     let request = Wait { offset, expected, width, reserved: 0, timeout_ns: nanoseconds(timeout) };
     let reply = mapping.file.get().and_then(|file| sys::ioctl::wait(file, &request));
@@ -70,6 +71,7 @@ pub(crate) fn notify(address: usize, count: u32) -> Result<u32, Error> {
         return Err(Error::Word);
     }
     let (mapping, offset) = resolve(address, 4)?;
+    lazy::pin(address, 4)?;
     fence(Ordering::SeqCst);
     let request = Notify { offset, count, reserved: 0 };
     let woken = mapping.file.get().and_then(|file| sys::ioctl::notify(file, &request));

@@ -23,7 +23,7 @@ use crate::primitives::{
     Acquired, Condvar, Host, Limit, Mutex, ProcessId, Robustness, RwLock, Share, ThreadId,
 };
 use crate::ranges::{self, File, Range};
-use crate::{Error, Woken, control, sys};
+use crate::{Error, Woken, control, lazy, sys};
 
 /// Distinguishes claims on file offsets from claims on process IDs.
 const OFFSET_CLAIM: u64 = 1 << 61;
@@ -37,16 +37,33 @@ const DESTRUCTOR_ROUNDS: usize = 3;
 pub struct Context(Range);
 
 impl Context {
-    /// Finds the mapping that contains an object. Async-signal-safe.
+    /// Finds the mapping that contains an object. Call [`Self::pin`] before using the object.
+    /// Async-signal-safe.
     #[inline]
     pub fn find<T>(object: *const T) -> Option<Self> {
         ranges::find(object as usize).map(Self)
     }
 
-    /// Finds the mapping that must contain an object. Async-signal-safe.
+    /// Finds the mapping that must contain an object, and pins the object. Async-signal-safe.
     #[inline]
     pub fn of<T>(object: *const T) -> Result<Self, Error> {
-        Self::find(object).ok_or(Error::NotMapped { address: object as usize })
+        let context = Self::find(object).ok_or(Error::NotMapped { address: object as usize })?;
+        context.pin(object).map(|()| context)
+    }
+
+    /// Returns whether an object is known to need no [`Self::pin`]. Async-signal-safe.
+    #[inline]
+    pub fn is_strict<T>(&self, object: *const T) -> bool {
+        lazy::is_strict(&self.0, object as usize, size_of::<T>().max(1))
+    }
+
+    /// Makes atomic instructions on an object work across nodes, even in a lazy file. Async-signal-safe.
+    #[inline]
+    pub fn pin<T>(&self, object: *const T) -> Result<(), Error> {
+        if self.is_strict(object) {
+            return Ok(());
+        }
+        lazy::request_pin(&self.0, object as usize, size_of::<T>().max(1), None)
     }
 
     /// Returns the calling thread's identity within the mapped file.
@@ -166,7 +183,7 @@ pub fn release_unmapped() {
         |file| THREAD.with(|thread| thread.held.borrow().iter().any(|held| held.place.file == file));
     enrolments()
         .retain(|file, _| is_held(*file) || ranges::search(|range| range.file.key.secret == *file).is_some());
-    control::close_unused(|device| ranges::search(|range| range.file.device == device).is_some());
+    control::close_unused();
 }
 
 /// Returns a number that differs between a process and its forked children.
@@ -239,7 +256,7 @@ extern "C" fn on_thread_exit(round: *mut c_void) {
             Hold::Exclusive(Robustness::Robust) => {
                 // SAFETY: the thread locked a mutex at this place, or an rwlock, which starts with one.
                 let mutex = unsafe { &*(address as *const Mutex) };
-                context.thread().and_then(|me| mutex.abandon(&context, me))
+                context.pin(mutex).and_then(|()| context.thread()).and_then(|me| mutex.abandon(&context, me))
             }
             // SAFETY: the thread locked an rwlock of the matching type at this place.
             Hold::Shared { share, release, .. } => unsafe { release(address, &context, share) },
@@ -309,23 +326,30 @@ thread_local! {
 
 impl Thread {
     #[inline]
-    fn cached(&self, address: usize) -> Option<(ThreadId, Place)> {
+    fn cached(&self, address: usize) -> Option<Cached> {
         let version = ranges::version();
         let matches = |entry: &Cached| {
             entry.version == version && (entry.range.start..entry.range.end).contains(&address)
         };
-        self.cache.iter().find_map(|entry| entry.get().filter(matches)).map(|entry| entry.locate(address))
+        self.cache.iter().find_map(|entry| entry.get().filter(matches))
+    }
+
+    /// Locates a mutex if using it needs no system call.
+    #[inline]
+    fn locate_fast(&self, address: usize) -> Option<(ThreadId, Place)> {
+        let entry = self.cached(address).filter(|entry| lazy::is_strict(&entry.range, address, 1))?;
+        Some(entry.locate(address))
     }
 
     #[inline]
     fn locate(&self, address: usize) -> Result<(ThreadId, Place), Error> {
-        self.cached(address).map_or_else(|| Ok(self.fill_cache(address)?.locate(address)), Ok)
+        Ok(self.cached(address).map_or_else(|| self.fill_cache(address), Ok)?.locate(address))
     }
 
     #[cold]
     fn fill_cache(&self, address: usize) -> Result<Cached, Error> {
         let version = ranges::version();
-        let Context(range) = Context::of(address as *const u8)?;
+        let range = ranges::find(address).ok_or(Error::NotMapped { address })?;
         let process = enrol(range.file, version).map_err(failed("registering the process"))?;
         let tid = rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs();
         let entry = Cached { version, range, me: ThreadId::new(process, tid) };
@@ -366,7 +390,7 @@ impl Mutex {
     pub fn lock(&self, limit: Limit, robustness: Robustness) -> Result<Acquired, Error> {
         // The common case avoids `Result`, which is costly to move.
         let is_locked = THREAD.with(|thread| {
-            let locked = thread.cached(address_of(self)).filter(|(me, _)| self.acquire_fast(*me));
+            let locked = thread.locate_fast(address_of(self)).filter(|(me, _)| self.acquire_fast(*me));
             locked.map(|(_, place)| thread.push(place, Hold::Exclusive(robustness))).is_some()
         });
         if is_locked { Ok(Acquired::Clean) } else { self.lock_slow(limit, robustness) }
@@ -374,12 +398,13 @@ impl Mutex {
 
     #[cold]
     fn lock_slow(&self, limit: Limit, robustness: Robustness) -> Result<Acquired, Error> {
+        let context = Context::of(self)?;
         THREAD.with(|thread| {
             let (me, place) = thread.locate(address_of(self))?;
             if thread.get(place).is_some() && self.is_owned_by(me) {
                 return Err(relock_error(limit));
             }
-            let acquired = self.acquire(&Context::of(self)?, me, limit, robustness)?;
+            let acquired = self.acquire(&context, me, limit, robustness)?;
             thread.push(place, Hold::Exclusive(robustness));
             Ok(acquired)
         })
@@ -389,7 +414,7 @@ impl Mutex {
     #[inline]
     pub fn unlock(&self) -> Result<(), Error> {
         let is_unlocked = THREAD.with(|thread| {
-            let unlocked = thread.cached(address_of(self)).filter(|(me, _)| self.release_fast(*me));
+            let unlocked = thread.locate_fast(address_of(self)).filter(|(me, _)| self.release_fast(*me));
             unlocked.map(|(_, place)| thread.pop(place)).is_some()
         });
         if is_unlocked { Ok(()) } else { self.unlock_slow() }
@@ -397,10 +422,11 @@ impl Mutex {
 
     #[cold]
     fn unlock_slow(&self) -> Result<(), Error> {
+        let context = Context::of(self)?;
         THREAD.with(|thread| {
             let (me, place) = thread.locate(address_of(self))?;
             thread.pop(place).filter(|_| self.is_owned_by(me)).ok_or(Error::NotOwner)?;
-            self.release(&Context::of(self)?)
+            self.release(&context)
         })
     }
 }
@@ -480,6 +506,8 @@ impl<const SLOTS: usize> RwLock<SLOTS> {
     /// There must be a lock of this type at `address`.
     unsafe fn release_at(address: usize, context: &Context, share: Share) -> Result<(), Error> {
         // SAFETY: guaranteed by the caller.
-        unsafe { &*(address as *const Self) }.release_shared(context, share)
+        let lock = unsafe { &*(address as *const Self) };
+        context.pin(lock)?;
+        lock.release_shared(context, share)
     }
 }

@@ -54,6 +54,8 @@ pub(crate) fn open(path: &Path, size: u64) -> Result<Region, Error> {
             actual: segment.length() as u64,
         });
     }
+    // The allocator and the collector use atomic instructions throughout the file.
+    segment.make_strict(0, size)?;
     let (address, node) = (segment.address(), segment.info()?.node);
     let platform = Box::new(Mounted { context: Context::of(segment.as_ptr())?, segment });
     // SAFETY: the range is mapped until the platform is dropped, and the region owns both.

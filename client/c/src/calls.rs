@@ -10,7 +10,7 @@ use std::path::Path;
 use std::ptr::null_mut;
 use std::time::Duration;
 
-use scifs_client::{Error, Mode, raw};
+use scifs_client::{Error, Mode, lazy, raw};
 
 use crate::errors::{ffi_call, message, return_string};
 
@@ -125,8 +125,13 @@ pub extern "C" fn scifs_acquire() {
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn scifs_release() {
-    raw::release();
+pub extern "C" fn scifs_release() -> c_int {
+    ffi_call(-1, || lazy::release().map(|()| 0))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn scifs_make_strict(address: *const c_void, length: usize) -> c_int {
+    ffi_call(-1, || raw::make_strict(address as usize, length).map(|()| 0))
 }
 
 #[unsafe(no_mangle)]

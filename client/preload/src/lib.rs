@@ -39,7 +39,7 @@ extern "C" fn init() {
 
 /// Shares the table of mappings with libscifs.
 #[unsafe(no_mangle)]
-extern "C" fn scifs_preload_ranges_v1() -> &'static ranges::Table {
+extern "C" fn scifs_preload_ranges_v2() -> &'static ranges::Table {
     ranges::own_table()
 }
 

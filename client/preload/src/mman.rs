@@ -1,5 +1,6 @@
-//! Interposes mmap, munmap and mremap. Shared mappings of SciFS files use the fast path if possible, and are
-//! recorded in [`ranges`] on either path.
+//! Interposes mmap, munmap, mremap and msync. Shared mappings of SciFS files use the fast path if possible, and
+//! are recorded in [`ranges`] on either path. On the fast path, the kernel reports neither msync nor munmap to
+//! the file system, so this library performs the releases for lazy files.
 //!
 //! A range is forgotten before the kernel frees its addresses, because another thread may reuse them at once.
 //! The system calls are made directly, since the libc wrappers would resolve to these functions.
@@ -14,8 +15,9 @@ use rustix::io::{Errno, retry_on_intr};
 use scifs_client::attach::{self, Forks};
 use scifs_client::ranges::{self, File, Range};
 use scifs_client::sys::{Request, without_cancellation};
-use scifs_client::threads;
+use scifs_client::{lazy, threads};
 
+use crate::interpose::interpose;
 use crate::{setting_errno, verbose};
 
 /// Interposes mmap(2).
@@ -55,6 +57,9 @@ pub(crate) unsafe extern "C" fn mmap(
         } else if is_replacing {
             threads::release_unmapped();
         }
+        if let (Ok(()), Ok(Some(file))) = (recorded, file) {
+            lazy::release_on_exit(file);
+        }
         recorded.map(|()| start as *mut c_void)
     })
 }
@@ -76,7 +81,7 @@ unsafe extern "C" fn mmap64(
     unsafe { mmap(address, length, protection, flags, file, offset) }
 }
 
-/// Interposes munmap(2).
+/// Interposes munmap(2). Like close(2), it takes effect even if the release fails.
 ///
 /// # Safety
 /// Same as munmap(2).
@@ -85,13 +90,23 @@ pub(crate) unsafe extern "C" fn munmap(address: usize, length: usize) -> c_int {
     setting_errno(-1, || {
         let end = end_of(address, length);
         let is_recorded = ranges::overlapping(address, end).is_some();
+        let released = if is_recorded { lazy::release_range(address, end) } else { Ok(()) };
         // SAFETY: forwards the caller's arguments unchanged.
         freeing(address, end, || unsafe { libc::syscall(libc::SYS_munmap, address, length) })?;
         if is_recorded {
             threads::release_unmapped();
         }
-        Ok(0)
+        released.map(|()| 0)
     })
+}
+
+interpose! {
+    fn msync(address: usize, length: usize, flags: c_int) -> c_int {
+        match msync::glibc(address, length, flags) {
+            0 => setting_errno(-1, || lazy::release_range(address, end_of(address, length)).map(|()| 0)),
+            failed => failed,
+        }
+    }
 }
 
 /// Interposes mremap(2). The last argument is variadic, which on Linux is passed like a fixed one.

@@ -9,20 +9,24 @@ use rustix::io::Errno;
 use super::from_nix;
 use crate::abi;
 
-pub(crate) fn leave(file: BorrowedFd<'_>) -> Result<(), Errno> {
-    nix::ioctl_none_bad!(raw, abi::LEAVE);
-    // SAFETY: the ioctl takes no argument.
-    unsafe { raw(file.as_raw_fd()) }.map(drop).map_err(from_nix)
+macro_rules! none_ioctl {
+    ($name:ident, $code:expr) => {
+        pub(crate) fn $name(file: BorrowedFd<'_>) -> Result<(), Errno> {
+            nix::ioctl_none_bad!(raw, $code);
+            // SAFETY: the ioctl takes no argument.
+            unsafe { raw(file.as_raw_fd()) }.map(drop).map_err(from_nix)
+        }
+    };
 }
 
 macro_rules! read_ioctl {
     ($name:ident, $code:expr, $reply:ty) => {
-        pub(crate) fn $name(file: BorrowedFd<'_>) -> Result<[u8; <$reply>::BYTES], Errno> {
+        pub(crate) fn $name(file: BorrowedFd<'_>) -> Result<(i32, [u8; <$reply>::BYTES]), Errno> {
             nix::ioctl_read_bad!(raw, $code, u8);
             let mut bytes = [0; <$reply>::BYTES];
             // SAFETY: the buffer has the size encoded in the ioctl number.
-            unsafe { raw(file.as_raw_fd(), bytes.as_mut_ptr()) }.map_err(from_nix)?;
-            Ok(bytes)
+            let result = unsafe { raw(file.as_raw_fd(), bytes.as_mut_ptr()) }.map_err(from_nix)?;
+            Ok((result, bytes))
         }
     };
 }
@@ -49,3 +53,7 @@ read_ioctl!(key, abi::KEY, abi::FileKey);
 write_ioctl!(keyed_wait, abi::KEYED_WAIT, abi::KeyedWait);
 write_ioctl!(keyed_notify, abi::KEYED_NOTIFY, abi::KeyedNotify);
 write_ioctl!(claim, abi::CLAIM, abi::Claim);
+none_ioctl!(leave, abi::LEAVE);
+none_ioctl!(release, abi::RELEASE);
+write_ioctl!(pin, abi::PIN, abi::Pin);
+write_ioctl!(keyed_pin, abi::KEYED_PIN, abi::KeyedPin);

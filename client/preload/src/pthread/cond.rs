@@ -16,7 +16,10 @@ use scifs_client::primitives::Condvar;
 use scifs_client::threads::Context;
 
 use super::cancel::{Cancellable, pthread_testcancel, with_cleanup};
-use super::{Status, attribute, dispatch, errno_or_abort, released, returning_error, status_of, until, zero};
+use super::{
+    Status, attribute, dispatch, errno_or_abort, find_pinned, released, returning_error, status_of, until,
+    zero,
+};
 use crate::interpose::interpose;
 
 #[repr(C)]
@@ -80,7 +83,7 @@ fn wait(
     time: Option<&timespec>,
     glibc: impl FnOnce(AnyMutex) -> c_int,
 ) -> c_int {
-    match Context::find(cond) {
+    match find_pinned(cond) {
         // SAFETY: the application passed a `pthread_cond_t`, whose contents are all valid.
         Some(context) => returning_error(|| wait_in_scifs(unsafe { &*cond }, &context, mutex, clock, time)),
         None if Context::find(mutex.0).is_some() => returning_error(|| {
@@ -127,7 +130,7 @@ fn wait_with_proxy(mutex: AnyMutex, glibc: impl FnOnce(AnyMutex) -> c_int) -> St
 
 #[inline]
 fn notify(cond: *const Cond, count: u32, glibc: impl FnOnce(*const Cond) -> c_int) -> c_int {
-    if let Some(context) = Context::find(cond) {
+    if let Some(context) = find_pinned(cond) {
         // SAFETY: the application passed a `pthread_cond_t`, whose contents are all valid.
         return returning_error(|| released(unsafe { &*cond }.condvar.wake(&context, count)));
     }

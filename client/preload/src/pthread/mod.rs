@@ -1,4 +1,5 @@
-//! Interposes the functions on pthread mutexes, condition variables, rwlocks, barriers and semaphores.
+//! Interposes the functions on pthread mutexes, condition variables, rwlocks, barriers, spinlocks and
+//! semaphores.
 //!
 //! The address alone selects the implementation. An object in a shared mapping of a SciFS file is built from
 //! [`scifs_client::primitives`], whatever its attributes and even if it was only zeroed. All other objects
@@ -10,6 +11,7 @@ mod cond;
 mod mutex;
 mod rwlock;
 mod semaphore;
+mod spinlock;
 
 use std::ffi::c_int;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -20,6 +22,7 @@ use libc::{clockid_t, timespec};
 use rustix::io::Errno;
 use scifs_client::Error;
 use scifs_client::primitives::{Clock, Limit};
+use scifs_client::threads::Context;
 
 pub(crate) use cond::init;
 
@@ -41,7 +44,7 @@ macro_rules! dispatch {
             ) -> std::ffi::c_int {
                 $convention(|| $body)
             }
-            match scifs_client::threads::Context::find($object) {
+            match $crate::pthread::find_pinned($object) {
                 // SAFETY: the caller passes an object of the C type, which is at least as large and as
                 // aligned. All its fields are atomic, and valid with any contents.
                 Some(context) => in_scifs(unsafe { &*$object }, &context, $($argument),*),
@@ -52,6 +55,21 @@ macro_rules! dispatch {
 }
 
 use dispatch;
+
+/// Finds the SciFS mapping that contains an object, and pins the object if the file is lazy.
+#[inline]
+fn find_pinned<T>(object: *const T) -> Option<Context> {
+    #[cold]
+    fn pin<T>(context: &Context, object: *const T) {
+        // No error of a pin is one that POSIX specifies.
+        let _ = crate::keeping_errno(|| context.pin(object).map_err(errno_or_abort));
+    }
+    Context::find(object).inspect(|context| {
+        if !context.is_strict(object) {
+            pin(context, object);
+        }
+    })
+}
 
 /// Runs `call` with the convention of pthread functions, which return an error number.
 #[inline]

@@ -1,0 +1,103 @@
+//! Releases and pins for mappings of lazily consistent files. For other mappings, they only test a flag.
+//!
+//! Atomic instructions on a lazy page are not atomic across nodes, so a process pins the page before it first
+//! uses a synchronization object there. A pinned page is strict on this node, and the daemon performs a
+//! release before another node can see a store to it. Unlocking therefore needs no release.
+
+use std::os::fd::BorrowedFd;
+use std::sync::atomic::{Ordering, fence};
+
+use rustix::io::Errno;
+
+use crate::abi::{KeyedPin, Pin};
+use crate::error::Error;
+use crate::pinned::PAGE_BYTES;
+use crate::ranges::{self, File, Range};
+use crate::registry::registry;
+use crate::{control, sys};
+
+/// Returns whether atomic instructions on a non-empty part of `range` are known to work across nodes.
+/// Async-signal-safe.
+#[inline]
+pub(crate) fn is_strict(range: &Range, address: usize, bytes: usize) -> bool {
+    let is_pinned = |address| ranges::pinned().contains(address);
+    !range.file.is_lazy || bytes <= PAGE_BYTES && is_pinned(address) && is_pinned(address + bytes - 1)
+}
+
+/// Makes a range within one mapping strictly coherent on this node.
+pub(crate) fn pin(address: usize, bytes: usize) -> Result<(), Error> {
+    if bytes == 0 {
+        return Err(Error::NoLength);
+    }
+    let range = ranges::find(address).filter(|range| bytes <= range.end - address);
+    let range = range.ok_or(Error::NotMapped { address })?;
+    if is_strict(&range, address, bytes) {
+        return Ok(());
+    }
+    // The control file is out of reach if only the file itself is mounted, as in a container.
+    let mapping = registry().containing(address, bytes).ok();
+    request_pin(&range, address, bytes, mapping.as_ref().and_then(|mapping| mapping.file.get().ok()))
+}
+
+/// Pins through a descriptor of the file, or else the control file. Async-signal-safe.
+#[cold]
+pub(crate) fn request_pin(
+    range: &Range,
+    address: usize,
+    bytes: usize,
+    file: Option<BorrowedFd<'_>>,
+) -> Result<(), Error> {
+    let pin = Pin { offset: range.offset_of(address), bytes: bytes as u64 };
+    let keyed = KeyedPin { key: range.file.key, pin };
+    let pinned = match file {
+        Some(file) => sys::ioctl::pin(file, &pin),
+        None => control::call(range.file.device, |control| sys::ioctl::keyed_pin(control, &keyed)),
+    };
+    pinned.map_err(|errno| Error::Node { what: "making a page strict", errno })?;
+    ranges::pinned().insert(address);
+    ranges::pinned().insert(address + bytes - 1);
+    Ok(())
+}
+
+/// Blocks until earlier stores to lazy files are visible on all nodes. This covers the files that are mapped
+/// through this library or under `scifs exec`, and is only a fence if none of them is lazy.
+pub fn release() -> Result<(), Error> {
+    fence(Ordering::SeqCst);
+    let mut released = Vec::new();
+    while let Some(range) =
+        ranges::search(|range| range.file.is_lazy && !released.contains(&range.file.device))
+    {
+        let device = range.file.device;
+        let mapping = registry().mappings.values().find(|mapping| mapping.file.device() == device).cloned();
+        release_through(device, mapping.as_ref().and_then(|mapping| mapping.file.get().ok()))?;
+        released.push(device);
+    }
+    Ok(())
+}
+
+/// Performs a release on a mount, through one of its files or else its control file.
+pub(crate) fn release_through(device: u64, file: Option<BorrowedFd<'_>>) -> Result<(), Error> {
+    let released = file.map_or_else(|| control::call(device, sys::ioctl::release), sys::ioctl::release);
+    released.map_err(|errno| Error::Node { what: "publishing stores", errno })
+}
+
+/// Performs a release on the mount of each lazy mapping that overlaps `start..end`. Async-signal-safe.
+pub fn release_range(start: usize, mut end: usize) -> Result<(), Errno> {
+    let mut released = None;
+    while let Some(Range { start: next, file, .. }) = ranges::overlapping(start, end).filter(|_| start < end)
+    {
+        if file.is_lazy && released.replace(file.device) != Some(file.device) {
+            release_through(file.device, None).map_err(|_| Errno::IO)?;
+        }
+        end = next;
+    }
+    Ok(())
+}
+
+/// Makes exit and exec wait for a release while the process maps a lazy file of this file's mount.
+pub fn release_on_exit(file: File) {
+    if file.is_lazy {
+        // After a failure, the daemon's periodic release publishes the stores.
+        let _ = control::RELEASING.call(file.device, |_| Ok(()));
+    }
+}
