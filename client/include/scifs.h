@@ -18,8 +18,8 @@
  * Errors. On failure, functions set errno and, unless noted, return -1 or NULL; scifs_strerror has details. A
  * load or store raises SIGBUS if the page is beyond the end of the file, if its only copy was on a node that
  * failed, or if memory is exhausted. Blocking calls fail with EINTR after a signal handler has run
- * (scifs_lock only without SA_RESTART). scifs_wait and scifs_barrier also do so after the process is stopped
- * and continued.
+ * (scifs_lock only without SA_RESTART). scifs_wait, scifs_barrier and scifs_prefetchv also do so after the
+ * process is stopped and continued.
  *
  * Threads and fork. All functions are thread-safe. A forked child inherits mappings but not locks. After
  * vfork, call only exec or _exit. The library's descriptors are close-on-exec. */
@@ -34,7 +34,7 @@
 extern "C" {
 #endif
 
-/* Modes of scifs_lock and scifs_prefetch. */
+/* Modes of scifs_lock and of prefetches. */
 #define SCIFS_READ 0
 #define SCIFS_WRITE 1
 /* OR into the mode of scifs_lock to fail with EAGAIN instead of blocking. */
@@ -243,6 +243,20 @@ int scifs_notify(const void *address, uint32_t count);
 /* Starts fetching the range to this node, with write access for SCIFS_WRITE. This is a hint: the call does
  * not wait, and the pages may be revoked at any time. */
 int scifs_prefetch(const void *address, size_t length, int mode);
+
+struct scifs_range {
+    const void *address;
+    size_t length;
+    int mode;                /* SCIFS_READ or SCIFS_WRITE */
+};
+
+/* Fetches all ranges concurrently, and blocks until each page has been on this node. Other nodes may take
+ * the pages again at any time. The ranges can be in different mappings, and empty ones are ignored.
+ *
+ * EIO: a page is lost, or this node has lost contact with the cluster.
+ * ENOSPC: this node is low on memory. Accessing the pages may still succeed.
+ * EINTR: a signal arrived. The transfers continue. */
+int scifs_prefetchv(const struct scifs_range *ranges, size_t count);
 
 /* Statistics of the default mount's node (see scifs_barrier). Counters cover the whole node since it
  * started. */

@@ -108,6 +108,14 @@ T *find_or_create(scifs_heap_t *heap, const char *name, const Arguments &...argu
     }
 }
 
+// Fetches ranges concurrently and waits for them, even across signals; see scifs_prefetchv.
+inline void prefetch(const std::vector<scifs_range> &ranges) {
+    while (scifs_prefetchv(ranges.data(), ranges.size()) != 0) {
+        int error = errno;
+        if (error != EINTR) throw std::system_error(error, std::generic_category(), scifs_strerror(error));
+    }
+}
+
 // A scifs_mutex_t for std::lock_guard and std::unique_lock.
 class mutex {
 public:

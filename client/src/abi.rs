@@ -64,8 +64,10 @@ pub const RELEASE: u32 = request_code_none!(IOC_TYPE, 13) as u32;
 pub const PIN: u32 = request_code_write!(IOC_TYPE, 14, Pin::BYTES) as u32;
 /// Takes a [`KeyedPin`] and behaves like [`PIN`]. Control file only.
 pub const KEYED_PIN: u32 = request_code_write!(IOC_TYPE, 15, KeyedPin::BYTES) as u32;
+/// Takes a [`PrefetchVector`]. Regular files only.
+pub const PREFETCHV: u32 = request_code_write!(IOC_TYPE, 16, PrefetchVector::BYTES) as u32;
 
-pub const ALL: [u32; 15] = [
+pub const ALL: [u32; 16] = [
     ATTACH,
     INFO,
     WAIT,
@@ -81,6 +83,7 @@ pub const ALL: [u32; 15] = [
     RELEASE,
     PIN,
     KEYED_PIN,
+    PREFETCHV,
 ];
 
 /// The name of the control file. It exists in every directory of a mount without being listed, is empty, and
@@ -130,6 +133,16 @@ impl<const N: usize> Field for [u8; N] {
     }
     fn take(from: &mut &[u8]) -> Option<Self> {
         from.split_off(..N).and_then(|bytes| bytes.try_into().ok())
+    }
+}
+
+impl<T: Field + Copy, const N: usize> Field for [T; N] {
+    const BYTES: usize = N * T::BYTES;
+    fn put(&self, to: &mut &mut [u8]) {
+        self.iter().for_each(|item| item.put(to));
+    }
+    fn take(from: &mut &[u8]) -> Option<Self> {
+        (0..N).map(|_| T::take(from)).collect::<Option<Vec<_>>>()?.try_into().ok()
     }
 }
 
@@ -250,6 +263,21 @@ layout! {
         /// 0 for read access, 1 for write access.
         mode: u32,
         reserved: u32,
+    }
+}
+
+pub const PREFETCH_RANGES_MAX: usize = 128;
+/// Blocks until all pages have arrived, or fails with EINTR. The transfers continue after an interrupt.
+pub const PREFETCH_WAIT: u32 = 1;
+
+layout! {
+    /// Requests several ranges at once. Each is clipped to the size of the file.
+    PrefetchVector {
+        /// The number of `ranges` in use.
+        count: u32,
+        /// See [`PREFETCH_WAIT`].
+        flags: u32,
+        ranges: [Prefetch; PREFETCH_RANGES_MAX],
     }
 }
 

@@ -148,6 +148,7 @@ pub fn advice(errno: Errno) -> &'static str {
         Errno::NOTCONN => "the daemon has exited; unmount and mount again",
         Errno::IO => "the cluster timed out or a page was lost; check scifs status",
         Errno::NOMEM => "out of mappings or address space; unmap unused ranges or raise vm.max_map_count",
+        Errno::NOSPC => "memory is low; delete files, or add a node or memory",
         Errno::MFILE | Errno::NFILE => "close unused files or raise ulimit -n",
         Errno::DEADLK => "release a lock that another process is waiting for",
         Errno::NOLCK => "too many locks are held; release some",

@@ -79,3 +79,8 @@ pub fn notify(address: usize, count: u32) -> Result<u32, Error> {
 pub fn prefetch(address: usize, length: usize, mode: Mode) -> Result<(), Error> {
     sync::prefetch(address, length, mode)
 }
+
+/// Fetches ranges, given as address, length and mode, and waits for them.
+pub fn prefetch_vectored(ranges: &[(usize, usize, Mode)]) -> Result<(), Error> {
+    sync::prefetch_vectored(ranges.iter().copied())
+}

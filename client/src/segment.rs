@@ -181,6 +181,11 @@ impl Segment {
         sync::prefetch(self.at(offset), length, mode)
     }
 
+    /// Fetches ranges, given as offset, length and mode, concurrently. Blocks until all have arrived.
+    pub fn prefetch_vectored(&self, ranges: &[(usize, usize, Mode)]) -> Result<(), Error> {
+        sync::prefetch_vectored(ranges.iter().map(|&(offset, length, mode)| (self.at(offset), length, mode)))
+    }
+
     /// Frees the memory of a range on all nodes. It then reads as zeros.
     pub fn punch_hole(&self, offset: usize, length: usize) -> Result<(), Error> {
         let (flags, offset) = (FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset as u64);

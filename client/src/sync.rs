@@ -1,12 +1,15 @@
 //! Futex, barrier and prefetch calls. Each is an ioctl that the daemon implements.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::abi::{self, Barrier, FOREVER, NAME_BYTES, Notify, Prefetch, Wait};
+use crate::abi::{
+    self, Barrier, FOREVER, NAME_BYTES, Notify, PREFETCH_RANGES_MAX, Prefetch, PrefetchVector, Wait,
+};
 use crate::error::Error;
 use crate::locks::Mode;
 use crate::registry::{Mapping, registry};
@@ -101,21 +104,43 @@ pub fn barrier(name: &str, parties: u32, timeout: Option<Duration>) -> Result<bo
     })
 }
 
-/// Starts fetching pages without waiting for them. Does nothing if the daemon lacks support.
-pub(crate) fn prefetch(address: usize, length: usize, mode: Mode) -> Result<(), Error> {
+fn resolve_prefetch(address: usize, length: usize, mode: Mode) -> Result<(Arc<Mapping>, Prefetch), Error> {
     if length == 0 {
         return Err(Error::NoLength);
     }
     let (mapping, offset) = resolve(address, length)?;
-    let mode = match mode {
-        Mode::Read => 0,
-        Mode::Write => 1,
-    };
-    let request = Prefetch { offset, bytes: length as u64, mode, reserved: 0 };
+    Ok((mapping, Prefetch { offset, bytes: length as u64, mode: (mode == Mode::Write).into(), reserved: 0 }))
+}
+
+/// Starts fetching pages without waiting for them. Does nothing if the daemon lacks support.
+pub(crate) fn prefetch(address: usize, length: usize, mode: Mode) -> Result<(), Error> {
+    let (mapping, request) = resolve_prefetch(address, length, mode)?;
     match mapping.file.get().and_then(|file| sys::ioctl::prefetch(file, &request)) {
         Ok(_) | Err(Errno::NOTTY | Errno::NOSYS) => Ok(()),
         Err(errno) => Err(ioctl_error("prefetch")(errno)),
     }
+}
+
+/// Fetches ranges, given as address, length and mode, and waits for them. Ignores empty ones.
+pub(crate) fn prefetch_vectored(ranges: impl IntoIterator<Item = (usize, usize, Mode)>) -> Result<(), Error> {
+    let mut by_mapping = BTreeMap::new();
+    for (address, length, mode) in ranges.into_iter().filter(|(_, length, _)| *length > 0) {
+        let (mapping, range) = resolve_prefetch(address, length, mode)?;
+        by_mapping.entry(mapping.address).or_insert((mapping, Vec::new())).1.push(range);
+    }
+    let batches = by_mapping
+        .values()
+        .flat_map(|(mapping, ranges)| ranges.chunks(PREFETCH_RANGES_MAX).map(move |batch| (mapping, batch)));
+    let request = |(mapping, batch): (&Arc<Mapping>, &[Prefetch]), flags| {
+        let mut ranges = [Prefetch { offset: 0, bytes: 0, mode: 0, reserved: 0 }; PREFETCH_RANGES_MAX];
+        ranges[..batch.len()].copy_from_slice(batch);
+        let vector = PrefetchVector { count: batch.len() as u32, flags, ranges };
+        let reply = mapping.file.get().and_then(|file| sys::ioctl::prefetchv(file, &vector));
+        reply.map(drop).map_err(ioctl_error("prefetch"))
+    };
+    // Start the later batches before waiting for the first.
+    batches.clone().skip(1).try_for_each(|batch| request(batch, 0))?;
+    batches.into_iter().try_for_each(|batch| request(batch, abi::PREFETCH_WAIT))
 }
 
 #[cfg(test)]

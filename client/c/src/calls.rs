@@ -34,6 +34,15 @@ pub struct Stats {
     pub memory_budget: u64,
 }
 
+/// `struct scifs_range`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug)]
+pub struct Range {
+    pub address: *const c_void,
+    pub length: usize,
+    pub mode: c_int,
+}
+
 /// # Safety
 /// `path` must be null or point to a NUL-terminated string.
 pub(crate) unsafe fn path<'a>(path: *const c_char) -> Result<&'a Path, Error> {
@@ -164,6 +173,21 @@ pub extern "C" fn scifs_notify(address: *const c_void, count: u32) -> c_int {
 #[unsafe(no_mangle)]
 pub extern "C" fn scifs_prefetch(address: *const c_void, length: usize, how: c_int) -> c_int {
     ffi_call(-1, || raw::prefetch(address as usize, length, mode(how, 0)?).map(|()| 0))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn scifs_prefetchv(ranges: *const Range, count: usize) -> c_int {
+    ffi_call(-1, || {
+        if ranges.is_null() && count > 0 {
+            return Err(Error::Argument { what: "ranges is a null pointer" });
+        }
+        let decode = |index| {
+            // SAFETY: the C API requires an array of `count` ranges.
+            let range = unsafe { ranges.add(index).read() };
+            Ok((range.address as usize, range.length, mode(range.mode, 0)?))
+        };
+        raw::prefetch_vectored(&(0..count).map(decode).collect::<Result<Vec<_>, Error>>()?).map(|()| 0)
+    })
 }
 
 #[unsafe(no_mangle)]

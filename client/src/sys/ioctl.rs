@@ -57,3 +57,4 @@ none_ioctl!(leave, abi::LEAVE);
 none_ioctl!(release, abi::RELEASE);
 write_ioctl!(pin, abi::PIN, abi::Pin);
 write_ioctl!(keyed_pin, abi::KEYED_PIN, abi::KeyedPin);
+write_ioctl!(prefetchv, abi::PREFETCHV, abi::PrefetchVector);

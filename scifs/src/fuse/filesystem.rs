@@ -106,8 +106,9 @@ impl Filesystem for SciFs {
         self.state.control_files.handles().into_iter().for_each(|fh| control::release(&self.state, fh));
     }
 
-    /// Cancels a lock, futex or barrier wait. All other requests complete in bounded time.
+    /// Cancels a lock, futex, barrier or prefetch wait. All other requests complete in bounded time.
     fn interrupt(&self, _: &Request, RequestId(id): RequestId) -> Result<(), fuser::Errno> {
+        self.state.prefetches.complete(id, Err(Errno::INTR));
         if let Ok(backend) = self.state.backends.current() {
             backend.interrupt(id);
             // Applications do not repeat an unlock or a close after EINTR, so a release normally continues.

@@ -17,7 +17,7 @@ use super::dispatch::{Admission, CacheRevoker, Dispatcher, ProcessRevoker};
 use super::error::PagerError;
 use super::file::{File, FileTable, Layout};
 use super::host::{KernelCache, Membership, NoProcesses, NodeView, ProcessMappings};
-use super::io::{self, PageIo, PrefetchExecutor, truncate};
+use super::io::{self, PageIo, PrefetchExecutor, PrefetchRange, truncate};
 use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT};
 use super::membership::{Gate, Handover, Lifecycle, RetainedPages, StallWatchdog};
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
@@ -313,16 +313,16 @@ impl Pager {
         });
     }
 
-    /// Starts fetching a byte range, clipped to the file size. Stops at the first error or when memory is
-    /// low.
+    /// Starts fetching byte ranges, clipped to the file size. Stops at the first error or when memory is low.
+    /// `done` runs as for `read`.
     pub fn prefetch(
         &self,
         file: &Arc<File>,
-        range: (u64, u64),
-        mode: Mode,
+        ranges: &[PrefetchRange],
         executor: &Arc<PrefetchExecutor>,
+        done: impl FnOnce(Result<(), PagerError>) + Send + 'static,
     ) {
-        io::prefetch(&self.io, file, range, mode, executor);
+        io::prefetch((&self.io, &self.gate), file, ranges, executor, Box::new(done));
     }
 
     /// Stores data that the kernel wrote back from the page cache.

@@ -51,7 +51,7 @@ pub use facade::{Pager, PagerConfig};
 pub(crate) use file::MruList;
 pub use file::{File, FileTable, Layout, Piece, Runs};
 pub use host::{KernelCache, Membership, NodeMember, NodeView, PrefillPages, ProcessMappings};
-pub use io::PrefetchExecutor;
+pub use io::{PrefetchExecutor, PrefetchRange};
 pub use membership::RetainedPages;
 pub use memory::FreeMemory;
 pub use metrics::PageCounts;

@@ -6,17 +6,13 @@ use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_client::abi;
 
-use super::{control, futex, lazy};
-use crate::coherence::Mode;
+use super::{control, futex, lazy, prefetch};
 use crate::fuse::convert::{namespace_errno, pager_errno};
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::Inode;
-use crate::pager::{File, PrefetchExecutor};
+use crate::pager::File;
 use crate::vm::{AttachRequest, ConnectRequest};
-
-const PREFETCH_READ: u32 = 0;
-const PREFETCH_WRITE: u32 = 1;
 
 /// The user that issued an ioctl.
 #[derive(Clone, Copy)]
@@ -56,7 +52,16 @@ pub(crate) fn dispatch(
             });
         }),
         (abi::CONNECT, _) => connect(state, caller, input, reply),
-        (abi::PREFETCH, Target::File(fh)) => prefetch(state, fh, input, reply),
+        (abi::PREFETCH, Target::File(fh)) => {
+            with_input(abi::Prefetch::from_bytes(input), reply, |range, reply| {
+                prefetch::start(state, fh, &[range], false, reply);
+            })
+        }
+        (abi::PREFETCHV, Target::File(fh)) => {
+            with_input(abi::PrefetchVector::from_bytes(input), reply, |vector, reply| {
+                prefetch::start_vector(state, fh, &vector, reply);
+            })
+        }
         (abi::KEY, Target::File(fh)) => match key(state, fh) {
             Ok((key, is_lazy)) => reply.finish().ioctl(is_lazy.into(), &key.to_bytes()),
             Err(errno) => reply.error(errno),
@@ -198,35 +203,4 @@ fn connect(state: &MountState, caller: Caller, input: &[u8], reply: Reply<ReplyI
     };
     let done = Box::new(move |result: Result<(), Errno>| reply.send(result.map(|()| 0)));
     fast_path.connect(ConnectRequest { socket, uid: caller.uid, thread: caller.thread, done });
-}
-
-fn prefetch(state: &Arc<MountState>, fh: u64, input: &[u8], reply: Reply<ReplyIoctl>) {
-    let Ok(hint) = abi::Prefetch::from_bytes(input) else { return reply.error(Errno::INVAL) };
-    let mode = match (hint.mode, hint.reserved) {
-        (PREFETCH_READ, 0) => Mode::Read,
-        (PREFETCH_WRITE, 0) => Mode::Write,
-        _ => return reply.error(Errno::INVAL),
-    };
-    state.with_handle(fh, reply, |backend, handle, reply| {
-        if mode == Mode::Write && !handle.writable {
-            return reply.error(Errno::BADF);
-        }
-        // Requesting many pages would occupy a FUSE worker for too long.
-        state.defer(Pool::Namespace, move |state| {
-            if hint.offset.saturating_add(hint.bytes) > handle.file.size()
-                && let Err(errno) = backend.refresh(handle.inode)
-            {
-                return reply.error(errno);
-            }
-            let state = Arc::downgrade(state);
-            let executor: Arc<PrefetchExecutor> = Arc::new(move |next_window| {
-                if let Some(state) = state.upgrade() {
-                    // If the pool is full, the rest of the hint is ignored.
-                    state.pools.execute(Pool::Namespace, next_window);
-                }
-            });
-            backend.pager.prefetch(&handle.file, (hint.offset, hint.bytes), mode, &executor);
-            reply.send(Ok(0));
-        });
-    });
 }

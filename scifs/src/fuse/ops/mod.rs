@@ -12,5 +12,6 @@ pub(super) mod ioctl;
 mod lazy;
 pub(super) mod lock;
 pub(super) mod open;
+mod prefetch;
 pub(super) mod sparse;
 pub(super) mod xattr;

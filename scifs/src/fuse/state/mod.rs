@@ -46,6 +46,7 @@ pub(super) struct MountState {
     pub(super) mtimes: Mtimes,
     pub(super) delegations: Arc<Delegations>,
     pub(super) releases: PendingRequests,
+    pub(super) prefetches: PendingRequests,
     pub(super) fast_path: OnceLock<Arc<dyn FastPath>>,
 }
 
@@ -67,6 +68,7 @@ impl MountState {
             mtimes: Mtimes::default(),
             delegations: Arc::default(),
             releases: PendingRequests::default(),
+            prefetches: PendingRequests::default(),
             fast_path: OnceLock::new(),
         }
     }

@@ -5,6 +5,6 @@ mod prefetch;
 mod requests;
 pub(super) mod truncate;
 
-pub use prefetch::PrefetchExecutor;
 pub(super) use prefetch::prefetch;
+pub use prefetch::{PrefetchExecutor, PrefetchRange};
 pub(super) use requests::PageIo;
