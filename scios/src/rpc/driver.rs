@@ -258,6 +258,8 @@ impl Rpc {
     fn on_message(&self, id: NodeId, bytes: &[u8]) {
         let peers = self.peers.load();
         let Some(peer) = peers.get(&id) else { return };
+        self.metrics.messages.increment();
+        self.metrics.bytes.add(bytes.len() as u64);
         let now = || self.fabric.now();
         let (received, frames, releases) =
             peer.with(|s| (s.receive(now, bytes), s.has_frames(), s.start_release()));

@@ -9,6 +9,8 @@ use crate::rpc::service::{Completion, Incoming};
 pub(super) struct Metrics {
     call_ns: Histogram,
     calls_failed: [(&'static str, Counter); CallError::NAMES.len()],
+    pub messages: Counter,
+    pub bytes: Counter,
     pub requests: Counter,
     pub one_ways: Counter,
     pub one_ways_refused: Counter,
@@ -29,6 +31,8 @@ impl Metrics {
                 &[],
             ),
             calls_failed: CallError::NAMES.map(failed),
+            messages: counter("scifs_rpc_messages_total", "Messages of any type received from peers."),
+            bytes: counter("scifs_rpc_bytes_total", "Bytes received from peers, including RPC headers."),
             requests: counter("scifs_rpc_requests_total", "Requests received from peers."),
             one_ways: counter("scifs_rpc_one_ways_total", "One-way messages received from peers."),
             one_ways_refused: counter(
