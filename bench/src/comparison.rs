@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use indicatif::{ProgressIterator, ProgressStyle};
+use indicatif::{ProgressBar, ProgressIterator, ProgressStyle};
 
-use crate::report::Report;
+use crate::report::Findings;
 
 #[derive(Debug, Args)]
 pub(crate) struct Common {
@@ -26,6 +26,12 @@ pub(crate) struct Common {
     only: Option<String>,
 }
 
+/// Creates a bar that is shown if stderr is a terminal, and cleared on drop.
+pub(crate) fn progress_bar(length: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg:46} {bar:20} {pos}/{len}").expect("valid template");
+    ProgressBar::new(length).with_style(style)
+}
+
 impl Common {
     pub(crate) fn wants(&self, name: &str) -> bool {
         self.only.as_ref().is_none_or(|only| name.contains(only.as_str()))
@@ -34,12 +40,11 @@ impl Common {
     /// Iterates over the rounds of a workload, with a progress bar if stderr is a terminal. The bar is
     /// redrawn only between rounds, so it does not disturb the measurements.
     pub(crate) fn rounds_with_progress(&self, label: String) -> impl Iterator<Item = u32> {
-        let style = ProgressStyle::with_template("{msg:46} {bar:20} {pos}/{len}").expect("valid template");
-        (0..self.rounds).progress_with_style(style).with_message(label)
+        (0..self.rounds).progress_with(progress_bar(self.rounds.into()).with_message(label))
     }
 
     /// Prints the report and returns the exit code.
-    pub(crate) fn finish(&self, report: &Report) -> Result<ExitCode, serde_json::Error> {
+    pub(crate) fn finish(&self, report: &impl Findings) -> Result<ExitCode, serde_json::Error> {
         if report.is_empty() {
             eprintln!(
                 "scifs-bench: no workload name contains {:?}",
@@ -48,7 +53,7 @@ impl Common {
             return Ok(ExitCode::FAILURE);
         }
         if self.json {
-            println!("{}", report.json()?);
+            println!("{}", serde_json::to_string_pretty(report)?);
         } else {
             print!("{report}");
         }

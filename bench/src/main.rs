@@ -1,5 +1,6 @@
 //! `scifs-bench`: measures SciFS against baselines, minimal programs that do the same work.
 
+mod apps;
 mod cluster;
 mod comparison;
 mod fabric;
@@ -27,6 +28,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Compare whole programs with the same programs on tmpfs: time, faults, messages and bytes.
+    Apps(apps::Options),
     /// Compare a fabric with raw sockets or raw verbs: latency and throughput.
     Fabric(fabric::Options),
     /// Compare the FUSE path with a minimal FUSE file system: faults, migrations, locks, reads and writes.
@@ -57,6 +60,8 @@ enum Command {
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
+    Apps(#[from] apps::AppsError),
+    #[error(transparent)]
     Fabric(#[from] fabric::BenchError),
     #[error(transparent)]
     Mount(#[from] mount::MountBenchError),
@@ -82,6 +87,7 @@ fn main() -> ExitCode {
 
 fn run(command: &Command) -> Result<ExitCode, Error> {
     Ok(match command {
+        Command::Apps(options) => apps::compare(options)?,
         Command::Fabric(options) => fabric::compare(options)?,
         Command::Mount(options) => mount::compare(options)?,
         Command::Serve(options) => fabric::serve(options)?,

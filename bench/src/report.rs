@@ -183,6 +183,12 @@ pub(crate) fn median(values: &mut [f64]) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
+/// The output of a benchmark, as a table or as JSON.
+pub(crate) trait Findings: fmt::Display + Serialize {
+    fn is_empty(&self) -> bool;
+    fn misses_targets(&self) -> bool;
+}
+
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     title: String,
@@ -199,17 +205,15 @@ impl Report {
     pub(crate) fn add(&mut self, row: Row) {
         self.lines.extend(row.line());
     }
+}
 
-    pub(crate) fn is_empty(&self) -> bool {
+impl Findings for Report {
+    fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
 
-    pub(crate) fn misses_targets(&self) -> bool {
+    fn misses_targets(&self) -> bool {
         self.lines.iter().any(|line| line.target.is_some_and(|target| !target.reached))
-    }
-
-    pub(crate) fn json(&self) -> Result<String, serde_json::Error> {
-        serde_json::to_string_pretty(self)
     }
 }
 

@@ -93,7 +93,7 @@ int main(int argc, char **argv) {
     steps = argc > 5 ? atol(argv[5]) : 0;
     if (getenv("APP_SUPERVISED")) prctl(PR_SET_PDEATHSIG, SIGKILL);
 
-    void *data = attach(argv[1], configure());
+    void *data = attach(argv[1]);
     if (rank == 0) initialize(data);
     barrier();
     pause_for_supervisor();

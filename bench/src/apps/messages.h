@@ -6,12 +6,12 @@ static void collect(void *data);
 
 static void barrier(void) { MPI_Barrier(MPI_COMM_WORLD); }
 
-static void *attach(const char *path, size_t bytes) {
+static void *attach(const char *path) {
     (void)path;
     MPI_Init(NULL, NULL);
     MPI_Comm_rank(MPI_COMM_WORLD, &rank);
     MPI_Comm_size(MPI_COMM_WORLD, &ranks);
-    void *data = calloc(1, bytes);
+    void *data = calloc(1, configure());
     require(data != NULL, "calloc");
     return data;
 }

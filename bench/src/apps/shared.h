@@ -88,10 +88,10 @@ static void join(void) {}
 #endif
 
 /* Maps the file and returns its data. The file gets its name only once the header is initialized. */
-static void *attach(const char *path, size_t bytes) {
+static void *attach(const char *path) {
     char draft[PATH_MAX];
     snprintf(draft, sizeof draft, "%s.new", path);
-    bytes += sizeof *header;
+    size_t bytes = sizeof *header + configure();
     if (rank == 0) {
         file = open(draft, O_RDWR | O_CREAT | O_EXCL, 0600);
         require(file >= 0 && !ftruncate(file, bytes), "creating the file");

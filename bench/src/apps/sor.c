@@ -15,7 +15,8 @@ static void initialize(void *data) {
 }
 
 static void relax(double (*grid)[size], long step) {
-    long first = block_start(size, rank) ?: 1, end = rank == ranks - 1 ? size - 1 : block_start(size, rank + 1);
+    long first = block_start(size, rank) ?: 1;
+    long end = rank == ranks - 1 ? size - 1 : block_start(size, rank + 1);
     for (long i = first; i < end; i++)
         for (long j = 1 + (i + step) % 2; j < size - 1; j += 2) {
             double mean = (grid[i - 1][j] + grid[i + 1][j] + grid[i][j - 1] + grid[i][j + 1]) / 4;

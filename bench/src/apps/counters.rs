@@ -1,0 +1,55 @@
+//! Reads the daemons' counters.
+
+use std::path::Path;
+
+use serde::Serialize;
+use serde_json::Value;
+
+use super::AppsError;
+use crate::cluster::{self, Cluster};
+
+/// Sums over all nodes.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Counters {
+    pub(super) faults: u64,
+    /// The faults that needed another node.
+    pub(super) remote_faults: u64,
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+    #[serde(skip)]
+    pub(super) fast_path_faults: u64,
+}
+
+impl Counters {
+    pub(super) fn read(scifs: &Path, cluster: &Cluster) -> Result<Self, AppsError> {
+        let mut total = Self::default();
+        for mount in &cluster.mounts {
+            let status: Value = serde_json::from_slice(&cluster::run(scifs, &["status", mount, "--json"])?)?;
+            total.faults += sum(&status, "scifs_fault_ns", None)?;
+            total.remote_faults += sum(&status, "scifs_fault_ns", Some("elsewhere"))?;
+            total.messages += sum(&status, "scifs_rpc_messages_total", None)?;
+            total.bytes += sum(&status, "scifs_rpc_bytes_total", None)?;
+            total.fast_path_faults += sum(&status, "scifs_program_faults_total", None)?;
+        }
+        Ok(total)
+    }
+
+    pub(super) fn since(self, earlier: Self) -> Self {
+        Self {
+            faults: self.faults - earlier.faults,
+            remote_faults: self.remote_faults - earlier.remote_faults,
+            messages: self.messages - earlier.messages,
+            bytes: self.bytes - earlier.bytes,
+            fast_path_faults: self.fast_path_faults - earlier.fast_path_faults,
+        }
+    }
+}
+
+/// Adds up the series of a counter, or the sample counts of a histogram, optionally for one `page` label.
+fn sum(status: &Value, name: &str, page: Option<&str>) -> Result<u64, AppsError> {
+    let mut families = status["metrics"]["families"].as_array().into_iter().flatten();
+    let series = families.find(|family| family["name"] == name).and_then(|found| found["series"].as_array());
+    let series = series.ok_or_else(|| AppsError::Failed(format!("the daemon has no metric {name}")))?;
+    let wanted = series.iter().filter(|one| page.is_none_or(|page| one["labels"]["page"] == page));
+    Ok(wanted.filter_map(|one| one["value"].as_u64().or(one["value"]["count"].as_u64())).sum())
+}

@@ -1,0 +1,108 @@
+//! The programs, their problem sizes and their builds. `app.h` describes their command line.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde::Serialize;
+
+use super::{AppsError, output_of};
+
+/// Limits on the time of the better protocol on two nodes, as multiples of the baseline.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Target {
+    pub(super) required: f64,
+    pub(super) goal: f64,
+}
+
+/// The arguments SIZE and STEPS. A program without steps has 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Problem {
+    pub(super) size: u32,
+    pub(super) steps: u32,
+}
+
+pub(super) struct Program {
+    pub(super) name: &'static str,
+    source: &'static str,
+    /// For timing, on two nodes.
+    pub(super) full: Problem,
+    /// For counting, on more nodes.
+    pub(super) reduced: Problem,
+    /// For `--quick`. Rows and blocks end in the middle of pages.
+    pub(super) tiny: Problem,
+    pub(super) target: Option<Target>,
+    pub(super) has_mpi: bool,
+}
+
+/// The program that is timed per step and compared with RMI.
+pub(super) const ROUND_TRIP: &str = "roundtrip";
+
+macro_rules! program {
+    ($name:literal, $full:expr, $reduced:expr, $tiny:expr, $target:expr) => {
+        Program {
+            name: $name,
+            source: include_str!(concat!($name, ".c")),
+            full: Problem { size: $full.0, steps: $full.1 },
+            reduced: Problem { size: $reduced.0, steps: $reduced.1 },
+            tiny: Problem { size: $tiny.0, steps: $tiny.1 },
+            target: $target,
+            has_mpi: false,
+        }
+    };
+}
+
+const fn target(required: f64, goal: f64) -> Option<Target> {
+    Some(Target { required, goal })
+}
+
+pub(super) const PROGRAMS: [Program; 7] = [
+    program!("matmul", (1200, 0), (400, 0), (50, 0), target(1.2, 1.05)),
+    Program { has_mpi: true, ..program!("sor", (2000, 400), (1000, 40), (70, 10), target(1.5, 1.1)) },
+    Program { has_mpi: true, ..program!("radix", (4 << 20, 0), (1 << 16, 0), (5000, 0), target(8.0, 3.0)) },
+    program!("lu", (600, 0), (150, 0), (40, 0), target(70.0, 15.0)),
+    program!("roundtrip", (320, 200), (320, 32), (70, 6), target(1.0, 0.4)),
+    program!("nbody", (4096, 10), (1024, 4), (200, 3), None),
+    program!("tsp", (17, 0), (14, 0), (9, 0), None),
+];
+
+const HEADERS: [(&str, &str); 4] = [
+    ("app.h", include_str!("app.h")),
+    ("shared.h", include_str!("shared.h")),
+    ("messages.h", include_str!("messages.h")),
+    ("scifs.h", include_str!("../../../client/include/scifs.h")),
+];
+
+/// How the ranks of a program synchronize.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Build {
+    Pthread,
+    Libscifs,
+    Fcntl,
+    Mpi,
+}
+
+impl Program {
+    /// Compiles the program in `dir`, unless it is there already. `libraries` contains libscifs.so.
+    pub(super) fn compile(&self, build: Build, dir: &Path, libraries: &Path) -> Result<PathBuf, AppsError> {
+        let (source, binary) = (format!("{}.c", self.name), dir.join(format!("{}-{build:?}", self.name)));
+        if binary.exists() {
+            return Ok(binary);
+        }
+        for (name, text) in HEADERS.into_iter().chain([(source.as_str(), self.source)]) {
+            std::fs::write(dir.join(name), text)?;
+        }
+        let mut cc = Command::new(if build == Build::Mpi { "mpicc.mpich" } else { "cc" });
+        cc.current_dir(dir).args(["-O2", "-Wall", "-Wextra", "-Werror", "-I.", &source, "-pthread", "-lm"]);
+        match build {
+            Build::Pthread => &mut cc,
+            Build::Libscifs => cc
+                .args(["-DUSE_LIBSCIFS", "-lscifs", "-L"])
+                .arg(libraries)
+                .arg(format!("-Wl,-rpath,{}", libraries.display())),
+            Build::Fcntl => cc.arg("-DUSE_FCNTL"),
+            Build::Mpi => cc.arg("-DUSE_MPI"),
+        };
+        output_of(cc.arg("-o").arg(&binary))?;
+        Ok(binary)
+    }
+}
