@@ -22,6 +22,8 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Benchmark {
+    /// Whole programs in C, compared with tmpfs, MPI and RMI
+    Apps,
     /// The fabrics, compared with raw sockets and raw verbs
     Fabric,
     /// The FUSE path, compared with a minimal FUSE and TCP program
@@ -43,7 +45,8 @@ enum Fabric {
 }
 
 /// All benchmarks, in the order they run.
-const BENCHMARKS: [(Benchmark, Fabric); 8] = [
+const BENCHMARKS: [(Benchmark, Fabric); 9] = [
+    (Benchmark::Apps, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
     (Benchmark::Mount, Fabric::Tcp),
@@ -53,6 +56,9 @@ const BENCHMARKS: [(Benchmark, Fabric); 8] = [
     (Benchmark::Heap, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
 ];
+
+/// The options of the other benchmarks that the `jvm` benchmark also accepts.
+const JVM_OPTIONS: [&str; 2] = ["--json", "--check"];
 
 /// Each of the two polling receive threads needs its own CPU.
 const GUEST_CPUS: &str = "2";
@@ -69,15 +75,26 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if wanted.iter().any(|(benchmark, fabric)| *benchmark != Benchmark::Fabric && *fabric == Fabric::Tcp) {
         setup::ensure(&[Capability::Fuse])?;
     }
-    if wanted.iter().any(|(benchmark, _)| *benchmark == Benchmark::Jvm) {
-        let _spinner = progress::announce("building the JVM adapter and its benchmarks".into());
+    let includes = |only| wanted.iter().any(|(benchmark, _)| *benchmark == only);
+    if includes(Benchmark::Apps) {
+        setup::ensure(&[Capability::Mpi, Capability::Java])?;
+    }
+    if includes(Benchmark::Jvm) {
+        let _spinner = progress::announce("building the JVM adapter".into());
         java::build_adapter()?;
+    }
+    if includes(Benchmark::Apps) || includes(Benchmark::Jvm) {
+        let _spinner = progress::announce("building the Java benchmarks".into());
         java::package("bench/java/pom.xml", &[])?;
     }
     build_products(&["--release", "-pscifs-bench"])?;
     let mut worst = 0;
     for (benchmark, fabric) in wanted {
-        worst = worst.max(run_benchmark(command_of(*benchmark, *fabric), &options.arguments)?);
+        let mut arguments = options.arguments.clone();
+        if *benchmark == Benchmark::Jvm && options.benchmark.is_none() {
+            arguments.retain(|argument| JVM_OPTIONS.contains(&argument.as_str()));
+        }
+        worst = worst.max(run_benchmark(command_of(*benchmark, *fabric), &arguments)?);
     }
     Ok(worst)
 }
@@ -88,6 +105,7 @@ fn program() -> PathBuf {
 
 fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
     let name = match benchmark {
+        Benchmark::Apps => return apps_command(),
         Benchmark::Fabric => "fabric",
         Benchmark::Mount => "mount",
         Benchmark::Vm => "vm",
@@ -109,11 +127,19 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
     }
 }
 
+fn jar() -> PathBuf {
+    paths::workspace().join("bench/java/target/scifs-bench.jar")
+}
+
+fn apps_command() -> Command {
+    let mut command = Command::new(program());
+    command.args(["apps", "--rmi"]).arg(jar());
+    command
+}
+
 fn java_command() -> Command {
     let mut command = Command::new("java");
-    java::export_agent(&mut command)
-        .arg("-jar")
-        .arg(paths::workspace().join("bench/java/target/scifs-bench.jar"));
+    java::export_agent(&mut command).arg("-jar").arg(jar());
     command.arg("--scifs").arg(paths::target().join("release/scifs"));
     command
 }

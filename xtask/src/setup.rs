@@ -22,7 +22,7 @@ pub(crate) enum Capability {
     Languages,
     /// Build and run the JVM adapter
     Java,
-    /// Start jobs with mpirun
+    /// Build MPI programs and start jobs with mpirun
     Mpi,
     /// Run third-party file system tests
     FileTests,
@@ -49,7 +49,7 @@ impl Capability {
             Capability::Fuse => &["fuse3"],
             Capability::Languages => &["gcc", "g++", "libc6-dev", "liblmdb-dev", "python3"],
             Capability::Java => &["default-jdk-headless", "maven"],
-            Capability::Mpi => &["mpich"],
+            Capability::Mpi => &["mpich", "libmpich-dev"],
             Capability::FileTests => &["fio"],
             Capability::Namespaces => &["iproute2", "util-linux"],
         }

@@ -81,6 +81,7 @@ fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
 }
 
 fn host(scale: Scale) -> Result<Tally, Error> {
+    setup::ensure(&[Capability::Mpi])?;
     let mut tally = nextest(scale, &[])?;
     tally += count(scale.export(&mut cargo(&["test", "--quiet", "--workspace", "--doc"])))?;
     Ok(tally)
