@@ -183,7 +183,7 @@ mod tests {
     ];
 
     /// All legal transitions.
-    const VALID: [(S, E, S); 34] = [
+    const VALID: [(S, E, S); 35] = [
         (S::Invalid, E::Restore, S::Shared),
         (S::ReadPending, E::Restore, S::Shared),
         (S::WritePending, E::Restore, S::Shared),
