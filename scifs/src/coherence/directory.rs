@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
+use super::Diff;
 use super::copyset::CopySet;
-use super::diff::Diff;
 use super::ids::{Epoch, MemberNo};
 use super::protocol::{GetRequest, Holders};
 

@@ -1,6 +1,6 @@
 //! The engine's inputs, effects and errors.
 
-use super::diff::Diff;
+use super::Diff;
 use super::ids::{Epoch, MapperId, MemberNo, Mode, PageId, Token};
 use super::local_page::Consistency;
 use super::message::Message;

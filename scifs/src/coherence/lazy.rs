@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
-use super::diff::Diff;
+use super::Diff;
 use super::directory::with_diffs_in_flight;
 use super::engine::{Context, Engine, mutant};
 use super::ids::{Epoch, MapperId, MemberNo, Mode, PageId, Token};

@@ -12,8 +12,8 @@ pub const RUN_PAGES_MAX: u16 = 64;
 /// Maximum size of a batch of diff messages, bounded by `MESSAGE_BYTES_MAX`.
 pub const DIFF_BATCH_BYTES_MAX: usize = 64 << 10;
 
-/// Maximum size of a diff message, apart from the lines of its diff.
-pub const DIFF_HEADER_BYTES: usize = 20;
+/// Maximum size of a diff message, apart from its diff.
+pub const DIFF_HEADER_BYTES: usize = 16;
 
 /// Maximum extents in one report message, bounded by `MESSAGE_BYTES_MAX`.
 pub const REPORT_ITEMS_MAX: usize = 1024;

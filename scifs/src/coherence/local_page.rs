@@ -8,7 +8,7 @@ use std::num::{NonZeroU8, NonZeroU32};
 use scios::Nanos;
 use smallvec::SmallVec;
 
-use super::diff::Diff;
+use super::Diff;
 use super::directory::NEVER_WRITTEN;
 use super::ids::{MapperId, MemberNo, Mode, Token};
 use super::message::{Body, Confirm, ForwardKind, ForwardedRequest};

@@ -4,7 +4,7 @@
 //! It is followed by `run * PAGE_BYTES` bytes of page data if and only if its body specifies
 //! [`Data::Carried`].
 
-use super::diff::{Diff, LINE_BYTES};
+use super::Diff;
 use super::ids::{Epoch, ExtentId, MemberNo, Mode, PageId};
 use super::limits::{
     CARRIED_PAGES_MAX, DIFF_BATCH_BYTES_MAX, DIFF_HEADER_BYTES, EXTENT_PAGES, RUN_PAGES_MAX,
@@ -139,9 +139,7 @@ impl DiffMessage {
     /// Returns an upper bound on the encoded size.
     fn bytes(&self) -> usize {
         match self {
-            Self::Diff(diff) | Self::Update { diff, .. } => {
-                DIFF_HEADER_BYTES + diff.lines().len() * (LINE_BYTES + size_of::<u64>())
-            }
+            Self::Diff(diff) | Self::Update { diff, .. } => DIFF_HEADER_BYTES + diff.as_bytes().len(),
             _ => DIFF_HEADER_BYTES,
         }
     }

@@ -11,7 +11,6 @@
 //! 6. `recovery.rs`, `rebuild.rs`, `resolution.rs`, `rejoin.rs` and `leave.rs`: membership changes.
 
 mod copyset;
-mod diff;
 mod directory;
 mod effects;
 mod engine;
@@ -44,7 +43,6 @@ mod unavailable;
 mod update;
 
 pub use copyset::CopySet;
-pub use diff::{Diff, LINE_BYTES, Line};
 pub use effects::Effects;
 pub use engine::{Config, Engine};
 pub use ids::{Epoch, ExtentId, MapperId, MemberNo, Mode, PageId, SegmentId, Token};
@@ -63,4 +61,5 @@ pub(crate) use placement::Registrars;
 pub use placement::{FirstTouch, Placement, Spread};
 pub use protocol::{GetRequest, Holders, Plan, Protocol, Revocation, Source};
 pub use rejoin::Retained;
+pub use scios::memory::{Diff, LINE_BYTES};
 pub use strict::Strict;

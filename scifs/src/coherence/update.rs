@@ -1,7 +1,7 @@
 //! The home side of lazy release consistency: orders the diffs for a page and has every copy updated.
 
+use super::Diff;
 use super::copyset::CopySet;
-use super::diff::Diff;
 use super::directory::{Request, Transaction, Update, next_version, with_diffs_in_flight};
 use super::engine::{Context, Engine, mutant};
 use super::ids::{MemberNo, PageId};

@@ -170,9 +170,9 @@ pub(super) const ACCESS_PAGES_MAX: u64 = 65_536;
 /// Twins may take up the memory budget divided by this. Further writes need ownership of their pages.
 pub(super) const TWIN_MEMORY_DIVISOR: u64 = 8;
 
-/// A twinned page is write-protected after this many flushes without a change. A flush compares it in about
-/// a tenth of the time of a write fault.
-pub(super) const TWIN_IDLE_FLUSHES: u8 = 8;
+/// A twinned page is write-protected after this many flushes without a change. A flush compares it in a
+/// small fraction of the time of a write fault.
+pub(super) const TWIN_IDLE_FLUSHES: u8 = 16;
 
 /// Twins compared per acquisition of a shard lock.
 pub(super) const FLUSH_BATCH_PAGES: usize = 64;

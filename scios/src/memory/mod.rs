@@ -11,6 +11,8 @@
 #![allow(unsafe_code)]
 
 mod budget;
+#[allow(unsafe_code)]
+mod diff;
 mod file;
 mod gather;
 mod machine;
@@ -27,6 +29,7 @@ mod windows;
 use std::sync::Arc;
 
 pub use budget::{Evictor, MemoryStatus, MetadataCharge};
+pub use diff::{Diff, LINE_BYTES};
 pub use gather::{coalesce, recv_into, send_gather, write_gather};
 pub use machine::MachineMemory;
 pub use pool::ReuseGuard;

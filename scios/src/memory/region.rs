@@ -233,20 +233,6 @@ impl RegionSlice {
         Ok(())
     }
 
-    /// Stores selected bytes of 64-byte lines, each given as offset, bit mask and bytes. The other bytes are
-    /// not even rewritten, so concurrent stores to them are safe.
-    pub fn write_masked<'a>(
-        &self,
-        lines: impl Iterator<Item = (usize, u64, &'a [u8; 64])>,
-    ) -> Result<(), MemoryError> {
-        for (at, mask, bytes) in lines {
-            self.fits(at.saturating_add(bytes.len()))?;
-            // SAFETY: the line is in bounds and mapped writable.
-            unsafe { store_masked(self.base().wrapping_add(at), mask, bytes) };
-        }
-        Ok(())
-    }
-
     /// Copies all of `from` to the start of this slice; the two may overlap.
     pub fn copy_from(&self, from: &Self) -> Result<(), MemoryError> {
         self.fits(from.bytes)?;
@@ -277,36 +263,6 @@ impl RegionSlice {
             return Ok(());
         }
         Err(MemoryError::Range { offset: 0, bytes: bytes as u64, region_bytes: self.bytes as u64 })
-    }
-}
-
-/// # Safety
-/// `to` must be valid for writes of 64 bytes.
-#[inline]
-unsafe fn store_masked(to: *mut u8, mask: u64, bytes: &[u8; 64]) {
-    #[cfg(target_arch = "x86_64")]
-    if is_x86_feature_detected!("avx512bw") {
-        use std::arch::x86_64::{_mm512_loadu_epi8, _mm512_mask_storeu_epi8};
-        #[target_feature(enable = "avx512bw")]
-        unsafe fn store(to: *mut u8, mask: u64, bytes: &[u8; 64]) {
-            // SAFETY: guaranteed by the caller. Neither instruction needs alignment.
-            unsafe { _mm512_mask_storeu_epi8(to.cast(), mask, _mm512_loadu_epi8(bytes.as_ptr().cast())) }
-        }
-        // SAFETY: guaranteed by the caller, and the CPU has the instructions.
-        return unsafe { store(to, mask, bytes) };
-    }
-    // SAFETY: guaranteed by the caller.
-    unsafe { store_each_byte(to, mask, bytes) }
-}
-
-/// # Safety
-/// Same as [`store_masked`].
-unsafe fn store_each_byte(to: *mut u8, mut mask: u64, bytes: &[u8; 64]) {
-    while mask != 0 {
-        let at = mask.trailing_zeros() as usize;
-        // SAFETY: guaranteed by the caller. The store is volatile so that the compiler does not widen it.
-        unsafe { to.add(at).write_volatile(bytes[at]) };
-        mask &= mask - 1;
     }
 }
 

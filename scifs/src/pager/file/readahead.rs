@@ -253,6 +253,56 @@ mod tests {
         assert!(fetched > 8 * 990, "{fetched}");
     }
 
+    /// Loads and then stores to each page of a range as a process would, if all fetched pages arrive in time.
+    /// Returns the faults and the ranges that were fetched for writing.
+    fn increment(readahead: &mut Readahead, pages: Range<u32>) -> (usize, Vec<(u32, u32)>) {
+        let (mut page, mut faults, mut fetched) = (pages.start, 0, Vec::new());
+        while page < pages.end {
+            let load = readahead.on_fault(page, Mode::Read, false);
+            let mapped = load.expected.map_or(1, |expected| expected.end - page);
+            readahead.on_mapped(page, mapped);
+            fetched.extend(load.fetch.filter(|_| load.mode == Mode::Write));
+            assert_eq!(readahead.on_fault(page, Mode::Write, false).expected, Some(page..page + mapped));
+            (page, faults) = (page + mapped, faults + 2);
+        }
+        (faults, fetched)
+    }
+
+    #[test]
+    fn a_range_that_is_read_and_written_again_is_requested_once_for_writing() {
+        let mut readahead = Readahead::default();
+        assert!(!increment(&mut readahead, 10..110).1.is_empty());
+        for _ in 0..3 {
+            assert_eq!(increment(&mut readahead, 10..110), (4, vec![(10, 100)]));
+        }
+    }
+
+    #[test]
+    fn a_repetition_that_stops_early_is_not_predicted_again() {
+        let mut readahead = Readahead::default();
+        increment(&mut readahead, 10..110);
+        increment(&mut readahead, 10..11);
+        assert_eq!(increment(&mut readahead, 10..11).1, [(10, 1)]);
+    }
+
+    #[test]
+    fn a_page_that_is_only_read_is_no_longer_fetched_for_writing() {
+        let mut readahead = Readahead::default();
+        (0..3).for_each(|_| _ = increment(&mut readahead, 5..6));
+        let modes = [(); 3].map(|()| readahead.on_fault(5, Mode::Read, false).mode);
+        assert_eq!(modes, [Mode::Write, Mode::Read, Mode::Read]);
+    }
+
+    #[test]
+    fn scattered_faults_fetch_a_lazy_extent_ever_more_rarely() {
+        for (is_lazy, expected) in [(true, vec![12, 24, 48, 96]), (false, vec![])] {
+            let mut readahead = Readahead::default();
+            let fetches =
+                |n: &u32| readahead.on_fault(512 + 3 * n, Mode::Write, is_lazy).fetch == Some((512, 512));
+            assert_eq!((1..150).filter(fetches).collect::<Vec<_>>(), expected);
+        }
+    }
+
     #[test]
     fn random_reads_trigger_no_readahead() {
         let mut readahead = Readahead::default();

@@ -9,7 +9,7 @@ use crate::coherence::limits::{
 };
 use crate::coherence::{
     Body, Confirm, Data, Diff, DiffMessage, Doubt, Epoch, ExtentId, ExtentReport, ForwardKind,
-    ForwardedRequest, Grant, HeldAs, Line, MemberNo, Message, Mode, PageId, PageReport, Report, SegmentId,
+    ForwardedRequest, Grant, HeldAs, MemberNo, Message, Mode, PageId, PageReport, Report, SegmentId,
 };
 
 #[cfg(test)]
@@ -236,20 +236,14 @@ fn get_diff_message(from: &mut Reader<'_>) -> Result<(u16, DiffMessage), DecodeE
 }
 
 fn put_diff(to: &mut Writer, diff: &Diff) {
-    to.u64(diff.lines().iter().fold(0, |present, line| present | 1 << line.index));
-    for line in diff.lines() {
-        to.u64(line.mask);
-        to.raw(&line.bytes);
-    }
+    to.u16(diff.as_bytes().len() as u16);
+    to.raw(diff.as_bytes());
 }
 
 fn get_diff(from: &mut Reader<'_>) -> Result<Diff, DecodeError> {
-    let present = from.u64()?;
-    let mut lines = Vec::with_capacity(present.count_ones() as usize);
-    for index in (0..u64::BITS as u8).filter(|index| present >> index & 1 == 1) {
-        lines.push(Line { index, mask: from.u64()?, bytes: from.array()? });
-    }
-    Ok(Diff::new(lines))
+    let length = from.u16()?;
+    Diff::from_bytes(from.raw(length.into())?)
+        .ok_or(DecodeError::Invalid { what: "diff length", value: length.into() })
 }
 
 fn put_member(to: &mut Writer, tag: u8, home: MemberNo) {

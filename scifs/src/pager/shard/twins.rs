@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use scios::limits::PAGE_BYTES;
 
 use super::ShardContext;
-use crate::coherence::{Consistency, Diff, Input, LINE_BYTES, MapperId, Mode, PageId};
+use crate::coherence::{Consistency, Diff, Input, MapperId, Mode, PageId};
 use crate::pager::file::{File, Run, inode_of};
 use crate::pager::limits::{FLUSH_BATCH_PAGES, TWIN_IDLE_FLUSHES, TWIN_MEMORY_DIVISOR};
 use crate::pager::memory::watermarks;
@@ -18,10 +18,13 @@ use crate::pager::memory::watermarks;
 pub(super) type Twins = BTreeMap<PageId, Twin>;
 
 pub(super) struct Twin {
-    bytes: Box<[u8; PAGE_BYTES]>,
+    bytes: Box<PageCopy>,
     /// The number of consecutive flushes that found no change.
     idle_flushes: u8,
 }
+
+#[repr(align(64))]
+struct PageCopy([u8; PAGE_BYTES]);
 
 impl ShardContext<'_> {
     /// Returns how this node treats the first page of a run, and how many pages it treats alike.
@@ -65,8 +68,8 @@ impl ShardContext<'_> {
         if !self.needs_twin(page) || self.shard.twins.contains_key(&page) {
             return;
         }
-        let mut bytes = Box::new([0; PAGE_BYTES]);
-        if file.with_frame(page, |frame| frame.read_to(&mut *bytes)).is_some() {
+        let mut bytes = Box::new(PageCopy([0; PAGE_BYTES]));
+        if file.with_frame(page, |frame| frame.read_to(&mut bytes.0)).is_some() {
             self.env.has_twins[self.index].store(true, Ordering::SeqCst);
             self.env.releases.on_twin_created();
             self.env.metrics.twins.increment();
@@ -75,13 +78,11 @@ impl ShardContext<'_> {
     }
 
     /// Returns a page's changes since its previous diff. Fails if it no longer needs its twin.
-    fn diff(&mut self, page: PageId, scratch: &mut [u8; PAGE_BYTES]) -> Result<Option<Diff>, ()> {
-        let needs_twin = self.needs_twin(page);
-        let file = self.existing_file(page).filter(|_| needs_twin).ok_or(())?;
-        // Processes may be storing, so the diff and the new twin must come from one snapshot.
-        file.with_frame(page, |frame| frame.read_to(scratch)).ok_or(())?;
+    fn diff(&mut self, page: PageId) -> Result<Option<Diff>, ()> {
+        self.existing_file(page);
+        let file = self.file.as_ref().filter(|_| self.needs_twin(page)).ok_or(())?;
         let twin = self.shard.twins.get_mut(&page).ok_or(())?;
-        let diff = Diff::take(&mut *twin.bytes, scratch);
+        let diff = file.with_frame(page, |frame| Ok(Diff::take_from(&mut twin.bytes.0, frame))).ok_or(())?;
         twin.idle_flushes = if diff.is_some() { 0 } else { twin.idle_flushes.saturating_add(1) };
         Ok(diff)
     }
@@ -108,9 +109,7 @@ impl ShardContext<'_> {
             self.shard.twins.range(run.first..=last).map(|(page, _)| *page).filter(is_writer).collect();
         if !pages.is_empty() {
             self.drain_staging(&[]);
-            let scratch = &mut [0; PAGE_BYTES];
-            let diffs =
-                pages.iter().filter_map(|page| Some((*page, self.diff(*page, scratch).ok()??))).collect();
+            let diffs = pages.iter().filter_map(|page| Some((*page, self.diff(*page).ok()??))).collect();
             self.submit_diffs(diffs, &pages);
         }
     }
@@ -122,9 +121,8 @@ impl ShardContext<'_> {
             self.shard.twins.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         let pages: Vec<_> = rest.take(FLUSH_BATCH_PAGES).map(|(page, _)| *page).collect();
         let (mut diffs, mut finished, mut idle) = (Vec::new(), Vec::new(), Vec::new());
-        let scratch = &mut [0; PAGE_BYTES];
         for &page in &pages {
-            let diff = self.diff(page, scratch);
+            let diff = self.diff(page);
             if diff.is_err() || self.process_mode(page) != Some(Mode::Write) {
                 finished.push(page);
             } else if self.shard.twins.get(&page).is_some_and(|twin| twin.idle_flushes >= TWIN_IDLE_FLUSHES) {
@@ -142,12 +140,14 @@ impl ShardContext<'_> {
     pub(super) fn patch(&mut self, page: PageId, diff: &Diff) {
         self.env.metrics.diffs_applied.increment();
         if let Some(twin) = self.shard.twins.get_mut(&page) {
-            diff.apply(&mut *twin.bytes);
+            diff.apply(&mut twin.bytes.0);
         }
         let Some(file) = self.existing_file(page) else { return };
-        let lines =
-            diff.lines().iter().map(|line| (usize::from(line.index) * LINE_BYTES, line.mask, &line.bytes));
-        if file.with_frame(page, |frame| frame.write_masked(lines)).is_none() && !file.is_poisoned(page) {
+        let apply = |frame: &_| {
+            diff.apply_to(frame);
+            Ok(())
+        };
+        if file.with_frame(page, apply).is_none() && !file.is_poisoned(page) {
             file.poison(page);
         }
     }

@@ -5,6 +5,7 @@ mod basics;
 mod cluster;
 mod handover;
 mod kernel;
+mod lazy;
 mod membership;
 mod memory;
 mod oracle;

@@ -22,11 +22,11 @@ impl FaultAround {
     pub(super) fn touch(&mut self, inode: u64, page: u32) -> u32 {
         let next = page.saturating_add(1);
         let continues = |stream: &Stream| (stream.inode, stream.next) == (inode, page) && page > 0;
-        // A store that follows a load belongs to the same step.
+        // A store that follows a load does not start a new stream.
         if self.0.find(continues).is_none()
-            && let Some(stream) = self.0.find(|stream| (stream.inode, stream.last) == (inode, page))
+            && self.0.find(|stream| (stream.inode, stream.last) == (inode, page)).is_some()
         {
-            return stream.next.saturating_sub(page).max(1);
+            return 1;
         }
         let Some(stream) = self.0.find(continues) else {
             self.0.put(Stream { inode, next, pages: 1, last: page });

@@ -59,7 +59,7 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         match self.left.split_first_chunk::<N>() {
             Some((array, left)) => {
                 self.left = left;
@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
 
     /// Borrows the next `bytes` bytes.
     #[inline]
-    fn raw(&mut self, bytes: usize) -> Result<&'a [u8], DecodeError> {
+    pub fn raw(&mut self, bytes: usize) -> Result<&'a [u8], DecodeError> {
         match self.left.split_at_checked(bytes) {
             Some((taken, left)) => {
                 self.left = left;

@@ -14,7 +14,7 @@ const EXTENT: ExtentReport = ExtentReport {
 };
 
 fn message(body: Body) -> Message {
-    Message { epoch: Epoch(3), page: PAGE, run: 2, body }
+    Message { epoch: Epoch(3), page: PAGE, run: body.run_max().min(2), body }
 }
 
 fn bytes(message: &Message) -> Vec<u8> {
@@ -23,8 +23,8 @@ fn bytes(message: &Message) -> Vec<u8> {
     writer.finish().unwrap().to_vec()
 }
 
-/// The encoded epoch, page and run length that all test messages share.
-const HEADER: [u8; 22] = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0x0b, 0x0a, 0, 0, 2, 0];
+/// The encoded epoch and page that all test messages share.
+const HEADER: [u8; 20] = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0x0b, 0x0a, 0, 0];
 
 fn golden_messages() -> Vec<(Body, Vec<u8>)> {
     let forward =
@@ -47,6 +47,12 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         [HeldAs::InTransfer, HeldAs::Retained(5)].map(|held| PageReport { offset: 258, held, version: 1 });
     let page_bytes = [2, 1, 1, 0, 0, 0, 0, 0, 0, 0];
     let list_bytes = [&[19, 2, 0, 0, 0][..], &page_bytes, &[2], &page_bytes, &[3, 5, 0, 0, 0]].concat();
+    let diff = Diff::take(&mut [0; 128], &[&[0; 64][..], &[4, 0, 5], &[0; 61]].concat()).unwrap();
+    let diff_bytes = [18, 0, 2, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 4, 5];
+    let diffs = |item, bytes: &[u8]| {
+        (Body::Diffs([(258, item)].into_iter().collect()), [&[22, 1, 0, 0, 0, 2, 1], bytes].concat())
+    };
+    let update = DiffMessage::Update { diff: diff.clone(), version: 5, may_drop: true };
     vec![
         (Body::HomeLookup, vec![0]),
         (Body::HomeReply { home: MemberNo(258) }, vec![1, 2, 1, 0, 0]),
@@ -69,6 +75,13 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::PageQuery, vec![18]),
         (Body::PageList(pages.into()), list_bytes),
         (Body::Discard, vec![20]),
+        (Body::GetLazy, vec![21]),
+        diffs(DiffMessage::Diff(diff), &[&[0][..], &diff_bytes].concat()),
+        diffs(update, &[&[1, 5, 0, 0, 0, 0, 0, 0, 0, 1][..], &diff_bytes].concat()),
+        diffs(DiffMessage::UpdateAck { dropped: true }, &[2, 1]),
+        diffs(DiffMessage::DiffAck { version: 5, alone: true }, &[3, 5, 0, 0, 0, 0, 0, 0, 0, 1]),
+        diffs(DiffMessage::DiffLost, &[4]),
+        diffs(DiffMessage::RelayInvAck { to: MemberNo(6) }, &[5, 6, 0, 0, 0]),
     ]
 }
 
@@ -77,7 +90,7 @@ fn every_message_matches_its_golden_bytes_and_round_trips() {
     for (body, expected) in golden_messages() {
         let message = message(body);
         let bytes = bytes(&message);
-        assert_eq!(bytes, [&HEADER[..], &expected].concat(), "{message:?}");
+        assert_eq!(bytes, [&HEADER[..], &message.run.to_le_bytes(), &expected].concat(), "{message:?}");
         assert_eq!(decode::<Message>(&bytes), Ok(message));
     }
 }

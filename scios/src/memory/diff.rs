@@ -1,0 +1,316 @@
+//! Byte-exact differences between two states of a page.
+//!
+//! A diff is a bitmap of the 64-byte lines that changed, followed for each of them by a bitmap of its changed
+//! bytes and their values. Applying it stores only those bytes, so other threads may write the rest.
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::region::RegionSlice;
+use crate::limits::PAGE_BYTES;
+
+pub const LINE_BYTES: usize = 64;
+const BITMAP_BYTES: usize = size_of::<u64>();
+
+/// The bytes of a page that one writer changed. Cloning is cheap.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Diff(Arc<[u8]>);
+
+/// The position of a changed line, the bitmap of its changed bytes, and their values.
+type Line<'a> = (usize, u64, &'a [u8]);
+
+impl Diff {
+    pub const BYTES_MAX: usize = BITMAP_BYTES + PAGE_BYTES / LINE_BYTES * (BITMAP_BYTES + LINE_BYTES);
+
+    /// Returns the bytes in which `page` differs from `twin`, if any, and makes `twin` equal to `page`.
+    pub fn take(twin: &mut [u8], page: &[u8]) -> Option<Self> {
+        // SAFETY: the page is readable for its length.
+        unsafe { Self::take_raw(twin, page.as_ptr(), page.len()) }
+    }
+
+    /// Works like `take` on a frame. Other threads may store to it, since each byte is read once.
+    pub fn take_from(twin: &mut [u8], frame: &RegionSlice) -> Option<Self> {
+        // SAFETY: the slice keeps its bytes mapped.
+        unsafe { Self::take_raw(twin, frame.base(), frame.bytes()) }
+    }
+
+    /// # Safety
+    /// `page` must be valid for reads of `bytes` bytes.
+    unsafe fn take_raw(twin: &mut [u8], page: *const u8, bytes: usize) -> Option<Self> {
+        let bytes = bytes.min(twin.len()).min(PAGE_BYTES);
+        let twin = twin[..bytes].as_chunks_mut().0;
+        #[cfg(target_arch = "x86_64")]
+        if avx512::is_available() {
+            // SAFETY: guaranteed by the caller, and the CPU has the instructions.
+            return unsafe { avx512::take(twin, page) };
+        }
+        // SAFETY: guaranteed by the caller.
+        unsafe { portable::take(twin, page) }
+    }
+
+    /// Stores the changed bytes in a page.
+    pub fn apply(&self, page: &mut [u8]) {
+        // SAFETY: the page is writable for its length.
+        unsafe { self.apply_raw(page.as_mut_ptr(), page.len()) }
+    }
+
+    /// Stores the changed bytes in a frame, whose other bytes other threads may be writing.
+    pub fn apply_to(&self, frame: &RegionSlice) {
+        // SAFETY: the slice keeps its bytes mapped writable.
+        unsafe { self.apply_raw(frame.base(), frame.bytes()) }
+    }
+
+    /// # Safety
+    /// `page` must be valid for writes of `bytes` bytes.
+    unsafe fn apply_raw(&self, page: *mut u8, bytes: usize) {
+        let lines = self.lines().take_while(|(index, ..)| *index < bytes / LINE_BYTES);
+        #[cfg(target_arch = "x86_64")]
+        if avx512::is_available() {
+            // SAFETY: the lines are within the page, and the CPU has the instructions.
+            return unsafe { avx512::apply(lines, page) };
+        }
+        // SAFETY: the lines are within the page.
+        unsafe { portable::apply(lines, page) }
+    }
+
+    /// Returns one bit for each byte of the page, which is set if the byte changed.
+    pub fn masks(&self) -> [u64; PAGE_BYTES / LINE_BYTES] {
+        let mut masks = [0; _];
+        self.lines().for_each(|(index, mask, _)| masks[index] = mask);
+        masks
+    }
+
+    /// Removes the bytes that `later` also changes.
+    pub fn without(self, later: &Self) -> Self {
+        let hidden = later.masks();
+        if self.lines().all(|(index, mask, _)| mask & hidden[index] == 0) {
+            return self;
+        }
+        let mut encoded = self.0[..BITMAP_BYTES].to_vec();
+        for (index, mask, values) in self.lines() {
+            encoded.extend((mask & !hidden[index]).to_le_bytes());
+            encoded.extend(
+                bits(mask).zip(values).filter(|(at, _)| hidden[index] >> at & 1 == 0).map(|(_, v)| v),
+            );
+        }
+        Self(encoded.into())
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Returns the diff with this encoding, if it is valid.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let present = u64::from_le_bytes(*bytes.first_chunk()?);
+        let count =
+            |(lines, length), (_, _, values): Line<'_>| (lines + 1, length + BITMAP_BYTES + values.len());
+        (lines(bytes).fold((0, BITMAP_BYTES), count) == (present.count_ones(), bytes.len()))
+            .then(|| Self(bytes.into()))
+    }
+
+    #[inline]
+    fn lines(&self) -> impl Iterator<Item = Line<'_>> {
+        lines(&self.0)
+    }
+}
+
+/// Decodes lines until the encoding ends.
+#[inline]
+fn lines(encoded: &[u8]) -> impl Iterator<Item = Line<'_>> {
+    let (present, mut rest) = encoded.split_first_chunk().unwrap_or((&[0; BITMAP_BYTES], &[]));
+    bits(u64::from_le_bytes(*present)).map_while(move |index| {
+        let mask = u64::from_le_bytes(rest.split_off(..BITMAP_BYTES)?.try_into().ok()?);
+        Some((index, mask, rest.split_off(..mask.count_ones() as usize)?))
+    })
+}
+
+/// Iterates over the positions of the bits that are set.
+#[inline]
+fn bits(mut bitmap: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let at = (bitmap != 0).then(|| bitmap.trailing_zeros() as usize)?;
+        bitmap &= bitmap - 1;
+        Some(at)
+    })
+}
+
+/// Builds a diff line by line. `refresh` updates a line of the twin and returns the bitmap of its changed
+/// bytes. `pack` stores their values at the start of a buffer.
+#[inline(always)]
+fn encode(
+    twin: &mut [[u8; LINE_BYTES]],
+    mut refresh: impl FnMut(usize, &mut [u8; LINE_BYTES]) -> u64,
+    pack: impl Fn(u64, &[u8; LINE_BYTES], &mut [u8; LINE_BYTES]),
+) -> Option<Diff> {
+    let mut changed = twin.iter_mut().enumerate().map(|(index, line)| (index, refresh(index, line), &*line));
+    let first = changed.find(|(_, mask, _)| *mask != 0)?;
+    let (mut encoded, mut length, mut present) = ([0; Diff::BYTES_MAX], BITMAP_BYTES, 0_u64);
+    for (index, mask, line) in std::iter::once(first).chain(changed.filter(|(_, mask, _)| *mask != 0)) {
+        let (bitmap, values) = encoded[length..].split_first_chunk_mut()?;
+        *bitmap = mask.to_le_bytes();
+        pack(mask, line, values.first_chunk_mut()?);
+        present |= 1 << index;
+        length += BITMAP_BYTES + mask.count_ones() as usize;
+    }
+    *encoded.first_chunk_mut()? = present.to_le_bytes();
+    Some(Diff(encoded[..length].into()))
+}
+
+mod portable {
+    use super::{Diff, LINE_BYTES, Line, bits, encode};
+
+    /// # Safety
+    /// `page` must be valid for reads of as many lines as `twin` has.
+    pub(super) unsafe fn take(twin: &mut [[u8; LINE_BYTES]], page: *const u8) -> Option<Diff> {
+        let refresh = |index: usize, old: &mut [u8; LINE_BYTES]| {
+            // SAFETY: guaranteed by the caller. The load is volatile so that the compiler does not repeat it.
+            let new = unsafe { page.add(index * LINE_BYTES).cast::<Unaligned>().read_volatile() }.0;
+            let old = old.as_chunks_mut().0;
+            let changed: [u64; 8] =
+                std::array::from_fn(|n| u64::from_le_bytes(old[n]) ^ u64::from_le(new[n]));
+            if changed.iter().fold(0, |any, word| any | word) == 0 {
+                return 0;
+            }
+            old.iter_mut().zip(new).for_each(|(old, new)| *old = new.to_ne_bytes());
+            u64::from_le_bytes(changed.map(non_zero_bytes))
+        };
+        encode(twin, refresh, |mask, line, values| {
+            bits(mask).zip(values).for_each(|(at, value)| *value = line[at])
+        })
+    }
+
+    #[derive(Clone, Copy)]
+    #[repr(C, packed)]
+    struct Unaligned([u64; 8]);
+
+    /// Returns one bit for each byte that is not zero.
+    fn non_zero_bytes(word: u64) -> u8 {
+        const LOW_BITS: u64 = 0x7f7f_7f7f_7f7f_7f7f;
+        /// Moves the top bit of each byte into the top byte.
+        const GATHER: u64 = 0x0002_0408_1020_4081;
+        (((((word & LOW_BITS) + LOW_BITS) | word) & !LOW_BITS).wrapping_mul(GATHER) >> 56) as u8
+    }
+
+    /// # Safety
+    /// `page` must be valid for writes to all the lines.
+    pub(super) unsafe fn apply<'a>(lines: impl Iterator<Item = Line<'a>>, page: *mut u8) {
+        for (index, mask, values) in lines {
+            for (at, value) in bits(mask).zip(values) {
+                // SAFETY: guaranteed by the caller. The store is volatile so that the compiler does not widen it.
+                unsafe { page.add(index * LINE_BYTES + at).write_volatile(*value) };
+            }
+        }
+    }
+}
+
+/// Handles a line with a few instructions, regardless of how many of its bytes changed.
+#[cfg(target_arch = "x86_64")]
+mod avx512 {
+    use std::arch::x86_64::{
+        __m512i, _mm512_cmpneq_epi8_mask, _mm512_loadu_epi8, _mm512_mask_storeu_epi8,
+        _mm512_maskz_compress_epi8, _mm512_maskz_expandloadu_epi8, _mm512_storeu_epi8,
+    };
+
+    use super::{Diff, LINE_BYTES, Line, encode};
+
+    pub(super) fn is_available() -> bool {
+        is_x86_feature_detected!("avx512bw")
+            && is_x86_feature_detected!("avx512vbmi2")
+            && is_x86_feature_detected!("popcnt")
+    }
+
+    #[derive(Clone, Copy)]
+    #[repr(C, packed)]
+    struct Unaligned(__m512i);
+
+    /// # Safety
+    /// As for the portable version.
+    #[target_feature(enable = "avx512bw,avx512vbmi2,popcnt")]
+    pub(super) unsafe fn take(twin: &mut [[u8; LINE_BYTES]], page: *const u8) -> Option<Diff> {
+        // SAFETY: guaranteed by the caller for the page, and `old` has the size of a vector.
+        let refresh = |index: usize, old: &mut [u8; LINE_BYTES]| unsafe {
+            let new = page.add(index * LINE_BYTES).cast::<Unaligned>().read_volatile().0;
+            let mask = _mm512_cmpneq_epi8_mask(new, _mm512_loadu_epi8(old.as_ptr().cast()));
+            if mask != 0 {
+                _mm512_storeu_epi8(old.as_mut_ptr().cast(), new);
+            }
+            mask
+        };
+        // SAFETY: both arrays have the size of a vector.
+        let pack = |mask, line: &[u8; LINE_BYTES], values: &mut [u8; LINE_BYTES]| unsafe {
+            let packed = _mm512_maskz_compress_epi8(mask, _mm512_loadu_epi8(line.as_ptr().cast()));
+            _mm512_storeu_epi8(values.as_mut_ptr().cast(), packed);
+        };
+        encode(twin, refresh, pack)
+    }
+
+    /// # Safety
+    /// As for the portable version.
+    #[target_feature(enable = "avx512bw,avx512vbmi2,popcnt")]
+    pub(super) unsafe fn apply<'a>(lines: impl Iterator<Item = Line<'a>>, page: *mut u8) {
+        for (index, mask, values) in lines {
+            // SAFETY: guaranteed by the caller for the page. The load reads one value for each bit of the mask.
+            unsafe {
+                let line = _mm512_maskz_expandloadu_epi8(mask, values.as_ptr().cast());
+                _mm512_mask_storeu_epi8(page.add(index * LINE_BYTES).cast(), mask, line);
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Diff {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Diff")?;
+        self.lines().try_for_each(|(index, mask, values)| write!(f, " {index}:{mask:#x}={values:?}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_diff_stores_exactly_the_bytes_that_changed_on_any_cpu() {
+        for (pattern, period) in (1..=255_usize).zip([200, 1, 3000].into_iter().cycle()) {
+            let is_changed = |at: usize| pattern >> (at % 8) & 1 == 1 && at % period < 100;
+            let page: [u8; PAGE_BYTES] =
+                std::array::from_fn(|at| 7 ^ u8::from(is_changed(at)) << (at / 8 % 8));
+            let mut twins = [[7; PAGE_BYTES]; 2];
+            let diff = Diff::take(&mut twins[0], &page).unwrap();
+            // SAFETY: the page is as long as the twin.
+            assert_eq!(
+                unsafe { portable::take(twins[1].as_chunks_mut().0, page.as_ptr()) },
+                Some(diff.clone())
+            );
+            assert_eq!(twins, [page; 2]);
+            assert_eq!(Diff::take(&mut twins[0], &page), None);
+
+            let mut others = [[100; PAGE_BYTES]; 2];
+            Diff::from_bytes(diff.as_bytes()).unwrap().apply(&mut others[0]);
+            // SAFETY: the target is a whole page.
+            unsafe { portable::apply(diff.lines(), others[1].as_mut_ptr()) };
+            assert_eq!(others, [std::array::from_fn(|at| if is_changed(at) { page[at] } else { 100 }); 2]);
+        }
+    }
+
+    #[test]
+    fn the_largest_diff_fits_and_other_lengths_are_rejected() {
+        let diff = Diff::take(&mut [0; PAGE_BYTES], &[1; PAGE_BYTES]).unwrap();
+        let bytes = [diff.as_bytes(), &[0]].concat();
+        let valid: Vec<_> =
+            (0..=bytes.len()).filter(|end| Diff::from_bytes(&bytes[..*end]).is_some()).collect();
+        assert_eq!(valid, [Diff::BYTES_MAX]);
+    }
+
+    #[test]
+    fn a_later_diff_hides_the_bytes_that_it_changes() {
+        let diff = |bytes: [u8; 4]| {
+            let page: [u8; LINE_BYTES] = std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+            Diff::take(&mut [0; LINE_BYTES], &page).unwrap()
+        };
+        let mut page = [9; LINE_BYTES];
+        diff([1, 2, 0, 3]).without(&diff([0, 4, 4, 0])).apply(&mut page);
+        assert_eq!(page[..4], [1, 9, 9, 3]);
+    }
+}
