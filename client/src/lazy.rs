@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::pinned::PAGE_BYTES;
 use crate::ranges::{self, File, Range};
 use crate::registry::registry;
-use crate::{control, sys};
+use crate::{control, sys, threads};
 
 /// Returns whether atomic instructions on a non-empty part of `range` are known to work across nodes.
 /// Async-signal-safe.
@@ -29,8 +29,10 @@ pub(crate) fn pin(address: usize, bytes: usize) -> Result<(), Error> {
     if bytes == 0 {
         return Err(Error::NoLength);
     }
-    let range = ranges::find(address).filter(|range| bytes <= range.end - address);
-    let range = range.ok_or(Error::NotMapped { address })?;
+    let range = ranges::require(address)?;
+    if bytes > range.end - address {
+        return Err(Error::NotMapped { address });
+    }
     if is_strict(&range, address, bytes) {
         return Ok(());
     }
@@ -63,6 +65,7 @@ pub(crate) fn request_pin(
 /// through this library or under `scifs exec`, and is only a fence if none of them is lazy.
 pub fn release() -> Result<(), Error> {
     fence(Ordering::SeqCst);
+    threads::init();
     let mut released = Vec::new();
     while let Some(range) =
         ranges::search(|range| range.file.is_lazy && !released.contains(&range.file.device))

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 
 use crate::abi::FileKey;
 use crate::pinned::PinnedPages;
-use crate::{control, sys, threads};
+use crate::{Error, control, sys, threads};
 
 /// Slightly above the default `vm.max_map_count`. Unused entries occupy no memory.
 const RANGES_MAX: usize = 1 << 16;
@@ -128,6 +128,17 @@ pub fn overlapping(start: usize, end: usize) -> Option<Range> {
 #[inline]
 pub fn find(address: usize) -> Option<Range> {
     overlapping(address, address.saturating_add(1))
+}
+
+/// Returns the range that must contain the address.
+#[inline]
+pub(crate) fn require(address: usize) -> Result<Range, Error> {
+    let retry = || {
+        // A process that has mapped nothing through libscifs has not switched to the preload library's table.
+        threads::init();
+        find(address)
+    };
+    find(address).or_else(retry).ok_or(Error::NotMapped { address })
 }
 
 /// Returns any range that satisfies the predicate, which may be called on inconsistent data.

@@ -44,10 +44,10 @@ impl Context {
         ranges::find(object as usize).map(Self)
     }
 
-    /// Finds the mapping that must contain an object, and pins the object. Async-signal-safe.
+    /// Finds the mapping that must contain an object, and pins the object.
     #[inline]
     pub fn of<T>(object: *const T) -> Result<Self, Error> {
-        let context = Self::find(object).ok_or(Error::NotMapped { address: object as usize })?;
+        let context = Self(ranges::require(object as usize)?);
         context.pin(object).map(|()| context)
     }
 
@@ -349,7 +349,7 @@ impl Thread {
     #[cold]
     fn fill_cache(&self, address: usize) -> Result<Cached, Error> {
         let version = ranges::version();
-        let range = ranges::find(address).ok_or(Error::NotMapped { address })?;
+        let range = ranges::require(address)?;
         let process = enrol(range.file, version).map_err(failed("registering the process"))?;
         let tid = rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs();
         let entry = Cached { version, range, me: ThreadId::new(process, tid) };
