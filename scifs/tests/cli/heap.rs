@@ -15,7 +15,7 @@ const MIB: u64 = 1 << 20;
 const MILLISECOND: u64 = 1_000_000;
 const FOREVER: i64 = -1;
 
-fn build(sandbox: &Sandbox, compiler: &str, source: &str) -> PathBuf {
+pub(super) fn build(sandbox: &Sandbox, compiler: &str, source: &str) -> PathBuf {
     let (root, program) = (concat!(env!("CARGO_MANIFEST_DIR"), "/.."), sandbox.dir.join("program"));
     let mut command = Command::new(compiler);
     command

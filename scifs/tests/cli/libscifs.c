@@ -224,10 +224,20 @@ static void run_command(void) {
         print_result(child);
     } else if (is_command("prefetch")) {
         print_result(scifs_prefetch(address(1), number(2), (int)number(3)));
+    } else if (is_command("prefetchv")) { /* ADDRESS ADDRESS MODE: 16 pages at each, in many small ranges */
+        struct scifs_range ranges[512];
+        for (int at = 0; at < 512; at++) {
+            struct scifs_range range = {(char *)address(1 + at % 2) + at / 2 * 256, 256, (int)number(3)};
+            ranges[at] = range;
+        }
+        print_result(scifs_prefetchv(ranges, 512));
     } else if (is_command("stats")) {
         struct scifs_stats stats;
         if (scifs_stats(&stats) < 0) print_error();
         else printf("%u %u %" PRIu64 "\n", stats.node, stats.nodes, stats.memory_budget);
+    } else if (is_command("received")) {
+        struct scifs_stats stats;
+        if (scifs_stats(&stats) < 0) print_error(); else printf("%" PRIu64 "\n", stats.pages_received);
     } else if (is_command("node")) {
         print_result(scifs_node_id());
     } else if (is_command("nodes")) {
@@ -236,8 +246,7 @@ static void run_command(void) {
         printf("%s\n", scifs_strerror((int)number(1)));
     } else if (is_command("fences")) {
         scifs_acquire();
-        scifs_release();
-        printf("0\n");
+        print_result(scifs_release());
     } else {
         run_libc_command();
     }

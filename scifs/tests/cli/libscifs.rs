@@ -52,6 +52,19 @@ fn pointers_into_a_file_are_valid_on_every_node() {
 }
 
 #[test]
+fn vectored_prefetch_covers_several_mappings() {
+    let pair = Pair::new("lib-prefetchv");
+    let [mut ant, _] = pair.programs();
+    let [first, second] = ["first", "second"].map(|name| {
+        std::fs::write(format!("{}/{name}", pair.bee), [1; 64 << 10]).unwrap();
+        ant.number(&format!("map {}/{name} {PROT_READ_WRITE}", pair.ant))
+    });
+    let before = ant.number("received");
+    assert_eq!(ant.call(&format!("prefetchv {first} {second} {LOCK_WRITE}")), "0");
+    assert_eq!(ant.number("received") - before, 32);
+}
+
+#[test]
 fn static_library_works_from_cxx() {
     let pair = Pair::new("lib-archive");
     let mut program = Driver::start(Command::new(compile(&pair.sandbox, Linkage::Archive)));
@@ -88,6 +101,8 @@ fn errors_set_errno_and_suggest_a_fix() {
         (format!("unlock {addr} 8 {LOCK_READ}"), 1, "no such lock"),
         (format!("wait {addr} 0 3 0"), 22, "4 or 8 bytes"),
         (format!("prefetch {} 8 0", addr - 4096), 14, "is not within a single mapping"),
+        (format!("prefetchv {addr} {} 0", addr + 1), 14, "is not within a single mapping"),
+        (format!("prefetchv {addr} {addr} 2"), 22, "SCIFS_READ or SCIFS_WRITE"),
         ("barrier x 0".into(), 22, "at least one party"),
     ] {
         let response = ant.call(&request);

@@ -9,6 +9,7 @@ mod exec;
 mod files;
 mod heap;
 mod java;
+mod lazy;
 mod leaving;
 mod libscifs;
 mod manual;

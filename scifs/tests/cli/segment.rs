@@ -104,4 +104,5 @@ fn waiter_is_woken_from_another_node() {
         waiter.join().unwrap();
     });
     assert_eq!(bee.prefetch(0, 4096, Mode::Write), Ok(()));
+    assert_eq!(bee.prefetch_vectored(&[(0, 1, Mode::Write), (8192, 0, Mode::Read)]), Ok(()));
 }

@@ -1,8 +1,11 @@
-//! The info and prefetch ioctls of `scifs_client::abi`.
+//! The info, prefetch and pin ioctls of `scifs_client::abi`.
 
 use std::time::{Duration, Instant};
 
-use super::process::{EBADF, EINVAL, ENOTTY, Process, TIMEOUT};
+use rustix::process::Signal;
+use scifs_client::abi::CONTROL_NAME;
+
+use super::process::{EBADF, EINTR, EINVAL, EIO, ENOTTY, Process, Reply, TIMEOUT};
 use super::support::Cluster;
 
 fn info_field(process: &mut Process, file: &str, name: &str) -> u64 {
@@ -53,6 +56,58 @@ fn prefetch_transfers_pages_before_they_are_accessed() {
     both[1].run("prefetch file 9000 1 read");
 }
 
+/// Returns two nodes and a process on the first, which has opened a file that the second has written.
+fn with_remote_pages(options: &str, pages: u64) -> (Cluster, Process) {
+    let cluster = Cluster::with_options(2, options);
+    let (mut reader, mut writer) = (cluster.spawn(0), cluster.spawn(1));
+    writer.open("file");
+    writer.run(&format!("fill file 0 {pages} 7"));
+    writer.run("close file");
+    reader.open_as("file", "r");
+    (cluster, reader)
+}
+
+#[test]
+fn vectored_prefetch_returns_once_all_ranges_have_arrived() {
+    // The ranges do not fit in the first windows.
+    let (_cluster, mut reader) = with_remote_pages("memory=128M", 7 * 700);
+    let before = info_field(&mut reader, "file", "received");
+    reader.run("prefetchv file 128 1 700");
+    assert_eq!(info_field(&mut reader, "file", "received") - before, 4 * 700);
+}
+
+#[test]
+fn blocked_prefetch_is_interruptible_and_reports_lost_pages() {
+    let (mut cluster, mut reader) = with_remote_pages("memory=128M,failure_timeout_ms=3000", 4);
+    cluster.signal(1, Signal::STOP);
+    reader.run_until_blocked("prefetchv file 2 1 1");
+    reader.signal(Signal::INT);
+    assert_eq!(reader.recv(TIMEOUT), EINTR);
+    cluster.kill(1);
+    assert_eq!(reader.try_run("prefetchv file 2 1 1"), EIO);
+}
+
+#[test]
+fn pin_needs_read_access_and_pages_within_the_file() {
+    let cluster = Cluster::with_options(2, "memory=128M,consistency=lazy");
+    let (mut reader, mut writer) = (cluster.spawn(0), cluster.spawn(1));
+    writer.open("file");
+    writer.open_as("file", "w");
+    reader.open_as("file", "r");
+    reader.open_as(CONTROL_NAME, "r");
+    reader.run("key file");
+    writer.run("truncate file 5000");
+    assert_eq!(writer.try_run("pin_range file 0 1"), EBADF);
+    for command in ["pin_range", "keyed_pin"] {
+        reader.run(&format!("{command} file 0 8192"));
+        for (offset, bytes) in [(0, 0), (0, 8193), (1 << 44, 1), (u64::MAX, 2), (0, u64::MAX)] {
+            assert_eq!(reader.try_run(&format!("{command} file {offset} {bytes}")), EINVAL);
+        }
+    }
+    reader.run(&format!("set_key file {}", "0".repeat(32)));
+    assert_eq!(reader.try_run("keyed_pin file 0 1"), Reply::Errno(13));
+}
+
 #[test]
 fn invalid_ioctls_are_rejected() {
     let cluster = Cluster::new(1);
@@ -63,6 +118,8 @@ fn invalid_ioctls_are_rejected() {
     assert_eq!(process.try_run("raw_ioctl . 0x4010F577"), ENOTTY);
     assert_eq!(process.try_run("prefetch . 0 1 read"), ENOTTY);
     assert_eq!(process.try_run("prefetch file 0 1 both"), EINVAL);
+    assert_eq!(process.try_run("prefetchv file 129 1 1"), EINVAL);
+    assert_eq!(process.try_run("prefetchv file 1 2 1"), EINVAL);
     process.run("close file");
     process.open_as("file", "r");
     assert_eq!(process.try_run("prefetch file 0 1 write"), EBADF);

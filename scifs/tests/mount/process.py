@@ -186,7 +186,7 @@ INFO = "<4I7Q"
 IOCTL = {
     "info": 0x8048F502, "wait": 0x4020F503, "notify": 0x4010F504, "barrier": 0x4050F505,
     "prefetch": 0x4018F506, "key": 0x8010F507, "keyed_wait": 0x4030F508, "keyed_notify": 0x4020F509,
-    "claim": 0x4020F50A,
+    "claim": 0x4020F50A, "pin": 0x4010F50E, "keyed_pin": 0x4020F50F, "prefetchv": 0x4C08F510,
 }
 
 
@@ -205,6 +205,13 @@ def info(name):
 def prefetch(name, first, pages, mode):
     hint = struct.pack("<QQII", int(first) * PAGE, int(pages) * PAGE, {"read": 0, "write": 1}.get(mode, 9), 0)
     return ioctl(name, IOCTL["prefetch"], hint)[0]
+
+
+def prefetchv(name, count, flags, pages):
+    """Requests every other run of `pages` pages for reading."""
+    length = int(pages) * PAGE
+    ranges = b"".join(struct.pack("<QQII", 2 * index * length, length, 0, 0) for index in range(128))
+    return ioctl(name, IOCTL["prefetchv"], struct.pack("<II", int(count), int(flags)) + ranges)[0]
 
 
 def wait(name, offset, expected, milliseconds=None, width=8):
@@ -298,7 +305,9 @@ COMMANDS = {
     "phases": phases, "write_ones": write_ones, "zeros": zeros, "info": info, "prefetch": prefetch,
     "raw_ioctl": raw_ioctl, "alarm": alarm, "lock_loop": lock_loop, "replace_loop": replace_loop,
     "read_loop": read_loop, "follow_growth": follow_growth, "unlink": os.unlink, "pid": os.getpid,
-    "key": key, "keyed_wait": keyed_wait, "claim": claim, "pin": pin,
+    "key": key, "keyed_wait": keyed_wait, "claim": claim, "pin": pin, "prefetchv": prefetchv,
+    "pin_range": lambda name, *fields: ioctl(name, IOCTL["pin"], struct.pack("<QQ", *map(int, fields)))[0],
+    "keyed_pin": lambda name, offset, length: keyed("keyed_pin", name, "<QQ", offset, length),
     "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),
     "set_key": lambda name, key: keys.update({name: bytes.fromhex(key)}),
     "size": lambda name: os.fstat(files[name]).st_size,
