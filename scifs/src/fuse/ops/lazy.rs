@@ -62,20 +62,14 @@ pub(super) fn pin(
     pin: abi::Pin,
     reply: Reply<ReplyIoctl>,
 ) {
-    state.reply_from(Pool::Invalidate, reply, move |state, backend| {
+    state.reply_from(Pool::Invalidate, reply, move |_, backend| {
         let end = pin.offset.checked_add(pin.bytes).filter(|_| pin.bytes > 0).ok_or(Errno::INVAL)?;
         let (file, end) = (file?, pages(end));
-        let known = file.size();
-        let size = pages(if end <= pages(known) { known } else { backend.current_size(file.inode())? });
-        if end > size {
+        if end > pages(file.size()) && end > pages(backend.current_size(file.inode())?) {
             return Err(Errno::INVAL);
         }
-        if file.is_lazy() {
-            // The page numbers of a file fit in 32 bits.
-            let requested = (pin.offset / PAGE) as u32..=(end - 1) as u32;
-            let pages = state.open_files.model(file.inode())?.admit_pin(requested, (size - 1) as u32);
-            backend.pager.pin(&file, pages).map_err(pager_errno)?;
-        }
+        // The page numbers of a file fit in 32 bits.
+        backend.pager.pin(&file, (pin.offset / PAGE) as u32..=(end - 1) as u32).map_err(pager_errno)?;
         Ok(0)
     });
 }

@@ -3,17 +3,12 @@
 //! The first open selects the model, and it stays in effect until the last close. The pinning that clients
 //! do is correct only if the model does not change under their mappings.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustc_hash::FxHashSet;
 
 use crate::namespace::Consistency;
 use crate::pager::{File, Pager};
-
-/// The distinct ranges that can be pinned in a file. A further one pins the whole file.
-const PINNED_RANGES_MAX: usize = 1 << 16;
 
 /// Exists while a file is open on this node.
 #[derive(Default)]
@@ -24,7 +19,6 @@ struct State {
     is_selected: bool,
     /// A client has asked for the model, and relies on it.
     is_reported: bool,
-    pinned: FxHashSet<RangeInclusive<u32>>,
 }
 
 impl LocalModel {
@@ -55,34 +49,11 @@ impl LocalModel {
     pub(crate) fn is_reported(&self) -> bool {
         self.0.lock().is_reported
     }
-
-    /// Records a request to pin `pages` of a file that ends with `last_page`, and returns the pages to pin.
-    pub(crate) fn admit_pin(&self, pages: RangeInclusive<u32>, last_page: u32) -> RangeInclusive<u32> {
-        let pinned = &mut self.0.lock().pinned;
-        if pinned.len() < PINNED_RANGES_MAX {
-            pinned.insert(pages.clone());
-        }
-        if pinned.contains(&pages) { pages } else { 0..=last_page }
-    }
 }
 
 fn apply(pager: &Pager, file: &Arc<File>, consistency: Consistency) {
     let is_lazy = consistency == Consistency::Lazy;
     if is_lazy || file.is_lazy() {
         pager.set_lazy(file, is_lazy);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn too_many_distinct_ranges_pin_the_whole_file() {
-        let (model, limit) = (LocalModel::default(), PINNED_RANGES_MAX as u32);
-        for page in (0..limit).chain(0..limit) {
-            assert_eq!(model.admit_pin(page..=page, 2 * limit), page..=page);
-        }
-        assert_eq!(model.admit_pin(limit..=limit, 2 * limit), 0..=2 * limit);
     }
 }
