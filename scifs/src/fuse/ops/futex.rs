@@ -26,8 +26,8 @@ pub(super) fn wait(
         (Ok(backend), Ok(file)) => (backend, file),
         (Err(errno), _) | (_, Err(errno)) => return reply.error(errno),
     };
-    // The next release then has less to do. A failure leaves the stores unpublished, so that one reports it.
-    backend.pager.release(|_| ());
+    // This overlaps the flush with the wait, and leaves less for the next release.
+    lazy::release_in_background(state, |_| ());
     if is_in_bounds(&wait, file.size()) {
         return start_wait(&backend, file, wait, reply);
     }

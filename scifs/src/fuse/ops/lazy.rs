@@ -4,6 +4,7 @@
 //! could learn that they were made, even on a strict file, whose locks may protect data in a lazy one.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use fuser::{ReplyEmpty, ReplyIoctl};
@@ -14,24 +15,38 @@ use crate::fuse::convert::{PAGE, namespace_errno, pager_errno};
 use crate::fuse::reply::{Reply, SendError};
 use crate::fuse::state::{Backend, MountState, Pool};
 use crate::namespace::{Command, Consistency, Inode, pages};
-use crate::pager::File;
+use crate::pager::{File, PagerError};
 
 /// How long a change of model waits for a file to be closed. The daemon learns of the last close(2) or
 /// munmap(2) only after the call has returned.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Performs a release. `done` runs on any thread and must not block.
-pub(super) fn release(state: &MountState, done: impl FnOnce(Result<(), Errno>) + Send + 'static) {
+fn release(state: &MountState, done: impl FnOnce(Result<(), PagerError>) + Send + 'static) {
     // During a rejoin, the previous incarnation knows whether any stores are unpublished.
     let Ok(backend) = state.backends.latest() else { return done(Ok(())) };
     backend.pager.release(|result| {
-        let result = result.inspect_err(|error| tracing::warn!(%error, "failed to publish lazy stores"));
-        done(result.map_err(|_| Errno::IO));
+        done(result.inspect_err(|error| tracing::warn!(%error, "failed to publish lazy stores")));
     });
 }
 
-/// Performs a release for the FUSE request `id`, which an interrupt may fail early.
+/// Performs a release whose result no process receives. `done` runs on any thread and must not block.
+pub(super) fn release_in_background(
+    state: &Arc<MountState>,
+    done: impl FnOnce(&MountState) + Send + 'static,
+) {
+    let shared = Arc::clone(state);
+    release(state, move |result| {
+        // The pager reports lost stores only once.
+        if result == Err(PagerError::Lost) {
+            shared.has_lost_stores.store(true, Ordering::Relaxed);
+        }
+        done(&shared);
+    });
+}
+
+/// Performs a release for the FUSE request `id`, which an interrupt may fail early. `done` runs on any thread
+/// and must not block.
 pub(super) fn release_for(
     state: &Arc<MountState>,
     id: u64,
@@ -39,7 +54,10 @@ pub(super) fn release_for(
 ) {
     state.releases.insert(id, done);
     let shared = Arc::clone(state);
-    release(state, move |result| shared.releases.complete(id, result));
+    release(state, move |result| {
+        let has_failed = shared.has_lost_stores.swap(false, Ordering::Relaxed) || result.is_err();
+        shared.releases.complete(id, if has_failed { Err(Errno::IO) } else { Ok(()) });
+    });
 }
 
 /// Performs a release and continues with `operation`, or fails the request.

@@ -141,10 +141,9 @@ pub(crate) fn release(state: &Arc<MountState>, inode: Inode, fh: u64, may_hold_f
     if handle.allows_writable_mapping() {
         state.page_cache.remove_writer(&handle.file);
     }
-    // Stores through a mapping may have followed the last FLUSH. No process is left to receive an error.
+    // Stores through a mapping may have followed the last FLUSH.
     state.open_files.begin_release(inode);
-    let shared = Arc::clone(state);
-    lazy::release(state, move |_| finish_release(&shared, inode, fh, may_hold_flock));
+    lazy::release_in_background(state, move |state| finish_release(state, inode, fh, may_hold_flock));
 }
 
 fn finish_release(state: &MountState, inode: Inode, fh: u64, may_hold_flock: bool) {

@@ -11,6 +11,7 @@ mod page_cache;
 mod pending;
 mod pools;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
@@ -46,6 +47,8 @@ pub(super) struct MountState {
     pub(super) mtimes: Mtimes,
     pub(super) delegations: Arc<Delegations>,
     pub(super) releases: PendingRequests,
+    /// A release has lost stores, and no request has reported that yet.
+    pub(super) has_lost_stores: AtomicBool,
     pub(super) prefetches: PendingRequests,
     pub(super) fast_path: OnceLock<Arc<dyn FastPath>>,
 }
@@ -68,6 +71,7 @@ impl MountState {
             mtimes: Mtimes::default(),
             delegations: Arc::default(),
             releases: PendingRequests::default(),
+            has_lost_stores: false.into(),
             prefetches: PendingRequests::default(),
             fast_path: OnceLock::new(),
         }
