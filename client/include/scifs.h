@@ -203,8 +203,9 @@ void scifs_acquire(void);
  * across nodes only if every process that uses them has called this first. The effect lasts at least as long
  * as the mapping. It does nothing in a strict file.
  *
- * The objects above, scifs_wait and scifs_notify do this for their own pages, and scifs_heap_open for the
- * whole heap. Keep them off pages whose data several nodes write at once.
+ * The objects above do this for their own pages, and scifs_heap_open for the whole heap. Keep them off pages
+ * whose data several nodes write at once. scifs_wait and scifs_notify do it too, but that is too late for an
+ * earlier store to the word, which other nodes may see ahead of the data that it announces.
  *
  * EINVAL: the range is empty, or includes a page beyond the end of a lazy file. */
 int scifs_make_strict(const void *address, size_t length);

@@ -113,6 +113,7 @@ static void close_descriptor(void) {
 
 static void call_fsync(void) { OK(fsync(descriptor())); }
 static void call_msync(void) { OK(msync(data, PAGE, MS_SYNC)); }
+static void call_notify(void) { OK(scifs_notify(objects->words, 1)); }
 static void call_release(void) { OK(scifs_release()); }
 
 /* Another mapping keeps the file open, and the only close precedes the stores. */
@@ -225,6 +226,8 @@ static void p_cond_barrier(void) {
 }
 
 static void futex_barrier(void) {
+    /* The first call pins the page. An earlier store to the word could overtake the data. */
+    if (meetings == 0) CHECK(scifs_wait(&objects->words[me], 1, 4, 0) < 0 && errno == EAGAIN);
     objects->words[me] = ++meetings;
     CHECK(scifs_notify(&objects->words[me], NODES) >= 0);
     for (int node = 0; node < NODES; node++) {
@@ -269,6 +272,7 @@ static const struct scenario {
     {"fsync", .publish = call_fsync},
     {"msync", .publish = call_msync},
     {"release", .publish = call_release},
+    {"notify", .publish = call_notify},
     {"close", .publish = close_descriptor},
     {"unmap", .store = map_again, .publish = unmap_again},
     {"exit", .store = store_and_exit},

@@ -186,7 +186,8 @@ fn file_locks_publish_stores() {
 #[test]
 fn libscifs_objects_work_in_a_lazy_file() {
     let objects = ["mutex", "rwlock", "cond", "make_strict"];
-    let runs = [(&objects[..], &[Library, ExecLocked][..]), (&["barrier", "futex", "heap"], &[Library])];
+    let runs =
+        [(&objects[..], &[Library, ExecLocked][..]), (&["barrier", "futex", "notify", "heap"], &[Library])];
     check("lazy-library", "lazy", &runs);
 }
 

@@ -1,4 +1,4 @@
-//! The info, prefetch and pin ioctls of `scifs_client::abi`.
+//! The info, prefetch, pin and release ioctls of `scifs_client::abi`.
 
 use std::time::{Duration, Instant};
 
@@ -106,6 +106,23 @@ fn pin_needs_read_access_and_pages_within_the_file() {
     }
     reader.run(&format!("set_key file {}", "0".repeat(32)));
     assert_eq!(reader.try_run("keyed_pin file 0 1"), Reply::Errno(13));
+}
+
+#[test]
+fn release_fails_if_the_stores_cannot_reach_their_home() {
+    let cluster = Cluster::with_options(2, "memory=128M,consistency=lazy,failure_timeout_ms=1000");
+    let (mut home, mut writer) = (cluster.spawn(0), cluster.spawn(1));
+    home.open("file");
+    home.run("fill file 0 1 7");
+    writer.open("file");
+    writer.run("map file 1");
+    writer.run("store file 0 1");
+    writer.run("raw_ioctl file 0xF50D");
+    assert_eq!(home.run("pread file 0"), "1");
+    writer.run("store file 0 2");
+    cluster.signal(0, Signal::STOP);
+    writer.run("store file 0 3");
+    assert_eq!(writer.try_run("raw_ioctl file 0xF50D"), EIO);
 }
 
 #[test]
