@@ -67,7 +67,12 @@ pub const KEYED_PIN: u32 = request_code_write!(IOC_TYPE, 15, KeyedPin::BYTES) as
 /// Takes a [`PrefetchVector`]. Regular files only.
 pub const PREFETCHV: u32 = request_code_write!(IOC_TYPE, 16, PrefetchVector::BYTES) as u32;
 
-pub const ALL: [u32; 16] = [
+/// Returns the [`FileKey`] that proves write access to a regular file.
+pub const WRITE_KEY: u32 = request_code_read!(IOC_TYPE, 17, FileKey::BYTES) as u32;
+/// Takes a [`KeyedBarrier`] and behaves like an anonymous [`BARRIER`]. Control file only.
+pub const KEYED_BARRIER: u32 = request_code_write!(IOC_TYPE, 18, KeyedBarrier::BYTES) as u32;
+
+pub const ALL: [u32; 18] = [
     ATTACH,
     INFO,
     WAIT,
@@ -84,6 +89,8 @@ pub const ALL: [u32; 16] = [
     PIN,
     KEYED_PIN,
     PREFETCHV,
+    WRITE_KEY,
+    KEYED_BARRIER,
 ];
 
 /// The name of the control file. It exists in every directory of a mount without being listed, is empty, and
@@ -294,6 +301,17 @@ layout! {
     KeyedWait {
         key: FileKey,
         wait: Wait,
+    }
+}
+
+layout! {
+    /// An arrival at the barrier that a place in a file stands for.
+    KeyedBarrier {
+        /// The result of [`WRITE_KEY`].
+        key: FileKey,
+        offset: u64,
+        parties: u32,
+        reserved: u32,
     }
 }
 

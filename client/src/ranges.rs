@@ -29,6 +29,8 @@ const EXPORTED_TABLE: &CStr = c"scifs_preload_ranges_v2";
 pub struct File {
     pub(crate) device: u64,
     pub(crate) key: FileKey,
+    /// The secret of the key that proves write access, or 0.
+    pub(crate) write_secret: u64,
     pub(crate) is_lazy: bool,
 }
 
@@ -37,7 +39,9 @@ impl File {
     pub fn of(file: BorrowedFd<'_>) -> Result<Self, Errno> {
         let (is_lazy, key) = sys::ioctl::key(file)?;
         let key = FileKey::from_bytes(&key).map_err(|_| Errno::PROTO)?;
-        Ok(Self { device: control::identity(file)?.0, key, is_lazy: is_lazy != 0 })
+        let write_key = sys::ioctl::write_key(file).ok().and_then(|(_, key)| FileKey::from_bytes(&key).ok());
+        let write_secret = write_key.map_or(0, |key| key.secret);
+        Ok(Self { device: control::identity(file)?.0, key, write_secret, is_lazy: is_lazy != 0 })
     }
 }
 
@@ -70,7 +74,7 @@ pub struct Table {
     /// Consulted only for lazy ranges, and cleared before one is inserted.
     pinned: PinnedPages,
     /// Sorted by descending address, the order in which the kernel tends to place mappings.
-    entries: [[AtomicU64; 7]; RANGES_MAX],
+    entries: [[AtomicU64; 8]; RANGES_MAX],
 }
 
 static OWN: Table = Table {
@@ -78,7 +82,7 @@ static OWN: Table = Table {
     count: AtomicUsize::new(0),
     is_locked: AtomicBool::new(false),
     pinned: PinnedPages::new(),
-    entries: [const { [const { AtomicU64::new(0) }; 7] }; RANGES_MAX],
+    entries: [const { [const { AtomicU64::new(0) }; 8] }; RANGES_MAX],
 };
 static CURRENT: AtomicPtr<Table> = AtomicPtr::new((&raw const OWN).cast_mut());
 
@@ -184,7 +188,7 @@ impl Table {
     }
 
     #[inline]
-    fn used(&self) -> &[[AtomicU64; 7]] {
+    fn used(&self) -> &[[AtomicU64; 8]] {
         &self.entries[..self.count.load(Relaxed).min(RANGES_MAX)]
     }
 
@@ -196,9 +200,9 @@ impl Table {
 
     #[inline]
     fn get(&self, index: usize) -> Option<Range> {
-        let [start, end, offset, device, inode, secret, is_lazy] =
+        let [start, end, offset, device, inode, secret, write_secret, is_lazy] =
             self.used().get(index)?.each_ref().map(|word| word.load(Relaxed));
-        let file = File { device, key: FileKey { inode, secret }, is_lazy: is_lazy != 0 };
+        let file = File { device, key: FileKey { inode, secret }, write_secret, is_lazy: is_lazy != 0 };
         Some(Range { start: start as usize, end: end as usize, offset, file })
     }
 
@@ -210,6 +214,7 @@ impl Table {
             file.device,
             file.key.inode,
             file.key.secret,
+            file.write_secret,
             file.is_lazy.into(),
         ];
         self.entries[index].iter().zip(words).for_each(|(entry, word)| entry.store(word, Relaxed));
@@ -272,7 +277,7 @@ mod tests {
         for inode in 0..2000 {
             let start = below(model.len());
             let end = start + 1 + below((model.len() - start).min(9));
-            let file = File { device: 1, key: FileKey { inode, secret: 2 }, is_lazy: false };
+            let file = File { device: 1, key: FileKey { inode, secret: 2 }, write_secret: 3, is_lazy: false };
             let is_mapping = below(3) > 0;
             let range = Range { start: BASE + start, end: BASE + end, offset: 100, file };
             if is_mapping { insert(range) } else { remove(range.start, range.end) }.unwrap();

@@ -66,6 +66,21 @@ impl Context {
         lazy::request_pin(&self.0, object as usize, size_of::<T>().max(1), None)
     }
 
+    /// Blocks until `parties` threads have arrived at the barrier that an object stands for. Returns true in
+    /// one of them. The daemon counts the arrivals, which takes fewer messages than moving a counter's page.
+    pub fn arrive<T>(&self, object: *const T, parties: u32) -> Result<bool, Error> {
+        let File { device, key, write_secret, .. } = self.0.file;
+        let (key, offset) = (abi::FileKey { secret: write_secret, ..key }, self.0.offset_of(object as usize));
+        let request = abi::KeyedBarrier { key, offset, parties, reserved: 0 };
+        let arrive = || control::call(device, |control| sys::ioctl::keyed_barrier(control, &request));
+        rustix::io::retry_on_intr(arrive).map(|leader| leader == 1).map_err(failed("barrier wait"))
+    }
+
+    /// Publishes the stores to an object that is not pinned.
+    pub fn publish(&self) -> Result<(), Error> {
+        if self.0.file.is_lazy { crate::lazy::release_through(self.0.file.device, None) } else { Ok(()) }
+    }
+
     /// Returns the calling thread's identity within the mapped file.
     #[inline]
     pub fn thread(&self) -> Result<ThreadId, Error> {

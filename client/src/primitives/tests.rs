@@ -284,9 +284,16 @@ fn rwlock_survives_deaths_of_readers_and_writers() {
 #[test]
 fn rwlock_admits_more_readers_than_it_has_slots() {
     sim::run(50, || {
-        in_threads(3, 0, |host, (lock, barrier): &(RwLock<1>, Barrier), _| {
+        in_threads(3, 0, |host, (lock, locked, done): &(RwLock<1>, Semaphore, Semaphore), index| {
             let _ = lock.acquire_shared(host, me(), Limit::Try, Robust).unwrap();
-            barrier.wait(host, 3).unwrap();
+            // No reader exits before all have the lock.
+            if index == 0 {
+                (0..2).for_each(|_| locked.acquire(host, Limit::Forever).unwrap());
+                (0..2).for_each(|_| done.release(host).unwrap());
+            } else {
+                locked.release(host).unwrap();
+                done.acquire(host, Limit::Forever).unwrap();
+            }
         });
     });
 }
@@ -366,21 +373,5 @@ fn semaphore_admits_as_many_threads_as_its_value() {
         assert_eq!(semaphore.value(), 2);
         semaphore.reset(Semaphore::VALUE_MAX);
         assert_eq!(semaphore.release(host), Err(Error::Overflow));
-    });
-}
-
-#[test]
-fn barrier_separates_rounds_and_has_one_leader_in_each() {
-    sim::run(seeds(), || {
-        let shared =
-            in_threads(3, 0, |host, (barrier, arrived, leaders): &(Barrier, AtomicU32, AtomicU32), _| {
-                for round in 1..=4 {
-                    arrived.fetch_add(1, SeqCst);
-                    leaders.fetch_add(barrier.wait(host, 3).unwrap().into(), SeqCst);
-                    assert!(arrived.load(SeqCst) >= 3 * round);
-                }
-            });
-        assert_no_lost_wakeup();
-        assert_eq!(shared.1.2.load(SeqCst), 4);
     });
 }

@@ -29,9 +29,13 @@ pub(crate) use cond::init;
 type Status = Result<(), Errno>;
 
 /// Interposes functions whose first argument points to an object. For an object in SciFS, the body runs with
-/// a reference to it and with its `Context`, and `$convention` turns the result into a return value.
+/// a reference to it and with its `Context`, and `$convention` turns the result into a return value. The
+/// object is pinned, unless `$find` replaces `find_pinned`.
 macro_rules! dispatch {
-    ($convention:path; $(
+    ($convention:path; $($functions:tt)*) => {
+        $crate::pthread::dispatch! { $crate::pthread::find_pinned, $convention; $($functions)* }
+    };
+    ($find:path, $convention:path; $(
         fn $name:ident($object:ident: &$class:ty $(, $argument:ident: $type:ty)*)
         |$context:pat_param| $body:block
     )*) => {$crate::interpose::interpose! {$(
@@ -44,7 +48,7 @@ macro_rules! dispatch {
             ) -> std::ffi::c_int {
                 $convention(|| $body)
             }
-            match $crate::pthread::find_pinned($object) {
+            match $find($object) {
                 // SAFETY: the caller passes an object of the C type, which is at least as large and as
                 // aligned. All its fields are atomic, and valid with any contents.
                 Some(context) => in_scifs(unsafe { &*$object }, &context, $($argument),*),

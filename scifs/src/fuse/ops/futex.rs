@@ -14,6 +14,9 @@ use crate::namespace::Inode;
 use crate::pager::File;
 use crate::sync::futex::{BarrierName, CheckResult, FutexWord, Futexes, ValueChecker};
 
+/// Owns the names of the barriers in files. No user has this ID.
+const FILE_BARRIER_UID: u32 = u32::MAX;
+
 /// Waits on a word of `file`, which is the result of looking up a handle or a key.
 pub(super) fn wait(
     state: &Arc<MountState>,
@@ -76,6 +79,20 @@ pub(super) fn barrier(
             futexes.arrive(name, barrier.parties, control, timeout, reply.id(), |result| reply.send(result));
         }),
         Err(errno) => reply.error(errno),
+    }
+}
+
+/// Waits at the barrier for a place in a file. An arrival can release others early, so it needs write access.
+pub(super) fn keyed_barrier(state: &Arc<MountState>, barrier: abi::KeyedBarrier, reply: Reply<ReplyIoctl>) {
+    let abi::KeyedBarrier { key, offset, parties, reserved } = barrier;
+    let name = BarrierName::new(FILE_BARRIER_UID, &format!("{}:{offset}", key.inode));
+    match (futexes(state), name.filter(|_| reserved == 0)) {
+        _ if key != state.control_files.write_key(key.inode) => reply.error(Errno::ACCESS),
+        (Ok(futexes), Some(name)) => lazy::release_then(state, reply, move |_, reply| {
+            futexes.arrive(name, parties, None, None, reply.id(), |result| reply.send(result));
+        }),
+        (Err(errno), _) => reply.error(errno),
+        (_, None) => reply.error(Errno::INVAL),
     }
 }
 

@@ -66,6 +66,16 @@ pub(crate) fn dispatch(
             Ok((key, is_lazy)) => reply.finish().ioctl(is_lazy.into(), &key.to_bytes()),
             Err(errno) => reply.error(errno),
         },
+        (abi::WRITE_KEY, Target::File(fh)) => {
+            let handle =
+                state.live_handle(fh).and_then(|handle| handle.writable.then_some(handle).ok_or(Errno::BADF));
+            send_output(reply, handle.map(|handle| state.control_files.write_key(handle.inode).to_bytes()));
+        }
+        (abi::KEYED_BARRIER, Target::Control(_)) => {
+            with_input(abi::KeyedBarrier::from_bytes(input), reply, |barrier, reply| {
+                futex::keyed_barrier(state, barrier, reply);
+            });
+        }
         (abi::RELEASE, _) => lazy::release_then(state, reply, |_, reply| reply.send(Ok(0))),
         (abi::PIN, Target::File(fh)) => with_input(abi::Pin::from_bytes(input), reply, |pin, reply| {
             lazy::pin(state, readable_file(state, fh), pin, reply);

@@ -49,6 +49,10 @@ impl ControlFiles {
         FileKey { inode, secret: self.key_hasher.hash_one(inode) }
     }
 
+    pub(crate) fn write_key(&self, inode: Inode) -> FileKey {
+        FileKey { inode, secret: self.key_hasher.hash_one((inode, "write")) }
+    }
+
     /// Returns a new handle. Handles are never reused.
     pub(crate) fn open(&self) -> u64 {
         let fh = CONTROL_HANDLE | self.opened.fetch_add(1, Ordering::Relaxed);
