@@ -1,18 +1,15 @@
 //! `scifs check`: lists the files that have unavailable pages.
-//!
-//! The daemon reports inode numbers. This process finds their paths by reading directories, so it reveals
-//! only names that its user may list anyway.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::{DirEntryExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde_json::json;
 
-use super::{CliError, CommandError, print, query};
+use super::report::{self, count};
+use super::{CliError, CommandError, print};
 use crate::daemon::DamageReport;
-use crate::daemon::control::{ControlError, mounts};
 use crate::exit::Exit;
 use crate::namespace::{Inode, pages};
 
@@ -64,14 +61,8 @@ struct ByteRange {
     length: u64,
 }
 
-/// Asks the daemon that serves a path for its report, and returns that with the mountpoint.
 fn request_report(path: &Path) -> Result<(PathBuf, DamageReport), CliError> {
-    let mounted = mounts::containing(path).map_err(CliError::MountTable)?;
-    let not_mounted = || CliError::NodeSelection(format!("{} is not on a SciFS mount", path.display()));
-    let root = mounted.ok_or_else(not_mounted)?.mountpoint;
-    let report = serde_json::from_value(query::request_node(Some(&root.to_string_lossy()), "check")?)
-        .map_err(|error| ControlError::Request { request: "check".into(), reason: error.to_string() })?;
-    Ok((root, report))
+    report::request(path, "check")
 }
 
 /// Returns the number of a file's pages that are known to be unavailable.
@@ -84,13 +75,16 @@ pub(super) fn unavailable_pages(path: &Path) -> u64 {
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
     let (root, report) = request_report(&args.mountpoint)?;
     let mountpoint = root.to_string_lossy();
+    let paths = report::find_paths(&root, report.ranges.iter().map(|(inode, ..)| *inode).collect());
     let mut files = BTreeMap::new();
     for &(inode, offset, end) in &report.ranges {
-        let file = files.entry(inode).or_insert_with(|| DamagedFile { inode, ..DamagedFile::default() });
+        let file = files.entry(inode).or_insert_with(|| {
+            let path = paths.get(&inode).map(|path| path.to_string_lossy().into_owned());
+            DamagedFile { path, inode, ..DamagedFile::default() }
+        });
         file.unavailable_pages += pages(end - offset);
         file.ranges.push(ByteRange { offset, length: end - offset });
     }
-    find_paths(&root, &mut files);
     let mut files: Vec<_> = files.into_values().collect();
     files.sort_by(|a, b| a.path.cmp(&b.path));
 
@@ -113,36 +107,8 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     if files.is_empty() { Ok(()) } else { Err(CheckError::Damaged.into()) }
 }
 
-/// Walks the tree until every file has a path. Skips unreadable directories and other file systems.
-fn find_paths(root: &Path, files: &mut BTreeMap<Inode, DamagedFile>) {
-    let (mut missing, mut pending, mut device) = (files.len(), vec![root.to_path_buf()], None);
-    while missing > 0
-        && let Some(dir) = pending.pop()
-    {
-        if !dir
-            .symlink_metadata()
-            .is_ok_and(|metadata| metadata.dev() == *device.get_or_insert(metadata.dev()))
-        {
-            continue;
-        }
-        for entry in dir.read_dir().into_iter().flatten().map_while(Result::ok) {
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                pending.push(entry.path());
-            } else if let Some(file) = files.get_mut(&entry.ino()).filter(|file| file.path.is_none()) {
-                file.path = Some(entry.path().to_string_lossy().into_owned());
-                missing -= 1;
-            }
-        }
-    }
-}
-
 fn describe(file: &DamagedFile) -> String {
-    let name = match &file.path {
-        // Other users choose these names, which must not control the terminal.
-        Some(path) if path.contains(char::is_control) => format!("{path:?}"),
-        Some(path) => path.clone(),
-        None => format!("inode {} (no accessible path)", file.inode),
-    };
+    let name = report::file_name(file.path.as_deref(), file.inode);
     let shown = file.ranges.iter().take(RANGES_SHOWN_MAX);
     let mut ranges: Vec<_> =
         shown.map(|ByteRange { offset, length }| format!("{offset}-{}", offset + length - 1)).collect();
@@ -160,8 +126,4 @@ fn summary(report: &DamageReport, files: usize) -> String {
         _ => "",
     };
     format!("{files}, {}{note}", count(report.unavailable_pages, "unavailable page"))
-}
-
-fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

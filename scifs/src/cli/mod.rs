@@ -19,6 +19,7 @@ mod node;
 mod process;
 mod query;
 mod recover;
+mod report;
 mod secret;
 mod show;
 mod stat;
