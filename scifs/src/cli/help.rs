@@ -36,6 +36,9 @@ Examples:
   Run a program on the fast path (--verbose shows which path each mapping uses):
     scifs exec -- python3 job.py /dsm/data
 
+  Find the pages that a slow program moves between nodes most often:
+    scifs hot /dsm
+
   Run the threads of a Java program on several JVMs:
     scifs java --nodes 3 -jar app.jar      on a temporary cluster on this machine
     mpirun -n 8 scifs java --mount /dsm -jar app.jar";

@@ -120,6 +120,7 @@ mod tests {
             "scifs dev up",
             "scifs create",
             "scifs exec",
+            "scifs hot",
             "SCIFS_PRELOAD",
             "memory=SIZE",
             "EXIT STATUS",

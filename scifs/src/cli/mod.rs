@@ -10,6 +10,7 @@ mod error;
 mod exec;
 mod heap;
 mod help;
+mod hot;
 mod installed;
 mod java;
 mod leave;
@@ -58,6 +59,7 @@ enum Command {
     Status(query::StatusArgs),
     Stat(stat::Args),
     Check(check::Args),
+    Hot(hot::Args),
     Create(create::Args),
     Exec(exec::Args),
     Java(java::Args),
@@ -110,6 +112,7 @@ pub fn run() -> Exit {
         Some(Command::Status(args)) => query::status(&args),
         Some(Command::Stat(args)) => stat::run(&args),
         Some(Command::Check(args)) => check::run(&args),
+        Some(Command::Hot(args)) => hot::run(&args),
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Java(args)) => java::run(&args),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::supervisor::{RunningNode, Supervisor, node_config};
 use super::{CliError, help};
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Departure, Donor};
+use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport};
 use crate::options::Options;
 use scios::node::Node;
 
@@ -36,6 +36,10 @@ impl RunningNode for Donor {
 
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         Donor::damage(self, detail)
+    }
+
+    fn hot(&self, reset: bool) -> Option<HotReport> {
+        Donor::hot(self, reset)
     }
 
     fn departure(&self) -> &Departure {

@@ -15,7 +15,7 @@ use super::CliError;
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::control::{self, Server};
 use crate::daemon::metrics_http::MetricsServer;
-use crate::daemon::{DamageDetail, DamageReport, Departure, LeaveOutcome};
+use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, LeaveOutcome};
 use crate::exit::Exit;
 use crate::options::{HostPort, Options};
 use scios::auth::Secret;
@@ -25,6 +25,7 @@ use scios::node::{Node, NodeConfig};
 pub(super) trait RunningNode: Send + Sync {
     fn node(&self) -> &Node;
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport>;
+    fn hot(&self, reset: bool) -> Option<HotReport>;
     fn departure(&self) -> &Departure;
     /// Returns the status of the mount, if there is one.
     fn mount_status(&self) -> Option<Value>;
@@ -153,8 +154,9 @@ fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::
         let running = running.upgrade()?;
         Some(match request {
             "status" => status_json(&*running),
-            "unavailable" => damage_json(running.damage(DamageDetail::Count)),
-            "check" => damage_json(running.damage(DamageDetail::Ranges)),
+            "unavailable" => report_json(running.damage(DamageDetail::Count)),
+            "check" => report_json(running.damage(DamageDetail::Ranges)),
+            "hot" | "hot-reset" => report_json(running.hot(request == "hot-reset")),
             "recover" | "recover-dry-run" => match running.node().recover(request == "recover") {
                 Ok(()) => json!({}),
                 Err(error) => json!({ "error": error.to_string() }),
@@ -196,7 +198,7 @@ fn status_json(running: &dyn RunningNode) -> Value {
     status
 }
 
-fn damage_json(report: Option<DamageReport>) -> Value {
+fn report_json(report: Option<impl serde::Serialize>) -> Value {
     let error = || json!({ "error": "it is rejoining its cluster; retry shortly or use another node" });
     report.map_or_else(error, |report| json!(report))
 }

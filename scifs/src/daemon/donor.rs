@@ -8,6 +8,7 @@ use scios::node::{Node, NodeConfig};
 
 use super::damage::{DamageDetail, DamageReport};
 use super::hooks::DaemonHooks;
+use super::hot::HotReport;
 use super::{Departure, StartError};
 use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, Session};
 use crate::namespace::{Consistency, RootAttrs, Time};
@@ -83,6 +84,11 @@ impl Donor {
     /// Asks all members for their unavailable pages. Returns `None` while this node is rejoining.
     pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         Some(DamageReport::collect(&*self.hooks.service()?.backend()?, detail))
+    }
+
+    /// Asks all members for their most contended pages. Returns `None` while this node is rejoining.
+    pub fn hot(&self, reset: bool) -> Option<HotReport> {
+        Some(HotReport::collect(&*self.hooks.service()?.backend()?, reset))
     }
 
     pub(super) fn lease_until(&self) -> scios::Nanos {

@@ -8,6 +8,7 @@ mod donor;
 mod expulsions;
 pub(crate) mod fence;
 mod hooks;
+mod hot;
 mod incarnation;
 pub mod metrics_http;
 pub mod notify;
@@ -28,6 +29,7 @@ use crate::vm::FastPathUsers;
 pub use damage::{DamageDetail, DamageReport};
 pub use departure::{Blocker, Departure, LeaveOutcome, LeaveProgress};
 pub use donor::Donor;
+pub use hot::{ByteRange, ByteRanges, HotNode, HotReport, HotRow, Sharing};
 
 /// The configuration of a mounted node.
 #[derive(Clone, Debug)]
@@ -86,6 +88,10 @@ impl Mount {
 
     pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         self.donor.damage(detail)
+    }
+
+    pub fn hot(&self, reset: bool) -> Option<HotReport> {
+        self.donor.hot(reset)
     }
 
     /// Returns the end of the lease under which the mount serves requests. It is zero during a rejoin.

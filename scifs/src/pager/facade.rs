@@ -109,6 +109,7 @@ impl Pager {
             processes: Arc::clone(&processes),
             reclaim: Arc::clone(&queue),
             metrics: Arc::clone(&metrics),
+            contention: Default::default(),
             zeros: constants.part(0, PAGE_BYTES)?,
             flags: [constants.part(0, 1)?, constants.part(PAGE_BYTES, 1)?],
         })?);
@@ -413,6 +414,11 @@ impl Pager {
         file_info: impl Fn(u64) -> Option<FileInfo>,
     ) -> Damage {
         query::damage(DirectoryScan::new(self.dispatcher.shards(), &self.peers, timeout), only, file_info)
+    }
+
+    /// Returns the pages that move most between members. With `reset`, clears all counters first. Blocks.
+    pub fn hot_pages(&self, reset: bool) -> query::HotPages {
+        query::hot_pages(self.dispatcher.shards(), &self.peers, reset)
     }
 
     /// Returns the first page in `page..=last` that holds data. Blocks.

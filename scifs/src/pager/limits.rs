@@ -78,6 +78,33 @@ pub(super) const SCAN_RANGES_MAX: usize = 4096;
 pub(super) const SCAN_PAGES_MAX: usize = 8192;
 pub(super) const SCAN_RUNS_MAX: usize = 256;
 
+/// The shape of the contention tracker. A set has one 4 KiB snapshot and an entry may have a 512-byte mask,
+/// so the tracker stays below 2.5 MiB.
+pub(super) const HOT_SETS: usize = 256;
+pub(super) const HOT_WAYS: usize = 8;
+
+/// The misses in its set that a tracked page survives for each of its events, and at most.
+pub(super) const HOT_SCORE_STEP: u32 = 16;
+pub(super) const HOT_SCORE_MAX: u32 = 1024;
+
+/// The transfers and diffs from which a page is sampled and reported.
+pub(super) const HOT_EVENTS_MIN: u32 = 4;
+
+/// A page that stays hot is sampled during one burst of events per period. The period is prime, so that it
+/// does not follow the cycles of a program.
+pub(super) const HOT_SAMPLE_BURST: u32 = 8;
+pub(super) const HOT_SAMPLE_PERIOD: u32 = 61;
+
+/// After this time without an event, a tracked page may be replaced, and its next event restarts its counts.
+pub(super) const HOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a page is reported after its last event.
+pub(super) const HOT_RETENTION: Duration = Duration::from_secs(60);
+
+/// Hot pages in the reply of one member, and of all members together.
+pub(super) const HOT_REPLY_PAGES_MAX: usize = 1024;
+pub(super) const HOT_QUERY_PAGES_MAX: usize = 16_384;
+
 /// The largest readahead window.
 pub(super) const READAHEAD_PAGES_MAX: u32 = 512;
 

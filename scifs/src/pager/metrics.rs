@@ -16,6 +16,7 @@ pub(super) struct Metrics {
     pub(super) pages_received: Counter,
     /// Pages revoked from the page cache or from processes.
     pub(super) pages_revoked: Counter,
+    pub(super) pages_compared: Counter,
     pub(super) readahead_pages: Counter,
     pub(super) prefilled_pages: Counter,
     pub(super) twins: Counter,
@@ -78,6 +79,7 @@ impl Metrics {
                 "Diffs of other members applied to local copies.",
                 &self.diffs_applied,
             ),
+            ("scifs_pages_compared_total", "Contended pages compared for scifs hot.", &self.pages_compared),
             ("scifs_pages_ahead_total", "Pages requested by readahead.", &self.readahead_pages),
             (
                 "scifs_pages_given_total",

@@ -6,7 +6,7 @@
 //! the timer thread) locks the page's shard, steps its engine and performs the effects. Work that may block
 //! or lock another shard is collected in `DeferredActions`, which the same thread passes to the `Dispatcher`
 //! after unlocking. A thread holds at most one shard lock, and takes it before the locks of a file's layout,
-//! a link or the reclaim queue.
+//! a link, the reclaim queue or the contention tracker.
 //!
 //! # Modules
 //!
@@ -17,7 +17,7 @@
 //! - `io`: reads, writes, page faults, readahead and truncation.
 //! - `membership`: view changes, lease loss and the handover before leaving.
 //! - `reclaim`: frees memory by evicting pages.
-//! - `query`: cluster-wide queries for `lseek`, `scifs stat`, `scifs check` and leaving.
+//! - `query`: cluster-wide queries for `lseek`, `scifs stat`, `scifs check`, `scifs hot` and leaving.
 //! - `dispatch`: runs deferred actions, such as revocations, retries, completions and timers.
 //! - `shard`: the engine shards and everything that runs under a shard lock.
 //! - `memory`: watermarks, home placement and the requests that wait for memory.
@@ -55,5 +55,6 @@ pub use io::{PrefetchExecutor, PrefetchRange};
 pub use membership::RetainedPages;
 pub use memory::FreeMemory;
 pub use metrics::PageCounts;
-pub use query::{Capacity, Damage, FileStat, Usage};
+pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Usage};
 pub use request::{FaultRange, MapGrant, PendingWrite, ReceivedPage};
+pub use shard::{ByteMask, PageActivity};

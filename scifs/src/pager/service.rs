@@ -12,7 +12,7 @@ use super::host::Membership;
 use super::membership::{Lifecycle, StallWatchdog};
 use super::net::Peers;
 use super::net::wire::{self, FlushAcks};
-use super::query::{CapacityQuery, CapacityReporter, DirectoryQuery, ResidencyQuery};
+use super::query::{CapacityQuery, CapacityReporter, DirectoryQuery, HotQuery, ResidencyQuery};
 use super::reclaim::Reclaimer;
 use super::shard::shard_of;
 use crate::coherence::Message;
@@ -77,6 +77,7 @@ impl Service for PagerService {
             ResidencyQuery::KIND => {
                 respond(&message, responder, |query: &ResidencyQuery| query.evaluate(shards))
             }
+            HotQuery::KIND => respond(&message, responder, |query: &HotQuery| query.evaluate(shards)),
             _ => respond(&message, responder, |query: &DirectoryQuery| query.evaluate(shards)),
         }
     }

@@ -8,6 +8,7 @@ mod dev;
 mod exec;
 mod files;
 mod heap;
+mod hot;
 mod java;
 mod lazy;
 mod leaving;

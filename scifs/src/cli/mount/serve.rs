@@ -10,7 +10,7 @@ use crate::cli::CliError;
 use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Departure, Mount};
+use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, Mount};
 use scios::node::Node;
 
 /// How long to wait for open files to be closed after detaching the mount.
@@ -23,6 +23,10 @@ impl RunningNode for Mount {
 
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         Mount::damage(self, detail)
+    }
+
+    fn hot(&self, reset: bool) -> Option<HotReport> {
+        Mount::hot(self, reset)
     }
 
     fn departure(&self) -> &Departure {

@@ -3,6 +3,7 @@
 mod capacity;
 mod damage;
 mod directory;
+mod hot;
 mod residency;
 mod seek;
 
@@ -11,6 +12,8 @@ pub(super) use capacity::{CapacityQuery, CapacityReporter, PageScan, usage};
 pub use damage::Damage;
 pub(super) use damage::damage;
 pub(super) use directory::{DirectoryQuery, DirectoryScan};
+pub use hot::{HotPage, HotPages};
+pub(super) use hot::{HotQuery, hot_pages};
 pub use residency::FileStat;
 pub(super) use residency::{ResidencyQuery, residency};
 pub(super) use seek::Seeker;

@@ -45,6 +45,7 @@ impl ShardContext<'_> {
         if is_offer && !self.reserve_offered_frames(from, &message) {
             return;
         }
+        self.track_received(&message, body);
         let (first, run) = (message.page, u32::from(message.run));
         self.input(Input::Message { from, message });
         if is_offer {
@@ -158,6 +159,7 @@ impl ShardContext<'_> {
             message.epoch.0,
             OutgoingMessage { message: &message, body: &body, order, is_paced },
         );
+        self.track_sent(&message, &body);
     }
 
     /// Treats a grant that cannot be sent or accepted as lost in transit. The previous owner keeps the page,

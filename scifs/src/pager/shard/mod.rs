@@ -6,6 +6,7 @@
 //! It never calls a higher layer of the pager, and records such work in [`DeferredActions`] instead.
 
 mod acks;
+mod contention;
 mod deferred;
 mod direct;
 mod effects;
@@ -31,6 +32,8 @@ use scios::{Nanos, NodeId};
 use smallvec::SmallVec;
 
 use self::acks::{IncomingAcks, OutgoingAcks};
+pub(super) use self::contention::ContentionTracker;
+pub use self::contention::{ByteMask, PageActivity};
 pub(super) use self::deferred::{DeferredActions, ProcessRevocation};
 use self::spare_frames::SpareFrames;
 use self::staging::StagingBuffer;
@@ -80,6 +83,7 @@ pub(super) struct ShardEnv {
     pub(super) releases: Arc<Releases>,
     /// Whether each shard has twins. Changed under its lock.
     pub(super) has_twins: [AtomicBool; SHARDS],
+    pub(super) contention: ContentionTracker,
     /// One page of zeros, sent in place of stale pages.
     pub(super) zeros: RegionSlice,
     /// The bytes 0 and 1, from which the poison flags of a message are gathered.

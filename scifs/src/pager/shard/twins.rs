@@ -93,6 +93,7 @@ impl ShardContext<'_> {
             diffs.iter().for_each(|(page, _)| self.env.releases.abandon(inode_of(*page)));
         } else if !diffs.is_empty() {
             self.env.metrics.diffs_sent.add(diffs.len() as u64);
+            diffs.iter().for_each(|(page, diff)| self.track_diff(*page, diff));
             let token = self.env.releases.on_diffs_submitted(diffs.len());
             self.step(Input::Diffs { diffs, token });
         }
@@ -139,6 +140,7 @@ impl ShardContext<'_> {
     /// Applies another node's diff.
     pub(super) fn patch(&mut self, page: PageId, diff: &Diff) {
         self.env.metrics.diffs_applied.increment();
+        self.env.contention.record_patch(page);
         if let Some(twin) = self.shard.twins.get_mut(&page) {
             diff.apply(&mut twin.bytes.0);
         }

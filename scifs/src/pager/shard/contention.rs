@@ -1,0 +1,382 @@
+//! Counts how often each page moves, and finds the bytes that this node changes in the pages that move most.
+//!
+//! The tracker is always on, so that `scifs hot` also works after a program has exited. It is a
+//! set-associative table with Misra-Gries replacement: a hit raises the score of an entry, a miss lowers all
+//! scores of the set, and a score of zero frees the entry. A scan thus rarely displaces hot pages.
+//!
+//! A page leaves its owner in a grant before another node can write it. The difference between a grant and
+//! the previous one that this node sent or received is therefore the result of local stores. The exception is
+//! a lazy page that was patched in between. Its local stores are known from its diffs instead.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use scios::Nanos;
+use scios::limits::PAGE_BYTES;
+use scios::memory::RegionSlice;
+
+use super::{ShardContext, Shards};
+use crate::coherence::{Body, Diff, Grant, LINE_BYTES, Message, Mode, PageId};
+use crate::pager::file::Run;
+use crate::pager::limits::{
+    HOT_EVENTS_MIN, HOT_IDLE_TIMEOUT, HOT_RETENTION, HOT_SAMPLE_BURST, HOT_SAMPLE_PERIOD, HOT_SCORE_MAX,
+    HOT_SCORE_STEP, HOT_SETS, HOT_WAYS,
+};
+
+/// Bit `i` of word `j` stands for byte `64 * j + i` of a page.
+pub type ByteMask = [u64; PAGE_BYTES / LINE_BYTES];
+
+type Contents = [u8; PAGE_BYTES];
+
+/// What one node has recently seen of a page. The counts are lower bounds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PageActivity {
+    /// Grants with data.
+    pub sent: u32,
+    pub received: u32,
+    /// Diffs of a lazy page that the node has sent.
+    pub diffs: u32,
+    /// The comparisons or diffs on which `changed` is based.
+    pub samples: u32,
+    /// The time from the first event to the last, and since the last.
+    pub active: Duration,
+    pub idle: Duration,
+    /// The bytes that the node has changed, if any.
+    pub changed: Option<Box<ByteMask>>,
+}
+
+impl PageActivity {
+    pub(crate) fn events(&self) -> u32 {
+        self.sent.wrapping_add(self.received).wrapping_add(self.diffs)
+    }
+
+    fn add_sample(&mut self, changed: &ByteMask) {
+        self.samples = self.samples.saturating_add(1);
+        if changed.iter().any(|word| *word != 0) {
+            let all = self.changed.get_or_insert_with(|| Box::new([0; _]));
+            all.iter_mut().zip(changed).for_each(|(all, word)| *all |= word);
+        }
+    }
+}
+
+struct Entry {
+    page: PageId,
+    score: u32,
+    /// The number of times that the page has kept the set's snapshot until its next event.
+    turns: u32,
+    first: Nanos,
+    last: Nanos,
+    activity: PageActivity,
+}
+
+impl Entry {
+    fn new(page: PageId, now: Nanos) -> Self {
+        Self { page, score: 0, turns: 0, first: now, last: now, activity: PageActivity::default() }
+    }
+
+    fn is_idle(&self, now: Nanos) -> bool {
+        now > self.last + HOT_IDLE_TIMEOUT
+    }
+
+    /// Selects all events of a page that has just become hot, and short bursts later on.
+    fn wants_snapshot(&self) -> bool {
+        let events = self.activity.events();
+        events >= HOT_EVENTS_MIN
+            && self.activity.diffs == 0
+            && (self.turns < HOT_SAMPLE_PERIOD || events % HOT_SAMPLE_PERIOD < HOT_SAMPLE_BURST)
+    }
+}
+
+#[derive(Default)]
+struct Set {
+    entries: Vec<Entry>,
+    /// The contents of one page as of its latest grant.
+    snapshot: Option<(PageId, Box<Contents>)>,
+}
+
+impl Set {
+    /// Scores an event. Returns the page's entry, unless hotter pages fill the set, and its snapshot.
+    fn touch(&mut self, page: PageId, now: Nanos) -> Option<(&mut Entry, Option<Box<Contents>>)> {
+        let mut snapshot = self.snapshot.take_if(|(holder, _)| *holder == page).map(|(_, bytes)| bytes);
+        let way = self.entries.iter().position(|entry| entry.page == page);
+        let way = way.or_else(|| self.insert(page, now))?;
+        let entry = &mut self.entries[way];
+        if entry.is_idle(now) {
+            // Do not mix the evidence of successive programs.
+            (*entry, snapshot) = (Entry::new(page, now), None);
+        }
+        entry.score = (entry.score + HOT_SCORE_STEP).min(HOT_SCORE_MAX);
+        entry.turns = entry.turns.saturating_add(snapshot.is_some().into());
+        entry.last = now;
+        Some((entry, snapshot))
+    }
+
+    fn insert(&mut self, page: PageId, now: Nanos) -> Option<usize> {
+        if self.entries.len() == HOT_WAYS {
+            self.entries.iter_mut().for_each(|entry| entry.score = entry.score.saturating_sub(1));
+            let unused = |(_, entry): &(usize, &Entry)| entry.score == 0 || entry.is_idle(now);
+            let (way, _) = self.entries.iter().enumerate().filter(unused).min_by_key(|(_, e)| e.score)?;
+            self.entries.swap_remove(way);
+        }
+        self.entries.push(Entry::new(page, now));
+        Some(self.entries.len() - 1)
+    }
+
+    /// Stores a snapshot. The present one yields if its page is idle, much colder or has had more turns.
+    fn keep(&mut self, page: PageId, bytes: &Contents, now: Nanos) {
+        let entry = |page| self.entries.iter().find(|entry| entry.page == page);
+        let holder = self.snapshot.as_ref().and_then(|(holder, _)| entry(*holder));
+        if holder.zip(entry(page)).is_none_or(|(holder, new)| {
+            holder.is_idle(now) || 2 * holder.score < new.score || holder.turns > new.turns
+        }) {
+            self.snapshot = Some((page, Box::new(*bytes)));
+        }
+    }
+}
+
+/// Has its own locks, because hot pages tend to be adjacent and therefore in one shard.
+pub(crate) struct ContentionTracker {
+    sets: Box<[Mutex<Set>]>,
+}
+
+impl Default for ContentionTracker {
+    fn default() -> Self {
+        Self { sets: (0..HOT_SETS).map(|_| Mutex::default()).collect() }
+    }
+}
+
+impl ContentionTracker {
+    fn set(&self, page: PageId) -> &Mutex<Set> {
+        &self.sets[page.extent().hash().wrapping_add(page.index.into()) as usize % HOT_SETS]
+    }
+
+    fn record_received(&self, page: PageId, bytes: &Contents, now: Nanos) {
+        let mut set = self.set(page).lock();
+        let Some((entry, _)) = set.touch(page, now) else { return };
+        entry.activity.received = entry.activity.received.saturating_add(1);
+        if entry.wants_snapshot() {
+            set.keep(page, bytes, now);
+        }
+    }
+
+    /// Records a grant to another node, and returns whether it was compared with a snapshot. Calls `read`
+    /// only if the page is being sampled.
+    fn record_sent(
+        &self,
+        page: PageId,
+        mode: Mode,
+        now: Nanos,
+        read: impl FnOnce(&mut Contents) -> bool,
+    ) -> bool {
+        let mut set = self.set(page).lock();
+        let Some((entry, mut before)) = set.touch(page, now) else { return false };
+        entry.activity.sent = entry.activity.sent.saturating_add(1);
+        // After a read grant this node still has a copy, which it can upgrade without receiving data.
+        let keep = mode == Mode::Read && entry.wants_snapshot();
+        if !keep && before.is_none() {
+            return false;
+        }
+        let mut bytes = [0; PAGE_BYTES];
+        if !read(&mut bytes) {
+            return false;
+        }
+        if let Some(before) = &mut before {
+            entry.activity.add_sample(&Diff::take(&mut **before, &bytes).map_or([0; _], |diff| diff.masks()));
+        }
+        if keep {
+            set.keep(page, &bytes, now);
+        }
+        before.is_some()
+    }
+
+    fn record_diff(&self, page: PageId, changed: &ByteMask, now: Nanos) {
+        let mut set = self.set(page).lock();
+        let Some((Entry { activity, .. }, _)) = set.touch(page, now) else { return };
+        activity.diffs = activity.diffs.saturating_add(1);
+        if activity.events() >= HOT_EVENTS_MIN {
+            activity.add_sample(changed);
+        }
+    }
+
+    /// Drops the snapshot of a page that another node's diff has changed.
+    pub(super) fn record_patch(&self, page: PageId) {
+        self.set(page).lock().snapshot.take_if(|(holder, _)| *holder == page);
+    }
+
+    fn hot_pages(&self, now: Nanos) -> Vec<(PageId, PageActivity)> {
+        let is_hot =
+            |entry: &&Entry| entry.activity.events() >= HOT_EVENTS_MIN && now <= entry.last + HOT_RETENTION;
+        let report = |entry: &Entry| {
+            let (active, idle) = (entry.last.since(entry.first), now.since(entry.last));
+            (entry.page, PageActivity { active, idle, ..entry.activity.clone() })
+        };
+        let mut pages = Vec::new();
+        for set in &self.sets {
+            pages.extend(set.lock().entries.iter().filter(is_hot).map(report));
+        }
+        pages
+    }
+}
+
+/// Copies page `n` of a payload whose slices each hold whole pages.
+fn read_page(payload: &[RegionSlice], n: usize, into: &mut Contents) -> bool {
+    let pages = |slice| (0..RegionSlice::bytes(slice) / PAGE_BYTES).map(move |page| (slice, page));
+    let Some((slice, page)) = payload.iter().flat_map(pages).nth(n) else { return false };
+    slice.part(page * PAGE_BYTES, PAGE_BYTES).and_then(|frame| frame.read_to(into)).is_ok()
+}
+
+impl ShardContext<'_> {
+    /// Records the pages in the payload of an incoming message.
+    pub(super) fn track_received(&mut self, message: &Message, payload: &[u8]) {
+        let run = Run { first: message.page, pages: message.run };
+        for (page, bytes) in run.iter().zip(payload.as_chunks().0).filter(|_| message.body.carries_pages()) {
+            self.env.contention.record_received(page, bytes, self.now());
+        }
+    }
+
+    /// Records a diff that this node has made of a lazy page.
+    pub(super) fn track_diff(&mut self, page: PageId, diff: &Diff) {
+        self.env.contention.record_diff(page, &diff.masks(), self.now());
+    }
+
+    /// Records the pages in the payload of an outgoing message.
+    pub(super) fn track_sent(&mut self, message: &Message, payload: &[RegionSlice]) {
+        let (Body::Grant(Grant { mode, .. }), true) = (&message.body, message.body.carries_pages()) else {
+            return;
+        };
+        for (n, page) in (Run { first: message.page, pages: message.run }).iter().enumerate() {
+            if self.env.contention.record_sent(page, *mode, self.now(), |into| read_page(payload, n, into)) {
+                self.env.metrics.pages_compared.increment();
+            }
+        }
+    }
+}
+
+impl Shards {
+    /// Returns the pages that have recently moved several times, in no particular order.
+    pub(crate) fn hot_pages(&self) -> Vec<(PageId, PageActivity)> {
+        self.env.contention.hot_pages(self.env.peers.now())
+    }
+
+    pub(crate) fn reset_hot_pages(&self) {
+        self.env.contention.sets.iter().for_each(|set| *set.lock() = Set::default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coherence::SegmentId;
+
+    const START: Nanos = Nanos::ZERO;
+
+    fn page(index: u32) -> PageId {
+        PageId { segment: SegmentId(1), index }
+    }
+
+    fn send(tracker: &ContentionTracker, page: PageId, mode: Mode, bytes: &Contents, now: Nanos) -> bool {
+        tracker.record_sent(page, mode, now, |into| {
+            *into = *bytes;
+            true
+        })
+    }
+
+    /// Receives pages in which another node has changed byte 0, then changes byte `at` and sends them back.
+    fn bounce(tracker: &ContentionTracker, pages: &[PageId], at: usize, rounds: u32, now: Nanos) {
+        for round in 0..rounds {
+            let mut bytes = [0; PAGE_BYTES];
+            bytes[0] = round as u8;
+            pages.iter().for_each(|page| tracker.record_received(*page, &bytes, now));
+            bytes[at] = 1;
+            pages.iter().for_each(|page| _ = send(tracker, *page, Mode::Write, &bytes, now));
+        }
+    }
+
+    fn colliding(tracker: &ContentionTracker) -> Vec<PageId> {
+        let collides = |other: &PageId| std::ptr::eq(tracker.set(*other), tracker.set(page(0)));
+        (0..).map(page).filter(collides).take(HOT_WAYS).collect()
+    }
+
+    fn mask(at: usize) -> Box<ByteMask> {
+        Box::new(std::array::from_fn(|word| u64::from(word == at / 64) << (at % 64)))
+    }
+
+    fn only(tracker: &ContentionTracker, now: Nanos) -> PageActivity {
+        let [(_, activity)] = tracker.hot_pages(now).try_into().unwrap();
+        activity
+    }
+
+    #[test]
+    fn only_local_stores_are_attributed_and_most_transfers_are_not_compared() {
+        let tracker = ContentionTracker::default();
+        bounce(&tracker, &[page(0)], 4095, 10_000, START);
+        let activity = only(&tracker, START);
+        assert_eq!((activity.sent, activity.received, activity.changed), (10_000, 10_000, Some(mask(4095))));
+        assert!((100..2000).contains(&activity.samples), "{}", activity.samples);
+    }
+
+    #[test]
+    fn stores_after_an_upgrade_are_found() {
+        let tracker = ContentionTracker::default();
+        let mut bytes = [7; PAGE_BYTES];
+        for round in 0..10 {
+            bytes[70] = round;
+            send(&tracker, page(0), Mode::Read, &bytes, START);
+        }
+        assert_eq!(only(&tracker, START).changed, Some(mask(70)));
+    }
+
+    #[test]
+    fn pages_of_one_set_take_turns_with_the_snapshot() {
+        let tracker = ContentionTracker::default();
+        bounce(&tracker, &colliding(&tracker), 9, 40, START);
+        let changed: Vec<_> = tracker.hot_pages(START).into_iter().map(|(_, page)| page.changed).collect();
+        assert_eq!(changed, vec![Some(mask(9)); HOT_WAYS]);
+    }
+
+    #[test]
+    fn hot_page_takes_the_snapshot_from_one_that_has_stopped_moving() {
+        let tracker = ContentionTracker::default();
+        let pages = colliding(&tracker);
+        (0..HOT_EVENTS_MIN).for_each(|_| tracker.record_received(pages[0], &[0; PAGE_BYTES], START));
+        bounce(&tracker, &pages[1..2], 9, 20, START);
+        assert!(tracker.hot_pages(START).iter().any(|(_, page)| page.changed == Some(mask(9))));
+    }
+
+    #[test]
+    fn hot_page_enters_a_full_table_and_survives_a_scan() {
+        let tracker = ContentionTracker::default();
+        let scan = |pages: std::ops::Range<u32>| {
+            pages.for_each(|index| tracker.record_received(page(index), &[0; PAGE_BYTES], START));
+        };
+        scan(1..50_000);
+        bounce(&tracker, &[page(0)], 9, 50, START);
+        scan(50_000..100_000);
+        assert_eq!(only(&tracker, START).changed, Some(mask(9)));
+        assert!(tracker.sets.iter().all(|set| set.lock().entries.len() <= HOT_WAYS));
+    }
+
+    #[test]
+    fn evidence_restarts_after_a_pause_and_expires() {
+        let tracker = ContentionTracker::default();
+        bounce(&tracker, &[page(0)], 9, 10, START);
+        let later = START + 2 * HOT_IDLE_TIMEOUT;
+        assert_eq!(only(&tracker, later).idle, 2 * HOT_IDLE_TIMEOUT);
+        bounce(&tracker, &[page(0)], 200, 5, later);
+        let activity = only(&tracker, later);
+        assert_eq!((activity.sent, activity.changed), (5, Some(mask(200))));
+        assert!(tracker.hot_pages(later + 2 * HOT_RETENTION).is_empty());
+    }
+
+    #[test]
+    fn diffs_are_attributed_but_patches_are_not() {
+        let tracker = ContentionTracker::default();
+        for round in 0..10 {
+            tracker.record_patch(page(0));
+            send(&tracker, page(0), Mode::Read, &[round; PAGE_BYTES], START);
+        }
+        tracker.record_diff(page(0), &mask(100), START);
+        let activity = only(&tracker, START);
+        assert_eq!((activity.diffs, activity.samples, activity.changed), (1, 1, Some(mask(100))));
+    }
+}
