@@ -23,8 +23,8 @@ const CACHED_MAX: usize = 16;
 /// Longer lines of the mount table are ignored.
 const LINE_BYTES_MAX: usize = 2048;
 
-/// Descriptors of control files, at most one per mount. They carry no claims, so a forked child can keep using
-/// them.
+/// Descriptors of control files, at most one per mount. They carry no claims, so a forked child can keep
+/// using them.
 pub(crate) struct Cache {
     flags: OFlags,
     /// Each is zero, or a device number in the high half and a descriptor in the low half.

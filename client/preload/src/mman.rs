@@ -1,6 +1,6 @@
-//! Interposes mmap, munmap, mremap and msync. Shared mappings of SciFS files use the fast path if possible, and
-//! are recorded in [`ranges`] on either path. On the fast path, the kernel reports neither msync nor munmap to
-//! the file system, so this library performs the releases for lazy files.
+//! Interposes mmap, munmap, mremap and msync. Shared mappings of SciFS files use the fast path if possible,
+//! and are recorded in [`ranges`] on either path. On the fast path, the kernel reports neither msync nor
+//! munmap to the file system, so this library performs the releases for lazy files.
 //!
 //! A range is forgotten before the kernel frees its addresses, because another thread may reuse them at once.
 //! The system calls are made directly, since the libc wrappers would resolve to these functions.
