@@ -1,9 +1,11 @@
 //! The holder side of lazy release consistency: sends this node's diffs and applies those of other nodes.
 //! "Lazy pages" in `PROTOCOL.md` describes the protocol.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
+
+use smallvec::SmallVec;
 
 use super::Diff;
 use super::directory::with_diffs_in_flight;
@@ -15,7 +17,7 @@ use super::message::{Body, DiffBatch, DiffMessage, Doubt};
 use super::page_state::{PageEvent, PageState};
 
 /// This node's diffs that their homes have not acked, oldest first for each page.
-pub(super) type UnackedDiffs = BTreeMap<PageId, VecDeque<(Token, Diff)>>;
+pub(super) type UnackedDiffs = BTreeMap<PageId, SmallVec<[(Token, Diff); 1]>>;
 
 impl Engine {
     /// Returns whether other copies of the page may exist, so that the driver must record stores to it.
@@ -30,7 +32,12 @@ impl Engine {
 
     pub(super) fn send_diff_message(&self, cx: &mut Context, to: MemberNo, page: PageId, item: DiffMessage) {
         if to == self.me {
-            cx.loopback.push((page.extent().first(), Body::Diffs(DiffBatch::of(page, item))));
+            match cx.loopback.last_mut() {
+                Some((first, Body::Diffs(batch))) if *first == page.extent().first() => {
+                    batch.push(page, item)
+                }
+                _ => cx.loopback.push((page.extent().first(), Body::Diffs(DiffBatch::of(page, item)))),
+            }
         } else {
             cx.effects.send_batched(to, self.epoch(), page, item);
         }
@@ -75,7 +82,7 @@ impl Engine {
             return cx.effects.push(Effect::DiffDone { token, lost: false });
         };
         held.has_diffs = true;
-        self.diffs.entry(page).or_default().push_back((token, diff.clone()));
+        self.diffs.entry(page).or_default().push((token, diff.clone()));
         self.send_to_home(cx, page, DiffMessage::Diff(diff));
     }
 
@@ -108,7 +115,7 @@ impl Engine {
         alone: bool,
     ) {
         let Some(((token, _), is_last)) =
-            self.diffs.get_mut(&page).and_then(|diffs| Some((diffs.pop_front()?, diffs.is_empty())))
+            self.diffs.get_mut(&page).map(|diffs| (diffs.remove(0), diffs.is_empty()))
         else {
             return cx.violation(from, page, Violation::Unsolicited);
         };
@@ -140,7 +147,11 @@ impl Engine {
         }
         update.drop &= !held.is_in_use() && !held.consistency.use_credit();
         if held.busy.is_none() && held.update_conflicts(&update).is_empty() {
+            let is_kept = !update.drop;
             self.apply_update(cx, page, update);
+            if is_kept {
+                return;
+            }
         } else {
             held.busy().update = Some(update);
         }

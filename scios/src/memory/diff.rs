@@ -1,7 +1,7 @@
 //! Byte-exact differences between two states of a page.
 //!
-//! A diff is a bitmap of the 64-byte lines that changed, followed for each of them by a bitmap of its changed
-//! bytes and their values. Applying it stores only those bytes, so other threads may write the rest.
+//! A diff is a bitmap of the 64-byte lines that changed, then a bitmap of the changed bytes for each of
+//! them, and then the values of those bytes. Applying it stores only those bytes, so other threads may write the rest.
 
 use std::fmt;
 use std::sync::Arc;
@@ -76,7 +76,8 @@ impl Diff {
     /// Returns one bit for each byte of the page, which is set if the byte changed.
     pub fn masks(&self) -> [u64; PAGE_BYTES / LINE_BYTES] {
         let mut masks = [0; _];
-        self.lines().for_each(|(index, mask, _)| masks[index] = mask);
+        let (present, changed, _) = split(&self.0).unwrap_or_default();
+        bits(present).zip(changed).for_each(|(index, mask)| masks[index] = u64::from_le_bytes(*mask));
         masks
     }
 
@@ -86,14 +87,14 @@ impl Diff {
         if self.lines().all(|(index, mask, _)| mask & hidden[index] == 0) {
             return self;
         }
-        let mut encoded = self.0[..BITMAP_BYTES].to_vec();
-        for (index, mask, values) in self.lines() {
-            encoded.extend((mask & !hidden[index]).to_le_bytes());
-            encoded.extend(
-                bits(mask).zip(values).filter(|(at, _)| hidden[index] >> at & 1 == 0).map(|(_, v)| v),
-            );
-        }
-        Self(encoded.into())
+        let masks = self.lines().flat_map(|(index, mask, _)| (mask & !hidden[index]).to_le_bytes());
+        let values = self.lines().flat_map(|(index, mask, values)| {
+            bits(mask)
+                .zip(values)
+                .filter(move |(at, _)| hidden[index] >> at & 1 == 0)
+                .map(|(_, value)| *value)
+        });
+        Self(self.0[..BITMAP_BYTES].iter().copied().chain(masks).chain(values).collect())
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -102,27 +103,28 @@ impl Diff {
 
     /// Returns the diff with this encoding, if it is valid.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let present = u64::from_le_bytes(*bytes.first_chunk()?);
-        let count =
-            |(lines, length), (_, _, values): Line<'_>| (lines + 1, length + BITMAP_BYTES + values.len());
-        (lines(bytes).fold((0, BITMAP_BYTES), count) == (present.count_ones(), bytes.len()))
-            .then(|| Self(bytes.into()))
+        let (_, masks, values) = split(bytes)?;
+        let count: u32 = masks.iter().map(|mask| u64::from_le_bytes(*mask).count_ones()).sum();
+        (count as usize == values.len()).then(|| Self(bytes.into()))
     }
 
     #[inline]
     fn lines(&self) -> impl Iterator<Item = Line<'_>> {
-        lines(&self.0)
+        let (present, masks, mut values) = split(&self.0).unwrap_or_default();
+        bits(present).zip(masks).map_while(move |(index, mask)| {
+            let mask = u64::from_le_bytes(*mask);
+            Some((index, mask, values.split_off(..mask.count_ones() as usize)?))
+        })
     }
 }
 
-/// Decodes lines until the encoding ends.
+/// Splits an encoded diff into the bitmap of lines, the bitmaps of bytes, and the values.
 #[inline]
-fn lines(encoded: &[u8]) -> impl Iterator<Item = Line<'_>> {
-    let (present, mut rest) = encoded.split_first_chunk().unwrap_or((&[0; BITMAP_BYTES], &[]));
-    bits(u64::from_le_bytes(*present)).map_while(move |index| {
-        let mask = u64::from_le_bytes(rest.split_off(..BITMAP_BYTES)?.try_into().ok()?);
-        Some((index, mask, rest.split_off(..mask.count_ones() as usize)?))
-    })
+fn split(encoded: &[u8]) -> Option<(u64, &[[u8; BITMAP_BYTES]], &[u8])> {
+    let (present, rest) = encoded.split_first_chunk()?;
+    let present = u64::from_le_bytes(*present);
+    let (masks, values) = rest.split_at_checked(present.count_ones() as usize * BITMAP_BYTES)?;
+    Some((present, masks.as_chunks().0, values))
 }
 
 /// Iterates over the positions of the bits that are set.
@@ -143,17 +145,22 @@ fn encode(
     mut refresh: impl FnMut(usize, &mut [u8; LINE_BYTES]) -> u64,
     pack: impl Fn(u64, &[u8; LINE_BYTES], &mut [u8; LINE_BYTES]),
 ) -> Option<Diff> {
-    let mut changed = twin.iter_mut().enumerate().map(|(index, line)| (index, refresh(index, line), &*line));
-    let first = changed.find(|(_, mask, _)| *mask != 0)?;
-    let (mut encoded, mut length, mut present) = ([0; Diff::BYTES_MAX], BITMAP_BYTES, 0_u64);
-    for (index, mask, line) in std::iter::once(first).chain(changed.filter(|(_, mask, _)| *mask != 0)) {
-        let (bitmap, values) = encoded[length..].split_first_chunk_mut()?;
-        *bitmap = mask.to_le_bytes();
-        pack(mask, line, values.first_chunk_mut()?);
-        present |= 1 << index;
-        length += BITMAP_BYTES + mask.count_ones() as usize;
+    let (mut masks, mut present) = ([0; PAGE_BYTES / LINE_BYTES], 0_u64);
+    for (index, (line, mask)) in twin.iter_mut().zip(&mut masks).enumerate() {
+        *mask = refresh(index, line);
+        present |= u64::from(*mask != 0) << index;
     }
-    *encoded.first_chunk_mut()? = present.to_le_bytes();
+    if present == 0 {
+        return None;
+    }
+    let mut encoded = [0; Diff::BYTES_MAX];
+    let mut length = (1 + present.count_ones() as usize) * BITMAP_BYTES;
+    encoded.as_chunks_mut().0[0] = present.to_le_bytes();
+    for (position, index) in bits(present).enumerate() {
+        encoded.as_chunks_mut().0[1 + position] = masks[index].to_le_bytes();
+        pack(masks[index], &twin[index], encoded[length..].first_chunk_mut()?);
+        length += masks[index].count_ones() as usize;
+    }
     Some(Diff(encoded[..length].into()))
 }
 

@@ -191,9 +191,10 @@ impl<'a> ShardContext<'a> {
     pub(super) fn free(&mut self, page: PageId) {
         // Do not recreate a deleted file.
         if let Some(file) = self.existing_file(page) {
-            file.readahead().on_page_lost(page.index);
-            if file.is_lazy() {
-                file.readahead().on_invalidated(page.index);
+            // Readahead in a lazy file takes no pages from other nodes, so it need not back off.
+            match file.is_lazy() {
+                true => file.readahead().on_invalidated(page.index),
+                false => file.readahead().on_page_lost(page.index),
             }
             if file.memory().is_resident(page.index.into()) {
                 self.freed.push(page);

@@ -92,7 +92,7 @@ fn a_store_to_a_strict_page_is_a_release() {
         assert_eq!(load(b, 0), [round - 1]);
         store(a, 0, 0, round);
         a.increment(STRICT, 0);
-        assert_eq!(b.load(STRICT, 0), round.into());
+        assert_eq!(b.load(STRICT, 0), u64::from(round));
     }
 }
 
