@@ -187,7 +187,8 @@ int scifs_unlock(const void *address, size_t length, int mode);
  * barrier, signal and notification in this header is a release, and so is any store to a strict page. The
  * objects may be in files of either model.
  *
- * msync is NOT a release for a mapping from scifs_map, except under `scifs exec`. Call scifs_release. */
+ * msync is a release too, because libscifs wraps it. That has no effect if the library is loaded with dlopen;
+ * call scifs_release then. */
 
 /* Blocks until this node's earlier stores to lazy files are visible on all nodes. Call it before telling
  * another node about them by other means, such as a socket. It is only a fence, and cannot fail, if none of

@@ -230,3 +230,15 @@ pub extern "C" fn scifs_node_count() -> c_int {
 pub extern "C" fn scifs_strerror(error: c_int) -> *const c_char {
     message(error)
 }
+
+/// Interposes msync(2), which is a release. On the fast path the kernel sees only a memfd and would do nothing.
+#[unsafe(no_mangle)]
+pub extern "C" fn msync(address: *mut c_void, length: usize, flags: c_int) -> c_int {
+    // SAFETY: the kernel validates the range, and does not change its contents.
+    if unsafe { nix::libc::syscall(nix::libc::SYS_msync, address, length, flags) } != 0 {
+        return -1;
+    }
+    let start = address as usize;
+    let released = lazy::release_range(start, start.saturating_add(length));
+    released.inspect_err(|errno| nix::errno::Errno::set_raw(errno.raw_os_error())).map_or(-1, |()| 0)
+}

@@ -173,6 +173,7 @@ fn syncing_closing_unmapping_and_exiting_publish_stores() {
         &[
             (&["fsync", "msync", "close"], &[Plain, Exec]),
             (&["release", "unmap", "exit"], &[Library, Exec, ExecLocked]),
+            (&["fsync", "msync"], &[Library]),
         ],
     );
 }

@@ -221,12 +221,16 @@ fn header_compiles_without_warnings_as_c_and_cxx() {
         compile.args(["-Wall", "-Wextra", "-pedantic", "-Werror", "-fsyntax-only", "-I", include]);
         assert_success(&compile.arg(format!("-std={standard}")).arg(&source).output().unwrap(), compiler);
     }
-    // Linking libscifs must not interpose `mmap` or any other libc symbol.
+    // Linking libscifs must not interpose `mmap` or any other libc symbol but `msync`.
     let symbols =
         Command::new("nm").args(["-D", "--defined-only"]).arg(libraries().join("libscifs.so")).output();
     let symbols = assert_success(&symbols.unwrap(), "nm");
     let names: Vec<_> = symbols.lines().filter_map(|line| line.split(' ').next_back()).collect();
-    assert!(names.contains(&"scifs_map") && names.iter().all(|name| name.starts_with("scifs_")), "{names:?}");
+    assert!(
+        names.contains(&"scifs_map")
+            && names.iter().all(|name| name.starts_with("scifs_") || *name == "msync"),
+        "{names:?}"
+    );
 }
 
 #[test]
