@@ -8,7 +8,7 @@ use super::Load::{Background, Exclusive, Light};
 use super::tally::{Tally, check, concurrently, count};
 use super::{Scale, Step, mounts, output, posix, vm};
 use crate::cargo::{cargo, cargo_tool};
-use crate::error::{Error, output_of};
+use crate::error::{Context, Error, output_of};
 use crate::setup::{self, Capability};
 use crate::tools::{DENY, FSX, NEXTEST, PJDFSTEST};
 use crate::{guest, java, paths};
@@ -166,8 +166,21 @@ fn guest_mounts(scale: Scale) -> Result<Tally, Error> {
     };
     let mut tally = run(&["--cpus", "2"], "tests/guest/programs.sh")?;
     tally += run(&["--cpus", "2", "--debian", BARRIER_SUITE, "--wire", "none"], "tests/guest/mounts.sh")?;
+    tally += guest_apps(scale)?;
     tally += guest_java(scale)?;
     Ok(tally)
+}
+
+fn guest_apps(scale: Scale) -> Result<Tally, Error> {
+    let apps = paths::debug().join("apps");
+    std::fs::create_dir_all(&apps).context(|| format!("create {}", apps.display()))?;
+    for name in ["matmul", "sor", "radix", "lu", "roundtrip", "nbody", "tsp"] {
+        let source = paths::workspace().join(format!("bench/src/apps/{name}.c"));
+        output_of(
+            Command::new("cc").args(["-O2", "-pthread", "-o"]).args([apps.join(name), source]).arg("-lm"),
+        )?;
+    }
+    count(in_guest(scale, &["--cpus", "2"]).arg("tests/guest/apps.sh").arg(mounts::scifs_program()).arg(apps))
 }
 
 fn guest_java(scale: Scale) -> Result<Tally, Error> {
