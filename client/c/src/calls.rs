@@ -231,7 +231,8 @@ pub extern "C" fn scifs_strerror(error: c_int) -> *const c_char {
     message(error)
 }
 
-/// Interposes msync(2), which is a release. On the fast path the kernel sees only a memfd and would do nothing.
+/// Interposes msync(2), which is a release. On the fast path the kernel sees only a memfd and would do
+/// nothing.
 #[unsafe(no_mangle)]
 pub extern "C" fn msync(address: *mut c_void, length: usize, flags: c_int) -> c_int {
     // SAFETY: the kernel validates the range, and does not change its contents.

@@ -379,8 +379,13 @@ impl Filesystem for SciFs {
                 return reply.error(Errno::IO);
             }
             // The kernel sends a lock owner with every direct read, and never with a page-cache fill.
-            let operation = if lock_owner.is_some() { io::read } else { io::fill };
-            operation(&self.state, backend, handle, offset, size, reply);
+            if lock_owner.is_some() {
+                return io::read(&self.state, backend, handle, offset, size, reply);
+            }
+            if let Some(fast_path) = self.state.fast_path.get() {
+                fast_path.on_page_cache_fill(fh.0, reply.started());
+            }
+            io::fill(&self.state, backend, handle, offset, size, reply);
         });
     }
 

@@ -101,7 +101,7 @@ pub trait FastPath: Send + Sync + 'static {
     fn on_locks_lost(&self, inodes: &BTreeSet<Inode>);
 
     /// Records a page-cache fill, which shows that some process has a FUSE-path mapping. Must not block.
-    fn on_page_cache_fill(&self, at: Nanos);
+    fn on_page_cache_fill(&self, handle: u64, at: Nanos);
 
     /// Returns the number of attached processes.
     fn process_count(&self) -> usize;

@@ -1,7 +1,8 @@
 //! Byte-exact differences between two states of a page.
 //!
 //! A diff is a bitmap of the 64-byte lines that changed, then a bitmap of the changed bytes for each of
-//! them, and then the values of those bytes. Applying it stores only those bytes, so other threads may write the rest.
+//! them, and then the values of those bytes. Applying it stores only those bytes, so other threads may write
+//! the rest.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,6 +16,8 @@ const BITMAP_BYTES: usize = size_of::<u64>();
 /// The bytes of a page that one writer changed. Cloning is cheap.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Diff(Arc<[u8]>);
+
+type Bitmap = [u8; BITMAP_BYTES];
 
 /// The position of a changed line, the bitmap of its changed bytes, and their values.
 type Line<'a> = (usize, u64, &'a [u8]);
@@ -120,7 +123,7 @@ impl Diff {
 
 /// Splits an encoded diff into the bitmap of lines, the bitmaps of bytes, and the values.
 #[inline]
-fn split(encoded: &[u8]) -> Option<(u64, &[[u8; BITMAP_BYTES]], &[u8])> {
+fn split(encoded: &[u8]) -> Option<(u64, &[Bitmap], &[u8])> {
     let (present, rest) = encoded.split_first_chunk()?;
     let present = u64::from_le_bytes(*present);
     let (masks, values) = rest.split_at_checked(present.count_ones() as usize * BITMAP_BYTES)?;
@@ -204,7 +207,8 @@ mod portable {
     pub(super) unsafe fn apply<'a>(lines: impl Iterator<Item = Line<'a>>, page: *mut u8) {
         for (index, mask, values) in lines {
             for (at, value) in bits(mask).zip(values) {
-                // SAFETY: guaranteed by the caller. The store is volatile so that the compiler does not widen it.
+                // SAFETY: guaranteed by the caller. The store is volatile so that the compiler does not widen
+                // it.
                 unsafe { page.add(index * LINE_BYTES + at).write_volatile(*value) };
             }
         }
@@ -257,7 +261,8 @@ mod avx512 {
     #[target_feature(enable = "avx512bw,avx512vbmi2,popcnt")]
     pub(super) unsafe fn apply<'a>(lines: impl Iterator<Item = Line<'a>>, page: *mut u8) {
         for (index, mask, values) in lines {
-            // SAFETY: guaranteed by the caller for the page. The load reads one value for each bit of the mask.
+            // SAFETY: guaranteed by the caller for the page. The load reads one value for each bit of the
+            // mask.
             unsafe {
                 let line = _mm512_maskz_expandloadu_epi8(mask, values.as_ptr().cast());
                 _mm512_mask_storeu_epi8(page.add(index * LINE_BYTES).cast(), mask, line);

@@ -57,9 +57,6 @@ pub(crate) fn fill(
     bytes: u32,
     reply: Reply<ReplyData>,
 ) {
-    if let Some(fast_path) = state.fast_path.get() {
-        fast_path.on_page_cache_fill(reply.started());
-    }
     // Reject multi-page readahead. It would keep one page locked while waiting for the owner of another,
     // which may be waiting for the first. The kernel falls back to reading single pages on demand.
     let page = match u32::try_from(offset / PAGE) {

@@ -18,6 +18,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+use rustc_hash::FxHashSet;
 use rustix::io::Errno;
 use scifs_client::abi;
 use scios::Nanos;
@@ -69,6 +71,8 @@ pub struct Vm {
     metrics: Metrics,
     /// Time of the last page-cache fill, accurate to a second; 0 if there was none.
     last_cache_fill: AtomicU64,
+    /// The open FUSE handles that have had a page-cache fill. A mapping keeps its handle open.
+    filled_handles: Mutex<FxHashSet<u64>>,
     this: Weak<Self>,
 }
 
@@ -87,6 +91,7 @@ impl Vm {
             endpoint,
             metrics: Metrics::default(),
             last_cache_fill: AtomicU64::new(0),
+            filled_handles: Mutex::default(),
             this: Weak::clone(this),
         });
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
@@ -447,6 +452,12 @@ impl AttachHandler for Vm {
         if self.table.count() >= PROCESSES_MAX || uid != 0 && user_count() >= PROCESSES_PER_USER_MAX {
             return Err(Errno::MFILE);
         }
+        let filled_handles = self.filled_handles.lock();
+        if filled_handles.is_empty() && self.table.count() == 0 {
+            // No process is left that has used the page cache.
+            self.last_cache_fill.store(0, Ordering::Relaxed);
+        }
+        drop(filled_handles);
         let process = Process::new(self.table.next_id(), uffd, peer);
         self.guard.start()?;
         self.guard.update(Update::AddProcess, process.id, Some(process.as_fd()))?;
@@ -572,6 +583,7 @@ impl FastPath for Vm {
 
     fn on_release(&self, handle: u64) {
         self.tickets.revoke(handle);
+        self.filled_handles.lock().remove(&handle);
     }
 
     fn on_resize(&self, inode: u64, size: u64) {
@@ -584,7 +596,8 @@ impl FastPath for Vm {
         }
     }
 
-    fn on_page_cache_fill(&self, at: Nanos) {
+    fn on_page_cache_fill(&self, handle: u64, at: Nanos) {
+        self.filled_handles.lock().insert(handle);
         let last = self.last_cache_fill.load(Ordering::Relaxed);
         if last == 0 || at.since(Nanos(last)) > Duration::from_secs(1) {
             self.last_cache_fill.store(at.0, Ordering::Relaxed);
