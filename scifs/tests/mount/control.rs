@@ -118,6 +118,18 @@ fn invalid_requests_are_rejected() {
 }
 
 #[test]
+fn arriving_at_a_barrier_in_a_file_needs_write_access() {
+    let cluster = Cluster::new(1);
+    let mut process = start(&cluster, 0);
+    assert_eq!(process.try_run("keyed_barrier file 0 1"), EACCES);
+    process.run("key file write_key");
+    assert_eq!(process.run("keyed_barrier file 0 1"), "1");
+    assert_eq!(process.try_run("keyed_barrier file 0 0"), EINVAL);
+    process.open_as("file", "r");
+    assert_eq!(process.try_run("key file write_key"), EBADF);
+}
+
+#[test]
 fn claims_conflict_only_with_claims_and_end_with_their_process() {
     let mut cluster = Cluster::new(2);
     let [mut holder, mut local, mut remote] = [0, 0, 1].map(|node| start(&cluster, node));
