@@ -115,7 +115,7 @@ impl Allocator {
 
     #[cold]
     fn allocate_large(&mut self, region: &Region, size: usize, is_zeroed: bool) -> Result<usize, Error> {
-        if size > region.chunks * region.chunk_bytes() {
+        if size > region.capacity * region.chunk_bytes() {
             return Err(Error::Exhausted { size });
         }
         let format = Format::Large { blocks: size.div_ceil(BLOCK_BYTES) };

@@ -6,7 +6,7 @@ use std::ops::Range;
 use scifs_client::primitives::ThreadId;
 
 use crate::Error;
-use crate::region::{Block, Chunk, Entry, Guard, Region, Space, offset};
+use crate::region::{Block, Chunk, Entry, Guard, Region, Space, Zone};
 
 /// SciFS overwrites smaller holes with zeros instead of freeing their memory.
 const HOLE_BYTES_MIN: usize = if cfg!(test) { 128 << 10 } else { 2 << 20 };
@@ -17,16 +17,16 @@ const HOLES_PER_HEAP: usize = 256;
 /// Chunks released per acquisition of the chunk table's lock.
 const RELEASE_BATCH: usize = 32;
 
-/// Iterates over the maximal ranges of free chunks. Requires the lock of the chunk table.
-fn free_ranges(region: &Region) -> impl Iterator<Item = Range<usize>> {
-    let (top, mut next) = (region.top(), 0);
+/// Iterates over the maximal ranges of free chunks in a zone. Requires the lock of the chunk table.
+fn free_ranges(region: &Region, zone: Zone<'_>) -> impl Iterator<Item = Range<usize>> {
+    let (top, mut next) = (zone.top(), zone.start);
     let is_free = move |index| index >= top || region.chunk(index).entry().space().is_none();
     std::iter::from_fn(move || {
         while !is_free(next) {
             next += region.chunk(next).entry().length();
         }
         let start = next;
-        next = (start..top).find(|index| !is_free(*index)).unwrap_or(region.chunks);
+        next = (start..top).find(|index| !is_free(*index)).unwrap_or(zone.end);
         (start < next).then_some(start..next)
     })
 }
@@ -34,25 +34,34 @@ fn free_ranges(region: &Region) -> impl Iterator<Item = Range<usize>> {
 /// Assigns `length` adjacent chunks to this node. Returns the first, and whether they read as zeros.
 pub(crate) fn acquire<'r>(
     region: &'r Region,
-    _: &Guard<'_>,
+    table: &Guard<'_>,
     space: Space,
     length: usize,
 ) -> Option<(Chunk<'r>, bool)> {
-    let top = region.top();
+    let is_lazy = !region.lazy_addresses().is_empty();
+    let used = || region.used_chunks(0).map(|(_, entry, _)| entry.length()).sum::<usize>();
+    if is_lazy && used() + length > region.capacity {
+        return None;
+    }
+    let zone = region.zone_of(space);
+    let top = zone.top();
     let entry = |index| if index < top { region.chunk(index).entry() } else { Entry::CLEAN };
     let first = if length == 1 {
         // Reuse this node's memory if possible. Another node's would have to be fetched just to be
         // overwritten.
         let cost =
             |index: &usize| (entry(*index) != Entry::dirty(region.node), entry(*index) != Entry::CLEAN);
-        free_ranges(region).flatten().take_while(|index| *index <= top).min_by_key(cost)?
+        free_ranges(region, zone).flatten().take_while(|index| *index <= top).min_by_key(cost)?
     } else {
-        free_ranges(region).find(|range| range.len() >= length)?.start
+        free_ranges(region, zone).find(|range| range.len() >= length)?.start
     };
     let is_clean = (first..first + length).all(|index| entry(index) == Entry::CLEAN);
-    region.fixed(offset::CHUNK_TOP).set(top.max(first + length) as u64);
+    zone.set_top(top.max(first + length));
     (first + 1..first + length).for_each(|index| region.chunk(index).set_entry(Entry::dirty(region.node)));
     region.chunk(first).set_entry(Entry::used(space, region.node, length));
+    // The free chunks of one zone must not make the other exceed the heap's size in memory.
+    let occupied = || region.touched_chunks(0).filter(|chunk| chunk.entry() != Entry::CLEAN).count();
+    while is_lazy && occupied() > region.capacity && punch_next(region, table, 0).is_some() {}
     Some((region.chunk(first), is_clean))
 }
 
@@ -104,24 +113,27 @@ pub(crate) fn release_empty<'r>(
 
 /// Returns the memory of free chunks to the cluster. Stops early if the file cannot have more holes.
 pub(crate) fn trim(region: &Region) -> Result<(), Error> {
+    let mut done = 0;
+    while let Some(end) = punch_next(region, &region.lock_chunk_table()?, done) {
+        done = end;
+    }
+    Ok(())
+}
+
+/// Punches one hole that covers a dirty chunk at or after `first`, and returns the index that follows it.
+fn punch_next(region: &Region, _: &Guard<'_>, first: usize) -> Option<usize> {
     let [least, most] = [HOLE_BYTES_MIN, HOLE_BYTES_MAX.max(region.size / HOLES_PER_HEAP)]
         .map(|bytes| bytes / region.chunk_bytes());
-    let mut done = 0;
-    loop {
-        let _table = region.lock_chunk_table()?;
-        let top = region.top();
-        let is_dirty =
-            |index: &usize| (done..top).contains(index) && region.chunk(*index).entry() != Entry::CLEAN;
-        let hole = free_ranges(region).filter(|range| range.len() >= least).find_map(|range| {
-            let start = (range.start..range.end.min(top)).find(is_dirty)?.min(range.end - least);
+    let is_dirty = |index: &usize| region.chunk(*index).entry() != Entry::CLEAN;
+    let hole = region.zones().find_map(|zone| {
+        let top = zone.top();
+        free_ranges(region, zone).filter(|range| range.len() >= least).find_map(|range| {
+            let start = (range.start.max(first)..range.end.min(top)).find(is_dirty)?.min(range.end - least);
             Some(start..range.end.min(start + most).min(top.max(start + least)))
-        });
-        let Some(hole) = hole else { return Ok(()) };
-        let offset = region.chunk(hole.start).start() - region.memory.base();
-        if region.platform.punch_hole(offset, hole.len() * region.chunk_bytes()).is_err() {
-            return Ok(());
-        }
-        done = hole.end;
-        hole.for_each(|index| region.chunk(index).set_entry(Entry::CLEAN));
-    }
+        })
+    })?;
+    let offset = region.chunk(hole.start).start() - region.memory.base();
+    region.platform.punch_hole(offset, hole.len() * region.chunk_bytes()).ok()?;
+    hole.clone().for_each(|index| region.chunk(index).set_entry(Entry::CLEAN));
+    Some(hole.end)
 }

@@ -23,7 +23,7 @@ pub enum Error {
     )]
     NotAHeap { path: PathBuf },
     #[error(
-        "{path} is a heap of format version {found}, but this library supports version {VERSION}; use the \
+        "{path} is a heap of format version {found}, but this library supports up to {VERSION}; use the \
          SciFS release that created it"
     )]
     Version { path: PathBuf, found: u64 },
@@ -39,7 +39,7 @@ pub enum Error {
     )]
     Mapped { path: PathBuf },
     #[error(
-        "a heap cannot have {size} bytes; choose a size from {} MiB to {} TiB",
+        "a heap cannot have {size} bytes; choose a size from {} MiB to {} TiB (half that if it is lazy)",
         SIZE_MIN >> 20,
         SIZE_MAX >> 40
     )]

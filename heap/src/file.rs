@@ -3,7 +3,7 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::{FileType, FlockOperation, Mode, OFlags};
+use rustix::fs::{FileType, FlockOperation, Mode, OFlags, XattrFlags};
 use scifs_client::primitives::{Host, ThreadId};
 use scifs_client::threads::Context;
 use scifs_client::{Access, Errno, Segment};
@@ -14,6 +14,7 @@ use crate::region::{MAGIC, PAGE_BYTES, Platform, Region, SIZE_MAX, SIZE_MIN, VER
 
 /// The magic number, the version and the size.
 const HEADER_BYTES: usize = 24;
+const CONSISTENCY: &str = "user.scifs.consistency";
 
 #[derive(Debug)]
 struct Mounted {
@@ -33,34 +34,39 @@ impl Platform for Mounted {
     fn punch_hole(&self, offset: usize, bytes: usize) -> Result<(), Errno> {
         self.segment.punch_hole(offset, bytes).map_err(|error| error.errno())
     }
+
+    fn make_strict(&self, offset: usize, bytes: usize) -> Result<(), scifs_client::Error> {
+        self.segment.make_strict(offset, bytes)
+    }
 }
 
 /// Maps a heap. If the file is absent or empty and `size` is not zero, it creates one of that size.
-pub(crate) fn open(path: &Path, size: u64) -> Result<Region, Error> {
-    if size != 0 && !(SIZE_MIN..=SIZE_MAX).contains(&size) && !path.exists() {
+pub(crate) fn open(path: &Path, size: u64, is_lazy: bool) -> Result<Region, Error> {
+    let zones = 1 + u64::from(is_lazy);
+    if size != 0 && !is_valid(size, zones) && !path.exists() {
         return Err(Error::Size { size });
     }
-    let file = open_file(path, size != 0).map_err(explain)?;
+    let file = open_file(path, size != 0, is_lazy).map_err(explain)?;
     let failed = |errno| Error::Create { path: path.into(), errno };
     rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockExclusive)).map_err(failed)?;
-    let size = prepare(&file, path, size);
+    let prepared = prepare(&file, path, size, zones);
     // Closing is not enough, because a forked child may have inherited the descriptor.
     rustix::fs::flock(&file, FlockOperation::Unlock).map_err(failed)?;
-    let (size, segment) = (size?, Segment::map(path, Access::ReadWrite).map_err(explain)?);
-    if segment.length() < size {
+    let ((size, zones), segment) = (prepared?, Segment::map(path, Access::ReadWrite).map_err(explain)?);
+    let bytes = zones * size;
+    if segment.length() < bytes {
         return Err(Error::Truncated {
             path: path.into(),
-            expected: size as u64,
+            expected: bytes as u64,
             actual: segment.length() as u64,
         });
     }
-    // The allocator and the collector use atomic instructions throughout the file.
-    segment.make_strict(0, size)?;
     let (address, node) = (segment.address(), segment.info()?.node);
     let platform = Box::new(Mounted { context: Context::of(segment.as_ptr())?, segment });
     // SAFETY: the range is mapped until the platform is dropped, and the region owns both.
     #[allow(unsafe_code)]
-    let region = Region::new(unsafe { Memory::new(address, size) }, size, node, platform);
+    let region = Region::new(unsafe { Memory::new(address, bytes) }, size, zones, node, platform);
+    region.platform.make_strict(0, region.lazy_addresses().start - address)?;
     let created = region.fixed(offset::ADDRESS);
     if created.get() == 0 {
         created.replace(0, address as u64);
@@ -69,6 +75,10 @@ pub(crate) fn open(path: &Path, size: u64) -> Result<Region, Error> {
         return Err(Error::Moved { path: path.into(), created: created.get(), actual: address });
     }
     Ok(region)
+}
+
+fn is_valid(size: u64, zones: u64) -> bool {
+    (SIZE_MIN..=SIZE_MAX / zones).contains(&size)
 }
 
 /// Replaces the errors whose advice does not apply to heaps.
@@ -80,7 +90,7 @@ fn explain(error: scifs_client::Error) -> Error {
     }
 }
 
-fn open_file(path: &Path, may_create: bool) -> Result<OwnedFd, scifs_client::Error> {
+fn open_file(path: &Path, may_create: bool, is_lazy: bool) -> Result<OwnedFd, scifs_client::Error> {
     use scifs_client::Error::{Folder, NotOurs, Open};
     let open =
         |path, flags| rustix::fs::open(path, flags | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::from(0o666));
@@ -93,7 +103,8 @@ fn open_file(path: &Path, may_create: bool) -> Result<OwnedFd, scifs_client::Err
             if open(parent, OFlags::RDONLY).is_ok_and(|directory| !is_ours(&directory)) {
                 return Err(NotOurs { path: path.into() });
             }
-            open(path, OFlags::RDWR | OFlags::CREATE)
+            let file = open(path, OFlags::RDWR | OFlags::CREATE);
+            file.and_then(|file| if is_lazy { make_lazy(file) } else { Ok(file) })
         }
         result => result,
     };
@@ -107,15 +118,23 @@ fn open_file(path: &Path, may_create: bool) -> Result<OwnedFd, scifs_client::Err
     }
 }
 
-/// Returns the size of the heap, after creating it or finishing the work of a creator that died.
-fn prepare(file: &OwnedFd, path: &Path, wanted: u64) -> Result<usize, Error> {
+fn make_lazy(file: OwnedFd) -> Result<OwnedFd, Errno> {
+    match rustix::fs::fsetxattr(&file, CONSISTENCY, b"lazy", XattrFlags::empty()) {
+        // A racing creator uses the file already. A lazy heap also works in a strict file.
+        Ok(()) | Err(Errno::BUSY) => Ok(file),
+        Err(errno) => Err(errno),
+    }
+}
+
+/// Returns the heap's size and number of zones, after creating it or finishing the work of a creator that died.
+fn prepare(file: &OwnedFd, path: &Path, wanted: u64, zones: u64) -> Result<(usize, usize), Error> {
     let failed = |errno| Error::Create { path: path.into(), errno };
     let length = || rustix::fs::fstat(file).map(|stat| stat.st_size as u64).map_err(failed);
     if length()? == 0 && wanted != 0 {
-        if !(SIZE_MIN..=SIZE_MAX).contains(&wanted) {
+        if !is_valid(wanted, zones) {
             return Err(Error::Size { size: wanted });
         }
-        let header = [MAGIC, VERSION.to_ne_bytes(), (wanted - wanted % PAGE_BYTES as u64).to_ne_bytes()];
+        let header = [MAGIC, zones.to_ne_bytes(), (wanted - wanted % PAGE_BYTES as u64).to_ne_bytes()];
         rustix::io::pwrite(file, header.as_flattened(), 0).map_err(failed)?;
     }
     let mut header = [[0; 8]; HEADER_BYTES / 8];
@@ -124,14 +143,14 @@ fn prepare(file: &OwnedFd, path: &Path, wanted: u64) -> Result<usize, Error> {
     if bytes < HEADER_BYTES || header[0] != MAGIC {
         return Err(Error::NotAHeap { path: path.into() });
     }
-    if version != VERSION {
+    if !(1..=VERSION).contains(&version) {
         return Err(Error::Version { path: path.into(), found: version });
     }
-    if !(SIZE_MIN..=SIZE_MAX).contains(&size) {
+    if !is_valid(size, version) {
         return Err(Error::NotAHeap { path: path.into() });
     }
     if length()? == HEADER_BYTES as u64 {
-        rustix::fs::ftruncate(file, size).map_err(failed)?;
+        rustix::fs::ftruncate(file, version * size).map_err(failed)?;
     }
-    Ok(size as usize)
+    Ok((size as usize, version as usize))
 }

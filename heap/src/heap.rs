@@ -62,7 +62,12 @@ impl Heap {
     /// Opens the heap in a file on a SciFS mount. If there is none, it creates one of `size_max` bytes, about
     /// 5% of which are metadata; zero only opens. Memory is allocated when it is first touched.
     pub fn open(path: impl AsRef<Path>, size_max: u64) -> Result<Self, Error> {
-        file::open(path.as_ref(), size_max).map(Self::new)
+        file::open(path.as_ref(), size_max, false).map(Self::new)
+    }
+
+    /// Works like [`Self::open`], but a new heap keeps its pointer-free arrays on lazily consistent pages.
+    pub fn open_lazy(path: impl AsRef<Path>, size_max: u64) -> Result<Self, Error> {
+        file::open(path.as_ref(), size_max, true).map(Self::new)
     }
 
     pub(crate) fn new(region: Region) -> Self {
@@ -79,10 +84,24 @@ impl Heap {
         self.region().memory.base()
     }
 
-    /// Returns the addresses that objects can have. Lower ones are used first.
+    /// Returns the addresses that objects can have.
     pub fn object_addresses(&self) -> Range<usize> {
         let (region, start) = (self.region(), self.region().chunk(0).start());
         start..start + region.chunks * region.chunk_bytes()
+    }
+
+    /// Returns the last part of [`Self::object_addresses`], whose pages are lazy. It is empty in a strict heap.
+    pub fn lazy_addresses(&self) -> Range<usize> {
+        self.region().lazy_addresses()
+    }
+
+    /// Makes the page of an address strictly coherent on this node, so that atomic instructions work there.
+    #[inline]
+    pub fn make_strict(&self, address: usize) -> Result<(), Error> {
+        if self.lazy_addresses().contains(&address) {
+            self.region().platform.make_strict(address - self.address(), 1)?;
+        }
+        Ok(())
     }
 
     #[inline]

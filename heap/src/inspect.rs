@@ -8,7 +8,7 @@ use crate::classes::SLOTS;
 use crate::gc::control::Control;
 use crate::gc::leader::{Leader, named_objects};
 use crate::gc::{Cycle, Phase};
-use crate::region::{Chunk, Entry, Format, Region, Space, VERSION};
+use crate::region::{Chunk, Entry, Format, Region, Space};
 use crate::table::{Kind, Table};
 use crate::types::HEADER_BYTES;
 use crate::{Error, Heap};
@@ -109,10 +109,10 @@ impl Heap {
         names.sort();
         let interned = Table::lock(region, Kind::Interned)?.records()?.len();
         Ok(Stat {
-            version: VERSION,
+            version: region.zones().count() as u64,
             address: format!("{:#x}", self.address()),
             size_bytes: region.size as u64,
-            capacity_bytes: (region.chunks * region.chunk_bytes()) as u64,
+            capacity_bytes: (region.capacity * region.chunk_bytes()) as u64,
             chunk_bytes: region.chunk_bytes() as u64,
             total,
             spaces,
@@ -183,11 +183,14 @@ impl Heap {
 /// Returns the chunks that have been used, except those that continue a run.
 fn check_chunk_table<'r>(region: &'r Region, check: &mut Check) -> Result<Vec<Chunk<'r>>, Error> {
     let _table = region.lock_chunk_table()?;
-    let (top, mut run_end, mut chunks) = (region.top(), 0, Vec::new());
-    for chunk in (0..top).map(|index| region.chunk(index)) {
+    let (mut run_end, mut chunks) = (0, Vec::new());
+    for chunk in region.touched_chunks(0) {
         let (entry, is_in_run) = (chunk.entry(), chunk.index < run_end);
         let is_valid = match entry.space() {
-            Some(_) => !is_in_run && chunk.index + entry.length() <= top,
+            Some(space) => {
+                let zone = region.zone_of(space);
+                !is_in_run && chunk.index >= zone.start && chunk.index + entry.length() <= zone.top()
+            }
             None => entry == Entry::dirty(entry.node()) || entry == Entry::CLEAN && !is_in_run,
         };
         if !is_valid {

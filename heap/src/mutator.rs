@@ -209,7 +209,11 @@ impl<'m> Handle<'m> {
 
     #[inline]
     fn word(&self, offset: usize, is_reference: bool) -> Result<&'m Word, Error> {
-        Ok(self.mutator.runtime.heap.region().memory.word(self.aligned(offset, is_reference)?))
+        let (heap, address) = (&self.mutator.runtime.heap, self.aligned(offset, is_reference)?);
+        if !is_reference {
+            heap.make_strict(address)?;
+        }
+        Ok(heap.region().memory.word(address))
     }
 
     /// Loads a reference.

@@ -1,6 +1,7 @@
 //! The file format: where each piece of metadata is, and what its words mean. All of it is valid when zeroed.
 
 use std::fmt::Debug;
+use std::ops::Range;
 
 use scifs_client::Errno;
 use scifs_client::primitives::{Host, Limit, Mutex, ProcessId, Robustness, ThreadId};
@@ -11,7 +12,8 @@ use crate::memory::{Memory, Word};
 use crate::{Error, threading};
 
 pub(crate) const MAGIC: [u8; 8] = *b"SCIFSHP\0";
-pub(crate) const VERSION: u64 = 1;
+/// The newest version of the format. A heap's version is also its number of [`Zone`]s.
+pub(crate) const VERSION: u64 = 2;
 pub(crate) const SIZE_MIN: u64 = 1 << 20;
 pub(crate) const SIZE_MAX: u64 = 8 << 40;
 pub(crate) const PAGE_BYTES: usize = 4096;
@@ -27,8 +29,8 @@ pub(crate) mod offset {
     /// The magic number, version and size precede it.
     pub(crate) const ADDRESS: usize = 24;
     pub(crate) const CHUNK_LOCK: usize = 0x1000;
-    /// The number of chunks that have ever been used.
-    pub(crate) const CHUNK_TOP: usize = 0x1008;
+    /// For each zone, the number of its chunks that have ever been used.
+    pub(crate) const CHUNK_TOPS: usize = 0x1008;
     pub(crate) const TABLES: usize = 0x2000;
     pub(crate) const COLLECTOR: usize = 0x3000;
     pub(crate) const PARTICIPANTS: usize = 0x3100;
@@ -41,6 +43,8 @@ pub(crate) trait Platform: Debug + Send + Sync {
     fn thread(&self) -> Result<ThreadId, scifs_client::Error>;
     /// Frees the memory of a range, which then reads as zeros.
     fn punch_hole(&self, offset: usize, bytes: usize) -> Result<(), Errno>;
+    /// Makes a range strictly coherent on this node.
+    fn make_strict(&self, offset: usize, bytes: usize) -> Result<(), scifs_client::Error>;
 }
 
 /// What a chunk holds. Objects of different spaces never share a page.
@@ -134,14 +138,38 @@ impl Format {
     }
 }
 
+/// A range of chunks. A lazy heap has a second zone, for the pointer-free space, whose pages are not pinned.
+#[derive(Clone, Copy)]
+pub(crate) struct Zone<'r> {
+    pub(crate) start: usize,
+    pub(crate) end: usize,
+    top: &'r Word,
+}
+
+impl Zone<'_> {
+    /// Returns the index from which no chunk has ever been used.
+    pub(crate) fn top(self) -> usize {
+        self.start + (self.top.get() as usize).min(self.end - self.start)
+    }
+
+    /// Requires the lock of the chunk table.
+    pub(crate) fn set_top(self, top: usize) {
+        self.top.set((top - self.start) as u64);
+    }
+}
+
 /// A process's view of the mapped heap.
 #[derive(Debug)]
 pub(crate) struct Region {
     pub(crate) memory: Memory,
     pub(crate) platform: Box<dyn Platform>,
     pub(crate) node: u32,
+    /// The size that the heap was created with. Its file has this size for each zone.
     pub(crate) size: usize,
+    /// The number of chunks in all zones.
     pub(crate) chunks: usize,
+    /// The number of chunks in each zone, and the most that may be in use in all of them together.
+    pub(crate) capacity: usize,
     pub(crate) participants: usize,
     chunk_shift: u32,
     arena_count: usize,
@@ -158,7 +186,13 @@ const DESCRIPTOR_BYTES: usize = 32;
 const BITMAP_BYTES: usize = BLOCK_STRIPES * 8;
 
 impl Region {
-    pub(crate) fn new(memory: Memory, size: usize, node: u32, platform: Box<dyn Platform>) -> Self {
+    pub(crate) fn new(
+        memory: Memory,
+        size: usize,
+        zones: usize,
+        node: u32,
+        platform: Box<dyn Platform>,
+    ) -> Self {
         let chunk_shift = (size / CHUNKS_WANTED).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX).ilog2();
         let (chunk_bytes, bound) = (1 << chunk_shift, size >> chunk_shift);
         let pages = |bytes: usize| bytes.next_multiple_of(PAGE_BYTES);
@@ -166,8 +200,9 @@ impl Region {
         let metadata_stride = pages(chunk_bytes / BLOCK_BYTES * (DESCRIPTOR_BYTES + 4 * BITMAP_BYTES));
         let arenas = pages(offset::PARTICIPANTS + participants * PARTICIPANT_BYTES);
         let table = arenas + arena_count * PAGE_BYTES;
-        let metadata = table + pages(bound * 8);
-        let chunks = (size / chunk_bytes * chunk_bytes - metadata) / (chunk_bytes + metadata_stride);
+        let metadata = table + pages(zones * bound * 8);
+        let capacity = (bound * chunk_bytes - metadata) / (chunk_bytes + metadata_stride);
+        let chunks = zones * capacity;
         let objects = (metadata + chunks * metadata_stride).next_multiple_of(chunk_bytes);
         let [arenas, table, metadata, objects] =
             [arenas, table, metadata, objects].map(|at| memory.base() + at);
@@ -177,6 +212,7 @@ impl Region {
             node,
             size,
             chunks,
+            capacity,
             participants,
             chunk_shift,
             arena_count,
@@ -213,13 +249,33 @@ impl Region {
         Chunk { region: self, index, metadata: self.metadata + index * self.metadata_stride }
     }
 
-    pub(crate) fn top(&self) -> usize {
-        (self.fixed(offset::CHUNK_TOP).get() as usize).min(self.chunks)
+    fn zone(&self, index: usize) -> Zone<'_> {
+        let start = index * self.capacity;
+        Zone { start, end: start + self.capacity, top: self.fixed(offset::CHUNK_TOPS + index * 8) }
+    }
+
+    pub(crate) fn zones(&self) -> impl Iterator<Item = Zone<'_>> {
+        (0..self.chunks / self.capacity).map(|index| self.zone(index))
+    }
+
+    pub(crate) fn zone_of(&self, space: Space) -> Zone<'_> {
+        self.zone(usize::from(space == Space::PointerFree && self.chunks > self.capacity))
+    }
+
+    /// Returns the addresses of the second zone, or else an empty range at the end of the first.
+    #[inline]
+    pub(crate) fn lazy_addresses(&self) -> Range<usize> {
+        self.chunk(self.capacity).start()..self.chunk(self.chunks).start()
+    }
+
+    /// Iterates over the chunks that have ever been used, from `first` on.
+    pub(crate) fn touched_chunks(&self, first: usize) -> impl Iterator<Item = Chunk<'_>> {
+        self.zones().flat_map(move |zone| first.max(zone.start)..zone.top()).map(|index| self.chunk(index))
     }
 
     /// Iterates over the chunks in use, from `first` on. A run appears once.
     pub(crate) fn used_chunks(&self, first: usize) -> impl Iterator<Item = (Chunk<'_>, Entry, Space)> {
-        (first..self.top()).map(|index| self.chunk(index)).filter_map(|chunk| {
+        self.touched_chunks(first).filter_map(|chunk| {
             let entry = chunk.entry();
             Some((chunk, entry, entry.space()?))
         })

@@ -126,7 +126,7 @@ impl<'r> Control<'r> {
     pub(crate) fn is_due(self) -> bool {
         let (region, live) = (self.region, self.last.get().live_bytes);
         let untyped = region.used_chunks(0).filter(|(.., space)| !space.is_collected());
-        let chunks = region.chunks.saturating_sub(untyped.map(|(_, entry, _)| entry.length()).sum());
+        let chunks = region.capacity.saturating_sub(untyped.map(|(_, entry, _)| entry.length()).sum());
         let free = ((chunks * region.chunk_bytes()) as u64).saturating_sub(live);
         self.allocated.get() >= live.max(BUDGET_BYTES_MIN).min(free / 3).max(1)
     }

@@ -1,6 +1,7 @@
 //! Tests of the collector. Mutators race without locks, and verify every object that they reach.
 
 use super::*;
+use crate::allocator::Allocator;
 use crate::{Elements, Error, Handle, Layout, Mutator, Runtime, Space, Type};
 
 /// A node has two references and then a tag, which is derived from its address.
@@ -110,7 +111,7 @@ fn mutate(heap: &Heap, runtime: &Runtime, is_done: impl Fn() -> bool) {
 /// Runs processes with two mutators each on two nodes. All but the first lead cycles and are killed in turn.
 fn run_graph(kills: u64) {
     const CYCLES: u64 = 20;
-    let (cluster, cycles) = (Cluster::new(8 << 20), Arc::new(AtomicU64::new(0)));
+    let (cluster, cycles) = (Cluster::with_zones(8 << 20, pick(&[1, 2])), Arc::new(AtomicU64::new(0)));
     let start = |process: u64| {
         let (heap, cycles) = (cluster.open(1 + process as u32 % 2), Arc::clone(&cycles));
         sim::spawn(process, move || {
@@ -198,6 +199,52 @@ fn a_full_heap_is_collected_and_its_memory_returned() {
         let before = cluster.punched_bytes.load(SeqCst);
         runtime.collect().unwrap();
         assert!(cluster.punched_bytes.load(SeqCst) - before > 700 << 10);
+    });
+}
+
+#[test]
+fn the_zones_of_a_lazy_heap_share_its_capacity_and_its_memory() {
+    sim::run(2, || {
+        let cluster = Cluster::with_zones(1 << 20, 2);
+        let heap = cluster.open(1);
+        let (region, runtime) = (heap.region(), Runtime::attach(&heap).unwrap());
+        let (mutator, types) =
+            (runtime.mutator().unwrap(), [array_type(&heap, false), array_type(&heap, true)]);
+        for (of, other) in [(types[0], types[1]), (types[1], types[0]), (types[0], types[1])] {
+            let kept: Vec<_> = std::iter::from_fn(|| mutator.allocate(of, 4000).ok()).collect();
+            assert!(kept.len() > 180, "{}", kept.len());
+            let is_lazy = |array: &Handle<'_>| heap.lazy_addresses().contains(&array.address());
+            assert!(kept.iter().all(|array| is_lazy(array) != of.layout.is_immutable));
+            assert_eq!(mutator.allocate(other, 4000), Err(Error::Exhausted { size: 4016 }));
+            assert_consistent(&heap);
+            drop(kept);
+            runtime.collect().unwrap();
+        }
+        // Free chunks keep their memory until the other zone needs it.
+        let mut arrays = Allocator::new(Space::PointerFree, region.platform.thread().unwrap());
+        let run = arrays.allocate(region, 640 << 10, false).unwrap();
+        arrays.free(region, run).unwrap();
+        let before = cluster.punched_bytes.load(SeqCst);
+        heap.alloc(128 << 10).unwrap();
+        assert_eq!(cluster.punched_bytes.load(SeqCst), before);
+        heap.alloc(512 << 10).unwrap();
+        assert!(cluster.punched_bytes.load(SeqCst) - before >= 640 << 10);
+    });
+}
+
+#[test]
+fn atomic_access_to_a_lazy_array_pins_its_page() {
+    sim::run(1, || {
+        let cluster = Cluster::with_zones(1 << 20, 2);
+        let heap = cluster.open(1);
+        let runtime = Runtime::attach(&heap).unwrap();
+        let mutator = runtime.mutator().unwrap();
+        let array = mutator.allocate(array_type(&heap, false), 10_000).unwrap();
+        array.write(0, b"plain").unwrap();
+        assert_eq!(cluster.pinned_offset.load(SeqCst), 0);
+        array.store(8192, 1).unwrap();
+        let offset = array.address() + crate::HEADER_BYTES + 8192 - heap.address();
+        assert_eq!(cluster.pinned_offset.load(SeqCst), offset as u64);
     });
 }
 

@@ -25,23 +25,31 @@ fn seeds(quick: u64) -> u64 {
 struct Cluster {
     words: Arc<[AtomicU64]>,
     size: usize,
+    zones: usize,
     punched_bytes: Arc<AtomicU64>,
+    pinned_offset: Arc<AtomicU64>,
 }
 
 impl Cluster {
     fn new(size: usize) -> Self {
-        let words = (0..(size + PAGE_BYTES) / 8).map(|_| AtomicU64::new(0)).collect();
-        Self { words, size, punched_bytes: Arc::default() }
+        Self::with_zones(size, 1)
+    }
+
+    fn with_zones(size: usize, zones: usize) -> Self {
+        let words = (0..(zones * size + PAGE_BYTES) / 8).map(|_| AtomicU64::new(0)).collect();
+        Self { words, size, zones, punched_bytes: Arc::default(), pinned_offset: Arc::default() }
     }
 
     #[allow(unsafe_code)]
     fn memory(&self) -> Memory {
         // SAFETY: the range is within `words`, and every user keeps a clone of `self`.
-        unsafe { Memory::new((self.words.as_ptr() as usize).next_multiple_of(PAGE_BYTES), self.size) }
+        unsafe {
+            Memory::new((self.words.as_ptr() as usize).next_multiple_of(PAGE_BYTES), self.zones * self.size)
+        }
     }
 
     fn open(&self, node: u32) -> Heap {
-        Heap::new(Region::new(self.memory(), self.size, node, Box::new(self.clone())))
+        Heap::new(Region::new(self.memory(), self.size, self.zones, node, Box::new(self.clone())))
     }
 }
 
@@ -60,6 +68,11 @@ impl Platform for Cluster {
         sim::step();
         self.memory().zero(self.memory().base() + offset, bytes);
         self.punched_bytes.fetch_add(bytes as u64, SeqCst);
+        Ok(())
+    }
+
+    fn make_strict(&self, offset: usize, _: usize) -> Result<(), Error> {
+        self.pinned_offset.store(offset as u64, SeqCst);
         Ok(())
     }
 }
