@@ -90,6 +90,8 @@ macro_rules! export {
 export! {
     fn open(path: JString, report: jint) -> jlong;
     fn capacity() -> jlong;
+    fn lazy_start() -> jlong;
+    fn make_strict(address: jlong);
     fn abort(reason: JString);
     fn define_type(name: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
     fn type_name(address: jlong) -> JString;
@@ -127,6 +129,15 @@ fn open(env: &mut Env<'_>, _: JClass<'_>, path: JString<'_>, report: jint) -> Ou
 
 fn capacity(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
     Ok(attachment().heap.object_addresses().len() as jlong)
+}
+
+fn lazy_start(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
+    Ok(attachment().heap.lazy_addresses().start as jlong)
+}
+
+fn make_strict(_: &mut Env<'_>, _: JClass<'_>, address: jlong) -> Outcome<()> {
+    or_fail(attachment().heap.make_strict(address as usize));
+    Ok(())
 }
 
 fn abort(env: &mut Env<'_>, _: JClass<'_>, reason: JString<'_>) -> Outcome<()> {

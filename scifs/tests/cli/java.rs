@@ -171,6 +171,7 @@ fn invalid_requests_get_a_clear_error() {
         ("scifs java Main --nodes 2", 1, "pass --nodes N"),
         ("scifs java --nodes 2 --rank 1 Main", 1, "cannot be used with"),
         ("scifs java --nodes 2 --heap lots Main", 1, "use a size such as"),
+        ("scifs java --nodes 2 --consistency weak Main", 1, "use strict or lazy"),
         ("scifs java --nodes 2 -o fabrik=tcp Main", 1, "did you mean fabric?"),
         ("scifs java --mount old Main", 1, "old is not on a SciFS mount"),
         ("scifs java --mount old --rank 2 --size 2 Main", 1, "rank 2 is out of range"),
@@ -336,6 +337,20 @@ fn a_job_name_can_be_reused_after_a_crash_and_after_a_normal_end() {
     fixture.assert_clean(&["n0"]);
     fixture.spawn("scifs java --mount n1 --heap-file kept Job count").expect_exit(0, "1 processes\n");
     assert_eq!(fixture.leftovers("n0"), ["kept"]);
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn a_heap_file_keeps_the_consistency_that_it_was_created_with() {
+    let fixture = Fixture::new("java-consistency");
+    fixture.mount(1, Duration::from_secs(10));
+    for (file, option) in [("lazy", "lazy"), ("strict", "strict"), ("lazy", "strict")] {
+        let line = format!("scifs java --mount n0 --heap-file {file} --consistency {option} Job count");
+        fixture.spawn(&line).expect_exit(0, "1 processes\n");
+        let (path, mut value) = (fixture.0.path(&format!("n0/{file}")), [0; 16]);
+        let length = rustix::fs::getxattr(path, "user.scifs.consistency", &mut value).unwrap();
+        assert_eq!(&value[..length], file.as_bytes());
+    }
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::cli::CliError;
 use crate::cli::dev::{down, up};
 use crate::cli::process::Process;
 use crate::exit::Exit;
+use crate::namespace::Consistency;
 
 /// How long rank 0 waits for the cause of a symptom.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -213,7 +214,7 @@ fn start_cluster(job: &Job, args: &up::Args, events: &Events) -> Result<(), CliE
         LocalNode::of(mountpoint).monitor(events.clone());
     }
     let heaps: Vec<_> = mountpoints.iter().map(|mountpoint| mountpoint.join("heap")).collect();
-    create_heap(&mountpoints[0], &heaps[0], job.heap_bytes)?;
+    create_heap(&mountpoints[0], &heaps[0], job)?;
     events.send(Event::Ready(Start { id: job.id.clone(), size: heaps.len() as u32, heaps }));
     Ok(())
 }
@@ -229,13 +230,17 @@ pub(super) fn remove_cluster(dir: &Path) -> Result<(), CliError> {
 
 /// Creates the heap unless it exists. By default it fills up before the cluster does, so that the program
 /// gets an `OutOfMemoryError` instead of SIGBUS.
-pub(super) fn create_heap(mount: &Path, path: &Path, bytes: Option<u64>) -> Result<(), JavaError> {
-    let bytes = match bytes {
+pub(super) fn create_heap(mount: &Path, path: &Path, job: &Job) -> Result<(), JavaError> {
+    let bytes = match job.heap_bytes {
         Some(bytes) => bytes,
         None => {
             let cluster = rustix::fs::statvfs(mount).context("query the size of", mount)?;
             (cluster.f_blocks * cluster.f_frsize / 8 * 7).min(DEFAULT_HEAP_BYTES_MAX)
         }
     };
-    Ok(scifs_heap::Heap::open(path, bytes).map(drop)?)
+    match job.consistency {
+        Consistency::Strict => scifs_heap::Heap::open(path, bytes)?,
+        Consistency::Lazy => scifs_heap::Heap::open_lazy(path, bytes)?,
+    };
+    Ok(())
 }

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use super::{CliError, installed, secret};
 use crate::daemon::control::mounts;
+use crate::namespace::Consistency;
 use crate::options::{Amount, Options, Size};
 use error::{IoContext, JavaError};
 use protocol::{Cluster, Job, Membership};
@@ -75,6 +76,10 @@ pub(super) struct Args {
     /// The size of the shared heap, such as 512M or 8G (default: 7/8 of the cluster's memory, up to 1T)
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     heap: Option<u64>,
+    /// The consistency model of a new heap's primitive arrays: strict, or lazy, with which several nodes can
+    /// write to one page at once
+    #[arg(long, value_name = "MODEL", default_value = "strict", value_parser = parse_consistency)]
+    consistency: Consistency,
     /// Use a heap that outlives the job and that other jobs can share, in or relative to DIR; it is created
     /// if absent
     #[arg(long, value_name = "PATH")]
@@ -98,6 +103,10 @@ fn parse_bytes(text: &str) -> Result<u64, String> {
     }
 }
 
+fn parse_consistency(text: &str) -> Result<Consistency, &'static str> {
+    Consistency::from_name(text.as_bytes()).ok_or("use strict or lazy")
+}
+
 /// Runs the job and exits with its status. Returns only on failure.
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
     let id = secret::random().map(u64::from_ne_bytes).context("call", "getrandom")?;
@@ -111,7 +120,8 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     let (jar, library) = (find_jar()?, find_library()?);
     let image = image::ensure(&jdk, &jar)?;
     let template = jvm::Template { java: jdk.java(), image, jar, library, arguments: &args.arguments };
-    let code = launcher::run(&Job { id, heap_bytes: args.heap, cluster }, &template)?;
+    let job = Job { id, heap_bytes: args.heap, consistency: args.consistency, cluster };
+    let code = launcher::run(&job, &template)?;
     std::process::exit(code.into())
 }
 

@@ -11,12 +11,14 @@ use serde::{Deserialize, Serialize};
 use crate::cli::CliError;
 use crate::cli::process::Process;
 use crate::exit::Exit;
+use crate::namespace::Consistency;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Job {
     /// A random string. That of rank 0 identifies the run.
     pub(super) id: String,
     pub(super) heap_bytes: Option<u64>,
+    pub(super) consistency: Consistency,
     pub(super) cluster: Cluster,
 }
 

@@ -164,7 +164,7 @@ impl Rank<'_> {
 
     /// Waits for the other ranks and starts the job.
     fn lead(&mut self, own: &RankFile) -> Result<(), JavaError> {
-        let (Job { id, heap_bytes, .. }, Membership { dir, size, .. }) = (self.job, self.membership);
+        let (Job { id, .. }, Membership { dir, size, .. }) = (self.job, self.membership);
         list(&self.dir, HEAP_PREFIX).iter().for_each(|stale| drop(fs::remove_file(stale)));
         own.set(MEMBER, &self.member(Some(id)))?;
         let deadline = Instant::now() + self.membership.timeout;
@@ -192,7 +192,7 @@ impl Rank<'_> {
         }
         let private = Path::new(self.dir.file_name().unwrap_or_default()).join(format!("{HEAP_PREFIX}{id}"));
         let heap = self.membership.heap_file.as_ref().unwrap_or(&private);
-        create_heap(dir, &dir.join(heap), *heap_bytes)?;
+        create_heap(dir, &dir.join(heap), self.job)?;
         own.set(HEAP, heap)?;
         self.start(id, heap);
         Ok(())

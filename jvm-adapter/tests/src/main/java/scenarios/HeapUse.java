@@ -8,6 +8,7 @@ import static programs.Suite.thrown;
 import java.util.ArrayDeque;
 import java.util.Arrays;
 import java.util.Deque;
+import java.util.concurrent.CyclicBarrier;
 import programs.Suite;
 
 /** Workloads for the collector of the shared heap. */
@@ -97,6 +98,34 @@ public final class HeapUse {
           taken.forEach(link -> table[link.value] = link);
         });
     print(Arrays.stream(tables).flatMap(Arrays::stream).mapToInt(HeapUse::countIntact).sum());
+  }
+
+  /**
+   * Both threads overwrite 32 MiB of arrays, some under their monitors, and drop them. The arrays
+   * that reuse the memory must be zero for both.
+   */
+  public static void reusedArrays() {
+    int[][][] current = new int[1][][];
+    int[] wrong = new int[2];
+    CyclicBarrier barrier =
+        new CyclicBarrier(
+            2, () -> current[0] = new int[][] {new int[100], new int[3000], new int[MIB / 16]});
+    parallel(
+        2,
+        id -> {
+          for (int round = 0; round < 128; round++) {
+            barrier.await();
+            for (int[] array : current[0]) {
+              synchronized (round % 8 == 0 ? array : new Object()) {
+                for (int i = id; i < array.length; i += 2) {
+                  wrong[id] += array[i] == 0 ? 0 : 1;
+                  array[i] = -1;
+                }
+              }
+            }
+          }
+        });
+    print(wrong);
   }
 
   /** Needs a heap of at most 64 MiB. */

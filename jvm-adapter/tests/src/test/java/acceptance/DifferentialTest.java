@@ -10,6 +10,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
 import org.junit.jupiter.params.provider.MethodSource;
 import programs.ArrayCases;
+import programs.ArraySharingCases;
 import programs.CollectionCases;
 import programs.ConcurrentCases;
 import programs.ExecutorCases;
@@ -49,11 +50,16 @@ class DifferentialTest {
           VirtualThreadCases.class,
           LoopCases.class,
           JdkStateCases.class,
-          Libraries.class);
+          Libraries.class,
+          ArraySharingCases.class);
   private static final List<Integer> SIZES = List.of(2, 4);
   private static final List<String> COLLECTORS = List.of("G1", "Parallel", "Serial", "Z");
+  private static final List<String> MODELS = List.of("strict", "lazy");
 
-  /** Runs each program on every JDK and at both sizes, and each collector on every JDK. */
+  /**
+   * Runs each program on every JDK, at both sizes and under both models, and each collector on
+   * every JDK.
+   */
   static List<Arguments> combinations() {
     List<Arguments> all = new ArrayList<>();
     for (int p = 0; p < PROGRAMS.size(); p++) {
@@ -61,7 +67,10 @@ class DifferentialTest {
       if (Job.FULL) {
         for (Jdk jdk : Jdk.ALL) {
           for (int nodes : SIZES) {
-            COLLECTORS.forEach(collector -> all.add(arguments(program, jdk, nodes, collector)));
+            for (int c = 0; c < COLLECTORS.size(); c++) {
+              String model = MODELS.get((c + SIZES.indexOf(nodes)) % MODELS.size());
+              all.add(arguments(program, jdk, nodes, COLLECTORS.get(c), model));
+            }
           }
         }
       } else {
@@ -71,19 +80,20 @@ class DifferentialTest {
                   program,
                   Jdk.at(run),
                   SIZES.get((p + run) % SIZES.size()),
-                  COLLECTORS.get((p / 2 + run) % COLLECTORS.size())));
+                  COLLECTORS.get((p / 2 + run) % COLLECTORS.size()),
+                  MODELS.get((p / 4 + run) % MODELS.size())));
         }
       }
     }
     return all;
   }
 
-  @ParameterizedTest(name = "{0}, {1}, {2} nodes, {3}")
+  @ParameterizedTest(name = "{0}, {1}, {2} nodes, {3}, {4}")
   @MethodSource("combinations")
-  void programPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String collector)
+  void programPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String collector, String model)
       throws Exception {
     Job.Result result =
-        compare(jdk, nodes, List.of("-XX:+Use" + collector + "GC", Job.program(program)));
+        compare(jdk, nodes, model, List.of("-XX:+Use" + collector + "GC", Job.program(program)));
     if (program == ExecutorCases.class) {
       assertEquals(nodes, result.processes("pool"), result::toString);
     }
@@ -109,13 +119,15 @@ class DifferentialTest {
   @ParameterizedTest
   @MethodSource("guavaJdks")
   void guavaSuitesPassOnSharedCollections(Jdk jdk) throws Exception {
-    Job.Result result = compare(jdk, 2, Job.program(GuavaSuites.class));
+    Job.Result result = compare(jdk, 2, "lazy", Job.program(GuavaSuites.class));
     assertTrue(result.out().contains(" tests, 0 failures"), result::toString);
   }
 
-  private static Job.Result compare(Jdk jdk, int nodes, List<?> arguments) throws Exception {
+  private static Job.Result compare(Jdk jdk, int nodes, String model, List<?> arguments)
+      throws Exception {
     Job.Result plain = Job.plain(jdk, arguments).assertExit(0);
-    Job.Result result = Job.distributed(jdk, nodes, arguments).assertMatches(plain);
+    Job.Result result =
+        Job.distributed(jdk, nodes, "--consistency", model, arguments).assertMatches(plain);
     assertEquals(nodes, result.processes("threads"), result::toString);
     return result;
   }

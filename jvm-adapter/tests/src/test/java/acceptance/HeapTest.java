@@ -13,23 +13,34 @@ import scenarios.HeapUse;
 
 /** The shared heap is collected, bounded, and larger than any one JVM or node. */
 class HeapTest {
-  @ParameterizedTest(name = "{0}, {2}")
+  @ParameterizedTest(name = "{0}, {2}, {3}")
   @CsvSource({
-    "garbage, 0, G1",
-    "garbage, 1, Z",
-    "exhaustion, 1, G1",
-    "endedThreads, 0, G1",
-    "movingReferences, 1, Parallel"
+    "garbage, 0, G1, strict",
+    "garbage, 1, Z, lazy",
+    "exhaustion, 1, G1, strict",
+    "exhaustion, 0, G1, lazy",
+    "endedThreads, 0, G1, strict",
+    "movingReferences, 1, Parallel, lazy"
   })
-  void smallSharedHeapBehavesAsSmallJavaHeap(String scenario, int jdkIndex, String collector)
-      throws Exception {
+  void smallSharedHeapBehavesAsSmallJavaHeap(
+      String scenario, int jdkIndex, String collector, String model) throws Exception {
     for (Jdk jdk : Job.FULL ? Jdk.ALL : List.of(Jdk.at(jdkIndex))) {
       List<?> program =
           List.of("-XX:+Use" + collector + "GC", Job.program(HeapUse.class, scenario));
       Job.Result plain = Job.plain(jdk, "-Xmx64m", program).assertExit(0);
-      Job.Result result = Job.distributed(jdk, 2, "--heap", "64M", program).assertMatches(plain);
+      Job.Result result =
+          Job.distributed(jdk, 2, "--heap", "64M", "--consistency", model, program)
+              .assertMatches(plain);
       assertEquals(2, result.processes("threads"), result::toString);
     }
+  }
+
+  @Test
+  void reusedLazyArraysAreZero() throws Exception {
+    List<String> program = Job.program(HeapUse.class, "reusedArrays");
+    Job.Result plain = Job.plain(Jdk.oldest(), program).assertExit(0);
+    Job.distributed(Jdk.oldest(), 2, "--heap", "16M", "--consistency", "lazy", program)
+        .assertMatches(plain);
   }
 
   @Test

@@ -13,6 +13,7 @@ import static org.objectweb.asm.Opcodes.LCONST_0;
 import static org.objectweb.asm.Opcodes.V17;
 
 import java.util.List;
+import java.util.regex.Pattern;
 import org.objectweb.asm.Label;
 import org.objectweb.asm.Type;
 import org.objectweb.asm.tree.ClassNode;
@@ -24,6 +25,10 @@ import scifs.jvm.rewrite.Names;
 final class RawMemory {
   private static final String OBJECT = "Ljava/lang/Object;";
   private static final String BASE_AND_OFFSET = "(" + OBJECT + "J";
+
+  /** The methods of {@code Unsafe} that are neither atomic nor ordered. */
+  private static final Pattern PLAIN_ACCESS =
+      Pattern.compile("(get|put)[A-Z][a-z]+(Unaligned)?|setMemory");
 
   private RawMemory() {}
 
@@ -130,9 +135,12 @@ final class RawMemory {
 
   private static void wrapAccess(Code code, MethodNode method) {
     Label shared = new Label();
+    boolean isReference = method.name.contains("Reference") || method.name.contains("Object");
+    boolean isPlain = PLAIN_ACCESS.matcher(method.name).matches();
     code.loadParameter(1);
     code.loadParameter(2);
-    code.runtime("UnsafeAccess", "locate", BASE_AND_OFFSET + ")J");
+    code.runtime(
+        "UnsafeAccess", isPlain || isReference ? "locate" : "locateStrict", BASE_AND_OFFSET + ")J");
     code.visitInsn(DUP2);
     code.store(Type.LONG_TYPE, code.firstFreeSlot());
     code.visitInsn(LCONST_0);
@@ -144,7 +152,6 @@ final class RawMemory {
     Type[] locals = java.util.Arrays.copyOf(code.parameters, code.parameters.length + 1);
     locals[code.parameters.length] = Type.LONG_TYPE;
     code.place(shared, locals);
-    boolean isReference = method.name.contains("Reference") || method.name.contains("Object");
     code.loadParameter(isReference ? 1 : 0);
     if (!isReference) {
       code.visitInsn(ACONST_NULL);

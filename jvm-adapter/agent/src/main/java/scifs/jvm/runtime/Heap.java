@@ -40,6 +40,7 @@ public final class Heap {
     jvmName = name;
     lowestAddress = Native.open(path, reportDescriptor);
     bytes = Native.capacity();
+    U.ensureClassInitialized(Pins.class);
     Jdk.initialize();
     if (!Marks.initialize()) {
       throw fail(

@@ -111,6 +111,7 @@ public final class Monitors {
       context.id = Native.threadId();
     }
     long mutex = hold.address + Addresses.MUTEX;
+    Pins.pin(mutex);
     if (U.compareAndSetLong(null, mutex, 0, context.id)) {
       return;
     }

@@ -12,6 +12,12 @@ final class Native {
   /** Returns the size of the range of addresses that objects can have. */
   static native long capacity();
 
+  /** Returns the address from which the heap's pages are lazy, or else its end. */
+  static native long lazyStart();
+
+  /** Makes the page of an address strictly coherent on this node. */
+  static native void makeStrict(long address);
+
   /** Reports a reason to the launcher and kills this process. */
   static native void abort(String reason);
 

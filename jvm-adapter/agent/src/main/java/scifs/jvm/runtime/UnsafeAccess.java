@@ -26,6 +26,16 @@ public final class UnsafeAccess {
     return Elements.data(base, mark) + (offset - Elements.BASE) * scale;
   }
 
+  /** Locates an access that is atomic or ordered, and so needs a strictly coherent page. */
+  @ForceInline
+  public static long locateStrict(Object base, long offset) {
+    long address = locate(base, offset);
+    if (address != 0 && !(base instanceof SharedObject)) {
+      Pins.pin(address);
+    }
+    return address;
+  }
+
   private static long locateField(SharedObject object, long offset) {
     return Shape.of(object.getClass()).layout().locate(object.$scifs$address, offset);
   }
