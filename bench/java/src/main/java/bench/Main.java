@@ -12,6 +12,7 @@ import java.util.concurrent.TimeUnit;
 public final class Main {
   private static final List<String> BENCHMARKS =
       List.of("overhead", "raytracer", "matrix", "map", "startup");
+  private static final List<String> MODELS = List.of("strict", "lazy");
   private static final int TIMEOUT_SECONDS = 120;
   private static final int STARTUP_ROUNDS = 5;
 
@@ -86,14 +87,19 @@ public final class Main {
 
   private void matrix() throws Exception {
     Map<String, Result> rmi = plain(MatrixRoundTrip.class, "rmi");
-    Map<String, Result> shared = adapted(2, MatrixRoundTrip.class, "shared");
-    for (String name : rmi.keySet()) {
-      compare(
-          "matrix / RMI: " + name,
-          "us",
-          rmi.get(name),
-          shared.get(name),
-          name.startsWith("0 %") ? Target.speedup(2, 15) : null);
+    for (String model : MODELS) {
+      Map<String, Result> shared =
+          adapted(2, List.of("--consistency", model), MatrixRoundTrip.class, "shared");
+      for (String name : rmi.keySet()) {
+        Target target =
+            switch (name) {
+              case "0 % modified", "0 % modified, then read" -> Target.speedup(2, 15);
+              case "100 % modified, then read" -> Target.slowdown(1.5, 0.5);
+              default -> null;
+            };
+        String row = "matrix, " + model + " / RMI: " + name;
+        compare(row, "us", rmi.get(name), shared.get(name), target);
+      }
     }
   }
 
@@ -146,8 +152,14 @@ public final class Main {
   }
 
   private Map<String, Result> adapted(int nodes, Class<?> main, String... args) throws Exception {
-    Map<String, Result> results =
-        run(command(List.of(scifs, "java", "--nodes", "" + nodes), main, args));
+    return adapted(nodes, List.of(), main, args);
+  }
+
+  private Map<String, Result> adapted(
+      int nodes, List<String> options, Class<?> main, String... args) throws Exception {
+    List<String> launcher = new ArrayList<>(List.of(scifs, "java", "--nodes", "" + nodes));
+    launcher.addAll(options);
+    Map<String, Result> results = run(command(launcher, main, args));
     for (Result result : results.values()) {
       if (result.processes() != nodes) {
         throw new IllegalStateException(result + " should have run in " + nodes + " processes");

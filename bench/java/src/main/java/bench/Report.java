@@ -49,7 +49,7 @@ final class Report {
 
     String text() {
       String times =
-          format("%-44s %4s %10.2f %10.2f %8.3f", workload, unit, baseline, scifs, ratio());
+          format("%-48s %4s %10.2f %10.2f %8.3f", workload, unit, baseline, scifs, ratio());
       return target == null
           ? times
           : format("%s  %-20s %s", times, text(target.required), text(target.goal));
@@ -101,7 +101,7 @@ final class Report {
   String table() {
     String header =
         format(
-            "%s, times after warm-up%n%-49s %10s %10s %8s  %-20s %s%n",
+            "%s, times after warm-up%n%-53s %10s %10s %8s  %-20s %s%n",
             TITLE, "", "baseline", "scifs", "ratio", "Required", "Goal");
     return rows.stream().map(Row::text).collect(Collectors.joining("\n", header, "\n"));
   }
