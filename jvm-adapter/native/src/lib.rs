@@ -17,6 +17,7 @@ use jni::objects::{JByteArray, JClass, JIntArray, JLongArray, JString};
 use jni::sys::{jboolean, jint, jlong};
 use jni::{Env, NativeMethod, native_method};
 use parking_lot::Mutex;
+use scifs_client::Mode;
 use scifs_client::primitives::{self, Acquired, Host as _, Limit, Robustness, ThreadId};
 use scifs_client::threads::Context;
 use scifs_heap::gc::{Collector, Host, Local, Phase};
@@ -92,6 +93,7 @@ export! {
     fn capacity() -> jlong;
     fn lazy_start() -> jlong;
     fn make_strict(address: jlong);
+    fn prefetch(address: jlong, bytes: jlong);
     fn abort(reason: JString);
     fn define_type(name: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
     fn type_name(address: jlong) -> JString;
@@ -137,6 +139,12 @@ fn lazy_start(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
 
 fn make_strict(_: &mut Env<'_>, _: JClass<'_>, address: jlong) -> Outcome<()> {
     or_fail(attachment().heap.make_strict(address as usize));
+    Ok(())
+}
+
+fn prefetch(_: &mut Env<'_>, _: JClass<'_>, address: jlong, bytes: jlong) -> Outcome<()> {
+    // After a failure, the access faults the pages in or reports the error.
+    let _ = scifs_client::raw::prefetch_vectored(&[(address as usize, bytes as usize, Mode::Read)]);
     Ok(())
 }
 

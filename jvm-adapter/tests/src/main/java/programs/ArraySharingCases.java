@@ -160,6 +160,14 @@ public final class ArraySharingCases {
     print(wrong);
   }
 
+  public static void copiesOfLargeArraysAreCurrent() {
+    int[] large = new int[100_000];
+    for (int round = 1; round <= 3; round++) {
+      Arrays.fill(large, round);
+      print(compute(() -> Arrays.stream(large.clone()).sum()));
+    }
+  }
+
   /** Runs an increment in two JVMs at once. */
   private static void contend(Runnable increment) {
     CyclicBarrier start = new CyclicBarrier(2);

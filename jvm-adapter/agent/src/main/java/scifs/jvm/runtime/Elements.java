@@ -27,7 +27,25 @@ public final class Elements {
   /** Copies of more references than this stay in the shared heap, and so need no mirrors. */
   private static final int MIRRORED_LENGTH_MAX = 4096;
 
+  /** A smaller copy does not repay a request, and the daemon's readahead serves a larger one. */
+  private static final long PREFETCH_BYTES_MIN = 256 << 10;
+
+  private static final long PREFETCH_BYTES_MAX = 4 << 20;
+
   private Elements() {}
+
+  /** The sources of recent copies. Requesting pages that are present would triple a copy's time. */
+  private static final class Prefetched {
+    private static final long[] SOURCES = new long[1024];
+
+    static void ensure(long source, long bytes) {
+      int index = Marks.mix(source) % SOURCES.length;
+      if (SOURCES[index] != source) {
+        SOURCES[index] = source;
+        Native.prefetch(source, bytes);
+      }
+    }
+  }
 
   static int dataOffset(Shape shape, int length) {
     boolean isLarge = (long) length << shape.elementShift >= LARGE_BYTES;
@@ -311,6 +329,9 @@ public final class Elements {
     long source = ((long) fromIndex << shift) + (fromMark < 0 ? data(from, fromMark) : BASE);
     long target = ((long) toIndex << shift) + (toMark < 0 ? data(to, toMark) : BASE);
     long bytes = (long) count << shift;
+    if (fromMark < 0 && bytes >= PREFETCH_BYTES_MIN && bytes <= PREFETCH_BYTES_MAX) {
+      Prefetched.ensure(source, bytes);
+    }
     if (!(from instanceof Object[] references)) {
       U.copyMemory(fromMark < 0 ? null : from, source, toMark < 0 ? null : to, target, bytes);
     } else if (fromMark < 0 && toMark < 0 && to.getClass().isInstance(from)) {

@@ -18,6 +18,9 @@ final class Native {
   /** Makes the page of an address strictly coherent on this node. */
   static native void makeStrict(long address);
 
+  /** Waits until this node has a copy of a range, or has failed to get one. */
+  static native void prefetch(long address, long bytes);
+
   /** Reports a reason to the launcher and kills this process. */
   static native void abort(String reason);
 
