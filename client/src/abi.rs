@@ -71,8 +71,10 @@ pub const PREFETCHV: u32 = request_code_write!(IOC_TYPE, 16, PrefetchVector::BYT
 pub const WRITE_KEY: u32 = request_code_read!(IOC_TYPE, 17, FileKey::BYTES) as u32;
 /// Takes a [`KeyedBarrier`] and behaves like an anonymous [`BARRIER`]. Control file only.
 pub const KEYED_BARRIER: u32 = request_code_write!(IOC_TYPE, 18, KeyedBarrier::BYTES) as u32;
+/// Takes a [`DiffUnit`]. Regular files that are open for writing only.
+pub const DIFF_UNIT: u32 = request_code_write!(IOC_TYPE, 19, DiffUnit::BYTES) as u32;
 
-pub const ALL: [u32; 18] = [
+pub const ALL: [u32; 19] = [
     ATTACH,
     INFO,
     WAIT,
@@ -91,6 +93,7 @@ pub const ALL: [u32; 18] = [
     PREFETCHV,
     WRITE_KEY,
     KEYED_BARRIER,
+    DIFF_UNIT,
 ];
 
 /// The name of the control file. It exists in every directory of a mount without being listed, is empty, and
@@ -301,6 +304,18 @@ layout! {
     KeyedWait {
         key: FileKey,
         wait: Wait,
+    }
+}
+
+layout! {
+    /// Makes this node publish its stores to whole pages of a lazy file in aligned words. It lasts as long as
+    /// a [`Pin`]. A file can have 16 such ranges.
+    DiffUnit {
+        offset: u64,
+        bytes: u64,
+        /// The size of a word: 1, 2, 4 or 8 bytes.
+        unit: u32,
+        reserved: u32,
     }
 }
 

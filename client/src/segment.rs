@@ -111,6 +111,15 @@ impl Segment {
         lazy::pin(self.at(offset), length)
     }
 
+    /// Makes this node publish its stores to whole pages of a lazy file in aligned words of 2, 4 or 8 bytes.
+    /// Racing stores to a word then leave one of their values, but nodes must not write different parts of
+    /// it.
+    pub fn set_diff_unit(&self, offset: usize, length: usize, unit: u32) -> Result<(), Error> {
+        let request = crate::abi::DiffUnit { offset: offset as u64, bytes: length as u64, unit, reserved: 0 };
+        let set = self.mapping.file.get().and_then(|file| crate::sys::ioctl::diff_unit(file, &request));
+        set.map(drop).map_err(|errno| Error::Node { what: "setting the unit of diffs", errno })
+    }
+
     /// Blocks until earlier stores to lazy files are visible on all nodes; see [`lazy::release`].
     pub fn release(&self) -> Result<(), Error> {
         lazy::release()

@@ -18,7 +18,9 @@ const YIELD: usize = 8;
 /// Large objects have one cursor per power of two.
 const CURSORS: usize = CLASSES + 8;
 const POOL_WORDS: usize = 3 + 2 * CURSORS;
-const _: () = assert!(Space::ALL.len() * POOL_WORDS * 8 <= PAGE_BYTES);
+// A node's arena has one page, or two in a lazy heap.
+const _: () = assert!(Space::PointerFree as usize * POOL_WORDS * 8 <= PAGE_BYTES);
+const _: () = assert!(Space::ALL.len() * POOL_WORDS * 8 <= 2 * PAGE_BYTES);
 /// In a cursor: the scan is complete, and the position refers to the pool's newest chunk.
 const FINISHED: u64 = 1 << 63;
 /// With the index of the newest chunk: it belongs to another node.

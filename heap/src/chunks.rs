@@ -38,7 +38,7 @@ pub(crate) fn acquire<'r>(
     space: Space,
     length: usize,
 ) -> Option<(Chunk<'r>, bool)> {
-    let is_lazy = !region.lazy_addresses().is_empty();
+    let is_lazy = region.is_lazy();
     let used = || region.used_chunks(0).map(|(_, entry, _)| entry.length()).sum::<usize>();
     if is_lazy && used() + length > region.capacity {
         return None;

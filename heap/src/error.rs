@@ -39,7 +39,7 @@ pub enum Error {
     )]
     Mapped { path: PathBuf },
     #[error(
-        "a heap cannot have {size} bytes; choose a size from {} MiB to {} TiB (half that if it is lazy)",
+        "a heap cannot have {size} bytes; choose a size from {} MiB to {} TiB (a fifth of that if it is lazy)",
         SIZE_MIN >> 20,
         SIZE_MAX >> 40
     )]

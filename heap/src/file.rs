@@ -10,7 +10,7 @@ use scifs_client::{Access, Errno, Segment};
 
 use crate::Error;
 use crate::memory::Memory;
-use crate::region::{MAGIC, PAGE_BYTES, Platform, Region, SIZE_MAX, SIZE_MIN, VERSION, offset};
+use crate::region::{LAZY_ZONES, MAGIC, PAGE_BYTES, Platform, Region, SIZE_MAX, SIZE_MIN, VERSION, offset};
 
 /// The magic number, the version and the size.
 const HEADER_BYTES: usize = 24;
@@ -38,18 +38,22 @@ impl Platform for Mounted {
     fn make_strict(&self, offset: usize, bytes: usize) -> Result<(), scifs_client::Error> {
         self.segment.make_strict(offset, bytes)
     }
+
+    fn set_diff_unit(&self, offset: usize, bytes: usize, unit: u32) -> Result<(), scifs_client::Error> {
+        self.segment.set_diff_unit(offset, bytes, unit)
+    }
 }
 
 /// Maps a heap. If the file is absent or empty and `size` is not zero, it creates one of that size.
 pub(crate) fn open(path: &Path, size: u64, is_lazy: bool) -> Result<Region, Error> {
-    let zones = 1 + u64::from(is_lazy);
-    if size != 0 && !is_valid(size, zones) && !path.exists() {
+    let version = if is_lazy { VERSION } else { 1 };
+    if size != 0 && !is_valid(size, version) && !path.exists() {
         return Err(Error::Size { size });
     }
     let file = open_file(path, size != 0, is_lazy).map_err(explain)?;
     let failed = |errno| Error::Create { path: path.into(), errno };
     rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockExclusive)).map_err(failed)?;
-    let prepared = prepare(&file, path, size, zones);
+    let prepared = prepare(&file, path, size, version);
     // Closing is not enough, because a forked child may have inherited the descriptor.
     rustix::fs::flock(&file, FlockOperation::Unlock).map_err(failed)?;
     let ((size, zones), segment) = (prepared?, Segment::map(path, Access::ReadWrite).map_err(explain)?);
@@ -66,7 +70,7 @@ pub(crate) fn open(path: &Path, size: u64, is_lazy: bool) -> Result<Region, Erro
     // SAFETY: the range is mapped until the platform is dropped, and the region owns both.
     #[allow(unsafe_code)]
     let region = Region::new(unsafe { Memory::new(address, bytes) }, size, zones, node, platform);
-    region.platform.make_strict(0, region.lazy_addresses().start - address)?;
+    region.configure_zones()?;
     let created = region.fixed(offset::ADDRESS);
     if created.get() == 0 {
         created.replace(0, address as u64);
@@ -77,8 +81,12 @@ pub(crate) fn open(path: &Path, size: u64, is_lazy: bool) -> Result<Region, Erro
     Ok(region)
 }
 
-fn is_valid(size: u64, zones: u64) -> bool {
-    (SIZE_MIN..=SIZE_MAX / zones).contains(&size)
+fn zones_of(version: u64) -> u64 {
+    if version == VERSION { LAZY_ZONES as u64 } else { 1 }
+}
+
+fn is_valid(size: u64, version: u64) -> bool {
+    (SIZE_MIN..=SIZE_MAX / zones_of(version)).contains(&size)
 }
 
 /// Replaces the errors whose advice does not apply to heaps.
@@ -126,15 +134,16 @@ fn make_lazy(file: OwnedFd) -> Result<OwnedFd, Errno> {
     }
 }
 
-/// Returns the heap's size and number of zones, after creating it or finishing the work of a creator that died.
-fn prepare(file: &OwnedFd, path: &Path, wanted: u64, zones: u64) -> Result<(usize, usize), Error> {
+/// Returns the heap's size and number of zones, after creating it or finishing the work of a creator that
+/// died.
+fn prepare(file: &OwnedFd, path: &Path, wanted: u64, version: u64) -> Result<(usize, usize), Error> {
     let failed = |errno| Error::Create { path: path.into(), errno };
     let length = || rustix::fs::fstat(file).map(|stat| stat.st_size as u64).map_err(failed);
     if length()? == 0 && wanted != 0 {
-        if !is_valid(wanted, zones) {
+        if !is_valid(wanted, version) {
             return Err(Error::Size { size: wanted });
         }
-        let header = [MAGIC, zones.to_ne_bytes(), (wanted - wanted % PAGE_BYTES as u64).to_ne_bytes()];
+        let header = [MAGIC, version.to_ne_bytes(), (wanted - wanted % PAGE_BYTES as u64).to_ne_bytes()];
         rustix::io::pwrite(file, header.as_flattened(), 0).map_err(failed)?;
     }
     let mut header = [[0; 8]; HEADER_BYTES / 8];
@@ -150,7 +159,7 @@ fn prepare(file: &OwnedFd, path: &Path, wanted: u64, zones: u64) -> Result<(usiz
         return Err(Error::NotAHeap { path: path.into() });
     }
     if length()? == HEADER_BYTES as u64 {
-        rustix::fs::ftruncate(file, version * size).map_err(failed)?;
+        rustix::fs::ftruncate(file, zones_of(version) * size).map_err(failed)?;
     }
-    Ok((size as usize, version as usize))
+    Ok((size as usize, zones_of(version) as usize))
 }

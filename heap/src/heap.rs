@@ -90,7 +90,8 @@ impl Heap {
         start..start + region.chunks * region.chunk_bytes()
     }
 
-    /// Returns the last part of [`Self::object_addresses`], whose pages are lazy. It is empty in a strict heap.
+    /// Returns the last part of [`Self::object_addresses`], whose pages are lazy. It is empty in a strict
+    /// heap.
     pub fn lazy_addresses(&self) -> Range<usize> {
         self.region().lazy_addresses()
     }

@@ -86,7 +86,8 @@ impl Heap {
     /// Counts the objects. The figures are approximate while other processes allocate or free.
     pub fn stat(&self) -> Result<Stat, Error> {
         let (region, control) = (self.region(), Control::new(self.region()));
-        let mut spaces: BTreeMap<_, _> = Space::ALL.map(|space| (space, Usage::default())).into();
+        let mut spaces: BTreeMap<_, _> =
+            Space::ALL.map(|space| (space.min(Space::PointerFree), Usage::default())).into();
         let (mut total, mut nodes) = (Usage::default(), BTreeMap::<_, Usage>::new());
         for (chunk, entry, space) in region.used_chunks(0) {
             let mut usage =
@@ -96,7 +97,7 @@ impl Heap {
                 usage +=
                     Usage { objects, used_bytes: objects * format.object_bytes() as u64, reserved_bytes: 0 };
             }
-            *spaces.entry(space).or_default() += usage;
+            *spaces.entry(space.min(Space::PointerFree)).or_default() += usage;
             if space != Space::Internal {
                 *nodes.entry(entry.node()).or_default() += usage;
                 total += usage;
@@ -165,7 +166,7 @@ impl Heap {
                 continue;
             };
             let Some((of, length)) = check.absorb(self.type_of(address).map(Some))? else { continue };
-            if of.layout.space() != space || HEADER_BYTES + of.layout.body_bytes(length) > bytes {
+            if region.space_of(&of.layout) != space || HEADER_BYTES + of.layout.body_bytes(length) > bytes {
                 check.report("a header that does not match the allocation of the object", address);
                 continue;
             }

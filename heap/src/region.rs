@@ -9,11 +9,13 @@ use serde::Serialize;
 
 use crate::classes::{BLOCK_BYTES, BLOCK_STRIPES, CLASSES, GRANULE_BYTES, SIZES, STRIPE_BYTES};
 use crate::memory::{Memory, Word};
-use crate::{Error, threading};
+use crate::{Elements, Error, Layout, threading};
 
 pub(crate) const MAGIC: [u8; 8] = *b"SCIFSHP\0";
-/// The newest version of the format. A heap's version is also its number of [`Zone`]s.
+/// The newest version of the format, which lazy heaps have. The others have version 1.
 pub(crate) const VERSION: u64 = 2;
+/// The [`Zone`]s of a lazy heap.
+pub(crate) const LAZY_ZONES: usize = 5;
 pub(crate) const SIZE_MIN: u64 = 1 << 20;
 pub(crate) const SIZE_MAX: u64 = 8 << 40;
 pub(crate) const PAGE_BYTES: usize = 4096;
@@ -45,6 +47,8 @@ pub(crate) trait Platform: Debug + Send + Sync {
     fn punch_hole(&self, offset: usize, bytes: usize) -> Result<(), Errno>;
     /// Makes a range strictly coherent on this node.
     fn make_strict(&self, offset: usize, bytes: usize) -> Result<(), scifs_client::Error>;
+    /// Makes this node publish its stores to a range in whole words.
+    fn set_diff_unit(&self, offset: usize, bytes: usize, unit: u32) -> Result<(), scifs_client::Error>;
 }
 
 /// What a chunk holds. Objects of different spaces never share a page.
@@ -61,11 +65,23 @@ pub enum Space {
     ReadOnly,
     /// Mutable arrays without references. The collector never reads them.
     PointerFree,
+    /// In a lazy heap, the pointer-free arrays whose elements consist of words of 2, 4 or 8 bytes.
+    PointerFree2,
+    PointerFree4,
+    PointerFree8,
 }
 
 impl Space {
-    pub const ALL: [Self; 5] =
-        [Self::Manual, Self::Internal, Self::Mutable, Self::ReadOnly, Self::PointerFree];
+    pub const ALL: [Self; 8] = [
+        Self::Manual,
+        Self::Internal,
+        Self::Mutable,
+        Self::ReadOnly,
+        Self::PointerFree,
+        Self::PointerFree2,
+        Self::PointerFree4,
+        Self::PointerFree8,
+    ];
 
     #[inline]
     pub fn is_collected(self) -> bool {
@@ -138,7 +154,7 @@ impl Format {
     }
 }
 
-/// A range of chunks. A lazy heap has a second zone, for the pointer-free space, whose pages are not pinned.
+/// A range of chunks. A lazy heap has another zone for each pointer-free space, whose pages are not pinned.
 #[derive(Clone, Copy)]
 pub(crate) struct Zone<'r> {
     pub(crate) start: usize,
@@ -199,7 +215,7 @@ impl Region {
         let (participants, arena_count) = ((size >> 16).clamp(30, 4096), (bound / 8).clamp(4, 256));
         let metadata_stride = pages(chunk_bytes / BLOCK_BYTES * (DESCRIPTOR_BYTES + 4 * BITMAP_BYTES));
         let arenas = pages(offset::PARTICIPANTS + participants * PARTICIPANT_BYTES);
-        let table = arenas + arena_count * PAGE_BYTES;
+        let table = arenas + arena_count * zones.min(2) * PAGE_BYTES;
         let metadata = table + pages(zones * bound * 8);
         let capacity = (bound * chunk_bytes - metadata) / (chunk_bytes + metadata_stride);
         let chunks = zones * capacity;
@@ -241,7 +257,7 @@ impl Region {
     /// Returns the address of the page in which this node keeps its allocation cursors. They are only hints,
     /// so nodes may share one.
     pub(crate) fn arena(&self) -> usize {
-        self.arenas + self.node as usize % self.arena_count * PAGE_BYTES
+        self.arenas + self.node as usize % self.arena_count * (1 + usize::from(self.is_lazy())) * PAGE_BYTES
     }
 
     #[inline]
@@ -259,10 +275,38 @@ impl Region {
     }
 
     pub(crate) fn zone_of(&self, space: Space) -> Zone<'_> {
-        self.zone(usize::from(space == Space::PointerFree && self.chunks > self.capacity))
+        self.zone(if self.is_lazy() { (space as usize).saturating_sub(Space::ReadOnly as usize) } else { 0 })
     }
 
-    /// Returns the addresses of the second zone, or else an empty range at the end of the first.
+    #[inline]
+    pub(crate) fn is_lazy(&self) -> bool {
+        self.chunks > self.capacity
+    }
+
+    /// Returns the space for the objects of a layout.
+    #[inline]
+    pub(crate) fn space_of(&self, layout: &Layout) -> Space {
+        match (layout.space(), layout.elements) {
+            (Space::PointerFree, Elements::Bytes(bytes)) if self.is_lazy() => match bytes.trailing_zeros() {
+                0 => Space::PointerFree,
+                1 => Space::PointerFree2,
+                2 => Space::PointerFree4,
+                _ => Space::PointerFree8,
+            },
+            (space, _) => space,
+        }
+    }
+
+    /// Tells the node how to keep each zone coherent.
+    pub(crate) fn configure_zones(&self) -> Result<(), scifs_client::Error> {
+        let offset = |index| self.chunk(index).start() - self.memory.base();
+        self.platform.make_strict(0, offset(self.capacity))?;
+        self.zones().skip(2).zip([2, 4, 8]).try_for_each(|(zone, unit)| {
+            self.platform.set_diff_unit(offset(zone.start), offset(zone.end) - offset(zone.start), unit)
+        })
+    }
+
+    /// Returns the addresses of all zones but the first.
     #[inline]
     pub(crate) fn lazy_addresses(&self) -> Range<usize> {
         self.chunk(self.capacity).start()..self.chunk(self.chunks).start()

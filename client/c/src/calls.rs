@@ -234,7 +234,7 @@ pub extern "C" fn scifs_strerror(error: c_int) -> *const c_char {
 /// Interposes msync(2), which is a release. On the fast path the kernel sees only a memfd and would do
 /// nothing.
 #[unsafe(no_mangle)]
-pub extern "C" fn msync(address: *mut c_void, length: usize, flags: c_int) -> c_int {
+pub unsafe extern "C" fn msync(address: *mut c_void, length: usize, flags: c_int) -> c_int {
     // SAFETY: the kernel validates the range, and does not change its contents.
     if unsafe { nix::libc::syscall(nix::libc::SYS_msync, address, length, flags) } != 0 {
         return -1;

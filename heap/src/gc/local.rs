@@ -21,15 +21,14 @@ pub struct Local {
     slot: usize,
     phase: Phase,
     /// One for each collected space.
-    allocators: [Allocator; 3],
+    allocators: [Allocator; Space::ALL.len() - 2],
     log: Vec<usize>,
 }
 
 impl Local {
     pub(super) fn new(heap: &Heap, slot: usize, phase: Phase) -> Result<Self, Error> {
         let me = heap.region().platform.thread()?;
-        let allocators =
-            [Space::Mutable, Space::ReadOnly, Space::PointerFree].map(|space| Allocator::new(space, me));
+        let allocators = std::array::from_fn(|index| Allocator::new(Space::ALL[index + 2], me));
         let mut local = Self { heap: heap.clone(), slot, phase, allocators, log: Vec::new() };
         local.enter(phase, &mut Vec::new());
         Ok(local)
@@ -64,7 +63,7 @@ impl Local {
         if length != 0 && of.layout.elements == Elements::None {
             return Err(Error::Layout { reason: "the type has no elements, so the length must be zero" });
         }
-        let index = of.layout.space() as usize - Space::Mutable as usize;
+        let index = self.heap.region().space_of(&of.layout) as usize - Space::Mutable as usize;
         if self.allocators[index].reserved_bytes >= self.heap.region().chunk_bytes() {
             self.report_allocations()?;
         }

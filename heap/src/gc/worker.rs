@@ -174,7 +174,7 @@ impl Marker<'_> {
             && stripe.marks().fetch_or(bit) & bit == 0
         {
             self.marked += 1;
-            if space != Space::PointerFree {
+            if space < Space::PointerFree {
                 self.stack.push(object);
             }
         }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::allocator::Allocator;
+use crate::region::LAZY_ZONES;
 use crate::{Elements, Error, Handle, Layout, Mutator, Runtime, Space, Type};
 
 /// A node has two references and then a tag, which is derived from its address.
@@ -111,7 +112,8 @@ fn mutate(heap: &Heap, runtime: &Runtime, is_done: impl Fn() -> bool) {
 /// Runs processes with two mutators each on two nodes. All but the first lead cycles and are killed in turn.
 fn run_graph(kills: u64) {
     const CYCLES: u64 = 20;
-    let (cluster, cycles) = (Cluster::with_zones(8 << 20, pick(&[1, 2])), Arc::new(AtomicU64::new(0)));
+    let (cluster, cycles) =
+        (Cluster::with_zones(8 << 20, pick(&[1, LAZY_ZONES])), Arc::new(AtomicU64::new(0)));
     let start = |process: u64| {
         let (heap, cycles) = (cluster.open(1 + process as u32 % 2), Arc::clone(&cycles));
         sim::spawn(process, move || {
@@ -205,7 +207,7 @@ fn a_full_heap_is_collected_and_its_memory_returned() {
 #[test]
 fn the_zones_of_a_lazy_heap_share_its_capacity_and_its_memory() {
     sim::run(2, || {
-        let cluster = Cluster::with_zones(1 << 20, 2);
+        let cluster = Cluster::with_zones(1 << 20, LAZY_ZONES);
         let heap = cluster.open(1);
         let (region, runtime) = (heap.region(), Runtime::attach(&heap).unwrap());
         let (mutator, types) =
@@ -235,7 +237,7 @@ fn the_zones_of_a_lazy_heap_share_its_capacity_and_its_memory() {
 #[test]
 fn atomic_access_to_a_lazy_array_pins_its_page() {
     sim::run(1, || {
-        let cluster = Cluster::with_zones(1 << 20, 2);
+        let cluster = Cluster::with_zones(1 << 20, LAZY_ZONES);
         let heap = cluster.open(1);
         let runtime = Runtime::attach(&heap).unwrap();
         let mutator = runtime.mutator().unwrap();

@@ -71,6 +71,10 @@ impl Platform for Cluster {
         Ok(())
     }
 
+    fn set_diff_unit(&self, _: usize, _: usize, _: u32) -> Result<(), Error> {
+        Ok(())
+    }
+
     fn make_strict(&self, offset: usize, _: usize) -> Result<(), Error> {
         self.pinned_offset.store(offset as u64, SeqCst);
         Ok(())

@@ -1,5 +1,6 @@
 //! The native methods of `scifs.jvm.runtime.Native`, which documents them. They expose the shared heap, its
-//! collector, and the cluster's mutexes and futexes. Everything that concerns Java objects is written in Java.
+//! collector, and the cluster's mutexes and futexes. Everything that concerns Java objects is written in
+//! Java.
 //!
 //! A full heap is reported to the caller. Any other error means that the job cannot continue, and ends the
 //! process.

@@ -130,8 +130,8 @@ fn describe(stat: &Stat) -> String {
             Space::Manual => row("manual", usage),
             Space::Mutable => row("mutable", usage),
             Space::ReadOnly => row("read-only", usage),
-            Space::PointerFree => row("pointer-free", usage),
             Space::Internal => {}
+            _ => row("pointer-free", usage),
         }
     }
     row("total", &stat.total);

@@ -216,6 +216,9 @@ pub(super) const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// Separate ranges of a lazy file that can be pinned. Further ones are merged with a neighbour.
 pub(super) const PINNED_RANGES_MAX: usize = 4096;
 
+/// Ranges of a lazy file that can have their own unit of diffs.
+pub(super) const DIFF_UNIT_RANGES_MAX: usize = 16;
+
 /// The diffs that a lazy page receives without a sign of use, once its extent has had an invalidation.
 pub(super) const UPDATE_CREDIT: u8 = 64;
 

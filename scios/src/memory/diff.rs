@@ -28,27 +28,28 @@ impl Diff {
     /// Returns the bytes in which `page` differs from `twin`, if any, and makes `twin` equal to `page`.
     pub fn take(twin: &mut [u8], page: &[u8]) -> Option<Self> {
         // SAFETY: the page is readable for its length.
-        unsafe { Self::take_raw(twin, page.as_ptr(), page.len()) }
+        unsafe { Self::take_raw(twin, page.as_ptr(), page.len(), 1) }
     }
 
-    /// Works like `take` on a frame. Other threads may store to it, since each byte is read once.
-    pub fn take_from(twin: &mut [u8], frame: &RegionSlice) -> Option<Self> {
+    /// Works like `take` on a frame. Other threads may store to it, since each byte is read once. The diff
+    /// consists of whole aligned words of `unit` bytes, which is 1, 2, 4 or 8.
+    pub fn take_from(twin: &mut [u8], frame: &RegionSlice, unit: u8) -> Option<Self> {
         // SAFETY: the slice keeps its bytes mapped.
-        unsafe { Self::take_raw(twin, frame.base(), frame.bytes()) }
+        unsafe { Self::take_raw(twin, frame.base(), frame.bytes(), unit) }
     }
 
     /// # Safety
     /// `page` must be valid for reads of `bytes` bytes.
-    unsafe fn take_raw(twin: &mut [u8], page: *const u8, bytes: usize) -> Option<Self> {
+    unsafe fn take_raw(twin: &mut [u8], page: *const u8, bytes: usize, unit: u8) -> Option<Self> {
         let bytes = bytes.min(twin.len()).min(PAGE_BYTES);
         let twin = twin[..bytes].as_chunks_mut().0;
         #[cfg(target_arch = "x86_64")]
         if avx512::is_available() {
             // SAFETY: guaranteed by the caller, and the CPU has the instructions.
-            return unsafe { avx512::take(twin, page) };
+            return unsafe { avx512::take(twin, page, unit) };
         }
         // SAFETY: guaranteed by the caller.
-        unsafe { portable::take(twin, page) }
+        unsafe { portable::take(twin, page, unit) }
     }
 
     /// Stores the changed bytes in a page.
@@ -145,6 +146,7 @@ fn bits(mut bitmap: u64) -> impl Iterator<Item = usize> {
 #[inline(always)]
 fn encode(
     twin: &mut [[u8; LINE_BYTES]],
+    unit: u8,
     mut refresh: impl FnMut(usize, &mut [u8; LINE_BYTES]) -> u64,
     pack: impl Fn(u64, &[u8; LINE_BYTES], &mut [u8; LINE_BYTES]),
 ) -> Option<Diff> {
@@ -155,6 +157,16 @@ fn encode(
     }
     if present == 0 {
         return None;
+    }
+    // Each step copies a changed half of a word to the other half.
+    for (half, low_halves) in
+        [(1, 0x5555_5555_5555_5555_u64), (2, 0x3333_3333_3333_3333), (4, 0x0f0f_0f0f_0f0f_0f0f)]
+    {
+        if half < unit {
+            masks
+                .iter_mut()
+                .for_each(|mask| *mask |= (*mask & low_halves) << half | (*mask >> half) & low_halves);
+        }
     }
     let mut encoded = [0; Diff::BYTES_MAX];
     let mut length = (1 + present.count_ones() as usize) * BITMAP_BYTES;
@@ -172,10 +184,10 @@ mod portable {
 
     /// # Safety
     /// `page` must be valid for reads of as many lines as `twin` has.
-    pub(super) unsafe fn take(twin: &mut [[u8; LINE_BYTES]], page: *const u8) -> Option<Diff> {
+    pub(super) unsafe fn take(twin: &mut [[u8; LINE_BYTES]], page: *const u8, unit: u8) -> Option<Diff> {
         let refresh = |index: usize, old: &mut [u8; LINE_BYTES]| {
             // SAFETY: guaranteed by the caller. The load is volatile so that the compiler does not repeat it.
-            let new = unsafe { page.add(index * LINE_BYTES).cast::<Unaligned>().read_volatile() }.0;
+            let new = unsafe { page.add(index * LINE_BYTES).cast::<Unaligned<[u64; 8]>>().read_volatile() }.0;
             let old = old.as_chunks_mut().0;
             let changed: [u64; 8] =
                 std::array::from_fn(|n| u64::from_le_bytes(old[n]) ^ u64::from_le(new[n]));
@@ -185,14 +197,14 @@ mod portable {
             old.iter_mut().zip(new).for_each(|(old, new)| *old = new.to_ne_bytes());
             u64::from_le_bytes(changed.map(non_zero_bytes))
         };
-        encode(twin, refresh, |mask, line, values| {
+        encode(twin, unit, refresh, |mask, line, values| {
             bits(mask).zip(values).for_each(|(at, value)| *value = line[at])
         })
     }
 
     #[derive(Clone, Copy)]
     #[repr(C, packed)]
-    struct Unaligned([u64; 8]);
+    struct Unaligned<T>(T);
 
     /// Returns one bit for each byte that is not zero.
     fn non_zero_bytes(word: u64) -> u8 {
@@ -205,13 +217,34 @@ mod portable {
     /// # Safety
     /// `page` must be valid for writes to all the lines.
     pub(super) unsafe fn apply<'a>(lines: impl Iterator<Item = Line<'a>>, page: *mut u8) {
-        for (index, mask, values) in lines {
-            for (at, value) in bits(mask).zip(values) {
-                // SAFETY: guaranteed by the caller. The store is volatile so that the compiler does not widen
-                // it.
-                unsafe { page.add(index * LINE_BYTES + at).write_volatile(*value) };
+        for (index, mut mask, mut values) in lines {
+            while mask != 0 {
+                // A word that changed entirely takes one store, so that a racing load sees all or none of it.
+                let at = mask.trailing_zeros();
+                let bytes = 1 << (mask >> at).trailing_ones().ilog2().min(at.trailing_zeros()).min(3);
+                let Some(value) = values.split_off(..bytes) else { return };
+                // SAFETY: guaranteed by the caller.
+                unsafe {
+                    let to = page.add(index * LINE_BYTES + at as usize);
+                    match *value {
+                        [a] => store(to, a),
+                        [a, b] => store(to, u16::from_ne_bytes([a, b])),
+                        [a, b, c, d] => store(to, u32::from_ne_bytes([a, b, c, d])),
+                        _ => store(to, value.first_chunk().map_or(0, |value| u64::from_ne_bytes(*value))),
+                    }
+                }
+                mask &= !(((1 << bytes) - 1) << at);
             }
         }
+    }
+
+    /// Stores a value. The store is volatile so that the compiler neither widens nor splits it.
+    ///
+    /// # Safety
+    /// `to` must be valid for writes of the value's size.
+    unsafe fn store<T>(to: *mut u8, value: T) {
+        // SAFETY: guaranteed by the caller.
+        unsafe { to.cast::<Unaligned<T>>().write_volatile(Unaligned(value)) }
     }
 }
 
@@ -238,7 +271,7 @@ mod avx512 {
     /// # Safety
     /// As for the portable version.
     #[target_feature(enable = "avx512bw,avx512vbmi2,popcnt")]
-    pub(super) unsafe fn take(twin: &mut [[u8; LINE_BYTES]], page: *const u8) -> Option<Diff> {
+    pub(super) unsafe fn take(twin: &mut [[u8; LINE_BYTES]], page: *const u8, unit: u8) -> Option<Diff> {
         // SAFETY: guaranteed by the caller for the page, and `old` has the size of a vector.
         let refresh = |index: usize, old: &mut [u8; LINE_BYTES]| unsafe {
             let new = page.add(index * LINE_BYTES).cast::<Unaligned>().read_volatile().0;
@@ -253,7 +286,7 @@ mod avx512 {
             let packed = _mm512_maskz_compress_epi8(mask, _mm512_loadu_epi8(line.as_ptr().cast()));
             _mm512_storeu_epi8(values.as_mut_ptr().cast(), packed);
         };
-        encode(twin, refresh, pack)
+        encode(twin, unit, refresh, pack)
     }
 
     /// # Safety
@@ -292,7 +325,7 @@ mod tests {
             let diff = Diff::take(&mut twins[0], &page).unwrap();
             // SAFETY: the page is as long as the twin.
             assert_eq!(
-                unsafe { portable::take(twins[1].as_chunks_mut().0, page.as_ptr()) },
+                unsafe { portable::take(twins[1].as_chunks_mut().0, page.as_ptr(), 1) },
                 Some(diff.clone())
             );
             assert_eq!(twins, [page; 2]);
@@ -304,6 +337,16 @@ mod tests {
             unsafe { portable::apply(diff.lines(), others[1].as_mut_ptr()) };
             assert_eq!(others, [std::array::from_fn(|at| if is_changed(at) { page[at] } else { 100 }); 2]);
         }
+    }
+
+    #[test]
+    fn a_unit_widens_changes_to_aligned_words() {
+        let frame = crate::memory::Region::new("test", PAGE_BYTES as u64).unwrap().whole();
+        frame.write_at(64 + 5, &[1]).unwrap();
+        frame.write_at(64 + 58, &[1]).unwrap();
+        let masks =
+            [1, 2, 4, 8].map(|unit| Diff::take_from(&mut [0; PAGE_BYTES], &frame, unit).unwrap().masks()[1]);
+        assert_eq!(masks, [0x04 << 56 | 0x20, 0x0c << 56 | 0x30, 0x0f << 56 | 0xf0, 0xff << 56 | 0xff]);
     }
 
     #[test]

@@ -76,6 +76,11 @@ pub(crate) fn dispatch(
                 futex::keyed_barrier(state, barrier, reply);
             });
         }
+        (abi::DIFF_UNIT, Target::File(fh)) => {
+            with_input(abi::DiffUnit::from_bytes(input), reply, |request, reply| {
+                reply.send(lazy::set_diff_unit(state, fh, request).map(|()| 0));
+            })
+        }
         (abi::RELEASE, _) => lazy::release_then(state, reply, |_, reply| reply.send(Ok(0))),
         (abi::PIN, Target::File(fh)) => with_input(abi::Pin::from_bytes(input), reply, |pin, reply| {
             lazy::pin(state, readable_file(state, fh), pin, reply);

@@ -21,7 +21,8 @@ use super::readahead::Readahead;
 use crate::coherence::PageId;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::failpoint::{self, Step};
-use crate::pager::limits::{FILE_HEAP_BYTES, INLINE_REVOCATION_TIMEOUT};
+use crate::pager::error::PagerError;
+use crate::pager::limits::{DIFF_UNIT_RANGES_MAX, FILE_HEAP_BYTES, INLINE_REVOCATION_TIMEOUT};
 
 /// The maximum file size in pages, limited by the 32-bit page index.
 pub(in crate::pager) const FILE_PAGES: u64 = 1 << 32;
@@ -65,6 +66,9 @@ pub struct File {
     poisoned: PoisonedPages,
     lazy: AtomicBool,
     pins: RwLock<Pins>,
+    /// The ranges of pages whose diffs consist of words, and the size of those. Later entries take
+    /// precedence.
+    diff_units: RwLock<Vec<(RangeInclusive<u32>, u8)>>,
     /// Held until a change of `lazy` or `pins` has reached the shards.
     pinning: Mutex<()>,
 }
@@ -155,6 +159,7 @@ impl File {
             poisoned: PoisonedPages::default(),
             lazy: AtomicBool::new(false),
             pins: RwLock::default(),
+            diff_units: RwLock::default(),
             pinning: Mutex::default(),
         }
     }
@@ -185,6 +190,7 @@ impl File {
         let _pinning = self.pinning.lock();
         let was_lazy = self.lazy.swap(lazy, Ordering::SeqCst);
         *self.pins.write() = Pins::default();
+        self.diff_units.write().clear();
         if was_lazy && !lazy {
             make_strict();
         }
@@ -207,6 +213,22 @@ impl File {
     pub(in crate::pager) fn lazy_run(&self, first: u32, pages: u32) -> (bool, u32) {
         let (is_pinned, pages) = self.pins.read().run(first, pages);
         (!is_pinned, pages)
+    }
+
+    /// Makes this node's diffs for some pages consist of aligned words of `unit` bytes, so that racing stores
+    /// to a word do not mix. This lasts as long as a pin.
+    pub fn set_diff_unit(&self, pages: RangeInclusive<u32>, unit: u8) -> Result<(), PagerError> {
+        let mut units = self.diff_units.write();
+        units.retain(|(other, _)| *other != pages);
+        if units.len() >= DIFF_UNIT_RANGES_MAX || !matches!(unit, 1 | 2 | 4 | 8) {
+            return Err(PagerError::Range);
+        }
+        units.push((pages, unit));
+        Ok(())
+    }
+
+    pub(in crate::pager) fn diff_unit(&self, page: u32) -> u8 {
+        self.diff_units.read().iter().rfind(|(pages, _)| pages.contains(&page)).map_or(1, |(_, unit)| *unit)
     }
 
     /// Returns the cached size.

@@ -82,7 +82,9 @@ impl ShardContext<'_> {
         self.existing_file(page);
         let file = self.file.as_ref().filter(|_| self.needs_twin(page)).ok_or(())?;
         let twin = self.shard.twins.get_mut(&page).ok_or(())?;
-        let diff = file.with_frame(page, |frame| Ok(Diff::take_from(&mut twin.bytes.0, frame))).ok_or(())?;
+        let unit = file.diff_unit(page.index);
+        let diff =
+            file.with_frame(page, |frame| Ok(Diff::take_from(&mut twin.bytes.0, frame, unit))).ok_or(())?;
         twin.idle_flushes = if diff.is_some() { 0 } else { twin.idle_flushes.saturating_add(1) };
         Ok(diff)
     }

@@ -17,6 +17,7 @@ import java.util.concurrent.atomic.AtomicLongArray;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.IntConsumer;
 import java.util.function.IntUnaryOperator;
+import java.util.stream.IntStream;
 
 /** Threads in different JVMs write to the same pages of primitive arrays. */
 public final class ArraySharingCases {
@@ -100,6 +101,28 @@ public final class ArraySharingCases {
         }
       }
     };
+  }
+
+  public static void racingWritesDoNotMixTheirBytes() {
+    char[] chars = new char[OWN_PAGES];
+    int[] ints = new int[OWN_PAGES];
+    long[] longs = new long[OWN_PAGES];
+    IntUnaryOperator bits =
+        i -> Integer.bitCount(chars[i]) + Integer.bitCount(ints[i]) + Long.bitCount(longs[i]);
+    CyclicBarrier barrier = new CyclicBarrier(2);
+    parallel(
+        2,
+        id -> {
+          // Both JVMs get a copy of every page first.
+          IntStream.range(0, OWN_PAGES).map(bits).sum();
+          barrier.await();
+          for (int i = 0; i < OWN_PAGES; i++) {
+            chars[i] = (char) (1 << 8 * id);
+            ints[i] = 1 << 24 * id;
+            longs[i] = 1L << 56 * id;
+          }
+        });
+    print(IntStream.range(0, OWN_PAGES).filter(i -> bits.applyAsInt(i) != 3).count());
   }
 
   public static void adjacentElementsWithMonitor() {
