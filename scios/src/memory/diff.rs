@@ -324,10 +324,8 @@ mod tests {
             let mut twins = [[7; PAGE_BYTES]; 2];
             let diff = Diff::take(&mut twins[0], &page).unwrap();
             // SAFETY: the page is as long as the twin.
-            assert_eq!(
-                unsafe { portable::take(twins[1].as_chunks_mut().0, page.as_ptr(), 1) },
-                Some(diff.clone())
-            );
+            let portable = unsafe { portable::take(twins[1].as_chunks_mut().0, page.as_ptr(), 1) };
+            assert_eq!(portable.as_ref(), Some(&diff));
             assert_eq!(twins, [page; 2]);
             assert_eq!(Diff::take(&mut twins[0], &page), None);
 
