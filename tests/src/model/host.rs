@@ -378,7 +378,7 @@ impl Host {
 
     fn install(&mut self, page: PageId, mapper: MapperId, mode: Mode) -> Result<(), Violation> {
         let value = *self.frames.get(&page).ok_or(Violation::MissingData(page))?;
-        if mapper == MapperId::DIRECT {
+        if mapper.is_transient() {
             return Ok(());
         }
         let held = self.maps.entry((page, mapper)).or_insert(mode);

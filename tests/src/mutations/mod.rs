@@ -87,6 +87,7 @@ fn scope(mutation: Mutation) -> Scope {
         M::RestoreOverwritten => expulsion_and_crash(&[1, 2]),
         M::ForgetEarlierFailures => writers(expulsion_and_crash(&[0, 2]), &[2]),
         M::LeaveWithRetainedCopy => expulsion_and_leave(&[0, 2]),
+        _ => unreachable!("the model has no lazy pages"),
     }
 }
 
