@@ -114,6 +114,9 @@ impl Engine {
         while let Some(held) = self.held.get(&page) {
             let progressed = match held.next(cx.now, &*self.config.protocol) {
                 Step::Nothing => false,
+                Step::Revoke(_) if let Some(forward) = self.shares_unsubmitted(held) => {
+                    self.perform(cx, page, forward)
+                }
                 Step::Revoke(conflicts) => self.revoke_conflicts(cx, page, conflicts),
                 Step::Perform(_) if self.must_flush_before_sharing(held) => self.request_flush(cx, page),
                 Step::Perform(forward) => self.perform(cx, page, forward),
@@ -130,6 +133,12 @@ impl Engine {
             }
         }
         self.tidy(page);
+    }
+
+    fn shares_unsubmitted(&self, held: &LocalPage) -> Option<PendingForward> {
+        let busy =
+            held.busy.as_ref().filter(|_| mutant!(self, ShareUnsubmittedStores) && held.needs_twin())?;
+        busy.forward.filter(|forward| forward.request.kind == ForwardKind::FwdGetShared)
     }
 
     /// Drops a page's unused state and updates `active_pages`.

@@ -50,7 +50,7 @@ impl Engine {
             Data::Carried => Effect::Fill { page },
             Data::Zero | Data::Upgrade => Effect::Zero { page },
         });
-        self.record_grant(cx, page, grant.version);
+        self.record_grant(cx, page, grant.version.max(mutant!(self, WriteUntouchedCopy).into()));
         self.confirm(cx, page, grant.confirm, from);
     }
 
@@ -108,6 +108,9 @@ impl Engine {
         let (zero, confirm) = (std::mem::take(&mut busy.zero), busy.confirm.take());
         if zero {
             cx.effects.push(Effect::Zero { page });
+        }
+        if mutant!(self, OwnerSkipsTwin) {
+            self.held.get_or_default(page).has_diffs = false;
         }
         self.transition(cx, self.me, page, PageEvent::GrantWrite);
         self.record_grant(cx, page, version);

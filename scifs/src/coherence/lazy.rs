@@ -88,7 +88,8 @@ impl Engine {
 
     /// Marks the extents of the unacked diffs for a rebuild, because some copies may have missed them.
     pub(super) fn doubt_unacked_diffs(&mut self, since: Epoch) {
-        for page in self.diffs.keys().copied().collect::<Vec<_>>() {
+        for page in self.diffs.keys().copied().filter(|_| !mutant!(self, DontDoubtDiffs)).collect::<Vec<_>>()
+        {
             self.queue_report(page.extent(), Some(Doubt::since(since)));
         }
     }
@@ -139,6 +140,7 @@ impl Engine {
 
     /// Queues another node's diff, and decides whether to patch this copy or to drop it.
     fn on_update(&mut self, cx: &mut Context, page: PageId, mut update: PendingUpdate) {
+        let ignore_cache = mutant!(self, PatchBehindPageCache);
         let held = self.held.get_or_default(page);
         let is_idle = held.busy.as_ref().is_none_or(|busy| busy.update.is_none() && busy.forward.is_none());
         if !held.state.permits(Mode::Read) || !is_idle {
@@ -146,7 +148,7 @@ impl Engine {
             return self.tidy(page);
         }
         update.drop &= !held.is_in_use() && !held.consistency.use_credit();
-        if held.busy.is_none() && held.update_conflicts(&update).is_empty() {
+        if held.busy.is_none() && held.update_conflicts(&update).is_empty() || ignore_cache && !update.drop {
             let is_kept = !update.drop;
             self.apply_update(cx, page, update);
             if is_kept {
@@ -203,7 +205,7 @@ impl Engine {
 
     /// Resumes the forwarded request that was waiting for a flush.
     pub(super) fn flushed(&mut self, cx: &mut Context, page: PageId, epoch: Epoch) {
-        let is_current = epoch == self.epoch();
+        let is_current = epoch == self.epoch() || mutant!(self, AcceptStaleFlush);
         let busy = self.held.get_mut(&page).and_then(|held| held.busy.as_deref_mut());
         if let Some(busy) = busy.filter(|busy| is_current && busy.flushing) {
             busy.flushing = false;

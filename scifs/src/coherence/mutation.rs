@@ -122,6 +122,18 @@ pub enum Mutation {
     KeepDivergentCopies,
     /// The home forgets that the holders dropped a page in favour of a writer that then failed.
     ForgetUpdateWriter,
+    /// A sharer supplies a copy while a mapper still writes it through a twin.
+    ShareUnsubmittedStores,
+    /// A new owner with unacked diffs writes without a twin.
+    OwnerSkipsTwin,
+    /// A mapper writes a shared copy of a page that never had a writer.
+    WriteUntouchedCopy,
+    /// An update is applied to the frame while the page cache has its own copy.
+    PatchBehindPageCache,
+    /// A flush that began in an earlier epoch lets a strict page leave.
+    AcceptStaleFlush,
+    /// The extent of a diff that is sent again is not rebuilt.
+    DontDoubtDiffs,
 }
 
 impl Mutation {
@@ -174,7 +186,7 @@ impl Mutation {
     ];
 
     /// The mutations that only affect lazy pages.
-    pub const LAZY: [Self; 11] = [
+    pub const LAZY: [Self; 17] = [
         Self::AckWithoutPatch,
         Self::AckDiffEarly,
         Self::DropLastCopyOnUpdate,
@@ -186,6 +198,12 @@ impl Mutation {
         Self::ResendDiffsInReverse,
         Self::KeepDivergentCopies,
         Self::ForgetUpdateWriter,
+        Self::ShareUnsubmittedStores,
+        Self::OwnerSkipsTwin,
+        Self::WriteUntouchedCopy,
+        Self::PatchBehindPageCache,
+        Self::AcceptStaleFlush,
+        Self::DontDoubtDiffs,
     ];
 
     /// Applies the mutations that affect the home's plan.
