@@ -131,13 +131,13 @@ impl Entry {
         }
     }
 
-    /// Dequeues the next request unless the entry is blocked. Frees `busy` once the entry is idle.
-    pub(super) fn next(&mut self) -> Option<Request> {
+    /// Dequeues the next request if it is served and the entry is not blocked. Frees `busy` once it is idle.
+    pub(super) fn next(&mut self, is_served: impl Fn(&Request) -> bool) -> Option<Request> {
         let busy = self.busy.as_deref_mut()?;
         if busy.transaction.is_some() {
             return None;
         }
-        let next = busy.queue.pop_front();
+        let next = busy.queue.pop_front_if(|request| is_served(request));
         if busy.queue.is_empty() && next.is_none() {
             self.busy = None;
         }

@@ -28,9 +28,10 @@ impl Engine {
         if !self.add_user(page.extent(), from) {
             return cx.violation(from, page, Violation::NotHome);
         }
-        let (accepts_requests, diffs_first) = (self.accepts_requests(page), !mutant!(self, QueueDiffsLast));
+        let (may_begin, diffs_first) =
+            (!self.awaits_recovery(page) && self.request_filter()(&request), !mutant!(self, QueueDiffsLast));
         let entry = self.entry(page);
-        if accepts_requests && entry.busy.is_none() {
+        if may_begin && entry.busy.is_none() {
             // The entry is idle: avoid allocating a queue.
             return self.begin(cx, page, request);
         }
@@ -63,12 +64,13 @@ impl Engine {
         entry(&mut self.directory, &self.extents, page)
     }
 
-    /// Starts queued requests until one blocks the entry. Does nothing during recovery or after `Close`.
+    /// Starts queued requests until one blocks the entry. Does nothing during recovery.
     pub(super) fn start(&mut self, cx: &mut Context, page: PageId) {
-        if !self.accepts_requests(page) {
+        if self.awaits_recovery(page) {
             return self.begin_rebuild(cx, page.extent());
         }
-        while let Some(request) = self.directory.get_mut(&page).and_then(Entry::next) {
+        let is_served = self.request_filter();
+        while let Some(request) = self.directory.get_mut(&page).and_then(|entry| entry.next(&is_served)) {
             self.begin(cx, page, request);
         }
         if self.directory.get(&page).is_none_or(|entry| entry.busy.is_none()) {

@@ -3,7 +3,7 @@
 //! 1. After [`Input::Leave`], the home ignores a `Put` unless a third member also holds the page. The driver
 //!    issues no more faults. It disposes of each page listed by [`Engine::to_hand_over`] with `Evict` (to the
 //!    page's home) or `Offer` (to a member with free memory, which accepts with an ordinary `Get`).
-//! 2. After [`Input::Close`], the home starts no new transactions. Once the open ones have completed, it
+//! 2. After [`Input::Close`], the home serves only diffs. Once the other transactions have completed, it
 //!    sends every member a `Leave` with the extents that member may inherit. The `LeaveAck` proves that all
 //!    earlier grants have arrived.
 //! 3. [`Engine::has_handed_over`] then reports that no page held or homed here depends on this node, and the
@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use super::directory::{Entry, Request};
+use super::directory::{Busy, Entry, Request};
 use super::engine::{Context, Engine, mutant};
 use super::ids::{MapperId, MemberNo, Mode, PageId};
 use super::input::{View, Violation};
@@ -27,7 +27,7 @@ use super::recovery::NO_PAGE;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum LeavePhase {
     HandingOver,
-    /// Waiting for open transactions to complete. No new ones start.
+    /// Waiting for open transactions to complete. Only diffs start new ones.
     Closing,
     /// `Leave` has been sent. The `awaiting` members have not acked it yet.
     Closed {
@@ -52,21 +52,27 @@ impl Engine {
         self.leaving.get_or_insert(LeavePhase::HandingOver);
     }
 
-    /// Returns whether this home may start new transactions.
-    pub(super) fn accepts_requests(&self, page: PageId) -> bool {
-        let closed = matches!(self.leaving, Some(LeavePhase::Closing | LeavePhase::Closed { .. }));
+    /// Returns whether the page's requests must wait for recovery.
+    pub(super) fn awaits_recovery(&self, page: PageId) -> bool {
         let recovering = self.barrier.is_some() || self.rebuilds.base(page.extent()).is_some();
-        if recovering && !mutant!(self, ServeBeforeReports) {
-            return false;
-        }
-        !closed || mutant!(self, GrantAfterClose)
+        recovering && !mutant!(self, ServeBeforeReports)
+    }
+
+    /// Returns a test for the requests that this home serves. A closed one still serves diffs, because an open
+    /// transaction, possibly of another shard, may be waiting for their writer's release.
+    pub(super) fn request_filter(&self) -> impl Fn(&Request) -> bool + use<> {
+        let closed = matches!(self.leaving, Some(LeavePhase::Closing | LeavePhase::Closed { .. }));
+        let (all, diffs) = (!closed || mutant!(self, GrantAfterClose), !mutant!(self, StallDiffsAfterClose));
+        move |request| all || diffs && matches!(request, Request::Diff(..))
     }
 
     pub(super) fn close(&mut self, cx: &mut Context) {
         if self.recovering() {
             return;
         }
-        if self.leaving == Some(LeavePhase::HandingOver) {
+        // The evictions of `reconcile_copies` precede the diffs, and would block them.
+        let is_evicting = |busy: &Busy| matches!(busy.queue.front(), Some(Request::Put(_)));
+        if self.leaving == Some(LeavePhase::HandingOver) && !self.blocked().any(is_evicting) {
             self.leaving = Some(LeavePhase::Closing);
         }
         if self.leaving != Some(LeavePhase::Closing) || !self.is_quiescent() {
@@ -99,9 +105,13 @@ impl Engine {
         }
     }
 
+    fn blocked(&self) -> impl Iterator<Item = &Busy> {
+        self.blocked_entries.iter().filter_map(|page| self.directory.get(page)?.busy.as_deref())
+    }
+
+    /// Returns whether no page is changing hands. An update may be open: its writer resends the diff.
     fn is_quiescent(&self) -> bool {
-        let is_idle = |page: &PageId| self.directory.get(page).is_none_or(|e| e.transaction().is_none());
-        self.blocked_entries.iter().all(is_idle)
+        self.blocked().all(|busy| busy.transaction.is_none() || busy.update.is_some())
             && self.diffs.is_empty()
             && self.held.iter().all(|(page, held)| {
                 self.home_of(page) == Some(self.me)

@@ -134,6 +134,8 @@ pub enum Mutation {
     AcceptStaleFlush,
     /// The extent of a diff that is sent again is not rebuilt.
     DontDoubtDiffs,
+    /// A leaving home serves no diffs after `Close`.
+    StallDiffsAfterClose,
 }
 
 impl Mutation {
@@ -186,7 +188,7 @@ impl Mutation {
     ];
 
     /// The mutations that only affect lazy pages.
-    pub const LAZY: [Self; 17] = [
+    pub const LAZY: [Self; 18] = [
         Self::AckWithoutPatch,
         Self::AckDiffEarly,
         Self::DropLastCopyOnUpdate,
@@ -204,6 +206,7 @@ impl Mutation {
         Self::PatchBehindPageCache,
         Self::AcceptStaleFlush,
         Self::DontDoubtDiffs,
+        Self::StallDiffsAfterClose,
     ];
 
     /// Applies the mutations that affect the home's plan.
