@@ -121,9 +121,11 @@ impl Engine {
             return cx.violation(from, page, Violation::Unsolicited);
         };
         cx.effects.push(Effect::DiffDone { token, lost: version.is_none() });
+        let regress = mutant!(self, RegressVersion);
         let held = self.held.get_or_default(page);
         if let Some(version) = version.filter(|_| held.state.permits(Mode::Read)) {
-            held.version = version;
+            // A later grant from another holder may have overtaken this ack.
+            held.version = if regress { version } else { version.max(held.version) };
             held.is_primary |= alone && held.state != PageState::Exclusive;
         }
         if is_last {

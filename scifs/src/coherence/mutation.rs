@@ -136,6 +136,8 @@ pub enum Mutation {
     DontDoubtDiffs,
     /// A leaving home serves no diffs after `Close`.
     StallDiffsAfterClose,
+    /// A late `DiffAck` lowers the version of a copy that was granted after it.
+    RegressVersion,
 }
 
 impl Mutation {
@@ -188,7 +190,7 @@ impl Mutation {
     ];
 
     /// The mutations that only affect lazy pages.
-    pub const LAZY: [Self; 18] = [
+    pub const LAZY: [Self; 19] = [
         Self::AckWithoutPatch,
         Self::AckDiffEarly,
         Self::DropLastCopyOnUpdate,
@@ -207,6 +209,7 @@ impl Mutation {
         Self::AcceptStaleFlush,
         Self::DontDoubtDiffs,
         Self::StallDiffsAfterClose,
+        Self::RegressVersion,
     ];
 
     /// Applies the mutations that affect the home's plan.
