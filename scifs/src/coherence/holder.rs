@@ -224,13 +224,14 @@ impl Engine {
         if !self.ignores(page, kind) && !self.transition(cx, forward.from, page, event_of(kind)) {
             return false;
         }
-        let shared_version = self.version_to_share(page, version);
+        let hide_diffs = kind == ForwardKind::FwdGetExclusive && mutant!(self, TransferHidesDiffs);
+        let version = if hide_diffs { version } else { self.version_to_supply(page, version) };
         match kind {
             ForwardKind::FwdGetShared if forward.from == self.me && self.is_primary_sharer(page) => {
-                self.send(cx, to, page, read_grant(shared_version, Confirm::None));
+                self.send(cx, to, page, read_grant(version, Confirm::None));
                 self.send_home(cx, page, Body::Unblock);
             }
-            ForwardKind::FwdGetShared => self.send(cx, to, page, read_grant(shared_version, Confirm::Home)),
+            ForwardKind::FwdGetShared => self.send(cx, to, page, read_grant(version, Confirm::Home)),
             ForwardKind::FwdGetExclusive => {
                 let grant = Grant {
                     mode: Mode::Write,

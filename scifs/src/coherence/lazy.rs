@@ -191,9 +191,14 @@ impl Engine {
         }
     }
 
-    /// Returns the version with which to share a page. The copy includes this node's unacked diffs.
-    pub(super) fn version_to_share(&self, page: PageId, version: u64) -> u64 {
-        if self.diffs.contains_key(&page) { with_diffs_in_flight(version) } else { version }
+    /// Returns the version with which to supply a page. The copy may include diffs that the home has not seen:
+    /// this node's, or those of the node that it came from.
+    pub(super) fn version_to_supply(&self, page: PageId, version: u64) -> u64 {
+        let is_marked = |held: &LocalPage| {
+            held.has_diffs
+                || held.version == with_diffs_in_flight(held.version) && !mutant!(self, CopyHidesDiffs)
+        };
+        if self.held.get(&page).is_some_and(is_marked) { with_diffs_in_flight(version) } else { version }
     }
 
     /// Returns whether the node must flush its lazy writes before another node may see this page: a store

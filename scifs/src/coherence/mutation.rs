@@ -138,6 +138,10 @@ pub enum Mutation {
     StallDiffsAfterClose,
     /// A late `DiffAck` lowers the version of a copy that was granted after it.
     RegressVersion,
+    /// A transferred page is not marked as containing its supplier's unacked diffs.
+    TransferHidesDiffs,
+    /// A copy of a copy is not marked as containing a third node's unacked diffs.
+    CopyHidesDiffs,
 }
 
 impl Mutation {
@@ -190,7 +194,7 @@ impl Mutation {
     ];
 
     /// The mutations that only affect lazy pages.
-    pub const LAZY: [Self; 19] = [
+    pub const LAZY: [Self; 21] = [
         Self::AckWithoutPatch,
         Self::AckDiffEarly,
         Self::DropLastCopyOnUpdate,
@@ -210,6 +214,8 @@ impl Mutation {
         Self::DontDoubtDiffs,
         Self::StallDiffsAfterClose,
         Self::RegressVersion,
+        Self::TransferHidesDiffs,
+        Self::CopyHidesDiffs,
     ];
 
     /// Applies the mutations that affect the home's plan.
