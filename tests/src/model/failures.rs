@@ -15,23 +15,42 @@ impl Sim {
         let nodes = self.nodes.len();
         let failures = if self.random.percent(80) { self.random.between(1, 6) } else { 0 };
         // Without crashes, every page must be available again in the end.
-        let crash: fn() -> Action = if self.random.percent(50) { || Action::Crash } else { || Action::Expel };
+        self.allows_crashes = self.random.percent(50);
         for _ in 0..failures {
             let node = self.random.between(0, nodes as u64) as usize;
-            let after = self.random.between(1_000, 800_000);
-            let other = self.random.between(0, nodes as u64) as usize;
-            let action = match self.random.between(0, 100) {
-                0..20 => Action::Leave,
-                20..60 => crash(),
-                60..85 => Action::Expel,
-                _ if other == node => crash(),
-                _ => Action::Break { other },
-            };
-            self.schedule(after, node, 0, action);
+            self.plan_failure(node, self.workload.busy_ns);
         }
         for _ in 0..self.random.between(0, 10) {
-            let (node, after) = (self.random.between(0, nodes as u64), self.random.between(1_000, 800_000));
+            let (node, after) =
+                (self.random.between(0, nodes as u64), self.random.between(1_000, self.workload.busy_ns));
             self.schedule(after, node as usize, 0, Action::Evict);
+        }
+        for _ in 0..self.workload.background_actions {
+            let (node, after) = (self.random.below(nodes as u64), self.random.below(self.workload.busy_ns));
+            self.schedule(after, node as usize, 0, Action::Background);
+        }
+    }
+
+    fn plan_failure(&mut self, node: usize, within_ns: u64) {
+        let after = self.random.between(1_000, within_ns);
+        let other = self.random.below(self.nodes.len() as u64) as usize;
+        let crash = if self.allows_crashes { Action::Crash } else { Action::Expel };
+        let action = match self.random.between(0, 100) {
+            0..20 => Action::Leave,
+            20..60 => crash,
+            60..85 => Action::Expel,
+            _ if other == node => crash,
+            _ => Action::Break { other },
+        };
+        self.schedule(after, node, 0, action);
+    }
+
+    /// Sometimes schedules the failure of one end of a link that carries a diff message.
+    pub(super) fn aim_failure(&mut self, ends: [MemberNo; 2]) {
+        if self.workload.aimed_failures > 0 && self.random.percent(10) {
+            self.workload.aimed_failures -= 1;
+            let node = self.random.pick(&ends).0 as usize;
+            self.plan_failure(node, 60_000);
         }
     }
 
@@ -50,7 +69,7 @@ impl Sim {
         let others: Vec<_> =
             (0..self.nodes.len()).filter(|n| *n != node && self.nodes[*n].host.is_some()).collect();
         let successor = MemberNo(*self.random.pick(&others) as u32);
-        self.leave_to(node, successor)
+        self.with(node, |host, cx| host.leave(cx, successor))
     }
 
     /// Polls a leaving node and schedules its removal if the handover is complete. Otherwise retries or,
@@ -96,7 +115,7 @@ impl Sim {
         let Some(host) = self.nodes[node].host.take_if(|_| may_fail) else { return Ok(()) };
         if removal == Removal::Expulsion {
             self.summary.expulsions += 1;
-            self.nodes[node].expelled = Some(host.expel(&mut self.last_writes)?);
+            self.nodes[node].expelled = Some(host.expel(&mut self.oracle)?);
         } else {
             self.summary.deaths += 1;
         }
@@ -110,6 +129,7 @@ impl Sim {
         self.nodes[node].incarnation += 1;
         self.anchors.retain(|anchor| *anchor != node);
         self.membership.remove(node, removal);
+        self.oracle.remove(MemberNo(node as u32), removal, self.membership.newest().epoch);
         self.announce();
         if removal == Removal::Expulsion || self.random.percent(60) {
             let after = self.random.between(1_000, 500_000);

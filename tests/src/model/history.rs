@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 use scifs::coherence::PageId;
 
-use super::host::{Observed, Value};
+use super::contents::Value;
+use super::host::Observed;
 use super::violation::Violation;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,17 +28,9 @@ impl History {
         self.0.push(CompletedOp { thread, page, observed });
     }
 
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
     /// Returns the number of operations that a thread has completed.
     pub fn count(&self, thread: usize) -> usize {
         self.0.iter().filter(|op| op.thread == thread).count()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     /// Checks per-page coherence: no thread observes an older write after a newer one.

@@ -1,25 +1,37 @@
 //! A simulated host: the production engine with minimal models of memory, the page cache and processes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use scifs::coherence::{
-    Body, Consistency, Data, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId, MemberNo,
-    Message, Mode, PageId, Retained, Token,
+    Body, Config, Data, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId, MemberNo,
+    Message, Mode, PageId, Retained, Token, View,
 };
 use scios::Nanos;
 
+use super::contents::{Contents, Value};
+use super::oracle::{LastWrite, Oracle, Release};
+use super::twins::{LazyPages, LazyState, Waiter};
 use super::violation::Violation;
-
-/// The contents of a page, modelled as the number of writes to it so far.
-pub type Value = u32;
 
 /// A memory operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Op {
+    /// Reads the page's counter, which acquires.
     Read(PageId),
+    /// The last `Read` of a loop that waits for the counter to reach this value.
+    Await(PageId, Value),
+    /// Increments the page's counter atomically, which acquires and releases. A lazy page is pinned first,
+    /// except that a `DIRECT` write needs no pin and then does not release.
     Write(PageId),
     /// A write of the whole page, which does not need the old contents.
     Overwrite(PageId),
+    /// Loads the byte at this position.
+    Load(PageId, u8),
+    /// Stores to the byte at a position the value that follows it.
+    Store(PageId, u8, u8),
+    /// An explicit release. The lock that it belongs to is not modelled, because acquiring needs no action.
+    Release,
 }
 
 /// An application thread. It runs one operation at a time.
@@ -28,9 +40,11 @@ pub struct Thread {
     pub mapper: MapperId,
     pub done: u32,
     pub current_op: Option<Op>,
+    /// The operation starts once this page is pinned.
+    awaited_pin: Option<PageId>,
 }
 
-/// The result of an operation.
+/// The result of an operation on a counter, or of any access to a lost page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Observed {
     Read(Value),
@@ -38,17 +52,17 @@ pub enum Observed {
     Lost,
 }
 
+/// A completed operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {
     pub thread: usize,
-    pub page: PageId,
-    pub observed: Observed,
+    pub observed: Option<(PageId, Observed)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Packet {
     pub message: Message,
-    pub data: Vec<Value>,
+    pub data: Vec<Contents>,
 }
 
 /// The externally visible output of one step.
@@ -61,19 +75,28 @@ pub struct Output {
     pub revocations: Vec<(PageId, MapperId)>,
 }
 
+/// The surroundings of a host during one step.
+#[derive(Debug)]
+pub struct Context<'a> {
+    pub now: Nanos,
+    pub oracle: &'a mut Oracle,
+    pub out: Output,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Host {
     pub engine: Engine,
     pub threads: Vec<Thread>,
-    frames: BTreeMap<PageId, Value>,
+    pub(super) frames: BTreeMap<PageId, Contents>,
     /// The page cache's private copies.
-    cache: BTreeMap<PageId, Value>,
+    pub(super) cache: BTreeMap<PageId, Contents>,
     /// Current mappings, which allow access without a fault.
     pub maps: BTreeMap<(PageId, MapperId), Mode>,
     /// Mappings being revoked, and the access that each will retain.
     pub revoking: BTreeMap<(PageId, MapperId), Option<Mode>>,
     pub timers: BTreeSet<PageId>,
-    /// Revocations complete immediately instead of in a separate step.
+    pub(super) lazy: LazyState,
+    /// Revocations and the steps of a release happen immediately instead of in a separate step.
     sync_revoke: bool,
     /// Disables the checks for stale reads and reused versions.
     pub skip_value_checks: bool,
@@ -85,23 +108,28 @@ pub struct Host {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Expelled {
     retained: Retained,
-    frames: BTreeMap<PageId, Value>,
+    frames: BTreeMap<PageId, Contents>,
 }
 
-/// The last write to each page, cluster-wide. Every access is checked against it.
-pub type LastWrites = BTreeMap<PageId, LastWrite>;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct LastWrite {
-    pub value: Value,
-    pub writer: Option<MemberNo>,
-    pub version: u64,
+impl<'a> Context<'a> {
+    pub fn new(now: Nanos, oracle: &'a mut Oracle) -> Self {
+        Self { now, oracle, out: Output::default() }
+    }
 }
 
 impl Host {
-    pub fn new(engine: Engine, mappers: &[MapperId], sync_revoke: bool) -> Self {
-        let thread = |mapper: &MapperId| Thread { mapper: *mapper, done: 0, current_op: None };
-        Self {
+    /// Creates a host with one thread for each mapper, and the effects to `start` it with.
+    pub fn new(
+        me: MemberNo,
+        config: &Arc<Config>,
+        view: View,
+        mappers: &[MapperId],
+        lazy: LazyPages,
+        sync_revoke: bool,
+    ) -> (Self, Effects) {
+        let (engine, hello) = Engine::new(me, Arc::clone(config), view);
+        let thread = |&mapper: &MapperId| Thread { mapper, done: 0, current_op: None, awaited_pin: None };
+        let host = Self {
             engine,
             threads: mappers.iter().map(thread).collect(),
             frames: BTreeMap::new(),
@@ -109,91 +137,124 @@ impl Host {
             maps: BTreeMap::new(),
             revoking: BTreeMap::new(),
             timers: BTreeSet::new(),
+            lazy: LazyState::new(lazy, Arc::clone(&config.unflushed)),
             sync_revoke,
             skip_value_checks: false,
             handover: None,
-        }
+        };
+        (host, hello)
     }
 
-    /// Starts an operation: a plain load or store if the thread's mapping allows it, otherwise a fault.
-    pub fn begin(
+    /// Greets the peers, and starts returning the memory of an earlier membership.
+    pub fn start(
         &mut self,
-        now: Nanos,
-        thread: usize,
-        op: Op,
-        run: u16,
-        last_writes: &mut LastWrites,
-        out: &mut Output,
+        cx: &mut Context<'_>,
+        hello: Effects,
+        memory: Option<Expelled>,
     ) -> Result<(), Violation> {
-        let (page, mode, overwrite) = op.parts();
-        let mapper = self.threads[thread].mapper;
+        self.perform(cx, hello, None, &[])?;
+        let Some(memory) = memory else { return Ok(()) };
+        self.engine.adopt(memory.retained);
+        self.frames = memory.frames;
+        self.feed(cx, Input::Return, &[])
+    }
+
+    /// Starts an operation. A fault fetches up to `run` pages.
+    pub fn begin(&mut self, cx: &mut Context<'_>, thread: usize, op: Op, run: u16) -> Result<(), Violation> {
         self.threads[thread].current_op = Some(op);
-        if self.maps.get(&(page, mapper)).is_some_and(|held| *held >= mode) {
-            return self.access(thread, page, last_writes, out);
+        match op {
+            Op::Release => {
+                cx.oracle.begin_release(self.engine.me(), Release::Explicit(thread));
+                self.lazy.begin_release(Waiter::Thread(thread));
+            }
+            Op::Write(page) | Op::Overwrite(page)
+                if self.lazy.settings.pages.contains(&page)
+                    && self.threads[thread].mapper != MapperId::DIRECT =>
+            {
+                self.lazy.pins.entry(page).or_insert(false);
+                self.threads[thread].awaited_pin = Some(page);
+            }
+            _ => self.access_or_fault(cx, thread, run)?,
         }
-        let token = Token(thread as u64);
-        self.feed(
-            now,
-            Input::Fault(Fault {
-                page,
-                mapper,
-                mode,
-                overwrite,
-                run,
-                token,
-                consistency: Consistency::Strict,
-            }),
-            &[],
-            last_writes,
-            out,
-        )
+        self.settle(cx)
+    }
+
+    /// Performs a plain load or store if the thread's mapping allows it, and otherwise faults.
+    fn access_or_fault(&mut self, cx: &mut Context<'_>, thread: usize, run: u16) -> Result<(), Violation> {
+        let Thread { mapper, current_op, .. } = self.threads[thread];
+        let Some((page, mode, overwrite)) = current_op.and_then(Op::parts) else { return Ok(()) };
+        if self.maps.get(&(page, mapper)).is_some_and(|held| *held >= mode) {
+            return self.access(cx, thread, page);
+        }
+        let (token, consistency) = (Token(thread as u64), self.lazy.consistency(page, mode));
+        let ahead = (0..run.into()).map_while(|n| page.offset_in_extent(n));
+        let run = ahead.take_while(|page| self.lazy.consistency(*page, mode) == consistency).count() as u16;
+        self.handle(cx, Input::Fault(Fault { page, mapper, mode, overwrite, run, token, consistency }), &[])
     }
 
     /// Feeds one input to the engine and performs the effects.
-    pub fn feed(
-        &mut self,
-        now: Nanos,
-        input: Input,
-        data: &[Value],
-        last_writes: &mut LastWrites,
-        out: &mut Output,
-    ) -> Result<(), Violation> {
-        self.handle(now, input, data, last_writes, out)?;
-        self.drive_leave(now, last_writes, out)
+    pub fn feed(&mut self, cx: &mut Context<'_>, input: Input, data: &[Contents]) -> Result<(), Violation> {
+        self.handle(cx, input, data)?;
+        self.settle(cx)
+    }
+
+    /// Continues the work that was waiting for the engine.
+    pub(super) fn settle(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
+        loop {
+            self.drive_leave(cx)?;
+            self.advance_pins(cx)?;
+            let is_pinned = |page: PageId| self.lazy.pins[&page];
+            if let Some(thread) = self.threads.iter().position(|t| t.awaited_pin.is_some_and(is_pinned)) {
+                self.threads[thread].awaited_pin = None;
+                match self.is_leaving() {
+                    true => self.finish(cx, thread, None),
+                    false => self.access_or_fault(cx, thread, 1)?,
+                }
+            } else if let Some(release) = self.ready_release().filter(|_| self.sync_revoke) {
+                self.advance_release(cx, release)?;
+            } else {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Performs the next step of a release, if one is ready.
+    pub fn continue_release(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
+        self.ready_release().map_or(Ok(()), |release| self.advance_release(cx, release))?;
+        self.settle(cx)
+    }
+
+    /// Tries to evict a page. A lazy page is unmapped first, so that its diff races with the eviction.
+    pub fn evict(&mut self, cx: &mut Context<'_>, page: PageId) -> Result<(), Violation> {
+        if self.lazy.is_lazy(page) {
+            self.unmap(cx, |mapped| mapped == page)?;
+        }
+        self.feed(cx, Input::Evict { page }, &[])
+    }
+
+    /// Removes the mappings of the selected pages, unless they are being revoked.
+    fn unmap(&mut self, cx: &mut Context<'_>, selects: impl Fn(PageId) -> bool) -> Result<(), Violation> {
+        let mapped = self.maps.keys().filter(|map| selects(map.0) && !self.revoking.contains_key(map));
+        for (page, mapper) in mapped.copied().collect::<Vec<_>>() {
+            self.revoking.insert((page, mapper), None);
+            self.finish_revoke(cx, page, mapper)?;
+        }
+        Ok(())
     }
 
     /// Starts a graceful leave that offers this node's sole copies to `successor`.
-    pub fn leave(
-        &mut self,
-        now: Nanos,
-        successor: MemberNo,
-        last_writes: &mut LastWrites,
-        out: &mut Output,
-    ) -> Result<(), Violation> {
+    pub fn leave(&mut self, cx: &mut Context<'_>, successor: MemberNo) -> Result<(), Violation> {
         self.handover = Some((successor, BTreeMap::new()));
-        self.feed(now, Input::Leave, &[], last_writes, out)
+        self.feed(cx, Input::Leave, &[])
     }
 
     /// Ends the membership as the pager does, and returns the memory that the node keeps.
-    pub fn expel(mut self, last_writes: &mut LastWrites) -> Result<Expelled, Violation> {
+    pub fn expel(mut self, oracle: &mut Oracle) -> Result<Expelled, Violation> {
         self.engine.freeze();
-        for (page, mapper) in self.maps.clone().into_keys() {
-            self.revoking.insert((page, mapper), None);
-            self.finish_revoke(Nanos::ZERO, page, mapper, last_writes, &mut Output::default())?;
-        }
+        self.lazy = LazyState::default();
+        self.revoking.clear();
+        self.unmap(&mut Context::new(Nanos::ZERO, oracle), |_| true)?;
         Ok(Expelled { retained: self.engine.into_retained(), frames: self.frames })
-    }
-
-    /// Gives a new host the memory of an expelled one, and starts returning it.
-    pub fn adopt(
-        &mut self,
-        memory: Expelled,
-        last_writes: &mut LastWrites,
-        out: &mut Output,
-    ) -> Result<(), Violation> {
-        self.engine.adopt(memory.retained);
-        self.frames = memory.frames;
-        self.feed(Nanos::ZERO, Input::Return, &[], last_writes, out)
     }
 
     pub fn is_leaving(&self) -> bool {
@@ -201,21 +262,11 @@ impl Host {
     }
 
     /// Advances a graceful leave after each input, as the pager does.
-    fn drive_leave(
-        &mut self,
-        now: Nanos,
-        last_writes: &mut LastWrites,
-        out: &mut Output,
-    ) -> Result<(), Violation> {
+    fn drive_leave(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
         if self.handover.is_none() {
             return Ok(());
         }
-        let mapped: Vec<_> =
-            self.maps.keys().filter(|map| !self.revoking.contains_key(map)).copied().collect();
-        for (page, mapper) in mapped {
-            self.revoking.insert((page, mapper), None);
-            self.finish_revoke(now, page, mapper, last_writes, out)?;
-        }
+        self.unmap(cx, |_| true)?;
         let Some((successor, handled)) = &mut self.handover else { return Ok(()) };
         let (successor, all): (_, BTreeMap<_, _>) = (*successor, self.engine.to_hand_over(None).collect());
         let new: Vec<_> = all.iter().filter(|(page, state)| handled.get(page) != Some(state)).collect();
@@ -230,21 +281,19 @@ impl Host {
         *handled = all;
         let done = handled.is_empty();
         for input in inputs {
-            self.handle(now, input, &[], last_writes, out)?;
+            self.handle(cx, input, &[])?;
         }
         if done {
-            self.handle(now, Input::Close, &[], last_writes, out)?;
+            self.handle(cx, Input::Close, &[])?;
         }
         Ok(())
     }
 
-    fn handle(
+    pub(super) fn handle(
         &mut self,
-        now: Nanos,
+        cx: &mut Context<'_>,
         input: Input,
-        data: &[Value],
-        last_writes: &mut LastWrites,
-        out: &mut Output,
+        data: &[Contents],
     ) -> Result<(), Violation> {
         let base = match &input {
             Input::Message { message, .. } => Some(message.page),
@@ -254,69 +303,61 @@ impl Host {
             }
             _ => None,
         };
-        let effects = self.engine.handle(now, input);
+        self.publish_unflushed();
+        let effects = self.engine.handle(cx.now, input);
         let continues = effects.as_slice().contains(&Effect::ContinueRecovery);
-        let left = self.perform(effects, base, data, last_writes, out)?;
+        let left = self.perform(cx, effects, base, data)?;
         if continues {
-            self.handle(now, Input::ContinueRecovery, &[], last_writes, out)?;
+            self.handle(cx, Input::ContinueRecovery, &[])?;
         }
         for (page, mapper) in left {
-            self.finish_revoke(now, page, mapper, last_writes, out)?;
+            self.finish_revoke(cx, page, mapper)?;
         }
         Ok(())
     }
 
     /// Completes a revocation: writes changes back to the frame and removes or downgrades the mapping.
-    pub fn release(
-        &mut self,
-        now: Nanos,
-        page: PageId,
-        mapper: MapperId,
-        last_writes: &mut LastWrites,
-        out: &mut Output,
-    ) -> Result<(), Violation> {
-        self.finish_revoke(now, page, mapper, last_writes, out)?;
-        self.drive_leave(now, last_writes, out)
+    pub fn release(&mut self, cx: &mut Context<'_>, page: PageId, mapper: MapperId) -> Result<(), Violation> {
+        self.finish_revoke(cx, page, mapper)?;
+        self.settle(cx)
     }
 
     fn finish_revoke(
         &mut self,
-        now: Nanos,
+        cx: &mut Context<'_>,
         page: PageId,
         mapper: MapperId,
-        last_writes: &mut LastWrites,
-        out: &mut Output,
     ) -> Result<(), Violation> {
         let Some(left) = self.revoking.remove(&(page, mapper)) else { return Ok(()) };
-        let held = self.maps.remove(&(page, mapper));
-        if mapper.has_private_copy()
-            && let Some(value) = self.cache.remove(&page)
-            && held == Some(Mode::Write)
-        {
-            self.frames.insert(page, value);
+        if mapper.has_private_copy() {
+            self.write_back(page);
+            self.cache.remove(&page);
         }
+        let held = self.maps.remove(&(page, mapper));
         let left = left.filter(|_| !mapper.has_private_copy() && held.is_some());
         if let Some(left) = left {
             self.maps.insert((page, mapper), left);
         }
-        self.handle(now, Input::Released { page, run: 1, mapper, left }, &[], last_writes, out)
+        if held == Some(Mode::Write) {
+            self.retire_twin(cx, page)?;
+        }
+        self.handle(cx, Input::Released { page, run: 1, mapper, left }, &[])
     }
 
     /// Performs effects and returns the mappings to release immediately.
-    pub fn perform(
+    fn perform(
         &mut self,
+        cx: &mut Context<'_>,
         effects: Effects,
         base: Option<PageId>,
-        data: &[Value],
-        last_writes: &mut LastWrites,
-        out: &mut Output,
+        data: &[Contents],
     ) -> Result<Vec<(PageId, MapperId)>, Violation> {
         let mut released = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Send { to, message } => {
                     let data = self.attach(&message)?;
-                    out.sent.push((to, Packet { message, data }));
+                    cx.out.sent.push((to, Packet { message, data }));
                 }
                 Effect::Fill { page } => {
                     let at = base.map(|base| page.index.wrapping_sub(base.index) as usize);
@@ -324,7 +365,7 @@ impl Host {
                     self.frames.insert(page, *value);
                 }
                 Effect::Zero { page } => {
-                    self.frames.insert(page, 0);
+                    self.frames.insert(page, Contents::default());
                 }
                 Effect::Free { page } => {
                     if self.maps.keys().any(|(mapped, _)| *mapped == page) {
@@ -335,21 +376,22 @@ impl Host {
                 Effect::Install { page, mapper, mode, token } => {
                     self.install(page, mapper, mode)?;
                     if let Some(token) = token {
-                        self.access(token.0 as usize, page, last_writes, out)?;
+                        self.access(cx, token.0 as usize, page)?;
                     }
                 }
-                Effect::Revoke { page, mapper } => self.start_revoke(page, mapper, None, &mut released, out),
+                Effect::Revoke { page, mapper } => self.start_revoke(cx, page, mapper, None, &mut released),
                 Effect::Downgrade { page, mapper } => {
-                    self.start_revoke(page, mapper, Some(Mode::Read), &mut released, out);
+                    self.start_revoke(cx, page, mapper, Some(Mode::Read), &mut released);
                 }
+                Effect::Patch { page, diff } => self.patch(page, &diff)?,
+                Effect::DiffDone { token, lost } => self.on_diff_done(cx, token, lost),
+                Effect::Flush { page, epoch } => self.lazy.begin_release(Waiter::Engine(page, epoch)),
                 Effect::Failed { page, token, .. } => {
-                    let thread = token.0 as usize;
-                    self.finish(thread);
-                    out.events.push(Event { thread, page, observed: Observed::Lost });
+                    self.finish(cx, token.0 as usize, Some((page, Observed::Lost)));
                 }
                 Effect::SetTimer { page, at } => {
                     self.timers.insert(page);
-                    out.timers.push((page, at));
+                    cx.out.timers.push((page, at));
                 }
                 // The model delays acks in the network, so there is nothing to flush.
                 Effect::FlushAcks { .. } => {}
@@ -358,17 +400,13 @@ impl Host {
                 Effect::ProtocolViolation { peer, page, why } => {
                     return Err(Violation::Protocol { peer, page, why });
                 }
-                Effect::Patch { page, .. } | Effect::Flush { page, .. } => {
-                    return Err(Violation::MissingData(page));
-                }
-                Effect::DiffDone { .. } => {}
                 Effect::Rejoin => return Err(Violation::Rejoin),
             }
         }
         Ok(released)
     }
 
-    fn attach(&self, message: &Message) -> Result<Vec<Value>, Violation> {
+    fn attach(&self, message: &Message) -> Result<Vec<Contents>, Violation> {
         if !matches!(message.body, Body::Grant(Grant { data: Data::Carried, .. })) {
             return Ok(Vec::new());
         }
@@ -385,46 +423,57 @@ impl Host {
         *held = (*held).max(mode);
         if mapper.has_private_copy() {
             self.cache.entry(page).or_insert(value);
+        } else if mode == Mode::Write {
+            self.create_twin(page);
         }
         Ok(())
     }
 
     fn start_revoke(
         &mut self,
+        cx: &mut Context<'_>,
         page: PageId,
         mapper: MapperId,
         left: Option<Mode>,
         released: &mut Vec<(PageId, MapperId)>,
-        out: &mut Output,
     ) {
         self.revoking.insert((page, mapper), left);
         if self.sync_revoke {
             released.push((page, mapper));
         } else {
-            out.revocations.push((page, mapper));
+            cx.out.revocations.push((page, mapper));
         }
     }
 
-    /// Performs a thread's load or store and checks it against the last write.
-    fn access(
-        &mut self,
-        thread: usize,
-        page: PageId,
-        last_writes: &mut LastWrites,
-        out: &mut Output,
-    ) -> Result<(), Violation> {
+    /// Performs a thread's load or store and checks it against the oracle.
+    fn access(&mut self, cx: &mut Context<'_>, thread: usize, page: PageId) -> Result<(), Violation> {
         let Thread { mapper, current_op: Some(op), .. } = self.threads[thread] else { return Ok(()) };
-        let bytes = if mapper.has_private_copy() { &mut self.cache } else { &mut self.frames };
-        let value = bytes.get_mut(&page).ok_or(Violation::MissingData(page))?;
-        let last = last_writes.entry(page).or_default();
+        let (me, epoch) = (self.engine.me(), self.engine.epoch());
+        let copies = if mapper.has_private_copy() { &mut self.cache } else { &mut self.frames };
+        let copy = copies.get_mut(&page).ok_or(Violation::MissingData(page))?;
+        let last = *cx.oracle.last_writes.entry(page).or_default();
+        if matches!(op, Op::Read(_) | Op::Await(..) | Op::Write(_)) {
+            cx.oracle.acquire(me, page);
+        }
         // A partial write preserves the rest of the page, so it needs current contents just like a read.
-        if !self.skip_value_checks && *value != last.value && !matches!(op, Op::Overwrite(_)) {
-            return Err(Violation::StaleRead { page, got: *value, last: last.value });
+        if matches!(op, Op::Overwrite(_)) {
+            *copy = Contents::default();
+            cx.oracle.clear(me, epoch, page);
+        } else if !self.skip_value_checks {
+            if copy.counter() != last.value {
+                return Err(Violation::StaleRead { page, got: copy.counter(), last: last.value });
+            }
+            cx.oracle.check_bytes(me, page, *copy)?;
         }
         let observed = match op {
-            Op::Read(_) => Observed::Read(*value),
+            Op::Load(..) | Op::Release => None,
+            Op::Store(_, at, value) => {
+                copy.store(at, value);
+                cx.oracle.store(me, epoch, page, at, value);
+                None
+            }
+            Op::Read(_) | Op::Await(..) => Some(Observed::Read(copy.counter())),
             Op::Write(_) | Op::Overwrite(_) => {
-                let me = self.engine.me();
                 // The engine may have given up the page in the same step that produced this access.
                 let held = self.engine.page(page).filter(|p| p.state.permits(Mode::Write));
                 let version = held.map_or(last.version, |p| p.version);
@@ -432,23 +481,33 @@ impl Host {
                 if held.is_some() && reused && !self.skip_value_checks {
                     return Err(Violation::VersionReused { page, version, last: last.version });
                 }
-                *last = LastWrite { value: last.value + 1, version, writer: Some(me) };
-                *value = last.value;
-                Observed::Wrote(last.value)
+                let value = last.value + 1;
+                cx.oracle.last_writes.insert(page, LastWrite { value, version, writer: Some(me) });
+                *copy = copy.with_counter(value);
+                if !self.lazy.is_lazy(page) {
+                    cx.oracle.begin_release(me, Release::Implicit(page));
+                }
+                Some(Observed::Wrote(value))
             }
         };
-        self.finish(thread);
-        out.events.push(Event { thread, page, observed });
+        self.finish(cx, thread, observed.map(|observed| (page, observed)));
         Ok(())
     }
 
-    fn finish(&mut self, thread: usize) {
+    pub(super) fn finish(
+        &mut self,
+        cx: &mut Context<'_>,
+        thread: usize,
+        observed: Option<(PageId, Observed)>,
+    ) {
         self.threads[thread].current_op = None;
         self.threads[thread].done += 1;
+        cx.out.events.push(Event { thread, observed });
     }
 
-    /// Returns the newest contents of a page on this node.
-    pub fn value(&self, page: PageId) -> Option<Value> {
+    /// Returns the newest contents of a page on this node, if its mappers may read them.
+    pub fn contents(&self, page: PageId) -> Option<Contents> {
+        self.engine.page(page).filter(|held| held.state.permits(Mode::Read))?;
         self.cache.get(&page).or(self.frames.get(&page)).copied()
     }
 
@@ -458,11 +517,17 @@ impl Host {
 }
 
 impl Op {
-    pub fn parts(self) -> (PageId, Mode, bool) {
+    /// Returns the page and mode of an access, and whether it overwrites the page.
+    pub fn parts(self) -> Option<(PageId, Mode, bool)> {
         match self {
-            Self::Read(page) => (page, Mode::Read, false),
-            Self::Write(page) => (page, Mode::Write, false),
-            Self::Overwrite(page) => (page, Mode::Write, true),
+            Self::Read(page) | Self::Await(page, _) | Self::Load(page, _) => Some((page, Mode::Read, false)),
+            Self::Write(page) | Self::Store(page, ..) => Some((page, Mode::Write, false)),
+            Self::Overwrite(page) => Some((page, Mode::Write, true)),
+            Self::Release => None,
         }
+    }
+
+    pub fn page(self) -> Option<PageId> {
+        self.parts().map(|(page, ..)| page)
     }
 }

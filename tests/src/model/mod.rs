@@ -1,6 +1,7 @@
 //! A model checker and a randomized simulator for the coherence protocol. Both drive the production
 //! [`scifs::coherence::Engine`]; there is no separate model of the protocol.
 
+pub mod contents;
 pub mod explore;
 mod failures;
 mod fingerprint;
@@ -8,8 +9,12 @@ pub mod history;
 pub mod host;
 pub mod invariants;
 mod membership;
+pub mod oracle;
+pub mod programs;
 pub mod random;
 pub mod scopes;
 pub mod sim;
+pub mod twins;
 pub mod violation;
+mod workload;
 pub mod world;

@@ -9,6 +9,7 @@ use scifs::coherence::{
 };
 
 use super::host::Op;
+use super::twins::LazyPages;
 use super::world::Scope;
 
 /// Homes segment `n` on member `n`, which lets a scope control placement.
@@ -23,7 +24,7 @@ impl Placement for BySegment {
 
 const PROCESS: MapperId = MapperId(1);
 
-pub fn page(segment: u64) -> PageId {
+pub const fn page(segment: u64) -> PageId {
     PageId { segment: SegmentId(segment), index: 0 }
 }
 
@@ -44,6 +45,12 @@ pub fn failure_free(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
         threads: vec![vec![PROCESS]; nodes],
         ops: (0..pages).flat_map(|n| [Op::Read(page(n)), Op::Write(page(n))]).collect(),
         ops_per_thread,
+        programs: Vec::new(),
+        setup: Vec::new(),
+        lazy: LazyPages::default(),
+        run: 1,
+        races: false,
+        background: 0,
         sync_revoke: true,
         evictions: 0,
         crashes: 0,
@@ -125,6 +132,16 @@ pub fn threads_on(scope: Scope, nodes: &[usize]) -> Scope {
 pub fn writing(mut scope: Scope) -> Scope {
     scope.ops.retain(|op| !matches!(op, Op::Read(_)));
     scope
+}
+
+/// Allows one epoch change without a departure.
+pub fn bumping(scope: Scope) -> Scope {
+    Scope { epoch_bumps: 1, ..scope }
+}
+
+/// Allows one of these nodes to crash at any point.
+pub fn crashing(scope: Scope, nodes: &[usize]) -> Scope {
+    Scope { crashes: 1, may_fail: nodes.to_vec(), ..scope }
 }
 
 /// Allows one graceful leave at any point.

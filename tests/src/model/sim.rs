@@ -5,22 +5,23 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::{
-    Config, Engine, Epoch, FirstTouch, Input, MapperId, MemberNo, PageId, Placement, SegmentId, Spread,
-    Strict,
+    Body, Config, DiffMessage, Epoch, FirstTouch, Input, MapperId, MemberNo, Mutation, PageId, Placement,
+    SegmentId, Spread, Strict,
 };
 use scios::Nanos;
 
 use super::history::History;
-use super::host::{Expelled, Host, LastWrites, Op, Output, Packet};
+use super::host::{Context, Expelled, Host, Observed, Op, Output, Packet};
 use super::invariants::{self, ClusterState};
 use super::membership::{Membership, Removal};
+use super::oracle::Oracle;
 use super::random::Random;
 use super::violation::Violation;
+use super::workload::{Mix, Workload};
 
 /// Statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,6 +36,10 @@ pub struct Summary {
     pub expulsions: usize,
     pub breaks: usize,
     pub departures: usize,
+    /// The diffs that a home has sent to another holder.
+    pub updates: usize,
+    /// The stores to a byte next to one with another node's unreleased store.
+    pub adjacent_stores: usize,
 }
 
 impl Summary {
@@ -49,6 +54,8 @@ impl Summary {
         self.expulsions += other.expulsions;
         self.breaks += other.breaks;
         self.departures += other.departures;
+        self.updates += other.updates;
+        self.adjacent_stores += other.adjacent_stores;
     }
 }
 
@@ -57,6 +64,8 @@ pub(super) enum Action {
     Deliver { from: (MemberNo, u32), packet: usize },
     Begin { thread: usize },
     Release { page: PageId, mapper: MapperId },
+    ContinueRelease,
+    Background,
     Timer { page: PageId },
     View { view: usize },
     Evict,
@@ -109,34 +118,39 @@ pub struct Sim {
     pub(super) membership: Membership,
     /// The members that were anchors when the cluster last had recovered, and have not failed since.
     pub(super) anchors: Vec<usize>,
-    pub(super) last_writes: LastWrites,
+    pub(super) oracle: Oracle,
     history: History,
     /// Maps (node, incarnation, thread) to the thread's ID in the history.
     thread_ids: BTreeMap<(usize, u32, usize), usize>,
     pub(super) pages: Vec<PageId>,
     /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
-    workload: Workload,
+    pub(super) workload: Workload,
     /// Values are checked unless all anchors have failed at once, which a cluster with a quorum rules out
     /// (`PROTOCOL.md`, "Limits of recovery").
     pub(super) keeps_an_anchor: bool,
+    pub(super) allows_crashes: bool,
     pub(super) summary: Summary,
-}
-
-#[derive(Clone, Debug)]
-struct Workload {
-    ops_per_thread: u32,
-    think_ns: Range<u64>,
-    only_write: bool,
-    until_ns: u64,
 }
 
 const EVENTS_MAX: usize = 1_000_000;
 
-/// Simulates one seed to completion, checking the invariants and the history.
+/// Simulates one seed with strict pages to completion, checking the invariants and the history.
 pub fn run(seed: u64) -> Result<Summary, Violation> {
     let mut random = Random::new(seed);
     let setup = Setup::random(&mut random, seed);
+    simulate(random, setup)
+}
+
+/// Works like [`run`], with programs that use lazy pages, and optionally with an injected bug.
+pub fn run_lazy(seed: u64, mutation: Option<Mutation>) -> Result<Summary, Violation> {
+    let mut random = Random::new(seed);
+    let mut setup = Setup::lazy(&mut random, seed);
+    setup.config = Arc::new(Config { mutation, ..(*setup.config).clone() });
+    simulate(random, setup)
+}
+
+fn simulate(random: Random, setup: Setup) -> Result<Summary, Violation> {
     let mut sim = Sim::new(random, setup);
     sim.plan_failures();
     sim.run_events()?;
@@ -158,8 +172,9 @@ pub fn shares(seed: u64, nodes: u32, hold_min: Duration) -> Result<Vec<usize>, V
         workload: Workload {
             ops_per_thread: u32::MAX,
             think_ns: 100..300,
-            only_write: true,
+            mix: Mix::Writes,
             until_ns: 50_000_000,
+            ..Workload::strict()
         },
         keeps_an_anchor: true,
     };
@@ -208,14 +223,20 @@ impl Setup {
             pages: (0..random.between(1, 4))
                 .flat_map(|segment| (0..4).map(move |index| PageId { segment: SegmentId(segment), index }))
                 .collect(),
-            workload: Workload {
-                ops_per_thread: 12,
-                think_ns: 100..60_000,
-                only_write: false,
-                until_ns: u64::MAX,
-            },
+            workload: Workload::strict(),
             keeps_an_anchor: !seed.is_multiple_of(8),
         }
+    }
+
+    /// Uses fewer nodes and pages, so that more accesses interact, and only the pager's three mappers.
+    fn lazy(random: &mut Random, seed: u64) -> Self {
+        let mut setup = Self::random(random, seed);
+        for mapper in setup.mappers.iter_mut().flatten().filter(|mapper| **mapper == MapperId(2)) {
+            *mapper = MapperId::VM;
+        }
+        let pages_per_extent = random.between(1, 4) as u32;
+        setup.pages.retain(|page| page.index < pages_per_extent);
+        Self { nodes: random.between(2, 7) as u32, workload: Workload::lazy(random, &setup.pages), ..setup }
     }
 }
 
@@ -233,13 +254,14 @@ impl Sim {
             broken: BTreeMap::new(),
             membership: Membership::new(setup.nodes as usize),
             anchors: Vec::new(),
-            last_writes: LastWrites::new(),
+            oracle: Oracle::default(),
             history: History::default(),
             thread_ids: BTreeMap::new(),
             pages: setup.pages,
             mappers: setup.mappers,
             workload: setup.workload,
             keeps_an_anchor: setup.keeps_an_anchor,
+            allows_crashes: false,
             summary: Summary { nodes: setup.nodes as usize, ..Summary::default() },
         };
         for node in 0..setup.nodes as usize {
@@ -253,21 +275,17 @@ impl Sim {
     /// Starts a node with the latest view.
     pub(super) fn start(&mut self, node: usize) {
         let view = self.membership.newest().clone();
-        let (engine, hello) = Engine::new(MemberNo(node as u32), Arc::clone(&self.config), view);
         let mappers = self.random.pick(&self.mappers).clone();
-        let mut host = Host::new(engine, &mappers, false);
+        let lazy = self.workload.lazy_pages(&mut self.random, &self.pages);
+        let (mut host, hello) = Host::new(MemberNo(node as u32), &self.config, view, &mappers, lazy, false);
         host.skip_value_checks = !self.keeps_an_anchor;
-        let mut out = Output::default();
-        let result = host.perform(hello, None, &[], &mut self.last_writes, &mut out);
         let memory = self.nodes[node].expelled.take();
-        let adopted = memory.map(|memory| host.adopt(memory, &mut self.last_writes, &mut out));
-        assert!(result.is_ok() && adopted.is_none_or(|adopted| adopted.is_ok()));
         let incarnation = self.nodes[node].incarnation;
         self.nodes[node].host = Some(host);
         for thread in 0..mappers.len() {
             self.begin_later(node, incarnation, thread);
         }
-        self.apply_output(node, out);
+        self.with(node, |host, cx| host.start(cx, hello, memory)).expect("a new host can start");
     }
 
     pub(super) fn schedule(&mut self, after: u64, node: usize, incarnation: u32, action: Action) {
@@ -308,58 +326,75 @@ impl Sim {
                 Action::Expel => self.fail(node, Removal::Expulsion)?,
                 Action::Join => self.join(node),
                 Action::Break { other } => self.break_connection(node, other),
-                action if self.nodes[node].incarnation == incarnation || action == Action::Evict => {
+                action
+                    if self.nodes[node].incarnation == incarnation
+                        || matches!(action, Action::Evict | Action::Background) =>
+                {
                     self.step(node, action)?
                 }
                 _ => {}
             }
-            self.check(false)?;
+            invariants::check(&self.cluster(false))?;
         }
-        self.check(true)?;
-        self.summary.operations = self.history.len();
+        invariants::check(&self.cluster(true))?;
         Ok(())
     }
 
-    fn check(&self, quiescent: bool) -> Result<(), Violation> {
+    fn cluster(&self, quiescent: bool) -> ClusterState<'_> {
+        static NO_PAGES: BTreeSet<PageId> = BTreeSet::new();
         let hosts = (self.nodes.iter().enumerate())
             .filter_map(|(no, node)| node.host.as_ref().map(|s| (MemberNo(no as u32), s)))
             .collect();
-        invariants::check(&ClusterState {
+        ClusterState {
             hosts,
-            last_writes: &self.last_writes,
+            oracle: &self.oracle,
             quiescent,
             view_changed: self.membership.views.len() > 1,
+            has_failed: self.summary.deaths + self.summary.expulsions > 0,
             all_returned: self.keeps_an_anchor && self.membership.is_complete(),
-            must_survive: &BTreeSet::new(),
-        })
+            must_survive: &NO_PAGES,
+        }
     }
 
     fn step(&mut self, node: usize, action: Action) -> Result<(), Violation> {
-        let (now, mut out) = (Nanos(self.now), Output::default());
-        let begin = match action {
-            Action::Begin { .. } => Some((self.choose(), self.random.between(1, 5) as u16)),
-            _ => None,
-        };
-        let evict = *self.random.pick(&self.pages);
-        let Some(host) = &mut self.nodes[node].host else { return Ok(()) };
-        let last_writes = &mut self.last_writes;
+        let Some(host) = &self.nodes[node].host else { return Ok(()) };
         match action {
-            Action::Begin { .. } if host.is_leaving() => {}
+            Action::Begin { .. } if host.is_leaving() => Ok(()),
             Action::Begin { thread } => {
-                if let Some((op, run)) = begin {
-                    host.begin(now, thread, op, run, last_writes, &mut out)?;
-                }
+                let mut random = self.random.clone();
+                let (me, cluster) = (MemberNo(node as u32), self.cluster(false));
+                let op = self.workload.choose(&mut random, &self.pages, me, &cluster);
+                let is_contended = |page, at| !self.oracle.is_race_free(me, page, at);
+                self.summary.adjacent_stores +=
+                    usize::from(matches!(op, Op::Store(page, at, _) if is_contended(page, at ^ 1)));
+                let run = random.between(1, 5) as u16;
+                let is_short_of_memory = random.percent(self.workload.short_of_memory_percent);
+                self.random = random;
+                self.with(node, |host, cx| {
+                    host.lazy.is_short_of_memory = is_short_of_memory;
+                    host.begin(cx, thread, op, run)
+                })
             }
-            Action::Release { page, mapper } => host.release(now, page, mapper, last_writes, &mut out)?,
-            Action::Timer { page } => host.feed(now, Input::Timer { page }, &[], last_writes, &mut out)?,
-            Action::Evict => host.feed(now, Input::Evict { page: evict }, &[], last_writes, &mut out)?,
+            Action::Release { page, mapper } => self.with(node, |host, cx| host.release(cx, page, mapper)),
+            Action::ContinueRelease => self.with(node, Host::continue_release),
+            Action::Background => {
+                let actions = host.background_actions();
+                let action = (!actions.is_empty()).then(|| *self.random.pick(&actions));
+                action.map_or(Ok(()), |action| self.with(node, |host, cx| host.background(cx, action)))
+            }
+            Action::Timer { page } => self.with(node, |host, cx| host.feed(cx, Input::Timer { page }, &[])),
+            Action::Evict => {
+                let page = *self.random.pick(&self.pages);
+                self.with(node, |host, cx| host.evict(cx, page))
+            }
             Action::View { view } => {
-                host.feed(now, Input::View(self.membership.views[view].clone()), &[], last_writes, &mut out)?;
+                let input = Input::View(self.membership.views[view].clone());
+                self.with(node, |host, cx| host.feed(cx, input, &[]))
             }
             Action::Deliver { from, packet } => {
                 let Some(packet) = self.packets[packet].take() else { return Ok(()) };
                 let input = Input::Message { from: from.0, message: packet.message };
-                host.feed(now, input, &packet.data, last_writes, &mut out)?;
+                self.with(node, |host, cx| host.feed(cx, input, &packet.data))
             }
             Action::Crash
             | Action::Expel
@@ -368,29 +403,26 @@ impl Sim {
             | Action::Break { .. }
             | Action::Leave
             | Action::PollLeave
-            | Action::CommitLeave { .. } => {}
+            | Action::CommitLeave { .. } => Ok(()),
+        }
+    }
+
+    /// Runs a step on a host, and applies its output.
+    pub(super) fn with(
+        &mut self,
+        node: usize,
+        step: impl FnOnce(&mut Host, &mut Context<'_>) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
+        let Some(host) = &mut self.nodes[node].host else { return Ok(()) };
+        let mut cx = Context::new(Nanos(self.now), &mut self.oracle);
+        step(host, &mut cx)?;
+        let out = cx.out;
+        if host.ready_release().is_some() {
+            let after = self.random.between(100, 20_000);
+            self.schedule(after, node, self.nodes[node].incarnation, Action::ContinueRelease);
         }
         self.apply_output(node, out);
         Ok(())
-    }
-
-    pub(super) fn leave_to(&mut self, node: usize, successor: MemberNo) -> Result<(), Violation> {
-        let mut out = Output::default();
-        if let Some(host) = &mut self.nodes[node].host {
-            host.leave(Nanos(self.now), successor, &mut self.last_writes, &mut out)?;
-        }
-        self.apply_output(node, out);
-        Ok(())
-    }
-
-    fn choose(&mut self) -> Op {
-        let page = *self.random.pick(&self.pages);
-        match self.random.between(0, 100) {
-            _ if self.workload.only_write => Op::Write(page),
-            0..50 => Op::Read(page),
-            50..95 => Op::Write(page),
-            _ => Op::Overwrite(page),
-        }
     }
 
     fn begin_later(&mut self, node: usize, incarnation: u32, thread: usize) {
@@ -415,8 +447,11 @@ impl Sim {
         for event in out.events {
             let new = self.thread_ids.len();
             let thread_id = *self.thread_ids.entry((node, incarnation, event.thread)).or_insert(new);
-            self.history.push(thread_id, event.page, event.observed);
-            self.summary.lost += usize::from(event.observed == super::host::Observed::Lost);
+            if let Some((page, observed)) = event.observed {
+                self.history.push(thread_id, page, observed);
+                self.summary.lost += usize::from(observed == Observed::Lost);
+            }
+            self.summary.operations += 1;
             let done = self.nodes[node].host.as_ref().map(|s| s.threads[event.thread].done);
             if done.is_some_and(|done| done < self.workload.ops_per_thread) {
                 self.begin_later(node, incarnation, event.thread);
@@ -427,6 +462,11 @@ impl Sim {
     fn send(&mut self, from: MemberNo, incarnation: u32, to: MemberNo, packet: Packet) {
         self.summary.messages += 1;
         self.summary.pages_sent += packet.data.len();
+        if let Body::Diffs(batch) = &packet.message.body {
+            let is_update = |(_, item): &&(u16, DiffMessage)| matches!(item, DiffMessage::Update { .. });
+            self.summary.updates += batch.items().iter().filter(is_update).count();
+            self.aim_failure([from, to]);
+        }
         let broken = self.broken.get(&(from, to)).is_some_and(|until| packet.message.epoch < *until);
         if broken || self.nodes.get(to.0 as usize).is_none_or(|n| n.host.is_none()) {
             return;

@@ -3,7 +3,7 @@
 use scifs::coherence::{MemberNo, PageId, Violation as EngineViolation};
 use thiserror::Error;
 
-use super::host::Value;
+use super::contents::{Contents, Value};
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Violation {
@@ -11,6 +11,12 @@ pub enum Violation {
     SingleWriter { page: PageId, other: MemberNo },
     #[error("{page:?}: stale read: got write {got}, expected {last}")]
     StaleRead { page: PageId, got: Value, last: Value },
+    #[error("{page:?}: stale byte {at} on {node:?}: got {got}, expected one of {expected:?}")]
+    StaleByte { page: PageId, at: u8, node: MemberNo, got: u8, expected: Vec<u8> },
+    #[error("{page:?}: the copies differ in a quiescent cluster: {copies:?}")]
+    Diverged { page: PageId, copies: [Contents; 2] },
+    #[error("{0:?}: a diff was lost although no member failed")]
+    SpuriousDiffLoss(MemberNo),
     #[error("{page:?}: new writer's version {version} is not greater than {last}")]
     VersionReused { page: PageId, version: u64, last: u64 },
     #[error("{0:?}: page data is missing")]

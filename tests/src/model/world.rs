@@ -8,14 +8,16 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use scifs::coherence::{
-    Body, Config, Effects, Engine, Epoch, Input, MapperId, MemberNo, Message, PageId, PageState,
+    Body, Config, Effects, Epoch, Input, MapperId, MemberNo, Message, PageId, PageState, View,
 };
 use scios::Nanos;
 
 use super::fingerprint::fingerprint;
-use super::host::{Expelled, Host, LastWrites, Op, Output, Packet};
+use super::host::{Context, Expelled, Host, Op, Packet};
 use super::invariants::ClusterState;
 use super::membership::{Membership, Removal};
+use super::oracle::Oracle;
+use super::twins::{Background, LazyPages};
 use super::violation::Violation;
 
 /// The bounds of an exploration: cluster size, operations and failures.
@@ -27,8 +29,19 @@ pub struct Scope {
     /// The operations that a thread chooses from.
     pub ops: Vec<Op>,
     pub ops_per_thread: u32,
+    /// Fixed operations for the threads, in the order of `threads`. They follow the chosen ones.
+    pub programs: Vec<Vec<Op>>,
+    /// Operations that the first thread of a node completes before exploration starts.
+    pub setup: Vec<(usize, Op)>,
+    /// The number of pages that a fault fetches, except during the setup.
+    pub run: u16,
+    pub lazy: LazyPages,
+    /// A store may start before another node's store to the same byte is released.
+    pub races: bool,
+    /// The number of `Background` actions.
+    pub background: u8,
     pub ops_after_rejoin: u32,
-    /// Revocations complete in the step that issues them.
+    /// Revocations complete, and releases proceed, in the step that enables them.
     pub sync_revoke: bool,
     pub evictions: u8,
     pub crashes: u8,
@@ -67,10 +80,11 @@ pub struct World {
     pub nodes: Vec<Node>,
     /// In-flight packets, in send order.
     net: Vec<(MemberNo, MemberNo, Sent)>,
-    last_writes: LastWrites,
+    oracle: Oracle,
     membership: Arc<Membership>,
     expulsions: u8,
     evictions: u8,
+    background: u8,
     crashes: u8,
     restarts: u8,
     epoch_bumps: u8,
@@ -99,6 +113,13 @@ pub enum Step {
         node: usize,
         page: PageId,
         mapper: MapperId,
+    },
+    ContinueRelease {
+        node: usize,
+    },
+    Background {
+        node: usize,
+        action: Background,
     },
     Timer {
         node: usize,
@@ -144,6 +165,25 @@ pub enum Step {
     BumpEpoch,
 }
 
+impl Scope {
+    /// Returns the pages that any operation accesses.
+    pub fn pages(&self) -> BTreeSet<PageId> {
+        self.ops.iter().chain(self.programs.iter().flatten()).filter_map(|op| op.page()).collect()
+    }
+
+    /// Returns the operations that may follow the first `done` of a thread.
+    fn next_ops(&self, node: usize, thread: usize, done: u32) -> &[Op] {
+        let Some(next) = done.checked_sub(self.ops_per_thread) else { return &self.ops };
+        let program = self.programs.get(self.threads[..node].iter().map(Vec::len).sum::<usize>() + thread);
+        program.and_then(|program| program.get(next as usize)).map_or(&[], std::slice::from_ref)
+    }
+
+    fn new_host(&self, node: usize, view: View) -> (Host, Effects) {
+        let (me, lazy) = (MemberNo(node as u32), self.lazy.clone());
+        Host::new(me, &self.config, view, &self.threads[node], lazy, self.sync_revoke)
+    }
+}
+
 impl World {
     pub fn new(scope: &Scope) -> Result<Self, Violation> {
         let membership = Arc::new(Membership::new(scope.threads.len()));
@@ -151,10 +191,11 @@ impl World {
         let mut world = Self {
             nodes: Vec::new(),
             net: Vec::new(),
-            last_writes: LastWrites::new(),
+            oracle: Oracle::default(),
             membership,
             expulsions: scope.expulsions,
             evictions: scope.evictions,
+            background: scope.background,
             crashes: scope.crashes,
             restarts: scope.restarts,
             epoch_bumps: scope.epoch_bumps,
@@ -163,29 +204,43 @@ impl World {
             crash_free: true,
             must_survive: BTreeSet::new(),
         };
-        for (no, mappers) in scope.threads.iter().enumerate() {
-            let (engine, _) = Engine::new(MemberNo(no as u32), Arc::clone(&scope.config), view.clone());
-            world.nodes.push(Node::new(Host::new(engine, mappers, scope.sync_revoke), 1));
+        for node in 0..scope.threads.len() {
+            world.nodes.push(Node::new(scope.new_host(node, view.clone()).0, 1));
         }
         if scope.warm {
             world.warm_up(scope)?;
         }
+        for &(node, op) in &scope.setup {
+            world.with(node, |host, cx| host.begin(cx, 0, op, 1))?;
+            world.run_until_quiescent(scope)?;
+            world.with(node, |host, _| {
+                host.threads[0].done = 0;
+                Ok(())
+            })?;
+        }
         Ok(world)
+    }
+
+    fn run_until_quiescent(&mut self, scope: &Scope) -> Result<(), Violation> {
+        use Step::{ContinueRelease, Deliver, Release, Timer};
+        let is_due = |step: &Step| {
+            matches!(step, Deliver { .. } | Release { .. } | ContinueRelease { .. } | Timer { .. })
+        };
+        while let Some(step) = self.steps(scope).into_iter().find(is_due) {
+            self.apply(scope, step)?;
+        }
+        Ok(())
     }
 
     /// Makes every node look up the home of every page.
     fn warm_up(&mut self, scope: &Scope) -> Result<(), Violation> {
-        for op in &scope.ops {
-            let page = op.parts().0;
+        for page in scope.pages() {
             for from in (0..self.nodes.len() as u32).map(MemberNo) {
                 // A fault would also fetch the page, so the lookup is injected.
                 let message = Message { epoch: Epoch(1), page, run: 1, body: Body::HomeLookup };
                 let registrar = self.nodes[0].host.as_ref().map_or(from, |host| host.engine.registrar(page));
                 self.net.push((from, registrar, Arc::new((0, Packet { message, data: Vec::new() }))));
-                while let Some((from, to, _)) = self.net.first() {
-                    let (from, to) = (*from, *to);
-                    self.deliver(from, to, 0)?;
-                }
+                self.run_until_quiescent(scope)?;
             }
         }
         Ok(())
@@ -223,9 +278,21 @@ impl World {
             }));
             steps.extend(host.timers.iter().map(|page| Step::Timer { node: at, page: *page }));
             for (thread, state) in host.threads.iter().enumerate() {
-                if !host.is_leaving() && state.current_op.is_none() && state.done < scope.ops_per_thread {
-                    steps.extend(scope.ops.iter().map(|op| Step::Begin { node: at, thread, op: *op }));
+                if !host.is_leaving() && state.current_op.is_none() {
+                    let ops = scope
+                        .next_ops(at, thread, state.done)
+                        .iter()
+                        .filter(|op| self.may_begin(scope, at, **op));
+                    steps.extend(ops.map(|op| Step::Begin { node: at, thread, op: *op }));
                 }
+            }
+            if host.ready_release().is_some() {
+                steps.push(Step::ContinueRelease { node: at });
+            }
+            if self.background > 0 {
+                steps.extend(
+                    host.background_actions().into_iter().map(|action| Step::Background { node: at, action }),
+                );
             }
             if self.evictions > 0 {
                 steps.extend(host.engine.pages().map(|p| Step::Evict { node: at, page: p.page }));
@@ -261,57 +328,58 @@ impl World {
         steps
     }
 
+    /// Returns whether a thread would have acquired the lock that precedes an operation.
+    fn may_begin(&self, scope: &Scope, node: usize, op: Op) -> bool {
+        match op {
+            Op::Await(page, value) => {
+                self.oracle.last_writes.get(&page).is_some_and(|last| last.value >= value)
+            }
+            Op::Store(page, at, _) => {
+                scope.races || self.cluster().is_race_free(MemberNo(node as u32), page, at)
+            }
+            _ => true,
+        }
+    }
+
     pub fn apply(&mut self, scope: &Scope, step: Step) -> Result<(), Violation> {
-        let now = Nanos::ZERO;
-        let mut out = Output::default();
         match step {
             Step::Begin { node, thread, op } => {
-                self.with(node, |s, last_writes| s.begin(now, thread, op, 1, last_writes, &mut out))?;
-                self.apply_output(node, out);
+                self.with(node, |host, cx| host.begin(cx, thread, op, scope.run))?
             }
             Step::Deliver { from, to, overtaken } => self.deliver(from, to, overtaken)?,
             Step::Release { node, page, mapper } => {
-                self.with(node, |s, last_writes| s.release(now, page, mapper, last_writes, &mut out))?;
-                self.apply_output(node, out);
+                self.with(node, |host, cx| host.release(cx, page, mapper))?
             }
-            Step::Timer { node, page } => {
-                self.with(node, |s, last_writes| {
-                    s.feed(Nanos::MAX, Input::Timer { page }, &[], last_writes, &mut out)
-                })?;
-                self.apply_output(node, out);
+            Step::ContinueRelease { node } => self.with(node, Host::continue_release)?,
+            Step::Background { node, action } => {
+                self.background -= 1;
+                self.with(node, |host, cx| host.background(cx, action))?;
             }
+            Step::Timer { node, page } => self.with(node, |host, cx| {
+                cx.now = Nanos::MAX;
+                host.feed(cx, Input::Timer { page }, &[])
+            })?,
             Step::View { node } => {
                 let membership = Arc::clone(&self.membership);
                 for view in membership.views.iter().skip(usize::from(self.nodes[node].views)).cloned() {
                     self.nodes[node].views += 1;
-                    self.with(node, |s, last_writes| {
-                        s.feed(now, Input::View(view), &[], last_writes, &mut out)
-                    })?;
+                    self.with(node, |host, cx| host.feed(cx, Input::View(view), &[]))?;
                 }
-                self.apply_output(node, out);
             }
             Step::Evict { node, page } => {
                 self.evictions -= 1;
-                self.with(node, |s, last_writes| {
-                    s.feed(now, Input::Evict { page }, &[], last_writes, &mut out)
-                })?;
-                self.apply_output(node, out);
+                self.with(node, |host, cx| host.evict(cx, page))?;
             }
             Step::Leave { node } => {
                 self.leaves -= 1;
                 let successor = self.successor(node).unwrap_or(MemberNo(node as u32));
-                self.with(node, |s, last_writes| s.leave(now, successor, last_writes, &mut out))?;
-                self.apply_output(node, out);
+                self.with(node, |host, cx| host.leave(cx, successor))?;
             }
             Step::AnnounceHandover { node } => {
                 self.handover_announced = Some((node, self.membership.newest().epoch));
             }
             Step::Depart { node } => {
-                let must_survive = if self.crash_free {
-                    scope.ops.iter().map(|op| op.parts().0).collect()
-                } else {
-                    BTreeSet::new()
-                };
+                let must_survive = if self.crash_free { scope.pages() } else { BTreeSet::new() };
                 self.remove(node, must_survive, Removal::Graceful);
             }
             Step::Crash { node } => self.crash(node),
@@ -347,14 +415,8 @@ impl World {
         let all = (0..self.net.len()).filter(|at| (self.net[*at].0, self.net[*at].1) == (from, to));
         let Some(at) = { all }.nth(overtaken) else { return Ok(()) };
         let (_, _, packet) = self.net.remove(at);
-        let mut out = Output::default();
-        let node = to.0 as usize;
-        self.with(node, |host, last_writes| {
-            let input = Input::Message { from, message: packet.1.message.clone() };
-            host.feed(Nanos::ZERO, input, &packet.1.data, last_writes, &mut out)
-        })?;
-        self.apply_output(node, out);
-        Ok(())
+        let input = Input::Message { from, message: packet.1.message.clone() };
+        self.with(to.0 as usize, |host, cx| host.feed(cx, input, &packet.1.data))
     }
 
     /// Crashes a node. Messages from it may still arrive; messages to it are dropped.
@@ -369,7 +431,7 @@ impl World {
         self.crash_free = false;
         let Some(host) = self.nodes[node].host.clone() else { return Ok(()) };
         self.remove(node, BTreeSet::new(), Removal::Expulsion);
-        let memory = Arc::unwrap_or_clone(host).expel(&mut self.last_writes)?;
+        let memory = Arc::unwrap_or_clone(host).expel(&mut self.oracle)?;
         self.nodes[node].hash = fingerprint(&memory);
         self.nodes[node].expelled = Some(Arc::new(memory));
         Ok(())
@@ -395,30 +457,22 @@ impl World {
         self.nodes[node] = Node::default();
         self.net.retain(|(_, to, _)| to.0 as usize != node);
         Arc::make_mut(&mut self.membership).remove(node, removal);
+        self.oracle.remove(MemberNo(node as u32), removal, self.membership.newest().epoch);
     }
 
     fn join(&mut self, scope: &Scope, node: usize) -> Result<(), Violation> {
         Arc::make_mut(&mut self.membership).join(node);
-        let view = self.membership.newest().clone();
-        let (engine, hello) = Engine::new(MemberNo(node as u32), Arc::clone(&scope.config), view);
-        let mut host = Host::new(engine, &scope.threads[node], scope.sync_revoke);
-        let mut out = Output::default();
-        self.hello(&mut host, hello, &mut out)?;
-        let memory = self.nodes[node].expelled.take();
+        let (mut host, hello) = scope.new_host(node, self.membership.newest().clone());
+        let memory = self.nodes[node].expelled.take().map(Arc::unwrap_or_clone);
         let is_returning = memory.is_some();
-        if let Some(memory) = memory {
-            host.adopt(Arc::unwrap_or_clone(memory), &mut self.last_writes, &mut out)?;
-            host.threads
-                .iter_mut()
-                .for_each(|thread| thread.done = scope.ops_per_thread - scope.ops_after_rejoin);
+        if is_returning {
+            // A program does not run again.
+            let done =
+                if scope.ops.is_empty() { u32::MAX } else { scope.ops_per_thread - scope.ops_after_rejoin };
+            host.threads.iter_mut().for_each(|thread| thread.done = done);
         }
         self.nodes[node] = Node { is_returning, ..Node::new(host, self.membership.views.len() as u8) };
-        self.apply_output(node, out);
-        Ok(())
-    }
-
-    fn hello(&mut self, host: &mut Host, hello: Effects, out: &mut Output) -> Result<(), Violation> {
-        host.perform(hello, None, &[], &mut self.last_writes, out).map(drop)
+        self.with(node, |host, cx| host.start(cx, hello, memory))
     }
 
     fn pages_surviving(&self, dead: usize) -> BTreeSet<PageId> {
@@ -438,27 +492,23 @@ impl World {
         must_survive
     }
 
+    /// Runs a step on a host, and sends its messages.
     fn with(
         &mut self,
         node: usize,
-        step: impl FnOnce(&mut Host, &mut LastWrites) -> Result<(), Violation>,
+        step: impl FnOnce(&mut Host, &mut Context<'_>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
-        let node = &mut self.nodes[node];
-        if let Some(host) = &mut node.host {
-            let host = Arc::make_mut(host);
-            step(host, &mut self.last_writes)?;
-            node.hash = fingerprint(host);
-        }
-        Ok(())
-    }
-
-    fn apply_output(&mut self, node: usize, out: Output) {
-        let from = MemberNo(node as u32);
-        for (to, packet) in out.sent {
+        let (from, node) = (MemberNo(node as u32), &mut self.nodes[node]);
+        let Some(host) = node.host.as_mut().map(Arc::make_mut) else { return Ok(()) };
+        let mut cx = Context::new(Nanos::ZERO, &mut self.oracle);
+        step(host, &mut cx)?;
+        node.hash = fingerprint(host);
+        for (to, packet) in cx.out.sent {
             if self.nodes[to.0 as usize].host.is_some() {
                 self.net.push((from, to, Arc::new((fingerprint(&packet), packet))));
             }
         }
+        Ok(())
     }
 
     /// Hashes the state. Message order matters only between the same pair of nodes.
@@ -475,8 +525,8 @@ impl World {
             self.crash_free,
             self.handover_announced,
         );
-        let failures = (failures, self.expulsions, &self.must_survive, &self.membership);
-        fingerprint(&(nodes, net, &self.last_writes, failures))
+        let failures = (failures, self.expulsions, self.background, &self.must_survive, &self.membership);
+        fingerprint(&(nodes, net, &self.oracle, failures))
     }
 
     fn hosts(&self) -> impl Iterator<Item = (MemberNo, &Host)> {
@@ -486,9 +536,10 @@ impl World {
     pub fn cluster(&self) -> ClusterState<'_> {
         ClusterState {
             hosts: self.hosts().collect(),
-            last_writes: &self.last_writes,
+            oracle: &self.oracle,
             quiescent: self.is_quiescent(),
             view_changed: self.crashed(),
+            has_failed: !self.crash_free,
             all_returned: self.membership.is_complete(),
             must_survive: &self.must_survive,
         }
@@ -500,7 +551,9 @@ impl World {
                 .nodes
                 .iter()
                 .all(|n| n.host.is_none() || usize::from(n.views) == self.membership.views.len())
-            && self.hosts().all(|(_, s)| s.revoking.is_empty() && s.timers.is_empty())
+            && self
+                .hosts()
+                .all(|(_, s)| s.revoking.is_empty() && s.timers.is_empty() && s.ready_release().is_none())
             && !self.hosts().any(|(_, s)| s.engine.has_handed_over())
     }
 

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use scifs::coherence::Mutation;
 
 use crate::model::explore::{Counterexample, explore};
+use crate::model::programs;
 use crate::model::scopes::{
-    cold, crash_and_restart, crash_only, evicting, expelling, failure_free, leaving, mixed_epochs,
-    overwriting, slow_mappers, threads_on, two_epoch_changes, with_hold_time, writing,
+    bumping, cold, crash_and_restart, crash_only, crashing, evicting, expelling, failure_free, leaving,
+    mixed_epochs, overwriting, slow_mappers, threads_on, two_epoch_changes, with_hold_time, writing,
 };
 use crate::model::violation::Violation;
 use crate::model::world::Scope;
@@ -27,7 +28,7 @@ const STATES_MAX: usize = 2_000_000;
 
 impl Mutant {
     pub fn all() -> Vec<Self> {
-        let engine_mutants = Mutation::ALL.into_iter().map(|mutation| Self {
+        let engine_mutants = Mutation::ALL.into_iter().chain(Mutation::LAZY).map(|mutation| Self {
             name: format!("{mutation:?}"),
             scope: scope(mutation).with_mutation(mutation),
         });
@@ -79,15 +80,34 @@ fn scope(mutation: Mutation) -> Scope {
         M::LeaveWithLastCopy => leaving(failure_free(3, 1, 1)),
         M::HideLostWhenLeaving | M::DontMarkInheritedLost => writers(leaving(crash_only(3, 1, 1)), &[2]),
         M::SkipAnchors => cold(crash_only(3, 1, 1)),
-        M::IgnoreAbortedRequest => Scope { epoch_bumps: 1, ..failure_free(3, 1, 1) },
-        M::IgnoreOpenTransaction => writers(Scope { epoch_bumps: 1, ..failure_free(3, 1, 1) }, &[1, 2]),
+        M::IgnoreAbortedRequest => bumping(failure_free(3, 1, 1)),
+        M::IgnoreOpenTransaction => writers(bumping(failure_free(3, 1, 1)), &[1, 2]),
         M::IgnoreFailedUser => non_home_fails(crash_only(3, 1, 1)),
         M::DontWaitForAbsent | M::ReturnBeforeLookups => non_home_fails(writers(one_expulsion(), &[2])),
         M::DiscardInDoubt | M::RestoreOldest => non_home_fails(writers(one_expulsion(), &[1, 2])),
         M::RestoreOverwritten => expulsion_and_crash(&[1, 2]),
         M::ForgetEarlierFailures => writers(expulsion_and_crash(&[0, 2]), &[2]),
         M::LeaveWithRetainedCopy => expulsion_and_leave(&[0, 2]),
-        _ => unreachable!("the model has no lazy pages"),
+        M::AckWithoutPatch | M::AckDiffEarly => programs::concurrent_writers(),
+        M::OverwriteOwnDiff => programs::racing_writers(),
+        M::DropLastCopyOnUpdate | M::PatchBehindPageCache => {
+            Scope { background: 1, ..programs::page_cache_writer() }
+        }
+        M::QueueDiffsLast | M::DontRelayInvAck => programs::crossed_pins(),
+        M::ShareWithoutFlush => programs::lock_chain(),
+        M::ShareUnsubmittedStores => programs::restoring_store(),
+        M::WriteUntouchedCopy => Scope { evictions: 1, ..programs::untouched_copy() },
+        M::DontResendDiffs => crashing(programs::concurrent_writers(), &[0]),
+        M::ResendDiffsInReverse => crashing(programs::restoring_store(), &[2]),
+        M::OwnerSkipsTwin => bumping(programs::direct_and_lazy_store()),
+        M::AcceptStaleFlush => bumping(programs::flag()),
+        M::DontDoubtDiffs => bumping(programs::refetching_writer()),
+        M::KeepDivergentCopies => crashing(programs::lock_chain(), &[1]),
+        M::ForgetUpdateWriter => crashing(programs::concurrent_writers(), &[1]),
+        M::TransferHidesDiffs => crashing(programs::supplying_writer(), &[1]),
+        M::CopyHidesDiffs => Scope { evictions: 1, ..crashing(programs::copy_of_a_copy(), &[2]) },
+        M::StallDiffsAfterClose => home_fails(leaving(programs::flag())),
+        M::RegressVersion => Scope { may_fail: vec![1], ..expelling(programs::pinning_writer(), 1) },
     }
 }
 

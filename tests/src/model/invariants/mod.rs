@@ -4,13 +4,15 @@ mod agreement;
 mod last_write_survives;
 mod no_deadlock;
 mod no_spurious_loss;
+mod released_stores;
 mod single_writer;
 
 use std::collections::BTreeSet;
 
 use scifs::coherence::{MapperId, MemberNo, Mode, PageId};
 
-use super::host::{Host, LastWrites};
+use super::host::{Host, Op};
+use super::oracle::Oracle;
 use super::violation::Violation;
 
 /// A snapshot of the cluster.
@@ -18,11 +20,13 @@ use super::violation::Violation;
 pub struct ClusterState<'a> {
     /// The live nodes.
     pub hosts: Vec<(MemberNo, &'a Host)>,
-    pub last_writes: &'a LastWrites,
+    pub oracle: &'a Oracle,
     /// No event is pending until a thread starts another operation.
     pub quiescent: bool,
     /// The membership has changed or a connection has broken.
     pub view_changed: bool,
+    /// A member has crashed or has been expelled.
+    pub has_failed: bool,
     /// Every member that failed has returned with its memory.
     pub all_returned: bool,
     /// Pages that must not be lost, because they were idle and held only by survivors.
@@ -36,12 +40,24 @@ pub fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
         agreement::check(cluster)?;
         last_write_survives::check(cluster)?;
     }
+    released_stores::check(cluster)?;
     no_spurious_loss::check(cluster)
 }
 
 impl<'a> ClusterState<'a> {
     fn hosts(&self) -> impl Iterator<Item = (MemberNo, &'a Host)> {
         self.hosts.iter().copied()
+    }
+
+    /// Returns whether no other node has an unreleased store to a byte, or is about to store to it.
+    pub(super) fn is_race_free(&self, node: MemberNo, page: PageId, at: u8) -> bool {
+        let mut others = self.hosts().filter(|(no, _)| *no != node).flat_map(|(_, host)| &host.threads);
+        self.oracle.is_race_free(node, page, at)
+            && others.all(|thread| match thread.current_op {
+                Some(Op::Store(other, byte, _)) => (other, byte) != (page, at),
+                Some(Op::Overwrite(other)) => other != page,
+                _ => true,
+            })
     }
 
     fn pages(&self) -> BTreeSet<PageId> {

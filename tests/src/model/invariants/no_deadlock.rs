@@ -8,8 +8,8 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
         if host.engine.recovering() || !host.engine.is_ready_to_return() {
             return Err(Violation::StuckRecovery(no));
         }
-        if let Some(op) = host.threads.iter().find_map(|t| t.current_op) {
-            return Err(Violation::Deadlock(op.parts().0));
+        if let Some(page) = host.threads.iter().find_map(|t| t.current_op?.page()).or(host.unacked_page()) {
+            return Err(Violation::Deadlock(page));
         }
         let held = host.engine.pages().filter(|p| p.busy || p.state.is_pending()).map(|p| p.page);
         if let Some(page) = held.chain(host.engine.homes().filter(|h| h.busy).map(|h| h.page)).next() {

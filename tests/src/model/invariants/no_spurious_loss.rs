@@ -17,6 +17,9 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
             }
         }
     }
+    if let Some((no, _)) = cluster.hosts().find(|(_, host)| host.has_lost_diff() && !cluster.has_failed) {
+        return Err(Violation::SpuriousDiffLoss(no));
+    }
     for (_, host) in cluster.hosts().filter(|(_, s)| !s.engine.recovering()) {
         for home in host.engine.homes().filter(|h| *h.holders == Holders::Lost) {
             if !cluster.view_changed || cluster.must_survive.contains(&home.page) {

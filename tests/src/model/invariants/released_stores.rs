@@ -1,0 +1,22 @@
+//! At any time, every readable copy has the released stores of all nodes, and the unreleased ones of its own.
+//! In a quiescent cluster, the copies of a page differ only in stores that have not been submitted.
+
+use super::ClusterState;
+use crate::model::violation::Violation;
+
+pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
+    let mut previous = None;
+    for page in cluster.oracle.stored_pages().filter(|page| previous.replace(*page) != Some(*page)) {
+        let mut first = None;
+        for (no, host) in cluster.hosts().filter(|(_, host)| !host.skip_value_checks) {
+            let Some(copy) = host.contents(page) else { continue };
+            cluster.oracle.check_bytes(no, page, copy)?;
+            if let Some(submitted) = host.submitted_contents(page).filter(|_| cluster.quiescent)
+                && let Some(other) = first.replace(submitted).filter(|other| *other != submitted)
+            {
+                return Err(Violation::Diverged { page, copies: [other, submitted] });
+            }
+        }
+    }
+    Ok(())
+}
