@@ -6,17 +6,19 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use scifs_tests::model::sim::{Summary, run, shares};
+use scifs::coherence::Mutation;
+use scifs_tests::model::sim::{Summary, run, run_lazy, shares};
+use scifs_tests::model::violation::Violation;
 
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("the variable must be a number"))
 }
 
-#[test]
-fn histories_are_sequentially_consistent_and_requests_terminate() {
+/// Simulates all seeds and returns their total, or replays one.
+fn simulate(run: fn(u64) -> Result<Summary, Violation>) -> Option<Summary> {
     if let Some(seed) = number("SCIFS_SEED") {
         println!("{:?}", run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
-        return;
+        return None;
     }
     let seeds = number("SCIFS_SEEDS").unwrap_or(scios::sample_size(1_000, 10_000));
     let next = AtomicU64::new(0);
@@ -43,6 +45,29 @@ fn histories_are_sequentially_consistent_and_requests_terminate() {
             && total.lost > 0,
         "too few failures were injected: {total:?}"
     );
+    Some(total)
+}
+
+#[test]
+fn histories_are_sequentially_consistent_and_requests_terminate() {
+    simulate(run);
+}
+
+#[test]
+fn race_free_programs_on_lazy_pages_see_the_last_store() {
+    if let Some(total) = simulate(|seed| run_lazy(seed, None)) {
+        assert!(total.updates.min(total.adjacent_stores) > total.nodes, "too little sharing: {total:?}");
+    }
+}
+
+#[test]
+fn the_simulator_detects_bugs_in_lazy_pages() {
+    use Mutation as M;
+    for mutation in
+        [M::AckWithoutPatch, M::AckDiffEarly, M::ShareWithoutFlush, M::QueueDiffsLast, M::DontResendDiffs]
+    {
+        assert!((0..1_000).any(|seed| run_lazy(seed, Some(mutation)).is_err()), "{mutation:?} is undetected");
+    }
 }
 
 #[test]

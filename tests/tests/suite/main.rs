@@ -6,6 +6,7 @@ mod cluster_mutants;
 mod cluster_recovery;
 mod cluster_sim;
 mod coherence_costs;
+mod coherence_lazy;
 mod coherence_model;
 mod coherence_mutations;
 mod coherence_simulation;
