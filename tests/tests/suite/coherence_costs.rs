@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::{
-    Body, Config, Confirm, Consistency, Data, Effect, Effects, Engine, Epoch, Fault, FirstTouch, ForwardKind,
-    ForwardedRequest, Grant, HeldAs, Input, MapperId, Member, MemberNo, Message, Mode, PageId, PageReport,
-    SegmentId, Strict, Token, View,
+    Body, Config, Confirm, Consistency, Data, Diff, DiffMessage, Effect, Effects, Engine, Epoch, Fault,
+    FirstTouch, ForwardKind, ForwardedRequest, Grant, HeldAs, Input, LINE_BYTES, MapperId, Member, MemberNo,
+    Message, Mode, PageId, PageReport, SegmentId, Strict, Token, View,
 };
 use scios::Nanos;
 
@@ -22,10 +22,18 @@ struct Net {
     defer_acks: bool,
     deferred: Vec<(MemberNo, MemberNo, Message)>,
     flush_requested: HashSet<(MemberNo, PageId)>,
+    consistency: Consistency,
+    diffs_done: usize,
 }
 
 fn page(index: u32) -> PageId {
     PageId { segment: SegmentId(7), index }
+}
+
+fn one_byte_diff() -> Diff {
+    let mut line = [0; LINE_BYTES];
+    line[0] = 1;
+    Diff::take(&mut [0; LINE_BYTES], &line).expect("a byte differs")
 }
 
 impl Net {
@@ -47,7 +55,31 @@ impl Net {
             defer_acks: false,
             deferred: Vec::new(),
             flush_requested: HashSet::new(),
+            consistency: Consistency::Strict,
+            diffs_done: 0,
         }
+    }
+
+    /// Creates a cluster in which all nodes map the lazy pages of one extent, which node 0 has written.
+    fn sharing_lazily(nodes: u32, credit: u8) -> Self {
+        let mut net = Self { consistency: Consistency::lazy(credit), ..Self::new(nodes) };
+        for node in 0..nodes as usize {
+            let mode = if node == 0 { Mode::Write } else { Mode::Read };
+            (0..512).for_each(|index| net.fault(node, page(index), mode, 1));
+        }
+        net.count();
+        net
+    }
+
+    /// Stores to pages and performs a release. Returns the number of diffs.
+    fn store_and_release(&mut self, node: usize, pages: &[PageId]) -> usize {
+        pages.iter().for_each(|page| self.fault(node, *page, Mode::Write, 1));
+        let twinned = pages.iter().filter(|page| self.engines[node].needs_twin(**page));
+        let diffs: Vec<_> = twinned.map(|page| (*page, one_byte_diff())).collect();
+        let submitted = diffs.len();
+        self.feed(node, Input::Diffs { diffs, token: Token(0) });
+        assert_eq!(std::mem::take(&mut self.diffs_done), submitted);
+        submitted
     }
 
     fn fault(&mut self, node: usize, page: PageId, mode: Mode, run: u16) {
@@ -58,7 +90,7 @@ impl Net {
             overwrite: false,
             run,
             token: Token(0),
-            consistency: Consistency::Strict,
+            consistency: self.consistency,
         };
         self.feed(node, Input::Fault(fault));
     }
@@ -100,6 +132,7 @@ impl Net {
                     Effect::Downgrade { page, mapper } => release(page, mapper, Some(Mode::Read)),
                     Effect::ContinueRecovery => todo.push_back((node, Input::ContinueRecovery)),
                     Effect::Install { page, .. } => self.installed.push((node, page)),
+                    Effect::DiffDone { lost: false, .. } => self.diffs_done += 1,
                     Effect::ProtocolViolation { why, .. } => panic!("{why}"),
                     _ => {}
                 }
@@ -262,6 +295,41 @@ fn two_hundred_sharers_are_tracked_and_invalidated() {
 }
 
 #[test]
+fn a_release_of_scattered_pages_takes_one_message_per_hop() {
+    let pages: Vec<_> = (0..512).step_by(3).map(page).collect();
+    for (nodes, messages) in [(2, 2), (3, 4), (4, 6)] {
+        let mut net = Net::sharing_lazily(nodes, 1);
+        assert_eq!(net.store_and_release(1, &pages), pages.len());
+        assert_eq!(net.count(), messages, "{nodes} nodes");
+    }
+}
+
+#[test]
+fn a_release_makes_other_nodes_refetch_only_the_pages_that_changed() {
+    for (credit, expected) in [(0, vec![page(7), page(300)]), (1, vec![])] {
+        let mut net = Net::sharing_lazily(3, credit);
+        net.store_and_release(1, &[page(7), page(300)]);
+        let is_fetched = |page: &PageId| {
+            net.count();
+            net.fault(2, *page, Mode::Read, 1);
+            net.count() > 0
+        };
+        assert_eq!((0..512).map(page).filter(is_fetched).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn a_sole_writer_owns_its_pages_once_the_readers_credit_is_used_up() {
+    let pages: Vec<_> = (0..8).map(page).collect();
+    for credit in [0, 3] {
+        let mut net = Net::sharing_lazily(3, credit);
+        (0..=credit).for_each(|_| assert_eq!(net.store_and_release(1, &pages), pages.len()));
+        net.count();
+        assert_eq!((net.store_and_release(1, &pages), net.count()), (0, 0));
+    }
+}
+
+#[test]
 fn random_messages_are_rejected_without_panic() {
     let mut net = Net::new(3);
     for node in 0..3 {
@@ -288,7 +356,7 @@ fn random_messages_are_rejected_without_panic() {
         let confirm = [Confirm::None, Confirm::PreviousOwner, Confirm::Home][random(3) as usize];
         let to = MemberNo(random(70_000) as u32);
         let (acks, version) = (random(70_000) as u16, random(u64::MAX));
-        let body = match random(18) {
+        let body = match random(22) {
             0 => Body::HomeLookup,
             1 => Body::HomeReply { home: to },
             2 => Body::HomeBackup { home: to },
@@ -306,11 +374,25 @@ fn random_messages_are_rejected_without_panic() {
             14 => Body::PageQuery,
             15 => Body::PageList([PageReport { offset: acks, held: HeldAs::Retained(to.0), version }].into()),
             16 => Body::Discard,
+            17 => Body::GetLazy,
+            18..21 => {
+                let (diff, flag) = (one_byte_diff(), random(2) == 0);
+                let item = match random(6) {
+                    0 => DiffMessage::Diff(diff),
+                    1 => DiffMessage::Update { diff, version, may_drop: flag },
+                    2 => DiffMessage::UpdateAck { dropped: flag },
+                    3 => DiffMessage::DiffAck { version, alone: flag },
+                    4 => DiffMessage::DiffLost,
+                    _ => DiffMessage::RelayInvAck { to },
+                };
+                Body::Diffs([([0, 1, acks][random(3) as usize], item)].into_iter().collect())
+            }
             _ => Body::Report(Default::default()),
         };
         let page =
             PageId { segment: SegmentId(7 + random(2)), index: [0, 1, 600, u32::MAX][random(4) as usize] };
-        let message = Message { epoch: Epoch(random(3)), page, run: random(20) as u16, body };
+        let run = if matches!(body, Body::Diffs(_)) { random(3) } else { random(20) } as u16;
+        let message = Message { epoch: Epoch(random(3)), page, run, body };
         let from = MemberNo(random(4) as u32);
         let effects = net.engines[0].handle(Nanos::ZERO, Input::Message { from, message });
         rejected +=
