@@ -76,6 +76,11 @@ impl Context {
         rustix::io::retry_on_intr(arrive).map(|leader| leader == 1).map_err(failed("barrier wait"))
     }
 
+    /// Publishes the stores to an object that is not pinned.
+    pub fn publish(&self) -> Result<(), Error> {
+        if self.0.file.is_lazy { crate::lazy::release_through(self.0.file.device, None) } else { Ok(()) }
+    }
+
     /// Returns the calling thread's identity within the mapped file.
     #[inline]
     pub fn thread(&self) -> Result<ThreadId, Error> {

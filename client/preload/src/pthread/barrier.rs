@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use libc::{PTHREAD_BARRIER_SERIAL_THREAD, pthread_barrier_t, pthread_barrierattr_t};
 use rustix::io::Errno;
+use scifs_client::threads::Context;
 
-use super::{dispatch, errno_or_abort, find_unpinned, returning_error};
+use super::{dispatch, errno_or_abort, returning_error};
 use crate::keeping_errno;
 
 #[repr(C)]
@@ -18,14 +19,14 @@ struct Barrier {
 const _: () = assert!(size_of::<Barrier>() <= size_of::<pthread_barrier_t>());
 
 dispatch! {
-    find_unpinned, returning_error;
+    Context::find, returning_error;
 
-    fn pthread_barrier_init(barrier: &Barrier, _attr: *const pthread_barrierattr_t, parties: c_uint) |_| {
+    fn pthread_barrier_init(barrier: &Barrier, _attr: *const pthread_barrierattr_t, parties: c_uint) |context| {
         if !(1..c_int::MAX as c_uint).contains(&parties) {
             return Err(Errno::INVAL);
         }
         barrier.parties.store(parties, Relaxed);
-        Ok(())
+        context.publish().map_err(errno_or_abort)
     }
 
     fn pthread_barrier_destroy(_barrier: &Barrier) |_| {
@@ -34,7 +35,7 @@ dispatch! {
 }
 
 dispatch! {
-    find_unpinned, keeping_errno;
+    Context::find, keeping_errno;
 
     fn pthread_barrier_wait(barrier: &Barrier) |context| {
         // A barrier that was only zeroed has one party.

@@ -17,8 +17,8 @@ use scifs_client::threads::Context;
 
 use super::cancel::{Cancellable, pthread_testcancel, with_cleanup};
 use super::{
-    Status, attribute, dispatch, errno_or_abort, find_pinned, find_unpinned, released, returning_error,
-    status_of, until, zero,
+    Status, attribute, dispatch, errno_or_abort, find_pinned, released, returning_error, status_of, until,
+    zero,
 };
 use crate::interpose::interpose;
 
@@ -141,7 +141,7 @@ fn notify(cond: *const Cond, count: u32, glibc: impl FnOnce(*const Cond) -> c_in
 }
 
 dispatch! {
-    find_unpinned, returning_error;
+    returning_error;
 
     fn pthread_cond_init(cond: &Cond, attributes: Option<&pthread_condattr_t>) |_| {
         // SAFETY: POSIX forbids initializing a condition variable that is in use.
@@ -149,10 +149,6 @@ dispatch! {
         cond.clock.store(attribute(attributes, libc::pthread_condattr_getclock), Relaxed);
         Ok(())
     }
-}
-
-dispatch! {
-    returning_error;
 
     fn pthread_cond_destroy(_cond: &Cond) |_| {
         Ok(())

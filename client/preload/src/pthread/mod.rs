@@ -75,13 +75,6 @@ fn find_pinned<T>(object: *const T) -> Option<Context> {
     })
 }
 
-/// Finds the mapping for a function that uses no atomic instruction on the object. Initializing an object is
-/// an ordinary store, so it does not cost the data next to an unused one its laziness.
-#[inline]
-fn find_unpinned<T>(object: *const T) -> Option<Context> {
-    Context::find(object)
-}
-
 /// Runs `call` with the convention of pthread functions, which return an error number.
 #[inline]
 fn returning_error(call: impl FnOnce() -> Status) -> c_int {

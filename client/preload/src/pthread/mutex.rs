@@ -11,8 +11,8 @@ use scifs_client::primitives::{self, Acquired, Limit, Robustness};
 use scifs_client::threads::Context;
 
 use super::{
-    Status, WriteIntent, attribute, clock_of, dispatch, errno_or_abort, find_unpinned, released,
-    returning_error, until, zero,
+    Status, WriteIntent, attribute, clock_of, dispatch, errno_or_abort, released, returning_error, until,
+    zero,
 };
 
 // The bits of `kind`, as in glibc.
@@ -140,7 +140,7 @@ impl Mutex {
 }
 
 dispatch! {
-    find_unpinned, returning_error;
+    returning_error;
 
     fn pthread_mutex_init(mutex: &Mutex, attributes: Option<&pthread_mutexattr_t>) |_| {
         let protocol = match attribute(attributes, libc::pthread_mutexattr_getprotocol) {
@@ -159,10 +159,6 @@ dispatch! {
         mutex.ceiling.store(attribute(attributes, pthread_mutexattr_getprioceiling), Relaxed);
         Ok(())
     }
-}
-
-dispatch! {
-    returning_error;
 
     fn pthread_mutex_destroy(mutex: &Mutex) |_| {
         let is_robust = mutex.kind.load(Relaxed) & ROBUST != 0;

@@ -11,8 +11,7 @@ use scifs_client::Error;
 use scifs_client::primitives::{self, Limit, Robustness};
 
 use super::{
-    Status, WriteIntent, attribute, dispatch, errno_or_abort, find_unpinned, released, returning_error,
-    until, zero,
+    Status, WriteIntent, attribute, dispatch, errno_or_abort, released, returning_error, until, zero,
 };
 
 /// Longer than the first recheck of a blocked reader, after which an unlock hands over to that reader.
@@ -56,7 +55,7 @@ fn write(rwlock: &RwLock, limit: Limit) -> Status {
 }
 
 dispatch! {
-    find_unpinned, returning_error;
+    returning_error;
 
     fn pthread_rwlock_init(rwlock: &RwLock, attributes: Option<&pthread_rwlockattr_t>) |_| {
         // SAFETY: POSIX forbids initializing a lock that is in use.
@@ -64,10 +63,6 @@ dispatch! {
         rwlock.kind.store(attribute(attributes, libc::pthread_rwlockattr_getkind_np), Relaxed);
         Ok(())
     }
-}
-
-dispatch! {
-    returning_error;
 
     fn pthread_rwlock_destroy(_rwlock: &RwLock) |_| {
         Ok(())

@@ -10,7 +10,7 @@ use scifs_client::primitives::{Limit, Semaphore};
 use scifs_client::threads::Context;
 
 use super::cancel::{Cancellable, pthread_testcancel};
-use super::{Status, dispatch, errno_or_abort, find_unpinned, released, until};
+use super::{Status, dispatch, errno_or_abort, released, until};
 
 const _: () = assert!(size_of::<Semaphore>() <= size_of::<sem_t>());
 
@@ -55,15 +55,11 @@ fn has_interrupting_handler(limit: Limit) -> bool {
 }
 
 dispatch! {
-    find_unpinned, setting_errno;
+    setting_errno;
 
     fn sem_init(semaphore: &Semaphore, _is_shared: c_int, value: c_uint) |_| {
         (value <= Semaphore::VALUE_MAX).then(|| semaphore.reset(value)).ok_or(Errno::INVAL)
     }
-}
-
-dispatch! {
-    setting_errno;
 
     fn sem_destroy(_semaphore: &Semaphore) |_| {
         Ok(())
