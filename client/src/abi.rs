@@ -73,8 +73,10 @@ pub const WRITE_KEY: u32 = request_code_read!(IOC_TYPE, 17, FileKey::BYTES) as u
 pub const KEYED_BARRIER: u32 = request_code_write!(IOC_TYPE, 18, KeyedBarrier::BYTES) as u32;
 /// Takes a [`DiffUnit`]. Regular files that are open for writing only.
 pub const DIFF_UNIT: u32 = request_code_write!(IOC_TYPE, 19, DiffUnit::BYTES) as u32;
+/// Takes a [`FileKey`] and behaves like [`RELEASE`] on that file. Control file only.
+pub const KEYED_RELEASE: u32 = request_code_write!(IOC_TYPE, 20, FileKey::BYTES) as u32;
 
-pub const ALL: [u32; 19] = [
+pub const ALL: [u32; 20] = [
     ATTACH,
     INFO,
     WAIT,
@@ -94,6 +96,7 @@ pub const ALL: [u32; 19] = [
     WRITE_KEY,
     KEYED_BARRIER,
     DIFF_UNIT,
+    KEYED_RELEASE,
 ];
 
 /// The name of the control file. It exists in every directory of a mount without being listed, is empty, and

@@ -72,15 +72,16 @@ pub fn release() -> Result<(), Error> {
     {
         let device = range.file.device;
         let mapping = registry().mappings.values().find(|mapping| mapping.file.device() == device).cloned();
-        release_through(device, mapping.as_ref().and_then(|mapping| mapping.file.get().ok()))?;
+        release_through(range.file, mapping.as_ref().and_then(|mapping| mapping.file.get().ok()))?;
         released.push(device);
     }
     Ok(())
 }
 
-/// Performs a release on a mount, through one of its files or else its control file.
-pub(crate) fn release_through(device: u64, file: Option<BorrowedFd<'_>>) -> Result<(), Error> {
-    let released = file.map_or_else(|| control::call(device, sys::ioctl::release), sys::ioctl::release);
+/// Performs a release on the mount of a lazy file, through one of its files or else its control file.
+pub(crate) fn release_through(lazy: File, file: Option<BorrowedFd<'_>>) -> Result<(), Error> {
+    let keyed = || control::call(lazy.device, |control| sys::ioctl::keyed_release(control, &lazy.key));
+    let released = file.map_or_else(keyed, sys::ioctl::release);
     released.map_err(|errno| Error::Node { what: "publishing stores", errno })
 }
 
@@ -90,7 +91,7 @@ pub fn release_range(start: usize, mut end: usize) -> Result<(), Errno> {
     while let Some(Range { start: next, file, .. }) = ranges::overlapping(start, end).filter(|_| start < end)
     {
         if file.is_lazy && released.replace(file.device) != Some(file.device) {
-            release_through(file.device, None).map_err(|_| Errno::IO)?;
+            release_through(file, None).map_err(|_| Errno::IO)?;
         }
         end = next;
     }

@@ -78,7 +78,7 @@ impl Context {
 
     /// Publishes the stores to an object that is not pinned.
     pub fn publish(&self) -> Result<(), Error> {
-        if self.0.file.is_lazy { crate::lazy::release_through(self.0.file.device, None) } else { Ok(()) }
+        if self.0.file.is_lazy { crate::lazy::release_through(self.0.file, None) } else { Ok(()) }
     }
 
     /// Returns the calling thread's identity within the mapped file.

@@ -77,10 +77,12 @@ static void initialize_header(void) {
     pthread_barrierattr_init(&barrier);
     pthread_barrierattr_setpshared(&barrier, PTHREAD_PROCESS_SHARED);
     require(!(errno = pthread_barrier_init(&header->barrier, &barrier, ranks)), "pthread_barrier_init");
+#ifdef USES_MUTEX
     pthread_mutexattr_t mutex;
     pthread_mutexattr_init(&mutex);
     pthread_mutexattr_setpshared(&mutex, PTHREAD_PROCESS_SHARED);
     require(!(errno = pthread_mutex_init(&header->mutex, &mutex)), "pthread_mutex_init");
+#endif
 }
 
 static void join(void) {}

@@ -1,5 +1,6 @@
 /* Finds the shortest tour of SIZE cities by branch and bound. A task is the start of a tour. One mutex
  * protects the task queue and the length of the best tour. */
+#define USES_MUTEX
 #include "app.h"
 
 enum { CITIES_MAX = 32, TASK_CITIES = 3 };

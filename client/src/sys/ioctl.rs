@@ -55,6 +55,7 @@ write_ioctl!(keyed_notify, abi::KEYED_NOTIFY, abi::KeyedNotify);
 read_ioctl!(write_key, abi::WRITE_KEY, abi::FileKey);
 write_ioctl!(keyed_barrier, abi::KEYED_BARRIER, abi::KeyedBarrier);
 write_ioctl!(diff_unit, abi::DIFF_UNIT, abi::DiffUnit);
+write_ioctl!(keyed_release, abi::KEYED_RELEASE, abi::FileKey);
 write_ioctl!(claim, abi::CLAIM, abi::Claim);
 none_ioctl!(leave, abi::LEAVE);
 none_ioctl!(release, abi::RELEASE);

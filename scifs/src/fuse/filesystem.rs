@@ -336,8 +336,8 @@ impl Filesystem for SciFs {
         open::flush(&self.state, ino.0, fh.0, owner.0, reply);
     }
 
-    fn fsync(&self, req: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        open::fsync(&self.state, ino.0, self.begin("fsync", req, reply));
+    fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        open::fsync(&self.state, ino.0, fh.0, self.begin("fsync", req, reply));
     }
 
     fn release(

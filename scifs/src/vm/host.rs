@@ -100,6 +100,9 @@ pub trait FastPath: Send + Sync + 'static {
     /// granted to another node. Must not block.
     fn on_locks_lost(&self, inodes: &BTreeSet<Inode>);
 
+    /// Returns whether a process still has a mapping that `on_locks_lost` applied to.
+    fn is_fenced(&self, inode: Inode) -> bool;
+
     /// Records a page-cache fill, which shows that some process has a FUSE-path mapping. Must not block.
     fn on_page_cache_fill(&self, handle: u64, at: Nanos);
 

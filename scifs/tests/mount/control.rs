@@ -171,3 +171,23 @@ fn lost_claims_fence_the_file_and_the_control_file_survives_a_rejoin() {
     assert_eq!(holder.try_run("pread file 0"), EIO);
     assert_eq!(holder.try_run("load file 0"), SIGBUS);
 }
+
+#[test]
+fn syncing_fails_after_an_expulsion_has_discarded_lazy_stores() {
+    let cluster = Cluster::with_options(3, "memory=128M,consistency=lazy,failure_timeout_ms=3000");
+    let [mut home, mut writer] = [0, 2].map(|node| start(&cluster, node));
+    home.run("fill file 0 1 7");
+    writer.run("share file 16");
+    writer.run("load file 0");
+    // The diff cannot be acked while the home is stopped, whenever the writer's node sends it.
+    cluster.signal(0, Signal::STOP);
+    writer.run("store file 0 1");
+    cluster.signal(2, Signal::STOP);
+    cluster.signal(0, Signal::CONT);
+    wait_for("the expulsion", || home.run("info file").contains("nodes=2").then_some(()));
+    cluster.signal(2, Signal::CONT);
+    wait_for("the rejoin", || home.run("info file").contains("nodes=3").then_some(()));
+    for command in ["fsync file", "keyed_release file", "raw_ioctl file 0xF50D", "close file"] {
+        assert_eq!(writer.try_run(command), EIO, "{command}");
+    }
+}

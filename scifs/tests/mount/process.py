@@ -187,7 +187,7 @@ IOCTL = {
     "info": 0x8048F502, "wait": 0x4020F503, "notify": 0x4010F504, "barrier": 0x4050F505,
     "prefetch": 0x4018F506, "key": 0x8010F507, "keyed_wait": 0x4030F508, "keyed_notify": 0x4020F509,
     "claim": 0x4020F50A, "pin": 0x4010F50E, "keyed_pin": 0x4020F50F, "prefetchv": 0x4C08F510,
-    "write_key": 0x8010F511, "keyed_barrier": 0x4020F512,
+    "write_key": 0x8010F511, "keyed_barrier": 0x4020F512, "keyed_release": 0x4010F514,
 }
 
 
@@ -311,6 +311,7 @@ COMMANDS = {
     "keyed_pin": lambda name, offset, length: keyed("keyed_pin", name, "<QQ", offset, length),
     "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),
     "keyed_barrier": lambda name, offset, parties: keyed("keyed_barrier", name, "<QII", offset, parties, 0),
+    "keyed_release": lambda name: keyed("keyed_release", name, ""),
     "set_key": lambda name, key: keys.update({name: bytes.fromhex(key)}),
     "size": lambda name: os.fstat(files[name]).st_size,
     "stat": lambda path: os.stat(path).st_size,

@@ -81,6 +81,12 @@ pub(crate) fn dispatch(
                 reply.send(lazy::set_diff_unit(state, fh, request).map(|()| 0));
             })
         }
+        (abi::RELEASE, Target::File(fh)) if lazy::has_lost_stores(state, fh) => reply.error(Errno::IO),
+        (abi::KEYED_RELEASE, Target::Control(_)) => {
+            with_input(abi::FileKey::from_bytes(input), reply, |key, reply| {
+                lazy::keyed_release(state, key, reply)
+            })
+        }
         (abi::RELEASE, _) => lazy::release_then(state, reply, |_, reply| reply.send(Ok(0))),
         (abi::PIN, Target::File(fh)) => with_input(abi::Pin::from_bytes(input), reply, |pin, reply| {
             lazy::pin(state, readable_file(state, fh), pin, reply);

@@ -73,6 +73,23 @@ pub(super) fn release_then<R: SendError>(
     });
 }
 
+/// Returns whether an expulsion may have discarded stores that were made through a handle's mappings.
+pub(super) fn has_lost_stores(state: &MountState, fh: u64) -> bool {
+    state.open_files.get(fh).is_ok_and(|handle| handle.has_lost_lock() && handle.file.is_lazy())
+}
+
+/// Performs a release for a mapping of a lazy file. Fails while a process has a mapping of it whose stores an
+/// expulsion may have discarded.
+pub(super) fn keyed_release(state: &Arc<MountState>, key: abi::FileKey, reply: Reply<ReplyIoctl>) {
+    if key != state.control_files.key(key.inode) {
+        return reply.error(Errno::ACCESS);
+    }
+    release_then(state, reply, move |state, reply| {
+        let is_fenced = state.fast_path.get().is_some_and(|fast_path| fast_path.is_fenced(key.inode));
+        reply.send(if is_fenced { Err(Errno::IO) } else { Ok(0) });
+    });
+}
+
 /// Pins a range of `file`, which is the result of looking up a handle or a key.
 pub(super) fn pin(
     state: &Arc<MountState>,

@@ -99,6 +99,7 @@ pub(crate) fn flush(
         shared.open_files.begin_close(inode, fh);
         let backend = shared.backends.current().ok();
         let sync = move || match released {
+            Ok(()) if lazy::has_lost_stores(&shared, fh) => reply.error(Errno::IO),
             Ok(()) => sync_metadata(&shared, inode, true, reply),
             Err(errno) => reply.error(errno),
         };
@@ -111,8 +112,11 @@ pub(crate) fn flush(
 }
 
 /// Handles fsync(2), fdatasync(2) and msync(2).
-pub(crate) fn fsync(state: &Arc<MountState>, inode: Inode, reply: Reply<ReplyEmpty>) {
-    lazy::release_then(state, reply, move |state, reply| sync_metadata(state, inode, false, reply));
+pub(crate) fn fsync(state: &Arc<MountState>, inode: Inode, fh: u64, reply: Reply<ReplyEmpty>) {
+    lazy::release_then(state, reply, move |state, reply| match lazy::has_lost_stores(state, fh) {
+        true => reply.error(Errno::IO),
+        false => sync_metadata(state, inode, false, reply),
+    });
 }
 
 /// Replies once the file's size and modification time are published.

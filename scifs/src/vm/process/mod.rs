@@ -428,6 +428,10 @@ impl Process {
         }
     }
 
+    pub(super) fn has_lost_lock(&self, inode: u64) -> bool {
+        self.state.lock().files.get(&inode).is_some_and(|entry| entry.shared.has_lost_lock)
+    }
+
     pub(super) fn wake(&self, address: u64) {
         // An exited process needs no wakeup.
         let _ = self.uffd.wake(Span { start: address, bytes: PAGE });

@@ -596,6 +596,10 @@ impl FastPath for Vm {
         }
     }
 
+    fn is_fenced(&self, inode: Inode) -> bool {
+        self.table.by_inode(inode).1.iter().any(|process| process.has_lost_lock(inode))
+    }
+
     fn on_page_cache_fill(&self, handle: u64, at: Nanos) {
         self.filled_handles.lock().insert(handle);
         let last = self.last_cache_fill.load(Ordering::Relaxed);
