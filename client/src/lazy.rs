@@ -71,7 +71,11 @@ pub fn release() -> Result<(), Error> {
         ranges::search(|range| range.file.is_lazy && !released.contains(&range.file.device))
     {
         let device = range.file.device;
-        let mapping = registry().mappings.values().find(|mapping| mapping.file.device() == device).cloned();
+        let mapping = registry()
+            .mappings
+            .values()
+            .find(|mapping| mapping.is_lazy && mapping.file.device() == device)
+            .cloned();
         release_through(range.file, mapping.as_ref().and_then(|mapping| mapping.file.get().ok()))?;
         released.push(device);
     }
@@ -80,7 +84,8 @@ pub fn release() -> Result<(), Error> {
 
 /// Performs a release on the mount of a lazy file, through one of its files or else its control file.
 pub(crate) fn release_through(lazy: File, file: Option<BorrowedFd<'_>>) -> Result<(), Error> {
-    let keyed = || control::call(lazy.device, |control| sys::ioctl::keyed_release(control, &lazy.key));
+    let keyed =
+        || control::call(lazy.device, |control| sys::ioctl::keyed_release(control, &lazy.key).map(drop));
     let released = file.map_or_else(keyed, sys::ioctl::release);
     released.map_err(|errno| Error::Node { what: "publishing stores", errno })
 }

@@ -188,7 +188,7 @@ pub(crate) unsafe fn unmap(address: usize) -> Result<(), Error> {
         registry.spare.retain(|(owner, _)| *owner != address);
         mapping
     };
-    let release = || lazy::release_through(mapping.file.device(), mapping.file.get().ok());
+    let release = || lazy::release_through(ranges::require(address)?.file, mapping.file.get().ok());
     let released = if mapping.is_lazy { release() } else { Ok(()) };
     let unmapped = ranges::remove(address, address + mapping.length)
         // SAFETY: guaranteed by the caller.

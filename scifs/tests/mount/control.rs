@@ -177,13 +177,15 @@ fn syncing_fails_after_an_expulsion_has_discarded_lazy_stores() {
     let cluster = Cluster::with_options(3, "memory=128M,consistency=lazy,failure_timeout_ms=3000");
     let [mut home, mut writer] = [0, 2].map(|node| start(&cluster, node));
     home.run("fill file 0 1 7");
-    writer.run("share file 16");
-    writer.run("load file 0");
-    // The diff cannot be acked while the home is stopped, whenever the writer's node sends it.
-    cluster.signal(0, Signal::STOP);
-    writer.run("store file 0 1");
+    // Both copies stay in use, and the last store needs no fault.
+    for process in [&mut writer, &mut home] {
+        process.run("share file 16");
+        process.run("load file 0");
+        process.run("store file 0 1");
+    }
+    writer.run("store file 0 2");
     cluster.signal(2, Signal::STOP);
-    cluster.signal(0, Signal::CONT);
+    writer.run("store file 0 3");
     wait_for("the expulsion", || home.run("info file").contains("nodes=2").then_some(()));
     cluster.signal(2, Signal::CONT);
     wait_for("the rejoin", || home.run("info file").contains("nodes=3").then_some(()));

@@ -312,6 +312,7 @@ COMMANDS = {
     "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),
     "keyed_barrier": lambda name, offset, parties: keyed("keyed_barrier", name, "<QII", offset, parties, 0),
     "keyed_release": lambda name: keyed("keyed_release", name, ""),
+    "fsync": lambda name: os.fsync(files[name]),
     "set_key": lambda name, key: keys.update({name: bytes.fromhex(key)}),
     "size": lambda name: os.fstat(files[name]).st_size,
     "stat": lambda path: os.stat(path).st_size,
