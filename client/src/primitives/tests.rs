@@ -287,12 +287,15 @@ fn rwlock_admits_more_readers_than_it_has_slots() {
         in_threads(3, 0, |host, (lock, locked, done): &(RwLock<1>, Semaphore, Semaphore), index| {
             let _ = lock.acquire_shared(host, me(), Limit::Try, Robust).unwrap();
             // No reader exits before all have the lock.
+            let wait = |semaphore: &Semaphore| {
+                while semaphore.acquire(host, Limit::Forever) == Err(Error::Interrupted) {}
+            };
             if index == 0 {
-                (0..2).for_each(|_| locked.acquire(host, Limit::Forever).unwrap());
+                (0..2).for_each(|_| wait(locked));
                 (0..2).for_each(|_| done.release(host).unwrap());
             } else {
                 locked.release(host).unwrap();
-                done.acquire(host, Limit::Forever).unwrap();
+                wait(done);
             }
         });
     });

@@ -105,7 +105,7 @@ impl Workload {
             0..10 => Op::Write(own_lock),
             10..20 => Op::Read(*random.pick(&locks)),
             _ if choice < 32 || bytes.is_empty() => Op::Release,
-            ..52 => Op::Load(page, *random.pick(&bytes)),
+            _ if choice < 52 => Op::Load(page, *random.pick(&bytes)),
             _ => Op::Store(page, *random.pick(&bytes), random.below(values.into()) as u8),
         }
     }
