@@ -191,7 +191,7 @@ impl Engine {
         }
     }
 
-    /// Returns the version with which to supply a page. The copy may include diffs that the home has not seen:
+    /// Returns the version with which to supply a page. It may include diffs that the home has not seen:
     /// this node's, or those of the node that it came from.
     pub(super) fn version_to_supply(&self, page: PageId, version: u64) -> u64 {
         let is_marked = |held: &LocalPage| {

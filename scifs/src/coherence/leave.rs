@@ -58,7 +58,7 @@ impl Engine {
         recovering && !mutant!(self, ServeBeforeReports)
     }
 
-    /// Returns a test for the requests that this home serves. A closed one still serves diffs, because an open
+    /// Returns a test for the requests to serve. A closed home still serves diffs, because an open
     /// transaction, possibly of another shard, may be waiting for their writer's release.
     pub(super) fn request_filter(&self) -> impl Fn(&Request) -> bool + use<> {
         let closed = matches!(self.leaving, Some(LeavePhase::Closing | LeavePhase::Closed { .. }));

@@ -1,7 +1,7 @@
 //! The specification: which values an access may return, given all accesses and releases so far.
 //!
-//! A counter always has its last value. A byte has its last value on the node that stored it, and on all nodes
-//! once that store is released. Programs need not be race-free, because the oracle detects the races.
+//! A counter always has its last value. A byte has its last value on the node that stored it, and on all
+//! nodes once that store is released. Programs need not be race-free, because the oracle detects races.
 
 use std::collections::{BTreeMap, BTreeSet};
 
