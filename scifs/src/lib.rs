@@ -4,6 +4,7 @@
 //!
 //! - [`cli`], [`options`]: the command line and mount options.
 //! - [`daemon`]: assembles the modules below into a running node.
+//! - [`checkpoint`]: consistent cuts of the file system, and their images on disk.
 //! - [`fuse`]: serves file system requests from the kernel.
 //! - [`vm`]: the fast path, which serves page faults through userfaultfd.
 //! - [`sync`]: cluster-wide file locks, futexes and barriers.
@@ -11,6 +12,7 @@
 //! - [`namespace`]: directories and inodes, as a replicated state machine.
 //! - [`coherence`]: the page coherence protocol, as a pure state machine.
 
+pub mod checkpoint;
 pub mod cli;
 pub mod coherence;
 pub mod daemon;

@@ -19,6 +19,7 @@ mod delegations;
 mod directory;
 mod error;
 mod event;
+mod export;
 mod fields;
 mod inode;
 pub mod limits;
@@ -43,6 +44,7 @@ pub use command::{
 };
 pub use error::{FsError, NamespaceError};
 pub use event::{Event, EventStatus, Observer};
+pub use export::{ExportedBody, ExportedInode};
 pub use query::{Entry, Query, QueryResult, Totals};
 pub use state::{ApplyResult, Namespace, RootAttrs};
 pub use xattrs::{XATTR_ADDRESS, XATTR_CONSISTENCY, address_text, parse_address};

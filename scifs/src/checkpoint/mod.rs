@@ -1,0 +1,3 @@
+//! Checkpoints: consistent cuts of the whole file system.
+
+pub mod source;

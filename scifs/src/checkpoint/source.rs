@@ -1,0 +1,72 @@
+//! The interface between the cluster, which takes a consistent cut, and the writer of an image.
+//!
+//! A daemon gets its [`Source`] from `Donor::cut_source`. Another process uses
+//! `daemon::control::RemoteSource`, which streams the cut over a node's control socket.
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+pub use crate::namespace::{ExportedBody, ExportedInode, Inode};
+
+/// Identifies a cut. It is random, so a cluster never mistakes the cut of another for its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CutId(pub u64);
+
+/// The file system at one instant, without its pages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cut {
+    pub id: CutId,
+    /// If set, a page that is not streamed is the same as in the base, provided that the base has the inode,
+    /// and that the page lies within its size and has the same generation in both layouts. Every other page
+    /// that is not streamed is zeros.
+    pub is_incremental: bool,
+    /// All linked inodes in ascending order, starting with the root. Inode numbers are never reused, but can
+    /// be compared with those of the base only if the cut is incremental.
+    pub tree: Vec<ExportedInode>,
+    /// About how many pages will be streamed.
+    pub estimated_pages: u64,
+}
+
+/// Consecutive whole pages of a regular file. Ignore the bytes past EOF in a file's last page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Batch<'a> {
+    pub inode: Inode,
+    pub first_page: u32,
+    pub data: &'a [u8],
+}
+
+/// The pages of a cut. Dropping the stream ends the cut, as does not reading it for a minute.
+pub trait PageStream: Send {
+    /// Returns the next pages, or `None` if the cut is complete. Pages come in any order, each at most once,
+    /// and lie within the size of a file of the tree. They may be zeros or the same as in the base.
+    fn next(&mut self) -> Result<Option<Batch<'_>>, CutError>;
+}
+
+/// Takes cuts of a cluster.
+pub trait Source: Send + Sync {
+    /// Takes a cut. It is incremental if the cluster still knows what has changed since `base`.
+    fn open(&self, base: Option<CutId>) -> Result<(Cut, Box<dyn PageStream>), CutError>;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+pub enum CutError {
+    #[error("another checkpoint of this cluster is in progress; try again when it has finished")]
+    Busy,
+    #[error("the checkpoint was interrupted because {0}; try again")]
+    Interrupted(String),
+    #[error("permission denied to read {0}; take the checkpoint as root")]
+    Denied(String),
+    #[error(
+        "{0} has pages that were lost with a node; list them with `scifs check`, and delete or overwrite them"
+    )]
+    Unavailable(String),
+    #[error("cannot get a checkpoint from the node: {0}")]
+    Connection(String),
+}
+
+impl CutError {
+    /// Returns whether a new cut is likely to succeed soon.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Busy | Self::Interrupted(_))
+    }
+}
