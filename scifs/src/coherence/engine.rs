@@ -24,6 +24,7 @@ use std::time::Duration;
 use scios::Nanos;
 use smallvec::SmallVec;
 
+use super::backup::Replicas;
 use super::directory::Entry;
 use super::effects::Effects;
 use super::ids::{Epoch, ExtentId, MemberNo, Mode, PageId};
@@ -49,6 +50,7 @@ pub struct Config {
     pub hold_min: Duration,
     pub placement: Arc<dyn Placement>,
     pub protocol: Arc<dyn Protocol>,
+    pub replicas: Arc<dyn Replicas>,
     /// Non-zero while any shard of the node may have lazy writes that other nodes have not seen.
     pub unflushed: Arc<AtomicUsize>,
     #[cfg(feature = "mutations")]
@@ -149,6 +151,7 @@ impl Engine {
             hold_min: Duration::ZERO,
             placement: Arc::new(super::FirstTouch),
             protocol: Arc::new(super::Strict),
+            replicas: Arc::new(super::NoReplicas),
             unflushed: Arc::default(),
             #[cfg(feature = "mutations")]
             mutation: None,
@@ -182,7 +185,8 @@ impl Engine {
             Input::Flushed { pages, epoch } => {
                 pages.into_iter().for_each(|page| self.flushed(&mut cx, page, epoch));
             }
-            Input::Protect { page, pin } => self.protect(&mut cx, page, pin),
+            Input::Protect { page, scope } => self.protect(&mut cx, page, scope),
+            Input::Unkeep { page } => self.unkeep(&mut cx, page),
             Input::Evict { page } => self.evict(&mut cx, page),
             Input::Timer { page } => self.timer(&mut cx, page),
             Input::Message { from, message } => self.receive(&mut cx, from, message),
@@ -239,21 +243,15 @@ impl Engine {
     }
 
     fn dispatch(&mut self, cx: &mut Context, from: MemberNo, page: PageId, body: Body) {
+        let get = |mode| GetRequest { requester: from, mode, overwrite: false, lazy: false, replica: false };
         match body {
             Body::HomeLookup => self.on_home_lookup(cx, from, page.extent()),
             Body::HomeReply { home } => self.on_home_reply(cx, from, page.extent(), home),
             Body::HomeBackup { home } => self.on_home_backup(cx, from, page.extent(), home),
             Body::HomeBackupAck => self.on_home_backup_ack(cx, from, page.extent()),
-            Body::Get { mode, overwrite } => {
-                self.on_get(cx, page, GetRequest { requester: from, mode, overwrite, lazy: false });
-            }
-            Body::GetLazy => {
-                self.on_get(
-                    cx,
-                    page,
-                    GetRequest { requester: from, mode: Mode::Write, overwrite: false, lazy: true },
-                );
-            }
+            Body::Get { mode, overwrite } => self.on_get(cx, page, GetRequest { overwrite, ..get(mode) }),
+            Body::GetLazy => self.on_get(cx, page, GetRequest { lazy: true, ..get(Mode::Write) }),
+            Body::GetReplica => self.on_get(cx, page, GetRequest { replica: true, ..get(Mode::Read) }),
             Body::Diffs(batch) => self.on_diff_batch(cx, from, page, batch),
             Body::Put => self.on_put(cx, from, page),
             Body::Unblock => self.on_unblock(cx, from, page),

@@ -56,6 +56,7 @@ mod tests {
             mapper: MapperId::FILE,
             mode: Mode::Write,
             overwrite: false,
+            keep: false,
             run: 1,
             token,
         })

@@ -3,6 +3,7 @@
 
 use scios::Nanos;
 
+use super::backup::Keep;
 use super::engine::{Context, Engine, mutant};
 use super::ids::{MapperId, MemberNo, Mode, PageId, Token};
 use super::input::{Effect, Fault, PageError};
@@ -14,12 +15,12 @@ use super::protocol::Revocation;
 
 impl Engine {
     pub(super) fn fault(&mut self, cx: &mut Context, fault: Fault) {
-        let Fault { page, mapper, mode, overwrite, run, token, consistency } = fault;
+        let Fault { page, mapper, mode, overwrite, run, token, consistency, keep } = fault;
         self.held.get_or_default(page).consistency = consistency;
-        self.request_access(cx, page, Waiter { mapper, mode, overwrite, token: Some(token) });
+        self.request_access(cx, page, Waiter { mapper, mode, overwrite, keep, token: Some(token) });
         // The page cache is filled on demand, so pages prefetched for it are only placed in local frames.
         let mapper = if mapper.has_private_copy() { MapperId::PREFETCH } else { mapper };
-        let waiter = Waiter { mapper, mode, overwrite: false, token: None };
+        let waiter = Waiter { keep, ..Waiter::new(mapper, mode) };
         let is_home_known = self.home_of(page).is_some();
         for ahead in (1..u32::from(run)).map_while(|n| page.offset_in_extent(n)) {
             let held = self.held.get_or_default(ahead);
@@ -39,7 +40,7 @@ impl Engine {
     pub(super) fn request_access(&mut self, cx: &mut Context, page: PageId, waiter: Waiter) {
         let held = self.held.get_or_default(page);
         if held.can_serve_now(waiter, &*self.config.protocol) {
-            held.map(waiter.mapper, waiter.mode);
+            held.map(waiter);
             return cx.install(page, waiter);
         }
         let busy = held.busy();
@@ -95,6 +96,7 @@ impl Engine {
         let idle = |h: &LocalPage| {
             h.busy.is_none()
                 && h.mappers.is_empty()
+                && h.keep == Keep::No
                 && matches!(h.state, PageState::Shared | PageState::Exclusive)
         };
         if self.held.get(&page).is_some_and(idle) {
@@ -180,7 +182,7 @@ impl Engine {
         }
         busy.grant_unused = false;
         let last = busy.waiters.is_empty();
-        held.map(waiter.mapper, waiter.mode);
+        held.map(waiter);
         if waiter.mapper.is_transient() && last && held.mappers.is_empty() {
             // A direct access completes immediately, so holding the page longer has no benefit.
             held.hold_until = Nanos::ZERO;
@@ -247,11 +249,11 @@ impl Engine {
                 self.flush_recipient_acks(cx, page);
             }
             ForwardKind::Invalidate => {
-                cx.effects.push(Effect::Free { page });
+                self.drop_frame(cx, page);
                 self.ack_invalidation(cx, page, to);
             }
             ForwardKind::Evict => {
-                cx.effects.push(Effect::Free { page });
+                self.drop_frame(cx, page);
                 self.send_home(cx, page, Body::Unblock);
             }
         }

@@ -182,7 +182,7 @@ impl Engine {
 
     fn free_transferred(&mut self, cx: &mut Context, page: PageId) {
         self.held.get_or_default(page).busy().recipient = None;
-        cx.effects.push(Effect::Free { page });
+        self.drop_frame(cx, page);
     }
 
     pub(super) fn on_page_lost(&mut self, cx: &mut Context, from: MemberNo, page: PageId) {

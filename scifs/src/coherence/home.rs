@@ -130,6 +130,7 @@ impl Engine {
         }
         entry.primary = match (request.mode, plan.source) {
             (Mode::Write, _) => None,
+            (Mode::Read, Source::From(_)) if request.replica => Some(request.requester),
             (Mode::Read, Source::From(supplier)) => entry.primary.or(Some(supplier)),
             (Mode::Read, _) => entry.primary,
         };
@@ -218,8 +219,7 @@ impl Engine {
         if requester == me {
             return None;
         }
-        let waiter = Waiter { mapper: MapperId::DIRECT, mode: Mode::Write, overwrite: false, token: None };
-        self.request_access(cx, page, waiter);
+        self.request_access(cx, page, Waiter::new(MapperId::DIRECT, Mode::Write));
         None
     }
 }

@@ -27,8 +27,10 @@ pub enum Input {
     Diffs { diffs: Vec<(PageId, Diff)>, token: Token },
     /// Answers `Effect::Flush`.
     Flushed { pages: Vec<PageId>, epoch: Epoch },
-    /// Downgrades a mapper that writes the page through a twin. `pin` also makes the page strict.
-    Protect { page: PageId, pin: bool },
+    /// Downgrades the mapper that writes the page.
+    Protect { page: PageId, scope: Protection },
+    /// Ends the effect of `Fault::keep`, and frees the page's backup if it has one.
+    Unkeep { page: PageId },
     /// Tries to evict an unused page. Results in `Free` if the eviction succeeds.
     Evict { page: PageId },
     /// A message from a peer. The driver keeps any page data until it has performed the effects.
@@ -63,6 +65,18 @@ pub struct Fault {
     pub token: Token,
     /// How this node treats the pages from now on.
     pub consistency: Consistency,
+    /// Once served, keep the page's frame as a backup whenever this node loses its copy.
+    pub keep: bool,
+}
+
+/// Selects the writers that `Input::Protect` downgrades.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Protection {
+    /// Those that write through a twin.
+    Twinned,
+    /// Like `Twinned`, and the page becomes strict.
+    Pin,
+    All,
 }
 
 /// The cluster membership. Views arrive in log order without skipping an epoch. A join produces a new view

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use scios::Nanos;
 
+use super::backup::Keep;
 use super::engine::Engine;
 use super::ids::{MapperId, MemberNo, Mode, PageId, Token};
 use super::local_page::{LocalPage, Waiter};
@@ -18,6 +19,8 @@ pub struct PageView<'a> {
     pub version: u64,
     /// The frame holds an inaccessible copy that may be the last one (see `rejoin.rs`).
     pub is_retained: bool,
+    /// The frame is needed as a replica or backup, and cannot be evicted.
+    pub is_kept: bool,
     /// The local users of the page (such as the page cache or the fast path) and their access modes.
     pub mappers: &'a [(MapperId, Mode)],
     /// Competing requests are delayed until this time, so that the holder makes progress.
@@ -78,13 +81,13 @@ impl Engine {
     /// Returns whether a `Fault` for this access would be served immediately. If so, a `MapperId::DIRECT`
     /// access can skip the fault, which would not change any state.
     pub fn is_accessible(&self, page: PageId, mapper: MapperId, mode: Mode) -> bool {
-        let waiter = Waiter { mapper, mode, overwrite: false, token: None };
+        let waiter = Waiter::new(mapper, mode);
         self.held.get(&page).is_some_and(|held| held.can_serve_now(waiter, &*self.config.protocol))
     }
 
     /// Counts the consecutive accessible pages from `first`, up to `pages` or the end of the extent.
     pub fn accessible_run(&self, first: PageId, pages: u32, mapper: MapperId, mode: Mode) -> u32 {
-        let waiter = Waiter { mapper, mode, overwrite: false, token: None };
+        let waiter = Waiter::new(mapper, mode);
         self.run(first, pages, |held| held.can_serve_now(waiter, &*self.config.protocol))
     }
 
@@ -140,7 +143,7 @@ impl Engine {
 
     /// Returns whether, as far as this node knows, its copy must be retained until another member takes it.
     pub fn must_retain(&self, page: PageId) -> bool {
-        if self.held.get(&page).is_some_and(|held| held.retained.is_some()) {
+        if self.held.get(&page).is_some_and(|held| held.retained.is_some() || held.keep != Keep::No) {
             return true;
         }
         if self.home_of(page) == Some(self.me) {
@@ -172,6 +175,7 @@ fn view(page: PageId, held: &LocalPage) -> PageView<'_> {
         state: held.state,
         version: held.version,
         is_retained: held.retained.is_some(),
+        is_kept: held.keep != Keep::No,
         mappers: &held.mappers,
         hold_until: held.hold_until,
         // A prefetch shows only in the page state.
@@ -207,6 +211,7 @@ mod tests {
                     mapper: MapperId::VM,
                     mode,
                     overwrite: false,
+                    keep: false,
                     run: 1,
                     token,
                 }),

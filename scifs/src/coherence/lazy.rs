@@ -11,7 +11,7 @@ use super::Diff;
 use super::directory::with_diffs_in_flight;
 use super::engine::{Context, Engine, mutant};
 use super::ids::{Epoch, MapperId, MemberNo, Mode, PageId, Token};
-use super::input::{Effect, Violation};
+use super::input::{Effect, Protection, Violation};
 use super::local_page::{Consistency, LocalPage, PendingUpdate};
 use super::message::{Body, DiffBatch, DiffMessage, Doubt};
 use super::page_state::{PageEvent, PageState};
@@ -167,7 +167,7 @@ impl Engine {
         let PendingUpdate { from, mut diff, version, drop } = update;
         if drop {
             self.transition(cx, from, page, PageEvent::Drop);
-            cx.effects.push(Effect::Free { page });
+            self.drop_frame(cx, page);
         } else {
             // The home orders this node's unacked diffs after this one.
             for (_, own) in self.diffs.get(&page).into_iter().flatten() {
@@ -223,16 +223,18 @@ impl Engine {
         }
     }
 
-    /// Makes the mappers that write a page through a twin give up their write access.
-    pub(super) fn protect(&mut self, cx: &mut Context, page: PageId, pin: bool) {
+    /// Makes the mapper that writes a page give up its write access.
+    pub(super) fn protect(&mut self, cx: &mut Context, page: PageId, scope: Protection) {
         let Some(held) = self.held.get_mut(&page) else { return };
-        if pin {
+        if scope == Protection::Pin {
             held.consistency = Consistency::Strict;
         }
         let is_revoking = held.busy.as_ref().is_some_and(|busy| !busy.revoking.is_empty());
         let writer: Option<MapperId> =
             held.mappers.iter().find(|(_, mode)| *mode == Mode::Write).map(|m| m.0);
-        if let Some(mapper) = writer.filter(|_| held.needs_twin() && !is_revoking) {
+        if let Some(mapper) =
+            writer.filter(|_| (scope == Protection::All || held.needs_twin()) && !is_revoking)
+        {
             held.busy().revoking.push(mapper);
             cx.effects.push(Effect::Downgrade { page, mapper });
             self.tidy(page);

@@ -164,8 +164,7 @@ impl Engine {
     /// Fetches a page offered by a member that is leaving or short of memory.
     pub(super) fn on_offer(&mut self, cx: &mut Context, page: PageId) {
         if self.leaving.is_none() {
-            let (mapper, mode) = (MapperId::DIRECT, Mode::Write);
-            self.request_access(cx, page, Waiter { mapper, mode, overwrite: false, token: None });
+            self.request_access(cx, page, Waiter::new(MapperId::DIRECT, Mode::Write));
         }
     }
 

@@ -9,6 +9,7 @@ use scios::Nanos;
 use smallvec::SmallVec;
 
 use super::Diff;
+use super::backup::Keep;
 use super::directory::NEVER_WRITTEN;
 use super::ids::{MapperId, MemberNo, Mode, Token};
 use super::message::{Body, Confirm, ForwardKind, ForwardedRequest};
@@ -24,6 +25,7 @@ pub(super) struct LocalPage {
     pub(super) consistency: Consistency,
     /// This node has unacked diffs for the page.
     pub(super) has_diffs: bool,
+    pub(super) keep: Keep,
     pub(super) version: u64,
     /// Set if the frame holds a retained copy: one that cannot be accessed, but may be the last. The copy was
     /// current until the start of this epoch.
@@ -97,8 +99,16 @@ pub(super) struct Waiter {
     pub(super) mapper: MapperId,
     pub(super) mode: Mode,
     pub(super) overwrite: bool,
+    pub(super) keep: bool,
     /// `None` for a prefetch.
     pub(super) token: Option<Token>,
+}
+
+impl Waiter {
+    /// Creates a waiter that no request depends on.
+    pub(super) fn new(mapper: MapperId, mode: Mode) -> Self {
+        Self { mapper, mode, overwrite: false, keep: false, token: None }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -141,6 +151,7 @@ impl Default for LocalPage {
             is_primary: false,
             consistency: Consistency::Strict,
             has_diffs: false,
+            keep: Keep::No,
             version: 0,
             retained: None,
             hold_until: Nanos::ZERO,
@@ -208,6 +219,9 @@ impl LocalPage {
         if mode == Mode::Write && is_lazy && self.state == PageState::Invalid {
             return (mode, Body::GetLazy);
         }
+        if mode == Mode::Read && waiters.iter().any(|w| w.keep) {
+            return (mode, Body::GetReplica);
+        }
         (mode, Body::Get { mode, overwrite: mode == Mode::Write && waiters.iter().all(|w| w.overwrite) })
     }
 
@@ -219,6 +233,7 @@ impl LocalPage {
         if self.state == PageState::Invalid && self.retained.is_none() {
             self.hold_until = Nanos::ZERO;
             self.version = 0;
+            self.keep = Keep::No;
         }
     }
 
@@ -312,7 +327,11 @@ impl LocalPage {
         })
     }
 
-    pub(super) fn map(&mut self, mapper: MapperId, mode: Mode) {
+    /// Records that a waiter has been served.
+    pub(super) fn map(&mut self, Waiter { mapper, mode, keep, .. }: Waiter) {
+        if keep {
+            self.keep = Keep::Yes;
+        }
         if mapper.is_transient() {
             return;
         }

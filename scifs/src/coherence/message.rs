@@ -57,6 +57,10 @@ pub enum Body {
     /// Messages about the diffs of any pages in the extent.
     Diffs(DiffBatch),
 
+    // Replicas.
+    /// Requester to home: like a `Get` for reading, by a node that will not evict the copy.
+    GetReplica,
+
     // Recovery after an epoch change.
     /// To every member: the affected extents of which it is the home or a witness.
     Report(Box<Report>),

@@ -9,7 +9,9 @@
 //! 4. `home.rs` and `registry.rs`: the directory controller and home lookup.
 //! 5. `lazy.rs` and `update.rs`: concurrent writers.
 //! 6. `recovery.rs`, `rebuild.rs`, `resolution.rs`, `rejoin.rs` and `leave.rs`: membership changes.
+//! 7. `backup.rs`: replicas.
 
+mod backup;
 mod copyset;
 mod directory;
 mod effects;
@@ -42,11 +44,12 @@ mod strict;
 mod unavailable;
 mod update;
 
+pub use backup::{NoReplicas, Replicas};
 pub use copyset::CopySet;
 pub use effects::Effects;
 pub use engine::{Config, Engine};
 pub use ids::{Epoch, ExtentId, MapperId, MemberNo, Mode, PageId, SegmentId, Token};
-pub use input::{Effect, Fault, Input, Member, PageError, View, Violation};
+pub use input::{Effect, Fault, Input, Member, PageError, Protection, View, Violation};
 pub use inspect::{HomeView, PageView};
 pub use leave::HandoverState;
 pub use local_page::Consistency;

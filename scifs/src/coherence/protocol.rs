@@ -28,6 +28,8 @@ pub struct GetRequest {
     pub overwrite: bool,
     /// The requester can write a shared copy, so it gets ownership only of a page that was never written.
     pub lazy: bool,
+    /// The requester keeps its copy, so it becomes the primary sharer.
+    pub replica: bool,
 }
 
 /// How the home satisfies a request.

@@ -90,6 +90,7 @@ impl Engine {
     }
 
     pub(super) fn on_page_query(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
+        self.offer_backups(extent);
         let report = |(page, held): (PageId, &LocalPage)| {
             let offset = (page.index - extent.first().index) as u16;
             Some(PageReport { offset, held: self.held_as(held)?, version: held.version })
@@ -140,7 +141,9 @@ impl Engine {
             return;
         };
         let (homed_since, doubt) = (extent.homed_since, extent.doubt.unwrap_or(Doubt::since(base.next())));
-        let all_returned = self.view.all_returned_since(doubt.since) || mutant!(self, DontWaitForAbsent);
+        let is_replicated = self.config.replicas.is_recoverable(id, &self.view);
+        let all_returned =
+            is_replicated || self.view.all_returned_since(doubt.since) || mutant!(self, DontWaitForAbsent);
         for (page, _) in self.directory.range(id.first()..=id.last()) {
             copies.entry(page).or_default();
         }
@@ -151,7 +154,7 @@ impl Engine {
                 // This entry was created for a queued request, possibly before the loss was reported.
                 entry.holders = Holders::Lost;
             }
-            let evidence = Evidence { copies, base, homed_since, all_returned };
+            let evidence = Evidence { copies, base, homed_since, all_returned, is_replicated };
             has_lost |= self.rebuild_entry(cx, page, &evidence) == Holders::Lost;
         }
         self.extents.entry(id).or_default().doubt = has_lost.then_some(doubt);

@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
+use super::backup::Keep;
 use super::engine::{Context, Engine, mutant};
 use super::ids::{Epoch, ExtentId, MemberNo, PageId, SegmentId};
-use super::input::{Effect, Violation};
+use super::input::Violation;
 use super::limits::RETURN_LOOKUPS_MAX;
 use super::local_page::{IN_DOUBT, LocalPage};
 use super::message::Doubt;
@@ -114,14 +115,18 @@ impl Engine {
         self.retained_counts.keys().flat_map(|extent| self.retained_in(*extent))
     }
 
-    fn retained_in(&self, extent: ExtentId) -> impl Iterator<Item = PageId> {
+    pub(super) fn retained_in(&self, extent: ExtentId) -> impl Iterator<Item = PageId> {
         let pages = self.held.range(extent.first()..=extent.last());
         pages.filter(|(_, held)| held.retained.is_some()).map(|(page, _)| page)
     }
 
     /// Stops treating a page's frame as a retained copy. Returns whether it was one.
     pub(super) fn take_retained(&mut self, page: PageId) -> bool {
-        let was_retained = self.held.get_mut(&page).and_then(|held| held.retained.take()).is_some();
+        let Some(held) = self.held.get_mut(&page) else { return false };
+        let was_retained = held.retained.take().is_some();
+        if held.keep == Keep::Backup {
+            held.keep = Keep::Yes;
+        }
         if was_retained && let Entry::Occupied(mut count) = self.retained_counts.entry(page.extent()) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
@@ -185,7 +190,7 @@ impl Engine {
             return cx.violation(from, page, Violation::NotHome);
         }
         if self.take_retained(page) {
-            cx.effects.push(Effect::Free { page });
+            self.drop_frame(cx, page);
             self.tidy(page);
         }
     }

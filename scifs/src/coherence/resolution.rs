@@ -28,6 +28,8 @@ pub(super) struct Evidence<'a> {
     pub(super) homed_since: Epoch,
     /// Every member that may have had the page has rejoined with its memory, so no copy is missing.
     pub(super) all_returned: bool,
+    /// The extent is recoverable, so its newest copies stand in for any that are missing.
+    pub(super) is_replicated: bool,
 }
 
 pub(super) struct Resolution {
@@ -81,6 +83,7 @@ impl Engine {
         let last_write = epoch_of_version(version).0.max(evidence.homed_since.0.saturating_sub(1)).max(1);
         let is_current = |(copy, valid_until): &(&PageCopy, u32)| match unreported {
             _ if restoring.is_some_and(|t| t.unblock_from == copy.member) => true,
+            _ if evidence.is_replicated => true,
             Holders::Lost if mutant!(self, RestoreOverwritten) => *valid_until > 1,
             Holders::Lost => evidence.all_returned || u64::from(*valid_until) > last_write,
             // All witnesses of the extent were away at once, so it was registered again.

@@ -107,7 +107,7 @@ mod tests {
     }
 
     fn request(requester: u32, mode: Mode) -> GetRequest {
-        GetRequest { requester: MemberNo(requester), mode, overwrite: false, lazy: false }
+        GetRequest { requester: MemberNo(requester), mode, overwrite: false, lazy: false, replica: false }
     }
 
     #[test]

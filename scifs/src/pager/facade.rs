@@ -30,7 +30,7 @@ use super::reclaim::Reclaimer;
 use super::request::{CacheFault, FaultRange, MapGrant, PendingWrite, ProcessFault, Release, Releases};
 use super::service::PagerService;
 use super::shard::{ShardEnv, Shards};
-use crate::coherence::{Config, Input, MemberNo, Mode, Strict};
+use crate::coherence::{Config, Input, MemberNo, Mode, NoReplicas, Strict};
 use crate::namespace::FileInfo;
 
 pub struct PagerConfig {
@@ -117,6 +117,7 @@ impl Pager {
             hold_min,
             placement: Arc::new(FirstTouchPlacement::new(&free)),
             protocol: Arc::new(Strict),
+            replicas: Arc::new(NoReplicas),
             unflushed: Arc::clone(releases.unflushed()),
             #[cfg(feature = "mutations")]
             mutation: None,

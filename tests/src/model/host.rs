@@ -189,7 +189,11 @@ impl Host {
         let (token, consistency) = (Token(thread as u64), self.lazy.consistency(page, mode));
         let ahead = (0..run.into()).map_while(|n| page.offset_in_extent(n));
         let run = ahead.take_while(|page| self.lazy.consistency(*page, mode) == consistency).count() as u16;
-        self.handle(cx, Input::Fault(Fault { page, mapper, mode, overwrite, run, token, consistency }), &[])
+        self.handle(
+            cx,
+            Input::Fault(Fault { page, mapper, mode, overwrite, run, token, consistency, keep: false }),
+            &[],
+        )
     }
 
     /// Feeds one input to the engine and performs the effects.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::{
-    Config, ExtentId, FirstTouch, MapperId, MemberNo, Mutation, PageId, Placement, Protocol, SegmentId,
-    Strict,
+    Config, ExtentId, FirstTouch, MapperId, MemberNo, Mutation, NoReplicas, PageId, Placement, Protocol,
+    SegmentId, Strict,
 };
 
 use super::host::Op;
@@ -33,6 +33,7 @@ fn config() -> Arc<Config> {
         hold_min: Duration::ZERO,
         placement: Arc::new(BySegment),
         protocol: Arc::new(Strict),
+        replicas: Arc::new(NoReplicas),
         unflushed: Arc::default(),
         mutation: None,
     })

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::{
-    Body, Config, DiffMessage, Epoch, FirstTouch, Input, MapperId, MemberNo, Mutation, PageId, Placement,
-    SegmentId, Spread, Strict,
+    Body, Config, DiffMessage, Epoch, FirstTouch, Input, MapperId, MemberNo, Mutation, NoReplicas, PageId,
+    Placement, SegmentId, Spread, Strict,
 };
 use scios::Nanos;
 
@@ -204,6 +204,7 @@ fn config(hold_min: Duration, placement: Arc<dyn Placement>) -> Arc<Config> {
         hold_min,
         placement,
         protocol: Arc::new(Strict),
+        replicas: Arc::new(NoReplicas),
         unflushed: Arc::default(),
         mutation: None,
     })

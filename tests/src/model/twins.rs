@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use scifs::coherence::{Consistency, Diff, Epoch, Input, MapperId, Mode, PageId, Token};
+use scifs::coherence::{Consistency, Diff, Epoch, Input, MapperId, Mode, PageId, Protection, Token};
 
 use super::contents::Contents;
 use super::host::{Context, Host};
@@ -226,7 +226,7 @@ impl Host {
     /// Repeats the pins of pages that are still written through a twin.
     pub(super) fn advance_pins(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
         for (page, _) in self.lazy.pins.clone().into_iter().filter(|(_, is_complete)| !is_complete) {
-            self.handle(cx, Input::Protect { page, pin: true }, &[])?;
+            self.handle(cx, Input::Protect { page, scope: Protection::Pin }, &[])?;
             let is_complete = self.lazy_writers().all(|(written, _)| written != page);
             self.lazy.pins.insert(page, is_complete);
         }
@@ -249,7 +249,9 @@ impl Host {
     pub(super) fn background(&mut self, cx: &mut Context<'_>, action: Background) -> Result<(), Violation> {
         match action {
             Background::Flush => self.scan(cx)?,
-            Background::Protect(page) => self.handle(cx, Input::Protect { page, pin: false }, &[])?,
+            Background::Protect(page) => {
+                self.handle(cx, Input::Protect { page, scope: Protection::Twinned }, &[])?
+            }
             Background::Pin(page) => _ = self.lazy.pins.entry(page).or_insert(false),
             Background::WriteBack(page) => self.write_back(page),
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use scifs::coherence::{
     Body, Config, Confirm, Consistency, Data, Diff, DiffMessage, Effect, Effects, Engine, Epoch, Fault,
     FirstTouch, ForwardKind, ForwardedRequest, Grant, HeldAs, Input, LINE_BYTES, MapperId, Member, MemberNo,
-    Message, Mode, PageId, PageReport, SegmentId, Strict, Token, View,
+    Message, Mode, NoReplicas, PageId, PageReport, SegmentId, Strict, Token, View,
 };
 use scios::Nanos;
 
@@ -44,6 +44,7 @@ impl Net {
             hold_min: Duration::ZERO,
             placement: Arc::new(FirstTouch),
             protocol: Arc::new(Strict),
+            replicas: Arc::new(NoReplicas),
             unflushed: Arc::default(),
             mutation: None,
         });
@@ -84,6 +85,7 @@ impl Net {
 
     fn fault(&mut self, node: usize, page: PageId, mode: Mode, run: u16) {
         let fault = Fault {
+            keep: false,
             page,
             mapper: PROCESS,
             mode,

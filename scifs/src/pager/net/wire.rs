@@ -149,6 +149,7 @@ fn put_body(to: &mut Writer, body: &Body) {
         }
         Body::Discard => to.u8(20),
         Body::GetLazy => to.u8(21),
+        Body::GetReplica => to.u8(23),
         Body::Diffs(batch) => {
             to.u8(22);
             to.list(
@@ -185,6 +186,7 @@ fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
         19 => Body::PageList(from.list("page list", EXTENT_PAGES as usize, get_page_report)?.into()),
         20 => Body::Discard,
         21 => Body::GetLazy,
+        23 => Body::GetReplica,
         22 => {
             let items =
                 from.list("diff messages", DIFF_BATCH_BYTES_MAX / DIFF_HEADER_BYTES, get_diff_message)?;

@@ -44,6 +44,7 @@ impl ShardContext<'_> {
                 mapper: access.mapper(),
                 mode: access.mode,
                 overwrite: access.covers(page.index),
+                keep: false,
                 run: pages,
                 token,
             }));

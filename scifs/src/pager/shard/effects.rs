@@ -143,6 +143,7 @@ impl ShardContext<'_> {
                 mapper,
                 mode: Mode::Write,
                 overwrite: false,
+                keep: false,
                 run: 1,
                 token,
             }));
@@ -200,7 +201,16 @@ impl ShardContext<'_> {
         self.env.metrics.faults.increment();
         let token = self.shard.waiting.put(Some(request));
         let (consistency, _) = self.consistency(Run::single(page), mode);
-        self.input(Input::Fault(Fault { page, mapper, mode, overwrite: false, run: 1, token, consistency }));
+        self.input(Input::Fault(Fault {
+            page,
+            mapper,
+            mode,
+            overwrite: false,
+            run: 1,
+            token,
+            consistency,
+            keep: false,
+        }));
         match self.shard.waiting.get_mut(token) {
             Some(Some(PageRequest::Cache(fault))) => fault.local = false,
             Some(Some(PageRequest::Process(fault))) => fault.local = false,
@@ -214,7 +224,16 @@ impl ShardContext<'_> {
         loop {
             let (page, (consistency, run)) = (rest.first, self.consistency(rest, mode));
             let token = self.shard.waiting.put(None);
-            self.input(Input::Fault(Fault { page, mapper, mode, overwrite: false, run, token, consistency }));
+            self.input(Input::Fault(Fault {
+                page,
+                mapper,
+                mode,
+                overwrite: false,
+                run,
+                token,
+                consistency,
+                keep: false,
+            }));
             let Some(first) = page.offset_in_extent(run.into()).filter(|_| run < rest.pages) else { return };
             rest = Run { first, pages: rest.pages - run };
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use scios::limits::PAGE_BYTES;
 
 use super::ShardContext;
-use crate::coherence::{Consistency, Diff, Input, MapperId, Mode, PageId};
+use crate::coherence::{Consistency, Diff, Input, MapperId, Mode, PageId, Protection};
 use crate::pager::file::{File, Run, inode_of};
 use crate::pager::limits::{FLUSH_BATCH_PAGES, TWIN_IDLE_FLUSHES, TWIN_MEMORY_DIVISOR};
 use crate::pager::memory::watermarks;
@@ -134,7 +134,7 @@ impl ShardContext<'_> {
             diffs.extend(diff.ok().flatten().map(|diff| (page, diff)));
         }
         self.submit_diffs(diffs, &finished);
-        idle.into_iter().for_each(|page| self.input(Input::Protect { page, pin: false }));
+        idle.into_iter().for_each(|page| self.input(Input::Protect { page, scope: Protection::Twinned }));
         self.apply_follow_ups();
         pages.get(FLUSH_BATCH_PAGES - 1).copied()
     }
@@ -160,7 +160,7 @@ impl ShardContext<'_> {
     pub(crate) fn pin(&mut self, pages: RangeInclusive<PageId>) -> bool {
         let Some(engine) = self.serving_engine() else { return false };
         let held: Vec<_> = engine.pages_in(pages).map(|view| view.page).collect();
-        held.iter().for_each(|&page| self.input(Input::Protect { page, pin: true }));
+        held.iter().for_each(|&page| self.input(Input::Protect { page, scope: Protection::Pin }));
         let is_written = |page: PageId| {
             [MapperId::VM, MapperId::FILE]
                 .map(|mapper| self.mode_of(page, mapper))

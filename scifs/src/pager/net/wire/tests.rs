@@ -76,6 +76,7 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::PageList(pages.into()), list_bytes),
         (Body::Discard, vec![20]),
         (Body::GetLazy, vec![21]),
+        (Body::GetReplica, vec![23]),
         diffs(DiffMessage::Diff(diff), &[&[0][..], &diff_bytes].concat()),
         diffs(update, &[&[1, 5, 0, 0, 0, 0, 0, 0, 0, 1][..], &diff_bytes].concat()),
         diffs(DiffMessage::UpdateAck { dropped: true }, &[2, 1]),

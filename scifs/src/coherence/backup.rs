@@ -1,0 +1,77 @@
+//! Keeps the frames of replicated pages as backups. "Replicas" in `PROTOCOL.md` describes the protocol.
+
+use std::fmt;
+
+use super::engine::{Context, Engine};
+use super::ids::{ExtentId, PageId};
+use super::input::{Effect, View};
+use super::local_page::IN_DOUBT;
+
+/// Tells a home which extents it may restore from backups.
+pub trait Replicas: fmt::Debug + Send + Sync {
+    /// Returns whether the members of `view` have every flushed write to the extent.
+    fn is_recoverable(&self, extent: ExtentId, view: &View) -> bool;
+}
+
+/// The policy of a cluster without replicated files.
+#[derive(Clone, Copy, Debug)]
+pub struct NoReplicas;
+
+impl Replicas for NoReplicas {
+    fn is_recoverable(&self, _: ExtentId, _: &View) -> bool {
+        false
+    }
+}
+
+/// What happens to a page's frame when the node loses its copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Keep {
+    /// The frame is freed.
+    No,
+    /// The frame becomes a backup.
+    Yes,
+    /// The frame is a backup: a retained copy that nothing but this flag needs.
+    Backup,
+}
+
+impl Engine {
+    /// Keeps a page for an access that needed no `Fault` (see [`Engine::is_accessible`]).
+    pub fn keep(&mut self, page: PageId) {
+        if let Some(held) = self.held.get_mut(&page).filter(|held| held.state.has_frame()) {
+            held.keep = Keep::Yes;
+        }
+    }
+
+    /// Frees the frame of a copy that this node has lost, or turns it into a backup.
+    pub(super) fn drop_frame(&mut self, cx: &mut Context, page: PageId) {
+        let held = self.held.get_or_default(page);
+        if held.keep == Keep::No {
+            return cx.effects.push(Effect::Free { page });
+        }
+        held.keep = Keep::Backup;
+        if held.retained.replace(IN_DOUBT).is_none() {
+            *self.retained_counts.entry(page.extent()).or_default() += 1;
+        }
+    }
+
+    pub(super) fn unkeep(&mut self, cx: &mut Context, page: PageId) {
+        let Some(held) = self.held.get_mut(&page).filter(|held| held.keep != Keep::No) else { return };
+        // A replica has become the primary sharer.
+        held.is_primary = false;
+        if std::mem::replace(&mut held.keep, Keep::No) == Keep::Backup {
+            self.take_retained(page);
+            cx.effects.push(Effect::Free { page });
+            self.tidy(page);
+        }
+    }
+
+    /// Makes the backups of an extent outlast `Unkeep` until the home has decided about them.
+    pub(super) fn offer_backups(&mut self, extent: ExtentId) {
+        for page in self.retained_in(extent).collect::<Vec<_>>() {
+            let held = self.held.get_or_default(page);
+            if held.keep == Keep::Backup {
+                held.keep = Keep::Yes;
+            }
+        }
+    }
+}
