@@ -25,8 +25,8 @@ pub(super) struct Args {
     force: bool,
 }
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a node may take to start leaving, and to exit after it has left.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -113,7 +113,7 @@ impl LocalNode {
             let reply =
                 self.request(&format!("leave-check {elapsed_ms}")).map_err(|e| failed(e.to_string()))?;
             let progress: LeaveProgress = serde_json::from_value(reply).map_err(|e| failed(e.to_string()))?;
-            self.draw(&progress);
+            draw(&self.bar, &progress);
             match progress.blocker {
                 None => return Ok(()),
                 Some(_) if elapsed_ms < progress.grace_ms => std::thread::sleep(CHECK_INTERVAL),
@@ -136,7 +136,7 @@ impl LocalNode {
                 }
                 continue;
             };
-            self.draw(&progress);
+            draw(&self.bar, &progress);
             match progress.blocker.filter(|_| !force) {
                 None => last_active = Instant::now(),
                 Some(_) if last_active.elapsed() < Duration::from_millis(progress.grace_ms) => {}
@@ -163,24 +163,24 @@ impl LocalNode {
         }
         Ok(())
     }
+}
 
-    fn draw(&self, progress: &LeaveProgress) {
-        let is_moving = progress.blocker.is_none() && progress.moved_bytes < progress.total_bytes;
-        if let Ok(style) =
-            ProgressStyle::with_template(if is_moving { MOVING_TEMPLATE } else { WAITING_TEMPLATE })
-        {
-            self.bar.set_style(style);
-        }
-        if !is_moving {
-            self.bar.reset_eta();
-        }
-        self.bar.update(|state| {
-            state.set_len(progress.total_bytes);
-            state.set_pos(progress.moved_bytes);
-        });
-        self.bar.set_message(match &progress.blocker {
-            Some(blocker) => format!("waiting: {blocker}"),
-            None => "leaving the cluster".into(),
-        });
+pub(super) fn draw(bar: &ProgressBar, progress: &LeaveProgress) {
+    let is_moving = progress.blocker.is_none() && progress.moved_bytes < progress.total_bytes;
+    if let Ok(style) =
+        ProgressStyle::with_template(if is_moving { MOVING_TEMPLATE } else { WAITING_TEMPLATE })
+    {
+        bar.set_style(style);
     }
+    if !is_moving {
+        bar.reset_eta();
+    }
+    bar.update(|state| {
+        state.set_len(progress.total_bytes);
+        state.set_pos(progress.moved_bytes);
+    });
+    bar.set_message(match &progress.blocker {
+        Some(blocker) => format!("waiting: {blocker}"),
+        None => "leaving the cluster".into(),
+    });
 }

@@ -6,6 +6,7 @@ mod check;
 mod completions;
 mod create;
 mod dev;
+mod drain;
 mod error;
 mod exec;
 mod heap;
@@ -68,6 +69,7 @@ enum Command {
     Heap(heap::Command),
     Ping(query::PingArgs),
     Leave(leave::Args),
+    Drain(drain::Args),
     Recover(recover::Args),
     Node(node::Args),
     /// Manage a development cluster on this machine
@@ -119,6 +121,7 @@ pub fn run() -> Exit {
         Some(Command::Heap(command)) => heap::run(&command),
         Some(Command::Ping(args)) => query::ping(&args),
         Some(Command::Leave(args)) => leave::run(&args),
+        Some(Command::Drain(args)) => drain::run(&args),
         Some(Command::Recover(args)) => recover::run(&args),
         Some(Command::Node(args)) => node::run(&args),
         Some(Command::Dev(command)) => dev::run(&command),

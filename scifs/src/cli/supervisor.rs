@@ -12,10 +12,11 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
 use super::CliError;
+pub(super) use crate::daemon::StopReason;
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::control::{self, Server};
 use crate::daemon::metrics_http::MetricsServer;
-use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, LeaveOutcome};
+use crate::daemon::{DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome};
 use crate::exit::Exit;
 use crate::options::{HostPort, Options};
 use scios::auth::Secret;
@@ -29,14 +30,6 @@ pub(super) trait RunningNode: Send + Sync {
     fn departure(&self) -> &Departure;
     /// Returns the status of the mount, if there is one.
     fn mount_status(&self) -> Option<Value>;
-}
-
-/// The reason for shutting down.
-#[derive(Debug)]
-pub(super) enum StopReason {
-    /// A signal, or a `leave` request on the control socket.
-    Requested,
-    Unmounted,
 }
 
 /// Set once the node is ready. The reference is weak so that the main thread controls the node's lifetime.
@@ -78,6 +71,7 @@ impl Supervisor {
     ) -> Result<(), CliError> {
         let registry = running.node().registry();
         self.metrics = metrics.map(|at| MetricsServer::start(&at.to_string(), registry)).transpose()?;
+        running.departure().allow_drain(self.stop.clone());
         let weak: Weak<S> = Arc::downgrade(running);
         // `serve` is called only once, so the slot is empty.
         let _ = self.running.set(weak);
@@ -178,6 +172,10 @@ fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::
             _ if let Some(elapsed_ms) = request.strip_prefix("leave-check ") => {
                 let elapsed = Duration::from_millis(elapsed_ms.parse().ok()?);
                 json!(running.departure().check(Instant::now().checked_sub(elapsed)?))
+            }
+            _ if let Some(arguments) = request.strip_prefix("drain ") => {
+                let (member, step): (u32, DrainStep) = serde_json::from_str(arguments).ok()?;
+                json!(step.run_on(member, running.node(), running.departure()))
             }
             _ => return None,
         })

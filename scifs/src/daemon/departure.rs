@@ -4,9 +4,10 @@
 //! and asks for the node's removal. Between attempts the node is an ordinary member and holds no lock.
 //! Nothing moves until everything fits, so a waiting node does not use up the memory of the others.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::Sender;
 use indicatif::HumanBytes;
 use parking_lot::{Condvar, Mutex};
 use scios::NodeId;
@@ -60,6 +61,16 @@ pub enum Blocker {
     Undecided { members: Vec<String> },
     #[error("it cannot reach a quorum of its cluster; restore the connection")]
     NoQuorum,
+    #[error("no member would remain to keep the data; add a node")]
+    LastNode,
+}
+
+/// The reason for shutting down.
+#[derive(Debug)]
+pub enum StopReason {
+    /// A signal, a `leave` request on the control socket or a drain.
+    Requested,
+    Unmounted,
 }
 
 /// The state of a departure. Field names are part of `scifs status --json`.
@@ -89,6 +100,8 @@ struct State {
     /// Set once the departure has started.
     progress: Option<LeaveProgress>,
     forced: bool,
+    /// A drain started the departure, so it must not end the cluster.
+    is_drain: bool,
     /// The last shortage of memory, and when to count the pages again.
     shortage: Option<(Blocker, Instant)>,
 }
@@ -107,6 +120,8 @@ pub struct Departure {
     hooks: Arc<DaemonHooks>,
     state: Mutex<State>,
     retry: Condvar,
+    /// Makes the main thread unmount and run the departure.
+    stop: OnceLock<Sender<StopReason>>,
 }
 
 impl Departure {
@@ -116,6 +131,7 @@ impl Departure {
             hooks: Arc::clone(hooks),
             state: Mutex::default(),
             retry: Condvar::new(),
+            stop: OnceLock::new(),
         }
     }
 
@@ -125,6 +141,33 @@ impl Departure {
         let plan = self.backend().and_then(|backend| self.plan(&backend, requested_at));
         let blocker = plan.err().filter(|_| !self.is_unused());
         LeaveProgress { grace_ms: self.grace_ms(blocker.as_ref()), blocker, ..LeaveProgress::default() }
+    }
+
+    /// Reports what would block a drain, and how much it would move.
+    pub(super) fn check_drain(&self, requested_at: Instant) -> LeaveProgress {
+        let mut progress = self.check(requested_at);
+        match self.backend() {
+            Ok(backend) if progress.blocker.is_none() => {
+                progress.total_bytes = backend.pager.usage().handover_bytes;
+                if matches!(self.plan(&backend, requested_at), Ok(Plan::EndCluster)) {
+                    progress.blocker = Some(Blocker::LastNode);
+                }
+            }
+            _ => {}
+        }
+        progress
+    }
+
+    /// Lets a drain request the shutdown of this node through `stop`.
+    pub fn allow_drain(&self, stop: Sender<StopReason>) {
+        self.stop.get_or_init(|| stop);
+    }
+
+    pub(super) fn start_drain(&self) {
+        let mut state = self.state.lock();
+        if let Some(stop) = self.stop.get().filter(|_| !state.is_drain && state.progress.is_none()) {
+            state.is_drain = stop.send(StopReason::Requested).is_ok();
+        }
     }
 
     /// Returns the state of the departure, if it has started.
@@ -167,7 +210,9 @@ impl Departure {
 
     fn attempt(&self, requested_at: Instant) -> Result<LeaveOutcome, Blocker> {
         let backend = self.backend()?;
-        backend.pager.announce_stopping();
+        if !self.is_drain() {
+            backend.pager.announce_stopping();
+        }
         self.plan(&backend, requested_at)?;
         self.update(|progress| {
             // A stall is over only when pages move again.
@@ -200,7 +245,7 @@ impl Departure {
             // The operator expected these members to keep the data, and they may only be paused.
             unreachable = self.hooks.expelled_since(requested_at);
             if unreachable.is_empty() {
-                return Ok(Plan::EndCluster);
+                return if self.is_drain() { Err(Blocker::LastNode) } else { Ok(Plan::EndCluster) };
             }
         }
         if !unreachable.is_empty() && (recipients.is_empty() || !self.is_forced()) {
@@ -343,6 +388,10 @@ impl Departure {
 
     fn is_forced(&self) -> bool {
         self.state.lock().forced
+    }
+
+    fn is_drain(&self) -> bool {
+        self.state.lock().is_drain
     }
 
     fn update(&self, change: impl FnOnce(&mut LeaveProgress)) {

@@ -28,7 +28,7 @@ const ROOT_MODE: u32 = 0o1777;
 pub struct Donor {
     node: Arc<Node>,
     hooks: Arc<DaemonHooks>,
-    departure: Departure,
+    departure: Arc<Departure>,
 }
 
 impl Donor {
@@ -54,7 +54,9 @@ impl Donor {
         let node_hooks = Arc::clone(&hooks);
         let node = Arc::new(Node::start(config, node_hooks)?);
         hooks.wait_until_ready(node.config().failure_timeout);
-        let donor = Self { departure: Departure::new(&node, &hooks), node, hooks };
+        let departure = Arc::new(Departure::new(&node, &hooks));
+        hooks.drain.set_departure(&departure);
+        let donor = Self { departure, node, hooks };
         match donor.hooks.startup_error() {
             None => Ok(donor),
             Some(reason) => Err(StartError::Services(reason)),

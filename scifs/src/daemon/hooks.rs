@@ -11,6 +11,7 @@ use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View
 use scios::memory::Memory;
 use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 
+use super::drain::{DRAIN_KINDS, DrainService};
 use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
 use super::rejoin::{History, POLL_INTERVAL};
@@ -41,6 +42,7 @@ pub(super) struct DaemonHooks {
     /// The error from the last failed attempt to start an incarnation's services.
     startup_error: Mutex<Option<String>>,
     expulsions: Mutex<Expulsions>,
+    pub(super) drain: Arc<DrainService>,
 }
 
 impl DaemonHooks {
@@ -56,6 +58,7 @@ impl DaemonHooks {
             history: Arc::default(),
             startup_error: Mutex::default(),
             expulsions: Mutex::default(),
+            drain: DrainService::new(),
         })
     }
 
@@ -105,6 +108,7 @@ impl DaemonHooks {
         shared.vm.register_metrics(context.registry);
         let poll_hook: Weak<Vm> = Arc::downgrade(&shared.vm);
         context.rpc.fabric().set_poll_hook(poll_hook);
+        context.rpc.serve(DRAIN_KINDS, Arc::clone(&self.drain) as _);
         IncarnationServices::new(
             context,
             &shared.files,

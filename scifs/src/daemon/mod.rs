@@ -5,6 +5,7 @@ pub mod control;
 mod damage;
 mod departure;
 mod donor;
+mod drain;
 mod expulsions;
 pub(crate) mod fence;
 mod hooks;
@@ -27,8 +28,9 @@ use crate::namespace::Consistency;
 use crate::vm::FastPathUsers;
 
 pub use damage::{DamageDetail, DamageReport};
-pub use departure::{Blocker, Departure, LeaveOutcome, LeaveProgress};
+pub use departure::{Blocker, Departure, LeaveOutcome, LeaveProgress, StopReason};
 pub use donor::Donor;
+pub use drain::{DrainState, DrainStep};
 pub use hot::{ByteRange, ByteRanges, HotNode, HotReport, HotRow, Sharing};
 
 /// The configuration of a mounted node.

@@ -1,6 +1,7 @@
 //! Tests that stopping a node loses no data unless it is forced.
 
-use std::process::Command;
+use std::os::unix::fs::FileExt;
+use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
@@ -192,4 +193,38 @@ fn leaving_node_waits_for_its_only_peer_to_rejoin() {
     signal(pair.bee_pid, Signal::CONT);
     wait_for_exit(ant_pid);
     assert_eq!(wait_for("the file", || std::fs::read(format!("{}/file", pair.bee)).ok()), b"content");
+}
+
+#[test]
+fn drain_empties_a_busy_node_while_others_keep_writing() {
+    let pair = Pair::new(20, "");
+    let cat = pair.sandbox.mount("cat", &pair.join);
+    let busy = std::fs::File::create(format!("{}/busy", pair.bee)).unwrap();
+    busy.write_all_at(b"still open", 0).unwrap();
+    let counter = std::fs::File::create(format!("{cat}/counter")).unwrap();
+    let mut drain = pair.sandbox.command(&["drain", &pair.ant, "bee", "--json"]);
+    let mut drain = drain.stdout(Stdio::piped()).spawn().unwrap();
+    wait_for("the drain", || {
+        counter.write_all_at(b"written", 0).unwrap();
+        assert_eq!(std::fs::read(format!("{}/counter", pair.ant)).unwrap(), b"written");
+        drain.try_wait().unwrap()
+    });
+    let result: serde_json::Value =
+        serde_json::from_str(&assert_success(&drain.wait_with_output().unwrap(), "drain")).unwrap();
+    assert!(result["number"] == 2 && result["handed_over_bytes"].as_u64() >= Some(20 << 20), "{result}");
+    wait_for_exit(pair.bee_pid);
+    assert!(!is_mounted(&pair.bee));
+    pair.assert_intact(&cat);
+    assert_eq!(std::fs::read(format!("{cat}/busy")).unwrap(), b"still open");
+}
+
+#[test]
+fn drain_refuses_to_lose_data() {
+    let pair = Pair::new(20, "");
+    pair.assert_output(&["drain", &pair.ant, "wasp"], 1, "its members are: ant (1), bee (2)");
+    pair.assert_output(&["drain", &pair.ant, "2"], 32, "MiB of memory is missing");
+    pair.assert_intact(&pair.bee);
+    assert!(pair.sandbox.ok(&["drain", &pair.ant, "ant"]).contains("can be switched off"));
+    pair.assert_output(&["drain", &pair.bee, "bee"], 32, "no member would remain");
+    pair.assert_intact(&pair.bee);
 }

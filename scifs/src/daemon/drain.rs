@@ -1,0 +1,164 @@
+//! Lets one member start and observe the departure of another, for `scifs drain`. See `WIRE.md`.
+
+use std::ops::RangeInclusive;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use scios::node::Node;
+use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
+use scios::rpc::{Incoming, Responder, Service};
+use scios::{NodeId, WorkerPool};
+use serde::{Deserialize, Serialize};
+
+use super::{Departure, LeaveProgress};
+
+pub(super) const DRAIN_KINDS: RangeInclusive<u16> = 368..=383;
+
+/// Shorter than the timeout of the control request that waits for the call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+const QUEUED_REQUESTS_MAX: usize = 16;
+
+/// A step of a drain. Each is idempotent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DrainStep {
+    /// Reports what would block the drain.
+    Check,
+    Start,
+    Progress,
+}
+
+/// The state of the member to drain.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DrainState {
+    /// It has no progress until it has unmounted.
+    Member(Option<LeaveProgress>),
+    Silent(String),
+    /// It has handed over its pages and left.
+    Left,
+    /// It was removed without a handover.
+    Failed,
+}
+
+/// The progress as JSON, because postcard cannot decode the tagged enums in it.
+#[derive(Debug)]
+pub struct DrainReply(String);
+
+impl Message for DrainStep {
+    const KIND: u16 = 368;
+    const FENCED: bool = false;
+
+    fn encode(&self, to: &mut Writer) {
+        to.serialize(self);
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        from.deserialize()
+    }
+}
+
+impl Message for DrainReply {
+    const KIND: u16 = 369;
+    const FENCED: bool = false;
+
+    fn encode(&self, to: &mut Writer) {
+        to.serialize(&self.0);
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        from.deserialize().map(Self)
+    }
+}
+
+impl Request for DrainStep {
+    type Reply = DrainReply;
+    const IDEMPOTENT: bool = true;
+}
+
+impl DrainStep {
+    /// Performs the step on the member with this number, which may be the local node. Blocks.
+    pub fn run_on(self, number: u32, node: &Node, local: &Departure) -> DrainState {
+        let incarnation = node.incarnation();
+        let view = incarnation.cluster().view();
+        let Some(member) = view.member_by_number(number) else {
+            let is_absent = view.absent.iter().any(|absent| absent.number == number);
+            return if is_absent { DrainState::Failed } else { DrainState::Left };
+        };
+        if member.id == incarnation.id() {
+            return DrainState::Member(self.run(local));
+        }
+        incarnation.cluster().keep_connected(member.id);
+        let reply = incarnation.rpc().call_wait(member.id, &self, &[], CALL_TIMEOUT);
+        let progress = reply
+            .map_err(|error| error.to_string())
+            .and_then(|reply| serde_json::from_str(&reply.0).map_err(|error| error.to_string()));
+        progress.map_or_else(DrainState::Silent, DrainState::Member)
+    }
+
+    fn run(self, departure: &Departure) -> Option<LeaveProgress> {
+        match self {
+            Self::Check => return Some(departure.check_drain(Instant::now())),
+            Self::Start => departure.start_drain(),
+            Self::Progress => {}
+        }
+        departure.progress()
+    }
+}
+
+/// Serves the drain requests of other members.
+pub(super) struct DrainService {
+    departure: OnceLock<Weak<Departure>>,
+    /// A check queries the other members, which a receive thread must not do.
+    pool: WorkerPool,
+}
+
+impl DrainService {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self { departure: OnceLock::new(), pool: WorkerPool::new("drain", 1, QUEUED_REQUESTS_MAX) })
+    }
+
+    pub(super) fn set_departure(&self, departure: &Arc<Departure>) {
+        self.departure.get_or_init(|| Arc::downgrade(departure));
+    }
+}
+
+impl Service for DrainService {
+    fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
+        let step = match message.decode::<DrainStep>() {
+            Ok(step) => step,
+            Err(error) => return responder.malformed(&error.to_string()),
+        };
+        let Some(departure) = self.departure.get().and_then(Weak::upgrade) else {
+            return responder.fail("it is still starting");
+        };
+        let reply = move || {
+            let reply = DrainReply(serde_json::json!(step.run(&departure)).to_string());
+            if let Err(error) = responder.reply(&reply, &[]) {
+                tracing::debug!(%peer, %error, "failed to reply to a drain request");
+            }
+        };
+        if let Err(error) = self.pool.execute(reply) {
+            tracing::debug!(%peer, %error, "rejected a drain request");
+        }
+    }
+
+    fn one_way(&self, peer: NodeId, _: Incoming<'_>) {
+        tracing::warn!(%peer, "ignored a one-way drain message");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use scios::rpc::codec::decode;
+
+    use super::*;
+
+    #[test]
+    fn steps_have_their_documented_encoding() {
+        for (byte, step) in [(0, DrainStep::Check), (1, DrainStep::Start), (2, DrainStep::Progress)] {
+            assert_eq!(decode(&[byte]), Ok(step));
+        }
+        assert!(decode::<DrainStep>(&[3]).is_err());
+        assert_eq!(decode::<DrainReply>(b"\x04null").unwrap().0, "null");
+    }
+}
