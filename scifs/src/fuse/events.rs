@@ -136,6 +136,8 @@ impl EventLoop {
             }
             Event::Orphaned { inode } => self.state.open_files.on_orphaned(inode),
             Event::Deleted { inode } => self.delete(backend, inode),
+            Event::RolledBack { .. } => {}
+            Event::ReplicasWanted { .. } | Event::ReplicaRemoved { .. } => {}
             Event::Restored => self.resynchronize(backend),
             Event::Moved { parent, name } => {
                 // Detached, because this may block on a local rename that is waiting for another node.

@@ -213,7 +213,7 @@ impl Filesystem for SciFs {
         reply: ReplyEntry,
     ) {
         let reply = self.begin("mknod", req, reply);
-        match dir::mknod_kind(mode, rdev, self.state.consistency) {
+        match dir::mknod_kind(mode, rdev, self.state.new_file(None)) {
             Ok(kind) => self.create_inode(Entry::new(parent, name), kind, mode, owner, reply),
             Err(errno) => reply.error(errno),
         }

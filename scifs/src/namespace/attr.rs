@@ -143,6 +143,11 @@ pub struct FileInfo {
     pub address: Option<u64>,
     /// An expelled member may have appended to the file. Discard the pages past EOF before extending it.
     pub has_suspended_delegation: bool,
+    /// The number of nodes that have the file's data once it is synced.
+    #[serde(deserialize_with = "fields::replicas")]
+    pub replicas: u8,
+    /// Counts the failures after which the file's pages may have reverted.
+    pub rollbacks: u32,
 }
 
 const _: () = assert!(pages(FILE_BYTES_MAX) <= 1 << 32, "page numbers must fit in 32 bits");

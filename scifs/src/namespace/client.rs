@@ -332,6 +332,27 @@ impl NamespaceClient {
         Ok((namespace.applied(), namespace.query(query)?))
     }
 
+    /// Reads the local replica, which may be stale. `read` must not block.
+    pub fn read<T>(&self, read: impl FnOnce(&Namespace) -> T) -> T {
+        read(&self.shared.namespace.read())
+    }
+
+    /// Blocks until the local replica has applied the log up to `index`.
+    pub fn wait_for_index(&self, index: u64) -> Result<(), NamespaceError> {
+        const OPERATION: &str = "catch up with the leader";
+        let started = Instant::now();
+        if self.wait_until_applied(self.cluster(OPERATION)?.view().cluster, index, started) {
+            return Ok(());
+        }
+        let (waited_ms, error) = (started.elapsed().as_millis() as u64, "the log is incomplete".into());
+        Err(NamespaceError::Timeout { operation: OPERATION, waited_ms, error })
+    }
+
+    /// Blocks until the local replica reflects every command completed before the call.
+    pub fn catch_up(&self) -> Result<(), NamespaceError> {
+        self.wait_for_index(self.query_with_index(&Query::StatFs)?.0)
+    }
+
     /// Completes one event of `index` that the observer had deferred.
     pub fn complete_event(&self, index: u64) {
         self.shared.barriers.done(index);

@@ -4,17 +4,21 @@ use serde::{Deserialize, Serialize};
 
 use super::attr::{Attr, Consistency, Inode, Time};
 use super::fields;
+use super::replicas::ReplicaChange;
 
 /// The type and initial contents of a new inode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewInode {
     /// A regular file of `size` zero bytes. Without an `address`, one is assigned on first use. `delegate`
-    /// requests the size delegation for a member. `consistency` applies unless the directory sets a model.
+    /// requests the size delegation for a member. `consistency` and `replicas` apply unless the directory sets
+    /// them.
     File {
         consistency: Consistency,
         address: Option<u64>,
         size: u64,
         delegate: Option<u32>,
+        #[serde(deserialize_with = "fields::replicas")]
+        replicas: u8,
     },
     Directory,
     SymLink {
@@ -181,6 +185,7 @@ pub enum Command {
         #[serde(serialize_with = "fields::InodeList::serialize", deserialize_with = "fields::inodes")]
         inodes: Vec<Inode>,
     },
+    ChangeReplicas(#[serde(with = "fields::ReplicaChanges")] Vec<ReplicaChange>),
 }
 
 /// A member's report of its writes to one file.

@@ -7,7 +7,7 @@ use thiserror::Error;
 use super::attr::Inode;
 use super::limits::{
     ADDRESS_END, ADDRESS_FIRST, ADDRESS_UNIT, FILE_BYTES_MAX, GENERATION_MAX, INODES_MAX, LINKS_MAX,
-    NAME_BYTES_MAX, PIECES_MAX, STATE_BYTES_MAX, TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX,
+    NAME_BYTES_MAX, PIECES_MAX, REPLICAS_MAX, STATE_BYTES_MAX, TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX,
     XATTR_VALUE_BYTES_MAX, XATTRS_BYTES_MAX,
 };
 
@@ -62,7 +62,7 @@ pub enum FsError {
     XattrsFull,
     #[error("this extended attribute cannot be removed")]
     XattrFixed,
-    #[error("unknown property; only user.scifs.address and user.scifs.consistency can be set")]
+    #[error("unknown property; only user.scifs.address, .consistency and .replicas can be set")]
     UnknownProperty,
     #[error("consistency must be \"strict\" or \"lazy\"")]
     BadConsistency,
@@ -88,6 +88,8 @@ pub enum FsError {
     SizeDelegated { holder: u32, inode: Inode },
     #[error("malformed command; check that all nodes run the same version of scifs")]
     Malformed,
+    #[error("the number of replicas must be 1 to {REPLICAS_MAX}")]
+    BadReplicas,
 }
 
 impl FsError {
@@ -105,6 +107,7 @@ impl FsError {
             | Self::WrongKind
             | Self::UnknownProperty
             | Self::BadConsistency
+            | Self::BadReplicas
             | Self::BadAddress => Errno::INVAL,
             Self::LinkToDirectory | Self::XattrFixed => Errno::PERM,
             Self::TooManyLinks => Errno::MLINK,

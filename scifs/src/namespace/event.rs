@@ -1,6 +1,7 @@
 //! Change notifications that a node's replica emits as it applies the log.
 
 use super::attr::{Attr, Inode, Layout};
+use super::replicas::FileExtent;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -14,6 +15,12 @@ pub enum Event {
     Orphaned { inode: Inode },
     /// The inode was deleted. All state for it and its generations must be discarded.
     Deleted { inode: Inode },
+    /// A member failed with changes to the file that no replica may have. Its pages may revert from now on.
+    RolledBack { inode: Inode, rollbacks: u32 },
+    /// The file's number of replicas changed, or it may need more of them.
+    ReplicasWanted { inode: Inode },
+    /// A member no longer needs to keep the pages of an extent.
+    ReplicaRemoved { extent: FileExtent, member: u32 },
     /// The replica was restored from a snapshot, so earlier events may have been missed.
     Restored,
 }

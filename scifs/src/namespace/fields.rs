@@ -5,8 +5,8 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
 use super::limits::{
-    INODE_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, TARGET_BYTES_MAX, WRITE_REPORTS_MAX,
-    XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XATTRS_BYTES_MAX,
+    INODE_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, REPLICA_CHANGES_MAX, REPLICAS_MAX, TARGET_BYTES_MAX,
+    WRITE_REPORTS_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XATTRS_BYTES_MAX,
 };
 
 pub(super) type Name = Bounded<NAME_BYTES_MAX>;
@@ -15,6 +15,7 @@ pub(super) type XattrName = Bounded<XATTR_NAME_BYTES_MAX>;
 pub(super) type XattrValue = Bounded<XATTR_VALUE_BYTES_MAX>;
 pub(super) type InodeList = Bounded<RELEASE_ORPHANS_MAX>;
 pub(super) type WriteReports = Bounded<WRITE_REPORTS_MAX>;
+pub(super) type ReplicaChanges = Bounded<REPLICA_CHANGES_MAX>;
 pub(super) type XattrList = Bounded<XATTRS_BYTES_MAX>;
 
 pub(super) fn inode<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
@@ -23,6 +24,10 @@ pub(super) fn inode<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error>
 
 pub(super) fn inodes<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u64>, D::Error> {
     require(InodeList::deserialize(from)?, |inodes: &Vec<u64>| inodes.iter().all(is_inode))
+}
+
+pub(super) fn replicas<'de, D: Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
+    require(u8::deserialize(from)?, |replicas| (1..=REPLICAS_MAX).contains(replicas))
 }
 
 pub(super) fn nanos<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {

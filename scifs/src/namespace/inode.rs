@@ -36,7 +36,7 @@ pub(super) enum Body {
 }
 
 /// The state of a regular file.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct File {
     pub(super) size: u64,
     pub(super) consistency: Consistency,
@@ -44,6 +44,9 @@ pub(super) struct File {
     pub(super) layout: Layout,
     /// The most recently allocated generation.
     pub(super) generation: u32,
+    #[serde(deserialize_with = "fields::replicas")]
+    pub(super) replicas: u8,
+    pub(super) rollbacks: u32,
 }
 
 pub(super) const SET_UID: u32 = 0o4000;
@@ -160,7 +163,7 @@ impl InodeData {
 }
 
 // Bytes charged to the snapshot budget per item, excluding names and values. See `WIRE.md`.
-pub(super) const INODE_WEIGHT: usize = 112;
+pub(super) const INODE_WEIGHT: usize = 120;
 pub(super) const ENTRY_WEIGHT: usize = 24;
 pub(super) const PIECE_WEIGHT: usize = 9;
 const XATTR_WEIGHT: usize = 8;

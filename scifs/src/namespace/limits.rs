@@ -58,6 +58,18 @@ pub const RELEASE_ORPHANS_MAX: usize = 2048;
 /// Maximum files in one `ReportWrites` command.
 pub const WRITE_REPORTS_MAX: usize = 512;
 
+/// Maximum number of nodes that a file can be replicated on.
+pub const REPLICAS_MAX: u8 = 8;
+
+/// Maximum replicas of an extent, including those that are being replaced.
+pub const EXTENT_REPLICAS_MAX: usize = 2 * REPLICAS_MAX as usize;
+
+/// Maximum changes in one `ChangeReplicas` command.
+pub const REPLICA_CHANGES_MAX: usize = 512;
+
+/// The bytes charged to the snapshot budget for the replicas of one extent.
+pub(super) const REPLICA_RECORD_WEIGHT: usize = 48;
+
 /// The bounds and alignment of the virtual addresses assigned to files.
 pub const ADDRESS_FIRST: u64 = 0x2000_0000_0000;
 pub const ADDRESS_END: u64 = 0x4000_0000_0000;

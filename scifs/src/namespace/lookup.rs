@@ -7,7 +7,7 @@ use super::inode::Body;
 use super::limits::{ENTRIES_MAX, INODES_MAX};
 use super::query::{Entry, Query, QueryResult, Totals};
 use super::state::Namespace;
-use super::xattrs::{XATTR_ADDRESS, XATTR_CONSISTENCY, address_text, check_namespace};
+use super::xattrs::{XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_REPLICAS, address_text, check_namespace};
 
 impl Namespace {
     pub fn query(&self, query: &Query) -> Result<QueryResult, FsError> {
@@ -59,6 +59,7 @@ impl Namespace {
                 Ok(address_text(address).into_bytes())
             }
             (XATTR_CONSISTENCY, Body::File(file)) => Ok(file.consistency.name().into()),
+            (XATTR_REPLICAS, Body::File(file)) => Ok(file.replicas.to_string().into()),
             _ => node.xattrs.get(name).cloned().ok_or(FsError::NoXattr),
         }
     }
@@ -72,6 +73,8 @@ impl Namespace {
             layout: file.layout.clone(),
             consistency: file.consistency,
             address: file.address,
+            replicas: file.replicas,
+            rollbacks: file.rollbacks,
         })
     }
 

@@ -28,6 +28,7 @@ mod orphans;
 mod query;
 mod rename;
 mod replica;
+pub mod replicas;
 mod setattr;
 mod sizes;
 mod snapshot;
@@ -47,7 +48,9 @@ pub use event::{Event, EventStatus, Observer};
 pub use export::{ExportedBody, ExportedInode};
 pub use query::{Entry, Query, QueryResult, Totals};
 pub use state::{ApplyResult, Namespace, RootAttrs};
-pub use xattrs::{XATTR_ADDRESS, XATTR_CONSISTENCY, address_text, parse_address};
+pub use xattrs::{
+    XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_REPLICAS, address_text, parse_address, parse_replicas,
+};
 
 #[cfg(test)]
 mod tests;

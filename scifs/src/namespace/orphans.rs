@@ -21,9 +21,13 @@ impl Namespace {
         }
     }
 
-    /// Updates the member set and releases the orphans of departed members.
+    /// Updates the member set and releases the orphans and replicas of departed members.
     pub fn set_members(&mut self, members: BTreeSet<u32>) -> Vec<Event> {
+        let has_failed = !self.members.is_subset(&members);
         self.members = members;
+        if has_failed {
+            self.roll_back_unflushed();
+        }
         let mut free = Vec::new();
         for (inode, holders) in &mut self.orphans {
             holders.retain(|holder| self.members.contains(holder));
@@ -43,6 +47,7 @@ impl Namespace {
         }
         self.orphans.remove(&inode);
         self.delegations.remove(&inode);
+        self.replicas.remove_file(inode);
         let Some(node) = self.inodes.remove(&inode) else { return };
         self.weight -= node.weight();
         self.maps -= node.maps();

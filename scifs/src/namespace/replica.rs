@@ -80,7 +80,13 @@ impl StateMachine for Replica {
 
     fn members_changed(&mut self, index: u64, view: &View) {
         let members: BTreeSet<u32> = view.members().map(|member| member.number).collect();
-        let events = self.0.namespace.write().set_members(members);
+        let mut namespace = self.0.namespace.write();
+        if namespace.members != members {
+            namespace.skip(index);
+        }
+        view.handed_over.into_iter().for_each(|member| namespace.on_handed_over(member));
+        let events = namespace.set_members(members);
+        drop(namespace);
         self.0.emit(index, events);
     }
 

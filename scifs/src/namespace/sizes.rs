@@ -40,6 +40,7 @@ impl Namespace {
         if size < old && pages(size) < pages(old) {
             let first = u32::try_from(pages(size)).map_err(|_| FsError::FileTooLarge)?;
             self.update_layout(inode, |file| file.truncate(first))?;
+            self.truncate_replicas(inode, size);
         }
         // Shrinking a range cannot fail, so an error here never follows a layout change.
         if let Some(address) = address {

@@ -11,10 +11,11 @@ use super::attr::{Inode, ROOT, Time};
 use super::delegations::Delegation;
 use super::inode::{Body, File, InodeData, MODE_BITS, entry_weight};
 use super::limits::{FILE_BYTES_MAX, GENERATION_MAX, INODE_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
+use super::replicas::ReplicaTable;
 use super::state::Namespace;
 
 /// Must be incremented whenever the format changes.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 #[derive(Serialize, Deserialize)]
 struct Header<'a> {
@@ -23,6 +24,7 @@ struct Header<'a> {
     members: Cow<'a, BTreeSet<u32>>,
     orphans: Cow<'a, BTreeMap<Inode, BTreeSet<u32>>>,
     delegations: Cow<'a, BTreeMap<Inode, Delegation>>,
+    replicas: Cow<'a, ReplicaTable>,
     /// The number of [`InodeRecord`]s that follow.
     inode_count: u64,
 }
@@ -52,6 +54,7 @@ impl Namespace {
             members: Cow::Borrowed(&self.members),
             orphans: Cow::Borrowed(&self.orphans),
             delegations: Cow::Borrowed(&self.delegations),
+            replicas: Cow::Borrowed(&self.replicas),
             inode_count: self.inodes.len() as u64,
         });
         for (inode, node) in &self.inodes {
@@ -75,6 +78,7 @@ impl Namespace {
         namespace.members = header.members.into_owned();
         namespace.orphans = header.orphans.into_owned();
         namespace.delegations = header.delegations.into_owned();
+        namespace.replicas = header.replicas.into_owned();
         let mut previous = 0;
         for _ in 0..header.inode_count {
             let record: InodeRecord<'_> = reader.deserialize()?;
@@ -150,6 +154,9 @@ impl Namespace {
         }
         if !self.delegations.keys().all(|inode| self.is_delegable(*inode)) {
             return Err(invalid("delegations", self.delegations.len() as u64));
+        }
+        if !self.has_valid_replicas() {
+            return Err(invalid("replica table", self.replicas.weight() as u64));
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use super::limits::{
     GENERATION_MAX, HEAP_BYTES_PER_WEIGHT, INODE_MAX, INODES_MAX, MAP_HEAP_BYTES, RECOVERY_GENERATION_GAP,
     RECOVERY_INODE_GAP, STATE_BYTES_MAX,
 };
+use super::replicas::ReplicaTable;
 
 /// The attributes of a new cluster's root directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +38,7 @@ pub struct Namespace {
     pub(super) members: BTreeSet<u32>,
     /// The files whose size is delegated to a member.
     pub(super) delegations: BTreeMap<Inode, Delegation>,
+    pub(super) replicas: ReplicaTable,
     /// Log index of the last applied command.
     pub(super) applied: u64,
     /// The bytes charged to the snapshot budget, `STATE_BYTES_MAX`.
@@ -82,6 +84,7 @@ impl Namespace {
             orphans: BTreeMap::new(),
             members: BTreeSet::new(),
             delegations: BTreeMap::new(),
+            replicas: ReplicaTable::default(),
             applied: 0,
             weight: 0,
             maps: 0,
@@ -96,7 +99,7 @@ impl Namespace {
         ApplyResult { result, events: std::mem::take(&mut self.events) }
     }
 
-    /// Skips a log entry that could not be decoded.
+    /// Skips a log entry that is not a valid namespace command.
     pub fn skip(&mut self, index: u64) {
         self.applied = index;
     }
@@ -108,6 +111,13 @@ impl Namespace {
         for file in self.inodes.values_mut().filter_map(|node| node.file_mut().ok()) {
             file.generation = GENERATION_MAX.min(file.generation + RECOVERY_GENERATION_GAP);
         }
+        // The lost commands may also have included write intents.
+        self.inodes
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|inode| self.require_resync(inode));
     }
 
     /// Returns the log index of the last applied command.
@@ -117,7 +127,7 @@ impl Namespace {
 
     /// Estimates the heap memory that the namespace occupies on each member.
     pub fn heap_bytes(&self) -> usize {
-        self.weight * HEAP_BYTES_PER_WEIGHT + self.maps * MAP_HEAP_BYTES
+        (self.weight + self.replicas.weight()) * HEAP_BYTES_PER_WEIGHT + self.maps * MAP_HEAP_BYTES
     }
 
     pub(super) fn insert_inode(&mut self, inode: Inode, node: InodeData) {
@@ -152,6 +162,10 @@ impl Namespace {
             }
             Command::ReportWrites { member, files } => {
                 self.report_writes(*member, files);
+                Ok(CommandResult::Done)
+            }
+            Command::ChangeReplicas(changes) => {
+                changes.iter().for_each(|change| self.change_replicas(change));
                 Ok(CommandResult::Done)
             }
         }
@@ -206,7 +220,11 @@ impl Namespace {
 
     /// Checks that `more` additional bytes fit in the snapshot budget.
     pub(super) fn check_budget(&self, more: usize) -> Result<(), FsError> {
-        if self.weight.saturating_add(more) > STATE_BYTES_MAX { Err(FsError::StateFull) } else { Ok(()) }
+        if (self.weight + self.replicas.weight()).saturating_add(more) > STATE_BYTES_MAX {
+            Err(FsError::StateFull)
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn check_inode_limit(&self) -> Result<(), FsError> {

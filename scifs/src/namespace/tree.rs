@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::attr::{Inode, Time};
+use super::attr::{Inode, Layout, Time};
 use super::command::{CommandResult, NewInode};
 use super::directory::Directory;
 use super::error::FsError;
@@ -10,7 +10,7 @@ use super::event::Event;
 use super::inode::{Body, File, INODE_WEIGHT, InodeData, MODE_BITS, SET_GID, entry_weight};
 use super::limits::{FILE_BYTES_MAX, INODE_MAX, LINKS_MAX};
 use super::state::Namespace;
-use super::xattrs::inherit_consistency;
+use super::xattrs::inherit_properties;
 
 /// The type, mode and owner of an inode to create.
 pub(super) struct CreateArgs<'a> {
@@ -70,15 +70,16 @@ impl Namespace {
 
     fn body(&mut self, inode: Inode, parent: Inode, kind: &NewInode) -> Result<Body, FsError> {
         Ok(match kind {
-            NewInode::File { consistency, address, size, delegate: _ } => {
+            NewInode::File { consistency, address, size, replicas, delegate: _ } => {
                 if *size > FILE_BYTES_MAX {
                     return Err(FsError::FileTooLarge);
                 }
                 if let Some(address) = address {
                     self.addresses.claim(inode, *address, *size)?;
                 }
-                let (consistency, address) = (*consistency, *address);
-                Body::File(File { size: *size, consistency, address, ..File::default() })
+                let (consistency, address, size, replicas) = (*consistency, *address, *size, *replicas);
+                let layout = Layout::default();
+                Body::File(File { size, consistency, address, layout, generation: 0, replicas, rollbacks: 0 })
             }
             NewInode::Directory => Body::Directory(Directory::new(parent)),
             NewInode::SymLink { target } => Body::SymLink(target.clone()),
@@ -86,11 +87,11 @@ impl Namespace {
         })
     }
 
-    /// Applies the parent's consistency model and its setgid bit, with which a new inode gets the parent's
+    /// Applies the parent's properties and its setgid bit, with which a new inode gets the parent's
     /// group, and a new directory also the bit.
     fn inherit(&self, parent: Inode, node: &mut InodeData) {
         let Some(parent) = self.inodes.get(&parent) else { return };
-        inherit_consistency(parent, node);
+        inherit_properties(parent, node);
         if parent.mode & SET_GID != 0 {
             node.gid = parent.gid;
             if node.is_directory() {

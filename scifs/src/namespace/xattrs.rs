@@ -1,15 +1,17 @@
-//! Extended attributes. Most are stored verbatim; `user.scifs.address` and `user.scifs.consistency` expose
-//! properties of a regular file. On a directory, the latter is stored, and new entries inherit it.
+//! Extended attributes. Most are stored verbatim; those that start with `user.scifs.` expose properties of a
+//! regular file. A directory stores the consistency model and the number of replicas, and new entries inherit
+//! them.
 
 use super::attr::{Consistency, Inode, Time};
 use super::command::{CommandResult, XattrMode};
 use super::error::FsError;
 use super::inode::{InodeData, xattr_weight};
-use super::limits::XATTRS_BYTES_MAX;
+use super::limits::{REPLICAS_MAX, XATTRS_BYTES_MAX};
 use super::state::Namespace;
 
 pub const XATTR_ADDRESS: &[u8] = b"user.scifs.address";
 pub const XATTR_CONSISTENCY: &[u8] = b"user.scifs.consistency";
+pub const XATTR_REPLICAS: &[u8] = b"user.scifs.replicas";
 const PROPERTY_PREFIX: &[u8] = b"user.scifs.";
 
 /// Formats an address as the value of `user.scifs.address`.
@@ -28,6 +30,11 @@ pub fn parse_address(text: &[u8]) -> Option<u64> {
     }
 }
 
+/// Parses the value of `user.scifs.replicas`.
+pub fn parse_replicas(text: &[u8]) -> Option<u8> {
+    std::str::from_utf8(text).ok()?.parse().ok().filter(|replicas| (1..=REPLICAS_MAX).contains(replicas))
+}
+
 impl Namespace {
     pub(super) fn set_xattr(
         &mut self,
@@ -39,7 +46,9 @@ impl Namespace {
     ) -> Result<CommandResult, FsError> {
         let node = self.node(inode)?;
         check_namespace(name)?;
-        if is_inherited(node, name) {
+        if is_inherited(node, name) && name == XATTR_REPLICAS {
+            parse_replicas(value).ok_or(FsError::BadReplicas)?;
+        } else if is_inherited(node, name) {
             Consistency::from_name(value).ok_or(FsError::BadConsistency)?;
         } else if name.starts_with(PROPERTY_PREFIX) {
             return self.set_property(inode, name, value, mode, now);
@@ -112,6 +121,11 @@ impl Namespace {
                 check_mode(true, mode)?;
                 self.file_mut(inode)?.consistency = consistency;
             }
+            XATTR_REPLICAS => {
+                let replicas = parse_replicas(value).ok_or(FsError::BadReplicas)?;
+                check_mode(true, mode)?;
+                self.set_wanted_replicas(inode, replicas);
+            }
             _ => return Err(FsError::UnknownProperty),
         }
         self.node_mut(inode)?.ctime = now;
@@ -133,17 +147,19 @@ impl Namespace {
 }
 
 fn is_inherited(node: &InodeData, name: &[u8]) -> bool {
-    node.is_directory() && name == XATTR_CONSISTENCY
+    node.is_directory() && matches!(name, XATTR_CONSISTENCY | XATTR_REPLICAS)
 }
 
-/// Gives a new file or directory the consistency model that its parent sets, if any.
-pub(super) fn inherit_consistency(parent: &InodeData, node: &mut InodeData) {
-    let stored = parent.xattrs.get(XATTR_CONSISTENCY);
-    let Some(consistency) = stored.and_then(|value| Consistency::from_name(value)) else { return };
+/// Gives a new file or directory the properties that its parent sets.
+pub(super) fn inherit_properties(parent: &InodeData, node: &mut InodeData) {
+    let stored = |name| parent.xattrs.get(name).map(Vec::as_slice);
     if let Ok(file) = node.file_mut() {
-        file.consistency = consistency;
+        file.consistency =
+            stored(XATTR_CONSISTENCY).and_then(Consistency::from_name).unwrap_or(file.consistency);
+        file.replicas = stored(XATTR_REPLICAS).and_then(parse_replicas).unwrap_or(file.replicas);
     } else if node.is_directory() {
-        node.xattrs.insert(XATTR_CONSISTENCY.into(), consistency.name().into());
+        let inherited = |name: &'static [u8]| Some((name.to_vec(), stored(name)?.to_vec()));
+        node.xattrs.extend([XATTR_CONSISTENCY, XATTR_REPLICAS].into_iter().filter_map(inherited));
     }
 }
 

@@ -87,8 +87,13 @@ impl Member {
     }
 
     fn create(&self, name: &str) -> Inode {
-        let kind =
-            NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: None };
+        let kind = NewInode::File {
+            consistency: Consistency::Strict,
+            address: None,
+            size: 0,
+            delegate: None,
+            replicas: 1,
+        };
         let name = name.into();
         let create = Command::Create { parent: ROOT, name, kind, mode: 0o644, uid: 0, gid: 0, now: NOW };
         match self.namespace.run(&create).expect("create file").result {

@@ -47,8 +47,13 @@ pub(crate) fn random(model: &mut Model) -> Operation {
     let mode = model.random.below(0o10000) as u32;
     match model.random.below(22) {
         0..=3 => {
-            let kind =
-                NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: None };
+            let kind = NewInode::File {
+                consistency: Consistency::Strict,
+                address: None,
+                size: 0,
+                delegate: None,
+                replicas: 1,
+            };
             Operation::Make { at: location, kind, mode }
         }
         4..=6 => Operation::Make { at: location, kind: NewInode::Directory, mode: mode & 0o1777 },

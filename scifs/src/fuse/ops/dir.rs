@@ -12,8 +12,7 @@ use super::control;
 use crate::fuse::convert::{file_type, namespace_errno, now, unexpected_response};
 use crate::fuse::state::Backend;
 use crate::namespace::{
-    Attr, Command, Consistency, FsError, Inode, NamespaceError, NewInode, Query, QueryResult, RenameMode,
-    Special,
+    Attr, Command, FsError, Inode, NamespaceError, NewInode, Query, QueryResult, RenameMode, Special,
 };
 
 /// Entries per namespace query; roughly what fits in one READDIR reply.
@@ -51,11 +50,11 @@ pub(crate) fn create(
 }
 
 /// Decodes the file type in the `mode` of mknod(2).
-pub(crate) fn mknod_kind(mode: u32, device: u32, consistency: Consistency) -> Result<NewInode, Errno> {
+pub(crate) fn mknod_kind(mode: u32, device: u32, file: NewInode) -> Result<NewInode, Errno> {
     let special = |kind| Ok(NewInode::Special { kind, device });
     // The VFS has already replaced a type of 0 with S_IFREG.
     match FileType::from_raw_mode(mode) {
-        FileType::RegularFile => Ok(NewInode::File { consistency, address: None, size: 0, delegate: None }),
+        FileType::RegularFile => Ok(file),
         FileType::Fifo => special(Special::Fifo),
         FileType::Socket => special(Special::Socket),
         FileType::CharacterDevice => special(Special::CharDevice),

@@ -12,7 +12,7 @@ use crate::fuse::convert::file_attr;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::publish;
 use crate::fuse::state::{Backend, Handle, MountState, Pool};
-use crate::namespace::{Attr, FileInfo, Inode, NewInode};
+use crate::namespace::{Attr, FileInfo, Inode};
 use crate::pager::File;
 use crate::sync::locks::LockSpace;
 
@@ -46,7 +46,7 @@ pub(crate) fn create(
 ) {
     state.reply_from(pool_for(flags), reply, move |state, backend| {
         let delegate = is_writable(flags).then(|| backend.namespace.member()).flatten();
-        let kind = NewInode::File { consistency: state.consistency, address: None, size: 0, delegate };
+        let kind = state.new_file(delegate);
         let inode = match dir::create(backend, entry.clone(), kind, mode, owner) {
             // Another node created the file first. Opening it here would bypass the permission check, which
             // the kernel skips after CREATE. ESTALE makes the kernel repeat the lookup.

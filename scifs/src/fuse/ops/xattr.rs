@@ -13,14 +13,15 @@ use super::lazy::ModelChange;
 use crate::fuse::convert::{self, namespace_errno, unexpected_response};
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Backend, MountState, Pool};
-use crate::namespace::{Command, Consistency, Inode, Query, QueryResult, XattrMode, address_text};
+use crate::namespace::{
+    Command, Consistency, Inode, Query, QueryResult, XATTR_REPLICAS, XattrMode, address_text,
+};
 use crate::pager::FileStat;
 
 const RESERVED_PREFIX: &[u8] = b"user.scifs.";
 const ADDRESS: &[u8] = b"user.scifs.address";
 const CONSISTENCY: &[u8] = b"user.scifs.consistency";
 const HOME: &[u8] = b"user.scifs.home";
-const REPLICAS: &[u8] = b"user.scifs.replicas";
 const STATS: &[u8] = b"user.scifs.stats";
 
 /// Returns whether `name` has a prefix that SciFS does not store. The kernel asks for such attributes during
@@ -32,8 +33,12 @@ pub(crate) fn is_unsupported(name: &[u8]) -> bool {
 pub(crate) fn get(backend: &Backend, inode: Inode, name: Vec<u8>) -> Result<Vec<u8>, Errno> {
     match name.as_slice() {
         ADDRESS => Ok(address_text(backend.namespace.address(inode).map_err(namespace_errno)?).into_bytes()),
-        HOME | REPLICAS | STATS => stats(backend, inode, &name),
-        reserved if reserved.starts_with(RESERVED_PREFIX) && reserved != CONSISTENCY => Err(Errno::INVAL),
+        HOME | STATS => stats(backend, inode, &name),
+        reserved
+            if reserved.starts_with(RESERVED_PREFIX) && !matches!(reserved, CONSISTENCY | XATTR_REPLICAS) =>
+        {
+            Err(Errno::INVAL)
+        }
         _ => match backend.query(&Query::GetXattr { inode, name })? {
             QueryResult::Value(value) => Ok(value),
             _ => Err(unexpected_response("getxattr")),
@@ -51,10 +56,6 @@ const DAMAGE_TIMEOUT: Duration = Duration::from_secs(2);
 fn stats(backend: &Backend, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errno> {
     // This also checks that the inode is a regular file.
     let (file, info) = backend.refresh(inode)?;
-    if name == REPLICAS {
-        // Pages are not replicated.
-        return Ok(b"1".to_vec());
-    }
     let view = backend.cluster.view();
     let name_of = |node| view.member(node).map_or_else(|| "?".into(), |member| member.name.clone());
     let by_node = backend.pager.stat(&file).into_iter().map(|(node, stat)| (name_of(node), stat));
@@ -108,7 +109,10 @@ pub(crate) fn set(
     reply: Reply<ReplyEmpty>,
 ) {
     let consistency = Consistency::from_name(&value).filter(|_| name == CONSISTENCY);
-    if name.starts_with(RESERVED_PREFIX) && name != ADDRESS && consistency.is_none() {
+    if name.starts_with(RESERVED_PREFIX)
+        && !matches!(&name[..], ADDRESS | XATTR_REPLICAS)
+        && consistency.is_none()
+    {
         return reply.error(Errno::INVAL);
     }
     let mode = match flags {

@@ -31,7 +31,7 @@ use self::pending::PendingRequests;
 pub(super) use self::pools::Pool;
 use self::pools::Pools;
 use super::reply::{Reply, SendError, SendValue};
-use crate::namespace::Consistency;
+use crate::namespace::{Consistency, NewInode};
 use crate::pager::{File, FileTable};
 use crate::vm::FastPath;
 
@@ -75,6 +75,11 @@ impl MountState {
             prefetches: PendingRequests::default(),
             fast_path: OnceLock::new(),
         }
+    }
+
+    /// Describes an empty file with the defaults of this mount.
+    pub(super) fn new_file(&self, delegate: Option<u32>) -> NewInode {
+        NewInode::File { consistency: self.consistency, address: None, size: 0, delegate, replicas: 1 }
     }
 
     /// Routes new requests to the given incarnation.

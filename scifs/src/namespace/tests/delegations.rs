@@ -5,7 +5,13 @@ use super::*;
 const PAGE: u64 = 4096;
 
 fn delegated_file(delegate: u32) -> NewInode {
-    NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: Some(delegate) }
+    NewInode::File {
+        consistency: Consistency::Strict,
+        address: None,
+        size: 0,
+        delegate: Some(delegate),
+        replicas: 1,
+    }
 }
 
 fn report(inode: Inode, size: u64, keep_delegation: bool) -> WriteReport {

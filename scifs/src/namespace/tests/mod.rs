@@ -6,6 +6,7 @@ mod delegations;
 mod files;
 mod orphans;
 mod properties;
+mod replicas;
 mod snapshots;
 mod wire;
 
@@ -92,7 +93,7 @@ impl Log {
 }
 
 fn empty_file() -> NewInode {
-    NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: None }
+    NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: None, replicas: 1 }
 }
 
 fn pieces(list: &[(u32, u32)]) -> Vec<Piece> {

@@ -13,8 +13,13 @@ fn assign_address(log: &mut Log, inode: Inode) -> Result<u64, FsError> {
 }
 
 fn create_at(log: &mut Log, name: &str, address: u64, size: u64) -> Result<CommandResult, FsError> {
-    let kind =
-        NewInode::File { consistency: Consistency::Lazy, address: Some(address), size, delegate: None };
+    let kind = NewInode::File {
+        consistency: Consistency::Lazy,
+        address: Some(address),
+        size,
+        delegate: None,
+        replicas: 1,
+    };
     let (name, now) = (name.into(), log.now());
     log.run(&Command::Create { parent: ROOT, name, kind, mode: 0o600, uid: 0, gid: 0, now })
 }

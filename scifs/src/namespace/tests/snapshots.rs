@@ -24,7 +24,13 @@ fn sample() -> Log {
     log.create_in(
         directory,
         "delegated",
-        NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: Some(2) },
+        NewInode::File {
+            consistency: Consistency::Strict,
+            address: None,
+            size: 0,
+            delegate: Some(2),
+            replicas: 1,
+        },
     );
     let gone = log.create_in(directory, "gone", NewInode::Directory);
     log.attr(&Command::RmDir { parent: directory, name: b"gone".to_vec(), now });
@@ -86,21 +92,22 @@ fn encoding_matches_golden_bytes() {
         address: Some(ADDRESS_FIRST),
         size: 300,
         delegate: None,
+        replicas: 1,
     };
     let create =
         Command::Create { parent: ROOT, name: b"ab".to_vec(), kind, mode: 0o644, uid: 5, gid: 6, now };
     namespace.apply(9, &create).result.unwrap();
     let golden: Vec<u8> = [
-        // Version, applied index, next inode, members {1}, no orphans, no delegations, two inodes.
-        &[3, 9, 3, 1, 1, 0, 0, 2][..],
+        // Version, applied index, next inode, members {1}, no orphans, no delegations, no replicas, two inodes.
+        &[4, 9, 3, 1, 1, 0, 0, 0, 0, 0, 2][..],
         // Inode 1: mode 0o700, uid, gid, links, ctime, four times equal to ctime, no xattrs.
         &[1, 0xc0, 3, 1, 2, 2, 6, 4, 0, 0, 0, 0, 0],
         // A directory: parent, next cookie, one entry (cookie 3, "ab", inode 2).
         &[1, 1, 4, 1, 3, 2, b'a', b'b', 2],
         // Inode 2, with the same fields as inode 1.
         &[2, 0xa4, 3, 5, 6, 1, 6, 4, 0, 0, 0, 0, 0],
-        // A file: 300 bytes, lazy, its address, one piece, generation 0.
-        &[0, 0xac, 2, 1, 1, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 8, 1, 0, 0, 0],
+        // A file: 300 bytes, lazy, its address, one piece, generation 0, one replica, no rollbacks.
+        &[0, 0xac, 2, 1, 1, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 8, 1, 0, 0, 0, 1, 0],
     ]
     .concat();
     assert_eq!(namespace.snapshot(), golden);

@@ -4,6 +4,7 @@ use scios::limits::{COMMAND_BYTES_MAX, RESULT_BYTES_MAX, RPC_MESSAGE_BYTES_MAX};
 use scios::rpc::codec::{Message, Reader, Writer, decode};
 
 use crate::namespace::limits::*;
+use crate::namespace::replicas::{ReplicaChange, ReplicaOp};
 use crate::namespace::wire::*;
 use crate::namespace::*;
 
@@ -80,6 +81,7 @@ fn commands() -> Vec<Command> {
         address: Some(ADDRESS_FIRST),
         size: 1 << 40,
         delegate: Some(3),
+        replicas: 1,
     };
     let device = NewInode::Special { kind: Special::BlockDevice, device: 0x0803 };
     let kinds = [file, NewInode::Directory, NewInode::SymLink { target: b"to".to_vec() }, device];
@@ -90,6 +92,7 @@ fn commands() -> Vec<Command> {
     let written = Some(Time { seconds: i64::MIN, nanos: 999_999_999 });
     let report =
         WriteReport { inode: INODE_MAX - 1, written, size: u64::MAX, index: u64::MAX, keep_delegation: true };
+    let place = ReplicaOp::Place { extent: u32::MAX, members: vec![u32::MAX; REPLICAS_MAX.into()] };
     for mode in [RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange] {
         let (name, new_name) = (name.clone(), b"other".to_vec());
         all.push(Command::Rename { parent: 1, name, new_parent: 2, new_name, mode, now });
@@ -112,6 +115,7 @@ fn commands() -> Vec<Command> {
         Command::AssignAddress { inode: 3 },
         Command::ReleaseOrphans { member: 2, inodes: vec![INODE_MAX - 1; RELEASE_ORPHANS_MAX] },
         Command::ReportWrites { member: 2, files: vec![report; WRITE_REPORTS_MAX] },
+        Command::ChangeReplicas(vec![ReplicaChange { inode: INODE_MAX - 1, op: place }; REPLICA_CHANGES_MAX]),
     ]);
     all
 }
@@ -127,6 +131,8 @@ fn query_results() -> Vec<QueryResult> {
         consistency: Consistency::Lazy,
         address: Some(1 << 45),
         has_suspended_delegation: true,
+        replicas: 8,
+        rollbacks: u32::MAX,
     };
     vec![
         QueryResult::Attr(attr()),
@@ -225,6 +231,8 @@ fn invalid_fields_are_rejected() {
             consistency: Consistency::Strict,
             address: None,
             has_suspended_delegation: false,
+            replicas: 1,
+            rollbacks: 0,
         })
     };
     let long_name = QueryResult::XattrNames(vec![vec![b'n'; XATTR_NAME_BYTES_MAX + 1]]);
@@ -284,7 +292,13 @@ fn encodings_match_golden_bytes() {
     let create = Command::Create {
         parent: 2,
         name: b"ab".to_vec(),
-        kind: NewInode::File { consistency: Consistency::Strict, address: None, size: 3, delegate: Some(9) },
+        kind: NewInode::File {
+            consistency: Consistency::Strict,
+            address: None,
+            size: 3,
+            delegate: Some(9),
+            replicas: 1,
+        },
         mode: 0o644,
         uid: 4,
         gid: 5,
@@ -293,15 +307,15 @@ fn encodings_match_golden_bytes() {
     let golden = [
         // Variant, parent, name.
         &[0, 2, 2, b'a', b'b'][..],
-        // A file: strict, no address, 3 bytes, delegated to member 9.
-        &[0, 0, 0, 3, 1, 9],
+        // A file: strict, no address, 3 bytes, delegated to member 9, one replica.
+        &[0, 0, 0, 3, 1, 9, 1],
         // Mode, uid, gid, time.
         &[0xa4, 3, 4, 5, 12, 7],
     ]
     .concat();
     assert_eq!(create.encode().unwrap(), golden);
     let variants: Vec<_> = commands().iter().map(|command| command.encode().unwrap()[0]).collect();
-    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8]);
+    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8, 13]);
     assert_eq!(encode_outcome(258, &Ok(CommandResult::Done)).unwrap(), [0x82, 2, 0, 0]);
     assert_eq!(encode_outcome(1, &Err(FsError::Exists)).unwrap(), [1, 1, 2]);
     assert_eq!(bytes_of(&QueryRequest(Query::ReadDir { inode: 1, after: 2, max: 3 })), [2, 1, 2, 3]);
