@@ -65,6 +65,20 @@ impl Engine {
         }
     }
 
+    /// Drops the adopted copies in recoverable extents, and returns their pages for the driver to free.
+    pub fn forget_recovered(&mut self) -> Vec<PageId> {
+        let is_recovered = |extent: &&ExtentId| self.config.replicas.is_recoverable(**extent, &self.view);
+        let retained =
+            self.retained_counts.keys().filter(is_recovered).flat_map(|extent| self.retained_in(*extent));
+        let is_adopted = |page: &PageId| self.held.get(page).is_some_and(|held| held.keep == Keep::No);
+        let pages: Vec<_> = retained.filter(is_adopted).collect();
+        for &page in &pages {
+            self.take_retained(page);
+            self.tidy(page);
+        }
+        pages
+    }
+
     /// Makes the backups of an extent outlast `Unkeep` until the home has decided about them.
     pub(super) fn offer_backups(&mut self, extent: ExtentId) {
         for page in self.retained_in(extent).collect::<Vec<_>>() {

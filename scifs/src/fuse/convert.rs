@@ -6,8 +6,8 @@ use fuser::{FileAttr, FileType, INodeNo, TimeOrNow};
 use rustix::io::Errno;
 use scios::limits::PAGE_BYTES;
 
-use crate::namespace::{self, Attr, Kind, NamespaceError, QueryResult, Time};
-use crate::pager::{self, FileTable, PagerError};
+use crate::namespace::{Attr, Kind, NamespaceError, QueryResult, Time};
+use crate::pager::{FileTable, PagerError};
 
 /// The page size, for arithmetic on file offsets.
 pub(super) const PAGE: u64 = PAGE_BYTES as u64;
@@ -83,14 +83,6 @@ fn blocks(attr: &Attr, files: &FileTable) -> u64 {
     }
     let resident = files.get(attr.inode).map_or(0, |file| file.memory().resident_pages());
     (resident * (PAGE / 512)).clamp(total.min(1), total)
-}
-
-pub(super) fn pager_layout(layout: &namespace::Layout) -> pager::Layout {
-    let piece = |piece: &namespace::Piece| pager::Piece {
-        first_page: piece.first_page,
-        generation: piece.generation,
-    };
-    pager::Layout::new(layout.pieces.iter().map(piece).collect())
 }
 
 /// Extracts the attributes from the result of a lookup or getattr query.

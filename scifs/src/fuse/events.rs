@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use crossbeam_channel::{Receiver, Sender};
 use scios::memory::MetadataCharge;
 
-use super::convert::{PAGE, pager_layout};
+use super::convert::PAGE;
 use super::ops::control;
 use super::size::publish;
 use super::state::{Backend, Completion, MountState, Pool, resize_lock_id};
@@ -107,7 +107,7 @@ impl EventLoop {
                 }
                 Message::UntrackedLayout { incarnation, inode, layout } => {
                     if let Some(backend) = self.state.backends.get(incarnation) {
-                        backend.pager.discard_stale_segments(inode, &pager_layout(&layout));
+                        backend.pager.discard_stale_segments(inode, &(&layout).into());
                     }
                 }
                 Message::Activate { incarnation } => self.state.activate(incarnation),
@@ -162,7 +162,7 @@ impl EventLoop {
         done: Completion,
     ) {
         let Some(file) = self.state.files.get(inode) else { return done.run() };
-        backend.pager.apply_layout(&file, &pager_layout(layout), (index, size));
+        backend.pager.apply_layout(&file, &layout.into(), (index, size));
         // This includes pages made stale by a refresh that overtook the event.
         let stale = file.take_stale_ranges();
         self.queue(CacheUpdate { file, stale, done });

@@ -1,11 +1,12 @@
 //! The pager's public interface, which assembles the components and forwards each call to one of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use roaring::RoaringBitmap;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{Memory, MemoryError, Region};
 use scios::metrics::Registry;
@@ -18,7 +19,7 @@ use super::error::PagerError;
 use super::file::{File, FileTable, Layout};
 use super::host::{KernelCache, Membership, NoProcesses, NodeView, ProcessMappings};
 use super::io::{self, PageIo, PrefetchExecutor, PrefetchRange, truncate};
-use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT};
+use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT, SHARDS};
 use super::membership::{Gate, Handover, Lifecycle, RetainedPages, StallWatchdog};
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::{Metrics, PageCounts};
@@ -27,10 +28,12 @@ use super::query::{
     self, Capacity, CapacityQuery, CapacityReporter, Damage, DirectoryScan, FileStat, Seeker, Usage,
 };
 use super::reclaim::Reclaimer;
-use super::request::{CacheFault, FaultRange, MapGrant, PendingWrite, ProcessFault, Release, Releases};
+use super::request::{
+    CacheFault, FaultRange, MapGrant, PendingWrite, ProcessFault, Release, Releases, WriteGate,
+};
 use super::service::PagerService;
-use super::shard::{ShardEnv, Shards};
-use crate::coherence::{Config, Input, MemberNo, Mode, NoReplicas, Strict};
+use super::shard::{ShardContext, ShardEnv, Shards, shard_of};
+use crate::coherence::{Config, Input, MemberNo, Mode, NoReplicas, PageId, Replicas, Strict};
 use crate::namespace::FileInfo;
 
 pub struct PagerConfig {
@@ -39,6 +42,8 @@ pub struct PagerConfig {
     pub cache: Arc<dyn KernelCache>,
     /// The processes on the fast path. There are none by default.
     pub processes: Arc<dyn ProcessMappings>,
+    /// Knows which extents can be restored from replicas. By default none can.
+    pub replicas: Arc<dyn Replicas>,
     pub membership: Arc<dyn Membership>,
     /// The minimum time that this node holds a contended page.
     pub hold_min: Duration,
@@ -65,6 +70,7 @@ impl PagerConfig {
             files,
             cache,
             processes: Arc::new(NoProcesses),
+            replicas: Arc::new(NoReplicas),
             membership,
             hold_min: HOLD_MIN,
             isolation_timeout: ISOLATION_TIMEOUT,
@@ -103,6 +109,7 @@ impl Pager {
         let releases = Arc::new(Releases::default());
         let shards = Arc::new(Shards::new(ShardEnv {
             releases: Arc::clone(&releases),
+            writes: Arc::default(),
             has_twins: Default::default(),
             files: Arc::clone(&files),
             peers: Arc::clone(&peers),
@@ -117,7 +124,7 @@ impl Pager {
             hold_min,
             placement: Arc::new(FirstTouchPlacement::new(&free)),
             protocol: Arc::new(Strict),
-            replicas: Arc::new(NoReplicas),
+            replicas: config.replicas,
             unflushed: Arc::clone(releases.unflushed()),
             #[cfg(feature = "mutations")]
             mutation: None,
@@ -291,7 +298,7 @@ impl Pager {
         done: impl FnOnce(Result<&[u8], PagerError>) + Send + 'static,
     ) {
         let (file, done) = (Arc::clone(file), Box::new(done));
-        self.io.cache_fault(CacheFault { file, page, started_at, local: true, done });
+        self.io.cache_fault(CacheFault { file, page, started_at, local: true, permit: None, done });
     }
 
     /// Serves a fast-path fault. `done` runs once, possibly under a shard lock. It must map the granted
@@ -311,6 +318,7 @@ impl Pager {
             mode,
             started_at,
             local: true,
+            permit: None,
             done,
         });
     }
@@ -371,6 +379,87 @@ impl Pager {
     }
 }
 
+/// Replication.
+impl Pager {
+    pub fn writes(&self) -> &Arc<WriteGate> {
+        self.dispatcher.shards().writes()
+    }
+
+    /// Write-protects dirty pages, and returns those that have not been truncated since. Blocks.
+    pub fn protect(&self, file: &File, pages: &RoaringBitmap) -> RoaringBitmap {
+        self.dispatcher.protect(pages.iter().map(|index| file.page(index)));
+        let mut kept = RoaringBitmap::new();
+        self.for_each_page(file, pages, |shard, page| kept.extend(shard.is_kept(page).then_some(page.index)));
+        kept
+    }
+
+    /// Write-protects all pages of a file. Blocks.
+    pub fn protect_file(&self, inode: u64) {
+        self.dispatcher.protect_file(inode);
+    }
+
+    /// Blocks until all earlier stores to lazy pages have reached the other copies.
+    pub fn release_and_wait(&self) -> Result<(), PagerError> {
+        self.dispatcher.release_and_wait()
+    }
+
+    /// Fetches a non-empty range of pages, and keeps them until `unkeep`. `done` runs as for `read`.
+    pub fn fetch_replicas(
+        &self,
+        file: &Arc<File>,
+        pages: RangeInclusive<u32>,
+        done: impl FnOnce(Result<(), PagerError>) + Send + 'static,
+    ) {
+        self.io.fetch_replicas(file, pages.into_inner(), Box::new(|result, _| done(result)));
+    }
+
+    /// Stops keeping the flushed pages among `pages`, except in the extents for which `is_replica` holds. That
+    /// runs under a shard lock, so it cannot race with a fetch.
+    pub fn unkeep(&self, file: &File, pages: &RoaringBitmap, is_replica: impl Fn(u32) -> bool) {
+        self.for_each_page(file, pages, |shard, page| {
+            if !is_replica(page.extent().index) {
+                shard.unkeep(page);
+            }
+        });
+    }
+
+    /// Stops keeping all flushed pages. Blocks.
+    pub fn unkeep_all(&self) {
+        for index in 0..SHARDS {
+            let mut scan = query::PageScan::new();
+            while let Some(pages) =
+                self.dispatcher.shards().inspect(index, |engine| scan.next_batch(engine)).flatten()
+            {
+                self.dispatcher
+                    .with_shard(index, |shard| pages.into_iter().for_each(|page| shard.unkeep(page)));
+            }
+        }
+    }
+
+    fn for_each_page(
+        &self,
+        file: &File,
+        pages: &RoaringBitmap,
+        mut f: impl FnMut(&mut ShardContext<'_>, PageId),
+    ) {
+        let mut pages = pages.iter().map(|index| file.page(index)).peekable();
+        while let Some(first) = pages.peek().copied() {
+            let batch: Vec<_> =
+                std::iter::from_fn(|| pages.next_if(|page| page.extent() == first.extent())).collect();
+            self.dispatcher
+                .with_shard(shard_of(first), |shard| batch.into_iter().for_each(|page| f(shard, page)));
+        }
+    }
+
+    /// Returns the pages in each range that are not holes. Blocks.
+    pub fn data_pages(
+        &self,
+        ranges: &[(Arc<File>, RangeInclusive<u32>)],
+    ) -> Result<BTreeMap<u64, RoaringBitmap>, PagerError> {
+        Seeker::new(self.dispatcher.shards(), &self.peers).data_pages(ranges)
+    }
+}
+
 /// Truncation, deletion and queries.
 impl Pager {
     /// Zeroes from `offset` to the end of its page for a local truncation. A writable page in the page cache
@@ -389,6 +478,12 @@ impl Pager {
     /// ranges from `File::take_stale_ranges` in the page cache.
     pub fn apply_layout(&self, file: &Arc<File>, layout: &Layout, (index, size): (u64, u64)) {
         truncate::apply_layout(&self.dispatcher, file, layout, (index, size));
+    }
+
+    /// Works like `apply_layout` for all metadata that the pager needs.
+    pub fn apply_info(&self, file: &Arc<File>, index: u64, info: &FileInfo) {
+        file.set_replicated(index, info.replicas > 1);
+        self.apply_layout(file, &Layout::from(&info.layout), (index, info.attr.size));
     }
 
     /// Applies the layout of a file without local state. This node may still be its registrar or home.
@@ -478,6 +573,11 @@ impl Pager {
         self.capacity.set_stopping();
     }
 
+    /// Fails all further local requests and revokes all mappings. Blocks.
+    pub fn stop_requests(&self) {
+        self.lifecycle.stop_requests();
+    }
+
     /// Fails all further local requests and moves this node's pages to other members. Blocks, and regularly
     /// calls `proceed` with the bytes moved since the previous call.
     ///
@@ -488,6 +588,7 @@ impl Pager {
         recipients: &[(NodeId, Capacity)],
         proceed: &mut dyn FnMut(u64) -> bool,
     ) -> Option<u64> {
+        self.stop_requests();
         Handover::new(&self.dispatcher, &self.peers, recipients, proceed).run(&self.gate)
     }
 

@@ -56,5 +56,5 @@ pub use membership::RetainedPages;
 pub use memory::FreeMemory;
 pub use metrics::PageCounts;
 pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Usage};
-pub use request::{FaultRange, MapGrant, PendingWrite, ReceivedPage};
+pub use request::{FaultRange, MapGrant, PendingWrite, ReceivedPage, WriteGate};
 pub use shard::{ByteMask, PageActivity};

@@ -179,6 +179,7 @@ impl Reclaimer {
                     self.trim(spare_frames);
                 }
             }
+            let awaits_flush = scan.awaits_flush;
             // Other members add metadata without waiting for this one, so no request need be parked.
             let is_displaced = !scan.copies_only && is_exhausted(memory);
             if (waited.is_some() || is_displaced) && (urgent || !progressed) {
@@ -187,7 +188,10 @@ impl Reclaimer {
             if is_displaced && progressed {
                 self.queue.reset_backoff();
             }
-            progressed
+            if awaits_flush {
+                self.shards.writes().request_flush();
+            }
+            progressed || awaits_flush
         })
     }
 
@@ -217,6 +221,7 @@ impl Reclaimer {
             {
                 Outcome::Evicting => progressed = true,
                 Outcome::Mapped => mapped.push(page),
+                Outcome::Flushing => scan.awaits_flush = true,
                 Outcome::Kept => {}
             }
         }
@@ -258,6 +263,10 @@ impl Reclaimer {
             file.release(page, 1);
             return Outcome::Evicting;
         };
+        if view.is_kept {
+            let is_unflushed = self.shards.writes().is_unflushed(file.inode(), page.index);
+            return if is_unflushed { Outcome::Flushing } else { Outcome::Kept };
+        }
         if let Some(new_owner) = engine.transfer_recipient(page) {
             shard.request_ack_flush(new_owner, page);
             return Outcome::Evicting;
@@ -299,6 +308,7 @@ struct Scan {
     urgent: bool,
     /// Whether to evict only pages that another member also holds.
     copies_only: bool,
+    awaits_flush: bool,
     /// The number of pages seen whose home is probably full.
     probes: usize,
     /// Spill candidates. The unmapped ones are offered first.
@@ -326,5 +336,7 @@ enum Outcome {
     Evicting,
     /// The page is evictable once it is revoked from the page cache and from processes.
     Mapped,
+    /// The page may become evictable once its replicas have it.
+    Flushing,
     Kept,
 }

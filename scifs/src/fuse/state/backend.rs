@@ -12,7 +12,7 @@ use scios::cluster::Standing;
 use scios::memory::Memory;
 use scios::node::AnyCluster;
 
-use crate::fuse::convert::{self, namespace_errno, pager_errno, pager_layout, unexpected_response};
+use crate::fuse::convert::{self, namespace_errno, pager_errno, unexpected_response};
 use crate::namespace::limits::MEMORY_SHARE_DIVISOR;
 use crate::namespace::{
     Applied, Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, NamespaceClient, Query, QueryResult,
@@ -120,8 +120,10 @@ impl Backend {
         let file = self.pager.file(inode).map_err(pager_errno)?;
         // Events were ignored until the pager knew the file, so the local replica may have newer changes.
         match self.namespace.query_local_with_index(&query) {
-            Ok((newer, QueryResult::File(info))) if newer > index => self.apply(&file, newer, &info),
-            _ => self.apply(&file, index, &info),
+            Ok((newer, QueryResult::File(info))) if newer > index => {
+                self.pager.apply_info(&file, newer, &info)
+            }
+            _ => self.pager.apply_info(&file, index, &info),
         }
         Ok((file, info))
     }
@@ -141,20 +143,16 @@ impl Backend {
         else {
             return Err(unexpected_response("file"));
         };
-        self.apply(&file, index, &info);
+        self.pager.apply_info(&file, index, &info);
         Ok((file, info))
     }
 
     /// Returns a file's layout according to the local replica, or `None` if it has been deleted.
     pub(crate) fn local_layout(&self, inode: Inode) -> Option<Layout> {
         match self.namespace.query_local(&Query::File { inode }) {
-            Ok(QueryResult::File(info)) => Some(pager_layout(&info.layout)),
+            Ok(QueryResult::File(info)) => Some(Layout::from(&info.layout)),
             _ => None,
         }
-    }
-
-    fn apply(&self, file: &Arc<File>, index: u64, info: &FileInfo) {
-        self.pager.apply_layout(file, &pager_layout(&info.layout), (index, info.attr.size));
     }
 
     /// Discards `pages` pages by changing the file's layout, which needs no free memory. A count of 0 means

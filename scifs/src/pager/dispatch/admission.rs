@@ -43,7 +43,9 @@ impl Admission {
     pub(crate) fn submit_access(&self, access: &Arc<Access>, run: Run, deferred: &mut DeferredActions) {
         let (file, mode) = (&access.file, access.admission_mode);
         // Reads may use all free memory, so they can skip the per-page check.
-        let pages = if access.mode == Mode::Read && file.memory().try_populate_run(run.frames()) {
+        let is_unrestricted =
+            access.mode == Mode::Read && !(access.keeps() && watermarks::is_low(&self.memory));
+        let pages = if is_unrestricted && file.memory().try_populate_run(run.frames()) {
             run.pages
         } else {
             run.iter().take_while(|page| self.reserve_frame(file, *page, mode)).count() as u16

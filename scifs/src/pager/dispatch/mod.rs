@@ -5,6 +5,7 @@ mod background;
 mod cache_revoker;
 mod flusher;
 mod process_revoker;
+mod protect;
 mod timers;
 
 use std::ops::RangeInclusive;
@@ -24,7 +25,7 @@ use crate::pager::file::{File, Run, coalesce, inode_of, pages_of, segments};
 use crate::pager::host::Membership;
 use crate::pager::limits::{SHARDS, SPIN_MAX};
 use crate::pager::net::Peers;
-use crate::pager::request::Access;
+use crate::pager::request::{Access, CacheFault};
 use crate::pager::shard::{DeferredActions, ShardContext, Shards};
 
 /// Executes [`DeferredActions`], on the calling thread wherever that is safe.
@@ -121,6 +122,7 @@ impl Dispatcher {
             for fault in batch.cache_retries {
                 self.admission.submit_cache_fault(fault, deferred);
             }
+            batch.gated_faults.into_iter().for_each(|fault| self.submit_when_admitted(fault));
             for fault in batch.process_retries {
                 self.admission.submit_process_fault(fault, deferred);
             }
@@ -149,6 +151,17 @@ impl Dispatcher {
             }
             self.peers.dial_pending();
         }
+    }
+
+    fn submit_when_admitted(self: &Arc<Self>, mut fault: CacheFault) {
+        let (this, file) = (Arc::clone(self), Arc::clone(&fault.file));
+        self.shards.writes().admit(&file, move |permit| match permit {
+            Ok(permit) => {
+                fault.permit = Some(permit);
+                this.run(|deferred| this.admission.submit_cache_fault(fault, deferred));
+            }
+            Err(error) => (fault.done)(Err(error)),
+        });
     }
 
     fn complete(&self, access: Arc<Access>) {

@@ -7,6 +7,7 @@
 use std::ops::RangeInclusive;
 
 use crate::coherence::{PageId, SegmentId};
+use crate::namespace;
 
 /// The low bits of a segment ID hold the generation, and the rest hold the inode.
 const GENERATION_BITS: u32 = 24;
@@ -25,6 +26,13 @@ pub struct Layout(Vec<Piece>);
 impl Default for Layout {
     fn default() -> Self {
         Self(vec![Piece { first_page: 0, generation: 0 }])
+    }
+}
+
+impl From<&namespace::Layout> for Layout {
+    fn from(layout: &namespace::Layout) -> Self {
+        let piece = |&namespace::Piece { first_page, generation }| Piece { first_page, generation };
+        Self::new(layout.pieces.iter().map(piece).collect())
     }
 }
 

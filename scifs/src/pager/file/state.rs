@@ -65,6 +65,8 @@ pub struct File {
     deleted: AtomicBool,
     poisoned: PoisonedPages,
     lazy: AtomicBool,
+    /// Whether the file is replicated (the lowest bit), as of the log index in the other bits.
+    replicated: AtomicU64,
     pins: RwLock<Pins>,
     /// The ranges of pages whose diffs consist of words, and the size of those. Later entries take
     /// precedence.
@@ -158,6 +160,7 @@ impl File {
             deleted: AtomicBool::new(false),
             poisoned: PoisonedPages::default(),
             lazy: AtomicBool::new(false),
+            replicated: AtomicU64::new(0),
             pins: RwLock::default(),
             diff_units: RwLock::default(),
             pinning: Mutex::default(),
@@ -178,6 +181,15 @@ impl File {
 
     pub(in crate::pager) fn readahead(&self) -> MutexGuard<'_, Readahead> {
         self.readahead.lock()
+    }
+
+    pub fn is_replicated(&self) -> bool {
+        self.replicated.load(Ordering::SeqCst) & 1 == 1
+    }
+
+    /// Records whether the file is replicated as of Raft log index `index`, unless newer state is known.
+    pub(in crate::pager) fn set_replicated(&self, index: u64, is_replicated: bool) {
+        self.replicated.fetch_max(index << 1 | u64::from(is_replicated), Ordering::SeqCst);
     }
 
     pub fn is_lazy(&self) -> bool {
@@ -713,6 +725,7 @@ impl File {
         self.update_generations(|generations| {
             generations.newer.clear();
             // Another cluster has a different Raft log.
+            self.replicated.store(0, Ordering::SeqCst);
             *self.size_state.lock() = SizeState::default();
             if let Err(error) = self.memory.release(0..FILE_PAGES) {
                 tracing::error!(%error, inode = self.inode, "failed to release frames");

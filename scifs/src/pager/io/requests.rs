@@ -15,7 +15,7 @@ use crate::pager::file::{File, Prediction, Run, page_range, segments};
 use crate::pager::host::PrefillPages;
 use crate::pager::limits::{ACCESS_PAGES_MAX, PREFILL_PAGES_MAX, READAHEAD_WRITE_PAGES_MAX};
 use crate::pager::membership::Gate;
-use crate::pager::request::{Access, AccessDone, CacheFault, PendingWrite, ProcessFault};
+use crate::pager::request::{Access, AccessDone, CacheFault, PendingWrite, ProcessFault, WritePermit};
 use crate::pager::shard::{DeferredActions, shard_of};
 
 /// How readahead for a writer treats pages that are known to be holes.
@@ -60,6 +60,41 @@ impl PageIo {
         }
         let this = Arc::clone(self);
         self.gate.hold(Box::new(move |admitted| request(admitted.then_some(&this))));
+    }
+
+    /// Works like `when_admitted`, but first obtains a permit if `mode` needs one.
+    fn when_permitted(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        mode: Mode,
+        now: Nanos,
+        request: impl FnOnce(Option<(&Self, Option<WritePermit>)>) + Send + 'static,
+    ) {
+        let writes = self.dispatcher.shards().writes();
+        let permit = if mode == Mode::Write { writes.try_admit(file) } else { None };
+        if mode == Mode::Read || permit.is_some() {
+            return self.when_admitted(now, move |this| request(this.zip(Some(permit))));
+        }
+        let this = Arc::clone(self);
+        writes.admit(file, move |permit| match permit {
+            Ok(permit) => this.when_admitted(this.gate.now(), |this| request(this.zip(Some(Some(permit))))),
+            Err(_) => request(None),
+        });
+    }
+
+    /// Fetches pages and keeps them as replicas.
+    pub(crate) fn fetch_replicas(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        (first, last): (u32, u32),
+        done: AccessDone,
+    ) {
+        let offset = u64::from(first) * PAGE_BYTES as u64;
+        let access = Access::new(file, (Mode::Read, Mode::Write), offset, Vec::new(), last - first + 1, done);
+        self.when_admitted(self.gate.now(), move |this| match this {
+            Some(this) => this.submit(&access, first, last),
+            None => access.abort(),
+        });
     }
 
     /// Counts a new writer. The first one revokes the read-only pages in the page cache.
@@ -108,8 +143,11 @@ impl PageIo {
             None
         };
         let handle = PendingWrite(Arc::clone(&access));
-        self.when_admitted(self.gate.now(), move |this| match this {
-            Some(this) => this.submit(&access, first, last),
+        self.when_permitted(file, mode, self.gate.now(), move |admitted| match admitted {
+            Some((this, permit)) => {
+                permit.into_iter().for_each(|permit| access.set_permit(permit));
+                this.submit(&access, first, last);
+            }
             None => access.abort(),
         });
         self.read_ahead(file, readahead, mode, Holes::Stop);
@@ -171,8 +209,9 @@ impl PageIo {
             _ => (None, fetch),
         };
         self.read_ahead(&file, first, mode, Holes::Fetch);
-        self.when_admitted(fault.started_at, move |this| match this {
-            Some(this) => {
+        self.when_permitted(&file, fault.mode, fault.started_at, move |admitted| match admitted {
+            Some((this, permit)) => {
+                fault.permit = permit;
                 this.dispatcher.run(|deferred| this.admission.submit_process_fault(fault, deferred))
             }
             None => (fault.done)(Err(PagerError::MembershipEnded)),

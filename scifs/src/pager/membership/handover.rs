@@ -56,8 +56,6 @@ impl<'a> Handover<'a> {
     /// Performs the handover. See `Pager::hand_over`.
     pub(crate) fn run(mut self, gate: &Gate) -> Option<u64> {
         let start = Instant::now();
-        gate.close_permanently();
-        self.dispatcher.revoke_all();
         self.dispatcher.with_each_shard(|shard| shard.input(Input::Leave));
         let completed_in = self.drain_and_close();
         if completed_in.is_some() {

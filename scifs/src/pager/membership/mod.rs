@@ -76,6 +76,12 @@ impl Lifecycle {
         self.isolation_thread.execute(move || dispatcher.revoke_all());
     }
 
+    /// Closes the gate for good and revokes all pages. Blocks.
+    pub(super) fn stop_requests(&self) {
+        self.gate.close_permanently();
+        self.dispatcher.revoke_all();
+    }
+
     /// Resumes the held requests if the lease is back, and fails all requests if it has been gone too long.
     /// Pages that were already requested may still arrive, and are then stored as usual.
     pub(super) fn tick(&self, now: Nanos) {
@@ -104,6 +110,7 @@ impl Lifecycle {
         self.dispatcher.with_each_shard(|shard| shard.shut_down());
         self.gate.resume_held();
         self.dispatcher.shards().releases().end();
+        self.dispatcher.shards().writes().end();
         self.reclaim.stop();
         self.dispatcher.stop_timers();
     }
@@ -128,9 +135,10 @@ impl Lifecycle {
         self.dispatcher.with_each_shard(|shard| shard.set_retained(shards.next().unwrap_or_default()));
     }
 
-    /// Discards the adopted state of deleted files and truncated segments.
+    /// Discards the adopted state of deleted files, truncated segments and recovered extents.
     pub(super) fn prune_adopted(&self, layout_of: impl Fn(u64) -> Option<Layout>) {
         for index in 0..SHARDS {
+            self.dispatcher.with_shard(index, |shard| shard.discard_recovered());
             let segments = self.dispatcher.shards().inspect(index, Engine::adopted_segments);
             for segment in segments.unwrap_or_default() {
                 let page = PageId { segment, index: 0 };

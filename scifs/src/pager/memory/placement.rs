@@ -91,6 +91,23 @@ impl FreeMemory {
         Some(MemberNo(*member))
     }
 
+    /// Assigns `bytes` of replicas to up to `count` of the candidates. Prefers those with room, and then those
+    /// that come first.
+    pub fn assign_replicas(&self, mut candidates: Vec<u32>, count: usize, bytes: u64) -> Vec<u32> {
+        let mut members = self.0.lock();
+        // A node needs a quarter of its memory for the pages that its processes use.
+        let has_room = |free: &Estimate| free.max_free() > i128::from(free.budget / 4);
+        let shortage = |free: &Estimate| if has_room(free) { i128::MIN } else { -free.max_free() };
+        candidates.sort_by_key(|member| members.get(member).map_or(i128::MAX, shortage));
+        candidates.truncate(count);
+        for member in &candidates {
+            members
+                .entry(*member)
+                .and_modify(|free| free.assigned[0] = free.assigned[0].saturating_add(bytes));
+        }
+        candidates
+    }
+
     pub fn remove_member(&self, member: u32) {
         self.0.lock().remove(&member);
     }

@@ -1,10 +1,16 @@
 //! Implements `SEEK_DATA` and `SEEK_HOLE` by asking every home which of its pages were ever touched.
 //! Unavailable pages count as data, so that a copy fails instead of replacing them with zeros.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use roaring::RoaringBitmap;
+
 use super::directory::{DirectoryScan, Filter};
 use crate::coherence::PageId;
 use crate::pager::error::PagerError;
-use crate::pager::file::{File, segment};
+use crate::pager::file::{File, inode_of, segment};
 use crate::pager::limits::QUERY_TIMEOUT;
 use crate::pager::net::Peers;
 use crate::pager::shard::Shards;
@@ -59,6 +65,30 @@ impl<'a> Seeker<'a> {
                 _ => return Ok(end.min(u64::from(last) + 1)),
             }
         }
+    }
+
+    /// Returns the pages that hold data in some disjoint ranges, by inode.
+    pub(crate) fn data_pages(
+        &self,
+        ranges: &[(Arc<File>, RangeInclusive<u32>)],
+    ) -> Result<BTreeMap<u64, RoaringBitmap>, PagerError> {
+        let mut pieces = Vec::new();
+        for (file, pages) in ranges {
+            let (layout, mut next) = (file.layout(), Some(*pages.start()));
+            while let Some(index) = next.filter(|index| index <= pages.end()) {
+                let first = PageId { segment: segment(file.inode(), layout.generation(index)), index };
+                let last = layout.piece_end(index).min(*pages.end());
+                pieces.push(first..=PageId { index: last, ..first });
+                next = last.checked_add(1);
+            }
+        }
+        pieces.sort_unstable_by_key(|piece| *piece.start());
+        let mut scan = DirectoryScan::new(self.shards, self.peers, QUERY_TIMEOUT);
+        let mut data = BTreeMap::<_, RoaringBitmap>::new();
+        for run in scan.all(Filter::Data, &pieces) {
+            data.entry(inode_of(*run.start())).or_default().insert_range(run.start().index..=run.end().index);
+        }
+        if scan.silent().is_empty() { Ok(data) } else { Err(PagerError::MembershipEnded) }
     }
 
     /// Merges the data ranges of all members. Also returns the last page that all replies cover.

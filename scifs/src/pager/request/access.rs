@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, RegionSlice};
 
+use super::WritePermit;
 use crate::coherence::{MapperId, Mode};
 use crate::pager::error::PagerError;
 use crate::pager::file::File;
@@ -23,6 +24,7 @@ pub(crate) struct Access {
     pub(crate) mode: Mode,
     /// The mode used for memory admission. With `Read`, the access may use the read reserve.
     pub(crate) admission_mode: Mode,
+    permit: Mutex<Option<WritePermit>>,
     offset: u64,
     length: usize,
     bytes: Mutex<Vec<u8>>,
@@ -47,6 +49,7 @@ impl Access {
             file: Arc::clone(file),
             mode,
             admission_mode,
+            permit: Mutex::new(None),
             offset,
             length: bytes.len(),
             bytes: Mutex::new(bytes),
@@ -82,6 +85,15 @@ impl Access {
         Ok(())
     }
 
+    pub(crate) fn set_permit(&self, permit: WritePermit) {
+        *self.permit.lock() = Some(permit);
+    }
+
+    /// Returns whether the access fetches replicas, which need memory for good like written pages.
+    pub(crate) fn keeps(&self) -> bool {
+        (self.mode, self.admission_mode) == (Mode::Read, Mode::Write)
+    }
+
     pub(crate) fn mapper(&self) -> MapperId {
         if self.length == 0 { MapperId::PREFETCH } else { MapperId::DIRECT }
     }
@@ -114,6 +126,7 @@ impl Access {
     /// Runs the completion callback, unless it has already run. The caller must hold no lock.
     pub(crate) fn finish(&self) {
         let Some(done) = self.done.lock().take() else { return };
+        drop(self.permit.lock().take());
         let failed = self.failed.lock().take();
         let bytes = std::mem::take(&mut *self.bytes.lock());
         done(failed.map_or(Ok(()), Err), bytes);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use scios::Nanos;
 
+use super::WritePermit;
 use crate::coherence::{Mode, PageId};
 use crate::pager::error::PagerError;
 use crate::pager::file::File;
@@ -19,6 +20,7 @@ pub(crate) struct CacheFault {
     pub(crate) started_at: Nanos,
     /// Cleared if the fault cannot be served immediately from local state.
     pub(crate) local: bool,
+    pub(crate) permit: Option<WritePermit>,
     pub(crate) done: CacheFaultDone,
 }
 
@@ -41,6 +43,7 @@ pub(crate) struct ProcessFault {
     pub(crate) started_at: Nanos,
     /// Cleared if the fault cannot be served immediately from local state.
     pub(crate) local: bool,
+    pub(crate) permit: Option<WritePermit>,
     pub(crate) done: ProcessFaultDone,
 }
 

@@ -3,6 +3,7 @@
 mod access;
 mod fault;
 mod release;
+mod write_gate;
 
 use std::sync::Arc;
 
@@ -11,6 +12,8 @@ pub(super) use access::{Access, AccessDone, part_of};
 pub(super) use fault::{CacheFault, ProcessFault};
 pub use fault::{FaultRange, MapGrant, ReceivedPage};
 pub(super) use release::{Release, Releases};
+pub use write_gate::WriteGate;
+pub(super) use write_gate::WritePermit;
 
 /// A request for one page, while it waits for memory or for the engine.
 pub(crate) enum PageRequest {

@@ -27,6 +27,8 @@ pub(crate) struct DeferredActions {
     pub(crate) access_retries: Vec<(Arc<Access>, u32)>,
     pub(crate) cache_retries: Vec<CacheFault>,
     pub(crate) process_retries: Vec<ProcessFault>,
+    /// Faults that must wait for a write permit.
+    pub(crate) gated_faults: Vec<CacheFault>,
     /// Pages to invalidate in the page cache. Each is already claimed in its shard.
     pub(crate) invalidations: SmallVec<[PageId; 2]>,
     /// Usually the file of the last invalidation, which saves a table lookup.
@@ -55,6 +57,7 @@ impl DeferredActions {
             && self.access_retries.is_empty()
             && self.cache_retries.is_empty()
             && self.process_retries.is_empty()
+            && self.gated_faults.is_empty()
             && self.invalidations.is_empty()
             && self.process_revocations.is_empty()
             && self.finished_diffs.is_empty()

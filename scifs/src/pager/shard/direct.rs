@@ -44,7 +44,7 @@ impl ShardContext<'_> {
                 mapper: access.mapper(),
                 mode: access.mode,
                 overwrite: access.covers(page.index),
-                keep: false,
+                keep: access.keeps(),
                 run: pages,
                 token,
             }));
@@ -55,6 +55,11 @@ impl ShardContext<'_> {
     /// Performs one page of an access that the engine has permitted.
     pub(super) fn copy_page(&mut self, page: PageId, access: &Arc<Access>) {
         let file = &access.file;
+        if access.keeps() {
+            self.keep(page);
+        } else if (access.mode, access.mapper()) == (Mode::Write, MapperId::DIRECT) {
+            self.on_write(page);
+        }
         // For a full overwrite, the engine grants a lost page as zeros. They must not outlive a failed write.
         let must_overwrite =
             access.covers(page.index) && (file.is_poisoned(page) || self.zeroed == Some(page));
@@ -91,10 +96,9 @@ impl ShardContext<'_> {
     /// Requests the pages of `run` that are neither held nor in flight.
     pub(crate) fn read_ahead(&mut self, run: Run, mode: Mode) {
         let Some(engine) = self.serving_engine() else { return };
-        // For a writer, also upgrade shared pages, unless that would need a page cache invalidation.
+        // Replace backups. For a writer, also upgrade shared pages, unless that would need a page cache invalidation.
         let may_be_upgraded = |known: &PageView<'_>| {
-            mode == Mode::Write
-                && known.state == PageState::Shared
+            (mode == Mode::Write && known.state == PageState::Shared || known.is_kept && known.is_retained)
                 && !known.busy
                 && known.mappers.iter().all(|(mapper, _)| !mapper.has_private_copy())
         };

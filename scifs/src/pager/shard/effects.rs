@@ -125,7 +125,8 @@ impl ShardContext<'_> {
 
     /// Completes the request for which the engine has granted a page.
     fn install(&mut self, page: PageId, mapper: MapperId, mode: Mode, token: Option<Token>) {
-        if mode == Mode::Write {
+        if mode == Mode::Write && !mapper.is_transient() {
+            self.on_write(page);
             self.track_writer(page, mapper);
         }
         let Some(token) = token else { return };
@@ -135,19 +136,14 @@ impl ShardContext<'_> {
             && fault.file.has_writers()
         {
             // The file was opened for writing while the fault was pending, so a read grant is not enough.
-            let (consistency, _) = self.consistency(Run::single(page), Mode::Write);
             self.follow_ups.push_back(Input::Released { page, run: 1, mapper, left: None });
-            self.follow_ups.push_back(Input::Fault(Fault {
-                consistency,
-                page,
-                mapper,
-                mode: Mode::Write,
-                overwrite: false,
-                keep: false,
-                run: 1,
-                token,
-            }));
-            return;
+            return self
+                .shard
+                .waiting
+                .take(token)
+                .flatten()
+                .into_iter()
+                .for_each(|fault| self.deferred.retry(fault));
         }
         match self.shard.waiting.take(token).flatten() {
             Some(PageRequest::Cache(fault)) => self.complete_cache_fault(page, fault),

@@ -19,6 +19,7 @@ mod staging;
 mod tokens;
 mod twins;
 mod writeback;
+mod writes;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ use crate::pager::limits::{FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::metrics::Metrics;
 use crate::pager::net::{Peers, Roster};
-use crate::pager::request::{PageRequest, ProcessFault, Releases, part_of};
+use crate::pager::request::{PageRequest, ProcessFault, Releases, WriteGate, part_of};
 
 /// The state behind one shard lock.
 #[derive(Default)]
@@ -81,6 +82,7 @@ pub(super) struct ShardEnv {
     pub(super) reclaim: Arc<ReclaimQueue>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) releases: Arc<Releases>,
+    pub(super) writes: Arc<WriteGate>,
     /// Whether each shard has twins. Changed under its lock.
     pub(super) has_twins: [AtomicBool; SHARDS],
     pub(super) contention: ContentionTracker,
@@ -227,6 +229,10 @@ impl Shards {
 
     pub(super) fn releases(&self) -> &Releases {
         &self.env.releases
+    }
+
+    pub(super) fn writes(&self) -> &Arc<WriteGate> {
+        &self.env.writes
     }
 
     pub(super) fn has_twins(&self, index: usize) -> bool {

@@ -21,15 +21,22 @@ impl ShardContext<'_> {
 
     /// Serves or submits a fault. A page that the cache already holds is served even during a revocation,
     /// because the invalidation may be waiting for this READ.
-    pub(crate) fn start_cache_fault(&mut self, page: PageId, fault: CacheFault) {
+    pub(crate) fn start_cache_fault(&mut self, page: PageId, mut fault: CacheFault) {
         if self.serving_engine().is_none() {
             return (fault.done)(Err(PagerError::MembershipEnded));
         }
         if self.is_cached(page, Mode::Read) {
-            self.complete_cache_fault(page, fault);
+            return self.complete_cache_fault(page, fault);
+        }
+        let mode = fault.mode();
+        if mode == Mode::Write && fault.permit.is_none() {
+            fault.permit = self.env.writes.try_admit(&fault.file);
+        }
+        if mode == Mode::Write && fault.permit.is_none() {
+            self.deferred.gated_faults.push(fault);
         } else if !fault.file.is_current(page) || !fault.file.memory().is_resident(u64::from(page.index)) {
             self.deferred.cache_retries.push(fault);
-        } else if self.fault(page, MapperId::FILE, fault.mode(), PageRequest::Cache(fault)) {
+        } else if self.fault(page, MapperId::FILE, mode, PageRequest::Cache(fault)) {
             self.deferred.flush_acks |= !self.shard.invalidating.is_empty();
         }
     }

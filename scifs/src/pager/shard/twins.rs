@@ -47,7 +47,7 @@ impl ShardContext<'_> {
 
     /// Prepares for the stores of a mapper that has just been given write access.
     pub(super) fn track_writer(&mut self, page: PageId, mapper: MapperId) {
-        if mapper.is_transient() || !self.needs_twin(page) {
+        if !self.needs_twin(page) {
             return;
         }
         let Some(file) = self.file(page) else { return };
@@ -161,12 +161,7 @@ impl ShardContext<'_> {
         let Some(engine) = self.serving_engine() else { return false };
         let held: Vec<_> = engine.pages_in(pages).map(|view| view.page).collect();
         held.iter().for_each(|&page| self.input(Input::Protect { page, scope: Protection::Pin }));
-        let is_written = |page: PageId| {
-            [MapperId::VM, MapperId::FILE]
-                .map(|mapper| self.mode_of(page, mapper))
-                .contains(&Some(Mode::Write))
-        };
-        held.into_iter().any(|page| self.needs_twin(page) && is_written(page))
+        held.into_iter().any(|page| self.needs_twin(page) && self.is_writable(page))
     }
 
     /// Drops the twins and diffs of pages that no longer exist.

@@ -1,0 +1,341 @@
+//! Admits write requests, and tracks the pages of replicated files that they have dirtied.
+//!
+//! A request holds a [`WritePermit`] until it completes. None is issued while the gate is frozen, or for a
+//! replicated file on which the cluster has not recorded this node's write intent.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use parking_lot::{Condvar, Mutex};
+use roaring::RoaringBitmap;
+use rustc_hash::FxHashMap;
+use scios::limits::PAGE_BYTES;
+
+use crate::pager::error::PagerError;
+use crate::pager::file::File;
+
+/// Continues a request that had to wait. Runs with no lock held.
+type Resume = Box<dyn FnOnce(Result<WritePermit, PagerError>) + Send>;
+
+pub struct WriteGate {
+    frozen: AtomicBool,
+    permits: AtomicUsize,
+    state: Mutex<State>,
+    intent_wanted: Condvar,
+    flush_ended: Condvar,
+    flush_wanted: (Sender<()>, Receiver<()>),
+}
+
+#[derive(Default)]
+struct State {
+    /// The files that have or need a write intent.
+    files: FxHashMap<u64, FileWrites>,
+    /// Each request belongs to a blocked thread, which bounds the list.
+    parked: Vec<(Arc<File>, Resume)>,
+    /// The files whose intent has not been requested from the cluster yet.
+    wanted: Vec<u64>,
+    /// The pages that are dirty or being flushed. A page that is both counts twice.
+    unflushed_pages: u64,
+    has_ended: bool,
+}
+
+#[derive(Default)]
+struct FileWrites {
+    intent: Intent,
+    permits: usize,
+    /// The pages that got write access since the last flush began.
+    dirty: RoaringBitmap,
+    flushing: Option<RoaringBitmap>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Intent {
+    #[default]
+    None,
+    Requested,
+    /// Committed at this log index.
+    Held(u64),
+}
+
+pub(crate) struct WritePermit {
+    gate: Arc<WriteGate>,
+    /// The file, if it is replicated.
+    inode: Option<u64>,
+}
+
+impl Default for WriteGate {
+    fn default() -> Self {
+        Self {
+            frozen: AtomicBool::new(false),
+            permits: AtomicUsize::new(0),
+            state: Mutex::default(),
+            intent_wanted: Condvar::new(),
+            flush_ended: Condvar::new(),
+            flush_wanted: bounded(1),
+        }
+    }
+}
+
+/// Admission.
+impl WriteGate {
+    /// Issues a permit if the request need not wait. May be called under a shard lock.
+    pub(crate) fn try_admit(self: &Arc<Self>, file: &File) -> Option<WritePermit> {
+        let mut permit = self.try_admit_unreplicated()?;
+        if file.is_replicated() {
+            permit.inode = Some(self.state.lock().try_admit(file.inode())?);
+        }
+        Some(permit)
+    }
+
+    fn try_admit_unreplicated(self: &Arc<Self>) -> Option<WritePermit> {
+        self.permits.fetch_add(1, Ordering::SeqCst);
+        Some(WritePermit { gate: Arc::clone(self), inode: None })
+            .filter(|_| !self.frozen.load(Ordering::SeqCst))
+    }
+
+    /// Calls `resume` once the request may proceed, or never will. The caller must hold no lock.
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        resume: impl FnOnce(Result<WritePermit, PagerError>) + Send + 'static,
+    ) {
+        match self.try_admit(file) {
+            Some(permit) => resume(Ok(permit)),
+            None => self.park(Arc::clone(file), Box::new(resume)),
+        }
+    }
+
+    fn park(self: &Arc<Self>, file: Arc<File>, resume: Resume) {
+        let mut state = self.state.lock();
+        let result = match self.try_admit_unreplicated() {
+            _ if state.has_ended => Err(PagerError::MembershipEnded),
+            Some(permit) if !file.is_replicated() => Ok(permit),
+            Some(mut permit) if let Some(inode) = state.try_admit(file.inode()) => {
+                permit.inode = Some(inode);
+                Ok(permit)
+            }
+            _ => {
+                if file.is_replicated() {
+                    self.request_intent(&mut state, file.inode());
+                }
+                return state.parked.push((file, resume));
+            }
+        };
+        drop(state);
+        resume(result);
+    }
+
+    fn retry_parked(self: &Arc<Self>) {
+        let parked = std::mem::take(&mut self.state.lock().parked);
+        parked.into_iter().for_each(|(file, resume)| self.park(file, resume));
+    }
+
+    /// Holds back new write requests until [`Self::thaw`].
+    pub fn freeze(&self) {
+        self.frozen.store(true, Ordering::SeqCst);
+    }
+
+    /// Returns whether all admitted requests have completed.
+    pub fn is_drained(&self) -> bool {
+        self.permits.load(Ordering::SeqCst) == 0
+    }
+
+    /// Resumes the held requests on this thread, which must hold no lock.
+    pub fn thaw(self: &Arc<Self>) {
+        self.frozen.store(false, Ordering::SeqCst);
+        self.retry_parked();
+    }
+
+    /// Fails the held requests and wakes all waiting threads. The caller must hold no lock.
+    pub(crate) fn end(self: &Arc<Self>) {
+        self.state.lock().has_ended = true;
+        self.intent_wanted.notify_all();
+        self.request_flush();
+        self.retry_parked();
+    }
+}
+
+/// Write intents.
+impl WriteGate {
+    fn request_intent(&self, state: &mut State, inode: u64) {
+        let intent = &mut state.files.entry(inode).or_default().intent;
+        if *intent == Intent::None {
+            *intent = Intent::Requested;
+            state.wanted.push(inode);
+            self.intent_wanted.notify_one();
+        }
+    }
+
+    /// Blocks until some files need an intent, and returns up to `max`. Returns `None` after the membership.
+    pub fn wait_for_intent_requests(&self, max: usize) -> Option<Vec<u64>> {
+        let mut state = self.state.lock();
+        self.intent_wanted.wait_while(&mut state, |state| state.wanted.is_empty() && !state.has_ended);
+        let count = state.wanted.len().min(max);
+        (!state.has_ended).then(|| state.wanted.drain(..count).collect())
+    }
+
+    /// Records the log index at which intents were committed, or that this failed, and resumes the requests.
+    pub fn on_intents(self: &Arc<Self>, inodes: &[u64], index: Option<u64>) {
+        let mut state = self.state.lock();
+        for inode in inodes {
+            state.files.entry(*inode).or_default().intent = index.map_or(Intent::None, Intent::Held);
+        }
+        let has_failed =
+            |(file, _): &mut (Arc<File>, Resume)| index.is_none() && inodes.contains(&file.inode());
+        let failed: Vec<_> = state.parked.extract_if(.., has_failed).collect();
+        drop(state);
+        failed.into_iter().for_each(|(_, resume)| resume(Err(PagerError::MembershipEnded)));
+        self.retry_parked();
+    }
+}
+
+/// Dirty pages.
+impl WriteGate {
+    /// Records write access to a page of a replicated file, under the page's shard lock.
+    pub(crate) fn mark_dirty(&self, inode: u64, page: u32, available_bytes: u64) {
+        let mut state = self.state.lock();
+        // The request may have been admitted before the file became replicated.
+        self.request_intent(&mut state, inode);
+        state.unflushed_pages += u64::from(state.files.entry(inode).or_default().dirty.insert(page));
+        // Dirty pages cannot be evicted.
+        if state.unflushed_pages * PAGE_BYTES as u64 > available_bytes {
+            self.request_flush();
+        }
+    }
+
+    /// Returns whether a page is dirty or being flushed.
+    pub(crate) fn is_unflushed(&self, inode: u64, page: u32) -> bool {
+        self.state.lock().files.get(&inode).is_some_and(|file| {
+            file.dirty.contains(page) || file.flushing.as_ref().is_some_and(|pages| pages.contains(page))
+        })
+    }
+
+    /// Starts the next background flush early.
+    pub(crate) fn request_flush(&self) {
+        // A full channel already holds a request.
+        let _ = self.flush_wanted.0.try_send(());
+    }
+
+    pub fn flush_requests(&self) -> &Receiver<()> {
+        &self.flush_wanted.1
+    }
+
+    /// Returns the files that need a flush, and the number of dirty pages of each.
+    pub fn dirty_files(&self) -> Vec<(u64, u64)> {
+        self.state.lock().files.iter().map(|(inode, file)| (*inode, file.dirty.len())).collect()
+    }
+
+    /// Takes a file's dirty pages for a flush. If another flush is running, waits for it or returns `None`.
+    pub fn begin_flush(&self, inode: u64, wait: bool) -> Option<RoaringBitmap> {
+        let mut state = self.state.lock();
+        let is_flushing =
+            |state: &mut State| state.files.get(&inode).is_some_and(|file| file.flushing.is_some());
+        if !wait && is_flushing(&mut state) {
+            return None;
+        }
+        self.flush_ended.wait_while(&mut state, is_flushing);
+        let file = state.files.entry(inode).or_default();
+        Some(file.flushing.insert(std::mem::take(&mut file.dirty)).clone())
+    }
+
+    /// Ends a flush. After a failure, its pages are dirty again. If the file is clean, gives up the intent and
+    /// returns the log index at which that began.
+    pub fn end_flush(&self, inode: u64, succeeded: bool) -> Option<u64> {
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        let file = state.files.get_mut(&inode)?;
+        let flushed = file.flushing.take().unwrap_or_default();
+        self.flush_ended.notify_all();
+        state.unflushed_pages -= flushed.len() + file.dirty.len();
+        if !succeeded {
+            file.dirty |= flushed;
+        }
+        state.unflushed_pages += file.dirty.len();
+        if !file.dirty.is_empty() || file.permits > 0 || file.intent == Intent::Requested {
+            return None;
+        }
+        match state.files.remove(&inode)?.intent {
+            Intent::Held(since) => Some(since),
+            _ => None,
+        }
+    }
+}
+
+impl State {
+    fn try_admit(&mut self, inode: u64) -> Option<u64> {
+        self.files.get_mut(&inode).filter(|file| matches!(file.intent, Intent::Held(_)))?.permits += 1;
+        Some(inode)
+    }
+}
+
+impl Drop for WritePermit {
+    fn drop(&mut self) {
+        if let Some(inode) = self.inode {
+            self.gate.state.lock().files.entry(inode).and_modify(|file| file.permits -= 1);
+        }
+        self.gate.permits.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl fmt::Debug for WriteGate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WriteGate").field("permits", &self.permits).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crossbeam_channel::unbounded;
+
+    use super::*;
+    use crate::pager::file::FileTable;
+
+    const ROOM: u64 = u64::MAX;
+
+    fn replicated_file() -> Arc<File> {
+        let file = FileTable::new(&scios::memory::Memory::new(1 << 20).unwrap()).get_or_create(7).unwrap();
+        file.set_replicated(1, true);
+        file
+    }
+
+    fn request(gate: &Arc<WriteGate>, file: &Arc<File>) -> Receiver<Result<WritePermit, PagerError>> {
+        let (sender, receiver) = unbounded();
+        gate.admit(file, move |permit| drop(sender.send(permit)));
+        receiver
+    }
+
+    #[test]
+    fn intent_covers_every_admitted_request_and_dirty_page() {
+        let (gate, file) = (Arc::<WriteGate>::default(), replicated_file());
+        let admitted = request(&gate, &file);
+        assert!(admitted.is_empty());
+        assert_eq!(gate.wait_for_intent_requests(8), Some(vec![7]));
+        gate.on_intents(&[7], Some(5));
+        let flush = |succeeded| (gate.begin_flush(7, true).unwrap().len(), gate.end_flush(7, succeeded));
+        assert_eq!(flush(true), (0, None), "the request has not completed");
+        gate.mark_dirty(7, 3, ROOM);
+        drop(admitted.recv());
+        assert_eq!([flush(false), flush(true)], [(1, None), (1, Some(5))]);
+        assert!(gate.try_admit(&file).is_none() && gate.dirty_files().is_empty());
+    }
+
+    #[test]
+    fn frozen_gate_holds_requests_until_it_thaws_or_ends() {
+        let (gate, file) = (Arc::<WriteGate>::default(), replicated_file());
+        file.set_replicated(2, false);
+        let earlier = request(&gate, &file);
+        gate.freeze();
+        let later = request(&gate, &file);
+        assert!(!gate.is_drained() && later.is_empty());
+        drop(earlier.recv());
+        assert!(gate.is_drained());
+        gate.thaw();
+        assert!(later.try_recv().unwrap().is_ok());
+        gate.freeze();
+        let last = request(&gate, &file);
+        gate.end();
+        assert_eq!(last.try_recv().unwrap().err(), Some(PagerError::MembershipEnded));
+    }
+}
