@@ -1,0 +1,73 @@
+//! The image file, which holds one checkpoint. `docs/checkpoints.md` describes the format.
+//!
+//! A writer never modifies a block that the committed checkpoint uses, and commits by replacing the header.
+
+mod format;
+mod reader;
+mod space;
+mod writer;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::source::CutError;
+pub use format::{Catalog, Page};
+pub use reader::Image;
+pub use writer::{Summary, WriteOptions, write};
+
+/// How much of a checkpoint has been written, verified or restored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub done: u64,
+    pub total: u64,
+}
+
+#[derive(Debug, Error)]
+pub enum ImageError {
+    #[error("cannot {operation} {path}: {source}{}", advice(source))]
+    Io { operation: &'static str, path: PathBuf, source: io::Error },
+    #[error("{0} is not a SciFS image; check the path, or move the file away")]
+    NotAnImage(PathBuf),
+    #[error("{path} has format version {version}; use the release of scifs that wrote it")]
+    Version { path: PathBuf, version: u64 },
+    #[error("{0} holds no complete checkpoint, because the first one was interrupted")]
+    Empty(PathBuf),
+    #[error("{path} is truncated to {actual} of {expected} bytes; replace it with a copy, or move it away")]
+    Truncated { path: PathBuf, expected: u64, actual: u64 },
+    #[error("{path} is corrupt: {what}; replace it with a copy, or move it away")]
+    Corrupt { path: PathBuf, what: String },
+    #[error("{0} is in use by another checkpoint or restore; try again when that has finished")]
+    Locked(PathBuf),
+    #[error("{0} belongs to another user, who could read the checkpoint; choose another path")]
+    Owner(PathBuf),
+    #[error(
+        "{0} holds a checkpoint of another file system; found the cluster with this node to restore it, or \
+         move it away"
+    )]
+    Foreign(PathBuf),
+    #[error("the node sent an invalid checkpoint ({0}); check that it runs this version of scifs")]
+    InvalidCut(&'static str),
+    #[error(transparent)]
+    Cut(#[from] CutError),
+}
+
+impl ImageError {
+    fn io<E: Into<io::Error>>(operation: &'static str, path: &Path) -> impl FnOnce(E) -> Self {
+        move |source| Self::Io { operation, path: path.into(), source: source.into() }
+    }
+}
+
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "; free some space or choose another disk (an earlier checkpoint in the image is intact)"
+        }
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests;
