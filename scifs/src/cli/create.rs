@@ -1,4 +1,4 @@
-//! `scifs create`: atomically creates a file with a given size, consistency model and address.
+//! `scifs create`: atomically creates a file with a given size, consistency model, replicas and address.
 //!
 //! The file is prepared under a temporary name in the target directory, then renamed with `RENAME_NOREPLACE`.
 //! Everything goes through the mount, so the control socket is not needed.
@@ -15,9 +15,10 @@ use serde_json::json;
 use super::{CliError, CommandError, print, stat};
 use crate::daemon::control::mounts;
 use crate::exit::Exit;
+use crate::namespace::limits::REPLICAS_MAX;
 use crate::options::{Amount, Size};
 
-/// Create a file with a given size and, optionally, a consistency model and address
+/// Create a file with a given size and, optionally, a consistency model, replicas and address
 ///
 /// Files are sparse and use no memory until their pages are touched, so a size of 1T is fine. Processes on
 /// all nodes can map the file at the same virtual address; without --address, the cluster assigns one.
@@ -30,6 +31,9 @@ pub(super) struct Args {
     /// Consistency model: strict or lazy (default: the directory's setting, or else the mount's)
     #[arg(long)]
     consistency: Option<String>,
+    /// Number of nodes that keep the data (default: the directory's setting, or else the mount's)
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICAS_MAX)))]
+    replicas: Option<u8>,
     /// Virtual address, decimal or 0x hex: a multiple of 2 MiB in [0x200000000000, 0x400000000000)
     #[arg(long)]
     address: Option<String>,
@@ -54,6 +58,8 @@ pub(crate) enum CreateError {
     Create { path: PathBuf, source: io::Error },
     #[error("cannot set consistency {value:?}: {source}; use strict or lazy")]
     Consistency { value: String, source: io::Error },
+    #[error("cannot set the number of replicas: {source}")]
+    Replicas { source: io::Error },
     #[error(
         "the range at {value} overlaps another file (see its user.scifs.address); choose another \
          address or omit --address"
@@ -107,11 +113,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const ADDRESS: &str = "user.scifs.address";
 const CONSISTENCY: &str = "user.scifs.consistency";
+const REPLICAS: &str = "user.scifs.replicas";
 
 struct FileSpec {
     size: String,
     size_bytes: u64,
     consistency: Option<String>,
+    replicas: Option<u8>,
     address: Option<u64>,
 }
 
@@ -123,7 +131,7 @@ impl FileSpec {
             return Err(size_error("a file size cannot be a percentage".into()));
         };
         let address = args.address.as_deref().map(address).transpose()?;
-        Ok(Self { size: args.size.clone(), size_bytes, consistency: args.consistency.clone(), address })
+        Ok(Self { size: args.size.clone(), size_bytes, consistency: args.consistency.clone(), replicas: args.replicas, address })
     }
 }
 
@@ -214,6 +222,9 @@ fn apply_spec(temp: &TempFile, spec: &FileSpec) -> Result<(), CreateError> {
         set(CONSISTENCY, value)
             .map_err(|errno| CreateError::Consistency { value: value.clone(), source: errno.into() })?;
     }
+    if let Some(replicas) = spec.replicas {
+        set(REPLICAS, &replicas.to_string()).map_err(|errno| CreateError::Replicas { source: errno.into() })?;
+    }
     let address = spec.address.map(|address| format!("{address:#x}"));
     if let Some(value) = &address {
         set(ADDRESS, value).map_err(|errno| address_error(value, errno))?;
@@ -247,7 +258,7 @@ mod tests {
     #[test]
     fn rejects_other_file_systems_without_leaving_a_file() {
         let dir = tempfile::tempdir().unwrap();
-        let spec = FileSpec { size: "4K".into(), size_bytes: 4096, consistency: None, address: None };
+        let spec = FileSpec { size: "4K".into(), size_bytes: 4096, consistency: None, replicas: None, address: None };
         assert!(matches!(create(&dir.path().join("file"), &spec), Err(CreateError::NotScifs { .. })));
         assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
     }

@@ -76,6 +76,10 @@ pub(super) const MOUNT_OPTIONS: &str = concat!(
 Mount options (-o):
   consistency=MODEL     strict (default) or lazy: the consistency model of files created through
                         this mount, unless their directory sets user.scifs.consistency
+  replicas=N            keep the data of files created through this mount on N nodes, from 1
+                        (default) to 8, unless their directory sets user.scifs.replicas
+  replicate_ms=N        interval at which changes that were not synced are copied to the replicas
+                        (default: 1000)
   allow_other           allow access by other users, subject to file permissions
   fast_path_users=LIST  users besides root and the mount's owner that may use the fast path, as
                         NAME:NAME:... or all; they are trusted not to stall the node
@@ -108,7 +112,7 @@ pub(super) const ATTRIBUTES: &str = "\
 user.scifs.address      the file's cluster-wide virtual address
 user.scifs.consistency  the consistency model, strict or lazy; on a directory, that of new entries
 user.scifs.home         the nodes holding the coherence directory for its pages (read-only)
-user.scifs.replicas     copies kept of each page; 1 means no redundancy (read-only)
+user.scifs.replicas     the number of nodes that keep its data; on a directory, that of new entries
 user.scifs.stats        cluster-wide page counts, by state and by node (read-only)
 The address can be set while the file is empty, and the model while it is not open or mapped.";
 

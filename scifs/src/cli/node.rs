@@ -10,6 +10,7 @@ use super::{CliError, help};
 use crate::daemon::notify;
 use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport};
 use crate::options::Options;
+use crate::namespace::replicas::ReplicationTotals;
 use scios::node::Node;
 
 /// Run a node that donates memory without mounting
@@ -40,6 +41,10 @@ impl RunningNode for Donor {
 
     fn hot(&self, reset: bool) -> Option<HotReport> {
         Donor::hot(self, reset)
+    }
+
+    fn replication(&self) -> Option<ReplicationTotals> {
+        Donor::replication(self)
     }
 
     fn departure(&self) -> &Departure {

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use crate::daemon::LeaveProgress;
+use crate::namespace::replicas::ReplicationTotals;
 
 /// Formats a byte count with a binary unit.
 pub(super) fn bytes(count: u64) -> String {
@@ -63,6 +64,7 @@ pub(super) fn status(status: &Value) -> String {
         optional_bytes(&memory["free_bytes"]),
     );
     unavailable_pages(status, &mut text);
+    replication(&status["replication"], &mut text);
     leaving(&status["leaving"], &mut text);
     mount(&status["mount"], &mut text);
     requests(&status["metrics"], &mut text);
@@ -106,6 +108,21 @@ fn unavailable_pages(status: &Value, text: &mut String) {
         let _ = write!(text, "\nfailed members that have not returned their pages: {}", absent.join(", "));
     }
     text.push('\n');
+}
+
+fn replication(totals: &Value, text: &mut String) {
+    let _ = match serde_json::from_value(totals.clone()) {
+        Err(_) | Ok(ReplicationTotals { files: 0, .. }) => return,
+        Ok(ReplicationTotals { files, under_replicated_files: 0, .. }) => {
+            writeln!(text, "replicated files {files}, none under-replicated")
+        }
+        Ok(ReplicationTotals { files, under_replicated_files, under_replicated_bytes }) => writeln!(
+            text,
+            "replicated files {files}, UNDER-REPLICATED {under_replicated_files} ({}); if that lasts, add a \
+             node or free memory",
+            bytes(under_replicated_bytes)
+        ),
+    };
 }
 
 fn leaving(progress: &Value, text: &mut String) {
@@ -179,6 +196,17 @@ mod tests {
         assert_eq!(bytes(1536), "1.5 KiB");
         assert_eq!(bytes(8 << 30), "8.0 GiB");
         assert!(bytes(u64::MAX).ends_with("PiB"));
+    }
+
+    #[test]
+    fn shows_what_is_under_replicated() {
+        let show = |files, under_replicated_files, under_replicated_bytes| {
+            let totals = ReplicationTotals { files, under_replicated_files, under_replicated_bytes };
+            status(&json!({ "replication": totals }))
+        };
+        assert!(!show(0, 0, 0).contains("replicated"));
+        assert!(show(3, 0, 0).contains("replicated files 3, none under-replicated"));
+        assert!(show(3, 2, 4 << 20).contains("UNDER-REPLICATED 2 (4.0 MiB)"));
     }
 
     #[test]

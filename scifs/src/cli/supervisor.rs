@@ -18,6 +18,7 @@ use crate::daemon::control::{self, Server};
 use crate::daemon::metrics_http::MetricsServer;
 use crate::daemon::{DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome};
 use crate::exit::Exit;
+use crate::namespace::replicas::ReplicationTotals;
 use crate::options::{HostPort, Options};
 use scios::auth::Secret;
 use scios::node::{Node, NodeConfig};
@@ -27,6 +28,7 @@ pub(super) trait RunningNode: Send + Sync {
     fn node(&self) -> &Node;
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport>;
     fn hot(&self, reset: bool) -> Option<HotReport>;
+    fn replication(&self) -> Option<ReplicationTotals>;
     fn departure(&self) -> &Departure;
     /// Returns the status of the mount, if there is one.
     fn mount_status(&self) -> Option<Value>;
@@ -191,6 +193,7 @@ fn status_json(running: &dyn RunningNode) -> Value {
         let leaving = running.departure().progress();
         fields.insert("mount".into(), json!(running.mount_status().filter(|_| leaving.is_none())));
         fields.insert("leaving".into(), json!(leaving));
+        fields.insert("replication".into(), json!(running.replication()));
         fields.insert("metrics".into(), metrics);
     }
     status

@@ -11,11 +11,9 @@ use super::hooks::DaemonHooks;
 use super::hot::HotReport;
 use super::{Departure, StartError};
 use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, Session};
-use crate::namespace::{Consistency, RootAttrs, Time};
+use crate::namespace::replicas::ReplicationTotals;
+use crate::namespace::{Namespace, RootAttrs, Time};
 use crate::vm::FastPathUsers;
-
-/// Threads in each worker pool for blocking FUSE requests.
-const POOL_THREADS: usize = 8;
 
 /// The request timeout as a multiple of the failure timeout. Long enough to elect a new leader.
 const REQUEST_TIMEOUT_FACTOR: u32 = 5;
@@ -33,14 +31,13 @@ pub struct Donor {
 
 impl Donor {
     pub fn start(config: NodeConfig) -> Result<Self, StartError> {
-        Self::start_with(config, Consistency::Strict, 0)
+        Self::start_with(config, FuseConfig::default())
     }
 
-    /// Starts a node that will serve a mount with `workers` FUSE threads.
+    /// Starts a node that will serve a mount.
     pub(super) fn start_with(
         config: NodeConfig,
-        consistency: Consistency,
-        workers: usize,
+        fuse_config: FuseConfig,
     ) -> Result<Self, StartError> {
         let root_attrs = RootAttrs {
             uid: rustix::process::getuid().as_raw(),
@@ -48,7 +45,6 @@ impl Donor {
             mode: ROOT_MODE,
             now: now(),
         };
-        let fuse_config = FuseConfig { consistency, threads_per_pool: POOL_THREADS, workers };
         let hooks =
             DaemonHooks::new(root_attrs, config.failure_timeout * REQUEST_TIMEOUT_FACTOR, fuse_config);
         let node_hooks = Arc::clone(&hooks);
@@ -91,6 +87,12 @@ impl Donor {
     /// Asks all members for their most contended pages. Returns `None` while this node is rejoining.
     pub fn hot(&self, reset: bool) -> Option<HotReport> {
         Some(HotReport::collect(&*self.hooks.service()?.backend()?, reset))
+    }
+
+    /// Returns what is under-replicated, according to the local namespace replica, unless the node is
+    /// rejoining.
+    pub fn replication(&self) -> Option<ReplicationTotals> {
+        Some(self.hooks.service()?.backend()?.namespace.read(Namespace::replication))
     }
 
     pub(super) fn lease_until(&self) -> scios::Nanos {

@@ -18,13 +18,15 @@ mod transport;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use scios::node::{Node, NodeConfig, NodeError};
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::fuse::{FuseStatus, KernelMountOptions, MountError, Session};
+use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, MountError, Session};
 use crate::namespace::Consistency;
+use crate::namespace::replicas::ReplicationTotals;
 use crate::vm::FastPathUsers;
 
 pub use damage::{DamageDetail, DamageReport};
@@ -44,6 +46,10 @@ pub struct MountConfig {
     pub workers: usize,
     /// The consistency model of new files in directories that set none.
     pub consistency: Consistency,
+    /// The number of replicas of new files in directories that set none.
+    pub replicas: u8,
+    /// How often changes to replicated files are flushed in the background.
+    pub replicate_interval: Duration,
 }
 
 #[derive(Debug, Error)]
@@ -79,7 +85,9 @@ impl Mount {
     /// Joins or creates the cluster and mounts. The file system is ready when this returns.
     pub fn start(config: MountConfig) -> Result<Self, StartError> {
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
-        let donor = Donor::start_with(config.node, config.consistency, workers)?;
+        let MountConfig { consistency, replicas, replicate_interval, .. } = config;
+        let fuse_config = FuseConfig { consistency, replicas, replicate_interval, workers, ..FuseConfig::default() };
+        let donor = Donor::start_with(config.node, fuse_config)?;
         let session = donor.mount(&config.mountpoint, &config.kernel_options, config.fast_path_users)?;
         Ok(Self { mountpoint: config.mountpoint, session, donor })
     }
@@ -94,6 +102,10 @@ impl Mount {
 
     pub fn hot(&self, reset: bool) -> Option<HotReport> {
         self.donor.hot(reset)
+    }
+
+    pub fn replication(&self) -> Option<ReplicationTotals> {
+        self.donor.replication()
     }
 
     /// Returns the end of the lease under which the mount serves requests. It is zero during a rejoin.

@@ -37,10 +37,27 @@ const ORPHAN_GRACE_PERIOD: Duration = Duration::from_millis(100);
 pub struct FuseConfig {
     /// The consistency model of new files in directories that set none.
     pub consistency: Consistency,
+    /// The number of replicas of new files in directories that set none.
+    pub replicas: u8,
+    /// How often changes to replicated files are flushed in the background.
+    pub replicate_interval: Duration,
     /// The thread limit of each pool for blocking operations.
     pub threads_per_pool: usize,
     /// The number of FUSE workers; 0 on a node without a mount.
     pub workers: usize,
+}
+
+impl Default for FuseConfig {
+    /// Returns the configuration of a node without a mount.
+    fn default() -> Self {
+        Self {
+            consistency: Consistency::Strict,
+            replicas: 1,
+            replicate_interval: Duration::from_secs(1),
+            threads_per_pool: 8,
+            workers: 0,
+        }
+    }
 }
 
 /// Usage counts of the mount. The field names appear in `scifs status --json`.
@@ -63,8 +80,8 @@ pub struct FuseService {
 
 impl FuseService {
     pub fn start(config: FuseConfig, files: Arc<FileTable>) -> std::io::Result<Self> {
-        let state =
-            Arc::new(MountState::new(config.consistency, files, config.workers, config.threads_per_pool));
+        let FuseConfig { consistency, replicas, workers, threads_per_pool, .. } = config;
+        let state = Arc::new(MountState::new(consistency, replicas, files, workers, threads_per_pool));
         state.pools.prestart()?;
         let (events, event_rx) = unbounded();
         let (cache_updates, update_rx) = unbounded();

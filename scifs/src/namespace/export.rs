@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::attr::{Attr, Inode, Layout};
 use super::inode::{Body, InodeData};
 use super::state::Namespace;
-use super::xattrs::XATTR_CONSISTENCY;
+use super::xattrs::{XATTR_CONSISTENCY, XATTR_REPLICAS};
 
 /// An inode that has at least one link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,7 @@ fn export(inode: Inode, node: &InodeData) -> ExportedInode {
     let body = match &node.body {
         Body::File(file) => {
             xattrs.push((XATTR_CONSISTENCY.into(), file.consistency.name().into()));
+            xattrs.push((XATTR_REPLICAS.into(), file.replicas.to_string().into()));
             ExportedBody::File { address: file.address, layout: file.layout.clone() }
         }
         Body::Directory(directory) => ExportedBody::Directory(

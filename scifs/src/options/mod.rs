@@ -15,6 +15,7 @@ mod size;
 mod table;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use scios::memory::MachineMemory;
 use scios::node::FabricKind;
@@ -24,6 +25,7 @@ pub use error::OptionsError;
 pub use mount::{Access, MountOptions};
 pub use size::{Amount, Size, SizeError};
 
+use crate::fuse::FuseConfig;
 use crate::namespace::Consistency;
 
 use list::Entry;
@@ -44,6 +46,10 @@ pub struct Options {
     pub secret: Option<PathBuf>,
     /// The consistency model of new files in directories that set none.
     pub consistency: Consistency,
+    /// The number of replicas of new files in directories that set none.
+    pub replicas: u8,
+    /// How often changes to replicated files are flushed in the background.
+    pub replicate_interval: Duration,
     pub spin_us: u64,
     pub failure_timeout_ms: u64,
     pub voters: usize,
@@ -143,6 +149,8 @@ impl OptionsBuilder {
             memory_bytes: 0,
             secret: None,
             consistency: Consistency::Strict,
+            replicas: 1,
+            replicate_interval: FuseConfig::default().replicate_interval,
             spin_us: spin_us_default(),
             failure_timeout_ms: 10_000,
             voters: 3,

@@ -1,8 +1,11 @@
 //! The table of all recognized options and the code that applies them.
 
+use std::time::Duration;
+
 use scios::limits::{FAILURE_TIMEOUT_MS_MAX, FAILURE_TIMEOUT_MS_MIN, NODE_NAME_BYTES_MAX, SPIN_US_MAX};
 
 use crate::namespace::Consistency;
+use crate::namespace::limits::REPLICAS_MAX;
 use crate::vm::FastPathUsers;
 
 use super::list::Entry;
@@ -44,6 +47,9 @@ const fn unsupported(name: &'static str, hint: &'static str) -> OptionSpec {
     OptionSpec { name, kind: OptionKind::Unsupported(hint) }
 }
 
+const REPLICATE_MS_MIN: u64 = 10;
+const REPLICATE_MS_MAX: u64 = 3_600_000;
+
 const OPTIONS: &[OptionSpec] = &[
     value("name", "name=n1", |builder, text| set(&mut builder.options.name, node_name(text))),
     value("listen", "listen=127.0.0.1:7000", |builder, text| {
@@ -71,6 +77,15 @@ const OPTIONS: &[OptionSpec] = &[
     value("consistency", "consistency=strict", |builder, text| {
         let choices = [("strict", Consistency::Strict), ("lazy", Consistency::Lazy)];
         builder.options.consistency = choice("consistency", text, &choices)?;
+        Ok(())
+    }),
+    value("replicas", "replicas=2", |builder, text| {
+        builder.options.replicas = number("replicas", text, 1, REPLICAS_MAX.into(), "replicas=2")? as u8;
+        Ok(())
+    }),
+    value("replicate_ms", "replicate_ms=1000", |builder, text| {
+        let millis = number("replicate_ms", text, REPLICATE_MS_MIN, REPLICATE_MS_MAX, "replicate_ms=1000")?;
+        builder.options.replicate_interval = Duration::from_millis(millis);
         Ok(())
     }),
     value("spin_us", "spin_us=200", |builder, text| {

@@ -41,7 +41,8 @@ fn defaults_to_a_single_node_with_half_the_memory() {
 fn parses_every_node_option() {
     let options = parse(
         "name=n1,listen=0.0.0.0:7001,join=n2,join=[::1]:7003,fabric=verbs,memory=4G,secret=s/key,\
-         consistency=lazy,spin_us=0,failure_timeout_ms=500,voters=5,metrics=127.0.0.1:9100",
+         consistency=lazy,replicas=3,replicate_ms=50,spin_us=0,failure_timeout_ms=500,voters=5,\
+         metrics=127.0.0.1:9100",
     )
     .unwrap();
     assert_eq!(options.name.as_deref(), Some("n1"));
@@ -50,6 +51,7 @@ fn parses_every_node_option() {
     assert_eq!((options.fabric, options.memory_bytes), (FabricKind::Verbs, 4 << 30));
     assert_eq!(options.secret, Some(PathBuf::from("/cwd/s/key")));
     assert_eq!((options.consistency, options.spin_us), (Consistency::Lazy, 0));
+    assert_eq!((options.replicas, options.replicate_interval), (3, Duration::from_millis(50)));
     assert_eq!((options.failure_timeout_ms, options.voters), (500, 5));
     assert_eq!(options.metrics.unwrap().to_string(), "127.0.0.1:9100");
 }
@@ -198,6 +200,9 @@ fn invalid_options_give_a_one_line_error_and_exit_code_1() {
         ("fabric=rdma", "one of tcp, verbs"),
         ("fabric=verb", "did you mean verbs?"),
         ("consistency=srict", "did you mean strict?"),
+        ("replicas=0", "from 1 to 8"),
+        ("replicas=258", "from 1 to 8"),
+        ("replicate_ms=0", "from 10 to 3600000"),
         ("voters=4", "is not one of 3, 5"),
         ("spin_us=-1", "from 0 to 1000000"),
         ("spin_us=1000001", "from 0 to 1000000"),

@@ -75,6 +75,24 @@ fn created_file_has_the_same_size_and_address_on_every_node() {
 }
 
 #[test]
+fn replicas_come_from_the_file_or_else_its_directory_or_else_the_mount() {
+    let sandbox = Sandbox::new("create-replicas");
+    let ant = sandbox.mount("ant", "replicas=2");
+    let replicas = |name: &str| {
+        let text = sandbox.ok(&["stat", &format!("{ant}/{name}"), "--json"]);
+        serde_json::from_str::<serde_json::Value>(&text).unwrap()["replicas"].as_u64()
+    };
+    let directory = sandbox.mkdir("ant/dir");
+    assert_eq!(replicas("dir"), None);
+    rustix::fs::setxattr(&directory, "user.scifs.replicas", b"3", rustix::fs::XattrFlags::empty()).unwrap();
+    sandbox.ok(&["create", &format!("{ant}/plain"), "--size", "4K"]);
+    sandbox.ok(&["create", &format!("{directory}/inherited"), "--size", "4K"]);
+    sandbox.ok(&["create", &format!("{directory}/own"), "--size", "4K", "--replicas", "1"]);
+    assert_eq!(["plain", "dir", "dir/inherited", "dir/own"].map(replicas), [2, 3, 3, 1].map(Some));
+    assert!(sandbox.status("ant")["replication"]["under_replicated_files"].is_u64());
+}
+
+#[test]
 fn address_is_reusable_right_after_unlink() {
     let sandbox = Sandbox::new("create-again");
     let file = format!("{}/file", sandbox.mount("ant", ""));
@@ -116,6 +134,7 @@ fn failed_create_leaves_no_file() {
         (&["--size", "4M", "--address", "0x300000000001"], "multiple of 2 MiB"),
         (&["--size", "4M", "--address", "0x1000"], "multiple of 2 MiB"),
         (&["--size", "4M", "--consistency", "sloppy"], "use strict"),
+        (&["--size", "4M", "--replicas", "9"], "1..=8"),
         (&["--size", "8000000T"], "8000000T"),
     ] {
         let second = file("second");

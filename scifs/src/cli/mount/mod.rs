@@ -114,6 +114,8 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
             fast_path_users: mount.fast_path_users.clone(),
             workers: 0,
             consistency: options.consistency,
+            replicas: options.replicas,
+            replicate_interval: options.replicate_interval,
         },
         auto_unmount: mount.auto_unmount,
         metrics: options.metrics,

@@ -11,6 +11,7 @@ use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::notify;
 use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, Mount};
+use crate::namespace::replicas::ReplicationTotals;
 use scios::node::Node;
 
 /// How long to wait for open files to be closed after detaching the mount.
@@ -27,6 +28,10 @@ impl RunningNode for Mount {
 
     fn hot(&self, reset: bool) -> Option<HotReport> {
         Mount::hot(self, reset)
+    }
+
+    fn replication(&self) -> Option<ReplicationTotals> {
+        Mount::replication(self)
     }
 
     fn departure(&self) -> &Departure {

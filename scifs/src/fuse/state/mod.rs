@@ -38,6 +38,8 @@ use crate::vm::FastPath;
 pub(super) struct MountState {
     /// The consistency model of new files in directories that set none.
     pub(super) consistency: Consistency,
+    /// Their number of replicas.
+    replicas: u8,
     pub(super) files: Arc<FileTable>,
     pub(super) backends: Backends,
     pub(super) open_files: OpenFiles,
@@ -56,12 +58,14 @@ pub(super) struct MountState {
 impl MountState {
     pub(super) fn new(
         consistency: Consistency,
+        replicas: u8,
         files: Arc<FileTable>,
         fuse_workers: usize,
         threads_per_pool: usize,
     ) -> Self {
         Self {
             consistency,
+            replicas,
             files,
             backends: Backends::default(),
             open_files: OpenFiles::default(),
@@ -79,7 +83,7 @@ impl MountState {
 
     /// Describes an empty file with the defaults of this mount.
     pub(super) fn new_file(&self, delegate: Option<u32>) -> NewInode {
-        NewInode::File { consistency: self.consistency, address: None, size: 0, delegate, replicas: 1 }
+        NewInode::File { consistency: self.consistency, address: None, size: 0, delegate, replicas: self.replicas }
     }
 
     /// Routes new requests to the given incarnation.

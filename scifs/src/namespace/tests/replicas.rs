@@ -105,3 +105,10 @@ fn new_entries_inherit_the_number_of_replicas() {
     let file = log.create_in(directory, "f", empty_file());
     assert_eq!(log.info(file).replicas, 3);
 }
+
+#[test]
+fn export_includes_the_number_of_replicas() {
+    let (log, inode) = Log::with_replicated_file(3);
+    let file = log.namespace.export().into_iter().find(|exported| exported.attr.inode == inode).unwrap();
+    assert!(file.xattrs.contains(&(XATTR_REPLICAS.into(), b"3".into())), "{file:?}");
+}
