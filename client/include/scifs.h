@@ -187,8 +187,8 @@ int scifs_unlock(const void *address, size_t length, int mode);
  * barrier, signal and notification in this header is a release, and so is any store to a strict page. The
  * objects may be in files of either model.
  *
- * msync is a release too, because libscifs wraps it. That has no effect if the library is loaded with dlopen;
- * call scifs_release then. */
+ * msync is a release too, and with MS_SYNC does all that fsync does, because libscifs wraps it. That has no
+ * effect if the library is loaded with dlopen; call scifs_release, or fsync on the file, then. */
 
 /* Blocks until this node's earlier stores to lazy files are visible on all nodes. Call it before telling
  * another node about them by other means, such as a socket. It is only a fence, and cannot fail, if none of

@@ -75,8 +75,10 @@ pub const KEYED_BARRIER: u32 = request_code_write!(IOC_TYPE, 18, KeyedBarrier::B
 pub const DIFF_UNIT: u32 = request_code_write!(IOC_TYPE, 19, DiffUnit::BYTES) as u32;
 /// Takes a [`FileKey`] and behaves like [`RELEASE`] on that file. Control file only.
 pub const KEYED_RELEASE: u32 = request_code_write!(IOC_TYPE, 20, FileKey::BYTES) as u32;
+/// Takes a [`FileKey`] and behaves like fsync(2) on that file. Control file only.
+pub const KEYED_SYNC: u32 = request_code_write!(IOC_TYPE, 21, FileKey::BYTES) as u32;
 
-pub const ALL: [u32; 20] = [
+pub const ALL: [u32; 21] = [
     ATTACH,
     INFO,
     WAIT,
@@ -97,7 +99,11 @@ pub const ALL: [u32; 20] = [
     KEYED_BARRIER,
     DIFF_UNIT,
     KEYED_RELEASE,
+    KEYED_SYNC,
 ];
+
+/// The bits of an inode number. In the kernel's cached attributes, the higher bits may vary for one open file.
+pub const INODE_BITS: u32 = 41;
 
 /// The name of the control file. It exists in every directory of a mount without being listed, is empty, and
 /// can be opened for reading and mapped privately by every user. If it is opened with O_SYNC, closing a

@@ -41,7 +41,7 @@ static INODE: AtomicU64 = AtomicU64::new(0);
 pub(crate) fn identity(file: BorrowedFd<'_>) -> Result<(u64, u64), Errno> {
     let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
     let stat = rustix::fs::statx(file, c"", flags, StatxFlags::INO)?;
-    Ok((rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor), stat.stx_ino))
+    Ok((rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor), stat.stx_ino % (1 << abi::INODE_BITS)))
 }
 
 /// Calls `visit` with the device and path of each SciFS mount until it returns a value.

@@ -103,6 +103,34 @@ pub fn release_range(start: usize, mut end: usize) -> Result<(), Errno> {
     Ok(())
 }
 
+/// Does the part of msync(2) that the kernel omits on the fast path: fsync(2) for MS_SYNC, and else a release.
+pub fn msync(start: usize, mut end: usize, flags: i32) -> Result<(), Errno> {
+    if flags & libc::MS_SYNC == 0 {
+        return release_range(start, end);
+    }
+    let mut synced = None;
+    while let Some(Range { start: next, file, .. }) = ranges::overlapping(start, end).filter(|_| start < end)
+    {
+        if synced.replace(file) != Some(file) {
+            sync(file, next).map_err(|_| Errno::IO)?;
+        }
+        end = next;
+    }
+    Ok(())
+}
+
+/// Syncs the file that is mapped at `address`.
+fn sync(file: File, address: usize) -> Result<(), Errno> {
+    match control::call(file.device, |control| sys::ioctl::keyed_sync(control, &file.key)) {
+        // The control file is out of reach if only the file itself is mounted, as in a container.
+        Err(Errno::NODEV | Errno::NOTDIR) => {
+            let mapping = registry().containing(address, 1).map_err(|_| Errno::IO)?;
+            rustix::fs::fsync(mapping.file.get()?)
+        }
+        result => result.map(drop),
+    }
+}
+
 /// Makes exit and exec wait for a release while the process maps a lazy file of this file's mount.
 pub fn release_on_exit(file: File) {
     if file.is_lazy {

@@ -125,6 +125,12 @@ impl Segment {
         lazy::release()
     }
 
+    /// Blocks until earlier stores have reached the file's replicas, like msync(2) with MS_SYNC.
+    pub fn sync(&self) -> Result<(), Error> {
+        let synced = self.mapping.file.get().and_then(rustix::fs::fsync);
+        synced.map_err(|errno| Error::Node { what: "syncing the file", errno })
+    }
+
     /// Orders later loads after a release that the caller has learned of. It is only a fence.
     pub fn acquire(&self) {
         raw::acquire();

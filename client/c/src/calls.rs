@@ -231,8 +231,7 @@ pub extern "C" fn scifs_strerror(error: c_int) -> *const c_char {
     message(error)
 }
 
-/// Interposes msync(2), which is a release. On the fast path the kernel sees only a memfd and would do
-/// nothing.
+/// Interposes msync(2). On the fast path the kernel sees only a memfd and would do nothing.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn msync(address: *mut c_void, length: usize, flags: c_int) -> c_int {
     // SAFETY: the kernel validates the range, and does not change its contents.
@@ -240,6 +239,6 @@ pub unsafe extern "C" fn msync(address: *mut c_void, length: usize, flags: c_int
         return -1;
     }
     let start = address as usize;
-    let released = lazy::release_range(start, start.saturating_add(length));
+    let released = lazy::msync(start, start.saturating_add(length), flags);
     released.inspect_err(|errno| nix::errno::Errno::set_raw(errno.raw_os_error())).map_or(-1, |()| 0)
 }

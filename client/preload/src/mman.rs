@@ -1,6 +1,6 @@
 //! Interposes mmap, munmap, mremap and msync. Shared mappings of SciFS files use the fast path if possible,
 //! and are recorded in [`ranges`] on either path. On the fast path, the kernel reports neither msync nor
-//! munmap to the file system, so this library performs the releases for lazy files.
+//! munmap to the file system, so this library syncs files and performs the releases for lazy ones.
 //!
 //! A range is forgotten before the kernel frees its addresses, because another thread may reuse them at once.
 //! The system calls are made directly, since the libc wrappers would resolve to these functions.
@@ -103,7 +103,7 @@ pub(crate) unsafe extern "C" fn munmap(address: usize, length: usize) -> c_int {
 interpose! {
     fn msync(address: usize, length: usize, flags: c_int) -> c_int {
         match msync::glibc(address, length, flags) {
-            0 => setting_errno(-1, || lazy::release_range(address, end_of(address, length)).map(|()| 0)),
+            0 => setting_errno(-1, || lazy::msync(address, end_of(address, length), flags).map(|()| 0)),
             failed => failed,
         }
     }

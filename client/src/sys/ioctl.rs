@@ -56,6 +56,7 @@ read_ioctl!(write_key, abi::WRITE_KEY, abi::FileKey);
 write_ioctl!(keyed_barrier, abi::KEYED_BARRIER, abi::KeyedBarrier);
 write_ioctl!(diff_unit, abi::DIFF_UNIT, abi::DiffUnit);
 write_ioctl!(keyed_release, abi::KEYED_RELEASE, abi::FileKey);
+write_ioctl!(keyed_sync, abi::KEYED_SYNC, abi::FileKey);
 write_ioctl!(claim, abi::CLAIM, abi::Claim);
 none_ioctl!(leave, abi::LEAVE);
 none_ioctl!(release, abi::RELEASE);

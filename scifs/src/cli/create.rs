@@ -131,7 +131,13 @@ impl FileSpec {
             return Err(size_error("a file size cannot be a percentage".into()));
         };
         let address = args.address.as_deref().map(address).transpose()?;
-        Ok(Self { size: args.size.clone(), size_bytes, consistency: args.consistency.clone(), replicas: args.replicas, address })
+        Ok(Self {
+            size: args.size.clone(),
+            size_bytes,
+            consistency: args.consistency.clone(),
+            replicas: args.replicas,
+            address,
+        })
     }
 }
 
@@ -223,7 +229,8 @@ fn apply_spec(temp: &TempFile, spec: &FileSpec) -> Result<(), CreateError> {
             .map_err(|errno| CreateError::Consistency { value: value.clone(), source: errno.into() })?;
     }
     if let Some(replicas) = spec.replicas {
-        set(REPLICAS, &replicas.to_string()).map_err(|errno| CreateError::Replicas { source: errno.into() })?;
+        set(REPLICAS, &replicas.to_string())
+            .map_err(|errno| CreateError::Replicas { source: errno.into() })?;
     }
     let address = spec.address.map(|address| format!("{address:#x}"));
     if let Some(value) = &address {
@@ -258,7 +265,13 @@ mod tests {
     #[test]
     fn rejects_other_file_systems_without_leaving_a_file() {
         let dir = tempfile::tempdir().unwrap();
-        let spec = FileSpec { size: "4K".into(), size_bytes: 4096, consistency: None, replicas: None, address: None };
+        let spec = FileSpec {
+            size: "4K".into(),
+            size_bytes: 4096,
+            consistency: None,
+            replicas: None,
+            address: None,
+        };
         assert!(matches!(create(&dir.path().join("file"), &spec), Err(CreateError::NotScifs { .. })));
         assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
     }

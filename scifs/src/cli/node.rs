@@ -9,8 +9,8 @@ use super::supervisor::{RunningNode, Supervisor, node_config};
 use super::{CliError, help};
 use crate::daemon::notify;
 use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport};
-use crate::options::Options;
 use crate::namespace::replicas::ReplicationTotals;
+use crate::options::Options;
 use scios::node::Node;
 
 /// Run a node that donates memory without mounting

@@ -69,7 +69,8 @@ fn read_info(path: &Path) -> Result<Value, StatError> {
     info.insert("mountpoint".into(), mounted.mountpoint.to_string_lossy().into());
     info.insert("inode".into(), metadata.ino().into());
     info.insert("size_bytes".into(), metadata.len().into());
-    let applies = |key: &str| metadata.is_file() || metadata.is_dir() && matches!(key, "consistency" | "replicas");
+    let applies =
+        |key: &str| metadata.is_file() || metadata.is_dir() && matches!(key, "consistency" | "replicas");
     for (key, name) in ATTRIBUTES.into_iter().filter(|(key, _)| applies(key)) {
         match attribute(path, name) {
             Ok(text) => {

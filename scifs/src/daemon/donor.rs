@@ -35,10 +35,7 @@ impl Donor {
     }
 
     /// Starts a node that will serve a mount.
-    pub(super) fn start_with(
-        config: NodeConfig,
-        fuse_config: FuseConfig,
-    ) -> Result<Self, StartError> {
+    pub(super) fn start_with(config: NodeConfig, fuse_config: FuseConfig) -> Result<Self, StartError> {
         let root_attrs = RootAttrs {
             uid: rustix::process::getuid().as_raw(),
             gid: rustix::process::getgid().as_raw(),

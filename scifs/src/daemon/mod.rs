@@ -86,7 +86,8 @@ impl Mount {
     pub fn start(config: MountConfig) -> Result<Self, StartError> {
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
         let MountConfig { consistency, replicas, replicate_interval, .. } = config;
-        let fuse_config = FuseConfig { consistency, replicas, replicate_interval, workers, ..FuseConfig::default() };
+        let fuse_config =
+            FuseConfig { consistency, replicas, replicate_interval, workers, ..FuseConfig::default() };
         let donor = Donor::start_with(config.node, fuse_config)?;
         let session = donor.mount(&config.mountpoint, &config.kernel_options, config.fast_path_users)?;
         Ok(Self { mountpoint: config.mountpoint, session, donor })

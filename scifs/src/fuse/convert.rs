@@ -4,9 +4,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, INodeNo, TimeOrNow};
 use rustix::io::Errno;
+use scifs_client::abi::INODE_BITS;
 use scios::limits::PAGE_BYTES;
 
-use crate::namespace::{Attr, Kind, NamespaceError, QueryResult, Time};
+use crate::namespace::{Attr, Inode, Kind, NamespaceError, QueryResult, Time};
 use crate::pager::{FileTable, PagerError};
 
 /// The page size, for arithmetic on file offsets.
@@ -52,6 +53,26 @@ pub(super) fn file_type(kind: Kind) -> FileType {
         Kind::CharDevice => FileType::CharDevice,
         Kind::BlockDevice => FileType::BlockDevice,
     }
+}
+
+/// Returns the ID by which the kernel knows a file after a number of fences.
+pub(super) fn node_id(inode: Inode, fences: u32) -> INodeNo {
+    INodeNo(inode | u64::from(fences) << INODE_BITS)
+}
+
+/// Returns the node ID for new opens.
+pub(super) fn current_node_id(inode: Inode, files: &FileTable) -> INodeNo {
+    node_id(inode, files.get(inode).map_or(0, |file| file.fences().raised()))
+}
+
+pub(super) fn inode_of(node: INodeNo) -> Inode {
+    node.0 % (1 << INODE_BITS)
+}
+
+/// Returns the attributes of a directory entry, in which `fuser` takes `ino` for the node ID. stat(2) reports
+/// that of a later GETATTR.
+pub(super) fn entry_attr(attr: &Attr, files: &FileTable) -> FileAttr {
+    FileAttr { ino: current_node_id(attr.inode, files), ..file_attr(attr, files) }
 }
 
 pub(super) fn file_attr(attr: &Attr, files: &FileTable) -> FileAttr {

@@ -57,6 +57,11 @@ impl Observer for NamespaceObserver {
                 let _ = self.events.send(Message::UntrackedLayout { incarnation, inode, layout });
                 return EventStatus::Done;
             }
+            // The fence must be raised before the pager applies the view.
+            Event::RolledBack { inode, rollbacks } => {
+                self.state.upgrade().into_iter().for_each(|state| state.on_rollbacks(inode, rollbacks));
+                return EventStatus::Done;
+            }
             Event::Grown { .. } | Event::LayoutChanged { .. } => EventStatus::Deferred,
             _ => EventStatus::Done,
         };

@@ -18,7 +18,7 @@ use nix::libc::O_APPEND;
 use rustix::io::Errno;
 use scifs_client::abi::CONTROL_NAME;
 
-use super::convert::{self, file_attr};
+use super::convert::{self, entry_attr, file_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
@@ -60,7 +60,7 @@ impl SciFs {
 
     fn create_inode(&self, entry: Entry, kind: NewInode, mode: u32, owner: Owner, reply: Reply<ReplyEntry>) {
         self.state.reply_from(Pool::Namespace, reply, move |state, backend| {
-            Ok(file_attr(&dir::create(backend, entry, kind, mode, owner)?, &state.files))
+            Ok(entry_attr(&dir::create(backend, entry, kind, mode, owner)?, &state.files))
         });
     }
 
@@ -129,10 +129,10 @@ impl Filesystem for SciFs {
         if self.state.page_cache.is_barrier_open(req.pid())
             && let Some(inode) = WritebackBarrier::inode_named(name)
         {
-            return reply.send(attr::for_barrier(&self.state, inode));
+            return reply.send(attr::for_barrier(&self.state, INodeNo(inode)));
         }
         let query = Query::Lookup { parent: parent.0, name: name.as_bytes().to_vec() };
-        attr::query(&self.state, query, reply);
+        attr::query(&self.state, query, entry_attr, reply);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
@@ -144,9 +144,9 @@ impl Filesystem for SciFs {
             return reply.error(Errno::IO);
         }
         if self.state.page_cache.is_barrier_open(req.pid()) {
-            return reply.send(attr::for_barrier(&self.state, ino.0));
+            return reply.send(attr::for_barrier(&self.state, ino));
         }
-        attr::query(&self.state, Query::GetAttr { inode: ino.0 }, reply);
+        attr::query(&self.state, Query::GetAttr { inode: inode_of(ino) }, file_attr, reply);
     }
 
     fn setattr(
@@ -173,7 +173,7 @@ impl Filesystem for SciFs {
             return reply.error(Errno::PERM);
         }
         let handle = fh.filter(|_| size.is_some()).and_then(|fh| self.state.open_files.get(fh.0).ok());
-        if handle.is_some_and(|handle| handle.has_lost_lock()) {
+        if handle.is_some_and(|handle| handle.token.is_fenced()) {
             return reply.error(Errno::IO);
         }
         let changes = move || AttrChanges {
@@ -185,7 +185,7 @@ impl Filesystem for SciFs {
             mtime: mtime.map(convert::time),
             drop_privileges: false,
         };
-        attr::set(&self.state, ino.0, changes, reply);
+        attr::set(&self.state, inode_of(ino), changes, reply);
     }
 
     fn statfs(&self, req: &Request, _: INodeNo, reply: ReplyStatfs) {
@@ -198,7 +198,9 @@ impl Filesystem for SciFs {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        self.blocking(self.begin("readlink", req, reply), move |backend| dir::readlink(backend, ino.0));
+        self.blocking(self.begin("readlink", req, reply), move |backend| {
+            dir::readlink(backend, inode_of(ino))
+        });
     }
 
     fn mknod(
@@ -249,7 +251,7 @@ impl Filesystem for SciFs {
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let entry = Entry::new(parent, name);
         self.state.reply_from(Pool::Namespace, self.begin("link", req, reply), move |state, backend| {
-            Ok(file_attr(&dir::link(backend, ino.0, entry)?, &state.files))
+            Ok(entry_attr(&dir::link(backend, inode_of(ino), entry)?, &state.files))
         });
     }
 
@@ -287,7 +289,8 @@ impl Filesystem for SciFs {
         let mut reply = self.begin("readdir", req, reply);
         self.state.defer(Pool::Namespace, move |state| {
             let backend = state.backends.current();
-            let result = backend.and_then(|backend| dir::readdir(&backend, ino.0, offset, reply.raw_mut()));
+            let result =
+                backend.and_then(|backend| dir::readdir(&backend, inode_of(ino), offset, reply.raw_mut()));
             reply.send(result);
         });
     }
@@ -309,7 +312,7 @@ impl Filesystem for SciFs {
         if self.state.page_cache.is_barrier_open(req.pid()) {
             return reply.finish().opened(WritebackBarrier::HANDLE, WritebackBarrier::OPEN_FLAGS);
         }
-        open::open(&self.state, ino.0, flags.0, reply);
+        open::open(&self.state, ino, flags.0, reply);
     }
 
     fn create(
@@ -333,11 +336,18 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return control::flush(&self.state, reply);
         }
-        open::flush(&self.state, ino.0, fh.0, owner.0, reply);
+        open::flush(&self.state, inode_of(ino), fh.0, owner.0, reply);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        open::fsync(&self.state, ino.0, fh.0, self.begin("fsync", req, reply));
+        let reply = self.begin("fsync", req, reply);
+        if ino == control::INODE {
+            return control::flush(&self.state, reply);
+        }
+        match self.state.open_files.get(fh.0) {
+            Ok(handle) => open::fsync(&self.state, handle.token.clone(), reply),
+            Err(errno) => reply.error(errno),
+        }
     }
 
     fn release(
@@ -354,7 +364,7 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             control::release(&self.state, fh.0);
         } else {
-            open::release(&self.state, ino.0, fh.0, flock_owner.is_some());
+            open::release(&self.state, inode_of(ino), fh.0, flock_owner.is_some());
         }
         reply.send(Ok(()));
     }
@@ -375,9 +385,6 @@ impl Filesystem for SciFs {
             return reply.error(Errno::IO);
         }
         self.state.with_handle(fh.0, reply, |backend, handle, reply| {
-            if handle.has_lost_lock() {
-                return reply.error(Errno::IO);
-            }
             // The kernel sends a lock owner with every direct read, and never with a page-cache fill.
             if lock_owner.is_some() {
                 return io::read(&self.state, backend, handle, offset, size, reply);
@@ -406,9 +413,6 @@ impl Filesystem for SciFs {
             return io::write_back(&self.state, fh.0, offset, data, reply);
         }
         self.state.with_handle(fh.0, reply, |backend, handle, reply| {
-            if handle.has_lost_lock() {
-                return reply.error(Errno::IO);
-            }
             let append = flags.0 & O_APPEND != 0;
             let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
             let request = WriteRequest { handle, offset, append, clear_setid, reply };
@@ -427,9 +431,6 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         self.state.with_handle(fh.0, self.begin("fallocate", req, reply), |backend, handle, reply| {
-            if handle.has_lost_lock() {
-                return reply.error(Errno::IO);
-            }
             sparse::fallocate(&self.state, backend, handle, offset, length, mode, reply);
         });
     }
@@ -444,7 +445,9 @@ impl Filesystem for SciFs {
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let reply = self.begin("getxattr", req, reply);
-        self.with_xattr(ino, name, reply, move |backend, name| Ok((xattr::get(backend, ino.0, name)?, size)));
+        self.with_xattr(ino, name, reply, move |backend, name| {
+            Ok((xattr::get(backend, inode_of(ino), name)?, size))
+        });
     }
 
     fn setxattr(
@@ -461,7 +464,7 @@ impl Filesystem for SciFs {
         if is_unsupported_xattr(ino, name) {
             return reply.error(Errno::OPNOTSUPP);
         }
-        xattr::set(&self.state, ino.0, name.as_bytes().to_vec(), value.to_vec(), flags, reply);
+        xattr::set(&self.state, inode_of(ino), name.as_bytes().to_vec(), value.to_vec(), flags, reply);
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
@@ -469,12 +472,12 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return reply.send(Ok((Vec::new(), size)));
         }
-        self.blocking(reply, move |backend| Ok((xattr::list(backend, ino.0, is_root)?, size)));
+        self.blocking(reply, move |backend| Ok((xattr::list(backend, inode_of(ino), is_root)?, size)));
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin("removexattr", req, reply);
-        self.with_xattr(ino, name, reply, move |backend, name| xattr::remove(backend, ino.0, name));
+        self.with_xattr(ino, name, reply, move |backend, name| xattr::remove(backend, inode_of(ino), name));
     }
 
     fn getlk(
@@ -493,7 +496,7 @@ impl Filesystem for SciFs {
         let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
         let request =
             LockRequest { space: LockSpace::Posix, owner, pid, start, end, kind, wait: false, handle };
-        lock::test(&self.state, ino.0, request, reply);
+        lock::test(&self.state, inode_of(ino), request, reply);
     }
 
     fn setlk(
@@ -512,7 +515,7 @@ impl Filesystem for SciFs {
         let reply = self.begin(if wait { "setlkw" } else { "setlk" }, req, reply);
         let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
         let request = LockRequest { space: LockSpace::Posix, owner, pid, start, end, kind, wait, handle };
-        lock::set(&self.state, ino.0, request, reply);
+        lock::set(&self.state, inode_of(ino), request, reply);
     }
 
     fn flock(
@@ -532,7 +535,7 @@ impl Filesystem for SciFs {
         // RELEASE arrives. Handles are never reused.
         let (owner, start, end) = (handle, 0, OFFSET_MAX);
         let request = LockRequest { space: LockSpace::Flock, owner, pid, start, end, kind, wait, handle };
-        lock::set(&self.state, ino.0, request, reply);
+        lock::set(&self.state, inode_of(ino), request, reply);
     }
 
     fn ioctl(

@@ -14,6 +14,8 @@ use rustix::io::Errno;
 use scios::Nanos;
 use scios::metrics::{Histogram, Registry};
 
+use crate::pager::FencingToken;
+
 /// The kernel must not cache names or attributes, because another node may change them at any time.
 const TTL: Duration = Duration::ZERO;
 
@@ -42,6 +44,7 @@ impl RequestMetrics {
             id,
             timer: Timer { histogram: self.histogram(kind), started: Nanos::monotonic(), replied: false },
             raw,
+            token: None,
         }
     }
 
@@ -76,6 +79,7 @@ pub(super) struct Reply<R> {
     id: u64,
     timer: Timer,
     raw: R,
+    token: Option<FencingToken>,
 }
 
 impl<R> Reply<R> {
@@ -86,6 +90,15 @@ impl<R> Reply<R> {
 
     pub(super) fn started(&self) -> Nanos {
         self.timer.started
+    }
+
+    /// Makes `send` and `data` fail with EIO if `token` is fenced by then.
+    pub(super) fn guard(self, token: FencingToken) -> Self {
+        Self { token: Some(token), ..self }
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.token.as_ref().is_some_and(FencingToken::is_fenced)
     }
 
     pub(super) fn raw_mut(&mut self) -> &mut R {
@@ -111,9 +124,16 @@ impl<R> Reply<R> {
         R: SendValue,
     {
         match result {
+            _ if self.is_fenced() => self.error(Errno::IO),
             Ok(value) => self.finish().send_value(value),
             Err(errno) => self.error(errno),
         }
+    }
+}
+
+impl Reply<ReplyData> {
+    pub(super) fn data(self, data: &[u8]) {
+        if self.is_fenced() { self.error(Errno::IO) } else { self.finish().data(data) }
     }
 }
 

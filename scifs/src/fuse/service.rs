@@ -166,11 +166,12 @@ impl FuseService {
 
     /// Fails further I/O through the existing handles and mappings of files whose locks or claims were lost.
     pub fn on_locks_lost(&self, lock_ids: &BTreeSet<u64>) {
-        let inodes = &lock_ids.iter().copied().map(claimed_inode).collect();
+        let inodes: &BTreeSet<_> = &lock_ids.iter().copied().map(claimed_inode).collect();
         self.state.open_files.on_locks_lost(inodes);
-        if let Some(fast_path) = self.state.fast_path.get() {
-            fast_path.on_locks_lost(inodes);
-        }
+        inodes
+            .iter()
+            .filter(|inode| self.state.open_files.is_open(**inode))
+            .for_each(|inode| self.state.fence(*inode));
     }
 
     /// Returns the services of the active incarnation, or `None` while the node is rejoining.

@@ -16,6 +16,7 @@ pub enum Event {
     /// The inode was deleted. All state for it and its generations must be discarded.
     Deleted { inode: Inode },
     /// A member failed with changes to the file that no replica may have. Its pages may revert from now on.
+    /// A snapshot repeats the last such event of each file.
     RolledBack { inode: Inode, rollbacks: u32 },
     /// The file's number of replicas changed, or it may need more of them.
     ReplicasWanted { inode: Inode },

@@ -102,8 +102,9 @@ impl StateMachine for Replica {
         let namespace = Namespace::from_snapshot(snapshot)
             .map_err(|error| format!("invalid namespace snapshot: {error}"))?;
         let index = namespace.applied();
+        let events = namespace.past_rollbacks().chain([Event::Restored]).collect();
         *self.0.namespace.write() = namespace;
-        self.0.emit(index, vec![Event::Restored]);
+        self.0.emit(index, events);
         Ok(())
     }
 }

@@ -177,6 +177,14 @@ impl Namespace {
         self.replicas.resyncs.keys().copied()
     }
 
+    /// Repeats the last rollback of each file, for a member that may have missed it.
+    pub(super) fn past_rollbacks(&self) -> impl Iterator<Item = Event> {
+        self.inodes.iter().filter_map(|(&inode, node)| {
+            let rollbacks = node.file().ok()?.rollbacks;
+            (rollbacks > 0).then_some(Event::RolledBack { inode, rollbacks })
+        })
+    }
+
     pub fn replication(&self) -> ReplicationTotals {
         const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * scios::limits::PAGE_BYTES as u64;
         let size = |inode| self.node(inode).map_or(0, |node| node.attr(inode).size);

@@ -16,7 +16,7 @@ use scios::{Nanos, NodeId};
 
 use super::dispatch::{Admission, CacheRevoker, Dispatcher, ProcessRevoker};
 use super::error::PagerError;
-use super::file::{File, FileTable, Layout};
+use super::file::{File, FileTable, Layout, segments};
 use super::host::{KernelCache, Membership, NoProcesses, NodeView, ProcessMappings};
 use super::io::{self, PageIo, PrefetchExecutor, PrefetchRange, truncate};
 use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT, SHARDS};
@@ -344,6 +344,11 @@ impl Pager {
     /// because the kernel would not report stores to them.
     pub fn begin_writing(&self, file: &Arc<File>) {
         self.io.begin_writing(file);
+    }
+
+    /// Revokes all pages of a file from the page cache and from processes. Blocks.
+    pub fn revoke_file(&self, file: &File) {
+        self.dispatcher.revoke_matching(segments(file.inode()), |_, _| true);
     }
 
     /// Blocks until the kernel has written back earlier stores to mappings of the file. Concurrent stores do

@@ -1,6 +1,5 @@
 //! The interface between the fast path and the file system layer that hosts it.
 
-use std::collections::BTreeSet;
 use std::fmt::{self, Debug};
 use std::sync::Arc;
 
@@ -9,7 +8,7 @@ use scifs_client::abi;
 use scios::Nanos;
 
 use crate::namespace::Inode;
-use crate::pager::{File, Pager};
+use crate::pager::{FencingToken, File, Pager};
 
 pub type SizeCallback = Box<dyn FnOnce(Result<u64, Errno>) + Send>;
 
@@ -54,7 +53,7 @@ impl FastPathUsers {
 /// An ATTACH ioctl on an open file.
 #[derive(Debug)]
 pub struct AttachRequest {
-    pub file: Arc<File>,
+    pub token: FencingToken,
     /// The FUSE file handle. Releasing it revokes the ticket.
     pub handle: u64,
     /// The virtual address reserved for the file, which is the same on every node.
@@ -95,13 +94,6 @@ pub trait FastPath: Send + Sync + 'static {
 
     /// Makes pages accessible that were beyond the old end of the file. May block briefly.
     fn on_resize(&self, inode: Inode, size: u64);
-
-    /// Fails all further faults on these files, because locks held on them were lost and may have been
-    /// granted to another node. Must not block.
-    fn on_locks_lost(&self, inodes: &BTreeSet<Inode>);
-
-    /// Returns whether a process still has a mapping that `on_locks_lost` applied to.
-    fn is_fenced(&self, inode: Inode) -> bool;
 
     /// Records a page-cache fill, which shows that some process has a FUSE-path mapping. Must not block.
     fn on_page_cache_fill(&self, handle: u64, at: Nanos);

@@ -166,7 +166,7 @@ fn lost_claims_fence_the_file_and_the_control_file_survives_a_rejoin() {
     cluster.signal(2, Signal::CONT);
     wait_for_reply(&mut holder, "pread file 0", &EIO);
     wait_for_reply(&mut holder, "claim file test 1", &value(1));
-    assert_eq!(holder.try_run("keyed_wait file 0 1"), EAGAIN);
+    assert_eq!(holder.try_run("keyed_wait file 0 1"), EIO);
     assert_eq!(holder.try_run("keyed_notify file 0 1"), value(0));
     assert_eq!(holder.try_run("pread file 0"), EIO);
     assert_eq!(holder.try_run("load file 0"), SIGBUS);

@@ -2,18 +2,24 @@
 
 use std::sync::Arc;
 
-use fuser::{FileAttr, ReplyAttr, ReplyStatfs};
+use fuser::{FileAttr, INodeNo, ReplyAttr, ReplyStatfs};
 use rustix::io::Errno;
 
-use crate::fuse::convert::{PAGE, file_attr, queried_attr, unexpected_response};
+use crate::fuse::convert::{PAGE, file_attr, inode_of, queried_attr, unexpected_response};
 use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::size::truncate::truncate;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::limits::NAME_BYTES_MAX;
-use crate::namespace::{AttrChanges, Inode, Query, QueryResult};
+use crate::namespace::{Attr, AttrChanges, Inode, Query, QueryResult};
+use crate::pager::FileTable;
 
 /// Replies with the attributes that `query` finds. Uses a pool thread only if the asynchronous query fails.
-pub(crate) fn query<R: SendValue<Value = FileAttr>>(state: &Arc<MountState>, query: Query, reply: Reply<R>) {
+pub(crate) fn query<R: SendValue<Value = FileAttr>>(
+    state: &Arc<MountState>,
+    query: Query,
+    convert: fn(&Attr, &FileTable) -> FileAttr,
+    reply: Reply<R>,
+) {
     let backend = match state.backends.current() {
         Ok(backend) => backend,
         Err(errno) => return reply.error(errno),
@@ -22,9 +28,9 @@ pub(crate) fn query<R: SendValue<Value = FileAttr>>(state: &Arc<MountState>, que
     backend.namespace.query_async(&query, move |result| {
         let Some(state) = state.upgrade() else { return reply.error(Errno::IO) };
         match result {
-            Some(result) => reply.send(queried_attr(result).map(|attr| file_attr(&attr, &state.files))),
+            Some(result) => reply.send(queried_attr(result).map(|attr| convert(&attr, &state.files))),
             None => state.reply_from(Pool::Namespace, reply, move |state, backend| {
-                Ok(file_attr(&queried_attr(backend.namespace.query(&retry))?, &state.files))
+                Ok(convert(&queried_attr(backend.namespace.query(&retry))?, &state.files))
             }),
         }
     });
@@ -33,10 +39,11 @@ pub(crate) fn query<R: SendValue<Value = FileAttr>>(state: &Arc<MountState>, que
 /// Returns attributes for the writeback barrier's open, during which a fault keeps its page locked. A receive
 /// thread may be waiting for that page, so this uses the local replica. The kernel is made to ignore the
 /// values, because they may be stale and applying a size can block on the page too.
-pub(crate) fn for_barrier(state: &MountState, inode: Inode) -> Result<FileAttr, Errno> {
+pub(crate) fn for_barrier(state: &MountState, node: INodeNo) -> Result<FileAttr, Errno> {
+    let inode = inode_of(node);
     let attr = queried_attr(state.backends.current()?.namespace.query_local(&Query::GetAttr { inode }))?;
-    state.page_cache.invalidate_attributes(inode).map_err(|_| Errno::IO)?;
-    Ok(file_attr(&attr, &state.files))
+    state.page_cache.invalidate_attributes(node).map_err(|_| Errno::IO)?;
+    Ok(FileAttr { ino: node, ..file_attr(&attr, &state.files) })
 }
 
 /// Changes attributes. `changes` is evaluated again before the commit, so that UTIME_NOW is later than any

@@ -17,11 +17,12 @@ use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, claim_lock_id};
 use crate::namespace::Inode;
 use crate::namespace::limits::INODE_MAX;
-use crate::pager::File;
+use crate::pager::FencingToken;
 use crate::sync::locks::{Kind, LockRequest, LockSpace, Locks};
 
 /// No file of the namespace has this number.
 pub(crate) const INODE: INodeNo = INodeNo(INODE_MAX);
+const _: () = assert!(INODE_MAX < 1 << abi::INODE_BITS);
 
 pub(crate) const ATTR: FileAttr = FileAttr {
     ino: INODE,
@@ -87,12 +88,12 @@ fn release_claims(locks: &Locks, inode: Inode, fh: u64) {
 }
 
 /// Looks up the file that `key` names. Fails with ESTALE unless it is open or mapped on this node.
-pub(super) fn keyed_file(state: &MountState, key: abi::FileKey) -> Result<Arc<File>, Errno> {
-    if key != state.control_files.key(key.inode) {
-        return Err(Errno::ACCESS);
-    }
-    let file = state.files.get(key.inode).filter(|_| state.open_files.is_open(key.inode));
-    file.filter(|file| !file.is_deleted()).ok_or(Errno::STALE)
+pub(super) fn keyed_file(state: &MountState, key: abi::FileKey) -> Result<FencingToken, Errno> {
+    let file = state.files.get(key.inode);
+    let raised = file.as_ref().map_or(0, |file| file.fences().raised());
+    let fences = state.control_files.fences_before(key, raised).ok_or(Errno::ACCESS)?;
+    let file = file.filter(|file| state.open_files.is_open(key.inode) && !file.is_deleted());
+    Ok(FencingToken { file: file.ok_or(Errno::STALE)?, fences })
 }
 
 pub(super) fn claim(state: &Arc<MountState>, fh: u64, claim: abi::Claim, reply: Reply<ReplyIoctl>) {

@@ -11,31 +11,31 @@ use super::lazy;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Backend, MountState, Pool};
 use crate::namespace::Inode;
-use crate::pager::File;
+use crate::pager::FencingToken;
 use crate::sync::futex::{BarrierName, CheckResult, FutexWord, Futexes, ValueChecker};
 
 /// Owns the names of the barriers in files. No user has this ID.
 const FILE_BARRIER_UID: u32 = u32::MAX;
 
-/// Waits on a word of `file`, which is the result of looking up a handle or a key.
+/// Waits on a word of a file. `token` is the result of looking up a handle or a key.
 pub(super) fn wait(
     state: &Arc<MountState>,
-    file: Result<Arc<File>, Errno>,
+    token: Result<FencingToken, Errno>,
     wait: abi::Wait,
     reply: Reply<ReplyIoctl>,
 ) {
-    let (backend, file) = match (state.backends.current(), file) {
+    let (backend, token) = match (state.backends.current(), token) {
         _ if !is_valid(&wait) => return reply.error(Errno::INVAL),
-        (Ok(backend), Ok(file)) => (backend, file),
+        (Ok(backend), Ok(token)) => (backend, token),
         (Err(errno), _) | (_, Err(errno)) => return reply.error(errno),
     };
     // This overlaps the flush with the wait, and leaves less for the next release.
     lazy::release_in_background(state, |_| ());
-    if is_in_bounds(&wait, file.size()) {
-        return start_wait(&backend, file, wait, reply);
+    if is_in_bounds(&wait, token.file.size()) {
+        return start_wait(&backend, token, wait, reply);
     }
-    state.defer(Pool::Namespace, move |_| match backend.current_size(file.inode()) {
-        Ok(size) if is_in_bounds(&wait, size) => start_wait(&backend, file, wait, reply),
+    state.defer(Pool::Namespace, move |_| match backend.current_size(token.file.inode()) {
+        Ok(size) if is_in_bounds(&wait, size) => start_wait(&backend, token, wait, reply),
         Ok(_) => reply.error(Errno::INVAL),
         Err(errno) => reply.error(errno),
     });
@@ -121,15 +121,20 @@ fn timeout(nanos: u64) -> Option<Duration> {
     (nanos != abi::FOREVER).then(|| Duration::from_nanos(nanos))
 }
 
-fn start_wait(backend: &Backend, file: Arc<File>, wait: abi::Wait, reply: Reply<ReplyIoctl>) {
+fn start_wait(backend: &Backend, token: FencingToken, wait: abi::Wait, reply: Reply<ReplyIoctl>) {
     let futexes = match backend.futexes() {
         Ok(futexes) => futexes,
         Err(errno) => return reply.error(errno),
     };
-    let word = FutexWord { inode: file.inode(), offset: wait.offset };
+    let word = FutexWord { inode: token.file.inode(), offset: wait.offset };
     let pager = Arc::clone(&backend.pager);
+    let reply = reply.guard(token.clone());
     let compare: Arc<ValueChecker> = Arc::new(move |done| {
-        pager.read(&file, wait.offset, wait.width as usize, move |bytes| {
+        // A later fence interrupts the wait.
+        if token.is_fenced() {
+            return done(CheckResult::Failed);
+        }
+        pager.read(&token.file, wait.offset, wait.width as usize, move |bytes| {
             done(match bytes.as_deref().map(|bytes| has_value(bytes, wait.expected)) {
                 Ok(true) => CheckResult::Match,
                 Ok(false) => CheckResult::Mismatch,

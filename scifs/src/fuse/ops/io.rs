@@ -36,12 +36,12 @@ pub(crate) fn read(
 
 fn read_range(backend: &Backend, handle: &Handle, offset: u64, bytes: usize, reply: Reply<ReplyData>) {
     if bytes == 0 {
-        return reply.finish().data(&[]);
+        return reply.data(&[]);
     }
     let pager = Arc::clone(&backend.pager);
     backend.pager.read(&handle.file, offset, bytes, move |result| match result {
         Ok(data) => {
-            reply.finish().data(&data);
+            reply.data(&data);
             pager.recycle_buffer(data);
         }
         Err(error) => reply.error(pager_errno(error)),
@@ -93,7 +93,7 @@ fn fill_page(state: &MountState, backend: Arc<Backend>, handle: &Handle, page: u
 
 fn fetch_page(backend: &Backend, file: &Arc<File>, page: u32, reply: Reply<ReplyData>) {
     backend.pager.cache_fault(file, page, reply.started(), move |result| match result {
-        Ok(data) => reply.finish().data(data),
+        Ok(data) => reply.data(data),
         Err(error) => {
             tracing::warn!(%error, page, "failed to fetch a mapped page");
             reply.error(Errno::IO);
@@ -103,7 +103,7 @@ fn fetch_page(backend: &Backend, file: &Arc<File>, page: u32, reply: Reply<Reply
 
 /// Accepts writeback of dirty mapped pages. Never blocks: an invalidation may be waiting with locks held.
 ///
-/// The kernel picks any writable handle for writeback, so a lost lock on `fh` does not fail the request.
+/// The kernel picks any writable handle for writeback, so a fence on `fh` does not fail the request.
 pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], reply: Reply<ReplyWrite>) {
     reply.send(state.live_handle(fh).and_then(|handle| {
         state.backends.latest()?.pager.write_back(&handle.file, offset, data).map_err(pager_errno)?;

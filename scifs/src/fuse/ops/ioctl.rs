@@ -6,12 +6,12 @@ use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_client::abi;
 
-use super::{control, futex, lazy, prefetch};
+use super::{control, futex, lazy, open, prefetch};
 use crate::fuse::convert::{namespace_errno, pager_errno};
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::Inode;
-use crate::pager::File;
+use crate::pager::FencingToken;
 use crate::vm::{AttachRequest, ConnectRequest};
 
 /// The user that issued an ioctl.
@@ -81,10 +81,20 @@ pub(crate) fn dispatch(
                 reply.send(lazy::set_diff_unit(state, fh, request).map(|()| 0));
             })
         }
-        (abi::RELEASE, Target::File(fh)) if lazy::has_lost_stores(state, fh) => reply.error(Errno::IO),
+        (abi::RELEASE, Target::File(fh)) => {
+            lazy::release_file(state, state.open_files.get(fh).map(|handle| handle.token.clone()), reply);
+        }
+        (abi::KEYED_SYNC, Target::Control(_)) => {
+            with_input(abi::FileKey::from_bytes(input), reply, |key, reply| {
+                match control::keyed_file(state, key) {
+                    Ok(token) => open::fsync(state, token, reply),
+                    Err(errno) => reply.error(errno),
+                }
+            })
+        }
         (abi::KEYED_RELEASE, Target::Control(_)) => {
             with_input(abi::FileKey::from_bytes(input), reply, |key, reply| {
-                lazy::keyed_release(state, key, reply)
+                lazy::release_file(state, control::keyed_file(state, key), reply)
             })
         }
         (abi::RELEASE, _) => lazy::release_then(state, reply, |_, reply| reply.send(Ok(0))),
@@ -111,7 +121,7 @@ pub(crate) fn dispatch(
         }
         (abi::KEYED_NOTIFY, Target::Control(_)) => {
             with_input(abi::KeyedNotify::from_bytes(input), reply, |keyed, reply| {
-                let inode = control::keyed_file(state, keyed.key).map(|file| file.inode());
+                let inode = control::keyed_file(state, keyed.key).map(|token| token.file.inode());
                 futex::notify(state, inode, keyed.notify, reply);
             });
         }
@@ -136,15 +146,15 @@ fn with_input<T>(
     }
 }
 
-fn readable_file(state: &MountState, fh: u64) -> Result<Arc<File>, Errno> {
+fn readable_file(state: &MountState, fh: u64) -> Result<FencingToken, Errno> {
     let handle = state.live_handle(fh)?;
-    handle.readable.then(|| Arc::clone(&handle.file)).ok_or(Errno::BADF)
+    handle.readable.then(|| handle.token.clone()).ok_or(Errno::BADF)
 }
 
 /// Returns the key of an open file, and whether the file is lazy.
 fn key(state: &MountState, fh: u64) -> Result<(abi::FileKey, bool), Errno> {
-    let file = readable_file(state, fh)?;
-    Ok((state.control_files.key(file.inode()), state.open_files.model(file.inode())?.report(&file)))
+    let FencingToken { file, fences } = readable_file(state, fh)?;
+    Ok((state.control_files.key(file.inode(), fences), state.open_files.model(file.inode())?.report(&file)))
 }
 
 fn send_output(reply: Reply<ReplyIoctl>, output: Result<impl AsRef<[u8]>, Errno>) {
@@ -206,7 +216,7 @@ fn attach(
         state.files.open_memfd(&handle.file).map_err(pager_errno)?;
     }
     fast_path.attach(AttachRequest {
-        file: Arc::clone(&handle.file),
+        token: handle.token.clone(),
         handle: fh,
         address,
         size: attr.size,

@@ -15,7 +15,7 @@ use crate::fuse::convert::{PAGE, namespace_errno, pager_errno};
 use crate::fuse::reply::{Reply, SendError};
 use crate::fuse::state::{Backend, MountState, Pool};
 use crate::namespace::{Command, Consistency, Inode, pages};
-use crate::pager::{File, PagerError};
+use crate::pager::{FencingToken, PagerError};
 
 /// How long a change of model waits for a file to be closed. The daemon learns of the last close(2) or
 /// munmap(2) only after the call has returned.
@@ -73,33 +73,28 @@ pub(super) fn release_then<R: SendError>(
     });
 }
 
-/// Returns whether an expulsion may have discarded stores that were made through a handle's mappings.
-pub(super) fn has_lost_stores(state: &MountState, fh: u64) -> bool {
-    state.open_files.get(fh).is_ok_and(|handle| handle.has_lost_lock() && handle.file.is_lazy())
-}
-
-/// Performs a release for a mapping of a lazy file. Fails while a process has a mapping of it whose stores an
-/// expulsion may have discarded.
-pub(super) fn keyed_release(state: &Arc<MountState>, key: abi::FileKey, reply: Reply<ReplyIoctl>) {
-    if key != state.control_files.key(key.inode) {
-        return reply.error(Errno::ACCESS);
+/// Performs a release for a descriptor or mapping. Fails if it is fenced, because its stores may be lost.
+pub(super) fn release_file(
+    state: &Arc<MountState>,
+    token: Result<FencingToken, Errno>,
+    reply: Reply<ReplyIoctl>,
+) {
+    match token {
+        Ok(token) => release_then(state, reply.guard(token), |_, reply| reply.send(Ok(0))),
+        Err(errno) => reply.error(errno),
     }
-    release_then(state, reply, move |state, reply| {
-        let is_fenced = state.fast_path.get().is_some_and(|fast_path| fast_path.is_fenced(key.inode));
-        reply.send(if is_fenced { Err(Errno::IO) } else { Ok(0) });
-    });
 }
 
-/// Pins a range of `file`, which is the result of looking up a handle or a key.
+/// Pins a range of a file. `token` is the result of looking up a handle or a key.
 pub(super) fn pin(
     state: &Arc<MountState>,
-    file: Result<Arc<File>, Errno>,
+    token: Result<FencingToken, Errno>,
     pin: abi::Pin,
     reply: Reply<ReplyIoctl>,
 ) {
     state.reply_from(Pool::Invalidate, reply, move |_, backend| {
         let end = pin.offset.checked_add(pin.bytes).filter(|_| pin.bytes > 0).ok_or(Errno::INVAL)?;
-        let (file, end) = (file?, pages(end));
+        let (file, end) = (token?.file, pages(end));
         if end > pages(file.size()) && end > pages(backend.current_size(file.inode())?) {
             return Err(Errno::INVAL);
         }

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use fuser::{FileHandle, Owner, ReplyCreate, ReplyEmpty, ReplyOpen};
+use fuser::{FileHandle, INodeNo, Owner, ReplyCreate, ReplyEmpty, ReplyOpen};
 use nix::libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_RDWR, O_WRONLY};
 use rustix::io::Errno;
 
 use super::dir::{self, Entry};
 use super::lazy;
-use crate::fuse::convert::file_attr;
-use crate::fuse::reply::Reply;
+use crate::fuse::convert::{entry_attr, inode_of, node_id};
+use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::size::publish;
 use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::{Attr, FileInfo, Inode};
-use crate::pager::File;
+use crate::pager::{FencingToken, File};
 use crate::sync::locks::LockSpace;
 
 fn is_readable(flags: i32) -> bool {
@@ -30,9 +30,13 @@ fn pool_for(flags: i32) -> Pool {
     if is_readable(flags) && is_writable(flags) { Pool::Invalidate } else { Pool::Namespace }
 }
 
-pub(crate) fn open(state: &Arc<MountState>, inode: Inode, flags: i32, reply: Reply<ReplyOpen>) {
-    state.reply_from(pool_for(flags), reply, move |state, backend| {
-        open_handle(state, backend, inode, flags, || backend.refresh(inode)).map(|(_, fh)| fh)
+pub(crate) fn open(state: &Arc<MountState>, node: INodeNo, flags: i32, reply: Reply<ReplyOpen>) {
+    let inode = inode_of(node);
+    let is_fenced = state.files.get(inode).is_some_and(|file| file.fences().is_pending());
+    state.defer(if is_fenced { Pool::Invalidate } else { pool_for(flags) }, move |state| {
+        let open =
+            |backend: Arc<Backend>| open_handle(state, &backend, node, flags, || backend.refresh(inode));
+        reply.send(state.backends.current().and_then(open).map(|(_, fh)| fh));
     });
 }
 
@@ -44,6 +48,7 @@ pub(crate) fn create(
     owner: Owner,
     reply: Reply<ReplyCreate>,
 ) {
+    let shared = Arc::clone(state);
     state.reply_from(pool_for(flags), reply, move |state, backend| {
         let delegate = is_writable(flags).then(|| backend.namespace.member()).flatten();
         let kind = state.new_file(delegate);
@@ -54,7 +59,7 @@ pub(crate) fn create(
             result => result?.inode,
         };
         // The local replica suffices: any change by another node is ordered after this open.
-        let opened = open_handle(state, backend, inode, flags, || backend.refresh_local(inode));
+        let opened = open_handle(&shared, backend, node_id(inode, 0), flags, || backend.refresh_local(inode));
         if opened.is_ok() && delegate.is_some() {
             state.delegations.accept(inode, || backend.namespace.holds_delegation(inode));
         }
@@ -63,21 +68,32 @@ pub(crate) fn create(
         {
             tracing::warn!(inode, %errno, %error, "failed to remove a new file that could not be opened");
         }
-        opened.map(|(attr, fh)| (file_attr(&attr, &state.files), fh))
+        opened.map(|(attr, fh)| (entry_attr(&attr, &state.files), fh))
     });
 }
 
 fn open_handle(
-    state: &MountState,
+    state: &Arc<MountState>,
     backend: &Backend,
-    inode: Inode,
+    node: INodeNo,
     flags: i32,
     refresh: impl FnOnce() -> Result<(Arc<File>, FileInfo), Errno>,
 ) -> Result<(Attr, FileHandle), Errno> {
+    let inode = inode_of(node);
     state.open_files.add_ref(inode)?;
     let (file, info) = refresh().inspect_err(|_| state.open_files.drop_ref(inode))?;
-    state.open_files.model(inode)?.select(&backend.pager, &file, info.consistency);
-    let handle = Handle::new(file, is_readable(flags), is_writable(flags));
+    state.on_rollbacks(inode, info.rollbacks);
+    let token = FencingToken::new(file);
+    if node != node_id(inode, token.fences) {
+        // This makes the kernel repeat the lookup, which finds the new node ID.
+        state.open_files.drop_ref(inode);
+        return Err(Errno::STALE);
+    }
+    if token.file.fences().enforced() < token.fences {
+        state.enforce_fences(backend, &token.file);
+    }
+    state.open_files.model(inode)?.select(&backend.pager, &token.file, info.consistency);
+    let handle = Handle::new(token, is_readable(flags), is_writable(flags));
     if handle.allows_writable_mapping() {
         // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
         backend.pager.begin_writing(&handle.file);
@@ -99,7 +115,7 @@ pub(crate) fn flush(
         shared.open_files.begin_close(inode, fh);
         let backend = shared.backends.current().ok();
         let sync = move || match released {
-            Ok(()) if lazy::has_lost_stores(&shared, fh) => reply.error(Errno::IO),
+            Ok(()) if has_lost_writes(&shared, fh) => reply.error(Errno::IO),
             Ok(()) => sync_metadata(&shared, inode, true, reply),
             Err(errno) => reply.error(errno),
         };
@@ -111,18 +127,34 @@ pub(crate) fn flush(
     });
 }
 
-/// Handles fsync(2), fdatasync(2) and msync(2).
-pub(crate) fn fsync(state: &Arc<MountState>, inode: Inode, fh: u64, reply: Reply<ReplyEmpty>) {
-    lazy::release_then(state, reply, move |state, reply| match lazy::has_lost_stores(state, fh) {
-        true => reply.error(Errno::IO),
-        false => sync_metadata(state, inode, false, reply),
+/// Returns whether a rollback, or the expulsion of a node with lazy stores, may have undone a handle's writes.
+fn has_lost_writes(state: &MountState, fh: u64) -> bool {
+    state.open_files.get(fh).is_ok_and(|handle| {
+        handle.writable && handle.token.is_fenced() && (!handle.has_lost_lock() || handle.file.is_lazy())
+    })
+}
+
+/// Handles fsync(2), fdatasync(2) and msync(2), which is an ioctl on the fast path.
+pub(crate) fn fsync<R: SendValue<Value: Default>>(
+    state: &Arc<MountState>,
+    token: FencingToken,
+    reply: Reply<R>,
+) {
+    let inode = token.file.inode();
+    lazy::release_then(state, reply.guard(token), move |state, reply| {
+        sync_metadata(state, inode, false, reply)
     });
 }
 
 /// Replies once the file's size and modification time are published.
-fn sync_metadata(state: &Arc<MountState>, inode: Inode, is_closing: bool, reply: Reply<ReplyEmpty>) {
+fn sync_metadata<R: SendValue<Value: Default>>(
+    state: &Arc<MountState>,
+    inode: Inode,
+    is_closing: bool,
+    reply: Reply<R>,
+) {
     if !publish::is_dirty(state, inode) {
-        return reply.send(Ok(()));
+        return reply.send(Ok(R::Value::default()));
     }
     state.reply_from(Pool::Publish, reply, move |state, backend| {
         // Further appends are unlikely after a close of the only open file.
@@ -132,7 +164,7 @@ fn sync_metadata(state: &Arc<MountState>, inode: Inode, is_closing: bool, reply:
             publish::flush(state, backend, &[inode]);
         }
         // Without the size, other nodes cannot see the appended data.
-        if publish::is_size_dirty(state, inode) { Err(Errno::IO) } else { Ok(()) }
+        if publish::is_size_dirty(state, inode) { Err(Errno::IO) } else { Ok(R::Value::default()) }
     });
 }
 

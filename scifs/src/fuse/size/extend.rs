@@ -84,6 +84,10 @@ fn write_with_lock(state: &Arc<MountState>, backend: Arc<Backend>, request: Writ
     let WriteRequest { handle, offset, append, clear_setid, reply } = request;
     let inode = handle.inode;
     let attempt = move |state: &MountState, backend: &Backend, timeout| {
+        // The resize lock may have been held by the member whose failure rolled the file back.
+        if handle.token.is_fenced() {
+            return Err(Errno::IO.into());
+        }
         if clear_setid && backend.is_setid(inode) {
             backend.set_attr(inode, AttrChanges { drop_privileges: true, ..AttrChanges::default() })?;
         }

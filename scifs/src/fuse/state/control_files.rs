@@ -45,8 +45,15 @@ struct ControlHandle {
 }
 
 impl ControlFiles {
-    pub(crate) fn key(&self, inode: Inode) -> FileKey {
-        FileKey { inode, secret: self.key_hasher.hash_one(inode) }
+    /// Returns the key for the opens that follow a number of fences.
+    pub(crate) fn key(&self, inode: Inode, fences: u32) -> FileKey {
+        FileKey { inode, secret: self.key_hasher.hash_one(inode).wrapping_add(fences.into()) }
+    }
+
+    /// Returns the number of fences that preceded a key, or `None` if it is forged. There were `raised` in all.
+    pub(crate) fn fences_before(&self, key: FileKey, raised: u32) -> Option<u32> {
+        let fences = key.secret.wrapping_sub(self.key_hasher.hash_one(key.inode));
+        u32::try_from(fences).ok().filter(|fences| *fences <= raised)
     }
 
     pub(crate) fn write_key(&self, inode: Inode) -> FileKey {

@@ -4,6 +4,7 @@ mod backend;
 mod cluster_lock;
 mod control_files;
 mod delegations;
+mod fencing;
 mod local_model;
 mod mtimes;
 mod open_files;
@@ -66,11 +67,11 @@ impl MountState {
         Self {
             consistency,
             replicas,
-            files,
             backends: Backends::default(),
             open_files: OpenFiles::default(),
             control_files: ControlFiles::default(),
-            page_cache: Arc::new(PageCache::new(fuse_workers)),
+            page_cache: Arc::new(PageCache::new(fuse_workers, &files)),
+            files,
             pools: Pools::new(threads_per_pool),
             mtimes: Mtimes::default(),
             delegations: Arc::default(),
@@ -83,7 +84,13 @@ impl MountState {
 
     /// Describes an empty file with the defaults of this mount.
     pub(super) fn new_file(&self, delegate: Option<u32>) -> NewInode {
-        NewInode::File { consistency: self.consistency, address: None, size: 0, delegate, replicas: self.replicas }
+        NewInode::File {
+            consistency: self.consistency,
+            address: None,
+            size: 0,
+            delegate,
+            replicas: self.replicas,
+        }
     }
 
     /// Routes new requests to the given incarnation.
@@ -111,7 +118,8 @@ impl MountState {
         });
     }
 
-    /// Passes the current backend and the open file `fh` to `operation`, or fails the request.
+    /// Passes the current backend and the open file `fh` to `operation`, or fails the request. The reply
+    /// fails too if the file is fenced in the meantime.
     pub(super) fn with_handle<R: SendError>(
         &self,
         fh: u64,
@@ -119,7 +127,11 @@ impl MountState {
         operation: impl FnOnce(Arc<Backend>, Arc<Handle>, Reply<R>),
     ) {
         match (self.backends.current(), self.live_handle(fh)) {
-            (Ok(backend), Ok(handle)) => operation(backend, handle, reply),
+            (_, Ok(handle)) if handle.token.is_fenced() => reply.error(Errno::IO),
+            (Ok(backend), Ok(handle)) => {
+                let reply = reply.guard(handle.token.clone());
+                operation(backend, handle, reply);
+            }
             (Err(errno), _) | (_, Err(errno)) => reply.error(errno),
         }
     }

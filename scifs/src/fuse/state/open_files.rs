@@ -15,12 +15,13 @@ use rustix::io::Errno;
 
 use super::local_model::LocalModel;
 use crate::namespace::Inode;
-use crate::pager::File;
+use crate::pager::{FencingToken, File};
 
 /// An open file description. Open directories have no state.
 pub(crate) struct Handle {
     pub(crate) inode: Inode,
     pub(crate) file: Arc<File>,
+    pub(crate) token: FencingToken,
     pub(crate) readable: bool,
     pub(crate) writable: bool,
     has_lost_lock: AtomicBool,
@@ -29,10 +30,11 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    pub(crate) fn new(file: Arc<File>, readable: bool, writable: bool) -> Self {
+    pub(crate) fn new(token: FencingToken, readable: bool, writable: bool) -> Self {
         Self {
-            inode: file.inode(),
-            file,
+            inode: token.file.inode(),
+            file: Arc::clone(&token.file),
+            token,
             readable,
             writable,
             has_lost_lock: false.into(),
@@ -45,7 +47,7 @@ impl Handle {
         self.readable && self.writable
     }
 
-    /// Returns whether a lock on the file ended with an incarnation. I/O that may rely on it must fail.
+    /// Returns whether a lock on the file ended with an incarnation. The handle is then fenced too.
     pub(crate) fn has_lost_lock(&self) -> bool {
         self.has_lost_lock.load(Ordering::Acquire)
     }
@@ -71,6 +73,8 @@ struct InodeState {
     releasing: u32,
     /// Present only while `refs` is positive.
     model: Option<Arc<LocalModel>>,
+    /// The highest rollback count seen while `refs` was positive.
+    rollbacks: Option<u32>,
 }
 
 /// Exceeds the delay between the last close(2) and its RELEASE, even under CPU contention.
@@ -153,10 +157,21 @@ impl OpenFiles {
         let Some(entry) = inodes.by_inode.get_mut(&inode) else { return };
         entry.refs = entry.refs.saturating_sub(1);
         entry.model.take_if(|_| entry.refs == 0);
+        entry.rollbacks.take_if(|_| entry.refs == 0);
         if entry.refs == 0 && entry.orphan {
             inodes.unused_orphans.push((Instant::now(), inode));
         }
         inodes.forget_if_idle(inode);
+    }
+
+    /// Records an open file's rollback count, and calls `fence` if it has risen. Every open must report the
+    /// count before it takes its fencing token.
+    pub(super) fn update_rollbacks(&self, inode: Inode, rollbacks: u32, fence: impl FnOnce()) {
+        let mut inodes = self.inodes.lock();
+        let Some(entry) = inodes.by_inode.get_mut(&inode).filter(|entry| entry.refs > 0) else { return };
+        if entry.rollbacks < Some(rollbacks) && entry.rollbacks.replace(rollbacks).is_some() {
+            fence();
+        }
     }
 
     /// Records a FLUSH. If it closed the last descriptor, RELEASE follows after close(2) has returned.
@@ -359,6 +374,22 @@ mod tests {
         assert_eq!(files.release_orphans(Duration::ZERO), [7]);
         files.on_orphaned(7);
         assert!(files.release_orphans(Duration::ZERO).is_empty());
+    }
+
+    #[test]
+    fn only_a_rollback_after_the_first_open_fences() {
+        let files = OpenFiles::default();
+        let fences = |rollbacks| {
+            let mut has_fenced = false;
+            files.update_rollbacks(7, rollbacks, || has_fenced = true);
+            has_fenced
+        };
+        assert!(!fences(1));
+        files.add_ref(7).unwrap();
+        assert_eq!([2, 2, 3, 2, 3].map(fences), [false, false, true, false, false]);
+        files.drop_ref(7);
+        files.add_ref(7).unwrap();
+        assert!(!fences(4));
     }
 
     #[test]

@@ -15,8 +15,9 @@ use fuser::{INodeNo, Notifier};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::failpoint::{self, Step};
+use crate::fuse::convert::{current_node_id, node_id};
 use crate::fuse::workarounds::{SizeExtender, StoreNotifier, WritebackBarrier};
-use crate::pager::{File, KernelCache, PrefillPages};
+use crate::pager::{File, FileTable, KernelCache, PrefillPages};
 
 /// Inodes are hashed onto this many locks. A collision causes only a short wait.
 const LOCK_STRIPES: usize = 64;
@@ -43,6 +44,7 @@ struct Connection {
 pub(crate) struct PageCache {
     connection: OnceLock<Connection>,
     barrier: OnceLock<Arc<WritebackBarrier>>,
+    files: Arc<FileTable>,
     fuse_workers: usize,
     /// Held shared during a prefill, so that an invalidation can wait for it.
     prefill_locks: [RwLock<()>; LOCK_STRIPES],
@@ -50,10 +52,11 @@ pub(crate) struct PageCache {
 }
 
 impl PageCache {
-    pub(super) fn new(fuse_workers: usize) -> Self {
+    pub(super) fn new(fuse_workers: usize, files: &Arc<FileTable>) -> Self {
         Self {
             connection: OnceLock::new(),
             barrier: OnceLock::new(),
+            files: Arc::clone(files),
             fuse_workers,
             prefill_locks: std::array::from_fn(|_| RwLock::default()),
             size_locks: std::array::from_fn(|_| Mutex::default()),
@@ -84,7 +87,8 @@ impl PageCache {
 
     /// Raises the kernel's `i_size` to at least `size`.
     pub(crate) fn extend(&self, inode: u64, size: u64) {
-        self.notify("extend", inode, |connection| connection.extender.extend(inode, size));
+        let node = current_node_id(inode, &self.files);
+        self.notify("extend", inode, |connection| connection.extender.extend(node.0, size));
     }
 
     /// Drops the old dentry of a renamed directory. A lookup would move the dentry too, but cannot do so
@@ -100,6 +104,17 @@ impl PageCache {
         self.invalidate(inode, 0, 0);
     }
 
+    /// Empties the kernel inode of a fenced file for good, after the pager has revoked its pages. Blocks.
+    pub(super) fn retire_node(&self, file: &File) {
+        // The pager no longer tracks truncated pages.
+        self.invalidate_file(file.inode());
+        self.barrier.get().into_iter().for_each(|barrier| barrier.unregister(caching_node(file), || false));
+    }
+
+    fn caching_node(&self, inode: u64) -> u64 {
+        self.files.get(inode).map_or(inode, |file| caching_node(&file))
+    }
+
     /// Calls `done` once pages of the file may enter the cache, or with the reason why stores to them would
     /// be unsafe. Does not block.
     pub(crate) fn prepare_fill(&self, file: &Arc<File>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
@@ -109,22 +124,21 @@ impl PageCache {
         // Without a descriptor, a release invalidates the pages instead.
         let (file, is_needed) = (Arc::clone(file), barrier.is_needed());
         let done = move |result| done(if is_needed { result } else { Ok(()) });
-        barrier.register(file.inode(), move || file.has_writers(), done);
+        let node = caching_node(&file);
+        barrier.register(node, move || file.has_writers() && caching_node(&file) == node, done);
     }
 
     /// Makes the kernel ignore the attributes in the replies to all pending requests. Does not block.
-    pub(crate) fn invalidate_attributes(&self, inode: u64) -> io::Result<()> {
+    pub(crate) fn invalidate_attributes(&self, node: INodeNo) -> io::Result<()> {
         // A negative offset leaves the pages alone.
-        self.connection
-            .get()
-            .map_or(Ok(()), |connection| connection.notifier.inval_inode(INodeNo(inode), -1, 0))
+        self.connection.get().map_or(Ok(()), |connection| connection.notifier.inval_inode(node, -1, 0))
     }
 
     /// Records the release of a handle that allowed writable mappings.
     pub(crate) fn remove_writer(&self, file: &File) {
         file.end_writing();
         if let Some(barrier) = self.barrier.get().filter(|_| !file.has_writers()) {
-            barrier.unregister(file.inode(), || file.has_writers());
+            barrier.unregister(caching_node(file), || file.has_writers());
         }
     }
 
@@ -150,6 +164,11 @@ impl Connection {
     }
 }
 
+/// Returns the node ID of the one kernel inode that may have pages of the file.
+fn caching_node(file: &File) -> u64 {
+    node_id(file.inode(), file.fences().enforced()).0
+}
+
 fn stripe<T>(locks: &[T; LOCK_STRIPES], inode: u64) -> &T {
     &locks[inode as usize % LOCK_STRIPES]
 }
@@ -159,30 +178,32 @@ impl KernelCache for PageCache {
         let Some(connection) = self.connection.get() else { return };
         // Wait for pages that have been granted but not yet stored.
         drop(stripe(&self.prefill_locks, inode).write());
+        let node = INodeNo(self.caching_node(inode));
         connection.retry(inode, || {
             if failpoint::fails(Step::Invalidate) {
                 return Err(io::ErrorKind::OutOfMemory.into());
             }
-            connection.notifier.inval_inode(INodeNo(inode), offset.cast_signed(), bytes.cast_signed())
+            connection.notifier.inval_inode(node, offset.cast_signed(), bytes.cast_signed())
         });
     }
 
     fn invalidate_writable(&self, file: &Arc<File>, offset: u64, bytes: u64) {
         self.invalidate(file.inode(), offset, bytes);
         if let Some((barrier, connection)) = self.barrier.get().zip(self.connection.get()) {
-            connection.retry(file.inode(), || barrier.wait(file.inode(), offset, bytes));
+            connection.retry(file.inode(), || barrier.wait(caching_node(file), offset, bytes));
         }
     }
 
     fn write_back(&self, inode: u64) -> bool {
-        self.barrier.get().is_some_and(|barrier| barrier.write_back(inode))
+        self.barrier.get().is_some_and(|barrier| barrier.write_back(self.caching_node(inode)))
     }
 
     fn prefill(&self, inode: u64, grant: &mut dyn FnMut() -> Option<PrefillPages>) {
         self.notify("store", inode, |connection| {
             // A pending invalidation has priority.
             let Some(_guard) = stripe(&self.prefill_locks, inode).try_read() else { return Ok(()) };
-            grant().map_or(Ok(()), |pages| connection.store.store(inode, pages.offset, &pages.frames))
+            let Some(pages) = grant() else { return Ok(()) };
+            connection.store.store(self.caching_node(inode), pages.offset, &pages.frames)
         });
     }
 

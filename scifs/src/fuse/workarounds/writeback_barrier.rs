@@ -11,7 +11,8 @@
 //! On later kernels, the same descriptors let a release have the dirty pages of a lazy file written back.
 //!
 //! Both need a descriptor for each file that is mapped writable, and no page of such a file enters the cache
-//! before it is open. The file may have been renamed or unlinked, so it is opened by inode number:
+//! before it is open. The file may have been renamed or unlinked, so it is opened by inode number,
+//! which in this file means the FUSE node ID:
 //!
 //! - A privileged daemon opens it by handle through a detached clone of the mount. The clone does not make
 //!   the mount point busy, but it keeps the connection alive until the descriptors are closed.

@@ -1,5 +1,6 @@
 //! Per-file state, and the mapping from file offsets to coherence pages.
 
+mod fence;
 mod layout;
 mod mru;
 mod pins;
@@ -9,6 +10,7 @@ mod run;
 mod state;
 mod table;
 
+pub use fence::{Fences, FencingToken};
 pub use layout::{Layout, Piece};
 pub(super) use layout::{generation_of, inode_of, pages_of, segment, segments};
 pub(crate) use mru::MruList;

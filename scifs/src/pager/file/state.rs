@@ -14,6 +14,7 @@ use scios::limits::PAGE_BYTES;
 use scios::memory::{Memory, MemoryError, MetadataCharge, RegionSlice, SegmentMemory};
 use smallvec::SmallVec;
 
+use super::fence::Fences;
 use super::layout::{self, Layout, Piece, generation_of};
 use super::pins::Pins;
 use super::poison::PoisonedPages;
@@ -63,6 +64,7 @@ pub struct File {
     inline_revocations: RwLock<()>,
     /// A deleted file can still be open here, through a handle from an earlier membership.
     deleted: AtomicBool,
+    fences: Fences,
     poisoned: PoisonedPages,
     lazy: AtomicBool,
     /// Whether the file is replicated (the lowest bit), as of the log index in the other bits.
@@ -158,6 +160,7 @@ impl File {
             resizing: AtomicBool::new(false),
             inline_revocations: RwLock::default(),
             deleted: AtomicBool::new(false),
+            fences: Fences::default(),
             poisoned: PoisonedPages::default(),
             lazy: AtomicBool::new(false),
             replicated: AtomicU64::new(0),
@@ -177,6 +180,10 @@ impl File {
 
     pub(in crate::pager) fn mark_deleted(&self) {
         self.deleted.store(true, Ordering::Release);
+    }
+
+    pub fn fences(&self) -> &Fences {
+        &self.fences
     }
 
     pub(in crate::pager) fn readahead(&self) -> MutexGuard<'_, Readahead> {

@@ -89,7 +89,7 @@ impl ShardContext<'_> {
                 && !self.env.processes.may_be_mapped(inode_of(*page), page.index)
         };
         let eligible = pages().take_while(is_eligible).count();
-        if eligible < PREFILL_PAGES_MIN || file.has_writers() {
+        if eligible < PREFILL_PAGES_MIN || file.has_writers() || file.fences().is_pending() {
             return None;
         }
         for page in pages().take(eligible) {

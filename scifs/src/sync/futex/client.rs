@@ -49,6 +49,12 @@ impl FutexProtocol {
         cx.submit(key, QueueOp::Notify { token, count, retry: false });
     }
 
+    /// Returns the pending requests on the words of a file.
+    pub(super) fn requests_on(&self, inode: u64) -> impl Iterator<Item = Token> {
+        let is_in_file = move |key| matches!(key, Key::Word(word) if word.inode == inode);
+        self.pending.iter().filter(move |(_, pending)| is_in_file(pending.key)).map(|(token, _)| *token)
+    }
+
     pub(super) fn cancel(&mut self, cx: &mut Context, token: Token, reason: WaitError) {
         let Some(pending) = self.pending.get_mut(&token) else { return self.cancel_leave(cx, token, reason) };
         match pending.phase {

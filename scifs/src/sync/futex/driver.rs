@@ -117,6 +117,14 @@ impl Futexes {
         self.driver.interrupt(unique, |token| Input::Cancel { token, reason: WaitError::Interrupted })
     }
 
+    /// Interrupts this node's waits on the words of a file.
+    pub fn interrupt_file(&self, inode: u64) {
+        let tokens: Vec<_> = self.driver.state().protocol().requests_on(inode).collect();
+        for token in tokens {
+            self.driver.handle(Event::Local(Input::Cancel { token, reason: WaitError::Interrupted }));
+        }
+    }
+
     /// Fails an interrupted request with `EIO` instead of waiting for a node that may be unreachable.
     pub fn abandon(&self, unique: u64) {
         self.driver.abandon(unique);

@@ -28,7 +28,7 @@ use super::limits::{POISONED_MAX, RANGES_MAX, STALL_RESET_TIME};
 use super::uffd::proc_maps::{self, Mapping};
 use super::uffd::{Event, PageFault, Span, Userfault, sigbus};
 use crate::failpoint::{self, Step};
-use crate::pager::{File, ReceivedPage};
+use crate::pager::{FencingToken, File, ReceivedPage};
 use crate::vm::host::OpenGuard;
 use fault_around::FaultAround;
 pub(super) use peer::Peer;
@@ -45,8 +45,8 @@ const PAGE: u64 = PAGE_BYTES as u64;
 pub(crate) struct SharedFile {
     pub(super) file: Arc<File>,
     pub(super) _open: OpenGuard,
-    /// A lock on the file was lost when the node lost its membership.
-    pub(super) has_lost_lock: bool,
+    /// That of the descriptor through which the file was mapped.
+    pub(super) token: FencingToken,
 }
 
 #[derive(Clone, Debug)]
@@ -225,6 +225,9 @@ impl Process {
     /// Permits one more mapping of a file. Pending mappings are counted because the process may unmap the
     /// last existing one first. `link` runs under the process lock, so it cannot race with the unlinking that
     /// follows an unmap event.
+    ///
+    /// All mappings of a file share one fencing token. A process that still has a fenced one gets ESTALE, and
+    /// falls back to the FUSE path.
     pub(super) fn expect_mapping(
         &self,
         shared: SharedFile,
@@ -234,6 +237,10 @@ impl Process {
         // Files added after `detach` would never be released.
         if self.gone.load(Ordering::Acquire) {
             return Err(Errno::SRCH);
+        }
+        let existing = state.files.get(&shared.file.inode());
+        if existing.is_some_and(|entry| entry.shared.token.fences != shared.token.fences) {
+            return Err(Errno::STALE);
         }
         link(&shared.file)?;
         let entry = state.files.entry(shared.file.inode()).or_insert(FileEntry { shared, pending_maps: 0 });
@@ -419,17 +426,6 @@ impl Process {
         let all = state.poisoned.iter().filter(matches).take(max);
         all.map(|(address, _)| PageFault { address: *address, write: false, protected: false, thread: 0 })
             .collect()
-    }
-
-    /// Fails faults on the file until the process has unmapped all of it.
-    pub(super) fn lose_lock(&self, inode: u64) {
-        if let Some(entry) = self.state.lock().files.get_mut(&inode) {
-            entry.shared.has_lost_lock = true;
-        }
-    }
-
-    pub(super) fn has_lost_lock(&self, inode: u64) -> bool {
-        self.state.lock().files.get(&inode).is_some_and(|entry| entry.shared.has_lost_lock)
     }
 
     pub(super) fn wake(&self, address: u64) {

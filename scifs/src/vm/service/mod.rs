@@ -11,7 +11,6 @@ mod direct_poll;
 mod events;
 mod metrics;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +40,6 @@ use super::limits::{
 use super::process::{EventBatch, FilePage, MapOutcome, Peer, Process, ProcessTable, SharedFile};
 use super::uffd::{self, PageFault, Userfault};
 use crate::coherence::Mode;
-use crate::namespace::Inode;
 use crate::pager::{self, FaultRange, MapGrant, ProcessMappings};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
@@ -190,7 +188,7 @@ impl Vm {
             for fault in process.poisoned(None, RESTORE_PAGES_MAX) {
                 // Pages beyond the end of the file are retried when it grows.
                 let inside = |(location, shared): &(FilePage, SharedFile)| {
-                    is_within_file(location.page, shared.file.size()) && !shared.has_lost_lock
+                    is_within_file(location.page, shared.file.size()) && !shared.token.is_fenced()
                 };
                 if let Some((location, shared)) = process.find(fault.address).filter(inside) {
                     self.request_page(&process, fault, (location, 1), shared);
@@ -234,8 +232,12 @@ impl Vm {
         let Some((location, shared, pages)) = process.record_fault(fault.address) else {
             return self.discover_mapping(process, fault);
         };
-        if shared.has_lost_lock {
-            return self.poison(process, &fault, false);
+        if shared.token.is_fenced() {
+            // A page that is still mapped cannot be poisoned.
+            return match shared.file.fences().is_pending() {
+                true => self.retry(process, fault.address, RETRY_DELAY),
+                false => self.poison(process, &fault, false),
+            };
         }
         if is_within_file(location.page, shared.file.size()) {
             return self.request_page(process, fault, (location, pages), shared);
@@ -303,6 +305,8 @@ impl Vm {
     ) {
         use pager::PagerError as FaultError;
         match result {
+            // The page may have been restored since the fault. The repeated fault fails.
+            _ if shared.token.is_fenced() => self.retry(process, fault.address, Duration::ZERO),
             Ok(MapGrant { mode, pages, pages_before, arrived, local }) => {
                 if pages_before + pages > 1 {
                     process.install_around(
@@ -560,7 +564,8 @@ impl FastPath for Vm {
             tracing::warn!("the fast path is unavailable while {HUGE_PAGES} is always, within_size or force");
             return Err(Errno::OPNOTSUPP);
         }
-        let inode = request.file.inode();
+        let file = Arc::clone(&request.token.file);
+        let inode = file.inode();
         let (flags, ticket) = if !request.writable {
             // userfaultfd cannot register a mapping of a read-only descriptor, so readers get no ticket.
             (0, abi::Ticket::default())
@@ -568,8 +573,8 @@ impl FastPath for Vm {
             (abi::UNTRUSTED, abi::Ticket::default())
         } else {
             // Allocate future frames directly in the memfd, so that they need not be moved there.
-            request.file.memory().expose_empty(0..0);
-            let shared = SharedFile { file: request.file, _open: request.open, has_lost_lock: false };
+            file.memory().expose_empty(0..0);
+            let shared = SharedFile { file, _open: request.open, token: request.token };
             (abi::WRITABLE, self.tickets.issue(request.handle, request.uid, shared)?)
         };
         let (address, size, socket) = (request.address, request.size, self.endpoint.name);
@@ -588,16 +593,6 @@ impl FastPath for Vm {
 
     fn on_resize(&self, inode: u64, size: u64) {
         self.restore_poisoned(inode, size);
-    }
-
-    fn on_locks_lost(&self, inodes: &BTreeSet<Inode>) {
-        for inode in inodes {
-            self.table.by_inode(*inode).1.iter().for_each(|process| process.lose_lock(*inode));
-        }
-    }
-
-    fn is_fenced(&self, inode: Inode) -> bool {
-        self.table.by_inode(inode).1.iter().any(|process| process.has_lost_lock(inode))
     }
 
     fn on_page_cache_fill(&self, handle: u64, at: Nanos) {

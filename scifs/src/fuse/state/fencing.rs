@@ -1,0 +1,44 @@
+//! Fences the descriptors and mappings of a file that has rolled back, or whose locks this node has lost.
+//!
+//! A page is restored only in the view that removes the failed member. The namespace reports the rollback
+//! before the pager learns of that view, and the fence is raised during that report. Checking a request's
+//! token when its data is at hand therefore keeps restored data from every earlier open.
+//!
+//! All opens of a kernel inode share its page cache, so each fence gives the file a new FUSE node ID
+//! (`convert::node_id`). The old kernel inode is emptied, and later opens get a new one.
+
+use std::sync::Arc;
+
+use super::{Backend, MountState, Pool};
+use crate::namespace::Inode;
+use crate::pager::File;
+
+impl MountState {
+    /// Fences a file if it was opened before its `rollbacks` reached this count. Does not block.
+    pub(crate) fn on_rollbacks(self: &Arc<Self>, inode: Inode, rollbacks: u32) {
+        self.open_files.update_rollbacks(inode, rollbacks, || {
+            tracing::error!(inode, "a failed node had changes that were not replicated; reopen the file");
+            self.fence(inode);
+        });
+    }
+
+    /// Fails all further accesses through the existing descriptors and mappings of a file. Does not block.
+    pub(crate) fn fence(self: &Arc<Self>, inode: Inode) {
+        let Some(file) = self.files.get(inode) else { return };
+        file.fences().raise();
+        self.defer(Pool::Invalidate, move |state| {
+            if let Ok(backend) = state.backends.latest() {
+                state.enforce_fences(&backend, &file);
+            }
+        });
+    }
+
+    /// Blocks until the fenced mappings of a file have no pages, and no fenced process sleeps on a futex.
+    pub(crate) fn enforce_fences(&self, backend: &Backend, file: &File) {
+        file.fences().enforce(|| {
+            backend.pager.revoke_file(file);
+            self.page_cache.retire_node(file);
+            backend.futexes.get().into_iter().for_each(|futexes| futexes.interrupt_file(file.inode()));
+        });
+    }
+}
