@@ -23,15 +23,30 @@ impl Replicas for NoReplicas {
     }
 }
 
-/// What happens to a page's frame when the node loses its copy.
+/// Why a node must not evict its copy of a page, and what happens to the frame when it loses the copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Keep {
     /// The frame is freed.
     No,
+    /// Like `No`, but this node was the owner when the page became shared, so its copy is the one to retain.
+    /// Only a local estimate of the directory's `Entry::primary`.
+    Primary,
     /// The frame becomes a backup.
     Yes,
     /// The frame is a backup: a retained copy that nothing but this flag needs.
     Backup,
+}
+
+impl Keep {
+    pub(super) fn is_kept(self) -> bool {
+        matches!(self, Self::Yes | Self::Backup)
+    }
+
+    pub(super) fn set_primary(&mut self, is_primary: bool) {
+        if !self.is_kept() {
+            *self = if is_primary { Self::Primary } else { Self::No };
+        }
+    }
 }
 
 impl Engine {
@@ -45,7 +60,7 @@ impl Engine {
     /// Frees the frame of a copy that this node has lost, or turns it into a backup.
     pub(super) fn drop_frame(&mut self, cx: &mut Context, page: PageId) {
         let held = self.held.get_or_default(page);
-        if held.keep == Keep::No {
+        if !held.keep.is_kept() {
             return cx.effects.push(Effect::Free { page });
         }
         held.keep = Keep::Backup;
@@ -55,9 +70,8 @@ impl Engine {
     }
 
     pub(super) fn unkeep(&mut self, cx: &mut Context, page: PageId) {
-        let Some(held) = self.held.get_mut(&page).filter(|held| held.keep != Keep::No) else { return };
+        let Some(held) = self.held.get_mut(&page).filter(|held| held.keep.is_kept()) else { return };
         // A replica has become the primary sharer.
-        held.is_primary = false;
         if std::mem::replace(&mut held.keep, Keep::No) == Keep::Backup {
             self.take_retained(page);
             cx.effects.push(Effect::Free { page });
@@ -70,7 +84,7 @@ impl Engine {
         let is_recovered = |extent: &&ExtentId| self.config.replicas.is_recoverable(**extent, &self.view);
         let retained =
             self.retained_counts.keys().filter(is_recovered).flat_map(|extent| self.retained_in(*extent));
-        let is_adopted = |page: &PageId| self.held.get(page).is_some_and(|held| held.keep == Keep::No);
+        let is_adopted = |page: &PageId| self.held.get(page).is_some_and(|held| !held.keep.is_kept());
         let pages: Vec<_> = retained.filter(is_adopted).collect();
         for &page in &pages {
             self.take_retained(page);

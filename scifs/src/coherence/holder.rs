@@ -96,7 +96,7 @@ impl Engine {
         let idle = |h: &LocalPage| {
             h.busy.is_none()
                 && h.mappers.is_empty()
-                && h.keep == Keep::No
+                && !h.keep.is_kept()
                 && matches!(h.state, PageState::Shared | PageState::Exclusive)
         };
         if self.held.get(&page).is_some_and(idle) {
@@ -306,7 +306,7 @@ impl Engine {
             Ok(state) => {
                 let was_owner = std::mem::replace(&mut held.state, state) == PageState::Exclusive;
                 let is_shared = matches!(state, PageState::Shared | PageState::UpgradePending);
-                held.is_primary = is_shared && (held.is_primary || was_owner);
+                held.keep.set_primary(is_shared && (held.keep == Keep::Primary || was_owner));
                 true
             }
             Err(error) => {

@@ -170,7 +170,7 @@ impl Engine {
             if keep {
                 self.take_retained(page);
                 let held = self.held.get_or_default(page);
-                held.is_primary = true;
+                held.keep.set_primary(true);
                 held.busy().recipient = None;
             } else {
                 self.free_transferred(cx, page);

@@ -143,13 +143,15 @@ impl Engine {
 
     /// Returns whether, as far as this node knows, its copy must be retained until another member takes it.
     pub fn must_retain(&self, page: PageId) -> bool {
-        if self.held.get(&page).is_some_and(|held| held.retained.is_some() || held.keep != Keep::No) {
+        if self.held.get(&page).is_some_and(|held| held.retained.is_some() || held.keep.is_kept()) {
             return true;
         }
         if self.home_of(page) == Some(self.me) {
             return self.directory.get(&page).is_none_or(|entry| !entry.is_redundant(self.me));
         }
-        self.held.get(&page).is_some_and(|held| held.state == PageState::Exclusive || held.is_primary)
+        self.held
+            .get(&page)
+            .is_some_and(|held| held.state == PageState::Exclusive || held.keep == Keep::Primary)
     }
 
     /// Returns whether `member` holds a redundant copy of an idle page homed on this node.
@@ -175,7 +177,7 @@ fn view(page: PageId, held: &LocalPage) -> PageView<'_> {
         state: held.state,
         version: held.version,
         is_retained: held.retained.is_some(),
-        is_kept: held.keep != Keep::No,
+        is_kept: held.keep.is_kept(),
         mappers: &held.mappers,
         hold_until: held.hold_until,
         // A prefetch shows only in the page state.

@@ -126,7 +126,9 @@ impl Engine {
         if let Some(version) = version.filter(|_| held.state.permits(Mode::Read)) {
             // A later grant from another holder may have overtaken this ack.
             held.version = if regress { version } else { version.max(held.version) };
-            held.is_primary |= alone && held.state != PageState::Exclusive;
+            if alone && held.state != PageState::Exclusive {
+                held.keep.set_primary(true);
+            }
         }
         if is_last {
             held.has_diffs = false;

@@ -19,9 +19,6 @@ use super::protocol::{Protocol, Revocation};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct LocalPage {
     pub(super) state: PageState,
-    /// This node was the owner when the page became shared, so its copy is the one to retain. Only a local
-    /// estimate of the directory's `Entry::primary`.
-    pub(super) is_primary: bool,
     pub(super) consistency: Consistency,
     /// This node has unacked diffs for the page.
     pub(super) has_diffs: bool,
@@ -148,7 +145,6 @@ impl Default for LocalPage {
     fn default() -> Self {
         Self {
             state: PageState::Invalid,
-            is_primary: false,
             consistency: Consistency::Strict,
             has_diffs: false,
             keep: Keep::No,
@@ -355,3 +351,6 @@ impl LocalPage {
         }
     }
 }
+
+// Every held page has one, and it is charged to the node's memory.
+const _: () = assert!(size_of::<LocalPage>() <= 56);
