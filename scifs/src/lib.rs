@@ -8,6 +8,7 @@
 //! - [`fuse`]: serves file system requests from the kernel.
 //! - [`vm`]: the fast path, which serves page faults through userfaultfd.
 //! - [`sync`]: cluster-wide file locks, futexes and barriers.
+//! - [`replication`]: keeps the data of replicated files on several nodes.
 //! - [`pager`]: stores pages and performs the effects of the coherence engine.
 //! - [`namespace`]: directories and inodes, as a replicated state machine.
 //! - [`coherence`]: the page coherence protocol, as a pure state machine.
@@ -22,6 +23,7 @@ pub mod fuse;
 pub mod namespace;
 pub mod options;
 pub mod pager;
+pub mod replication;
 pub mod sync;
 pub mod tools;
 pub mod vm;

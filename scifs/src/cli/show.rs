@@ -116,7 +116,7 @@ fn replication(totals: &Value, text: &mut String) {
         Ok(ReplicationTotals { files, under_replicated_files: 0, .. }) => {
             writeln!(text, "replicated files {files}, none under-replicated")
         }
-        Ok(ReplicationTotals { files, under_replicated_files, under_replicated_bytes }) => writeln!(
+        Ok(ReplicationTotals { files, under_replicated_files, under_replicated_bytes, .. }) => writeln!(
             text,
             "replicated files {files}, UNDER-REPLICATED {under_replicated_files} ({}); if that lasts, add a \
              node or free memory",
@@ -201,7 +201,12 @@ mod tests {
     #[test]
     fn shows_what_is_under_replicated() {
         let show = |files, under_replicated_files, under_replicated_bytes| {
-            let totals = ReplicationTotals { files, under_replicated_files, under_replicated_bytes };
+            let totals = ReplicationTotals {
+                files,
+                under_replicated_files,
+                under_replicated_bytes,
+                unflushed_files: 0,
+            };
             status(&json!({ "replication": totals }))
         };
         assert!(!show(0, 0, 0).contains("replicated"));

@@ -273,7 +273,8 @@ impl Departure {
         if let Some((blocker, _)) = self.state.lock().shortage.clone().filter(|(_, until)| start < *until) {
             return Err(blocker);
         }
-        let needed_bytes = backend.pager.usage().retained_bytes;
+        let needed_bytes =
+            backend.pager.usage().retained_bytes.saturating_sub(backend.replicator.bytes_on_all_members());
         if missing(needed_bytes, recipients) > 0 {
             for (id, reply) in backend.pager.query_capacity(true) {
                 if let Some((_, capacity)) = recipients.iter_mut().find(|(member, _)| *member == id) {
@@ -295,6 +296,13 @@ impl Departure {
     fn hand_over(&self, backend: &Backend, recipients: &[(NodeId, Capacity)]) -> Result<u64, Blocker> {
         let remaining = backend.pager.usage().handover_bytes;
         self.update(|progress| progress.total_bytes = progress.moved_bytes + remaining);
+        let stalled = || Blocker::Stalled { remaining_bytes: backend.pager.usage().handover_bytes };
+        if let Err(error) = backend.replicator.evacuate() {
+            tracing::debug!(%error, "failed to move this node's replicas");
+            if !self.is_forced() {
+                return Err(if has_quorum(backend) { stalled() } else { Blocker::NoQuorum });
+            }
+        }
         let mut last_progress = Instant::now();
         let epoch = backend.pager.hand_over(recipients, &mut |bytes| {
             if bytes > 0 {
@@ -314,7 +322,6 @@ impl Departure {
         if let Some(service) = self.hooks.service() {
             service.flush_all();
         }
-        let stalled = || Blocker::Stalled { remaining_bytes: backend.pager.usage().handover_bytes };
         epoch.map(|epoch| epoch - EPOCH_FIRST).ok_or_else(stalled)
     }
 

@@ -109,15 +109,15 @@ impl DaemonHooks {
         let poll_hook: Weak<Vm> = Arc::downgrade(&shared.vm);
         context.rpc.fabric().set_poll_hook(poll_hook);
         context.rpc.serve(DRAIN_KINDS, Arc::clone(&self.drain) as _);
-        IncarnationServices::new(
-            context,
-            &shared.files,
-            (cache, processes),
-            observer,
-            (&self.root_attrs, self.timeout),
-        )
-        .map(Arc::new)
-        .map_err(|error| error.to_string())
+        let settings = (&self.root_attrs, self.timeout);
+        let services =
+            IncarnationServices::new(context, &shared.files, (cache, processes), observer, settings)
+                .map_err(|error| error.to_string())?;
+        services.replicator().start(self.config.replicate_interval).map_err(|error| {
+            services.shutdown();
+            format!("cannot start a thread: {error}")
+        })?;
+        Ok(Arc::new(services))
     }
 
     fn incarnation(&self, number: u64) -> Option<Arc<IncarnationServices>> {

@@ -1,4 +1,4 @@
-//! The services of one incarnation: namespace client, pager, locks and futexes.
+//! The services of one incarnation: namespace client, pager, replication, locks and futexes.
 //!
 //! An incarnation lasts from joining the cluster until leaving or being expelled. A node that rejoins starts
 //! a new one, which takes over only its data (`rejoin.rs`).
@@ -22,6 +22,7 @@ use crate::namespace::{NamespaceClient, Observer, RootAttrs};
 use crate::pager::{
     FileTable, KernelCache, Membership, NodeMember, NodeView, Pager, PagerConfig, ProcessMappings,
 };
+use crate::replication::Replicator;
 use crate::sync::futex::Futexes;
 use crate::sync::locks::Locks;
 
@@ -29,6 +30,7 @@ use crate::sync::locks::Locks;
 pub(super) struct IncarnationServices {
     namespace: Arc<NamespaceClient>,
     pager: Arc<Pager>,
+    replicator: Arc<Replicator>,
     memory: Arc<Memory>,
     link: Arc<ClusterLink>,
     lock_transport: Arc<PeerTransport<Locks>>,
@@ -55,9 +57,11 @@ impl IncarnationServices {
         let link = Arc::new(ClusterLink::new(context.rpc));
         let membership = Arc::clone(&link) as Arc<dyn Membership>;
         let config = PagerConfig::new(context.rpc, files, cache, membership);
-        let pager = Pager::new(PagerConfig { processes, isolation_timeout: timeout, ..config })?;
-        pager.register_metrics(context.registry);
         let namespace = NamespaceClient::new(context.rpc, root_attrs, timeout, observer);
+        let replicas = Arc::clone(&namespace) as _;
+        let pager = Pager::new(PagerConfig { processes, replicas, isolation_timeout: timeout, ..config })?;
+        pager.register_metrics(context.registry);
+        let replicator = Replicator::new(&pager, &namespace, context.registry);
         let (lock_transport, futex_transport) =
             (PeerTransport::new(&pager, &link), PeerTransport::new(&pager, &link));
         context.rpc.serve(LOCK_KINDS, Arc::clone(&lock_transport) as Arc<dyn Service>);
@@ -65,6 +69,7 @@ impl IncarnationServices {
         Ok(Self {
             namespace,
             pager,
+            replicator,
             memory: Arc::clone(context.memory),
             link,
             lock_transport,
@@ -89,6 +94,7 @@ impl IncarnationServices {
         let backend = || Backend {
             namespace: Arc::clone(&self.namespace),
             pager: Arc::clone(&self.pager),
+            replicator: Arc::clone(&self.replicator),
             locks: OnceLock::new(),
             futexes: OnceLock::new(),
             cluster: Arc::clone(cluster),
@@ -106,6 +112,7 @@ impl IncarnationServices {
         let ready = view.member(self.me).is_some_and(|member| member.ready);
         let view = node_view(view);
         self.pager.apply_view(&view);
+        self.replicator.request_repair();
         let Some(me) = view.members.iter().find(|member| member.node == self.me) else { return };
         let Some(backend) = self.backend.get() else { return };
         let me = MemberNo(me.number);
@@ -152,6 +159,10 @@ impl IncarnationServices {
         self.ended.load(Ordering::Acquire)
     }
 
+    pub(super) fn replicator(&self) -> &Arc<Replicator> {
+        &self.replicator
+    }
+
     pub(super) fn pager(&self) -> &Arc<Pager> {
         &self.pager
     }
@@ -159,6 +170,7 @@ impl IncarnationServices {
     /// Fails all pending operations. Returns the inodes on which local processes held locks.
     pub(super) fn shutdown(&self) -> BTreeSet<u64> {
         self.ended.store(true, Ordering::Release);
+        self.replicator.end();
         self.pager.end();
         self.namespace.end();
         let locks = self.backend.get().and_then(|backend| backend.locks.get());

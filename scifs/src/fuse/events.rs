@@ -62,7 +62,9 @@ impl Observer for NamespaceObserver {
                 self.state.upgrade().into_iter().for_each(|state| state.on_rollbacks(inode, rollbacks));
                 return EventStatus::Done;
             }
-            Event::Grown { .. } | Event::LayoutChanged { .. } => EventStatus::Deferred,
+            Event::Grown { .. } | Event::LayoutChanged { .. } | Event::ReplicasWanted { .. } => {
+                EventStatus::Deferred
+            }
             _ => EventStatus::Done,
         };
         self.events.send(Message::Event { incarnation, index, event }).map_or(EventStatus::Done, |()| status)
@@ -142,7 +144,11 @@ impl EventLoop {
             Event::Orphaned { inode } => self.state.open_files.on_orphaned(inode),
             Event::Deleted { inode } => self.delete(backend, inode),
             Event::RolledBack { .. } => {}
-            Event::ReplicasWanted { .. } | Event::ReplicaRemoved { .. } => {}
+            Event::ReplicasWanted { inode } => {
+                let done = ack();
+                backend.replicator.on_replicas_wanted(inode, move || done.run());
+            }
+            Event::ReplicaRemoved { extent, member } => backend.replicator.on_replica_removed(extent, member),
             Event::Restored => self.resynchronize(backend),
             Event::Moved { parent, name } => {
                 // Detached, because this may block on a local rename that is waiting for another node.
@@ -209,11 +215,15 @@ impl EventLoop {
                 Ok((index, QueryResult::File(info))) => {
                     let done = Completion::new(|| ());
                     self.change_layout(backend, inode, index, info.attr.size, &info.layout, done);
+                    if file.is_replicated() != (info.replicas > 1) {
+                        backend.replicator.on_replicas_wanted(inode, || ());
+                    }
                 }
                 Ok(_) => {}
                 Err(_) => self.delete(backend, inode),
             }
         }
+        backend.replicator.unkeep_removed();
         // Every member must release an orphan, even one that it has never seen.
         for inode in backend.namespace.orphans() {
             self.state.open_files.on_orphaned(inode);

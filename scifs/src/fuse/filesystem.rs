@@ -14,7 +14,7 @@ use fuser::{
     ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
     ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
-use nix::libc::O_APPEND;
+use nix::libc::{O_APPEND, O_DSYNC};
 use rustix::io::Errno;
 use scifs_client::abi::CONTROL_NAME;
 
@@ -24,7 +24,7 @@ use super::ops::ioctl::Target;
 use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
 use super::reply::{Reply, RequestMetrics, SendValue};
 use super::session::negotiate;
-use super::size::extend::WriteRequest;
+use super::size::extend::{WriteReply, WriteRequest};
 use super::state::{Backend, MountState, Pool, mark_fuse_worker};
 use super::workarounds::WritebackBarrier;
 use crate::namespace::{AttrChanges, NewInode, Query};
@@ -415,6 +415,8 @@ impl Filesystem for SciFs {
         self.state.with_handle(fh.0, reply, |backend, handle, reply| {
             let append = flags.0 & O_APPEND != 0;
             let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+            let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
+            let reply = WriteReply { reply, sync: is_sync.then(|| (Arc::clone(&self.state), handle.inode)) };
             let request = WriteRequest { handle, offset, append, clear_setid, reply };
             io::write(&self.state, backend, request, data.to_vec());
         });

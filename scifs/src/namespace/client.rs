@@ -379,11 +379,16 @@ impl NamespaceClient {
         self.member().map_or_else(Vec::new, |member| self.shared.namespace.read().held_by(member).collect())
     }
 
-    pub(super) fn cluster(&self, operation: &'static str) -> Result<Arc<AnyCluster>, NamespaceError> {
+    pub(crate) fn cluster(&self, operation: &'static str) -> Result<Arc<AnyCluster>, NamespaceError> {
         self.cluster.read().clone().ok_or(NamespaceError::NotMember { operation })
     }
 
-    pub(super) fn rpc(&self) -> &Arc<Rpc> {
+    /// Returns how long an operation may wait for other members, which exceeds the failure detection time.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    pub(crate) fn rpc(&self) -> &Arc<Rpc> {
         &self.rpc
     }
 

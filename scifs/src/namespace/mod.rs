@@ -48,6 +48,7 @@ pub use event::{Event, EventStatus, Observer};
 pub use export::{ExportedBody, ExportedInode};
 pub use query::{Entry, Query, QueryResult, Totals};
 pub use state::{ApplyResult, Namespace, RootAttrs};
+pub(crate) use wire::rpc;
 pub use xattrs::{
     XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_REPLICAS, address_text, parse_address, parse_replicas,
 };

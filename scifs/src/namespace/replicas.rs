@@ -1,7 +1,7 @@
 //! Records which members have the data of each replicated file, and which may have changes that no replica
 //! has. `replication/DESIGN.md` describes how the nodes use this table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use scios::rpc::codec::Bounded;
@@ -102,6 +102,8 @@ pub struct ReplicationTotals {
     pub under_replicated_files: u64,
     /// Counted in whole extents, up to the end of each file.
     pub under_replicated_bytes: u64,
+    /// The files that may have writes which their replicas lack, and so would roll back.
+    pub unflushed_files: u64,
 }
 
 impl ReplicaTable {
@@ -148,6 +150,11 @@ impl Namespace {
         self.replicas.extents.get(&extent).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns whether an extent has been flushed at least once.
+    pub fn is_recorded(&self, extent: FileExtent) -> bool {
+        self.replicas.extents.contains_key(&extent)
+    }
+
     /// Iterates over the extents of some files that have been flushed at least once.
     pub fn replicated_extents(
         &self,
@@ -167,6 +174,11 @@ impl Namespace {
     /// Iterates over the members that have a write intent on a file.
     pub fn writers(&self, inode: Inode) -> impl Iterator<Item = u32> {
         self.replicas.intents.range(of_file(inode)).map(|((_, member), _)| *member)
+    }
+
+    /// Returns the log index at which a member's write intent on a file began.
+    pub fn intent(&self, inode: Inode, member: u32) -> Option<u64> {
+        self.replicas.intents.get(&(inode, member)).copied()
     }
 
     pub fn resync(&self, inode: Inode) -> Option<Resync> {
@@ -201,7 +213,13 @@ impl Namespace {
             }
         }
         let under_replicated_bytes = lacking.values().fold(0, |sum, bytes| bytes.saturating_add(sum));
-        ReplicationTotals { files, under_replicated_files: lacking.len() as u64, under_replicated_bytes }
+        let unflushed: BTreeSet<_> = self.replicas.intents.keys().map(|(inode, _)| inode).collect();
+        ReplicationTotals {
+            files,
+            under_replicated_files: lacking.len() as u64,
+            under_replicated_bytes,
+            unflushed_files: unflushed.len() as u64,
+        }
     }
 }
 
@@ -326,9 +344,20 @@ impl Namespace {
 
     fn forget_departed_replicas(&mut self) {
         let Self { replicas: table, members, .. } = self;
-        table.extents.values_mut().for_each(|replicas| replicas.retain(|r| members.contains(&r.member)));
+        let mut unprotected = Vec::new();
+        for ((inode, _), replicas) in &mut table.extents {
+            let had_copies = copies(replicas) > 0;
+            replicas.retain(|replica| members.contains(&replica.member));
+            unprotected.extend((had_copies && copies(replicas) == 0).then_some(*inode));
+        }
         let ended = table.intents.extract_if(.., |(_, member), _| !members.contains(member));
-        for inode in ended.map(|((inode, _), _)| inode).collect::<Vec<_>>() {
+        let mut inodes: Vec<_> = ended.map(|((inode, _), _)| inode).collect();
+        // Without replicas, an expelled writer can return with the changes that were rolled back.
+        let has_rolled_back = |inode: &Inode| {
+            self.node(*inode).and_then(|node| node.file()).is_ok_and(|file| file.rollbacks > 0)
+        };
+        inodes.extend(unprotected.into_iter().filter(has_rolled_back));
+        for inode in inodes {
             self.require_resync(inode);
         }
     }

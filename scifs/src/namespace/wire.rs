@@ -1,6 +1,6 @@
 //! The namespace's RPC messages and the postcard encoding of its log entries. See `WIRE.md`.
 
-use scios::rpc::codec::{DecodeError, EncodeError, Message, Reader, Request, Writer};
+use scios::rpc::codec::{DecodeError, EncodeError, Reader, Writer};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -56,24 +56,27 @@ macro_rules! rpc {
     ($request:ident = $request_kind:literal, $reply:ident = $reply_kind:literal) => {
         rpc!($request = $request_kind);
         rpc!($reply = $reply_kind);
-        impl Request for $request {
+        impl scios::rpc::codec::Request for $request {
             type Reply = $reply;
             const IDEMPOTENT: bool = true;
         }
     };
     ($message:ident = $kind:literal) => {
-        impl Message for $message {
+        impl scios::rpc::codec::Message for $message {
             const KIND: u16 = $kind;
             const FENCED: bool = false;
-            fn encode(&self, to: &mut Writer) {
+            fn encode(&self, to: &mut scios::rpc::codec::Writer) {
                 to.serialize(self);
             }
-            fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+            fn decode(
+                from: &mut scios::rpc::codec::Reader<'_>,
+            ) -> Result<Self, scios::rpc::codec::DecodeError> {
                 from.deserialize()
             }
         }
     };
 }
+pub(crate) use rpc;
 
 rpc!(QueryRequest = 272, QueryReply = 273);
 rpc!(Barrier = 274, BarrierAck = 275);

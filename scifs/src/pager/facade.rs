@@ -16,7 +16,7 @@ use scios::{Nanos, NodeId};
 
 use super::dispatch::{Admission, CacheRevoker, Dispatcher, ProcessRevoker};
 use super::error::PagerError;
-use super::file::{File, FileTable, Layout, segments};
+use super::file::{File, FileTable, Layout, inode_of, segments};
 use super::host::{KernelCache, Membership, NoProcesses, NodeView, ProcessMappings};
 use super::io::{self, PageIo, PrefetchExecutor, PrefetchRange, truncate};
 use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT, SHARDS};
@@ -422,21 +422,26 @@ impl Pager {
     /// runs under a shard lock, so it cannot race with a fetch.
     pub fn unkeep(&self, file: &File, pages: &RoaringBitmap, is_replica: impl Fn(u32) -> bool) {
         self.for_each_page(file, pages, |shard, page| {
-            if !is_replica(page.extent().index) {
+            if shard.is_kept(page) && !is_replica(page.extent().index) {
                 shard.unkeep(page);
             }
         });
     }
 
-    /// Stops keeping all flushed pages. Blocks.
-    pub fn unkeep_all(&self) {
+    /// Works like `unkeep` for all pages. `is_replica` gets an inode and the index of an extent. Blocks.
+    pub fn unkeep_all(&self, is_replica: impl Fn(u64, u32) -> bool) {
         for index in 0..SHARDS {
             let mut scan = query::PageScan::new();
             while let Some(pages) =
                 self.dispatcher.shards().inspect(index, |engine| scan.next_batch(engine)).flatten()
             {
-                self.dispatcher
-                    .with_shard(index, |shard| pages.into_iter().for_each(|page| shard.unkeep(page)));
+                self.dispatcher.with_shard(index, |shard| {
+                    for page in pages {
+                        if shard.is_kept(page) && !is_replica(inode_of(page), page.extent().index) {
+                            shard.unkeep(page);
+                        }
+                    }
+                });
             }
         }
     }
@@ -643,7 +648,9 @@ impl Pager {
     /// Returns whether this node has a copy that cannot be judged until an absent member returns.
     pub fn has_undecided_pages(&self) -> bool {
         let mut found = false;
-        self.dispatcher.shards().for_each_engine(|engine| found |= engine.retained_pages().next().is_some());
+        self.dispatcher.shards().for_each_engine(|engine| {
+            found |= engine.retained_pages().any(|page| engine.page(page).is_none_or(|view| !view.is_kept));
+        });
         found
     }
 

@@ -48,8 +48,8 @@ mod tests;
 
 pub use error::PagerError;
 pub use facade::{Pager, PagerConfig};
-pub(crate) use file::MruList;
 pub use file::{Fences, FencingToken, File, FileTable, Layout, Piece, Runs};
+pub(crate) use file::{MruList, inode_of};
 pub use host::{KernelCache, Membership, NodeMember, NodeView, PrefillPages, ProcessMappings};
 pub use io::{PrefetchExecutor, PrefetchRange};
 pub use membership::RetainedPages;

@@ -14,6 +14,7 @@ mod multi_node;
 mod node_failure;
 mod out_of_memory;
 pub(crate) mod process;
+mod replicas;
 mod single_node;
 pub(crate) mod support;
 mod truncate;

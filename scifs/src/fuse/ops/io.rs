@@ -125,7 +125,7 @@ pub(crate) fn write(
     let offset = if request.append { file.size() } else { request.offset };
     let capacity = FILE_BYTES_MAX.saturating_sub(offset);
     if capacity == 0 && !data.is_empty() {
-        return request.reply.error(Errno::FBIG);
+        return request.reply.send(Err(Errno::FBIG));
     }
     data.truncate(usize::try_from(capacity).unwrap_or(usize::MAX));
     let end = offset + data.len() as u64;

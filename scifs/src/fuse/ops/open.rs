@@ -142,7 +142,12 @@ pub(crate) fn fsync<R: SendValue<Value: Default>>(
 ) {
     let inode = token.file.inode();
     lazy::release_then(state, reply.guard(token), move |state, reply| {
-        sync_metadata(state, inode, false, reply)
+        if !state.files.get(inode).is_some_and(|file| file.is_replicated()) {
+            return sync_metadata(state, inode, false, reply);
+        }
+        state.reply_from(Pool::Replicate, reply, move |state, backend| {
+            publish::sync_replicas(state, backend, inode).map(|()| R::Value::default())
+        });
     });
 }
 

@@ -121,11 +121,20 @@ pub(crate) fn set(
         XATTR_REPLACE => XattrMode::Replace,
         _ => return reply.error(Errno::INVAL),
     };
+    let is_replicas = name == XATTR_REPLICAS;
     let command = Command::SetXattr { inode, name, value, mode, now: convert::now() };
     match consistency {
         Some(consistency) => {
             ModelChange { inode, consistency, command, started: Instant::now() }.submit(state, reply)
         }
+        // After the call, a sync on any node must know that the file is replicated.
+        None if is_replicas => state.reply_from(Pool::Replicate, reply, move |state, backend| {
+            let index = backend.commit(&command)?;
+            if state.files.get(inode).is_some() {
+                backend.refresh_local(inode)?;
+            }
+            backend.namespace.barrier(index).map_err(namespace_errno)
+        }),
         None => {
             state.reply_from(Pool::Namespace, reply, move |_, backend| backend.commit(&command).map(drop))
         }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use fuser::{ReplyEmpty, ReplyWrite};
 use rustix::io::Errno;
 
-use super::eof;
 use super::resize::{AttemptError, AttemptResult, Resize};
+use super::{eof, publish};
 use crate::fuse::convert::{self, PAGE, pager_errno};
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Backend, Handle, MountState, block_on, block_on_or_cancel, start};
+use crate::fuse::state::{Backend, Handle, MountState, Pool, block_on, block_on_or_cancel, start};
 use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::namespace::{AttrChanges, Command, Inode};
 use crate::pager::File;
@@ -27,7 +27,26 @@ pub(crate) struct WriteRequest {
     pub(crate) append: bool,
     /// The caller lacks CAP_FSETID, so the write clears the set-user-ID and set-group-ID bits.
     pub(crate) clear_setid: bool,
+    pub(crate) reply: WriteReply,
+}
+
+pub(crate) struct WriteReply {
     pub(crate) reply: Reply<ReplyWrite>,
+    /// Set for O_SYNC and O_DSYNC writes to a replicated file. The kernel sends no FSYNC for direct I/O.
+    pub(crate) sync: Option<(Arc<MountState>, Inode)>,
+}
+
+impl WriteReply {
+    pub(crate) fn send(self, result: Result<usize, Errno>) {
+        match (result, self.sync) {
+            (Ok(bytes), Some((state, inode))) => {
+                state.reply_from(Pool::Replicate, self.reply, move |state, backend| {
+                    publish::sync_replicas(state, backend, inode).map(|()| bytes)
+                })
+            }
+            _ => self.reply.send(result),
+        }
+    }
 }
 
 /// Performs a write that may change the size or mode, under a size delegation if possible.
@@ -95,7 +114,7 @@ fn write_with_lock(state: &Arc<MountState>, backend: Arc<Backend>, request: Writ
         state.mtimes.touch(inode);
         result
     };
-    Resize::new(inode, reply.id(), attempt, |_, result| reply.send(result)).submit(state, backend);
+    Resize::new(inode, reply.reply.id(), attempt, |_, result| reply.send(result)).submit(state, backend);
 }
 
 /// Writes at `offset`, or at EOF if it is `None`, and then commits the new size.

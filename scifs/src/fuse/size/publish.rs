@@ -1,10 +1,13 @@
 //! Publishes locally buffered sizes and modification times to the namespace, and accepts and returns size
 //! delegations.
 
+use rustix::io::Errno;
+
 use crate::fuse::state::{Backend, DelegationPause, MountState};
 use crate::namespace::limits::WRITE_REPORTS_MAX;
 use crate::namespace::{Command, Inode, Query, QueryResult, WriteReport};
 use crate::pager::File;
+use crate::replication::ReplicationError;
 
 /// Returns whether the file has an unpublished size or modification time.
 pub(crate) fn is_dirty(state: &MountState, inode: Inode) -> bool {
@@ -13,6 +16,19 @@ pub(crate) fn is_dirty(state: &MountState, inode: Inode) -> bool {
 
 pub(crate) fn is_size_dirty(state: &MountState, inode: Inode) -> bool {
     state.files.get(inode).is_some_and(|file| file.uncommitted_size().is_some())
+}
+
+/// Blocks until the size of a replicated file is committed and its data is on all replicas.
+pub(crate) fn sync_replicas(state: &MountState, backend: &Backend, inode: Inode) -> Result<(), Errno> {
+    // The data comes first, so that a crash in between does not leave zeros at the end of the file.
+    backend.replicator.sync(inode).map_err(|error| {
+        tracing::warn!(inode, "failed to sync a replicated file: {error}");
+        if error == ReplicationError::Full { Errno::NOSPC } else { Errno::IO }
+    })?;
+    if is_dirty(state, inode) {
+        flush(state, backend, &[inode]);
+    }
+    if is_size_dirty(state, inode) { Err(Errno::IO) } else { Ok(()) }
 }
 
 /// Starts using a newly granted delegation, if any, or returns it if another node has the file open.

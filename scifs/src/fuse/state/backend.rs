@@ -18,6 +18,7 @@ use crate::namespace::{
     Applied, Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, NamespaceClient, Query, QueryResult,
 };
 use crate::pager::{File, Layout, Pager, PagerError, PendingWrite};
+use crate::replication::Replicator;
 use crate::sync::futex::Futexes;
 use crate::sync::locks::Locks;
 
@@ -27,6 +28,7 @@ use crate::sync::locks::Locks;
 pub struct Backend {
     pub namespace: Arc<NamespaceClient>,
     pub pager: Arc<Pager>,
+    pub replicator: Arc<Replicator>,
     /// Set when the first membership view arrives, like `futexes`.
     pub locks: OnceLock<Arc<Locks>>,
     pub futexes: OnceLock<Arc<Futexes>>,

@@ -18,13 +18,15 @@ pub(crate) enum Pool {
     /// Also waits for page-cache invalidation on any node. That may wait for a READ that is querying the
     /// size, or for a truncation that is waiting for the resize lock.
     Invalidate,
+    /// Also waits for other nodes to flush their writes and to fetch replicas.
+    Replicate,
 }
 
-pub(crate) struct Pools([WorkerPool; 4]);
+pub(crate) struct Pools([WorkerPool; 5]);
 
 impl Pools {
     pub(super) fn new(threads_per_pool: usize) -> Self {
-        let names = ["fuse-publish", "fuse-namespace", "fuse-resize", "fuse-inval"];
+        let names = ["fuse-publish", "fuse-namespace", "fuse-resize", "fuse-inval", "fuse-replicate"];
         Self(names.map(|name| WorkerPool::new(name, threads_per_pool, QUEUED_MAX)))
     }
 

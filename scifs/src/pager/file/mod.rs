@@ -11,8 +11,9 @@ mod state;
 mod table;
 
 pub use fence::{Fences, FencingToken};
+pub(crate) use layout::inode_of;
 pub use layout::{Layout, Piece};
-pub(super) use layout::{generation_of, inode_of, pages_of, segment, segments};
+pub(super) use layout::{generation_of, pages_of, segment, segments};
 pub(crate) use mru::MruList;
 pub(super) use readahead::Prediction;
 pub(super) use run::{Run, coalesce, message_runs};

@@ -241,8 +241,9 @@ impl WriteGate {
     }
 
     /// Ends a flush. After a failure, its pages are dirty again. If the file is clean, gives up the intent and
-    /// returns the log index at which that began.
-    pub fn end_flush(&self, inode: u64, succeeded: bool) -> Option<u64> {
+    /// returns the log index at which that began. `recorded` is that index according to the namespace before
+    /// the call, where an intent may remain that an earlier flush has given up.
+    pub fn end_flush(&self, inode: u64, succeeded: bool, recorded: Option<u64>) -> Option<u64> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let file = state.files.get_mut(&inode)?;
@@ -258,7 +259,7 @@ impl WriteGate {
         }
         match state.files.remove(&inode)?.intent {
             Intent::Held(since) => Some(since),
-            _ => None,
+            _ => recorded,
         }
     }
 }
@@ -313,7 +314,8 @@ mod tests {
         assert!(admitted.is_empty());
         assert_eq!(gate.wait_for_intent_requests(8), Some(vec![7]));
         gate.on_intents(&[7], Some(5));
-        let flush = |succeeded| (gate.begin_flush(7, true).unwrap().len(), gate.end_flush(7, succeeded));
+        let flush =
+            |succeeded| (gate.begin_flush(7, true).unwrap().len(), gate.end_flush(7, succeeded, None));
         assert_eq!(flush(true), (0, None), "the request has not completed");
         gate.mark_dirty(7, 3, ROOM);
         drop(admitted.recv());

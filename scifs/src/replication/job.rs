@@ -1,0 +1,224 @@
+//! The steps that flushes and repairs have in common: placing replicas and having them fetch pages.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::BuildHasher;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crossbeam_channel::{Receiver, bounded};
+use rustc_hash::FxBuildHasher;
+use scios::cluster::View;
+use scios::limits::PAGE_BYTES;
+use scios::rpc::codec::Request;
+
+use super::limits::{FETCH_PAGES_MAX, FETCHES_MAX, RETRY_DELAY};
+use super::store::Store;
+use super::wire::{Fetch, FetchReply, Outcome, PageRun, ReplicationError};
+use crate::coherence::limits::EXTENT_PAGES;
+use crate::namespace::limits::REPLICA_CHANGES_MAX;
+use crate::namespace::replicas::{FileExtent, Replica, ReplicaChange, ReplicaOp, missing};
+use crate::namespace::{Command, Inode, Namespace};
+
+pub(super) const OPERATION: &str = "replicate";
+
+/// Pages, grouped by extent.
+pub(super) type Pages = BTreeMap<FileExtent, Vec<PageRun>>;
+
+/// The files for which a job has failed.
+pub(super) type Failures = BTreeMap<Inode, ReplicationError>;
+
+/// Adds pages of a file that lie past those already in `to`.
+pub(super) fn add_pages(to: &mut Pages, inode: Inode, ascending: impl IntoIterator<Item = u32>) {
+    for page in ascending {
+        let runs = to.entry((inode, page / EXTENT_PAGES)).or_default();
+        match runs.last_mut().filter(|run| run.last + 1 == page) {
+            Some(run) => run.last = page,
+            None => runs.push(PageRun { inode, first: page, last: page }),
+        }
+    }
+}
+
+/// One flush, sync or repair. All methods block.
+pub(super) struct Job<'a> {
+    pub(super) store: &'a Arc<Store>,
+    pub(super) me: u32,
+    /// The members that have declined a replica, and why.
+    declined: BTreeMap<u32, ReplicationError>,
+    last_progress: Instant,
+}
+
+impl<'a> Job<'a> {
+    pub(super) fn new(store: &'a Arc<Store>) -> Result<Self, ReplicationError> {
+        let me = store.namespace.member().ok_or(ReplicationError::Unreachable)?;
+        let declined = store.is_leaving().then_some((me, ReplicationError::Leaving)).into_iter().collect();
+        Ok(Self { store, me, declined, last_progress: Instant::now() })
+    }
+
+    pub(super) fn read<T>(&self, read: impl FnOnce(&Namespace) -> T) -> T {
+        self.store.namespace.read(read)
+    }
+
+    pub(super) fn replicas_of(&self, extent: FileExtent) -> Vec<Replica> {
+        self.read(|namespace| namespace.replicas_of(extent).to_vec())
+    }
+
+    pub(super) fn view(&self) -> Result<Arc<View>, ReplicationError> {
+        Ok(self.store.namespace.cluster(OPERATION)?.view())
+    }
+
+    /// Commits changes to the replica table, and returns the last log index.
+    pub(super) fn commit(&self, changes: Vec<(Inode, ReplicaOp)>) -> Result<u64, ReplicationError> {
+        let changes: Vec<_> = changes.into_iter().map(|(inode, op)| ReplicaChange { inode, op }).collect();
+        changes.chunks(REPLICA_CHANGES_MAX).try_fold(0, |_, changes| {
+            Ok(self.store.namespace.run(&Command::ChangeReplicas(changes.to_vec()))?.index)
+        })
+    }
+
+    /// Sleeps before another attempt. Fails if an unreachable member should have been expelled by now.
+    pub(super) fn pause(&self) -> Outcome {
+        if self.last_progress.elapsed() > self.store.namespace.timeout() {
+            return Err(ReplicationError::Unreachable);
+        }
+        std::thread::sleep(RETRY_DELAY);
+        Ok(())
+    }
+
+    /// Returns why an extent has not got all its replicas.
+    pub(super) fn shortage(&self) -> ReplicationError {
+        let is_full = self.declined.values().any(|error| *error == ReplicationError::Full);
+        if is_full { ReplicationError::Full } else { ReplicationError::TooFewNodes }
+    }
+
+    /// Records that a member cannot serve as a replica, and returns the change that starts its replacement.
+    pub(super) fn decline(&mut self, extent: u32, member: u32, error: ReplicationError) -> ReplicaOp {
+        self.declined.insert(member, error);
+        match error {
+            // It accepts pages until it has replaced all replicas that hold any.
+            ReplicationError::Leaving => ReplicaOp::Remove { extent, member },
+            _ => ReplicaOp::Retire { extent, member },
+        }
+    }
+
+    /// Adds the replicas that extents lack. A writer prefers itself, because it already has the pages.
+    pub(super) fn place<'p>(
+        &self,
+        extents: impl Iterator<Item = (&'p FileExtent, &'p Vec<PageRun>)>,
+        is_writer: bool,
+    ) -> Outcome {
+        let (view, mut changes) = (self.view()?, Vec::new());
+        for (&extent, runs) in extents {
+            let replicas = self.replicas_of(extent);
+            let count = missing(&replicas, self.read(|namespace| namespace.wanted_replicas(extent.0)));
+            let is_candidate = |member: &u32| {
+                !self.declined.contains_key(member) && replicas.iter().all(|r| r.member != *member)
+            };
+            let mut candidates: Vec<_> = view.members().map(|m| m.number).filter(is_candidate).collect();
+            let hash = |member| FxBuildHasher.hash_one(FxBuildHasher.hash_one((extent, member)));
+            candidates.sort_by_key(|member| (!is_writer || *member != self.me, hash(*member)));
+            let bytes = (runs.iter().map(PageRun::pages).sum::<usize>() * PAGE_BYTES) as u64;
+            let members = self.store.pager.free_memory().assign_replicas(candidates, count, bytes);
+            if !members.is_empty() {
+                changes.push((extent.0, ReplicaOp::Place { extent: extent.1, members }));
+            }
+        }
+        self.commit(changes).map(drop)
+    }
+
+    /// Has members fetch pages. Returns the failures by extent and member.
+    pub(super) fn fetch(
+        &mut self,
+        pages: &Pages,
+        targets: impl IntoIterator<Item = (FileExtent, u32)>,
+    ) -> BTreeMap<(FileExtent, u32), ReplicationError> {
+        let mut requests = batch(pages, targets).into_iter();
+        let index = self.read(Namespace::applied);
+        let (mut in_flight, mut failures, mut unreachable) =
+            (VecDeque::new(), BTreeMap::new(), BTreeSet::new());
+        loop {
+            for (member, runs) in requests.by_ref().take(FETCHES_MAX - in_flight.len()) {
+                let fetch = Fetch { index, runs: runs.clone() };
+                let reply = (!unreachable.contains(&member)).then(|| self.send_fetch(member, fetch));
+                in_flight.push_back((member, runs, reply));
+            }
+            let Some((member, runs, reply)) = in_flight.pop_front() else { return failures };
+            let reply = reply.and_then(|reply| reply.recv().ok()).filter(|reply| reply.0.len() == runs.len());
+            let outcomes =
+                reply.map_or_else(|| vec![Err(ReplicationError::Unreachable); runs.len()], |r| r.0);
+            for (run, outcome) in runs.iter().zip(outcomes) {
+                if let Err(error) = outcome {
+                    failures.insert((run.extent(), member), error);
+                    unreachable.extend((error == ReplicationError::Unreachable).then_some(member));
+                }
+            }
+        }
+    }
+
+    /// Postpones the timeout of `pause`.
+    pub(super) fn on_progress(&mut self) {
+        self.last_progress = Instant::now();
+    }
+
+    fn send_fetch(&self, member: u32, fetch: Fetch) -> Receiver<FetchReply> {
+        if member != self.me {
+            return self.call(member, &fetch);
+        }
+        let (sender, receiver) = bounded(1);
+        self.store.submit(fetch, move |reply| drop(sender.send(reply)));
+        receiver
+    }
+
+    /// Calls another member. The channel is disconnected if the call fails.
+    pub(super) fn call<R: Request<Reply: Send + 'static>>(
+        &self,
+        member: u32,
+        request: &R,
+    ) -> Receiver<R::Reply> {
+        let (sender, receiver) = bounded(1);
+        let Ok(cluster) = self.store.namespace.cluster(OPERATION) else { return receiver };
+        let Some(peer) = cluster.view().member_by_number(member).map(|member| member.id) else {
+            return receiver;
+        };
+        // Connections are established on demand.
+        cluster.keep_connected(peer);
+        let namespace = &self.store.namespace;
+        namespace.rpc().call(peer, request, &[], namespace.timeout(), move |reply| match reply {
+            Ok(reply) => drop(sender.send(reply.message)),
+            Err(error) => tracing::debug!(%peer, %error, "a replication request failed"),
+        });
+        receiver
+    }
+}
+
+/// Divides the targets' pages into requests, in an order that alternates between the members.
+fn batch(pages: &Pages, targets: impl IntoIterator<Item = (FileExtent, u32)>) -> Vec<(u32, Vec<PageRun>)> {
+    let (mut requests, mut open) = (Vec::<(u32, Vec<PageRun>)>::new(), BTreeMap::new());
+    for (extent, member) in targets {
+        for run in pages.get(&extent).into_iter().flatten() {
+            let (at, room) = open.entry(member).or_insert((0, 0));
+            if *room < run.pages() {
+                (*at, *room) = (requests.len(), FETCH_PAGES_MAX);
+                requests.push((member, Vec::new()));
+            }
+            *room -= run.pages();
+            requests[*at].1.push(*run);
+        }
+    }
+    requests
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_valid_and_cover_each_page_once_per_member() {
+        let mut pages = Pages::new();
+        add_pages(&mut pages, 7, (100..3000).chain((3000..6000).step_by(2)).chain([u32::MAX]));
+        let requests = batch(&pages, pages.keys().flat_map(|extent| [(*extent, 1), (*extent, 2)]));
+        assert!(requests.iter().all(|(_, runs)| Fetch { index: 0, runs: runs.clone() }.is_valid()));
+        for member in [1, 2] {
+            let runs = requests.iter().filter(|(to, _)| *to == member).flat_map(|(_, runs)| runs);
+            assert_eq!(runs.map(PageRun::pages).sum::<usize>(), 2900 + 1500 + 1);
+        }
+    }
+}

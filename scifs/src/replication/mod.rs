@@ -1,0 +1,32 @@
+//! Keeps the data of replicated files on several nodes. `DESIGN.md` describes the protocol.
+//!
+//! Each module depends only on those listed after it:
+//!
+//! - `service`: [`Replicator`], with its background threads and its RPC service.
+//! - `flush`: copies dirty pages to the replicas of their extents.
+//! - `repair`: adds and replaces replicas.
+//! - `job`: the steps that flushes and repairs have in common.
+//! - `store`: the replica's side, which fetches and keeps pages.
+//! - `wire`, `limits`.
+
+mod flush;
+mod job;
+mod limits;
+mod repair;
+mod service;
+mod store;
+mod wire;
+
+pub use service::Replicator;
+pub use wire::ReplicationError;
+
+use crate::coherence::{ExtentId, Replicas, View};
+use crate::namespace::NamespaceClient;
+use crate::pager::inode_of;
+
+/// The namespace applies a change of members before the pager does, so it already reflects `view`.
+impl Replicas for NamespaceClient {
+    fn is_recoverable(&self, extent: ExtentId, _: &View) -> bool {
+        self.read(|namespace| namespace.is_recoverable((inode_of(extent.first()), extent.index)))
+    }
+}

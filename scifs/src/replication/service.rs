@@ -1,0 +1,242 @@
+//! The replication service of one incarnation: its background threads, and its handlers for RPCs and events.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use scios::limits::PAGE_BYTES;
+use scios::metrics::Registry;
+use scios::rpc::{Incoming, Responder, Service};
+use scios::{NodeId, WorkerPool};
+
+use super::flush::first_failure;
+use super::job::{Failures, Job};
+use super::limits::{
+    FLUSH_BATCH_PAGES, FLUSHES_MAX, QUEUED_REQUESTS_MAX, REPAIR_EXTENTS_MAX, REPAIR_INTERVAL,
+};
+use super::store::Store;
+use super::wire::{Fetch, Flush, FlushReply, KINDS, ReplicationError, pages_of};
+use crate::coherence::limits::EXTENT_PAGES;
+use crate::namespace::limits::{INODE_MAX, REPLICA_CHANGES_MAX};
+use crate::namespace::replicas::{FileExtent, Replica, ReplicaOp, ReplicaState, copies};
+use crate::namespace::{Inode, NamespaceClient};
+use crate::pager::Pager;
+
+/// Methods documented as blocking must not be called from a FUSE worker or a receive thread.
+pub struct Replicator {
+    store: Arc<Store>,
+    /// Serves flush requests and events. A job may wait for the store's pool, on any member.
+    pool: WorkerPool,
+    repair_wanted: (Sender<()>, Receiver<()>),
+    has_ended: AtomicBool,
+}
+
+impl Replicator {
+    /// Creates the service and registers it with the RPC endpoint, which must not have been started yet.
+    pub fn new(pager: &Arc<Pager>, namespace: &Arc<NamespaceClient>, registry: &Registry) -> Arc<Self> {
+        let this = Arc::new(Self {
+            store: Store::new(pager, namespace),
+            pool: WorkerPool::new("replica-sync", FLUSHES_MAX, QUEUED_REQUESTS_MAX),
+            repair_wanted: bounded(1),
+            has_ended: AtomicBool::new(false),
+        });
+        let help = "Pages that this node has stored or confirmed as a replica.";
+        registry.register_counter("scifs_replicated_pages_total", help, &[], &this.store.fetched_pages);
+        namespace.rpc().serve(KINDS, Arc::clone(&this) as _);
+        this
+    }
+
+    /// Starts the background threads. Dirty pages are flushed every `interval`.
+    pub fn start(self: &Arc<Self>, interval: Duration) -> std::io::Result<()> {
+        let spawn = |name: &str, run: fn(&Self, Duration)| {
+            let this = Arc::clone(self);
+            std::thread::Builder::new().name(name.into()).spawn(move || run(&this, interval)).map(drop)
+        };
+        spawn("replica-intent", |this, _| this.record_intents())?;
+        spawn("replica-flush", |this, interval| {
+            this.repeat(this.store.pager.writes().flush_requests(), interval, flush_all);
+        })?;
+        spawn("replica-repair", |this, _| this.repeat(&this.repair_wanted.1, REPAIR_INTERVAL, repair_all))
+    }
+
+    /// Lets the threads exit. The pager must end next.
+    pub fn end(&self) {
+        self.has_ended.store(true, Ordering::SeqCst);
+        self.request_repair();
+    }
+
+    /// Blocks until every completed write to a file, from any node, is on as many nodes as the file wants.
+    pub fn sync(&self, inode: Inode) -> Result<(), ReplicationError> {
+        Job::new(&self.store)?.sync(inode)
+    }
+
+    /// Prepares a handover: moves this node's replicas, stops its requests and flushes its writes. Blocks.
+    pub fn evacuate(&self) -> Result<(), ReplicationError> {
+        self.store.begin_leaving();
+        let result = Job::new(&self.store)?.evacuate();
+        self.unkeep_removed();
+        result
+    }
+
+    /// Estimates the bytes that this node could drop when it leaves, because every member is their replica.
+    pub fn bytes_on_all_members(&self) -> u64 {
+        let Ok(job) = Job::new(&self.store) else { return 0 };
+        let members = job.view().map_or(usize::MAX, |view| view.len());
+        let extent_bytes = u64::from(EXTENT_PAGES) * PAGE_BYTES as u64;
+        let bytes = |(inode, extent): FileExtent| {
+            let size = self.store.pager.files().get(inode).map_or(0, |file| file.size());
+            size.next_multiple_of(PAGE_BYTES as u64)
+                .saturating_sub(u64::from(extent) * extent_bytes)
+                .min(extent_bytes)
+        };
+        job.find_extents(0..=Inode::MAX, |replicas, _| copies(replicas) >= members)
+            .into_iter()
+            .map(bytes)
+            .sum()
+    }
+
+    /// Starts to look for extents that lack replicas.
+    pub fn request_repair(&self) {
+        // A full channel already holds a request.
+        let _ = self.repair_wanted.0.try_send(());
+    }
+
+    /// Handles a change of a file's number of replicas. Calls `done` once all further writes are tracked.
+    pub fn on_replicas_wanted(&self, inode: Inode, done: impl FnOnce() + Send + 'static) {
+        self.request_repair();
+        if self.store.pager.files().get(inode).is_none() {
+            return done();
+        }
+        let store = Arc::clone(&self.store);
+        let job = move || {
+            store.track_writes(inode);
+            done();
+        };
+        if let Err(error) = self.pool.execute(job) {
+            tracing::error!(inode, %error, "failed to apply a change of a file's replicas");
+        }
+    }
+
+    /// Frees the pages of an extent if this node is the replica that was removed.
+    pub fn on_replica_removed(&self, (inode, extent): FileExtent, member: u32) {
+        if self.store.namespace.member() == Some(member)
+            && let Some(file) = self.store.pager.files().get(inode)
+        {
+            self.store.unkeep(&file, &pages_of(extent).collect(), member);
+        }
+    }
+
+    /// Stops keeping the flushed pages of all extents of which this node is not a replica.
+    pub fn unkeep_removed(&self) {
+        let Some(me) = self.store.namespace.member() else { return };
+        self.store.pager.unkeep_all(|inode, extent| self.store.state_of((inode, extent), me).is_some());
+    }
+
+    fn record_intents(&self) {
+        let writes = self.store.pager.writes();
+        while let Some(inodes) = writes.wait_for_intent_requests(REPLICA_CHANGES_MAX) {
+            let index = Job::new(&self.store).and_then(|job| {
+                job.commit(
+                    inodes.iter().map(|inode| (*inode, ReplicaOp::BeginWrites { member: job.me })).collect(),
+                )
+            });
+            writes.on_intents(&inodes, index.ok());
+        }
+    }
+
+    /// Runs `task` after each request or interval. Warns when it starts to fail.
+    fn repeat(
+        &self,
+        requests: &Receiver<()>,
+        interval: Duration,
+        task: fn(&mut Job<'_>) -> Result<Failures, ReplicationError>,
+    ) {
+        let mut previous = Ok(());
+        loop {
+            // Requests keep arriving while memory is short.
+            if previous.is_err() {
+                std::thread::sleep(interval.min(REPAIR_INTERVAL) / 10);
+            }
+            let _ = requests.recv_timeout(interval);
+            if self.has_ended.load(Ordering::SeqCst) {
+                return;
+            }
+            let Ok(mut job) = Job::new(&self.store) else { continue };
+            let outcome = first_failure(task(&mut job));
+            if let Some(error) = outcome.err().filter(|_| outcome != previous) {
+                tracing::warn!("cannot replicate some files: {error}");
+            }
+            previous = outcome;
+        }
+    }
+}
+
+fn flush_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
+    let mut files = job.store.pager.writes().dirty_files().into_iter().peekable();
+    let mut failures = Failures::new();
+    while files.peek().is_some() {
+        let (mut batch, mut pages) = (Vec::new(), 0);
+        while let Some((inode, dirty)) =
+            files.next_if(|file| batch.is_empty() || pages + file.1 < FLUSH_BATCH_PAGES)
+        {
+            batch.push(inode);
+            pages += dirty.max(1);
+        }
+        failures.extend(job.flush(&batch, false)?);
+    }
+    Ok(failures)
+}
+
+/// Does nothing except on the oldest member.
+fn repair_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
+    let view = job.view()?;
+    let mut failures = Failures::new();
+    if view.members().map(|member| member.number).min() != Some(job.me) {
+        return Ok(failures);
+    }
+    let resyncing: Vec<_> = job.read(|namespace| namespace.resyncing_files().collect());
+    for inodes in resyncing.chunks(REPAIR_EXTENTS_MAX) {
+        failures.extend(job.resync(inodes)?);
+    }
+    let can_improve = |replicas: &[Replica], wanted: usize| {
+        let count = |state| replicas.iter().filter(|replica| replica.state == state).count();
+        count(ReplicaState::Complete) < wanted
+            && (replicas.len() < view.len() || count(ReplicaState::Joining) > 0)
+    };
+    failures.extend(job.repair(&job.find_extents(0..=Inode::MAX, can_improve))?);
+    Ok(failures)
+}
+
+impl Service for Replicator {
+    fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
+        let report = move |error| tracing::debug!(%peer, %error, "failed to reply to a replication request");
+        if let Some(fetch) = message.decode::<Fetch>().ok().filter(Fetch::is_valid) {
+            return self
+                .store
+                .submit(fetch, move |reply| responder.reply(&reply, &[]).unwrap_or_else(report));
+        }
+        let Ok(Flush(inode @ ..INODE_MAX)) = message.decode() else {
+            return responder.malformed("invalid replication request");
+        };
+        let store = Arc::clone(&self.store);
+        let flush = move || {
+            let outcome = first_failure(Job::new(&store).and_then(|mut job| job.flush(&[inode], true)));
+            responder.reply(&FlushReply(outcome), &[]).unwrap_or_else(report);
+        };
+        if let Err(error) = self.pool.execute(flush) {
+            tracing::debug!(%peer, %error, "rejected a flush request");
+        }
+    }
+
+    fn one_way(&self, peer: NodeId, _: Incoming<'_>) {
+        tracing::warn!(%peer, "ignored a one-way replication message");
+    }
+}
+
+impl fmt::Debug for Replicator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replicator").field("has_ended", &self.has_ended).finish_non_exhaustive()
+    }
+}

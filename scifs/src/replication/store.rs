@@ -1,0 +1,146 @@
+//! The replica's side of replication: fetches pages, and keeps them for as long as it is their replica.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crossbeam_channel::bounded;
+use roaring::RoaringBitmap;
+use scios::WorkerPool;
+use scios::metrics::Counter;
+
+use super::limits::{FETCHES_MAX, QUEUED_REQUESTS_MAX};
+use super::wire::{Fetch, FetchReply, Outcome, PageRun, ReplicationError};
+use crate::namespace::replicas::{FileExtent, ReplicaState};
+use crate::namespace::{Inode, NamespaceClient, Query, QueryResult};
+use crate::pager::{File, Pager, PagerError};
+
+pub(super) struct Store {
+    pub(super) pager: Arc<Pager>,
+    pub(super) namespace: Arc<NamespaceClient>,
+    pub(super) fetched_pages: Counter,
+    /// This node takes on no further extents.
+    is_leaving: AtomicBool,
+    /// This node has stopped serving requests, so it cannot fetch any page.
+    is_closed: AtomicBool,
+    pool: WorkerPool,
+}
+
+impl Store {
+    pub(super) fn new(pager: &Arc<Pager>, namespace: &Arc<NamespaceClient>) -> Arc<Self> {
+        Arc::new(Self {
+            pager: Arc::clone(pager),
+            namespace: Arc::clone(namespace),
+            fetched_pages: Counter::default(),
+            is_leaving: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            pool: WorkerPool::new("replica", FETCHES_MAX, QUEUED_REQUESTS_MAX),
+        })
+    }
+
+    pub(super) fn begin_leaving(&self) {
+        self.is_leaving.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::SeqCst)
+    }
+
+    /// Refuses all further fetches and local requests. Blocks.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.pager.stop_requests();
+    }
+
+    /// Returns the pager's state of a file with its current layout, or `None` if it has been deleted.
+    pub(super) fn file(&self, inode: Inode) -> Result<Option<Arc<File>>, PagerError> {
+        let query = || match self.namespace.query_local_with_index(&Query::File { inode }) {
+            Ok((index, QueryResult::File(info))) => Some((index, info)),
+            _ => None,
+        };
+        if query().is_none() {
+            return Ok(None);
+        }
+        // Events are ignored until the pager knows the file, so the first result may be outdated.
+        let file = self.pager.file(inode)?;
+        let Some((index, info)) = query() else {
+            self.pager.delete_file(inode);
+            return Ok(None);
+        };
+        self.pager.apply_info(&file, index, &info);
+        Ok(Some(file))
+    }
+
+    /// Applies a file's number of replicas. If it has just become replicated, makes all further stores to it
+    /// fault, and publishes the earlier ones. Blocks.
+    pub(super) fn track_writes(&self, inode: Inode) {
+        let is_initial = self.namespace.read(|n| n.resync(inode).is_some_and(|resync| resync.is_initial));
+        if self.pager.files().get(inode).is_some() && matches!(self.file(inode), Ok(Some(_))) && is_initial {
+            self.pager.protect_file(inode);
+            // This fails only at the end of the membership.
+            let _ = self.pager.release_and_wait();
+        }
+    }
+
+    pub(super) fn state_of(&self, extent: FileExtent, member: u32) -> Option<ReplicaState> {
+        self.namespace.read(|namespace| {
+            namespace.replicas_of(extent).iter().find(|replica| replica.member == member).map(|r| r.state)
+        })
+    }
+
+    /// Stops keeping the flushed pages among `pages`, except where `me` is a replica.
+    pub(super) fn unkeep(&self, file: &File, pages: &RoaringBitmap, me: u32) {
+        self.pager.unkeep(file, pages, |extent| self.state_of((file.inode(), extent), me).is_some());
+    }
+
+    /// Serves a valid request on another thread. Drops `done` if too many are waiting.
+    pub(super) fn submit(self: &Arc<Self>, fetch: Fetch, done: impl FnOnce(FetchReply) + Send + 'static) {
+        let this = Arc::clone(self);
+        let job = move || {
+            let failed = |error| vec![Err(error); fetch.runs.len()];
+            done(FetchReply(this.fetch(&fetch).unwrap_or_else(failed)));
+        };
+        if let Err(error) = self.pool.execute(job) {
+            tracing::debug!(%error, "rejected a request to fetch replicas");
+        }
+    }
+
+    fn fetch(&self, Fetch { index, runs }: &Fetch) -> Result<Vec<Outcome>, ReplicationError> {
+        self.namespace.wait_for_index(*index)?;
+        let me = self.namespace.member().ok_or(ReplicationError::Unreachable)?;
+        let mut outcomes = vec![Ok(()); runs.len()];
+        let (sender, receiver) = bounded(runs.len());
+        for (at, run) in runs.iter().enumerate() {
+            match self.file_to_fetch(run, me) {
+                Ok(Some(file)) => {
+                    outcomes[at] = Err(ReplicationError::Unreachable);
+                    let (sender, held) = (sender.clone(), Arc::clone(&file));
+                    let done = move |result| drop(sender.send((at, held, result)));
+                    self.pager.fetch_replicas(&file, run.first..=run.last, done);
+                }
+                Ok(None) => {}
+                Err(error) => outcomes[at] = Err(error),
+            }
+        }
+        drop(sender);
+        for (at, file, result) in receiver {
+            let run = &runs[at];
+            outcomes[at] = result.or_else(|error| if file.is_deleted() { Ok(()) } else { Err(error.into()) });
+            self.fetched_pages.add(if result.is_ok() { run.pages() as u64 } else { 0 });
+            // The event that removed this replica may have preceded the arrival of the pages.
+            if self.state_of(run.extent(), me).is_none() {
+                self.unkeep(&file, &(run.first..=run.last).collect(), me);
+            }
+        }
+        Ok(outcomes)
+    }
+
+    /// Returns `None` if the run is no longer this node's concern.
+    fn file_to_fetch(&self, run: &PageRun, me: u32) -> Result<Option<Arc<File>>, ReplicationError> {
+        match self.state_of(run.extent(), me) {
+            None => Ok(None),
+            Some(_) if self.is_closed.load(Ordering::SeqCst) => Err(ReplicationError::Leaving),
+            Some(ReplicaState::Joining) if self.is_leaving() => Err(ReplicationError::Leaving),
+            Some(_) => Ok(self.file(run.inode)?),
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The RPC messages of replication. See "Messages" in `DESIGN.md`.
+
+use std::ops::RangeInclusive;
+
+use scios::rpc::codec::Bounded;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::limits::FETCH_PAGES_MAX;
+use crate::coherence::limits::EXTENT_PAGES;
+use crate::namespace::limits::INODE_MAX;
+use crate::namespace::replicas::FileExtent;
+use crate::namespace::{Inode, NamespaceError, rpc};
+use crate::pager::PagerError;
+
+pub(super) const KINDS: RangeInclusive<u16> = 320..=335;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+pub enum ReplicationError {
+    #[error("no member has memory for another replica; delete files or add a node")]
+    Full,
+    #[error("pages of the file were lost; list them with `scifs check`, and overwrite or delete them")]
+    Lost,
+    #[error("the cluster has too few nodes for the file's replicas; add a node or lower user.scifs.replicas")]
+    TooFewNodes,
+    #[error("the member is leaving the cluster")]
+    Leaving,
+    #[error("a member did not respond in time; see `scifs status`")]
+    Unreachable,
+}
+
+impl From<PagerError> for ReplicationError {
+    fn from(error: PagerError) -> Self {
+        match error {
+            PagerError::Full | PagerError::NoMemfd => Self::Full,
+            PagerError::Lost | PagerError::BadFrame | PagerError::Range => Self::Lost,
+            PagerError::Busy | PagerError::MembershipEnded | PagerError::Deleted => Self::Unreachable,
+        }
+    }
+}
+
+impl From<NamespaceError> for ReplicationError {
+    fn from(error: NamespaceError) -> Self {
+        tracing::debug!(%error, "replication failed to reach the namespace");
+        Self::Unreachable
+    }
+}
+
+pub(super) type Outcome = Result<(), ReplicationError>;
+
+/// Asks a replica to fetch and keep pages, once it has applied the namespace's log up to `index`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Fetch {
+    pub(super) index: u64,
+    #[serde(with = "Bounded::<FETCH_PAGES_MAX>")]
+    pub(super) runs: Vec<PageRun>,
+}
+
+/// Consecutive pages within one extent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PageRun {
+    pub(super) inode: Inode,
+    pub(super) first: u32,
+    pub(super) last: u32,
+}
+
+/// The result for each run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FetchReply(#[serde(with = "Bounded::<FETCH_PAGES_MAX>")] pub(super) Vec<Outcome>);
+
+/// Asks a member with a write intent to flush a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Flush(pub(super) Inode);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FlushReply(pub(super) Outcome);
+
+rpc!(Fetch = 320, FetchReply = 321);
+rpc!(Flush = 322, FlushReply = 323);
+
+impl PageRun {
+    pub(super) fn extent(&self) -> FileExtent {
+        (self.inode, self.first / EXTENT_PAGES)
+    }
+
+    pub(super) fn pages(&self) -> usize {
+        (self.last - self.first) as usize + 1
+    }
+}
+
+impl Fetch {
+    pub(super) fn is_valid(&self) -> bool {
+        let is_valid = |run: &PageRun| {
+            run.inode < INODE_MAX && run.first <= run.last && run.last / EXTENT_PAGES == run.extent().1
+        };
+        self.runs.iter().all(is_valid)
+            && self.runs.iter().map(PageRun::pages).sum::<usize>() <= FETCH_PAGES_MAX
+    }
+}
+
+/// Returns the pages of the extent with this index.
+pub(super) fn pages_of(extent: u32) -> RangeInclusive<u32> {
+    let first = extent.saturating_mul(EXTENT_PAGES);
+    first..=first.saturating_add(EXTENT_PAGES - 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use scios::rpc::codec::decode;
+
+    use super::*;
+
+    #[test]
+    fn messages_have_their_documented_encoding() {
+        let runs = vec![PageRun { inode: 7, first: 1, last: 2 }];
+        assert_eq!(decode(&[9, 1, 7, 1, 2]), Ok(Fetch { index: 9, runs }));
+        assert_eq!(decode(&[2, 0, 1, 1]), Ok(FetchReply(vec![Ok(()), Err(ReplicationError::Lost)])));
+        assert_eq!(decode(&[7]), Ok(Flush(7)));
+        assert_eq!(decode(&[1, 4]), Ok(FlushReply(Err(ReplicationError::Unreachable))));
+    }
+
+    #[test]
+    fn inverted_crossing_and_excessive_runs_are_invalid() {
+        let is_valid = |first, last, count| {
+            Fetch { index: 0, runs: vec![PageRun { inode: 7, first, last }; count] }.is_valid()
+        };
+        assert!(is_valid(512, 1023, 2));
+        assert!(!is_valid(512, 1023, 3) && !is_valid(2, 1, 1) && !is_valid(511, 512, 1));
+    }
+}
