@@ -183,6 +183,8 @@ fn syncing_fails_after_an_expulsion_has_discarded_lazy_stores() {
         process.run("load file 0");
         process.run("store file 0 1");
     }
+    // Otherwise the home's diff could overwrite the writer's stores, and leave none to discard.
+    home.run("fsync file");
     writer.run("store file 0 2");
     cluster.signal(2, Signal::STOP);
     writer.run("store file 0 3");
