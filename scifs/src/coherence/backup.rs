@@ -1,11 +1,17 @@
 //! Keeps the frames of replicated pages as backups. "Replicas" in `PROTOCOL.md` describes the protocol.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use super::engine::{Context, Engine};
-use super::ids::{ExtentId, PageId};
-use super::input::{Effect, View};
+use super::Diff;
+use super::engine::{Context, Engine, mutant};
+use super::ids::{ExtentId, MemberNo, PageId};
+use super::input::{Effect, View, Violation};
 use super::local_page::IN_DOUBT;
+use super::message::DiffMessage;
+
+/// Acked diffs by page and by the version that each produced.
+pub(super) type DiffLog = BTreeMap<(PageId, u64), Diff>;
 
 /// Tells a home which extents it may restore from backups.
 pub trait Replicas: fmt::Debug + Send + Sync {
@@ -57,10 +63,12 @@ impl Engine {
         }
     }
 
-    /// Frees the frame of a copy that this node has lost, or turns it into a backup.
+    /// Frees the frame of a lost or discarded copy, or turns it into a backup.
     pub(super) fn drop_frame(&mut self, cx: &mut Context, page: PageId) {
+        let is_ignored = mutant!(self, FreeKeptFrame);
         let held = self.held.get_or_default(page);
-        if !held.keep.is_kept() {
+        if !held.keep.is_kept() || is_ignored {
+            self.take_retained(page);
             return cx.effects.push(Effect::Free { page });
         }
         held.keep = Keep::Backup;
@@ -79,27 +87,45 @@ impl Engine {
         }
     }
 
-    /// Drops the adopted copies in recoverable extents, and returns their pages for the driver to free.
-    pub fn forget_recovered(&mut self) -> Vec<PageId> {
-        let is_recovered = |extent: &&ExtentId| self.config.replicas.is_recoverable(**extent, &self.view);
-        let retained =
-            self.retained_counts.keys().filter(is_recovered).flat_map(|extent| self.retained_in(*extent));
-        let is_adopted = |page: &PageId| self.held.get(page).is_some_and(|held| !held.keep.is_kept());
-        let pages: Vec<_> = retained.filter(is_adopted).collect();
-        for &page in &pages {
-            self.take_retained(page);
-            self.tidy(page);
-        }
-        pages
-    }
-
     /// Makes the backups of an extent outlast `Unkeep` until the home has decided about them.
     pub(super) fn offer_backups(&mut self, extent: ExtentId) {
-        for page in self.retained_in(extent).collect::<Vec<_>>() {
+        for page in
+            self.retained_in(extent).filter(|_| !mutant!(self, UnkeepOfferedBackup)).collect::<Vec<_>>()
+        {
             let held = self.held.get_or_default(page);
             if held.keep == Keep::Backup {
                 held.keep = Keep::Yes;
             }
+        }
+    }
+
+    /// Logs an acked diff if this node has only a backup of the page, because no kept frame may reflect it.
+    pub(super) fn log_diff(&mut self, page: PageId, version: u64, diff: Diff) {
+        let has_backup = self.held.get(&page).is_some_and(|held| held.is_backup());
+        if has_backup && !mutant!(self, DontLogDiffs) {
+            self.diff_log.insert((page, version), diff);
+        }
+    }
+
+    /// Sends the logged diffs of an extent to the home that is rebuilding it.
+    pub(super) fn offer_logged_diffs(&self, cx: &mut Context, home: MemberNo, extent: ExtentId) {
+        for (&(page, version), diff) in self.diff_log.range((extent.first(), 0)..=(extent.last(), u64::MAX)) {
+            self.send_diff_message(cx, home, page, DiffMessage::Logged { diff: diff.clone(), version });
+        }
+    }
+
+    /// Applies a logged diff to the copy that the home is about to restore.
+    pub(super) fn on_replay(
+        &mut self,
+        cx: &mut Context,
+        from: MemberNo,
+        page: PageId,
+        diff: Diff,
+        version: u64,
+    ) {
+        match self.held.get(&page).is_some_and(|held| held.retained.is_some()) {
+            true => self.patch(cx, page, diff, version),
+            false => cx.violation(from, page, Violation::Unsolicited),
         }
     }
 }

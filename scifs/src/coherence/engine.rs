@@ -24,7 +24,7 @@ use std::time::Duration;
 use scios::Nanos;
 use smallvec::SmallVec;
 
-use super::backup::Replicas;
+use super::backup::{DiffLog, Replicas};
 use super::directory::Entry;
 use super::effects::Effects;
 use super::ids::{Epoch, ExtentId, MemberNo, Mode, PageId};
@@ -69,6 +69,8 @@ pub struct Engine {
     /// The pages in `held` that have transient state. Recovery visits only these.
     pub(super) active_pages: BTreeSet<PageId>,
     pub(super) diffs: UnackedDiffs,
+    /// This node's diffs that were acked after its copy had become a backup. They last as long as the backup.
+    pub(super) diff_log: DiffLog,
     /// Directory entries for the touched pages homed on this node.
     pub(super) directory: PageMap<Entry>,
     /// The entries in `directory` that have an open transaction or queued requests.
@@ -115,6 +117,7 @@ impl Engine {
             registrars,
             held: PageMap::default(),
             diffs: UnackedDiffs::new(),
+            diff_log: DiffLog::new(),
             directory: PageMap::default(),
             extents: BTreeMap::new(),
             registered: BTreeMap::new(),

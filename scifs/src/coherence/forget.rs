@@ -24,6 +24,7 @@ impl Engine {
         }
         self.directory.take(pages.clone());
         self.diffs.extract_if(pages.clone(), |_, _| true).for_each(drop);
+        self.diff_log.extract_if((*pages.start(), 0)..=(*pages.end(), u64::MAX), |_, _| true).for_each(drop);
         self.extents.extract_if(extents.clone(), |_, _| true).for_each(drop);
         self.registered.extract_if(extents.clone(), |_, _| true).for_each(drop);
         self.backups.extract_if(extents.clone(), |_, _| true).for_each(drop);

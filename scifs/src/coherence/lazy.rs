@@ -64,6 +64,7 @@ impl Engine {
                 DiffMessage::Diff(diff) => self.on_diff(cx, from, page, diff),
                 DiffMessage::UpdateAck { dropped } => self.on_update_ack(cx, from, page, dropped),
                 DiffMessage::RelayInvAck { to } => self.on_relay_inv_ack(cx, from, page, to),
+                DiffMessage::Logged { diff, version } => self.on_logged_diff(from, page, diff, version),
                 _ if self.home_of(page) != Some(from) => cx.violation(from, page, Violation::NotHome),
                 DiffMessage::Update { diff, version, may_drop } => {
                     self.on_update(cx, page, PendingUpdate { from, diff, version, drop: may_drop });
@@ -72,6 +73,7 @@ impl Engine {
                     self.on_diff_ack(cx, from, page, Some(version), alone)
                 }
                 DiffMessage::DiffLost => self.on_diff_ack(cx, from, page, None, false),
+                DiffMessage::Replay { diff, version } => self.on_replay(cx, from, page, diff, version),
             }
         }
     }
@@ -115,12 +117,15 @@ impl Engine {
         version: Option<u64>,
         alone: bool,
     ) {
-        let Some(((token, _), is_last)) =
+        let Some(((token, diff), is_last)) =
             self.diffs.get_mut(&page).map(|diffs| (diffs.remove(0), diffs.is_empty()))
         else {
             return cx.violation(from, page, Violation::Unsolicited);
         };
         cx.effects.push(Effect::DiffDone { token, lost: version.is_none() });
+        if let Some(version) = version {
+            self.log_diff(page, version, diff);
+        }
         let regress = mutant!(self, RegressVersion);
         let held = self.held.get_or_default(page);
         if let Some(version) = version.filter(|_| held.state.permits(Mode::Read)) {
@@ -166,21 +171,26 @@ impl Engine {
 
     /// Performs an update after the conflicting mappers have released the page.
     pub(super) fn apply_update(&mut self, cx: &mut Context, page: PageId, update: PendingUpdate) {
-        let PendingUpdate { from, mut diff, version, drop } = update;
+        let PendingUpdate { from, diff, version, drop } = update;
         if drop {
             self.transition(cx, from, page, PageEvent::Drop);
             self.drop_frame(cx, page);
         } else {
-            // The home orders this node's unacked diffs after this one.
-            for (_, own) in self.diffs.get(&page).into_iter().flatten() {
-                diff = if mutant!(self, OverwriteOwnDiff) { diff } else { diff.without(own) };
-            }
-            self.held.get_or_default(page).version = version;
-            if !mutant!(self, AckWithoutPatch) {
-                cx.effects.push(Effect::Patch { page, diff });
-            }
+            self.patch(cx, page, diff, version);
         }
         self.send_diff_message(cx, from, page, DiffMessage::UpdateAck { dropped: drop });
+    }
+
+    /// Applies a diff to this node's frame, which raises it to `version`.
+    pub(super) fn patch(&mut self, cx: &mut Context, page: PageId, mut diff: Diff, version: u64) {
+        // The home orders this node's unacked diffs after this one.
+        for (_, own) in self.diffs.get(&page).into_iter().flatten() {
+            diff = if mutant!(self, OverwriteOwnDiff) { diff } else { diff.without(own) };
+        }
+        self.held.get_or_default(page).version = version;
+        if !mutant!(self, AckWithoutPatch) {
+            cx.effects.push(Effect::Patch { page, diff });
+        }
     }
 
     /// Acks an invalidation. With unacked diffs the ack goes through the home, which then has them queued

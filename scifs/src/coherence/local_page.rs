@@ -170,6 +170,11 @@ impl LocalPage {
             && !self.has_diffs
     }
 
+    /// Returns whether the frame holds a retained copy of a kept page.
+    pub(super) fn is_backup(&self) -> bool {
+        self.retained.is_some() && self.keep.is_kept()
+    }
+
     /// Returns whether a store must be recorded for other copies. That includes the copies of later sharers,
     /// which would otherwise be overwritten by an unacked diff.
     pub(super) fn needs_twin(&self) -> bool {

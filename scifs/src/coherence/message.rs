@@ -99,6 +99,10 @@ pub enum DiffMessage {
     DiffLost,
     /// Sharer to home: send an `InvAck` to the requester on its behalf.
     RelayInvAck { to: MemberNo },
+    /// Writer to home, before its `PageList`: this acked diff may be missing from all backups.
+    Logged { diff: Diff, version: u64 },
+    /// Home to the holder of a retained copy, before `Resolve`: apply this logged diff.
+    Replay { diff: Diff, version: u64 },
 }
 
 /// Diff messages, each with the position of its page in the extent. Dirty pages are often not adjacent.
@@ -143,7 +147,10 @@ impl DiffMessage {
     /// Returns an upper bound on the encoded size.
     fn bytes(&self) -> usize {
         match self {
-            Self::Diff(diff) | Self::Update { diff, .. } => DIFF_HEADER_BYTES + diff.as_bytes().len(),
+            Self::Diff(diff)
+            | Self::Update { diff, .. }
+            | Self::Logged { diff, .. }
+            | Self::Replay { diff, .. } => DIFF_HEADER_BYTES + diff.as_bytes().len(),
             _ => DIFF_HEADER_BYTES,
         }
     }
@@ -249,6 +256,8 @@ pub enum HeldAs {
     InTransfer,
     /// Inaccessible, and known to have been current until the start of this epoch.
     Retained(u32),
+    /// An inaccessible copy of a kept page.
+    Backup,
 }
 
 impl Report {

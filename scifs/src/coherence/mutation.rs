@@ -142,6 +142,20 @@ pub enum Mutation {
     TransferHidesDiffs,
     /// A copy of a copy is not marked as containing a third node's unacked diffs.
     CopyHidesDiffs,
+    /// The frame of a kept page is freed when its copy is invalidated.
+    FreeKeptFrame,
+    /// A rebuild discards the backups of a page that has a holder.
+    DiscardBackup,
+    /// `Unkeep` frees a backup that the home may still restore.
+    UnkeepOfferedBackup,
+    /// An extent is restored from backups although it has no complete replica.
+    RecoverWithoutReplica,
+    /// The copy of an expelled member is restored after the page has rolled back.
+    UndoRollback,
+    /// A writer forgets a diff that was acked after its copy became a backup.
+    DontLogDiffs,
+    /// A logged diff is applied to a backup that is newer.
+    ReplayOldDiffs,
 }
 
 impl Mutation {
@@ -216,6 +230,17 @@ impl Mutation {
         Self::RegressVersion,
         Self::TransferHidesDiffs,
         Self::CopyHidesDiffs,
+    ];
+
+    /// The mutations that only affect kept pages.
+    pub const REPLICAS: [Self; 7] = [
+        Self::FreeKeptFrame,
+        Self::DiscardBackup,
+        Self::UnkeepOfferedBackup,
+        Self::RecoverWithoutReplica,
+        Self::UndoRollback,
+        Self::DontLogDiffs,
+        Self::ReplayOldDiffs,
     ];
 
     /// Applies the mutations that affect the home's plan.

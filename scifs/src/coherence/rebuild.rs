@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use super::Diff;
+use super::backup::DiffLog;
 use super::copyset::CopySet;
 use super::directory::{Busy, Transaction, with_diffs_in_flight};
 use super::engine::{Context, Engine, mutant};
@@ -14,7 +16,7 @@ use super::ids::{Epoch, ExtentId, MemberNo, PageId};
 use super::input::Effect;
 use super::limits::REBUILDS_MAX;
 use super::local_page::LocalPage;
-use super::message::{Body, Doubt, HeldAs, PageReport};
+use super::message::{Body, DiffMessage, Doubt, HeldAs, PageReport};
 use super::page_state::PageState;
 use super::protocol::Holders;
 use super::resolution::{Evidence, PageCopy};
@@ -32,6 +34,7 @@ pub(super) struct Rebuilds {
 struct Query {
     awaiting: CopySet,
     copies: BTreeMap<PageId, Vec<PageCopy>>,
+    log: DiffLog,
 }
 
 impl Rebuilds {
@@ -86,11 +89,14 @@ impl Engine {
         let mut awaiting = self.extents.get(&extent).map(|extent| extent.users.clone()).unwrap_or_default();
         awaiting.insert(self.me);
         awaiting.iter().for_each(|user| self.send(cx, user, extent.first(), Body::PageQuery));
-        self.rebuilds.running.insert(extent, Query { awaiting, copies: BTreeMap::new() });
+        self.rebuilds
+            .running
+            .insert(extent, Query { awaiting, copies: BTreeMap::new(), log: DiffLog::new() });
     }
 
     pub(super) fn on_page_query(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
         self.offer_backups(extent);
+        self.offer_logged_diffs(cx, from, extent);
         let report = |(page, held): (PageId, &LocalPage)| {
             let offset = (page.index - extent.first().index) as u16;
             Some(PageReport { offset, held: self.held_as(held)?, version: held.version })
@@ -105,8 +111,17 @@ impl Engine {
             PageState::Shared | PageState::UpgradePending => Some(HeldAs::Shared),
             PageState::Exclusive => Some(HeldAs::Exclusive),
             PageState::InTransfer => Some(HeldAs::InTransfer),
+            _ if held.is_backup() => Some(HeldAs::Backup),
             _ if mutant!(self, RestoreStaleCopy) => held.retained.map(|_| HeldAs::Retained(u32::MAX)),
             _ => held.retained.map(|until| HeldAs::Retained(until.get())),
+        }
+    }
+
+    pub(super) fn on_logged_diff(&mut self, from: MemberNo, page: PageId, diff: Diff, version: u64) {
+        if let Some(query) =
+            self.rebuilds.running.get_mut(&page.extent()).filter(|q| q.awaiting.contains(from))
+        {
+            query.log.insert((page, version), diff);
         }
     }
 
@@ -135,13 +150,14 @@ impl Engine {
     }
 
     fn finish_rebuild(&mut self, cx: &mut Context, id: ExtentId) {
-        let (Some(Query { mut copies, .. }), Some(base), Some(extent)) =
+        let (Some(Query { mut copies, log, .. }), Some(base), Some(extent)) =
             (self.rebuilds.running.remove(&id), self.rebuilds.bases.remove(&id), self.extents.get(&id))
         else {
             return;
         };
         let (homed_since, doubt) = (extent.homed_since, extent.doubt.unwrap_or(Doubt::since(base.next())));
-        let is_replicated = self.config.replicas.is_recoverable(id, &self.view);
+        let is_replicated =
+            self.config.replicas.is_recoverable(id, &self.view) || mutant!(self, RecoverWithoutReplica);
         let all_returned =
             is_replicated || self.view.all_returned_since(doubt.since) || mutant!(self, DontWaitForAbsent);
         for (page, _) in self.directory.range(id.first()..=id.last()) {
@@ -154,7 +170,7 @@ impl Engine {
                 // This entry was created for a queued request, possibly before the loss was reported.
                 entry.holders = Holders::Lost;
             }
-            let evidence = Evidence { copies, base, homed_since, all_returned, is_replicated };
+            let evidence = Evidence { copies, log: &log, base, homed_since, all_returned, is_replicated };
             has_lost |= self.rebuild_entry(cx, page, &evidence) == Holders::Lost;
         }
         self.extents.entry(id).or_default().doubt = has_lost.then_some(doubt);
@@ -165,8 +181,11 @@ impl Engine {
     /// Replaces a page's entry, and tells the members with undecided copies what to do with them.
     fn rebuild_entry(&mut self, cx: &mut Context, page: PageId, evidence: &Evidence<'_>) -> Holders {
         let before = self.entry(page).clone();
-        let resolution = self.resolve(&before, evidence);
+        let mut resolution = self.resolve(&before, evidence);
         let transaction = resolution.resolve.map(|(member, keep)| {
+            if keep {
+                resolution.version = resolution.version.max(self.replay(cx, page, member, evidence));
+            }
             self.send(cx, member, page, Body::Resolve { keep });
             Transaction { restores_copy: keep, ..Transaction::until_unblock_from(member) }
         });
@@ -186,5 +205,18 @@ impl Engine {
             self.reconcile_copies(page);
         }
         resolution.holders
+    }
+
+    /// Sends a member the logged diffs that its retained copy lacks. Returns the version of the last, or 0.
+    fn replay(&self, cx: &mut Context, page: PageId, to: MemberNo, evidence: &Evidence<'_>) -> u64 {
+        let is_restored = |copy: &&PageCopy| copy.member == to && copy.held != HeldAs::InTransfer;
+        let Some(copy) = evidence.copies.iter().find(is_restored) else { return 0 };
+        let first = if mutant!(self, ReplayOldDiffs) { 0 } else { copy.version.saturating_add(1) };
+        let mut last = 0;
+        for (&(_, version), diff) in evidence.log.range((page, first)..=(page, u64::MAX)) {
+            self.send_diff_message(cx, to, page, DiffMessage::Replay { diff: diff.clone(), version });
+            last = version;
+        }
+        last
     }
 }

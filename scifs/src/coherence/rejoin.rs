@@ -110,9 +110,11 @@ impl Engine {
         self.returning.unlocated.is_empty() || mutant!(self, ReturnBeforeLookups)
     }
 
-    /// Iterates over the retained copies, whose pages are unavailable unless they have been replaced.
+    /// Iterates over the retained copies that wait for a decision. Their pages are unavailable unless they have
+    /// been replaced.
     pub fn retained_pages(&self) -> impl Iterator<Item = PageId> {
-        self.retained_counts.keys().flat_map(|extent| self.retained_in(*extent))
+        let is_undecided = |page: &PageId| self.held.get(page).is_some_and(|held| held.keep != Keep::Backup);
+        self.retained_counts.keys().flat_map(|extent| self.retained_in(*extent)).filter(is_undecided)
     }
 
     pub(super) fn retained_in(&self, extent: ExtentId) -> impl Iterator<Item = PageId> {
@@ -120,20 +122,20 @@ impl Engine {
         pages.filter(|(_, held)| held.retained.is_some()).map(|(page, _)| page)
     }
 
-    /// Stops treating a page's frame as a retained copy. Returns whether it was one.
-    pub(super) fn take_retained(&mut self, page: PageId) -> bool {
-        let Some(held) = self.held.get_mut(&page) else { return false };
+    /// Stops treating a page's frame as a retained copy.
+    pub(super) fn take_retained(&mut self, page: PageId) {
+        let Some(held) = self.held.get_mut(&page) else { return };
         let was_retained = held.retained.take().is_some();
         if held.keep == Keep::Backup {
             held.keep = Keep::Yes;
         }
         if was_retained && let Entry::Occupied(mut count) = self.retained_counts.entry(page.extent()) {
+            self.diff_log.extract_if((page, 0)..=(page, u64::MAX), |_, _| true).for_each(drop);
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
             }
         }
-        was_retained
     }
 
     /// Drops the retained copies of truncated pages. The driver has already freed their frames.
@@ -184,12 +186,15 @@ impl Engine {
         }
     }
 
-    /// Frees a retained copy that the home has found to be redundant or stale.
+    /// Frees a retained copy that the home has found to be redundant or stale, unless it is a backup.
     pub(super) fn on_discard(&mut self, cx: &mut Context, from: MemberNo, page: PageId) {
         if self.home_of(page) != Some(from) {
             return cx.violation(from, page, Violation::NotHome);
         }
-        if self.take_retained(page) {
+        if self.held.get(&page).is_some_and(|held| held.retained.is_some()) {
+            if mutant!(self, DiscardBackup) {
+                self.held.get_or_default(page).keep = Keep::No;
+            }
             self.drop_frame(cx, page);
             self.tidy(page);
         }

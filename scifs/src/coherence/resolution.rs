@@ -4,10 +4,12 @@
 //! has freed its copy. The reports therefore reflect at most one incomplete transaction. "Recovery" in
 //! `PROTOCOL.md` argues each rule.
 
+use super::backup::DiffLog;
 use super::copyset::CopySet;
 use super::directory::{Entry, NEVER_WRITTEN, epoch_of_version};
 use super::engine::{Engine, mutant};
 use super::ids::{Epoch, MemberNo};
+use super::local_page::IN_DOUBT;
 use super::message::HeldAs;
 use super::protocol::Holders;
 
@@ -22,13 +24,15 @@ pub(super) struct PageCopy {
 /// What the home knows about a page, apart from its old entry.
 pub(super) struct Evidence<'a> {
     pub(super) copies: &'a [PageCopy],
+    /// The diffs that the users of the extent have logged.
+    pub(super) log: &'a DiffLog,
     /// The last epoch in which the old entry was accurate.
     pub(super) base: Epoch,
     /// The epoch in which this node inherited the extent. It does not know the write grants before that.
     pub(super) homed_since: Epoch,
     /// Every member that may have had the page has rejoined with its memory, so no copy is missing.
     pub(super) all_returned: bool,
-    /// The extent is recoverable, so its newest copies stand in for any that are missing.
+    /// The extent is recoverable, so its newest backups stand in for any copies that are missing.
     pub(super) is_replicated: bool,
 }
 
@@ -83,7 +87,8 @@ impl Engine {
         let last_write = epoch_of_version(version).0.max(evidence.homed_since.0.saturating_sub(1)).max(1);
         let is_current = |(copy, valid_until): &(&PageCopy, u32)| match unreported {
             _ if restoring.is_some_and(|t| t.unblock_from == copy.member) => true,
-            _ if evidence.is_replicated => true,
+            // The copy of a member that was expelled could undo a rollback.
+            _ if evidence.is_replicated => copy.held == HeldAs::Backup || mutant!(self, UndoRollback),
             Holders::Lost if mutant!(self, RestoreOverwritten) => *valid_until > 1,
             Holders::Lost => evidence.all_returned || u64::from(*valid_until) > last_write,
             // All witnesses of the extent were away at once, so it was registered again.
@@ -124,6 +129,7 @@ impl Engine {
 fn retained(copies: &[PageCopy]) -> impl Iterator<Item = (&PageCopy, u32)> {
     copies.iter().filter_map(|copy| match copy.held {
         HeldAs::Retained(valid_until) => Some((copy, valid_until)),
+        HeldAs::Backup => Some((copy, IN_DOUBT.get())),
         _ => None,
     })
 }

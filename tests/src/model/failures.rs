@@ -16,6 +16,7 @@ impl Sim {
         let failures = if self.random.percent(80) { self.random.between(1, 6) } else { 0 };
         // Without crashes, every page must be available again in the end.
         self.allows_crashes = self.random.percent(50);
+        self.keeps_a_replica = self.replication.is_enabled() && self.random.percent(75);
         for _ in 0..failures {
             let node = self.random.between(0, nodes as u64) as usize;
             self.plan_failure(node, self.workload.busy_ns);
@@ -56,8 +57,16 @@ impl Sim {
 
     /// Starts a graceful leave and schedules polling for its completion.
     pub(super) fn leave(&mut self, node: usize) -> Result<(), Violation> {
-        let stays = self.nodes[node].host.as_ref().is_some_and(|host| !host.is_leaving());
-        if !stays || self.nodes[node].is_joining || !self.has_other_survivor(node) {
+        let Some(host) = self.nodes[node].host.as_ref().filter(|host| !host.is_leaving()) else {
+            return Ok(());
+        };
+        if self.nodes[node].is_joining || !self.has_other_survivor(node) {
+            return Ok(());
+        }
+        if !self.replication.may_leave(host) {
+            if self.random.percent(95) {
+                self.schedule(200_000, node, 0, Action::Leave);
+            }
             return Ok(());
         }
         self.schedule(20_000, node, self.nodes[node].incarnation, Action::PollLeave);
@@ -111,7 +120,8 @@ impl Sim {
 
     /// Crashes or expels a node. Some of its in-flight messages are still delivered.
     pub(super) fn fail(&mut self, node: usize, removal: Removal) -> Result<(), Violation> {
-        let may_fail = self.has_other_survivor(node);
+        let is_spared = self.keeps_a_replica && self.replication.copies().eq([MemberNo(node as u32)]);
+        let may_fail = self.has_other_survivor(node) && !is_spared;
         let Some(host) = self.nodes[node].host.take_if(|_| may_fail) else { return Ok(()) };
         if removal == Removal::Expulsion {
             self.summary.expulsions += 1;
@@ -129,7 +139,9 @@ impl Sim {
         self.nodes[node].incarnation += 1;
         self.anchors.retain(|anchor| *anchor != node);
         self.membership.remove(node, removal);
-        self.oracle.remove(MemberNo(node as u32), removal, self.membership.newest().epoch);
+        let (no, epoch) = (MemberNo(node as u32), self.membership.newest().epoch);
+        self.replication.remove(&mut self.oracle, no, epoch);
+        self.oracle.remove(no, removal, epoch);
         self.announce();
         if removal == Removal::Expulsion || self.random.percent(60) {
             let after = self.random.between(1_000, 500_000);

@@ -10,7 +10,8 @@ use scifs::coherence::{
 use scios::Nanos;
 
 use super::contents::{Contents, Value};
-use super::oracle::{LastWrite, Oracle, Release};
+use super::oracle::{Oracle, Release};
+use super::replication::{FETCH, Replication};
 use super::twins::{LazyPages, LazyState, Waiter};
 use super::violation::Violation;
 
@@ -80,6 +81,7 @@ pub struct Output {
 pub struct Context<'a> {
     pub now: Nanos,
     pub oracle: &'a mut Oracle,
+    pub replication: &'a mut Replication,
     pub out: Output,
 }
 
@@ -112,8 +114,8 @@ pub struct Expelled {
 }
 
 impl<'a> Context<'a> {
-    pub fn new(now: Nanos, oracle: &'a mut Oracle) -> Self {
-        Self { now, oracle, out: Output::default() }
+    pub fn new(now: Nanos, oracle: &'a mut Oracle, replication: &'a mut Replication) -> Self {
+        Self { now, oracle, replication, out: Output::default() }
     }
 }
 
@@ -207,6 +209,7 @@ impl Host {
         loop {
             self.drive_leave(cx)?;
             self.advance_pins(cx)?;
+            self.advance_flush(cx)?;
             let is_pinned = |page: PageId| self.lazy.pins[&page];
             if let Some(thread) = self.threads.iter().position(|t| t.awaited_pin.is_some_and(is_pinned)) {
                 self.threads[thread].awaited_pin = None;
@@ -257,7 +260,7 @@ impl Host {
         self.engine.freeze();
         self.lazy = LazyState::default();
         self.revoking.clear();
-        self.unmap(&mut Context::new(Nanos::ZERO, oracle), |_| true)?;
+        self.unmap(&mut Context::new(Nanos::ZERO, oracle, &mut Replication::default()), |_| true)?;
         Ok(Expelled { retained: self.engine.into_retained(), frames: self.frames })
     }
 
@@ -308,6 +311,7 @@ impl Host {
             _ => None,
         };
         self.publish_unflushed();
+        cx.replication.publish();
         let effects = self.engine.handle(cx.now, input);
         let continues = effects.as_slice().contains(&Effect::ContinueRecovery);
         let left = self.perform(cx, effects, base, data)?;
@@ -378,9 +382,14 @@ impl Host {
                     self.frames.remove(&page).ok_or(Violation::MissingData(page))?;
                 }
                 Effect::Install { page, mapper, mode, token } => {
+                    if mode == Mode::Write && (token.is_some() || !mapper.is_transient()) {
+                        self.on_write(cx, page);
+                    }
                     self.install(page, mapper, mode)?;
-                    if let Some(token) = token {
-                        self.access(cx, token.0 as usize, page)?;
+                    match token {
+                        Some(FETCH) => cx.replication.on_fetched(cx.oracle, self.engine.me(), page, true),
+                        Some(token) => self.access(cx, token.0 as usize, page)?,
+                        None => {}
                     }
                 }
                 Effect::Revoke { page, mapper } => self.start_revoke(cx, page, mapper, None, &mut released),
@@ -390,6 +399,12 @@ impl Host {
                 Effect::Patch { page, diff } => self.patch(page, &diff)?,
                 Effect::DiffDone { token, lost } => self.on_diff_done(cx, token, lost),
                 Effect::Flush { page, epoch } => self.lazy.begin_release(Waiter::Engine(page, epoch)),
+                Effect::Failed { page, .. } if cx.oracle.guarantees_availability() => {
+                    return Err(Violation::NotRecovered(page));
+                }
+                Effect::Failed { page, token: FETCH, .. } => {
+                    cx.replication.on_fetched(cx.oracle, self.engine.me(), page, false);
+                }
                 Effect::Failed { page, token, .. } => {
                     self.finish(cx, token.0 as usize, Some((page, Observed::Lost)));
                 }
@@ -464,9 +479,7 @@ impl Host {
             *copy = Contents::default();
             cx.oracle.clear(me, epoch, page);
         } else if !self.skip_value_checks {
-            if copy.counter() != last.value {
-                return Err(Violation::StaleRead { page, got: copy.counter(), last: last.value });
-            }
+            cx.oracle.read(epoch, page, copy.counter())?;
             cx.oracle.check_bytes(me, page, *copy)?;
         }
         let observed = match op {
@@ -485,8 +498,7 @@ impl Host {
                 if held.is_some() && reused && !self.skip_value_checks {
                     return Err(Violation::VersionReused { page, version, last: last.version });
                 }
-                let value = last.value + 1;
-                cx.oracle.last_writes.insert(page, LastWrite { value, version, writer: Some(me) });
+                let value = cx.oracle.write(me, page, version);
                 *copy = copy.with_counter(value);
                 if !self.lazy.is_lazy(page) {
                     cx.oracle.begin_release(me, Release::Implicit(page));

@@ -2,6 +2,7 @@
 //! [`scifs::coherence::Engine`]; there is no separate model of the protocol.
 
 pub mod contents;
+mod durability;
 pub mod explore;
 mod failures;
 mod fingerprint;
@@ -12,6 +13,8 @@ mod membership;
 pub mod oracle;
 pub mod programs;
 pub mod random;
+pub mod replicated;
+pub mod replication;
 pub mod scopes;
 pub mod sim;
 pub mod twins;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use scifs::coherence::{Epoch, MemberNo, PageId};
 
 use super::contents::{Contents, Value};
+use super::durability::Durability;
 use super::membership::Removal;
 use super::violation::Violation;
 
@@ -19,6 +20,8 @@ pub struct Oracle {
     pub last_writes: BTreeMap<PageId, LastWrite>,
     /// The bytes that have been stored to.
     bytes: BTreeMap<(PageId, u8), Byte>,
+    /// Set if the pages are replicated.
+    durability: Option<Durability>,
 }
 
 /// The last write to a page's counter.
@@ -36,6 +39,8 @@ pub(super) enum Release {
     Explicit(usize),
     /// A write to the counter of this strict page. Takes effect when another node sees it.
     Implicit(PageId),
+    /// Takes effect before the replicas fetch the pages.
+    Flush,
 }
 
 /// The sets of values have one bit for each.
@@ -55,6 +60,35 @@ struct Byte {
 }
 
 impl Oracle {
+    pub(super) fn new(is_replicated: bool) -> Self {
+        Self { durability: is_replicated.then(Durability::default), ..Self::default() }
+    }
+
+    /// Checks the value of a counter in a readable copy.
+    pub(super) fn check_counter(&self, page: PageId, got: Value) -> Result<(), Violation> {
+        let last = self.last_writes.get(&page).map_or(0, |last| last.value);
+        let is_allowed =
+            got == last || self.durability.as_ref().is_some_and(|d| d.may_change(page, last, got));
+        is_allowed.then_some(()).ok_or(Violation::StaleRead { page, got, last })
+    }
+
+    /// Checks and records the value of a counter that a node has accessed.
+    pub(super) fn read(&mut self, epoch: Epoch, page: PageId, got: Value) -> Result<(), Violation> {
+        self.check_counter(page, got)?;
+        self.last_writes.entry(page).or_default().value = got;
+        self.durability.iter_mut().for_each(|durability| durability.access(epoch, page));
+        Ok(())
+    }
+
+    /// Records a write to a counter, and returns its value.
+    pub(super) fn write(&mut self, node: MemberNo, page: PageId, version: u64) -> Value {
+        let last = self.last_writes.entry(page).or_default();
+        let value =
+            self.durability.as_mut().map_or(last.value + 1, |durability| durability.write(node, page));
+        *last = LastWrite { value, version, writer: Some(node) };
+        value
+    }
+
     pub(super) fn store(&mut self, node: MemberNo, epoch: Epoch, page: PageId, at: u8, value: u8) {
         let byte = self.bytes.entry((page, at)).or_insert_with(|| Byte { last: 1, ..Byte::default() });
         byte.is_racy |= !byte.is_race_free(node);
@@ -62,6 +96,7 @@ impl Oracle {
         byte.last = 1 << value | if byte.is_racy { byte.earlier } else { 0 };
         byte.abandoned |= u64::from(epoch < byte.abandoned_at) << value;
         byte.unreleased.insert(node, BTreeSet::new());
+        self.durability.iter_mut().for_each(|durability| durability.store(node, (page, at), value));
     }
 
     /// Records that a node has zeroed all bytes of a page.
@@ -134,7 +169,7 @@ impl Oracle {
     /// Checks what loads on `node` would return from a copy of the page.
     pub(super) fn check_bytes(&self, node: MemberNo, page: PageId, copy: Contents) -> Result<(), Violation> {
         for (&(_, at), byte) in self.bytes.range((page, 0)..(page, Contents::BYTES)) {
-            let allowed = byte.last | byte.abandoned | if byte.is_race_free(node) { 0 } else { byte.earlier };
+            let allowed = byte.visible_to(node);
             let (got, is_allowed) = (copy.byte(at), |value: &u8| allowed >> value & 1 == 1);
             if !is_allowed(&got) {
                 let expected = (0..VALUES).filter(is_allowed).collect();
@@ -145,7 +180,44 @@ impl Oracle {
     }
 }
 
+/// Replicated pages.
+impl Oracle {
+    /// Returns whether every page must be available, because one replica has always been complete.
+    pub(super) fn guarantees_availability(&self) -> bool {
+        self.durability.as_ref().is_some_and(|durability| !durability.has_lost_replicas)
+    }
+
+    pub(super) fn begin_flush(&mut self, node: MemberNo) {
+        let Some(durability) = &mut self.durability else { return };
+        durability.begin_flush(node, |address| self.bytes[&address].visible_to(node));
+        self.begin_release(node, Release::Flush);
+    }
+
+    pub(super) fn complete_flush_release(&mut self, node: MemberNo) {
+        self.release(|writer, releases| writer == node && releases.contains(&Release::Flush));
+    }
+
+    pub(super) fn end_flush(&mut self, node: MemberNo, succeeded: bool) {
+        self.durability.iter_mut().for_each(|durability| durability.end_flush(node, succeeded));
+    }
+
+    /// Records that the unflushed writes of a removed node may roll back.
+    pub(super) fn lose_unflushed(&mut self, node: MemberNo, epoch: Epoch, is_recoverable: bool) {
+        for (address, values) in
+            self.durability.iter_mut().flat_map(|d| d.remove(node, epoch, is_recoverable))
+        {
+            let byte = self.bytes.entry(address).or_default();
+            (byte.abandoned, byte.abandoned_at) = (byte.abandoned | values, epoch);
+        }
+    }
+}
+
 impl Byte {
+    /// Returns the values that a load on `node` may return.
+    fn visible_to(&self, node: MemberNo) -> u64 {
+        self.last | self.abandoned | if self.is_race_free(node) { 0 } else { self.earlier }
+    }
+
     fn is_race_free(&self, node: MemberNo) -> bool {
         self.unreleased.keys().all(|writer| *writer == node)
     }

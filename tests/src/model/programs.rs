@@ -15,7 +15,7 @@ const AFTER_X: PageId = PageId { index: 1, ..X };
 const LOCK: PageId = PageId { index: 8, ..X };
 
 /// Creates a scope with one process on each node.
-fn running(programs: &[&[Op]]) -> Scope {
+pub(super) fn running(programs: &[&[Op]]) -> Scope {
     Scope {
         ops: Vec::new(),
         programs: programs.iter().map(|program| program.to_vec()).collect(),
@@ -26,7 +26,7 @@ fn running(programs: &[&[Op]]) -> Scope {
 
 impl Scope {
     /// Starts with a page that the first of `nodes` has written, and the others have read.
-    fn shared(mut self, page: PageId, nodes: &[usize]) -> Self {
+    pub(super) fn shared(mut self, page: PageId, nodes: &[usize]) -> Self {
         self.setup.extend([(nodes[0], Store(page, 3, 1)), (nodes[0], Release)]);
         self.setup.extend(nodes[1..].iter().map(|node| (*node, Load(page, 3))));
         self
@@ -38,7 +38,7 @@ impl Scope {
     }
 
     /// Makes a node's first thread use another mapper.
-    fn through(mut self, node: usize, mapper: MapperId) -> Self {
+    pub(super) fn through(mut self, node: usize, mapper: MapperId) -> Self {
         self.threads[node][0] = mapper;
         self
     }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::{
-    Config, ExtentId, FirstTouch, MapperId, MemberNo, Mutation, NoReplicas, PageId, Placement, Protocol,
-    SegmentId, Strict,
+    Config, ExtentId, FirstTouch, MapperId, MemberNo, Mutation, PageId, Placement, Protocol, SegmentId,
+    Strict,
 };
 
 use super::host::Op;
+use super::replication::{FromTable, Replication};
 use super::twins::LazyPages;
 use super::world::Scope;
 
@@ -33,7 +34,7 @@ fn config() -> Arc<Config> {
         hold_min: Duration::ZERO,
         placement: Arc::new(BySegment),
         protocol: Arc::new(Strict),
-        replicas: Arc::new(NoReplicas),
+        replicas: Arc::new(FromTable),
         unflushed: Arc::default(),
         mutation: None,
     })
@@ -49,6 +50,7 @@ pub fn failure_free(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
         programs: Vec::new(),
         setup: Vec::new(),
         lazy: LazyPages::default(),
+        replication: Replication::default(),
         run: 1,
         races: false,
         background: 0,

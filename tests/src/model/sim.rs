@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::{
-    Body, Config, DiffMessage, Epoch, FirstTouch, Input, MapperId, MemberNo, Mutation, NoReplicas, PageId,
-    Placement, SegmentId, Spread, Strict,
+    Body, Config, DiffMessage, Epoch, FirstTouch, Input, MapperId, MemberNo, Mutation, PageId, Placement,
+    SegmentId, Spread, Strict,
 };
 use scios::Nanos;
 
@@ -20,6 +20,7 @@ use super::invariants::{self, ClusterState};
 use super::membership::{Membership, Removal};
 use super::oracle::Oracle;
 use super::random::Random;
+use super::replication::{Budget, FromTable, ReplicaStep, Replication};
 use super::violation::Violation;
 use super::workload::{Mix, Workload};
 
@@ -40,6 +41,10 @@ pub struct Summary {
     pub updates: usize,
     /// The stores to a byte next to one with another node's unreleased store.
     pub adjacent_stores: usize,
+    pub flushes: usize,
+    pub repairs: usize,
+    /// The logged diffs that a home has had applied to a backup.
+    pub replays: usize,
 }
 
 impl Summary {
@@ -56,6 +61,9 @@ impl Summary {
         self.departures += other.departures;
         self.updates += other.updates;
         self.adjacent_stores += other.adjacent_stores;
+        self.flushes += other.flushes;
+        self.repairs += other.repairs;
+        self.replays += other.replays;
     }
 }
 
@@ -66,6 +74,7 @@ pub(super) enum Action {
     Release { page: PageId, mapper: MapperId },
     ContinueRelease,
     Background,
+    Replicate,
     Timer { page: PageId },
     View { view: usize },
     Evict,
@@ -119,6 +128,11 @@ pub struct Sim {
     /// The members that were anchors when the cluster last had recovered, and have not failed since.
     pub(super) anchors: Vec<usize>,
     pub(super) oracle: Oracle,
+    pub(super) replication: Replication,
+    /// An `Action::Replicate` is scheduled.
+    is_replicating: bool,
+    /// The last complete replica does not fail.
+    pub(super) keeps_a_replica: bool,
     history: History,
     /// Maps (node, incarnation, thread) to the thread's ID in the history.
     thread_ids: BTreeMap<(usize, u32, usize), usize>,
@@ -150,11 +164,28 @@ pub fn run_lazy(seed: u64, mutation: Option<Mutation>) -> Result<Summary, Violat
     simulate(random, setup)
 }
 
+/// Works like [`run`] or [`run_lazy`], with two or three replicas of each page.
+pub fn run_replicated(seed: u64, mutation: Option<Mutation>) -> Result<Summary, Violation> {
+    let mut random = Random::new(seed);
+    let mut setup =
+        if random.percent(30) { Setup::random(&mut random, seed) } else { Setup::lazy(&mut random, seed) };
+    setup.config = Arc::new(Config { mutation, ..(*setup.config).clone() });
+    (setup.nodes, setup.keeps_an_anchor) = (setup.nodes.max(3), true);
+    let first = random.below(setup.nodes.into());
+    let replicas: Vec<_> =
+        (0..random.between(2, 4)).map(|n| ((first + n) % u64::from(setup.nodes)) as usize).collect();
+    let budget =
+        Budget { flushes: *random.pick(&[2, 10, 60]), repairs: 8, retirements: random.below(3) as u8 };
+    setup.replication = Replication::new(&replicas, setup.pages.clone(), budget);
+    simulate(random, setup)
+}
+
 fn simulate(random: Random, setup: Setup) -> Result<Summary, Violation> {
     let mut sim = Sim::new(random, setup);
     sim.plan_failures();
     sim.run_events()?;
-    if sim.keeps_an_anchor {
+    // A history with a rollback is not sequentially consistent. The oracle has checked each access.
+    if sim.keeps_an_anchor && !sim.replication.is_enabled() {
         sim.history.check_each_page()?;
         sim.history.check_all_pages()?;
     }
@@ -176,6 +207,7 @@ pub fn shares(seed: u64, nodes: u32, hold_min: Duration) -> Result<Vec<usize>, V
             until_ns: 50_000_000,
             ..Workload::strict()
         },
+        replication: Replication::default(),
         keeps_an_anchor: true,
     };
     let mut sim = Sim::new(Random::new(seed), setup);
@@ -196,6 +228,7 @@ struct Setup {
     /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
     workload: Workload,
+    replication: Replication,
     keeps_an_anchor: bool,
 }
 
@@ -204,7 +237,7 @@ fn config(hold_min: Duration, placement: Arc<dyn Placement>) -> Arc<Config> {
         hold_min,
         placement,
         protocol: Arc::new(Strict),
-        replicas: Arc::new(NoReplicas),
+        replicas: Arc::new(FromTable),
         unflushed: Arc::default(),
         mutation: None,
     })
@@ -225,6 +258,7 @@ impl Setup {
                 .flat_map(|segment| (0..4).map(move |index| PageId { segment: SegmentId(segment), index }))
                 .collect(),
             workload: Workload::strict(),
+            replication: Replication::default(),
             keeps_an_anchor: !seed.is_multiple_of(8),
         }
     }
@@ -255,7 +289,10 @@ impl Sim {
             broken: BTreeMap::new(),
             membership: Membership::new(setup.nodes as usize),
             anchors: Vec::new(),
-            oracle: Oracle::default(),
+            oracle: Oracle::new(setup.replication.is_enabled()),
+            replication: setup.replication,
+            is_replicating: false,
+            keeps_a_replica: false,
             history: History::default(),
             thread_ids: BTreeMap::new(),
             pages: setup.pages,
@@ -326,6 +363,7 @@ impl Sim {
                 Action::Crash => self.fail(node, Removal::Crash)?,
                 Action::Expel => self.fail(node, Removal::Expulsion)?,
                 Action::Join => self.join(node),
+                Action::Replicate => self.replicate()?,
                 Action::Break { other } => self.break_connection(node, other),
                 action
                     if self.nodes[node].incarnation == incarnation
@@ -336,9 +374,33 @@ impl Sim {
                 _ => {}
             }
             invariants::check(&self.cluster(false))?;
+            if !self.is_replicating && !self.replica_steps().is_empty() {
+                self.is_replicating = true;
+                let after = self.random.between(1_000, 40_000);
+                self.schedule(after, 0, 0, Action::Replicate);
+            }
         }
         invariants::check(&self.cluster(true))?;
         Ok(())
+    }
+
+    fn replica_steps(&self) -> Vec<(usize, ReplicaStep)> {
+        let hosts = self.nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.host.as_ref()?)));
+        hosts
+            .flat_map(|(at, host)| self.replication.steps(host).into_iter().map(move |step| (at, step)))
+            .collect()
+    }
+
+    /// Takes a random step of replication on any node.
+    fn replicate(&mut self) -> Result<(), Violation> {
+        self.is_replicating = false;
+        let steps = self.replica_steps();
+        let Some((node, step)) = (!steps.is_empty()).then(|| *self.random.pick(&steps)) else {
+            return Ok(());
+        };
+        self.summary.flushes += usize::from(step == ReplicaStep::Flush);
+        self.summary.repairs += usize::from(step == ReplicaStep::Repair);
+        self.with(node, |host, cx| host.replicate(cx, step))
     }
 
     fn cluster(&self, quiescent: bool) -> ClusterState<'_> {
@@ -349,6 +411,7 @@ impl Sim {
         ClusterState {
             hosts,
             oracle: &self.oracle,
+            replication: &self.replication,
             quiescent,
             view_changed: self.membership.views.len() > 1,
             has_failed: self.summary.deaths + self.summary.expulsions > 0,
@@ -400,6 +463,7 @@ impl Sim {
             Action::Crash
             | Action::Expel
             | Action::Join
+            | Action::Replicate
             | Action::PollReady
             | Action::Break { .. }
             | Action::Leave
@@ -415,7 +479,7 @@ impl Sim {
         step: impl FnOnce(&mut Host, &mut Context<'_>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         let Some(host) = &mut self.nodes[node].host else { return Ok(()) };
-        let mut cx = Context::new(Nanos(self.now), &mut self.oracle);
+        let mut cx = Context::new(Nanos(self.now), &mut self.oracle, &mut self.replication);
         step(host, &mut cx)?;
         let out = cx.out;
         if host.ready_release().is_some() {
@@ -464,8 +528,10 @@ impl Sim {
         self.summary.messages += 1;
         self.summary.pages_sent += packet.data.len();
         if let Body::Diffs(batch) = &packet.message.body {
-            let is_update = |(_, item): &&(u16, DiffMessage)| matches!(item, DiffMessage::Update { .. });
-            self.summary.updates += batch.items().iter().filter(is_update).count();
+            for (_, item) in batch.items() {
+                self.summary.updates += usize::from(matches!(item, DiffMessage::Update { .. }));
+                self.summary.replays += usize::from(matches!(item, DiffMessage::Replay { .. }));
+            }
             self.aim_failure([from, to]);
         }
         let broken = self.broken.get(&(from, to)).is_some_and(|until| packet.message.epoch < *until);

@@ -58,6 +58,8 @@ pub(super) enum Waiter {
     Thread(usize),
     /// `Effect::Flush`.
     Engine(PageId, Epoch),
+    /// A flush to the replicas.
+    Flush,
 }
 
 /// `Config::unflushed`. All hosts share it and set it before each input, so it is not part of their state.
@@ -212,6 +214,9 @@ impl Host {
         match self.lazy.releases.remove(index).waiter {
             Waiter::Engine(page, epoch) => {
                 self.handle(cx, Input::Flushed { pages: vec![page], epoch }, &[])?
+            }
+            Waiter::Flush => {
+                cx.replication.on_released(cx.oracle, self.engine.me(), !self.lazy.has_lost_diff)
             }
             Waiter::Thread(thread) => {
                 if !std::mem::take(&mut self.lazy.has_lost_diff) {

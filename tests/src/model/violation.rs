@@ -15,7 +15,7 @@ pub enum Violation {
     StaleByte { page: PageId, at: u8, node: MemberNo, got: u8, expected: Vec<u8> },
     #[error("{page:?}: the copies differ in a quiescent cluster: {copies:?}")]
     Diverged { page: PageId, copies: [Contents; 2] },
-    #[error("{0:?}: a diff was lost although no member failed")]
+    #[error("{0:?}: a diff was lost although no member failed, or a replica is complete")]
     SpuriousDiffLoss(MemberNo),
     #[error("{page:?}: new writer's version {version} is not greater than {last}")]
     VersionReused { page: PageId, version: u64, last: u64 },
@@ -27,6 +27,8 @@ pub enum Violation {
     SpuriousLoss(PageId),
     #[error("{0:?}: still undecided although every failed member has returned")]
     NotRestored(PageId),
+    #[error("{0:?}: unavailable or undecided although a replica is complete")]
+    NotRecovered(PageId),
     #[error("{0:?}: deadlock: request still pending in a quiescent cluster")]
     Deadlock(PageId),
     #[error("{page:?}: directory mismatch: found {home}, but the holders are {holders}")]

@@ -17,6 +17,7 @@ use super::host::{Context, Expelled, Host, Op, Packet};
 use super::invariants::ClusterState;
 use super::membership::{Membership, Removal};
 use super::oracle::Oracle;
+use super::replication::{Budget, ReplicaStep, Replication};
 use super::twins::{Background, LazyPages};
 use super::violation::Violation;
 
@@ -36,6 +37,7 @@ pub struct Scope {
     /// The number of pages that a fault fetches, except during the setup.
     pub run: u16,
     pub lazy: LazyPages,
+    pub replication: Replication,
     /// A store may start before another node's store to the same byte is released.
     pub races: bool,
     /// The number of `Background` actions.
@@ -81,6 +83,7 @@ pub struct World {
     /// In-flight packets, in send order.
     net: Vec<(MemberNo, MemberNo, Sent)>,
     oracle: Oracle,
+    replication: Replication,
     membership: Arc<Membership>,
     expulsions: u8,
     evictions: u8,
@@ -120,6 +123,10 @@ pub enum Step {
     Background {
         node: usize,
         action: Background,
+    },
+    Replicate {
+        node: usize,
+        step: ReplicaStep,
     },
     Timer {
         node: usize,
@@ -191,7 +198,8 @@ impl World {
         let mut world = Self {
             nodes: Vec::new(),
             net: Vec::new(),
-            oracle: Oracle::default(),
+            oracle: Oracle::new(scope.replication.is_enabled()),
+            replication: scope.replication.clone(),
             membership,
             expulsions: scope.expulsions,
             evictions: scope.evictions,
@@ -210,6 +218,7 @@ impl World {
         if scope.warm {
             world.warm_up(scope)?;
         }
+        world.replication.budget = Budget { flushes: u8::MAX, ..Budget::default() };
         for &(node, op) in &scope.setup {
             world.with(node, |host, cx| host.begin(cx, 0, op, 1))?;
             world.run_until_quiescent(scope)?;
@@ -218,13 +227,17 @@ impl World {
                 Ok(())
             })?;
         }
+        world.replication.budget = scope.replication.budget;
         Ok(world)
     }
 
     fn run_until_quiescent(&mut self, scope: &Scope) -> Result<(), Violation> {
-        use Step::{ContinueRelease, Deliver, Release, Timer};
+        use Step::{ContinueRelease, Deliver, Release, Replicate, Timer};
         let is_due = |step: &Step| {
-            matches!(step, Deliver { .. } | Release { .. } | ContinueRelease { .. } | Timer { .. })
+            matches!(
+                step,
+                Deliver { .. } | Release { .. } | ContinueRelease { .. } | Replicate { .. } | Timer { .. }
+            )
         };
         while let Some(step) = self.steps(scope).into_iter().find(is_due) {
             self.apply(scope, step)?;
@@ -294,6 +307,9 @@ impl World {
                     host.background_actions().into_iter().map(|action| Step::Background { node: at, action }),
                 );
             }
+            steps.extend(
+                self.replication.steps(host).into_iter().map(|step| Step::Replicate { node: at, step }),
+            );
             if self.evictions > 0 {
                 steps.extend(host.engine.pages().map(|p| Step::Evict { node: at, page: p.page }));
             }
@@ -303,6 +319,7 @@ impl World {
             if self.leaves > 0
                 && !node.is_returning
                 && !host.is_leaving()
+                && self.replication.may_leave(host)
                 && scope.may_fail.contains(&at)
                 && self.successor(at).is_some()
             {
@@ -355,6 +372,7 @@ impl World {
                 self.background -= 1;
                 self.with(node, |host, cx| host.background(cx, action))?;
             }
+            Step::Replicate { node, step } => self.with(node, |host, cx| host.replicate(cx, step))?,
             Step::Timer { node, page } => self.with(node, |host, cx| {
                 cx.now = Nanos::MAX;
                 host.feed(cx, Input::Timer { page }, &[])
@@ -398,11 +416,25 @@ impl World {
                 Arc::make_mut(&mut self.membership).bump_epoch();
             }
         }
+        if self.replication.is_enabled() && !self.crash_free && self.is_quiescent() {
+            self.observe_rollbacks()?;
+        }
         if !scope.mixed_epochs && self.crashed() {
             let epochs: Vec<_> = (0..self.nodes.len() as u32).map(|no| self.epoch(MemberNo(no))).collect();
             self.net.retain(|(_, to, packet)| {
                 epochs[to.0 as usize].is_some_and(|epoch| packet.1.message.epoch >= epoch)
             });
+        }
+        Ok(())
+    }
+
+    /// Records the counters of a quiescent cluster as if they had been read, which ends their rollbacks.
+    fn observe_rollbacks(&mut self) -> Result<(), Violation> {
+        for page in self.oracle.last_writes.keys().copied().collect::<Vec<_>>() {
+            let copy = self.hosts().find_map(|(_, host)| host.contents(page));
+            if copy.is_some() || self.oracle.guarantees_availability() {
+                self.oracle.read(self.membership.newest().epoch, page, copy.unwrap_or_default().counter())?;
+            }
         }
         Ok(())
     }
@@ -457,7 +489,9 @@ impl World {
         self.nodes[node] = Node::default();
         self.net.retain(|(_, to, _)| to.0 as usize != node);
         Arc::make_mut(&mut self.membership).remove(node, removal);
-        self.oracle.remove(MemberNo(node as u32), removal, self.membership.newest().epoch);
+        let (no, epoch) = (MemberNo(node as u32), self.membership.newest().epoch);
+        self.replication.remove(&mut self.oracle, no, epoch);
+        self.oracle.remove(no, removal, epoch);
     }
 
     fn join(&mut self, scope: &Scope, node: usize) -> Result<(), Violation> {
@@ -500,7 +534,7 @@ impl World {
     ) -> Result<(), Violation> {
         let (from, node) = (MemberNo(node as u32), &mut self.nodes[node]);
         let Some(host) = node.host.as_mut().map(Arc::make_mut) else { return Ok(()) };
-        let mut cx = Context::new(Nanos::ZERO, &mut self.oracle);
+        let mut cx = Context::new(Nanos::ZERO, &mut self.oracle, &mut self.replication);
         step(host, &mut cx)?;
         node.hash = fingerprint(host);
         for (to, packet) in cx.out.sent {
@@ -526,7 +560,7 @@ impl World {
             self.handover_announced,
         );
         let failures = (failures, self.expulsions, self.background, &self.must_survive, &self.membership);
-        fingerprint(&(nodes, net, &self.oracle, failures))
+        fingerprint(&(nodes, net, &self.oracle, &self.replication, failures))
     }
 
     fn hosts(&self) -> impl Iterator<Item = (MemberNo, &Host)> {
@@ -537,6 +571,7 @@ impl World {
         ClusterState {
             hosts: self.hosts().collect(),
             oracle: &self.oracle,
+            replication: &self.replication,
             quiescent: self.is_quiescent(),
             view_changed: self.crashed(),
             has_failed: !self.crash_free,

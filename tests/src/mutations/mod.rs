@@ -7,13 +7,13 @@ use std::sync::Arc;
 use scifs::coherence::Mutation;
 
 use crate::model::explore::{Counterexample, explore};
-use crate::model::programs;
 use crate::model::scopes::{
     bumping, cold, crash_and_restart, crash_only, crashing, evicting, expelling, failure_free, leaving,
     mixed_epochs, overwriting, slow_mappers, threads_on, two_epoch_changes, with_hold_time, writing,
 };
 use crate::model::violation::Violation;
 use crate::model::world::Scope;
+use crate::model::{programs, replicated};
 use protocols::{IgnoreLocalConflicts, ShareWithoutDowngrade};
 
 /// A scope whose engines have one injected bug.
@@ -28,7 +28,8 @@ const STATES_MAX: usize = 2_000_000;
 
 impl Mutant {
     pub fn all() -> Vec<Self> {
-        let engine_mutants = Mutation::ALL.into_iter().chain(Mutation::LAZY).map(|mutation| Self {
+        let mutations = Mutation::ALL.into_iter().chain(Mutation::LAZY).chain(Mutation::REPLICAS);
+        let engine_mutants = mutations.map(|mutation| Self {
             name: format!("{mutation:?}"),
             scope: scope(mutation).with_mutation(mutation),
         });
@@ -108,6 +109,15 @@ fn scope(mutation: Mutation) -> Scope {
         M::CopyHidesDiffs => Scope { evictions: 1, ..crashing(programs::copy_of_a_copy(), &[2]) },
         M::StallDiffsAfterClose => home_fails(leaving(programs::flag())),
         M::RegressVersion => Scope { may_fail: vec![1], ..expelling(programs::pinning_writer(), 1) },
+        M::FreeKeptFrame => crashing(replicated::one_writer(&[0, 1]), &[2]),
+        M::DiscardBackup => bumping(crashing(replicated::one_writer(&[0, 1]).with_flushes(0), &[2])),
+        M::UnkeepOfferedBackup => crashing(replicated::two_writers(&[0, 2]), &[2]),
+        M::RecoverWithoutReplica => {
+            Scope { crashes: 2, ..crashing(replicated::one_writer(&[1, 2]), &[1, 2]) }
+        }
+        M::UndoRollback => non_home_fails(expelling(replicated::first_write(&[0, 1]).with_flushes(0), 1)),
+        M::DontLogDiffs => crashing(replicated::invalidated_writer(&[0, 2]), &[0]),
+        M::ReplayOldDiffs => crashing(replicated::overwritten_diff(&[0, 2]), &[2]),
     }
 }
 

@@ -379,12 +379,14 @@ fn random_messages_are_rejected_without_panic() {
             17 => Body::GetLazy,
             18..21 => {
                 let (diff, flag) = (one_byte_diff(), random(2) == 0);
-                let item = match random(6) {
+                let item = match random(8) {
                     0 => DiffMessage::Diff(diff),
                     1 => DiffMessage::Update { diff, version, may_drop: flag },
                     2 => DiffMessage::UpdateAck { dropped: flag },
                     3 => DiffMessage::DiffAck { version, alone: flag },
                     4 => DiffMessage::DiffLost,
+                    5 => DiffMessage::Logged { diff, version },
+                    6 => DiffMessage::Replay { diff, version },
                     _ => DiffMessage::RelayInvAck { to },
                 };
                 Body::Diffs([([0, 1, acks][random(3) as usize], item)].into_iter().collect())

@@ -7,20 +7,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use scifs::coherence::Mutation;
-use scifs_tests::model::sim::{Summary, run, run_lazy, shares};
+use scifs_tests::model::sim::{Summary, run, run_lazy, run_replicated, shares};
 use scifs_tests::model::violation::Violation;
 
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("the variable must be a number"))
 }
 
-/// Simulates all seeds and returns their total, or replays one.
-fn simulate(run: fn(u64) -> Result<Summary, Violation>) -> Option<Summary> {
+/// Simulates `quick` seeds, or more with `SCIFS_FULL=1`, and returns their total. Or replays one.
+fn simulate(quick: u64, run: fn(u64) -> Result<Summary, Violation>) -> Option<Summary> {
     if let Some(seed) = number("SCIFS_SEED") {
         println!("{:?}", run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
         return None;
     }
-    let seeds = number("SCIFS_SEEDS").unwrap_or(scios::sample_size(1_000, 10_000));
+    let seeds = number("SCIFS_SEEDS").unwrap_or(scios::sample_size(quick, 10_000));
     let next = AtomicU64::new(0);
     let total = Mutex::new(Summary::default());
     std::thread::scope(|scope| {
@@ -50,12 +50,12 @@ fn simulate(run: fn(u64) -> Result<Summary, Violation>) -> Option<Summary> {
 
 #[test]
 fn histories_are_sequentially_consistent_and_requests_terminate() {
-    simulate(run);
+    simulate(1_000, run);
 }
 
 #[test]
 fn race_free_programs_on_lazy_pages_see_the_last_store() {
-    if let Some(total) = simulate(|seed| run_lazy(seed, None)) {
+    if let Some(total) = simulate(1_000, |seed| run_lazy(seed, None)) {
         assert!(total.updates.min(total.adjacent_stores) > total.nodes, "too little sharing: {total:?}");
     }
 }
@@ -67,6 +67,22 @@ fn the_simulator_detects_bugs_in_lazy_pages() {
         [M::AckWithoutPatch, M::AckDiffEarly, M::ShareWithoutFlush, M::QueueDiffsLast, M::DontResendDiffs]
     {
         assert!((0..1_000).any(|seed| run_lazy(seed, Some(mutation)).is_err()), "{mutation:?} is undetected");
+    }
+}
+
+#[test]
+fn replicated_pages_keep_flushed_writes_and_those_of_survivors() {
+    if let Some(total) = simulate(300, |seed| run_replicated(seed, None)) {
+        assert!(total.flushes > total.nodes && total.repairs > 0, "too little replication: {total:?}");
+    }
+}
+
+#[test]
+fn the_simulator_detects_bugs_in_replicas() {
+    use Mutation as M;
+    for mutation in [M::FreeKeptFrame, M::DiscardBackup, M::RestoreOldest, M::RecoverWithoutReplica] {
+        let is_detected = (0..1_000).any(|seed| run_replicated(seed, Some(mutation)).is_err());
+        assert!(is_detected, "{mutation:?} is undetected");
     }
 }
 

@@ -9,6 +9,7 @@ mod coherence_costs;
 mod coherence_lazy;
 mod coherence_model;
 mod coherence_mutations;
+mod coherence_replicas;
 mod coherence_simulation;
 mod conformance_chaos;
 mod conformance_sim;

@@ -135,10 +135,9 @@ impl Lifecycle {
         self.dispatcher.with_each_shard(|shard| shard.set_retained(shards.next().unwrap_or_default()));
     }
 
-    /// Discards the adopted state of deleted files, truncated segments and recovered extents.
+    /// Discards the adopted state of deleted files and truncated segments.
     pub(super) fn prune_adopted(&self, layout_of: impl Fn(u64) -> Option<Layout>) {
         for index in 0..SHARDS {
-            self.dispatcher.with_shard(index, |shard| shard.discard_recovered());
             let segments = self.dispatcher.shards().inspect(index, Engine::adopted_segments);
             for segment in segments.unwrap_or_default() {
                 let page = PageId { segment, index: 0 };

@@ -220,6 +220,11 @@ fn put_diff_message(to: &mut Writer, (offset, message): &(u16, DiffMessage)) {
         }
         DiffMessage::DiffLost => to.u8(4),
         DiffMessage::RelayInvAck { to: requester } => put_member(to, 5, *requester),
+        DiffMessage::Logged { diff, version } | DiffMessage::Replay { diff, version } => {
+            to.u8(if matches!(message, DiffMessage::Logged { .. }) { 6 } else { 7 });
+            to.u64(*version);
+            put_diff(to, diff);
+        }
     }
 }
 
@@ -232,6 +237,8 @@ fn get_diff_message(from: &mut Reader<'_>) -> Result<(u16, DiffMessage), DecodeE
         3 => DiffMessage::DiffAck { version: from.u64()?, alone: from.bool()? },
         4 => DiffMessage::DiffLost,
         5 => DiffMessage::RelayInvAck { to: MemberNo(from.u32()?) },
+        6 => DiffMessage::Logged { version: from.u64()?, diff: get_diff(from)? },
+        7 => DiffMessage::Replay { version: from.u64()?, diff: get_diff(from)? },
         other => return Err(DecodeError::Invalid { what: "diff message", value: other.into() }),
     };
     Ok((offset, message))
@@ -357,6 +364,7 @@ fn put_page_report(to: &mut Writer, report: &PageReport) {
             to.u8(3);
             to.u32(valid_until);
         }
+        HeldAs::Backup => to.u8(4),
     }
 }
 
@@ -364,6 +372,7 @@ fn get_page_report(from: &mut Reader<'_>) -> Result<PageReport, DecodeError> {
     let (offset, version) = (from.u16()?, from.u64()?);
     let held = match from.u8()? {
         3 => HeldAs::Retained(from.u32()?),
+        4 => HeldAs::Backup,
         tag => decode_tag("page state", tag, &[HeldAs::Shared, HeldAs::Exclusive, HeldAs::InTransfer])?,
     };
     Ok(PageReport { offset, held, version })

@@ -1,7 +1,7 @@
 //! Tracks write access to pages, and keeps the pages of replicated files.
 
 use super::ShardContext;
-use crate::coherence::{Engine, Input, MapperId, Mode, PageId, Protection};
+use crate::coherence::{Input, MapperId, Mode, PageId, Protection};
 use crate::pager::file::inode_of;
 
 impl ShardContext<'_> {
@@ -26,11 +26,6 @@ impl ShardContext<'_> {
         if self.is_kept(page) && !self.env.writes.is_unflushed(inode_of(page), page.index) {
             self.input(Input::Unkeep { page });
         }
-    }
-
-    /// Frees the retained copies in recoverable extents. They could undo a rollback.
-    pub(crate) fn discard_recovered(&mut self) {
-        self.freed.extend(self.shard.engine.iter_mut().flat_map(Engine::forget_recovered));
     }
 
     pub(crate) fn is_writable(&self, page: PageId) -> bool {

@@ -5,6 +5,7 @@ mod last_write_survives;
 mod no_deadlock;
 mod no_spurious_loss;
 mod released_stores;
+mod replicas;
 mod single_writer;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use scifs::coherence::{MapperId, MemberNo, Mode, PageId};
 
 use super::host::{Host, Op};
 use super::oracle::Oracle;
+use super::replication::Replication;
 use super::violation::Violation;
 
 /// A snapshot of the cluster.
@@ -21,6 +23,7 @@ pub struct ClusterState<'a> {
     /// The live nodes.
     pub hosts: Vec<(MemberNo, &'a Host)>,
     pub oracle: &'a Oracle,
+    pub replication: &'a Replication,
     /// No event is pending until a thread starts another operation.
     pub quiescent: bool,
     /// The membership has changed or a connection has broken.
@@ -41,6 +44,7 @@ pub fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
         last_write_survives::check(cluster)?;
     }
     released_stores::check(cluster)?;
+    replicas::check(cluster)?;
     no_spurious_loss::check(cluster)
 }
 

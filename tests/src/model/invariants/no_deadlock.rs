@@ -8,7 +8,8 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
         if host.engine.recovering() || !host.engine.is_ready_to_return() {
             return Err(Violation::StuckRecovery(no));
         }
-        if let Some(page) = host.threads.iter().find_map(|t| t.current_op?.page()).or(host.unacked_page()) {
+        let awaited = host.unacked_page().or(cluster.replication.awaited_page(no));
+        if let Some(page) = host.threads.iter().find_map(|t| t.current_op?.page()).or(awaited) {
             return Err(Violation::Deadlock(page));
         }
         let held = host.engine.pages().filter(|p| p.busy || p.state.is_pending()).map(|p| p.page);

@@ -43,12 +43,17 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
     let doubt_bytes = [1, 6, 0, 0, 0, 0, 0, 0, 0, 1, 7, 0, 0, 0, 0, 0, 0, 0];
     let report_bytes = [&[12, 1, 1][..], &extent_bytes, &doubt_bytes].concat();
     let leave_bytes = [&[15, 0, 0][..], &extent_bytes, &[0]].concat();
-    let pages =
-        [HeldAs::InTransfer, HeldAs::Retained(5)].map(|held| PageReport { offset: 258, held, version: 1 });
+    let pages = [HeldAs::InTransfer, HeldAs::Backup, HeldAs::Retained(5)].map(|held| PageReport {
+        offset: 258,
+        held,
+        version: 1,
+    });
     let page_bytes = [2, 1, 1, 0, 0, 0, 0, 0, 0, 0];
-    let list_bytes = [&[19, 2, 0, 0, 0][..], &page_bytes, &[2], &page_bytes, &[3, 5, 0, 0, 0]].concat();
+    let list_bytes =
+        [&[19, 3, 0, 0, 0][..], &page_bytes, &[2], &page_bytes, &[4], &page_bytes, &[3, 5, 0, 0, 0]].concat();
     let diff = Diff::take(&mut [0; 128], &[&[0; 64][..], &[4, 0, 5], &[0; 61]].concat()).unwrap();
     let diff_bytes = [18, 0, 2, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 4, 5];
+    let logged_bytes = [&5u64.to_le_bytes()[..], &diff_bytes].concat();
     let diffs = |item, bytes: &[u8]| {
         (Body::Diffs([(258, item)].into_iter().collect()), [&[22, 1, 0, 0, 0, 2, 1], bytes].concat())
     };
@@ -77,6 +82,8 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::Discard, vec![20]),
         (Body::GetLazy, vec![21]),
         (Body::GetReplica, vec![23]),
+        diffs(DiffMessage::Logged { diff: diff.clone(), version: 5 }, &[&[6], &logged_bytes[..]].concat()),
+        diffs(DiffMessage::Replay { diff: diff.clone(), version: 5 }, &[&[7], &logged_bytes[..]].concat()),
         diffs(DiffMessage::Diff(diff), &[&[0][..], &diff_bytes].concat()),
         diffs(update, &[&[1, 5, 0, 0, 0, 0, 0, 0, 0, 1][..], &diff_bytes].concat()),
         diffs(DiffMessage::UpdateAck { dropped: true }, &[2, 1]),
