@@ -48,6 +48,17 @@ impl Engine {
         self.held.get(&page)?.busy.as_ref()?.recipient
     }
 
+    /// Returns whether this node waits for another to accept a page, as its new owner or from a retained copy.
+    pub fn is_in_flight(&self, page: PageId) -> bool {
+        let transaction = || self.directory.get(&page)?.transaction();
+        self.held.get(&page).is_some_and(|held| held.state.is_in_transfer())
+            || transaction().is_some_and(|transaction| transaction.restores_copy)
+    }
+
+    pub fn pages_in_flight(&self) -> impl Iterator<Item = PageId> {
+        self.active_pages.union(&self.blocked_entries).copied().filter(|page| self.is_in_flight(*page))
+    }
+
     /// Iterates in order over the pages that this node holds or has requested.
     pub fn pages(&self) -> impl Iterator<Item = PageView<'_>> {
         self.held.iter().map(|(page, held)| view(page, held))

@@ -154,6 +154,11 @@ impl PageState {
         )
     }
 
+    /// Returns whether the page was sent to a new owner, which has not acked it.
+    pub fn is_in_transfer(self) -> bool {
+        matches!(self, Self::InTransfer | Self::InTransferWritePending)
+    }
+
     /// Returns whether the page is backed by a local frame.
     pub fn has_frame(self) -> bool {
         !matches!(self, Self::Invalid | Self::ReadPending | Self::WritePending)

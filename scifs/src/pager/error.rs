@@ -1,5 +1,6 @@
 //! The errors with which a page request can fail.
 
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::coherence::PageError;
@@ -31,4 +32,17 @@ impl From<PageError> for PagerError {
             PageError::Busy => Self::Busy,
         }
     }
+}
+
+/// Why a snapshot cannot be read. The messages follow the name of the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+pub enum SnapshotError {
+    #[error("has too little free memory to keep the old contents of the pages that programs are changing")]
+    OutOfMemory,
+    #[error("has lost a page to a concurrent truncation")]
+    Discarded,
+    #[error("has failed to store a page of inode {0}")]
+    Poisoned(u64),
+    #[error("has left the cluster")]
+    MembershipEnded,
 }

@@ -33,6 +33,7 @@ use super::request::{
 };
 use super::service::PagerService;
 use super::shard::{ShardContext, ShardEnv, Shards, shard_of};
+use super::snapshot::Snapshot;
 use crate::coherence::{Config, Input, MemberNo, Mode, NoReplicas, PageId, Replicas, Strict};
 use crate::namespace::FileInfo;
 
@@ -110,6 +111,7 @@ impl Pager {
         let shards = Arc::new(Shards::new(ShardEnv {
             releases: Arc::clone(&releases),
             writes: Arc::default(),
+            snapshot: Default::default(),
             has_twins: Default::default(),
             files: Arc::clone(&files),
             peers: Arc::clone(&peers),
@@ -504,6 +506,11 @@ impl Pager {
     /// Discards a deleted file. Only handles from an earlier membership may still be open.
     pub fn delete_file(&self, inode: u64) {
         truncate::delete(&self.dispatcher, &self.files, inode);
+    }
+
+    /// Begins this node's part of a consistent cut. Returns `None` while another exists.
+    pub fn snapshot(&self) -> Option<Snapshot> {
+        Snapshot::begin(&self.dispatcher)
     }
 
     /// Returns each member's page counts for a file, or `None` if it did not reply in time. Blocks.

@@ -173,6 +173,12 @@ pub(super) const WRITE_TOTAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a read waits for memory. Read copies can always be evicted, so memory will become available.
 pub(super) const READ_PARK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The earlier snapshots for which changes are tracked. Each costs a bitmap update per write fault.
+pub(super) const SNAPSHOT_BASES_MAX: usize = 8;
+
+/// The interval at which a snapshot checks for the requests and transfers that it waits for.
+pub(super) const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_micros(100);
+
 /// Pages that a leaving node may have in flight.
 pub(super) const HANDOVER_PAGES_MAX: usize = 4096;
 

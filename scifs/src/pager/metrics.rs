@@ -22,6 +22,7 @@ pub(super) struct Metrics {
     pub(super) twins: Counter,
     pub(super) diffs_sent: Counter,
     pub(super) diffs_applied: Counter,
+    pub(super) snapshot_copies: Counter,
     pub(super) protocol_violations: Counter,
     local_latency: OnceLock<Histogram>,
     remote_latency: OnceLock<Histogram>,
@@ -80,6 +81,11 @@ impl Metrics {
                 &self.diffs_applied,
             ),
             ("scifs_pages_compared_total", "Contended pages compared for scifs hot.", &self.pages_compared),
+            (
+                "scifs_pages_preserved_total",
+                "Pages copied because they changed during a checkpoint.",
+                &self.snapshot_copies,
+            ),
             ("scifs_pages_ahead_total", "Pages requested by readahead.", &self.readahead_pages),
             (
                 "scifs_pages_given_total",

@@ -14,6 +14,7 @@
 //!
 //! - `facade`: `Pager`, which assembles the components and forwards calls to them.
 //! - `service`: handles RPC messages, connection events and the periodic tick.
+//! - `snapshot`: this node's part of a consistent cut.
 //! - `io`: reads, writes, page faults, readahead and truncation.
 //! - `membership`: view changes, lease loss and the handover before leaving.
 //! - `reclaim`: frees memory by evicting pages.
@@ -43,12 +44,13 @@ mod reclaim;
 mod request;
 mod service;
 mod shard;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
-pub use error::PagerError;
+pub use error::{PagerError, SnapshotError};
 pub use facade::{Pager, PagerConfig};
-pub use file::{Fences, FencingToken, File, FileTable, Layout, Piece, Runs};
+pub use file::{Extent, Fences, FencingToken, File, FileTable, Layout, PageMask, Piece, Runs};
 pub(crate) use file::{MruList, inode_of};
 pub use host::{KernelCache, Membership, NodeMember, NodeView, PrefillPages, ProcessMappings};
 pub use io::{PrefetchExecutor, PrefetchRange};
@@ -58,3 +60,4 @@ pub use metrics::PageCounts;
 pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Usage};
 pub use request::{FaultRange, MapGrant, PendingWrite, ReceivedPage, WriteGate};
 pub use shard::{ByteMask, PageActivity};
+pub use snapshot::{Holding, Snapshot};

@@ -1,6 +1,7 @@
 //! Reserves frames for a request and passes it to its shard, or parks it until reclaim frees memory.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use scios::Nanos;
@@ -10,6 +11,7 @@ use scios::verbs::Fabric;
 use crate::coherence::{Engine, Mode, PageId};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, Run};
+use crate::pager::limits::SHARDS;
 use crate::pager::memory::{FreeMemory, ReclaimQueue, watermarks};
 use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
@@ -114,8 +116,15 @@ impl Admission {
             PageRequest::Process(fault) if fault.file.memory().is_resident(fault.range.page.into()) => {
                 self.submit_process_fault(fault, deferred);
             }
+            request if self.reclaim_snapshot(deferred) => self.resume(request, deferred),
             request => deferred.fail(request, PagerError::Full),
         }
+    }
+
+    /// Fails a snapshot that has copied pages, because programs come first. Returns whether there was one.
+    fn reclaim_snapshot(&self, deferred: &mut DeferredActions) -> bool {
+        let reclaim = |index: &usize| self.shards.with(*index, deferred, |shard| shard.reclaim_snapshot());
+        self.shards.snapshot().exists.load(Ordering::SeqCst) && (0..SHARDS).filter(reclaim).count() > 0
     }
 
     /// Returns whether there is enough memory to fetch pages speculatively.

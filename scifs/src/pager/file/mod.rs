@@ -3,6 +3,7 @@
 mod fence;
 mod layout;
 mod mru;
+mod page_set;
 mod pins;
 mod poison;
 mod readahead;
@@ -15,6 +16,8 @@ pub(crate) use layout::inode_of;
 pub use layout::{Layout, Piece};
 pub(super) use layout::{generation_of, pages_of, segment, segments};
 pub(crate) use mru::MruList;
+pub(super) use page_set::PageSet;
+pub use page_set::{Extent, PageMask};
 pub(super) use readahead::Prediction;
 pub(super) use run::{Run, coalesce, message_runs};
 pub(super) use state::{FILE_PAGES, Frames, page_range};

@@ -2,13 +2,14 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use scios::limits::PAGE_BYTES;
 
 use crate::coherence::{Mode, PageId, SegmentId};
 use crate::pager::dispatch::Dispatcher;
 use crate::pager::error::PagerError;
-use crate::pager::file::{File, FileTable, Layout, page_range, segment, segments};
+use crate::pager::file::{File, FileTable, Layout, generation_of, page_range, segment, segments};
 use crate::pager::limits::SHARDS;
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
 
@@ -23,6 +24,10 @@ pub(crate) fn apply_layout(
     // extended again always lands in the new generation.
     if size < file.size() {
         file.update_size(index, size);
+    }
+    if dispatcher.shards().snapshot().exists.load(Ordering::SeqCst) && file.layout() != *layout {
+        let is_discarded = |page: &PageId| layout.generation(page.index) > generation_of(*page);
+        dispatcher.with_each_shard(|shard| shard.preserve_discarded(file.inode(), is_discarded));
     }
     let (before, changes) = file.relayout(layout);
     file.update_size(index, size);
@@ -56,6 +61,9 @@ pub(crate) fn discard(
 
 /// Fails the requests for a deleted file and frees its frames.
 pub(crate) fn delete(dispatcher: &Arc<Dispatcher>, files: &FileTable, inode: u64) {
+    if dispatcher.shards().snapshot().exists.load(Ordering::SeqCst) {
+        dispatcher.with_each_shard(|shard| shard.preserve_discarded(inode, |_| true));
+    }
     let file = files.remove(inode);
     file.iter().for_each(|file| file.mark_deleted());
     dispatcher.run(|deferred| {

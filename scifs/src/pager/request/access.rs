@@ -126,7 +126,8 @@ impl Access {
     /// Runs the completion callback, unless it has already run. The caller must hold no lock.
     pub(crate) fn finish(&self) {
         let Some(done) = self.done.lock().take() else { return };
-        drop(self.permit.lock().take());
+        // The callback may extend the file, which a freeze must wait for.
+        let _permit = self.permit.lock().take().map(WritePermit::without_file);
         let failed = self.failed.lock().take();
         let bytes = std::mem::take(&mut *self.bytes.lock());
         done(failed.map_or(Ok(()), Err), bytes);

@@ -271,11 +271,23 @@ impl State {
     }
 }
 
-impl Drop for WritePermit {
-    fn drop(&mut self) {
-        if let Some(inode) = self.inode {
+impl WritePermit {
+    /// Lets the file's intent end. The permit still keeps the gate from draining.
+    pub(crate) fn without_file(mut self) -> Self {
+        self.release_file();
+        self
+    }
+
+    fn release_file(&mut self) {
+        if let Some(inode) = self.inode.take() {
             self.gate.state.lock().files.entry(inode).and_modify(|file| file.permits -= 1);
         }
+    }
+}
+
+impl Drop for WritePermit {
+    fn drop(&mut self) {
+        self.release_file();
         self.gate.permits.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -56,15 +56,18 @@ impl ShardContext<'_> {
     /// Applies one input and performs its effects.
     pub(super) fn step(&mut self, input: Input) {
         let (now, read_only) = (self.now(), is_read_grant(&input));
+        let has_snapshot = self.before_step();
         let Some(engine) = &mut self.shard.engine else { return };
         let mut effects = Effects::default();
         engine.step(now, input, &mut effects);
+        let arrivals = has_snapshot.then(|| self.before_effects(effects.as_slice()));
         self.drain_staging(effects.as_slice());
         self.fill_batch(effects.as_slice(), read_only);
         self.perform_all(&mut effects);
         self.filled = Filled::default();
         self.complete_fault_arounds();
         self.store_received_page();
+        arrivals.into_iter().for_each(|pages| self.on_arrived(&pages));
     }
 
     /// Performs effects in order, except that local waiters are served before messages without a payload are
@@ -247,8 +250,12 @@ impl ShardContext<'_> {
             return;
         }
         self.shard.roster = Arc::clone(roster);
-        if self.shard.engine.is_some() {
+        if let Some(epoch) = self.engine().map(Engine::epoch) {
+            let is_new_epoch = view.epoch != epoch;
             self.input(Input::View(view));
+            if is_new_epoch {
+                self.shard.tracking.forget_bases();
+            }
         } else {
             let (mut engine, effects) = Engine::new(me, Arc::clone(config), view);
             engine.adopt(std::mem::take(&mut self.shard.retained));
@@ -259,6 +266,7 @@ impl ShardContext<'_> {
 
     /// Discards all state for `segments`. Pending requests fail with `error`, or are retried if it is `None`.
     pub(crate) fn forget(&mut self, segments: RangeInclusive<SegmentId>, error: Option<PagerError>) {
+        self.forget_writes(&segments);
         self.forget_twins(pages_of(&segments));
         let waiting = self.shard.engine.as_mut().map(|engine| engine.forget(segments)).unwrap_or_default();
         self.cancel(waiting, error);
@@ -300,6 +308,7 @@ impl ShardContext<'_> {
     /// Freezes the engine and fails all pending requests.
     pub(crate) fn shut_down(&mut self) {
         self.shard.ended = true;
+        self.end_snapshot();
         self.shard.early_messages.clear();
         if let Some(engine) = &mut self.shard.engine {
             let unacked = engine.unacked_diffs(pages_of(&(SegmentId(0)..=SegmentId(u64::MAX))));

@@ -14,6 +14,7 @@ mod frames;
 mod messages;
 mod page_cache;
 mod processes;
+mod snapshot;
 mod spare_frames;
 mod staging;
 mod tokens;
@@ -36,6 +37,8 @@ use self::acks::{IncomingAcks, OutgoingAcks};
 pub(super) use self::contention::ContentionTracker;
 pub use self::contention::{ByteMask, PageActivity};
 pub(super) use self::deferred::{DeferredActions, ProcessRevocation};
+use self::snapshot::SnapshotFlags;
+pub(super) use self::snapshot::SnapshotId;
 use self::spare_frames::SpareFrames;
 use self::staging::StagingBuffer;
 use self::tokens::TokenSlab;
@@ -72,6 +75,7 @@ struct Shard {
     spare: SpareFrames,
     staging: StagingBuffer,
     twins: twins::Twins,
+    tracking: snapshot::Tracking,
 }
 
 /// The services that may be used under a shard lock.
@@ -83,6 +87,7 @@ pub(super) struct ShardEnv {
     pub(super) metrics: Arc<Metrics>,
     pub(super) releases: Arc<Releases>,
     pub(super) writes: Arc<WriteGate>,
+    pub(super) snapshot: SnapshotFlags,
     /// Whether each shard has twins. Changed under its lock.
     pub(super) has_twins: [AtomicBool; SHARDS],
     pub(super) contention: ContentionTracker,
@@ -208,7 +213,8 @@ impl Shards {
         let result = f(&mut context);
         context.retire_freed_frames();
         let engine_bytes = context.engine().map_or(0, |engine| engine.heap_bytes(FRAME_INDEX_BYTES));
-        self.charges[index].set(engine_bytes + context.shard.twins.len() * PAGE_BYTES);
+        let Shard { twins, tracking, .. } = &context.shard;
+        self.charges[index].set(engine_bytes + twins.len() * PAGE_BYTES + tracking.heap_bytes());
         if !context.deferred.invalidations.is_empty() {
             context.deferred.file_hint = context.file.take();
         }
@@ -233,6 +239,10 @@ impl Shards {
 
     pub(super) fn writes(&self) -> &Arc<WriteGate> {
         &self.env.writes
+    }
+
+    pub(super) fn snapshot(&self) -> &SnapshotFlags {
+        &self.env.snapshot
     }
 
     pub(super) fn has_twins(&self, index: usize) -> bool {

@@ -95,6 +95,9 @@ impl ShardContext<'_> {
 
     /// Counts the leading pages that can be mapped without waiting.
     fn mappable_pages(&self, first: PageId, pages: u32, fault: &ProcessFault) -> u32 {
+        if fault.mode == Mode::Write && self.shard.tracking.is_protecting() {
+            return 0;
+        }
         let open = |engine: &Engine| engine.accessible_run(first, pages, MapperId::VM, fault.mode);
         let (open, mut current) = (self.engine().map_or(0, open), 0);
         fault.file.while_current(first, open, |pages| current = pages);
@@ -185,6 +188,7 @@ impl ShardContext<'_> {
     pub(crate) fn unmap(&mut self, run: Run, stage: bool) -> Vec<PageId> {
         let inode = inode_of(run.first);
         let Some(file) = self.env.files.get(inode) else { return Vec::new() };
+        run.iter().filter(|_| stage).for_each(|page| self.preserve(page));
         let (mut stuck, mut rest) = (Vec::new(), run);
         while rest.pages > 0 {
             let may_be_mapped = |page: &PageId| self.env.processes.may_be_mapped(inode, page.index);
@@ -218,7 +222,7 @@ impl ShardContext<'_> {
         let pages: Vec<PageId> = self.shard.staging.pages().collect();
         for page in pages {
             let state = self.engine().and_then(|engine| engine.page(page)).map(|held| held.state);
-            if matches!(state, Some(PageState::InTransfer | PageState::InTransferWritePending)) {
+            if state.is_some_and(PageState::is_in_transfer) {
                 continue;
             }
             let Some(staged) = self.shard.staging.take(page) else { continue };

@@ -7,6 +7,7 @@ use crate::pager::file::inode_of;
 impl ShardContext<'_> {
     /// Runs before a mapper first stores to a page under a new permission, and before each direct write.
     pub(super) fn on_write(&mut self, page: PageId) {
+        self.track_write(page);
         if self.open_file(page).is_some_and(|file| file.is_replicated()) {
             self.keep(page);
             self.env.writes.mark_dirty(inode_of(page), page.index, self.env.files.memory().available_bytes());

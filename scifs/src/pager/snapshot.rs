@@ -1,0 +1,159 @@
+//! This node's part of a consistent cut. `checkpoint/DESIGN.md` describes the protocol.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use scios::limits::PAGE_BYTES;
+use serde::{Deserialize, Serialize};
+
+use super::dispatch::Dispatcher;
+use super::error::SnapshotError;
+use super::file::{Extent, PageMask};
+use super::limits::{SHARDS, SNAPSHOT_POLL_INTERVAL};
+use super::shard::{ShardContext, SnapshotId, shard_of};
+
+/// The pages that this node holds at one instant, which stay readable while writers continue. Its methods
+/// block, and are called in the order in which they are declared.
+pub struct Snapshot {
+    dispatcher: Arc<Dispatcher>,
+}
+
+/// What a snapshot knows about an extent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holding {
+    /// The pages that it can supply.
+    pub held: PageMask,
+    /// The pages that this node has written since the base.
+    pub changed: PageMask,
+}
+
+impl Snapshot {
+    /// Returns `None` while another snapshot exists.
+    pub(super) fn begin(dispatcher: &Arc<Dispatcher>) -> Option<Self> {
+        let flags = dispatcher.shards().snapshot();
+        (!flags.exists.swap(true, Ordering::SeqCst)).then(|| {
+            flags.is_out_of_memory.store(false, Ordering::SeqCst);
+            Self { dispatcher: Arc::clone(dispatcher) }
+        })
+    }
+
+    /// Waits for the transfers that have left this node and the restorations that it has ordered. Returns
+    /// false if `proceed` does first.
+    pub fn settle(&self, proceed: impl Fn() -> bool) -> bool {
+        let in_flight = |shard: &mut ShardContext<'_>| {
+            Vec::from_iter(shard.engine().into_iter().flat_map(|engine| engine.pages_in_flight()))
+        };
+        let mut pages = self.dispatcher.with_each_shard(in_flight).concat();
+        while !pages.is_empty() {
+            pages.retain(|&page| {
+                self.dispatcher.with_shard(shard_of(page), |shard| {
+                    if let Some(recipient) = shard.engine().and_then(|engine| engine.transfer_recipient(page))
+                    {
+                        shard.request_ack_flush(recipient, page);
+                    }
+                    shard.engine().is_some_and(|engine| engine.is_in_flight(page))
+                })
+            });
+            if !proceed() {
+                return false;
+            }
+            std::thread::sleep(SNAPSHOT_POLL_INTERVAL);
+        }
+        true
+    }
+
+    /// Write-protects the writable pages once, and returns their number. Writers may get access again.
+    pub fn protect(&self) -> u64 {
+        self.protect_once().0
+    }
+
+    /// Also returns whether a page is still writable.
+    fn protect_once(&self) -> (u64, bool) {
+        let (mut count, mut is_incomplete) = (0, false);
+        for index in 0..SHARDS {
+            for (extent, mask) in self.dispatcher.with_shard(index, |shard| shard.take_writable()).extents() {
+                let mut pages: Vec<_> = mask.offsets().map(|offset| extent.page(offset)).collect();
+                self.dispatcher.with_shard(index, |shard| pages.retain(|page| shard.protect(*page)));
+                is_incomplete |= self.dispatcher.with_shard(index, |shard| shard.recheck_writable(&pages));
+                count += pages.len() as u64;
+            }
+        }
+        (count, is_incomplete)
+    }
+
+    /// Waits until this node has stopped writing and all copies have its stores. The write gate must be frozen.
+    /// Returns false if `proceed` does first.
+    pub fn quiesce(&self, proceed: impl Fn() -> bool) -> bool {
+        while !self.dispatcher.shards().writes().is_drained() || self.protect_once().1 {
+            if !proceed() {
+                return false;
+            }
+            std::thread::sleep(SNAPSHOT_POLL_INTERVAL);
+        }
+        self.dispatcher.release_and_wait().is_ok()
+    }
+
+    /// Fixes the contents as the pages that this node holds now or receives before `seal`, and starts to
+    /// record the changes since then. Returns whether the changes since `base` are known.
+    ///
+    /// `base` and `keep` are earlier snapshots of the same requester. Its others are forgotten.
+    pub fn arm(&self, id: SnapshotId, base: Option<u64>, keep: &[u64]) -> bool {
+        !self.dispatcher.with_each_shard(|shard| shard.arm_snapshot(id, base, keep)).contains(&false)
+    }
+
+    pub fn seal(&self) {
+        self.dispatcher.with_each_shard(|shard| shard.seal_snapshot());
+    }
+
+    /// Returns whether no page has become writable since `quiesce`.
+    pub fn end_protection(&self) -> bool {
+        !self.dispatcher.with_each_shard(|shard| shard.end_protection()).contains(&false)
+    }
+
+    /// Lists the contents in ascending order. May be called only once.
+    pub fn inventory(&self) -> Result<Vec<(Extent, Holding)>, SnapshotError> {
+        let mut all = BTreeMap::<_, Holding>::new();
+        for index in 0..SHARDS {
+            let [held, changed] = self.dispatcher.with_shard(index, |shard| shard.snapshot_pages())?;
+            held.extents().for_each(|(extent, pages)| all.entry(extent).or_default().held = pages);
+            changed.extents().for_each(|(extent, pages)| all.entry(extent).or_default().changed = pages);
+        }
+        Ok(all.into_iter().collect())
+    }
+
+    /// Removes pages that will not be read.
+    pub fn skip(&self, pages: &[(Extent, PageMask)]) {
+        for &(extent, mask) in pages {
+            self.dispatcher
+                .with_shard(shard_of(extent.page(0)), |shard| shard.skip_snapshot_pages(extent, mask));
+        }
+    }
+
+    /// Removes pages, and replaces `data` with their contents.
+    pub fn read(&self, pages: &[(Extent, PageMask)], data: &mut Vec<u8>) -> Result<(), SnapshotError> {
+        data.resize(pages.iter().map(|(_, mask)| mask.len() * PAGE_BYTES).sum(), 0);
+        let mut at = 0;
+        for &(extent, mask) in pages {
+            let read =
+                |shard: &mut ShardContext<'_>| shard.read_snapshot_pages(extent, mask, &mut data[at..]);
+            self.dispatcher.with_shard(shard_of(extent.page(0)), read)?;
+            at += mask.len() * PAGE_BYTES;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Snapshot {
+    fn drop(&mut self) {
+        self.dispatcher.with_each_shard(|shard| shard.end_snapshot());
+        self.dispatcher.shards().snapshot().exists.store(false, Ordering::SeqCst);
+    }
+}
+
+impl fmt::Debug for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Snapshot").finish_non_exhaustive()
+    }
+}
