@@ -1,4 +1,5 @@
 //! Checkpoints: consistent cuts of the whole file system.
 
+pub mod cut;
 pub mod image;
 pub mod source;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::supervisor::{RunningNode, Supervisor, node_config};
 use super::{CliError, help};
+use crate::checkpoint::cut::ClusterSource;
 use crate::daemon::notify;
 use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport};
 use crate::namespace::replicas::ReplicationTotals;
@@ -45,6 +46,10 @@ impl RunningNode for Donor {
 
     fn replication(&self) -> Option<ReplicationTotals> {
         Donor::replication(self)
+    }
+
+    fn cut_source(&self) -> ClusterSource {
+        Donor::cut_source(self)
     }
 
     fn departure(&self) -> &Departure {

@@ -12,6 +12,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
 use super::CliError;
+use crate::checkpoint::cut::ClusterSource;
 pub(super) use crate::daemon::StopReason;
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::control::{self, Server};
@@ -29,6 +30,7 @@ pub(super) trait RunningNode: Send + Sync {
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport>;
     fn hot(&self, reset: bool) -> Option<HotReport>;
     fn replication(&self) -> Option<ReplicationTotals>;
+    fn cut_source(&self) -> ClusterSource;
     fn departure(&self) -> &Departure;
     /// Returns the status of the mount, if there is one.
     fn mount_status(&self) -> Option<Value>;
@@ -74,6 +76,7 @@ impl Supervisor {
         let registry = running.node().registry();
         self.metrics = metrics.map(|at| MetricsServer::start(&at.to_string(), registry)).transpose()?;
         running.departure().allow_drain(self.stop.clone());
+        self.server.serve_cuts(running.cut_source());
         let weak: Weak<S> = Arc::downgrade(running);
         // `serve` is called only once, so the slot is empty.
         let _ = self.running.set(weak);

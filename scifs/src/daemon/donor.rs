@@ -10,6 +10,7 @@ use super::damage::{DamageDetail, DamageReport};
 use super::hooks::DaemonHooks;
 use super::hot::HotReport;
 use super::{Departure, StartError};
+use crate::checkpoint::cut::ClusterSource;
 use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, Session};
 use crate::namespace::replicas::ReplicationTotals;
 use crate::namespace::{Namespace, RootAttrs, Time};
@@ -27,6 +28,7 @@ pub struct Donor {
     node: Arc<Node>,
     hooks: Arc<DaemonHooks>,
     departure: Arc<Departure>,
+    cut_source: ClusterSource,
 }
 
 impl Donor {
@@ -49,7 +51,9 @@ impl Donor {
         hooks.wait_until_ready(node.config().failure_timeout);
         let departure = Arc::new(Departure::new(&node, &hooks));
         hooks.drain.set_departure(&departure);
-        let donor = Self { departure, node, hooks };
+        let not_started = || StartError::Services(hooks.startup_error().unwrap_or_default());
+        let cut_source = ClusterSource::new(hooks.cuts().ok_or_else(not_started)?);
+        let donor = Self { departure, node, hooks, cut_source };
         match donor.hooks.startup_error() {
             None => Ok(donor),
             Some(reason) => Err(StartError::Services(reason)),
@@ -62,6 +66,11 @@ impl Donor {
 
     pub fn departure(&self) -> &Departure {
         &self.departure
+    }
+
+    /// Returns the source of the cuts that this node coordinates. It may outlive the node.
+    pub fn cut_source(&self) -> ClusterSource {
+        self.cut_source.clone()
     }
 
     /// Mounts the file system and starts serving it.

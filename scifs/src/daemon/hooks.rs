@@ -15,6 +15,7 @@ use super::drain::{DRAIN_KINDS, DrainService};
 use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
 use super::rejoin::{History, POLL_INTERVAL};
+use crate::checkpoint::cut::CutService;
 use crate::fuse::{FuseConfig, FuseService};
 use crate::namespace::RootAttrs;
 use crate::pager::{FileTable, ProcessMappings, RetainedPages};
@@ -25,6 +26,7 @@ struct SharedServices {
     files: Arc<FileTable>,
     service: Arc<FuseService>,
     vm: Arc<Vm>,
+    cuts: Arc<CutService>,
 }
 
 pub(super) struct DaemonHooks {
@@ -74,6 +76,10 @@ impl DaemonHooks {
         self.shared.get().map(|shared| &*shared.service)
     }
 
+    pub(super) fn cuts(&self) -> Option<&Arc<CutService>> {
+        self.shared.get().map(|shared| &shared.cuts)
+    }
+
     pub(super) fn startup_error(&self) -> Option<String> {
         self.startup_error.lock().clone()
     }
@@ -93,7 +99,8 @@ impl DaemonHooks {
         let vm = Vm::start(service.vm_host()).map_err(|error| error.to_string())?;
         service.set_fast_path(Arc::clone(&vm) as Arc<dyn FastPath>);
         let service = Arc::new(service);
-        Ok(self.shared.get_or_init(|| SharedServices { files, service, vm }))
+        let cuts = CutService::new(&service);
+        Ok(self.shared.get_or_init(|| SharedServices { files, service, vm, cuts }))
     }
 
     fn start_incarnation(
@@ -109,6 +116,7 @@ impl DaemonHooks {
         let poll_hook: Weak<Vm> = Arc::downgrade(&shared.vm);
         context.rpc.fabric().set_poll_hook(poll_hook);
         context.rpc.serve(DRAIN_KINDS, Arc::clone(&self.drain) as _);
+        shared.cuts.serve(context.rpc);
         let settings = (&self.root_attrs, self.timeout);
         let services =
             IncarnationServices::new(context, &shared.files, (cache, processes), observer, settings)

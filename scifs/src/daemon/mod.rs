@@ -24,6 +24,7 @@ use scios::node::{Node, NodeConfig, NodeError};
 use serde::Serialize;
 use thiserror::Error;
 
+use crate::checkpoint::cut::ClusterSource;
 use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, MountError, Session};
 use crate::namespace::Consistency;
 use crate::namespace::replicas::ReplicationTotals;
@@ -107,6 +108,10 @@ impl Mount {
 
     pub fn replication(&self) -> Option<ReplicationTotals> {
         self.donor.replication()
+    }
+
+    pub fn cut_source(&self) -> ClusterSource {
+        self.donor.cut_source()
     }
 
     /// Returns the end of the lease under which the mount serves requests. It is zero during a rejoin.

@@ -194,6 +194,14 @@ impl FuseService {
         flush(&self.state, true);
     }
 
+    /// Publishes the sizes of the files that this node has extended, and returns whether it succeeded. Blocks.
+    pub fn publish_sizes(&self) -> bool {
+        let is_dirty = |inode: &Inode| publish::is_size_dirty(&self.state, *inode);
+        let dirty: Vec<_> = self.state.delegations.inodes().into_iter().filter(is_dirty).collect();
+        self.backend().inspect(|backend| publish::flush(&self.state, backend, &dirty));
+        !dirty.iter().any(is_dirty)
+    }
+
     /// Publishes the remaining metadata and joins the threads. Call this after unmounting.
     pub fn shutdown(&self) {
         self.state.pools.shutdown();

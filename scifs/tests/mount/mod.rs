@@ -2,6 +2,7 @@
 
 mod append;
 mod control;
+mod cut;
 // Release builds have no failpoints.
 #[cfg(debug_assertions)]
 mod failpoints;

@@ -11,6 +11,7 @@ import os
 import signal
 import struct
 import sys
+import time
 
 PAGE = 4096
 # Pages per system call. Each call costs several wake-ups, which are slow on a loaded machine.
@@ -291,6 +292,31 @@ def phases(name, barrier_name, me, parties, rounds):
     return times_leader
 
 
+def relay(directory, me, processes):
+    """Takes turns with other processes forever. Each turn stores its number in "data", appends it to a log,
+    renames a file after it and stores it in "flag". Uses the mappings if there are any."""
+    def put(name, at, turn):
+        if name in maps:
+            maps[name][at:at + 8] = turn.to_bytes(8, "little")
+        else:
+            os.pwrite(files[name], turn.to_bytes(8, "little"), at)
+
+    for turn in range(int(me) + 1, 1 << 62, int(processes)):
+        while (load if "flag" in maps else pread)("flag", 0) != turn - 1:
+            time.sleep(0.0002)
+        put("data", 8 * int(me), turn)
+        os.write(files["log" + me], turn.to_bytes(8, "little"))
+        os.rename("%s/turn-%d" % (directory, turn - 1), "%s/turn-%d" % (directory, turn))
+        put("flag", 0, turn)
+
+
+def sweep(name, pages, word):
+    """Stores the number of the round to one word of each page in ascending order, forever."""
+    for number in range(1, 1 << 62):
+        for at in range(8 * int(word), int(pages) * PAGE, PAGE):
+            maps[name][at:at + 8] = number.to_bytes(8, "little")
+
+
 def raw_ioctl(name, number):
     return ioctl(name, int(number, 0), bytes(16))[0]
 
@@ -307,6 +333,7 @@ COMMANDS = {
     "raw_ioctl": raw_ioctl, "alarm": alarm, "lock_loop": lock_loop, "replace_loop": replace_loop,
     "read_loop": read_loop, "follow_growth": follow_growth, "unlink": os.unlink, "pid": os.getpid,
     "key": key, "keyed_wait": keyed_wait, "claim": claim, "pin": pin, "prefetchv": prefetchv,
+    "relay": relay, "sweep": sweep,
     "pin_range": lambda name, *fields: ioctl(name, IOCTL["pin"], struct.pack("<QQ", *map(int, fields)))[0],
     "keyed_pin": lambda name, offset, length: keyed("keyed_pin", name, "<QQ", offset, length),
     "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::{Plan, guard::Guard};
+use crate::checkpoint::cut::ClusterSource;
 use crate::cli::CliError;
 use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::control::mounts::MountRecord;
@@ -32,6 +33,10 @@ impl RunningNode for Mount {
 
     fn replication(&self) -> Option<ReplicationTotals> {
         Mount::replication(self)
+    }
+
+    fn cut_source(&self) -> ClusterSource {
+        Mount::cut_source(self)
     }
 
     fn departure(&self) -> &Departure {

@@ -1,12 +1,13 @@
-//! The server side of the control socket. A single thread handles one request at a time.
+//! The server side of the control socket. A single thread handles one request at a time. Each cut gets
+//! its own thread.
 
 use std::fs::{DirBuilder, remove_file};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use nix::sys::socket::sockopt::PeerCredentials;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, WATCH_EXIT, socket_path};
+use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, WATCH_EXIT, cut, socket_path};
+use crate::checkpoint::cut::ClusterSource;
 
 /// Maps a request to its response, or to `None` if the request is unknown.
 pub type Handler = dyn Fn(&str) -> Option<Value> + Send + Sync;
@@ -42,6 +44,7 @@ pub struct Server {
     path: PathBuf,
     stopping: Arc<AtomicBool>,
     watchers: Arc<Mutex<Watchers>>,
+    cuts: Arc<OnceLock<ClusterSource>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -65,11 +68,18 @@ impl Server {
         let stop = Arc::clone(&stopping);
         let watchers = Arc::<Mutex<Watchers>>::default();
         let shared_watchers = Arc::clone(&watchers);
+        let cuts = Arc::<OnceLock<ClusterSource>>::default();
+        let shared_cuts = Arc::clone(&cuts);
         let thread = std::thread::Builder::new()
             .name("control".into())
-            .spawn(move || serve(&listener, &stop, &handler, &shared_watchers))
+            .spawn(move || serve(&listener, &stop, &handler, &shared_watchers, &shared_cuts))
             .map_err(listen_error)?;
-        Ok(Self { path, stopping, watchers, thread: Some(thread) })
+        Ok(Self { path, stopping, watchers, cuts, thread: Some(thread) })
+    }
+
+    /// Starts serving the requests of a [`RemoteSource`](super::RemoteSource).
+    pub fn serve_cuts(&self, source: ClusterSource) {
+        self.cuts.get_or_init(|| source);
     }
 
     /// Sends `outcome` to every [`ExitWatch`](super::ExitWatch).
@@ -119,22 +129,33 @@ pub(crate) fn is_private_dir(dir: &Path) -> bool {
     })
 }
 
-fn serve(listener: &UnixListener, stopping: &AtomicBool, handler: &Arc<Handler>, watchers: &Mutex<Watchers>) {
+fn serve(
+    listener: &UnixListener,
+    stopping: &AtomicBool,
+    handler: &Arc<Handler>,
+    watchers: &Mutex<Watchers>,
+    cuts: &OnceLock<ClusterSource>,
+) {
     for stream in listener.incoming() {
         if stopping.load(Ordering::Acquire) {
             return;
         }
-        let result = stream.and_then(|stream| exchange(stream, handler, watchers));
+        let result = stream.and_then(|stream| exchange(stream, handler, watchers, cuts));
         if let Err(error) = result {
             tracing::debug!(%error, "control connection failed");
         }
     }
 }
 
-fn exchange(stream: UnixStream, handler: &Arc<Handler>, watchers: &Mutex<Watchers>) -> std::io::Result<()> {
+fn exchange(
+    stream: UnixStream,
+    handler: &Arc<Handler>,
+    watchers: &Mutex<Watchers>,
+    cuts: &OnceLock<ClusterSource>,
+) -> std::io::Result<()> {
     // The socket's mode depends on the umask, and an existing directory may be world-readable.
-    let peer = getsockopt(&stream, PeerCredentials)?.uid();
-    if peer != 0 && peer != rustix::process::getuid().as_raw() {
+    let peer = getsockopt(&stream, PeerCredentials)?;
+    if peer.uid() != 0 && peer.uid() != rustix::process::getuid().as_raw() {
         return Err(std::io::ErrorKind::PermissionDenied.into());
     }
     let timeout = Some(Duration::from_secs(EXCHANGE_TIMEOUT_S));
@@ -148,6 +169,16 @@ fn exchange(stream: UnixStream, handler: &Arc<Handler>, watchers: &Mutex<Watcher
         watchers.streams.push(stream);
         watchers.notify();
         return Ok(());
+    }
+    if let Some(base) = request.strip_prefix(cut::REQUEST_PREFIX) {
+        let base = serde_json::from_str(base)?;
+        let Some(source) = cuts.get().cloned() else { return cut::refuse(&stream) };
+        let serve = move || {
+            if let Err(error) = cut::serve(&source, peer, base, &stream) {
+                tracing::info!(%error, "the client of a cut has gone");
+            }
+        };
+        return std::thread::Builder::new().name("cut-client".into()).spawn(serve).map(drop);
     }
     let reply =
         handler(request).unwrap_or_else(|| json!({ "error": format!("unknown request {request:?}") }));

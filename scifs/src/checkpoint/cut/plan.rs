@@ -1,0 +1,108 @@
+//! Chooses the pages of a cut, and the member that supplies each.
+
+use std::collections::BTreeMap;
+
+use scios::limits::PAGE_BYTES;
+
+use super::access::find;
+use super::limits::READ_PAGES_MAX;
+use super::wire::Pages;
+use crate::checkpoint::source::{ExportedBody, ExportedInode, Inode};
+use crate::namespace::pages;
+use crate::pager::{Extent, Holding, PageMask};
+
+/// The sizes of the inodes of a cut, in ascending order of inodes.
+pub(super) struct Sizes(Vec<(Inode, u64)>);
+
+impl Sizes {
+    pub(super) fn of(tree: &[ExportedInode]) -> Self {
+        Self(tree.iter().map(|node| (node.attr.inode, node.attr.size)).collect())
+    }
+
+    fn get(&self, inode: Inode) -> u64 {
+        self.0.binary_search_by_key(&inode, |(inode, _)| *inode).map_or(0, |at| self.0[at].1)
+    }
+}
+
+/// Divides the pages of a cut among the members.
+pub(super) struct Plan<'a> {
+    tree: &'a [ExportedInode],
+    /// The sizes in the base, if the cut is incremental.
+    base: Option<&'a Sizes>,
+    changed: BTreeMap<Extent, PageMask>,
+    assigned: BTreeMap<Extent, PageMask>,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new<'b>(
+        tree: &'a [ExportedInode],
+        base: Option<&'a Sizes>,
+        holdings: impl Iterator<Item = &'b (Extent, Holding)>,
+    ) -> Self {
+        let mut changed = BTreeMap::<_, PageMask>::new();
+        for (extent, holding) in holdings.filter(|(_, holding)| !holding.changed.is_empty()) {
+            let pages = changed.entry(*extent).or_default();
+            *pages = *pages | holding.changed;
+        }
+        Self { tree, base, changed, assigned: BTreeMap::new() }
+    }
+
+    /// Gives a member the wanted pages that no earlier one holds. Returns them, and its other pages.
+    pub(super) fn assign(&mut self, inventory: &[(Extent, Holding)]) -> [Pages; 2] {
+        let [mut read, mut skip] = [Pages::new(), Pages::new()];
+        for &(extent, Holding { held, .. }) in inventory {
+            let wanted = self.wanted(extent);
+            let assigned = self.assigned.entry(extent).or_default();
+            let own = held & wanted & !*assigned;
+            *assigned = *assigned | own;
+            for (list, pages) in [(&mut read, own), (&mut skip, held & !own)] {
+                list.extend((!pages.is_empty()).then_some((extent, pages)));
+            }
+        }
+        [read, skip]
+    }
+
+    /// Returns whether every changed page has a supplier.
+    pub(super) fn is_complete(&self) -> bool {
+        self.changed.iter().all(|(extent, changed)| {
+            let assigned = self.assigned.get(extent).copied().unwrap_or_default();
+            (*changed & self.wanted(*extent) & !assigned).is_empty()
+        })
+    }
+
+    /// Returns the pages of an extent that belong in the cut, unless they are holes.
+    fn wanted(&self, extent: Extent) -> PageMask {
+        let Some(ExportedInode { attr, body: ExportedBody::File { layout, .. }, .. }) =
+            find(self.tree, extent.inode)
+        else {
+            return PageMask::default();
+        };
+        let ends = layout.pieces.iter().skip(1).map(|piece| u64::from(piece.first_page)).chain([u64::MAX]);
+        let visible = (layout.pieces.iter().zip(ends))
+            .filter(|(piece, _)| piece.generation == extent.generation)
+            .map(|(piece, end)| {
+                PageMask::of_range(extent, piece.first_page.into()..end.min(pages(attr.size)))
+            })
+            .fold(PageMask::default(), |all, piece| all | piece);
+        let Some(old_size) = self.base.map(|base| base.get(extent.inode)) else { return visible };
+        // An append stores its data before it commits the size, so the base may have omitted unchanged bytes.
+        let first_new = if attr.size > old_size { old_size / PAGE_BYTES as u64 } else { u64::MAX };
+        let changed = self.changed.get(&extent).copied().unwrap_or_default();
+        visible & (changed | PageMask::of_range(extent, first_new..u64::MAX))
+    }
+}
+
+/// Splits pages into the lists of single reads.
+pub(super) fn split_into_reads(pages: Pages) -> impl Iterator<Item = Pages> {
+    let mut pages = pages.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let (mut read, mut room) = (Pages::new(), READ_PAGES_MAX);
+        while let Some((extent, rest)) = pages.peek_mut().filter(|_| room > 0) {
+            let part = rest.take_first(room);
+            room -= part.len();
+            read.push((*extent, part));
+            pages.next_if(|(_, rest)| rest.is_empty());
+        }
+        (!read.is_empty()).then_some(read)
+    })
+}

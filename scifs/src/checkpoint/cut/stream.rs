@@ -1,0 +1,87 @@
+//! Reads the pages of a cut from the members. No page changes its holders.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Instant;
+
+use scios::limits::PAGE_BYTES;
+
+use super::limits::{READS_IN_FLIGHT, RENEW_INTERVAL};
+use super::members::{Call, Members};
+use super::plan::split_into_reads;
+use super::wire::{Pages, Step};
+use crate::checkpoint::source::{Batch, CutError, Inode, PageStream};
+
+pub(super) struct Stream {
+    /// Dropped as soon as the cut is complete or has failed, and replaced by that result.
+    members: Result<Members, Result<(), CutError>>,
+    /// The members that have more to read, which take turns.
+    reads: VecDeque<(usize, Box<dyn Iterator<Item = Pages> + Send>)>,
+    in_flight: VecDeque<(Pages, Call)>,
+    /// The result of the last read, and the inode, first page and bytes of its remaining batches.
+    data: Vec<u8>,
+    batches: VecDeque<(Inode, u32, Range<usize>)>,
+    renewed: Instant,
+}
+
+impl Stream {
+    pub(super) fn new(members: Members, pages: Vec<(usize, Pages)>) -> Self {
+        let reads = pages.into_iter().map(|(member, pages)| (member, Box::new(split_into_reads(pages)) as _));
+        Self {
+            members: Ok(members),
+            reads: reads.collect(),
+            in_flight: VecDeque::new(),
+            data: Vec::new(),
+            batches: VecDeque::new(),
+            renewed: Instant::now(),
+        }
+    }
+
+    /// Completes the next read, and returns false if there is none.
+    fn read(&mut self) -> Result<bool, CutError> {
+        let members = match &self.members {
+            Ok(members) => members,
+            Err(result) => return result.clone().map(|()| false),
+        };
+        while self.in_flight.len() < READS_IN_FLIGHT
+            && let Some((member, mut reads)) = self.reads.pop_front()
+        {
+            if let Some(pages) = reads.next() {
+                self.in_flight.push_back((pages.clone(), members.start(member, Step::Read(pages))));
+                self.reads.push_back((member, reads));
+            }
+        }
+        let Some((pages, call)) = self.in_flight.pop_front() else { return Ok(false) };
+        members.finish(call, &mut self.data).map_err(|failure| failure.error)?;
+        let mut end = 0;
+        for (extent, mask) in pages {
+            for run in mask.runs() {
+                let bytes = end..end + run.len() * PAGE_BYTES;
+                end = bytes.end;
+                self.batches.push_back((extent.inode, extent.first_page() + run.start, bytes));
+            }
+        }
+        let incomplete = || CutError::Interrupted("a member has sent incomplete pages".into());
+        (end == self.data.len()).then_some(true).ok_or_else(incomplete)
+    }
+}
+
+impl PageStream for Stream {
+    fn next(&mut self) -> Result<Option<Batch<'_>>, CutError> {
+        if let Some(members) = self.members.as_ref().ok().filter(|_| self.renewed.elapsed() > RENEW_INTERVAL)
+        {
+            members.renew();
+            self.renewed = Instant::now();
+        }
+        if self.batches.is_empty() {
+            let result = self.read();
+            if result != Ok(true) {
+                self.batches.clear();
+                self.members = Err(result.clone().map(drop));
+                result?;
+            }
+        }
+        let batch = |(inode, first_page, bytes)| Batch { inode, first_page, data: &self.data[bytes] };
+        Ok(self.batches.pop_front().map(batch))
+    }
+}
