@@ -55,7 +55,7 @@ impl Dispatcher {
         // The kernel has written back a file without writers.
         let (open, closed): (Vec<_>, Vec<_>) = cached.into_iter().partition(|file| file.has_writers());
         for file in open.iter().filter(|file| !self.cache.write_back(file)) {
-            self.flush_page_cache(file);
+            self.flush_page_cache(file).into_iter().for_each(|pages| self.wait_until_protected(pages));
         }
         // A writeback may be queued for its shard, and create its twin only when that is locked.
         for index in (0..SHARDS).filter(|index| may_block || self.shards.has_twins(*index)) {

@@ -251,19 +251,22 @@ impl Dispatcher {
         }
     }
 
-    /// Makes the kernel write back a file's writable pages, without revoking its permission. Blocks.
-    pub(super) fn flush_page_cache(self: &Arc<Self>, file: &Arc<File>) {
+    /// Makes the kernel write back a file's writable pages, without revoking its permission. Blocks. Returns
+    /// the pages that it has left to an invalidation in progress, by shard.
+    pub(super) fn flush_page_cache(self: &Arc<Self>, file: &Arc<File>) -> Vec<Vec<PageId>> {
+        let mut skipped = Vec::new();
         let writable = |mapper, mode| mapper == MapperId::FILE && mode == Mode::Write;
         self.run(|deferred| {
             for index in 0..SHARDS {
-                let pages = self.shards.with(index, deferred, |shard| {
-                    let (mut pages, _) = find_mapped(shard, &segments(file.inode()), writable);
-                    pages.retain(|page| !shard.is_invalidating(*page));
-                    pages
+                let (invalidating, pages): (Vec<_>, Vec<_>) = self.shards.with(index, deferred, |shard| {
+                    let (pages, _) = find_mapped(shard, &segments(file.inode()), writable);
+                    pages.into_iter().partition(|page| shard.is_invalidating(*page))
                 });
+                skipped.push(invalidating);
                 coalesce(pages).into_iter().for_each(|run| self.cache.invalidate(run, Some(file)));
             }
         });
+        skipped
     }
 
     pub(super) fn stop_timers(&self) {

@@ -21,13 +21,14 @@ impl Dispatcher {
             self.with_shard(shard_of(first), |shard| batch.retain(|page| shard.protect(*page)));
             pending.extend((!batch.is_empty()).then_some(batch));
         }
-        for mut batch in pending {
-            let index = shard_of(batch[0]);
-            loop {
-                self.with_shard(index, |shard| batch.retain(|page| shard.is_protecting(*page)));
-                if batch.is_empty() {
-                    break;
-                }
+        pending.into_iter().for_each(|batch| self.wait_until_protected(batch));
+    }
+
+    /// Blocks until the revocations of write access that are in progress for some pages of a shard have ended.
+    pub(super) fn wait_until_protected(self: &Arc<Self>, mut pages: Vec<PageId>) {
+        while let Some(index) = pages.first().copied().map(shard_of) {
+            self.with_shard(index, |shard| pages.retain(|page| shard.is_protecting(*page)));
+            if !pages.is_empty() {
                 self.cache.wait_for_progress();
             }
         }

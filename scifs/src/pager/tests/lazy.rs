@@ -1,6 +1,7 @@
 //! Lazy files: concurrent writers, releases, pins and membership changes.
 
 use std::sync::Barrier;
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use scios::limits::PAGE_BYTES;
@@ -82,6 +83,22 @@ fn three_nodes_write_adjacent_bytes_while_connections_break() {
             });
         }
     });
+}
+
+#[test]
+fn a_release_waits_for_the_writeback_of_a_page_that_is_being_invalidated() {
+    let cluster = cluster(2, 1);
+    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    store(b, 0, 1, 2);
+    store(a, 0, 0, 1);
+    let (blocked, page) = (b.kernel.block_invalidations(), b.file(LAZY).page(0));
+    let first = begin_release(a);
+    eventually("the update arrives", || b.with_shard(page, |shard| shard.is_invalidating(page)));
+    let second = begin_release(b);
+    assert!(second.recv_timeout(Duration::from_millis(100)).is_err());
+    drop(blocked);
+    assert_eq!([first, second].map(|released| released.recv_timeout(TIMEOUT)), [Ok(Ok(())); 2]);
+    assert_eq!(load(a, 0), [1, 2]);
 }
 
 #[test]
