@@ -1,5 +1,5 @@
-//! `chaos --faults 200`: checks that pauses, partitions, joins and leaves lose no data. Exits with status 1
-//! if the run fails, and 2 if it cannot start.
+//! `chaos --faults 200`: checks that pauses, partitions, joins, leaves and kills lose no data. Exits with
+//! status 1 if the run fails, and 2 if it cannot start.
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use scifs_tests::chaos::run::{Options, Report, run};
 use scifs_tests::chaos::{Result, client};
 use scifs_tests::shared::summary::print_summary;
 
-/// Check that pauses, partitions, joins and leaves lose no data (needs root)
+/// Check that pauses, partitions, joins and leaves lose no data, and kills no synced data (needs root)
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask chaos")]
 struct Cli {

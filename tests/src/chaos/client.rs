@@ -53,6 +53,8 @@ pub(super) enum Operation {
     Append(Range<usize>, Stamp),
     /// Sets the size, creating the file if necessary.
     Truncate(usize),
+    /// Calls msync if the file is mapped, and otherwise fsync.
+    Sync,
     Close,
 }
 
@@ -65,6 +67,7 @@ impl fmt::Display for Operation {
             Self::ReadAll => write!(f, "reading to EOF"),
             Self::Append(words, _) => write!(f, "appending bytes {:?}", bytes(words)),
             Self::Truncate(words) => write!(f, "truncating to {} bytes", words * WORD_BYTES),
+            Self::Sync => write!(f, "syncing"),
             Self::Close => write!(f, "closing"),
         }
     }
@@ -81,9 +84,11 @@ enum Reply {
 
 /// The coordinator's handle for a client process, which is restarted after SIGBUS.
 pub(super) struct Client {
-    host: Host,
+    pub(super) host: Host,
     access: Access,
     process: Option<Worker>,
+    /// The phase by which the process had opened each file. SIGBUS clears it.
+    pub(super) opened: HashMap<String, usize>,
 }
 
 impl fmt::Display for Client {
@@ -94,7 +99,7 @@ impl fmt::Display for Client {
 
 impl Client {
     pub(super) fn new(host: Host, access: Access) -> Self {
-        Self { host, access, process: None }
+        Self { host, access, process: None, opened: HashMap::new() }
     }
 
     /// Performs an operation and returns the stamps that it read. The inner error is EIO or SIGBUS.
@@ -117,6 +122,7 @@ impl Client {
         })?;
         if matches!(&line, Err(RecvError::Exited(status)) if status.contains("SIGBUS")) {
             self.process = None;
+            self.opened.clear();
             return Ok(Err("SIGBUS".into()));
         }
         match serde_json::from_str(&line?)? {
@@ -150,6 +156,7 @@ pub fn serve(dir: &Path) -> io::Result<()> {
                 entry.remove();
                 Ok(Vec::new())
             }
+            (Entry::Vacant(_), Operation::Close) => Ok(Vec::new()),
             (Entry::Occupied(entry), operation) => OpenFile::perform(entry.into_mut(), access, operation),
             (Entry::Vacant(entry), operation) => OpenFile::open(dir, String::as_str(entry.key()), &operation)
                 .and_then(|file| entry.insert(file).perform(access, operation)),
@@ -212,6 +219,7 @@ impl OpenFile {
                 self.file.write_all(&checksum.encode_bytes(words, stamp))?;
             }
             Operation::Truncate(words) => self.file.set_len(offset(words))?,
+            Operation::Sync => self.mapping.as_ref().map_or_else(|| self.file.sync_all(), Mapped::sync)?,
             Operation::Close => {}
         }
         Ok(Vec::new())

@@ -59,13 +59,14 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(paths: &Paths, failure_timeout_ms: u64, abort: &Abort) -> Result<Self> {
+    pub(super) fn new(paths: &Paths, failure_timeout_ms: u64, replicas: u8, abort: &Abort) -> Result<Self> {
         let secret = paths.runtime().join("secret");
         fs::DirBuilder::new().mode(0o700).create(paths.runtime())?;
         // The nodes are reachable only from their own namespaces, so the secret protects nothing.
         File::options().write(true).create_new(true).mode(0o600).open(&secret)?.write_all(&[b'x'; 32])?;
         let options = format!(
-            "memory=128M,spin_us=0,voters=5,failure_timeout_ms={failure_timeout_ms},secret={}",
+            "memory=128M,spin_us=0,voters=5,failure_timeout_ms={failure_timeout_ms},secret={},\
+             replicas={replicas},replicate_ms=200",
             secret.display()
         );
         Ok(Self { paths: paths.clone(), options, abort: abort.clone(), daemons: BTreeMap::new() })
@@ -138,6 +139,16 @@ impl Cluster {
                         .into())
                 }
             }
+        })
+    }
+
+    /// Waits until `scifs status` shows nothing as under-replicated.
+    pub(super) fn wait_for_replicas(&self) -> Result {
+        self.daemons.keys().try_for_each(|host| {
+            self.abort.retry(|| match &self.request(*host, "status")?["replication"] {
+                totals if totals["under_replicated_files"] == 0 => Ok(()),
+                totals => Err(format!("{host} reports missing replicas: {totals}").into()),
+            })
         })
     }
 

@@ -39,7 +39,10 @@ pub struct Options {
     /// Failure timeout of the daemons, which also scales the faults; raise it on a busy machine
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(u64).range(100..=10_000))]
     failure_timeout_ms: u64,
-    /// Kinds of fault to inject [default: all except kill]
+    /// Replicas of each file; a kill ends one node fewer, but at least one
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=3))]
+    replicas: u8,
+    /// Kinds of fault to inject [default: kill with replicas, and otherwise all others]
     #[arg(long, value_delimiter = ',')]
     kinds: Vec<Kind>,
     /// The clients on each node
@@ -70,7 +73,7 @@ enum Kind {
     /// Add a node while another is paused or disconnected
     JoinWhileAway,
     LeaveWhileAway,
-    /// Kill a daemon. This loses data, so the run must fail
+    /// Kill daemons and restart them. Without replicas this loses data, so the run must fail
     Kill,
 }
 
@@ -134,6 +137,11 @@ pub struct Report {
 
 /// Runs the test. The process must be in private mount and network namespaces.
 pub fn run(options: &Options) -> Result<Report> {
+    if options.nodes < 2 * options.replicas - 1 {
+        return Err(
+            format!("a quorum cannot survive the kills; use --nodes {}", 2 * options.replicas - 1).into()
+        );
+    }
     let (abort, counts, start) = (Abort::default(), Arc::<Counts>::default(), Instant::now());
     abort.catch_signals()?;
     let scifs = options.scifs.clone().unwrap_or(std::env::current_exe()?.with_file_name("scifs"));
@@ -185,13 +193,21 @@ impl<'a> Coordinator<'a> {
     ) -> Result<Self> {
         let mut members: Vec<_> = (0..=options.nodes.into()).map(Host).collect();
         network::create(&members)?;
-        let mut cluster = Cluster::new(paths, options.failure_timeout_ms, abort)?;
+        let mut cluster = Cluster::new(paths, options.failure_timeout_ms, options.replicas, abort)?;
         for count in 0..options.nodes.into() {
             cluster.start(members[count], &members[..count])?;
             cluster.settle()?;
         }
         let mut rng = Rng::new(report.seed);
-        let workload = Workload::create(paths, abort, counts, &members, &options.clients, rng.next_u64())?;
+        let workload = Workload::create(
+            paths,
+            abort,
+            counts,
+            &members,
+            &options.clients,
+            options.replicas > 1,
+            rng.next_u64(),
+        )?;
         let spares = members.split_off(options.nodes.into());
         let style = ProgressStyle::with_template("{bar:30} {pos}/{len} faults, {eta} left: {wide_msg}")?;
         let progress = ProgressBar::new(options.faults).with_style(style);
@@ -229,7 +245,8 @@ impl<'a> Coordinator<'a> {
                     let done = stable && (unavailable == 0 || Instant::now() > deadline);
                     done.then_some(()).ok_or("the view is still changing".into())
                 })?;
-                cluster.check(host)
+                cluster.check(host)?;
+                cluster.wait_for_replicas()
             })?;
             self.report.faults += 1;
             self.progress.inc(1);
@@ -243,7 +260,8 @@ impl<'a> Coordinator<'a> {
             self.deck.clone_from(&self.options.kinds);
         }
         if self.deck.is_empty() {
-            self.deck.extend(Kind::value_variants().iter().filter(|kind| **kind != Kind::Kill));
+            let is_default = |kind: &&Kind| (**kind == Kind::Kill) == (self.options.replicas > 1);
+            self.deck.extend(Kind::value_variants().iter().filter(is_default));
         }
         let index = within(&mut self.rng, 0..self.deck.len());
         match self.deck[index] {
@@ -299,14 +317,27 @@ impl<'a> Coordinator<'a> {
                     |cluster: &Cluster| self.abort.sleep(long / 2).and_then(|()| away.set(cluster, false));
                 self.cluster.leave(second, heal)
             }
-            Kind::Kill => {
-                self.retire(victim)?;
-                self.record(format!("kill {victim}"));
-                self.workload.allow_errors();
-                self.cluster.kill(victim);
-                Ok(())
-            }
+            Kind::Kill if self.options.replicas > 2 => self.kill(&[victim, second], short / 4),
+            Kind::Kill => self.kill(&[victim], Duration::ZERO),
         }
+    }
+
+    /// Kills daemons under their running clients, and restarts them once the others have noticed.
+    fn kill(&mut self, victims: &[Host], interval: Duration) -> Result {
+        for &victim in victims {
+            self.record(format!("kill {victim}"));
+            self.workload.prepare_kill(victim);
+            self.cluster.kill(victim);
+            self.abort.sleep(interval)?;
+        }
+        self.members.retain(|member| !victims.contains(member));
+        victims.iter().try_for_each(|victim| self.workload.stop(*victim))?;
+        self.cluster.settle()?;
+        for &victim in victims {
+            self.cluster.start(victim, &self.members)?;
+            self.members.push(victim);
+        }
+        Ok(())
     }
 
     fn outage(&mut self, outage: Outage, duration: Duration) -> Result {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -15,20 +16,24 @@ use super::abort::{Abort, POLL_INTERVAL};
 use super::client::{Access, Client, HOLE, Operation, PAGE_WORDS, Stamp};
 use super::cluster::Paths;
 use super::network::Host;
-use super::oracle::{History, Log};
+use super::oracle::{History, Log, Phase, is_outage};
 use crate::cluster::Rng;
+use crate::hostile::cluster::run;
 
 const EXTENT_PAGES: usize = 512;
 /// The sparse file has one region per extent. Each round uses a window of them, half of which are new.
 const SPARSE_REGIONS: usize = 512;
 const SPARSE_WINDOW: usize = 4;
+const LAZY_FILE: &str = "lazy";
+/// Each client's part of the lazy file, which shares its pages with those of other nodes.
+const LAZY_WORDS: usize = 200;
 const SHARED_LOGS: usize = 3;
 /// Logs are truncated once they exceed this size.
 const LOG_WORDS_MAX: usize = 16 * PAGE_WORDS;
 /// The longest delay between two operations of a client. Saturated CPUs would cause unplanned expulsions.
 const THINK_MS_MAX: u64 = 30;
 
-/// Consecutive pages of a file, followed by a page that is never written.
+/// Consecutive words of a file.
 struct Region {
     file: String,
     writable: Range<usize>,
@@ -37,10 +42,17 @@ struct Region {
 }
 
 impl Region {
+    /// Describes whole pages, followed by one that is never written.
     fn new(file: String, first_page: usize, pages: usize) -> Self {
         let writable = first_page * PAGE_WORDS..(first_page + pages) * PAGE_WORDS;
         let readable = writable.start..writable.end + PAGE_WORDS;
         Self { file, writable, history: Mutex::new(History::new(readable.clone())), readable }
+    }
+
+    fn lazy(index: usize) -> Self {
+        let words = index * LAZY_WORDS..(index + 1) * LAZY_WORDS;
+        let history = Mutex::new(History::new(words.clone()));
+        Self { file: LAZY_FILE.into(), writable: words.clone(), readable: words, history }
     }
 }
 
@@ -54,10 +66,14 @@ struct LogFile {
 struct HostFiles {
     /// One per client. Other clients access it only occasionally.
     private: Vec<Region>,
+    /// One per client if files are replicated. No other client accesses it, so there are no data races.
+    lazy: Vec<Region>,
     /// Never accessed during a fault, so that it has no second copy.
     cold: Region,
     /// Open on one node only, which therefore gets the size delegation.
     log: LogFile,
+    /// Its daemon is being killed, so the results of its clients mean nothing.
+    is_killed: AtomicBool,
 }
 
 #[derive(Default)]
@@ -76,7 +92,8 @@ struct Shared {
     sparse: Vec<Region>,
     logs: Vec<LogFile>,
     round: AtomicUsize,
-    errors_allowed: AtomicBool,
+    phase: AtomicUsize,
+    is_replicated: bool,
     /// Read-locked during each operation of a client thread.
     running: RwLock<()>,
 }
@@ -103,10 +120,14 @@ impl Workload {
         counts: &Arc<Counts>,
         hosts: &[Host],
         accesses: &[Access],
+        is_replicated: bool,
         seed: u64,
     ) -> Result<Self> {
         let log = |file| LogFile { file, log: Mutex::default() };
-        let host_files = |host| HostFiles {
+        let lazy_regions = if is_replicated { accesses.len() } else { 0 };
+        let host_files = |host: &Host| HostFiles {
+            lazy: (0..lazy_regions).map(|n| Region::lazy(n * hosts.len() + host.0)).collect(),
+            is_killed: AtomicBool::new(false),
             private: (0..accesses.len()).map(|n| Region::new(format!("private-{host}-{n}"), 0, 4)).collect(),
             cold: Region::new(format!("cold-{host}"), EXTENT_PAGES - 16, 32),
             log: log(format!("log-{host}")),
@@ -120,10 +141,16 @@ impl Workload {
             sparse: (0..SPARSE_REGIONS).map(|n| Region::new("sparse".into(), n * EXTENT_PAGES, 4)).collect(),
             logs: (0..SHARED_LOGS).map(|n| log(format!("log-shared-{n}"))).collect(),
             round: AtomicUsize::new(0),
-            errors_allowed: AtomicBool::new(false),
+            phase: AtomicUsize::new(0),
+            is_replicated,
             running: RwLock::default(),
         };
-        let sizes = shared.regions().map(|region| (&region.file, region.readable.end));
+        if is_replicated {
+            let path = paths.mountpoint(hosts[0]).join(LAZY_FILE);
+            run(Command::new(&paths.scifs).args(["create", "--consistency=lazy", "--size=1M"]).arg(path))?;
+        }
+        let strict = shared.regions().filter(|region| region.file != LAZY_FILE);
+        let sizes = strict.map(|region| (&region.file, region.readable.end));
         let logs = shared.logs.iter().chain(shared.hosts.iter().map(|files| &files.log));
         let mut client = Client::new(hosts[0], Access::Syscall);
         for (file, size) in sizes.chain(logs.map(|log| (&log.file, 0))).collect::<BTreeMap<_, _>>() {
@@ -140,7 +167,8 @@ impl Workload {
         }
         let (stop, mut threads) = (Arc::new(AtomicBool::new(false)), Vec::new());
         let (mut verifier, cold) = (Client::new(host, Access::Syscall), &self.shared.hosts[host.0].cold);
-        self.shared.write(&mut verifier, cold, cold.writable.clone())?;
+        self.shared.hosts[host.0].is_killed.store(false, SeqCst);
+        self.shared.overwrite(&mut verifier, cold)?;
         for (index, access) in self.accesses.iter().enumerate() {
             let (shared, stop) = (Arc::clone(&self.shared), Arc::clone(&stop));
             let (mut client, mut rng) = (Client::new(host, *access), Rng::new(self.rng.next_u64()));
@@ -169,7 +197,13 @@ impl Workload {
 
     /// Tolerates EIO and SIGBUS until the next `verify`.
     pub(super) fn allow_errors(&self) {
-        self.shared.errors_allowed.store(true, SeqCst);
+        self.shared.phase.fetch_or(1, SeqCst);
+    }
+
+    /// Ignores the results of a host's clients from now on. After the kill, they must be stopped.
+    pub(super) fn prepare_kill(&self, host: Host) {
+        self.allow_errors();
+        self.shared.hosts[host.0].is_killed.store(true, SeqCst);
     }
 
     /// Suspends the clients, calls `settle`, reads back the files in use and begins the next round.
@@ -178,21 +212,26 @@ impl Workload {
         let suspend = || shared.running.try_write_for(10 * POLL_INTERVAL).ok_or("a client is blocked".into());
         let _suspended = shared.abort.retry(suspend)?;
         settle()?;
-        shared.errors_allowed.store(false, SeqCst);
+        shared.phase.store(shared.phase().next_multiple_of(2), SeqCst);
         shared.regions().for_each(|region| region.history.lock().on_healed());
         for region in shared.sparse_window().iter().chain([&shared.contended]) {
-            shared.read(self.verifier(None), region, region.readable.clone())?;
+            shared.verify(self.verifier(None), region)?;
         }
         shared.logs.iter().try_for_each(|log| shared.verify_log(self.verifier(None), log))?;
         for (host, files) in (0..).map(Host).zip(&shared.hosts) {
             // A read on another node creates a second copy, so most rounds leave the data to its host.
             let reader = Some(host).filter(|_| !self.rng.one_in(3));
             for region in files.private.iter().chain([&files.cold]) {
-                shared.read(self.verifier(reader), region, region.readable.clone())?;
+                shared.verify(self.verifier(reader), region)?;
+            }
+            for region in &files.lazy {
+                // This releases the stores of the host.
+                while !shared.sync(self.verifier(Some(host)), region)? {}
+                shared.verify(self.verifier(reader), region)?;
             }
             shared.verify_log(self.verifier(reader), &files.log)?;
             if reader.is_none() {
-                shared.write(self.verifier(Some(host)), &files.cold, files.cold.writable.clone())?;
+                shared.overwrite(self.verifier(Some(host)), &files.cold)?;
             }
         }
         shared.round.fetch_add(1, SeqCst);
@@ -203,7 +242,7 @@ impl Workload {
     pub(super) fn finish(&mut self) -> Result {
         let shared = Arc::clone(&self.shared);
         for region in shared.sparse.iter().take((shared.round.load(SeqCst) + 2) * SPARSE_WINDOW / 2) {
-            shared.read(self.verifier(None), region, region.readable.clone())?;
+            shared.verify(self.verifier(None), region)?;
         }
         self.clients.keys().copied().collect::<Vec<_>>().into_iter().try_for_each(|host| self.stop(host))
     }
@@ -218,8 +257,13 @@ impl Workload {
 
 impl Shared {
     fn regions(&self) -> impl Iterator<Item = &Region> {
-        let of_hosts = self.hosts.iter().flat_map(|files| files.private.iter().chain([&files.cold]));
+        let of_hosts =
+            self.hosts.iter().flat_map(|files| files.private.iter().chain(&files.lazy).chain([&files.cold]));
         of_hosts.chain([&self.contended]).chain(&self.sparse)
+    }
+
+    fn phase(&self) -> Phase {
+        self.phase.load(SeqCst)
     }
 
     fn sparse_window(&self) -> &[Region] {
@@ -235,7 +279,7 @@ impl Shared {
         // for a round, where they would read stale data if their node were not fenced.
         let stays_local = (self.round.load(SeqCst) + host.0 + index).is_multiple_of(3);
         let region = match if stays_local { 0 } else { rng.between(0, 10) } {
-            0..=1 => &own.private[index],
+            0..=1 => own.lazy.get(index).filter(|_| rng.one_in(2)).unwrap_or(&own.private[index]),
             2 => {
                 let other = pick(rng, &self.hosts);
                 pick(rng, &other.private)
@@ -245,10 +289,12 @@ impl Shared {
             7..=8 => return self.step_log(client, &own.log, rng),
             _ => return self.step_log(client, pick(rng, &self.logs), rng),
         };
-        if rng.one_in(2) {
-            self.write(client, region, part_of(rng, &region.writable))
+        if self.is_replicated && rng.one_in(5) {
+            self.sync(client, region).map(drop)
+        } else if rng.one_in(2) {
+            self.write(client, region, part_of(rng, &region.writable)).map(drop)
         } else {
-            self.read(client, region, part_of(rng, &region.readable))
+            self.read(client, region, part_of(rng, &region.readable)).map(drop)
         }
     }
 
@@ -264,61 +310,109 @@ impl Shared {
             let (end, stamp) = (size + within(rng, 1..2 * PAGE_WORDS), rng.next_u64() as Stamp | 1);
             (Operation::Append(size..end, stamp), end, stamp)
         };
-        log.resize(size, stamp, self.call(client, file, &operation)?.is_some());
+        let is_acked = self.call(client, file, &operation)?.is_some() && self.sync_log(client, file)?;
+        log.resize(size, stamp, is_acked);
         if rng.one_in(20) {
             self.call(client, file, &Operation::Close)?;
         }
         Ok(())
     }
 
-    fn write(&self, client: &mut Client, region: &Region, words: Range<usize>) -> Result {
-        let stamp =
-            region.history.lock().begin_write(format!("{client}, round {}", self.round.load(SeqCst) + 1));
-        if self.call(client, &region.file, &Operation::Write(words.clone(), stamp))?.is_some() {
-            region.history.lock().ack_write(words, stamp);
-        }
-        Ok(())
+    /// Writes, and returns whether that succeeded, like the following functions.
+    fn write(&self, client: &mut Client, region: &Region, words: Range<usize>) -> Result<bool> {
+        let (writer, phase) = (format!("{client}, round {}", self.round.load(SeqCst) + 1), self.phase());
+        let stamp = region.history.lock().begin_write(writer);
+        let done = self.call(client, &region.file, &Operation::Write(words.clone(), stamp))?;
+        Ok(done.map(|_| region.history.lock().ack_write(words, stamp, phase)).is_some())
     }
 
-    fn read(&self, client: &mut Client, region: &Region, words: Range<usize>) -> Result {
-        let expected = region.history.lock().begin_read(words.clone());
-        let Some(found) = self.call(client, &region.file, &Operation::Read(words.clone()))? else {
-            return Ok(());
+    fn sync(&self, client: &mut Client, region: &Region) -> Result<bool> {
+        let before = region.history.lock().snapshot(region.readable.clone());
+        let done = self.call(client, &region.file, &Operation::Sync)?;
+        Ok(done.map(|done| region.history.lock().ack_sync(&before, done.opened)).is_some())
+    }
+
+    fn read(&self, client: &mut Client, region: &Region, words: Range<usize>) -> Result<bool> {
+        let (phase, before) = (self.phase(), region.history.lock().snapshot(words.clone()));
+        let Some(done) = self.call(client, &region.file, &Operation::Read(words.clone()))? else {
+            return Ok(false);
         };
-        let verdict = region.history.lock().check_read(words, &expected, &found);
-        Ok(verdict.map_err(|error| format!("{client}: {}: {error}", region.file))?)
+        let verdict = region.history.lock().check_read(words, &before, &done.found, (done.opened, phase));
+        verdict.map_err(|error| format!("{client}: {}: {error}", region.file))?;
+        Ok(true)
+    }
+
+    /// Makes a change to a replicated log count as acknowledged.
+    fn sync_log(&self, client: &mut Client, file: &str) -> Result<bool> {
+        Ok(!self.is_replicated || self.call(client, file, &Operation::Sync)?.is_some())
     }
 
     fn read_log(&self, client: &mut Client, file: &str, log: &Log) -> Result<Option<Vec<Stamp>>> {
-        let Some(found) = self.call(client, file, &Operation::ReadAll)? else { return Ok(None) };
-        log.check_read(&found).map_err(|error| format!("{client}: {file}: {error}"))?;
+        let Some(Done { found, .. }) = self.call(client, file, &Operation::ReadAll)? else { return Ok(None) };
+        log.check_read(&found, self.is_replicated).map_err(|error| format!("{client}: {file}: {error}"))?;
         Ok(Some(found))
+    }
+
+    /// Writes and syncs a whole region between outages, when only a fenced descriptor may fail.
+    fn overwrite(&self, client: &mut Client, region: &Region) -> Result {
+        while !self.write(client, region, region.writable.clone())? {}
+        if self.is_replicated { self.sync(client, region).map(drop) } else { Ok(()) }
+    }
+
+    /// Reads a whole region between outages.
+    fn verify(&self, client: &mut Client, region: &Region) -> Result {
+        while !self.read(client, region, region.readable.clone())? {}
+        Ok(())
     }
 
     fn verify_log(&self, client: &mut Client, LogFile { file, log }: &LogFile) -> Result {
         let mut log = log.lock();
+        while !self.sync_log(client, file)? {}
         if let Some(contents) = self.read_log(client, file, &log)? {
             log.on_healed(contents);
         }
         self.call(client, file, &Operation::Close).map(drop)
     }
 
-    /// Performs an operation. Returns `None` if it failed in a way that the current fault excuses.
-    fn call(&self, client: &mut Client, file: &str, operation: &Operation) -> Result<Option<Vec<Stamp>>> {
-        let error = match client.call(&self.paths, &self.abort, file, operation) {
-            Ok(Ok(stamps)) => {
+    /// Performs an operation. Returns `None` if it failed in a way that a fault excuses.
+    fn call(&self, client: &mut Client, file: &str, operation: &Operation) -> Result<Option<Done>> {
+        let opened = client.opened.get(file).copied();
+        let result = client.call(&self.paths, &self.abort, file, operation);
+        if self.hosts[client.host.0].is_killed.load(SeqCst) {
+            return Ok(None);
+        }
+        let phase = self.phase();
+        let may_be_fenced = self.is_replicated && opened.is_some_and(|opened| opened < phase);
+        let error = match result {
+            Ok(Ok(found)) => {
                 self.counts.succeeded.fetch_add(1, SeqCst);
-                return Ok(Some(stamps));
+                // Without replicas nothing may roll back, as if the file had always been open.
+                let opened = if self.is_replicated { opened.unwrap_or(phase) } else { 0 };
+                match operation {
+                    Operation::Close => client.opened.remove(file),
+                    _ => client.opened.insert(file.into(), opened),
+                };
+                return Ok(Some(Done { found, opened }));
             }
-            Ok(Err(_)) if self.errors_allowed.load(SeqCst) => {
+            Ok(Err(_)) if is_outage(phase) || may_be_fenced => {
                 self.counts.failed.fetch_add(1, SeqCst);
+                if self.is_replicated {
+                    self.call(client, file, &Operation::Close)?;
+                }
                 return Ok(None);
             }
-            Ok(Err(error)) => format!("{error} while no node was paused or partitioned"),
+            Ok(Err(error)) => format!("{error} while no node was paused, partitioned or dead"),
             Err(error) => error.to_string(),
         };
         Err(format!("{client}: {file}: {operation}: {error}").into())
     }
+}
+
+/// The result of an operation that succeeded.
+struct Done {
+    found: Vec<Stamp>,
+    /// The phase by which its descriptor was open.
+    opened: Phase,
 }
 
 pub(super) fn within(rng: &mut Rng, range: Range<usize>) -> usize {
@@ -333,5 +427,6 @@ fn pick<'a, T>(rng: &mut Rng, items: &'a [T]) -> &'a T {
 fn part_of(rng: &mut Rng, words: &Range<usize>) -> Range<usize> {
     let start = within(rng, words.clone());
     let end = words.end.min(start + within(rng, 1..PAGE_WORDS));
-    if rng.one_in(2) { start..end } else { start - start % PAGE_WORDS..end.next_multiple_of(PAGE_WORDS) }
+    let pages = words.start.max(start - start % PAGE_WORDS)..words.end.min(end.next_multiple_of(PAGE_WORDS));
+    if rng.one_in(2) { start..end } else { pages }
 }

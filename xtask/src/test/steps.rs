@@ -23,7 +23,7 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("vm", Exclusive, vm::vm, "litmus and stress tests, fsx and kills on the fast path"),
     Step::on_build("jvm", Exclusive, jvm, "the JVM adapter and its launcher"),
     Step::on_build("hostile", Light, hostile, "stopping and killing nodes and processes"),
-    Step::on_build("chaos", Light, chaos, "pauses, partitions, joins and leaves under a checksummed load"),
+    Step::on_build("chaos", Light, chaos, "pauses, partitions, joins, leaves and kills under a checked load"),
     Step::on_build("posix", Light, posix::posix, "pjdfstest, fsx and fio on mounts"),
     Step::on_build("guest", Background, guest_runner, "the QEMU guest runner"),
     Step::on_source("rxe", Background, rxe, "the soft-RoCE scripts, in the guest"),
@@ -111,10 +111,14 @@ fn hostile(scale: Scale) -> Result<Tally, Error> {
     nextest(scale, &["--run-ignored=only", "--test-threads=1", "-E", "test(/^mount_hostile::/)"])
 }
 
-/// The quick run injects each kind of fault about once. A kill then shows that the test detects data loss.
+/// The quick run injects each kind of fault about once. A kill without replicas then shows that the test
+/// detects data loss.
 fn chaos(scale: Scale) -> Result<Tally, Error> {
     let arguments = scale.pick(&["--faults=13", "--seed=1"][..], &["--faults=200"]);
     let mut tally = count(crate::chaos::command()?.args(arguments))?;
+    for (replicas, quick) in [("--replicas=2", "--faults=5"), ("--replicas=3", "--faults=3")] {
+        tally += count(crate::chaos::command()?.args([replicas, scale.pick(quick, "--faults=200")]))?;
+    }
     tally += nextest(scale, &["--run-ignored=only", "-E", "test(/^chaos::/)"])?;
     Ok(tally)
 }
