@@ -15,7 +15,7 @@ mod leaving;
 mod libscifs;
 mod manual;
 mod mounting;
-mod programs;
+pub(crate) mod programs;
 mod pthreads;
 mod recover;
 mod security;

@@ -6,6 +6,7 @@ Commands refer to a file by the name given to `open`. A fatal signal is reported
 import ctypes
 import fcntl
 import hashlib
+import itertools
 import mmap
 import os
 import signal
@@ -182,6 +183,29 @@ def read_loop(path, rounds):
             int(file.read())
 
 
+def sqlite_write(path, journal):
+    """Commits one row at a time and replies with its number, until the database fails."""
+    import sqlite3
+    database = sqlite3.connect(path)
+    database.executescript("""pragma journal_mode = %s; pragma synchronous = full; pragma wal_autocheckpoint = 20;
+        create table rows(number integer primary key, data); create index by_data on rows(data)""" % journal)
+    try:
+        for number in itertools.count(1):
+            with database:
+                database.execute("insert into rows values(?, randomblob(1500))", (number,))
+            print("ok", number, flush=True)
+    except sqlite3.Error as error:
+        raise OSError(5, str(error))
+
+
+def sqlite_check(path):
+    """Returns the result of the integrity check, the number of rows and the highest row number."""
+    import sqlite3
+    query = sqlite3.connect(path).execute
+    return "%s %d %d" % (query("pragma integrity_check").fetchone()
+                         + query("select count(*), max(number) from rows").fetchone())
+
+
 CONTROL = ".scifs-control"
 INFO = "<4I7Q"
 IOCTL = {
@@ -189,6 +213,7 @@ IOCTL = {
     "prefetch": 0x4018F506, "key": 0x8010F507, "keyed_wait": 0x4030F508, "keyed_notify": 0x4020F509,
     "claim": 0x4020F50A, "pin": 0x4010F50E, "keyed_pin": 0x4020F50F, "prefetchv": 0x4C08F510,
     "write_key": 0x8010F511, "keyed_barrier": 0x4020F512, "keyed_release": 0x4010F514,
+    "keyed_sync": 0x4010F515,
 }
 
 
@@ -339,6 +364,10 @@ COMMANDS = {
     "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),
     "keyed_barrier": lambda name, offset, parties: keyed("keyed_barrier", name, "<QII", offset, parties, 0),
     "keyed_release": lambda name: keyed("keyed_release", name, ""),
+    "keyed_sync": lambda name: keyed("keyed_sync", name, ""),
+    "sqlite_write": sqlite_write, "sqlite_check": sqlite_check,
+    "flush": lambda name: maps[name].flush(),
+    "inode": lambda name: os.fstat(files[name]).st_ino,
     "fsync": lambda name: os.fsync(files[name]),
     "set_key": lambda name, key: keys.update({name: bytes.fromhex(key)}),
     "size": lambda name: os.fstat(files[name]).st_size,

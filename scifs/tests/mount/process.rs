@@ -48,7 +48,19 @@ pub(crate) fn value(value: impl ToString) -> Reply {
 
 impl Process {
     pub(crate) fn start(mountpoint: &Path) -> Self {
-        let mut child = Command::new("python3")
+        Self::spawn(Command::new("python3"), mountpoint)
+    }
+
+    /// Starts a process under `scifs exec`.
+    pub(crate) fn start_preloaded(mountpoint: &Path) -> Self {
+        crate::cli::programs::libraries();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_scifs"));
+        command.args(["exec", "--", "python3"]);
+        Self::spawn(command, mountpoint)
+    }
+
+    fn spawn(mut python: Command, mountpoint: &Path) -> Self {
+        let mut child = python
             .args([
                 "-c",
                 &format!("{}{}serve()", include_str!("process.py"), include_str!("../vm/sharing.py")),
