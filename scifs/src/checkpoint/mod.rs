@@ -2,4 +2,5 @@
 
 pub mod cut;
 pub mod image;
+pub mod restore;
 pub mod source;

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::daemon::StartError;
 use crate::daemon::control::ControlError;
 use crate::daemon::metrics_http::MetricsError;
+use crate::daemon::{StartError, StateError};
 use crate::exit::Exit;
 use crate::fuse::MountError;
 use crate::options::OptionsError;
@@ -120,6 +120,10 @@ fn mount_exit(error: &StartError) -> Exit {
         StartError::Mount(
             MountError::Refused { .. } | MountError::HelperRefused { .. } | MountError::Unmount { .. },
         ) => Exit::Failed,
+        StartError::State(
+            StateError::Io { .. } | StateError::Volatile(_) | StateError::InUse(_) | StateError::Owner(_),
+        ) => Exit::Usage,
+        StartError::State(_) => Exit::Failed,
         _ => Exit::System,
     }
 }

@@ -33,6 +33,10 @@ Examples:
     scifs create /dsm/data --size 1T
     scifs stat /dsm/data
 
+  Keep the files across restarts, or save them once:
+    scifs /dsm -o state=/var/lib/scifs     later: scifs shutdown /dsm
+    scifs checkpoint /dsm dsm.img          later: scifs restore dsm.img /dsm
+
   Run a program on the fast path (--verbose shows which path each mapping uses):
     scifs exec -- python3 job.py /dsm/data
 
@@ -63,6 +67,9 @@ Node options (-o):
   failure_timeout_ms=N  time until an unresponsive member is declared dead; must be the same
                         on all nodes (default: 10000)
   voters=3|5            maximum number of voting members (default: 3)
+  state=DIR             save the files in DIR periodically and when the cluster stops, and
+                        restore them when this node creates a cluster
+  checkpoint_s=N        seconds between the checkpoints in state=, or 0 for none (default: 300)
   metrics=HOST:PORT     serve Prometheus metrics, without authentication (default: off)"
     };
 }

@@ -15,7 +15,7 @@ use crate::exit::Exit;
 /// Tell a local node to unmount, hand over its pages, leave its cluster and exit
 ///
 /// Refuses if data would be lost, for example because the other members lack the memory for its pages.
-/// Stopping the last node ends the cluster and discards all files.
+/// Stopping the last node ends the cluster, and discards all files unless the node has state=.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Node name, mountpoint or control socket path
@@ -31,7 +31,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node may take to start leaving, and to exit after it has left.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-const WAITING_TEMPLATE: &str = "{spinner} {elapsed:>4} {wide_msg}";
+pub(super) const WAITING_TEMPLATE: &str = "{spinner} {elapsed:>4} {wide_msg}";
 const MOVING_TEMPLATE: &str = "handing over [{wide_bar}] {bytes}/{total_bytes}, {bytes_per_sec}, {eta} left";
 
 #[derive(Debug, thiserror::Error)]
@@ -91,13 +91,21 @@ impl LocalNode {
         force: bool,
         trigger: impl FnOnce() -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let start = || {
+        self.start_and_follow(force, || {
             if force {
                 // In this order, a failed unmount does not affect a later departure.
                 return trigger().and_then(|()| self.request("leave-force").map(drop));
             }
             self.check().and_then(|()| trigger())
-        };
+        })
+    }
+
+    /// Starts the node's departure with `start` and waits for the result.
+    pub(super) fn start_and_follow(
+        &self,
+        force: bool,
+        start: impl FnOnce() -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
         // Requests also fail if the node has left in the meantime.
         if let Err(error) = start() {
             return self.exit.wait(POLL_INTERVAL).map_or(Err(error), |outcome| self.on_exit(outcome));
@@ -166,6 +174,9 @@ impl LocalNode {
 }
 
 pub(super) fn draw(bar: &ProgressBar, progress: &LeaveProgress) {
+    if let Some(checkpoint) = progress.checkpoint {
+        return super::checkpoint::draw(bar, "writing a checkpoint", checkpoint);
+    }
     let is_moving = progress.blocker.is_none() && progress.moved_bytes < progress.total_bytes;
     if let Ok(style) =
         ProgressStyle::with_template(if is_moving { MOVING_TEMPLATE } else { WAITING_TEMPLATE })

@@ -3,6 +3,7 @@
 //! Every failure is reported as one line on stderr and an [`Exit`] code.
 
 mod check;
+mod checkpoint;
 mod completions;
 mod create;
 mod dev;
@@ -24,6 +25,7 @@ mod recover;
 mod report;
 mod secret;
 mod show;
+mod shutdown;
 mod stat;
 mod supervisor;
 mod umount;
@@ -70,6 +72,9 @@ enum Command {
     Ping(query::PingArgs),
     Leave(leave::Args),
     Drain(drain::Args),
+    Shutdown(shutdown::Args),
+    Checkpoint(checkpoint::CheckpointArgs),
+    Restore(checkpoint::RestoreArgs),
     Recover(recover::Args),
     Node(node::Args),
     /// Manage a development cluster on this machine
@@ -122,6 +127,9 @@ pub fn run() -> Exit {
         Some(Command::Ping(args)) => query::ping(&args),
         Some(Command::Leave(args)) => leave::run(&args),
         Some(Command::Drain(args)) => drain::run(&args),
+        Some(Command::Shutdown(args)) => shutdown::run(&args),
+        Some(Command::Checkpoint(args)) => checkpoint::checkpoint(&args),
+        Some(Command::Restore(args)) => checkpoint::restore(&args),
         Some(Command::Recover(args)) => recover::run(&args),
         Some(Command::Node(args)) => node::run(&args),
         Some(Command::Dev(command)) => dev::run(&command),

@@ -4,7 +4,8 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use crate::daemon::LeaveProgress;
+use super::checkpoint::{age, contents};
+use crate::daemon::{LeaveProgress, StateStatus};
 use crate::namespace::replicas::ReplicationTotals;
 
 /// Formats a byte count with a binary unit.
@@ -65,6 +66,7 @@ pub(super) fn status(status: &Value) -> String {
     );
     unavailable_pages(status, &mut text);
     replication(&status["replication"], &mut text);
+    state(&status["state"], &mut text);
     leaving(&status["leaving"], &mut text);
     mount(&status["mount"], &mut text);
     requests(&status["metrics"], &mut text);
@@ -123,6 +125,27 @@ fn replication(totals: &Value, text: &mut String) {
             bytes(under_replicated_bytes)
         ),
     };
+}
+
+fn state(state: &Value, text: &mut String) {
+    let Ok(StateStatus { image, last, progress, error }) = serde_json::from_value(state.clone()) else {
+        return;
+    };
+    let _ = match last {
+        Some(last) => writeln!(
+            text,
+            "last checkpoint {} in {image}: {}",
+            age(last.time),
+            contents(last.inodes, last.data_bytes)
+        ),
+        None => writeln!(text, "no checkpoint yet in {image}"),
+    };
+    if let Some(progress) = progress {
+        let _ = writeln!(text, "writing a checkpoint: {} of {}", bytes(progress.done), bytes(progress.total));
+    }
+    if let Some(error) = error {
+        let _ = writeln!(text, "CHECKPOINT FAILED: {error}");
+    }
 }
 
 fn leaving(progress: &Value, text: &mut String) {

@@ -75,7 +75,7 @@ impl Supervisor {
     ) -> Result<(), CliError> {
         let registry = running.node().registry();
         self.metrics = metrics.map(|at| MetricsServer::start(&at.to_string(), registry)).transpose()?;
-        running.departure().allow_drain(self.stop.clone());
+        running.departure().allow_remote_stop(self.stop.clone());
         self.server.serve_cuts(running.cut_source());
         let weak: Weak<S> = Arc::downgrade(running);
         // `serve` is called only once, so the slot is empty.
@@ -182,6 +182,9 @@ fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::
                 let (member, step): (u32, DrainStep) = serde_json::from_str(arguments).ok()?;
                 json!(step.run_on(member, running.node(), running.departure()))
             }
+            _ if let Some(step) = request.strip_prefix("shutdown ") => {
+                json!(running.departure().run_on_all(serde_json::from_str(step).ok()?))
+            }
             _ => return None,
         })
     })
@@ -197,6 +200,7 @@ fn status_json(running: &dyn RunningNode) -> Value {
         fields.insert("mount".into(), json!(running.mount_status().filter(|_| leaving.is_none())));
         fields.insert("leaving".into(), json!(leaving));
         fields.insert("replication".into(), json!(running.replication()));
+        fields.insert("state".into(), json!(running.departure().state_status()));
         fields.insert("metrics".into(), metrics);
     }
     status

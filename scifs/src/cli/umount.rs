@@ -16,7 +16,7 @@ use crate::tools;
 /// Unmount, and wait until the node has handed over its pages and left its cluster
 ///
 /// Refuses if data would be lost, for example because the other members lack the memory for its pages.
-/// Unmounting the last node ends the cluster and discards all files.
+/// Unmounting the last node ends the cluster, and discards all files unless the node has state=.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     mountpoint: PathBuf,

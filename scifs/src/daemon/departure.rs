@@ -3,6 +3,9 @@
 //! Each attempt checks that the pages fit elsewhere, takes the cluster-wide leave lock, hands the pages over
 //! and asks for the node's removal. Between attempts the node is an ordinary member and holds no lock.
 //! Nothing moves until everything fits, so a waiting node does not use up the memory of the others.
+//!
+//! Once every member is stopping, the first to get the lock has the final checkpoints written (`shutdown.rs`).
+//! Only then do the members leave without a handover.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -15,9 +18,12 @@ use scios::cluster::{Quorum, Standing};
 use scios::node::Node;
 use serde::{Deserialize, Serialize};
 
+use super::checkpointer::StateStatus;
 use super::cluster_link::EPOCH_FIRST;
 use super::hooks::DaemonHooks;
 use super::notify;
+use super::shutdown::{ShutdownReport, ShutdownStep, checkpoint_members};
+use crate::checkpoint::image::Progress;
 use crate::fuse::{Backend, FuseService};
 use crate::pager::Capacity;
 
@@ -31,7 +37,13 @@ const RECOUNT_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Exceeds the time from deleting a file until all members have freed its pages.
-const DELETION_DELAY_MAX: Duration = Duration::from_secs(3);
+pub(super) const DELETION_DELAY_MAX: Duration = Duration::from_secs(3);
+
+/// The interval between attempts at the final checkpoints.
+const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Exceeds the time that a member takes to unmount while its files are open.
+const UNMOUNT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The cluster replaces and expels a failed leader within this many failure timeouts.
 const FAILOVER_TIMEOUTS: u32 = 3;
@@ -63,12 +75,16 @@ pub enum Blocker {
     NoQuorum,
     #[error("no member would remain to keep the data; add a node")]
     LastNode,
+    #[error("the checkpoint on {member} failed: {error}")]
+    Checkpoint { member: String, error: String },
+    #[error("the shutdown is waiting for {} to unmount; repeat scifs shutdown", members.join(", "))]
+    Mounted { members: Vec<String> },
 }
 
 /// The reason for shutting down.
 #[derive(Debug)]
 pub enum StopReason {
-    /// A signal, a `leave` request on the control socket or a drain.
+    /// A signal, a `leave` request on the control socket, a drain or a shutdown of the cluster.
     Requested,
     Unmounted,
 }
@@ -78,6 +94,8 @@ pub enum StopReason {
 pub struct LeaveProgress {
     pub moved_bytes: u64,
     pub total_bytes: u64,
+    /// Set while the departure waits for a checkpoint.
+    pub checkpoint: Option<Progress>,
     pub blocker: Option<Blocker>,
     /// How long the blocker may take to clear without the operator's help.
     pub grace_ms: u64,
@@ -104,6 +122,16 @@ struct State {
     is_drain: bool,
     /// The last shortage of memory, and when to count the pages again.
     shortage: Option<(Blocker, Instant)>,
+    /// The members up to this number are shutting down, and so must not receive pages.
+    shutdown: Option<u32>,
+    /// Local requests fail, so no write can be missing from a later checkpoint.
+    is_sealed: bool,
+    /// The checkpoint that precedes a handover has been attempted.
+    has_checkpointed: bool,
+    /// The last failure of the final checkpoints, and when to try again.
+    failed_checkpoint: Option<(Blocker, Instant)>,
+    /// The final checkpoints are complete, and other members may have discarded their pages.
+    is_ending: bool,
 }
 
 /// Where the pages of this node will go.
@@ -158,8 +186,8 @@ impl Departure {
         progress
     }
 
-    /// Lets a drain request the shutdown of this node through `stop`.
-    pub fn allow_drain(&self, stop: Sender<StopReason>) {
+    /// Lets other members stop this node through `stop`, by a drain or a shutdown.
+    pub fn allow_remote_stop(&self, stop: Sender<StopReason>) {
         self.stop.get_or_init(|| stop);
     }
 
@@ -168,6 +196,31 @@ impl Departure {
         if let Some(stop) = self.stop.get().filter(|_| !state.is_drain && state.progress.is_none()) {
             state.is_drain = stop.send(StopReason::Requested).is_ok();
         }
+    }
+
+    /// Stops this node as part of a shutdown of the members up to `newest`. Fails while it is starting.
+    pub(super) fn start_shutdown(&self, newest: u32) -> Option<()> {
+        let (mut state, stop) = (self.state.lock(), self.stop.get()?);
+        (state.shutdown, state.is_drain, state.failed_checkpoint) = (Some(newest), false, None);
+        match &mut state.progress {
+            Some(progress) => progress.blocker = None,
+            None => stop.send(StopReason::Requested).ok()?,
+        }
+        Some(())
+    }
+
+    pub(super) fn set_ending(&self) {
+        self.state.lock().is_ending = true;
+    }
+
+    /// Performs a step of a shutdown on all members. Blocks.
+    pub fn run_on_all(&self, step: ShutdownStep) -> ShutdownReport {
+        self.hooks.shutdown.run_on_all(step, &self.node)
+    }
+
+    /// Returns the status of this node's checkpoints, if it has `state=`.
+    pub fn state_status(&self) -> Option<StateStatus> {
+        Some(self.hooks.shutdown.checkpointer()?.status())
     }
 
     /// Returns the state of the departure, if it has started.
@@ -195,7 +248,12 @@ impl Departure {
                     return self.finish();
                 }
                 // There is nothing to lose, but a failover may have needed this node's vote.
-                Err(_) if was_unused && requested_at.elapsed() > self.failover_time() && self.is_unused() => {
+                Err(blocker)
+                    if was_unused
+                        && !matches!(blocker, Blocker::Checkpoint { .. } | Blocker::Mounted { .. })
+                        && requested_at.elapsed() > self.failover_time()
+                        && self.is_unused() =>
+                {
                     self.leave_if_reachable();
                     return LeaveOutcome::Graceful;
                 }
@@ -210,29 +268,93 @@ impl Departure {
 
     fn attempt(&self, requested_at: Instant) -> Result<LeaveOutcome, Blocker> {
         let backend = self.backend()?;
+        if self.state.lock().shutdown.is_some() {
+            self.seal(&backend);
+        }
         if !self.is_drain() {
             backend.pager.announce_stopping();
         }
         self.plan(&backend, requested_at)?;
         self.update(|progress| {
-            // A stall is over only when pages move again.
-            progress.blocker.take_if(|blocker| !matches!(blocker, Blocker::Stalled { .. }));
+            // These are over only when pages move again or the node leaves.
+            progress
+                .blocker
+                .take_if(|blocker| !matches!(blocker, Blocker::Stalled { .. } | Blocker::Checkpoint { .. }));
         });
         let _lock = backend.acquire_leave_lock(|| has_quorum(&backend)).ok_or(Blocker::NoQuorum)?;
         // Any epoch change before the removal invalidates the handover.
-        while let Plan::HandOver(recipients) = self.plan(&backend, requested_at)? {
-            let departures = self.hand_over(&backend, &recipients)?;
-            if self.request_removal(&backend, departures) {
-                return Ok(self.finish());
+        loop {
+            match self.plan(&backend, requested_at)? {
+                Plan::HandOver(_) if self.checkpoint_before_handover() => {}
+                Plan::HandOver(recipients) => {
+                    let departures = self.hand_over(&backend, &recipients)?;
+                    if self.request_removal(&backend, departures) {
+                        return Ok(self.finish());
+                    }
+                }
+                Plan::EndCluster if self.write_final_checkpoints(&backend)? => {
+                    tracing::info!("every member is stopping, which ends the cluster");
+                    return Ok(self.finish());
+                }
+                Plan::EndCluster => {}
             }
         }
-        tracing::info!("every member is stopping, which ends the cluster");
-        Ok(self.finish())
+    }
+
+    /// Fails all further local requests.
+    fn seal(&self, backend: &Backend) {
+        if !std::mem::replace(&mut self.state.lock().is_sealed, true) {
+            backend.pager.stop_requests();
+        }
+    }
+
+    /// Brings this node's image up to date, once. Returns whether it has tried. The files outlive the node, so a
+    /// failure is only logged.
+    fn checkpoint_before_handover(&self) -> bool {
+        let Some(checkpointer) = self.hooks.shutdown.checkpointer() else { return false };
+        if std::mem::replace(&mut self.state.lock().has_checkpointed, true) {
+            return false;
+        }
+        checkpointer.request();
+        while let Some(checkpoint) = checkpointer.status().progress {
+            self.update(|progress| progress.checkpoint = Some(checkpoint));
+            std::thread::sleep(REMOVAL_POLL_INTERVAL);
+        }
+        self.update(|progress| progress.checkpoint = None);
+        true
+    }
+
+    /// Saves the files on the members with `state=`. Returns false if a node has joined meanwhile.
+    fn write_final_checkpoints(&self, backend: &Backend) -> Result<bool, Blocker> {
+        if !self.state.lock().is_ending {
+            if let Some((blocker, _)) =
+                self.state.lock().failed_checkpoint.clone().filter(|(_, until)| Instant::now() < *until)
+            {
+                return Err(blocker);
+            }
+            let before = self.run_on_all(ShutdownStep::Status).require_replies()?;
+            if before.states.is_empty() {
+                return Ok(true);
+            }
+            self.seal(backend);
+            let on_progress = |checkpoint| self.update(|progress| progress.checkpoint = Some(checkpoint));
+            let saved = checkpoint_members::<Blocker>(|step| Ok(self.run_on_all(step)), on_progress);
+            self.update(|progress| progress.checkpoint = None);
+            let retry_at = Instant::now() + CHECKPOINT_RETRY_INTERVAL;
+            self.state.lock().failed_checkpoint = saved.clone().err().map(|blocker| (blocker, retry_at));
+            if saved?.newest != before.newest {
+                return Ok(false);
+            }
+        }
+        self.run_on_all(ShutdownStep::End).require_replies().map(|_| true)
     }
 
     fn plan(&self, backend: &Backend, requested_at: Instant) -> Result<Plan, Blocker> {
         if !has_quorum(backend) {
             return Err(Blocker::NoQuorum);
+        }
+        if self.state.lock().is_ending {
+            return Ok(Plan::EndCluster);
         }
         let (mut recipients, mut unreachable) = (Vec::new(), Vec::new());
         for (id, reply) in backend.pager.query_capacity(false) {
@@ -252,6 +374,7 @@ impl Departure {
             return Err(Blocker::Unreachable { members: unreachable });
         }
         if !self.is_forced() {
+            self.check_shutdown(backend, &recipients)?;
             let members = backend.cluster.view().absent_names();
             if !members.is_empty() && backend.pager.has_undecided_pages() {
                 return Err(Blocker::Undecided { members });
@@ -259,6 +382,17 @@ impl Departure {
             self.check_memory(backend, &mut recipients)?;
         }
         Ok(Plan::HandOver(recipients))
+    }
+
+    /// Fails while members that are part of a shutdown are still mounted.
+    fn check_shutdown(&self, backend: &Backend, others: &[(NodeId, Capacity)]) -> Result<(), Blocker> {
+        let Some(newest) = self.state.lock().shutdown else { return Ok(()) };
+        let view = backend.cluster.view();
+        let mounted =
+            others.iter().filter(|(_, capacity)| !capacity.stopping).filter_map(|(id, _)| view.member(*id));
+        let members: Vec<_> =
+            mounted.filter(|member| member.number <= newest).map(|member| member.name.clone()).collect();
+        if members.is_empty() { Ok(()) } else { Err(Blocker::Mounted { members }) }
     }
 
     /// Checks that this node's pages fit. Counts pages, here and then on the recipients, only if necessary.
@@ -372,7 +506,9 @@ impl Departure {
                 "{name} stays in the cluster because {blocker}, or discard its data with: \
                  scifs leave --force {name}"
             );
-            tracing::warn!("{text}");
+            if !matches!(blocker, Blocker::Mounted { .. }) {
+                tracing::warn!("{text}");
+            }
             notify::status(&text);
         }
         let grace_ms = self.grace_ms(Some(&blocker));
@@ -411,7 +547,8 @@ impl Departure {
 
     fn grace_ms(&self, blocker: Option<&Blocker>) -> u64 {
         let grace = match blocker {
-            None => Duration::ZERO,
+            None | Some(Blocker::Checkpoint { .. }) => Duration::ZERO,
+            Some(Blocker::Mounted { .. }) => self.failover_time() + UNMOUNT_DELAY_MAX,
             Some(Blocker::NoMemory { .. }) => DELETION_DELAY_MAX,
             Some(_) if self.is_unused() => self.failover_time() * 2,
             Some(_) => self.failover_time(),

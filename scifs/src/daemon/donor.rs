@@ -6,12 +6,15 @@ use std::sync::Arc;
 
 use scios::node::{Node, NodeConfig};
 
+use super::checkpointer::Checkpointer;
 use super::damage::{DamageDetail, DamageReport};
 use super::hooks::DaemonHooks;
 use super::hot::HotReport;
+use super::state_dir::{StateConfig, StateDir, StateError, unrestored_root, wait_for_restore};
 use super::{Departure, StartError};
 use crate::checkpoint::cut::ClusterSource;
-use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, Session};
+use crate::checkpoint::image::ImageError;
+use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, Session};
 use crate::namespace::replicas::ReplicationTotals;
 use crate::namespace::{Namespace, RootAttrs, Time};
 use crate::vm::FastPathUsers;
@@ -32,18 +35,38 @@ pub struct Donor {
 }
 
 impl Donor {
-    pub fn start(config: NodeConfig) -> Result<Self, StartError> {
-        Self::start_with(config, FuseConfig::default())
+    /// Joins or creates the cluster, and waits until it has restored its checkpoint, if there is one.
+    pub fn start(config: NodeConfig, state: Option<StateConfig>) -> Result<Self, StartError> {
+        Self::start_with(config, state, FuseConfig::default())
     }
 
     /// Starts a node that will serve a mount.
-    pub(super) fn start_with(config: NodeConfig, fuse_config: FuseConfig) -> Result<Self, StartError> {
-        let root_attrs = RootAttrs {
-            uid: rustix::process::getuid().as_raw(),
-            gid: rustix::process::getgid().as_raw(),
-            mode: ROOT_MODE,
-            now: now(),
-        };
+    pub(super) fn start_with(
+        config: NodeConfig,
+        state: Option<StateConfig>,
+        fuse_config: FuseConfig,
+    ) -> Result<Self, StartError> {
+        let dir = state.map(|state| StateDir::open(state, config.join.is_empty())).transpose()?;
+        let image = dir.as_ref().map(StateDir::latest).transpose()?.flatten();
+        let donor = Self::join(config, image.as_ref().map_or_else(empty_root, unrestored_root), fuse_config)?;
+        let (service, timeout) = (donor.service()?, donor.node.config().failure_timeout);
+        let resumed = dir.as_ref().map_or(Ok(()), |dir| {
+            let backend = service.backend().ok_or(StateError::NotServing)?;
+            dir.resume(image.as_ref(), &backend, timeout)
+        });
+        if let Err(StateError::Image(ImageError::Foreign(_))) = resumed {
+            donor.hooks.shutdown.connect(&donor.departure, None);
+            donor.departure.run(|| {});
+        }
+        resumed?;
+        let last = image.map(|image| image.summary());
+        wait_for_restore(service, timeout)?;
+        let checkpointer = dir.map(|dir| Checkpointer::start(dir, last, donor.cut_source())).transpose()?;
+        donor.hooks.shutdown.connect(&donor.departure, checkpointer);
+        Ok(donor)
+    }
+
+    fn join(config: NodeConfig, root_attrs: RootAttrs, fuse_config: FuseConfig) -> Result<Self, StartError> {
         let hooks =
             DaemonHooks::new(root_attrs, config.failure_timeout * REQUEST_TIMEOUT_FACTOR, fuse_config);
         let node_hooks = Arc::clone(&hooks);
@@ -80,9 +103,11 @@ impl Donor {
         kernel_options: &KernelMountOptions,
         fast_path_users: FastPathUsers,
     ) -> Result<Session, StartError> {
-        let service =
-            self.hooks.service().ok_or_else(|| StartError::Services("service not started".into()))?;
-        Ok(service.mount(mountpoint, kernel_options, fast_path_users, self.node.registry())?)
+        Ok(self.service()?.mount(mountpoint, kernel_options, fast_path_users, self.node.registry())?)
+    }
+
+    fn service(&self) -> Result<&FuseService, StartError> {
+        self.hooks.service().ok_or_else(|| StartError::Services("service not started".into()))
     }
 
     /// Asks all members for their unavailable pages. Returns `None` while this node is rejoining.
@@ -109,19 +134,20 @@ impl Donor {
     }
 
     pub(super) fn fuse_status(&self) -> FuseStatus {
-        self.hooks.service().map(crate::fuse::FuseService::status).unwrap_or_default()
+        self.hooks.service().map(FuseService::status).unwrap_or_default()
     }
 }
 
 impl Drop for Donor {
     fn drop(&mut self) {
+        self.hooks.shutdown.checkpointer().into_iter().for_each(Checkpointer::stop);
         if let Some(service) = self.hooks.service() {
             service.shutdown();
         }
     }
 }
 
-fn now() -> Time {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Time { seconds: i64::try_from(since.as_secs()).unwrap_or(i64::MAX), nanos: since.subsec_nanos() }
+fn empty_root() -> RootAttrs {
+    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    RootAttrs { uid, gid, mode: ROOT_MODE, now: Time::now() }
 }

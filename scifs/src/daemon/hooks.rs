@@ -15,6 +15,7 @@ use super::drain::{DRAIN_KINDS, DrainService};
 use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
 use super::rejoin::{History, POLL_INTERVAL};
+use super::shutdown::{SHUTDOWN_KINDS, ShutdownService};
 use crate::checkpoint::cut::CutService;
 use crate::fuse::{FuseConfig, FuseService};
 use crate::namespace::RootAttrs;
@@ -45,6 +46,7 @@ pub(super) struct DaemonHooks {
     startup_error: Mutex<Option<String>>,
     expulsions: Mutex<Expulsions>,
     pub(super) drain: Arc<DrainService>,
+    pub(super) shutdown: Arc<ShutdownService>,
 }
 
 impl DaemonHooks {
@@ -61,6 +63,7 @@ impl DaemonHooks {
             startup_error: Mutex::default(),
             expulsions: Mutex::default(),
             drain: DrainService::new(),
+            shutdown: Arc::default(),
         })
     }
 
@@ -115,6 +118,7 @@ impl DaemonHooks {
         shared.vm.register_metrics(context.registry);
         let poll_hook: Weak<Vm> = Arc::downgrade(&shared.vm);
         context.rpc.fabric().set_poll_hook(poll_hook);
+        context.rpc.serve(SHUTDOWN_KINDS, Arc::clone(&self.shutdown) as _);
         context.rpc.serve(DRAIN_KINDS, Arc::clone(&self.drain) as _);
         shared.cuts.serve(context.rpc);
         let settings = (&self.root_attrs, self.timeout);

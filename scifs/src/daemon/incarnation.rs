@@ -183,7 +183,7 @@ impl IncarnationServices {
 }
 
 /// The member number of the node that created the cluster.
-const FOUNDER: u32 = 1;
+pub(super) const FOUNDER: u32 = 1;
 
 fn node_view(view: &View) -> NodeView {
     let members = view.members().map(|member| NodeMember {

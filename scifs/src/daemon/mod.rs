@@ -1,5 +1,6 @@
 //! Assembles the SciFS services into a running node: a [`Mount`], or a [`Donor`] if nothing is mounted.
 
+mod checkpointer;
 mod cluster_link;
 pub mod control;
 mod damage;
@@ -14,6 +15,8 @@ mod incarnation;
 pub mod metrics_http;
 pub mod notify;
 mod rejoin;
+mod shutdown;
+mod state_dir;
 mod transport;
 
 use std::path::{Path, PathBuf};
@@ -30,16 +33,20 @@ use crate::namespace::Consistency;
 use crate::namespace::replicas::ReplicationTotals;
 use crate::vm::FastPathUsers;
 
+pub use checkpointer::StateStatus;
 pub use damage::{DamageDetail, DamageReport};
 pub use departure::{Blocker, Departure, LeaveOutcome, LeaveProgress, StopReason};
 pub use donor::Donor;
 pub use drain::{DrainState, DrainStep};
 pub use hot::{ByteRange, ByteRanges, HotNode, HotReport, HotRow, Sharing};
+pub use shutdown::{ShutdownReport, ShutdownStep, checkpoint_members};
+pub use state_dir::{StateConfig, StateError};
 
 /// The configuration of a mounted node.
 #[derive(Clone, Debug)]
 pub struct MountConfig {
     pub node: NodeConfig,
+    pub state: Option<StateConfig>,
     pub mountpoint: PathBuf,
     pub kernel_options: KernelMountOptions,
     pub fast_path_users: FastPathUsers,
@@ -59,6 +66,8 @@ pub enum StartError {
     Node(#[from] NodeError),
     #[error(transparent)]
     Mount(#[from] MountError),
+    #[error(transparent)]
+    State(#[from] StateError),
     #[error("cannot start the file system services: {0}")]
     Services(String),
 }
@@ -89,7 +98,8 @@ impl Mount {
         let MountConfig { consistency, replicas, replicate_interval, .. } = config;
         let fuse_config =
             FuseConfig { consistency, replicas, replicate_interval, workers, ..FuseConfig::default() };
-        let donor = Donor::start_with(config.node, fuse_config)?;
+        config.state.iter().try_for_each(|state| state.check_outside(&config.mountpoint))?;
+        let donor = Donor::start_with(config.node, config.state, fuse_config)?;
         let session = donor.mount(&config.mountpoint, &config.kernel_options, config.fast_path_users)?;
         Ok(Self { mountpoint: config.mountpoint, session, donor })
     }

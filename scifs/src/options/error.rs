@@ -39,6 +39,8 @@ pub enum OptionsError {
     Source(AddressError),
     #[error("more than {max} join= options; list only a few members, the rest are discovered")]
     TooManyJoins { max: usize },
+    #[error("checkpoint_s= needs state=DIR, the directory for the checkpoints")]
+    CheckpointWithoutState,
     #[error("memory={0}")]
     Memory(#[from] SizeError),
     #[error(transparent)]

@@ -25,6 +25,7 @@ pub use error::OptionsError;
 pub use mount::{Access, MountOptions};
 pub use size::{Amount, Size, SizeError};
 
+use crate::daemon::StateConfig;
 use crate::fuse::FuseConfig;
 use crate::namespace::Consistency;
 
@@ -50,6 +51,7 @@ pub struct Options {
     pub replicas: u8,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,
+    pub state: Option<StateConfig>,
     pub spin_us: u64,
     pub failure_timeout_ms: u64,
     pub voters: usize,
@@ -128,6 +130,8 @@ fn spin_us_default() -> u64 {
     }
 }
 
+const CHECKPOINT_S_DEFAULT: u64 = 300;
+
 const SPIN_CPUS_MIN: usize = 2;
 const SPIN_US_DEFAULT: u64 = 200;
 
@@ -135,6 +139,8 @@ const SPIN_US_DEFAULT: u64 = 200;
 struct OptionsBuilder {
     options: Options,
     memory: Size,
+    state_dir: Option<PathBuf>,
+    checkpoint_s: Option<u64>,
     /// The directory against which relative paths are resolved.
     base: PathBuf,
 }
@@ -151,13 +157,20 @@ impl OptionsBuilder {
             consistency: Consistency::Strict,
             replicas: 1,
             replicate_interval: FuseConfig::default().replicate_interval,
+            state: None,
             spin_us: spin_us_default(),
             failure_timeout_ms: 10_000,
             voters: 3,
             metrics: None,
             mount: MountOptions::default(),
         };
-        Ok(Self { options, memory: Size::parse(MEMORY_DEFAULT)?, base: base.into() })
+        Ok(Self {
+            options,
+            memory: Size::parse(MEMORY_DEFAULT)?,
+            state_dir: None,
+            checkpoint_s: None,
+            base: base.into(),
+        })
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<(), OptionsError> {
@@ -170,6 +183,12 @@ impl OptionsBuilder {
 
     fn finish(mut self, machine: MachineMemory) -> Result<Options, OptionsError> {
         self.options.memory_bytes = self.memory.resolve(machine)?;
+        if self.state_dir.is_none() && self.checkpoint_s.is_some() {
+            return Err(OptionsError::CheckpointWithoutState);
+        }
+        let seconds = self.checkpoint_s.unwrap_or(CHECKPOINT_S_DEFAULT);
+        let interval = (seconds > 0).then(|| Duration::from_secs(seconds));
+        self.options.state = self.state_dir.map(|dir| StateConfig { dir, interval });
         Ok(self.options)
     }
 }

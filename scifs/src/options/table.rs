@@ -49,6 +49,7 @@ const fn unsupported(name: &'static str, hint: &'static str) -> OptionSpec {
 
 const REPLICATE_MS_MIN: u64 = 10;
 const REPLICATE_MS_MAX: u64 = 3_600_000;
+const CHECKPOINT_S_MAX: u64 = 30 * 24 * 3600;
 
 const OPTIONS: &[OptionSpec] = &[
     value("name", "name=n1", |builder, text| set(&mut builder.options.name, node_name(text))),
@@ -87,6 +88,13 @@ const OPTIONS: &[OptionSpec] = &[
         let millis = number("replicate_ms", text, REPLICATE_MS_MIN, REPLICATE_MS_MAX, "replicate_ms=1000")?;
         builder.options.replicate_interval = Duration::from_millis(millis);
         Ok(())
+    }),
+    value("state", "state=/var/lib/scifs", |builder, text| {
+        builder.state_dir = Some(builder.base.join(text));
+        Ok(())
+    }),
+    value("checkpoint_s", "checkpoint_s=60", |builder, text| {
+        set(&mut builder.checkpoint_s, number("checkpoint_s", text, 0, CHECKPOINT_S_MAX, "checkpoint_s=60"))
     }),
     value("spin_us", "spin_us=200", |builder, text| {
         builder.options.spin_us = number("spin_us", text, 0, SPIN_US_MAX, "spin_us=200")?;

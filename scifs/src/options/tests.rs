@@ -203,6 +203,8 @@ fn invalid_options_give_a_one_line_error_and_exit_code_1() {
         ("replicas=0", "from 1 to 8"),
         ("replicas=258", "from 1 to 8"),
         ("replicate_ms=0", "from 10 to 3600000"),
+        ("checkpoint_s=60", "needs state=DIR"),
+        ("state=dir,checkpoint_s=1m", "from 0 to 2592000"),
         ("voters=4", "is not one of 3, 5"),
         ("spin_us=-1", "from 0 to 1000000"),
         ("spin_us=1000001", "from 0 to 1000000"),

@@ -3,6 +3,7 @@
 mod bad_input;
 mod barriers;
 mod check;
+mod checkpoint;
 mod containers;
 mod dev;
 mod exec;
@@ -18,6 +19,7 @@ mod mounting;
 pub(crate) mod programs;
 mod pthreads;
 mod recover;
+mod restart;
 mod security;
 mod segment;
 mod services;

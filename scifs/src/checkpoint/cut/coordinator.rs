@@ -18,6 +18,7 @@ use super::service::CutService;
 use super::stream::Stream;
 use super::wire::{Outcome, Pages, Step};
 use crate::checkpoint::source::{Cut, CutError, CutId, ExportedInode, PageStream, Source};
+use crate::fuse::Backend;
 use crate::namespace::{Namespace, Query, QueryResult};
 use crate::pager::{Extent, Holding};
 
@@ -45,6 +46,11 @@ impl ClusterSource {
     /// Returns a source whose cuts fail unless `reader` may read every file and directory.
     pub fn restricted_to(&self, reader: Credentials) -> Self {
         Self { reader: Some(reader).filter(|reader| reader.uid != 0), ..self.clone() }
+    }
+
+    /// Returns the services of this node, unless it is rejoining.
+    pub fn backend(&self) -> Option<Arc<Backend>> {
+        Some(self.service.incarnation()?.0)
     }
 
     fn attempt(&self, base: Option<CutId>, freeze_timeout: Duration) -> Result<(Cut, Stream), Failure> {

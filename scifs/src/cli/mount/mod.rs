@@ -109,6 +109,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
     Ok(Plan {
         mount: MountConfig {
             node: node_config(&options)?,
+            state: options.state,
             mountpoint,
             kernel_options,
             fast_path_users: mount.fast_path_users.clone(),

@@ -1,15 +1,17 @@
 //! The control socket: a Unix socket through which commands talk to a local node.
 //!
-//! Each connection carries one request line and one JSON response, or a cut (`cut.rs`). The socket lives in a
-//! directory private to the node's user, and serves only that user and root.
+//! Each connection carries one request line and one JSON response, a cut (`cut.rs`) or a restore
+//! (`restore.rs`). The socket lives in a directory private to the node's user, and serves only that user and root.
 
 mod client;
 mod cut;
 pub mod mounts;
+mod restore;
 mod server;
 
 pub use client::{ExitWatch, pid_of, request};
 pub use cut::RemoteSource;
+pub use restore::restore;
 pub use server::{Handler, Server};
 pub(crate) use server::{ensure_private_dir, is_private_dir};
 

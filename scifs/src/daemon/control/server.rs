@@ -1,5 +1,5 @@
-//! The server side of the control socket. A single thread handles one request at a time. Each cut gets
-//! its own thread.
+//! The server side of the control socket. A single thread handles one request at a time. Each cut and
+//! restore gets its own thread.
 
 use std::fs::{DirBuilder, remove_file};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -16,7 +16,7 @@ use nix::sys::socket::sockopt::PeerCredentials;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, WATCH_EXIT, cut, socket_path};
+use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, WATCH_EXIT, cut, restore, socket_path};
 use crate::checkpoint::cut::ClusterSource;
 
 /// Maps a request to its response, or to `None` if the request is unknown.
@@ -77,7 +77,7 @@ impl Server {
         Ok(Self { path, stopping, watchers, cuts, thread: Some(thread) })
     }
 
-    /// Starts serving the requests of a [`RemoteSource`](super::RemoteSource).
+    /// Starts serving restores and the requests of a [`RemoteSource`](super::RemoteSource).
     pub fn serve_cuts(&self, source: ClusterSource) {
         self.cuts.get_or_init(|| source);
     }
@@ -179,6 +179,15 @@ fn exchange(
             }
         };
         return std::thread::Builder::new().name("cut-client".into()).spawn(serve).map(drop);
+    }
+    if request == restore::REQUEST {
+        let backend = cuts.get().and_then(ClusterSource::backend);
+        let serve = move || {
+            if let Err(error) = restore::serve(backend.as_deref(), peer.uid(), &stream) {
+                tracing::info!(%error, "the client of a restore has gone");
+            }
+        };
+        return std::thread::Builder::new().name("restore".into()).spawn(serve).map(drop);
     }
     let reply =
         handler(request).unwrap_or_else(|| json!({ "error": format!("unknown request {request:?}") }));

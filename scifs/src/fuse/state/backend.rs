@@ -65,15 +65,16 @@ impl Backend {
     }
 
     fn run(&self, command: &Command) -> Result<Applied, Errno> {
-        if matches!(command, Command::Create { .. } | Command::Link { .. } | Command::SetXattr { .. }) {
-            self.admit_namespace_growth()?;
-        }
+        self.admit(command)?;
         self.namespace.run(command).map_err(namespace_errno)
     }
 
-    /// Fails with ENOSPC unless every member can store a larger namespace. While this node has room, a full
-    /// member can move pages here.
-    fn admit_namespace_growth(&self) -> Result<(), Errno> {
+    /// Fails with ENOSPC if the command enlarges the namespace and some member cannot store that. While this
+    /// node has room, a full member can move pages here.
+    pub(crate) fn admit(&self, command: &Command) -> Result<(), Errno> {
+        if !matches!(command, Command::Create { .. } | Command::Link { .. } | Command::SetXattr { .. }) {
+            return Ok(());
+        }
         let smallest = self.cluster.view().members().map(|member| member.memory).min();
         if smallest.is_some_and(|memory| self.namespace.heap_bytes() as u64 >= memory / MEMORY_SHARE_DIVISOR)
         {

@@ -1,0 +1,465 @@
+//! Recreates the files of an image in a running cluster.
+//!
+//! The tree is built in a staging directory that only root can enter, and moved into the root directory once
+//! it is complete. A restore that fails before then removes it.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use indicatif::HumanBytes;
+use scios::limits::PAGE_BYTES;
+use thiserror::Error;
+
+use super::image::{Catalog, Image, ImageError, Page, Progress};
+use crate::fuse::Backend;
+use crate::namespace::{
+    Attr, AttrChanges, Command, CommandResult, Consistency, ExportedBody, ExportedInode, FsError, Inode,
+    Kind, NamespaceError, NewInode, Query, QueryResult, ROOT, RenameMode, Special, Time, XATTR_CONSISTENCY,
+    XATTR_REPLICAS, XattrMode, parse_replicas,
+};
+use crate::pager::PagerError;
+use crate::replication::ReplicationError;
+
+/// Concurrent namespace commands, which Raft commits in batches.
+const COMMAND_THREADS: usize = 16;
+const WRITE_THREADS: usize = 4;
+const WRITE_PAGES_MAX: usize = 64;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+const STAGING_PREFIX: &str = ".scifs-restore-";
+
+/// The position of the root in a catalog.
+const TOP: usize = 0;
+
+#[derive(Debug, Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Image(#[from] ImageError),
+    #[error("{0:?} already exists, and a restore overwrites nothing; move or delete it")]
+    Exists(PathBuf),
+    #[error("{path:?} needs the address {address:#x}, where inode {inode} is in the way; delete that file")]
+    Address { path: PathBuf, address: u64, inode: Inode },
+    #[error("{0:?} belongs to another user; restore the image as root")]
+    Owner(PathBuf),
+    #[error(
+        "its {} of data do not fit in the cluster's {} of free memory; add nodes or memory",
+        HumanBytes(*needed_bytes),
+        HumanBytes(*free_bytes)
+    )]
+    NoMemory { needed_bytes: u64, free_bytes: u64 },
+    #[error("its {0} inodes do not fit in the memory of every member; raise memory= on the smallest")]
+    NoMetadataMemory(usize),
+    #[error("cannot create {path:?}: {reason}")]
+    Create { path: PathBuf, reason: String },
+    #[error("{source}; the files that are missing are in the directory {staging}")]
+    Incomplete { staging: String, source: Box<Self> },
+    #[error("it was cancelled")]
+    Cancelled,
+}
+
+/// Restores an image, while other threads observe or cancel it.
+#[derive(Debug)]
+pub struct Restore<'a> {
+    image: &'a Image,
+    catalog: &'a Catalog,
+    backend: &'a Backend,
+    /// How long to wait for memory or addresses to become free.
+    timeout: Duration,
+    /// The directory entries by depth.
+    levels: Vec<Vec<Entry<'a>>>,
+    /// The inode that was created for each position of the catalog. That of the root is the staging directory.
+    inodes: Vec<OnceLock<Inode>>,
+    /// Each inode counts as one page.
+    done_pages: AtomicU64,
+    is_cancelled: AtomicBool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry<'a> {
+    parent: usize,
+    name: &'a [u8],
+    position: usize,
+    /// An earlier entry creates the inode.
+    is_link: bool,
+}
+
+impl<'a> Restore<'a> {
+    pub fn new(image: &'a Image, backend: &'a Backend, timeout: Duration) -> Self {
+        let catalog = image.catalog();
+        let (mut levels, mut parents, mut is_named) =
+            (Vec::new(), vec![TOP], vec![false; catalog.tree.len()]);
+        while !parents.is_empty() {
+            let mut level = Vec::new();
+            for parent in parents {
+                level.extend(catalog.entries(parent).map(|(name, position)| Entry {
+                    parent,
+                    name,
+                    position,
+                    is_link: std::mem::replace(&mut is_named[position], true),
+                }));
+            }
+            parents = level.iter().map(|entry| entry.position).collect();
+            levels.push(level);
+        }
+        let inodes = vec![OnceLock::new(); catalog.tree.len()];
+        let (done_pages, is_cancelled) = Default::default();
+        Self { image, catalog, backend, timeout, levels, inodes, done_pages, is_cancelled }
+    }
+
+    pub fn progress(&self) -> Progress {
+        let done = self.done_pages.load(Ordering::Relaxed) * PAGE_BYTES as u64;
+        Progress {
+            done,
+            total: self.catalog.data_bytes() + (self.catalog.tree.len() as u64 - 1) * PAGE_BYTES as u64,
+        }
+    }
+
+    pub fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Restores the image on behalf of the user `uid`. Blocks.
+    pub fn run(&self, uid: u32) -> Result<(), RestoreError> {
+        let root = self.check(uid)?;
+        let (parent, now) = (ROOT, Time::now());
+        let name = format!("{STAGING_PREFIX}{}.{:09}", now.seconds, now.nanos);
+        let create = Command::Create {
+            parent,
+            name: name.clone().into(),
+            kind: NewInode::Directory,
+            mode: 0,
+            uid: 0,
+            gid: 0,
+            now,
+        };
+        let staging = self.create_inode(TOP, &create)?;
+        let remove_staging =
+            || self.commit(TOP, &Command::RmDir { parent, name: name.clone().into(), now: Time::now() });
+        if let Err(error) = self.build(staging) {
+            if let Err(error) = self.remove().and_then(|()| remove_staging()) {
+                tracing::warn!(%error, "cannot remove {name}, which holds an incomplete restore");
+            }
+            return Err(error);
+        }
+        let published = self.publish(staging).and_then(|()| remove_staging());
+        published
+            .map_err(|source| RestoreError::Incomplete { staging: name.clone(), source: source.into() })?;
+        match root {
+            Some(root) if uid == 0 || uid == root.uid => self.set_attributes(TOP, ROOT),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the image can be restored. Returns the attributes of the root directory if it is empty.
+    fn check(&self, uid: u32) -> Result<Option<Attr>, RestoreError> {
+        if let Some(entry) =
+            self.entries().find(|entry| uid != 0 && self.node(entry.position).attr.uid != uid)
+        {
+            return Err(RestoreError::Owner(self.path(entry.position)));
+        }
+        self.backend.namespace.catch_up().map_err(|error| self.failed(TOP, error))?;
+        let query = |query| self.backend.namespace.query_local(&query);
+        if let Some(entry) = self.levels[0]
+            .iter()
+            .find(|entry| query(Query::Lookup { parent: ROOT, name: entry.name.into() }).is_ok())
+        {
+            return Err(RestoreError::Exists(std::ffi::OsStr::from_bytes(entry.name).into()));
+        }
+        self.retry(|| self.check_memory())?;
+        Ok(
+            match (
+                query(Query::GetAttr { inode: ROOT }),
+                query(Query::ReadDir { inode: ROOT, after: 0, max: 3 }),
+            ) {
+                // Only "." and "..".
+                (Ok(QueryResult::Attr(root)), Ok(QueryResult::Entries(entries))) if entries.len() == 2 => {
+                    Some(root)
+                }
+                _ => None,
+            },
+        )
+    }
+
+    fn check_memory(&self) -> Result<(), RestoreError> {
+        let members = self.backend.cluster.view().len();
+        let files = self.catalog.tree.iter().zip(&self.catalog.pages);
+        let pages: usize = files.map(|(node, pages)| pages.len() * members.min(replicas(node).into())).sum();
+        let (needed_bytes, (_, free_bytes)) = ((pages * PAGE_BYTES) as u64, self.backend.cluster_memory());
+        if needed_bytes > free_bytes {
+            Err(RestoreError::NoMemory { needed_bytes, free_bytes })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Repeats a step while it lacks memory or addresses, which deleted files release only after a delay.
+    fn retry<T>(&self, mut step: impl FnMut() -> Result<T, RestoreError>) -> Result<T, RestoreError> {
+        let start = Instant::now();
+        loop {
+            if self.is_cancelled.load(Ordering::Relaxed) {
+                return Err(RestoreError::Cancelled);
+            }
+            match step() {
+                Err(RestoreError::NoMemory { .. } | RestoreError::Address { .. })
+                    if start.elapsed() < self.timeout =>
+                {
+                    std::thread::sleep(RETRY_INTERVAL);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    fn build(&self, staging: Inode) -> Result<(), RestoreError> {
+        // Directories get their properties last, so that no file inherits one.
+        for name in [XATTR_CONSISTENCY, XATTR_REPLICAS] {
+            match self.backend.namespace.run(&Command::RemoveXattr {
+                inode: staging,
+                name: name.into(),
+                now: Time::now(),
+            }) {
+                Ok(_) | Err(NamespaceError::Fs(FsError::NoXattr)) => {}
+                Err(error) => return Err(self.failed(TOP, error)),
+            }
+        }
+        let links: Vec<_> = self.entries().filter(|entry| entry.is_link).collect();
+        for level in &self.levels {
+            for_each(level, COMMAND_THREADS, |entry| {
+                if entry.is_link { Ok(()) } else { self.retry(|| self.create(entry)) }
+            })?;
+        }
+        for_each(&links, COMMAND_THREADS, |entry| self.retry(|| self.link(entry)))?;
+        let runs = self.catalog.pages.iter().enumerate().flat_map(|(position, pages)| {
+            let runs = pages.chunk_by(|a, b| a.index + 1 == b.index);
+            runs.flat_map(|run| run.chunks(WRITE_PAGES_MAX)).map(move |run| (position, run))
+        });
+        for_each(&runs.collect::<Vec<_>>(), WRITE_THREADS, |(position, run)| {
+            self.retry(|| self.write(*position, run))
+        })?;
+        let positions: Vec<_> = (TOP + 1..self.inodes.len()).collect();
+        for_each(&positions, COMMAND_THREADS, |position| {
+            self.retry(|| self.sync(*position))?;
+            self.set_attributes(*position, self.inode(*position))
+        })
+    }
+
+    fn create(&self, entry: &Entry<'_>) -> Result<(), RestoreError> {
+        let node = self.node(entry.position);
+        let kind = new_inode(node).ok_or_else(|| self.failed(entry.position, FsError::WrongKind))?;
+        let (parent, name, Attr { mode, uid, gid, birth, .. }) =
+            (self.inode(entry.parent), entry.name.into(), node.attr);
+        self.create_inode(
+            entry.position,
+            &Command::Create { parent, name, kind, mode, uid, gid, now: birth },
+        )?;
+        self.done_pages.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn create_inode(&self, position: usize, command: &Command) -> Result<Inode, RestoreError> {
+        match self.commit(position, command)? {
+            CommandResult::Attr(attr) => Ok(*self.inodes[position].get_or_init(|| attr.inode)),
+            _ => Err(self.failed(position, FsError::Malformed)),
+        }
+    }
+
+    fn link(&self, entry: &Entry<'_>) -> Result<(), RestoreError> {
+        let (inode, parent) = (self.inode(entry.position), self.inode(entry.parent));
+        self.commit(
+            entry.position,
+            &Command::Link { inode, parent, name: entry.name.into(), now: Time::now() },
+        )
+        .map(drop)
+    }
+
+    fn write(&self, position: usize, pages: &[Page]) -> Result<(), RestoreError> {
+        let mut data = Vec::new();
+        self.image.read(pages, &mut data)?;
+        let offset = u64::from(pages[0].index) * PAGE_BYTES as u64;
+        data.truncate((self.node(position).attr.size - offset).try_into().unwrap_or(usize::MAX));
+        let (file, _) =
+            self.backend.refresh_local(self.inode(position)).map_err(|errno| self.failed(position, errno))?;
+        let (sender, receiver) = crossbeam_channel::bounded(1);
+        self.backend.pager.write(&file, offset, data, move |result| _ = sender.send(result));
+        match receiver.recv().unwrap_or(Err(PagerError::MembershipEnded)) {
+            Ok(()) => self.done_pages.fetch_add(pages.len() as u64, Ordering::Relaxed),
+            Err(PagerError::Full) => return Err(self.no_memory()),
+            Err(error) => return Err(self.failed(position, error)),
+        };
+        Ok(())
+    }
+
+    /// Copies a file to as many of its replicas as the cluster can provide.
+    fn sync(&self, position: usize) -> Result<(), RestoreError> {
+        if replicas(self.node(position)) == 1 || self.catalog.pages[position].is_empty() {
+            return Ok(());
+        }
+        match self.backend.replicator.sync(self.inode(position)) {
+            Ok(()) | Err(ReplicationError::TooFewNodes | ReplicationError::Full) => Ok(()),
+            Err(error) => Err(self.failed(position, error)),
+        }
+    }
+
+    /// Describes a cluster that has filled up, by the data that did fit.
+    fn no_memory(&self) -> RestoreError {
+        let pages = self.done_pages.load(Ordering::Relaxed).saturating_sub(self.inodes.len() as u64 - 1);
+        RestoreError::NoMemory {
+            needed_bytes: self.catalog.data_bytes(),
+            free_bytes: pages * PAGE_BYTES as u64,
+        }
+    }
+
+    fn set_attributes(&self, position: usize, inode: Inode) -> Result<(), RestoreError> {
+        let ExportedInode { attr, xattrs, .. } = self.node(position);
+        let is_set =
+            |name: &[u8]| attr.kind == Kind::File && matches!(name, XATTR_CONSISTENCY | XATTR_REPLICAS);
+        for (name, value) in xattrs.iter().filter(|(name, _)| !is_set(name)).cloned() {
+            self.commit(
+                position,
+                &Command::SetXattr { inode, name, value, mode: XattrMode::Either, now: attr.ctime },
+            )?;
+        }
+        let changes = AttrChanges {
+            mode: Some(attr.mode),
+            uid: Some(attr.uid),
+            gid: Some(attr.gid),
+            atime: Some(attr.atime),
+            mtime: Some(attr.mtime),
+            ..AttrChanges::default()
+        };
+        self.commit(position, &Command::SetAttr { inode, changes, now: attr.ctime }).map(drop)
+    }
+
+    fn publish(&self, staging: Inode) -> Result<(), RestoreError> {
+        for_each(&self.levels[0], COMMAND_THREADS, |entry| {
+            let rename = Command::Rename {
+                parent: staging,
+                name: entry.name.into(),
+                new_parent: ROOT,
+                new_name: entry.name.into(),
+                mode: RenameMode::NoReplace,
+                now: self.node(entry.position).attr.ctime,
+            };
+            self.commit(entry.position, &rename).map(drop)
+        })
+    }
+
+    /// Empties the staging directory.
+    fn remove(&self) -> Result<(), RestoreError> {
+        let remove = |entry: &Entry<'_>| {
+            let (Some(&parent), Some(_)) =
+                (self.inodes[entry.parent].get(), self.inodes[entry.position].get())
+            else {
+                return Ok(());
+            };
+            let (name, now) = (entry.name.into(), Time::now());
+            let command = match self.node(entry.position).body {
+                ExportedBody::Directory(_) => Command::RmDir { parent, name, now },
+                _ => Command::Unlink { parent, name, now },
+            };
+            match self.backend.namespace.run(&command) {
+                Ok(_) | Err(NamespaceError::Fs(FsError::NotFound)) => Ok(()),
+                Err(error) => Err(self.failed(entry.position, error)),
+            }
+        };
+        self.levels.iter().rev().try_for_each(|level| for_each(level, COMMAND_THREADS, remove))
+    }
+
+    fn commit(&self, position: usize, command: &Command) -> Result<CommandResult, RestoreError> {
+        self.backend.admit(command).map_err(|_| RestoreError::NoMetadataMemory(self.inodes.len()))?;
+        match (self.backend.namespace.run(command), &self.node(position).body) {
+            (Ok(applied), _) => Ok(applied.result),
+            (
+                Err(NamespaceError::Fs(FsError::Overlaps { inode, .. })),
+                &ExportedBody::File { address: Some(address), .. },
+            ) => Err(RestoreError::Address { path: self.path(position), address, inode }),
+            (Err(error), _) => Err(self.failed(position, error)),
+        }
+    }
+
+    fn entries(&self) -> impl DoubleEndedIterator<Item = &Entry<'a>> {
+        self.levels.iter().flatten()
+    }
+
+    fn node(&self, position: usize) -> &'a ExportedInode {
+        &self.catalog.tree[position]
+    }
+
+    fn inode(&self, position: usize) -> Inode {
+        *self.inodes[position].get().expect("an inode is created before its entries, links and pages")
+    }
+
+    /// Returns a path of an inode, relative to the root.
+    fn path(&self, mut position: usize) -> PathBuf {
+        let mut names = Vec::new();
+        for entry in self.entries().rev() {
+            if entry.position == position {
+                names.push(std::ffi::OsStr::from_bytes(entry.name));
+                position = entry.parent;
+            }
+        }
+        if names.is_empty() { ".".into() } else { names.into_iter().rev().collect() }
+    }
+
+    fn failed(&self, position: usize, reason: impl ToString) -> RestoreError {
+        RestoreError::Create { path: self.path(position), reason: reason.to_string() }
+    }
+}
+
+fn property<'n>(node: &'n ExportedInode, name: &[u8]) -> Option<&'n [u8]> {
+    node.xattrs.iter().find(|xattr| xattr.0 == name).map(|(_, value)| value.as_slice())
+}
+
+fn replicas(node: &ExportedInode) -> u8 {
+    property(node, XATTR_REPLICAS).and_then(parse_replicas).unwrap_or(1)
+}
+
+fn new_inode(node: &ExportedInode) -> Option<NewInode> {
+    let special = |kind| NewInode::Special { kind, device: node.attr.device };
+    Some(match (&node.body, node.attr.kind) {
+        (ExportedBody::File { address, .. }, Kind::File) => NewInode::File {
+            consistency: property(node, XATTR_CONSISTENCY)
+                .and_then(Consistency::from_name)
+                .unwrap_or_default(),
+            address: *address,
+            size: node.attr.size,
+            delegate: None,
+            replicas: replicas(node),
+        },
+        (ExportedBody::Directory(_), Kind::Directory) => NewInode::Directory,
+        (ExportedBody::SymLink(target), Kind::SymLink) => NewInode::SymLink { target: target.clone() },
+        (ExportedBody::Special, Kind::Fifo) => special(Special::Fifo),
+        (ExportedBody::Special, Kind::Socket) => special(Special::Socket),
+        (ExportedBody::Special, Kind::CharDevice) => special(Special::CharDevice),
+        (ExportedBody::Special, Kind::BlockDevice) => special(Special::BlockDevice),
+        _ => return None,
+    })
+}
+
+/// Applies `work` to the items on up to `threads` threads, and stops at the first error.
+fn for_each<T: Sync>(
+    items: &[T],
+    threads: usize,
+    work: impl Fn(&T) -> Result<(), RestoreError> + Sync,
+) -> Result<(), RestoreError> {
+    let (next, failure) = (AtomicUsize::new(0), OnceLock::new());
+    let run = || {
+        while let Some(item) =
+            items.get(next.fetch_add(1, Ordering::Relaxed)).filter(|_| failure.get().is_none())
+        {
+            if let Err(error) = work(item) {
+                failure.get_or_init(|| error);
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        // The work is also completed with fewer threads.
+        let spawn = |_| std::thread::Builder::new().name("restore".into()).spawn_scoped(scope, run).map(drop);
+        let _ = (1..threads.min(items.len())).try_for_each(spawn);
+        run();
+    });
+    failure.into_inner().map_or(Ok(()), Err)
+}

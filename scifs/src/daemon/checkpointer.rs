@@ -1,0 +1,116 @@
+//! The thread that writes the checkpoints of a node with `state=`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use serde::{Deserialize, Serialize};
+
+use super::state_dir::{StateDir, StateError};
+use crate::checkpoint::image::{self, ImageError, Progress, Summary, WriteOptions};
+use crate::checkpoint::source::Source;
+
+/// How often a checkpoint is attempted while another process uses the image.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The checkpoints of one node. Field names are part of `scifs status --json`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct StateStatus {
+    pub image: String,
+    /// The checkpoint in the image.
+    pub last: Option<Summary>,
+    /// Set from the request for a checkpoint until its end.
+    pub progress: Option<Progress>,
+    /// Why the latest attempt failed.
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    status: StateStatus,
+    is_requested: bool,
+    is_stopped: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Checkpointer {
+    dir: StateDir,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+impl Checkpointer {
+    pub(super) fn start(
+        dir: StateDir,
+        last: Option<Summary>,
+        source: impl Source + 'static,
+    ) -> Result<Arc<Self>, StateError> {
+        let path = dir.image_path();
+        let status = StateStatus { image: path.display().to_string(), last, ..StateStatus::default() };
+        let state = Mutex::new(State { status, ..State::default() });
+        let checkpointer = Arc::new(Self { dir, state, changed: Condvar::new() });
+        let this = Arc::clone(&checkpointer);
+        let run = move || {
+            while this.wait_until_due() {
+                this.checkpoint(&source);
+            }
+        };
+        let thread = std::thread::Builder::new().name("checkpointer".into()).spawn(run);
+        thread.map(|_| checkpointer).map_err(|source| StateError::Io { dir: path, source })
+    }
+
+    pub(super) fn status(&self) -> StateStatus {
+        self.state.lock().status.clone()
+    }
+
+    /// Requests a checkpoint that starts after this call. The status has a `progress` until it has ended.
+    pub(super) fn request(&self) {
+        let mut state = self.state.lock();
+        if !state.is_stopped {
+            state.is_requested = true;
+            state.status.progress.get_or_insert_default();
+            self.changed.notify_all();
+        }
+    }
+
+    /// Prevents further checkpoints.
+    pub(super) fn stop(&self) {
+        self.state.lock().is_stopped = true;
+        self.changed.notify_all();
+    }
+
+    /// Returns false once the checkpointer is stopped.
+    fn wait_until_due(&self) -> bool {
+        let (mut state, is_idle) =
+            (self.state.lock(), |state: &mut State| !state.is_requested && !state.is_stopped);
+        match self.dir.config.interval {
+            Some(interval) => {
+                _ = self.changed.wait_while_until(&mut state, is_idle, Instant::now() + interval)
+            }
+            None => self.changed.wait_while(&mut state, is_idle),
+        }
+        state.is_requested = false;
+        state.status.progress = (!state.is_stopped).then(Progress::default);
+        !state.is_stopped
+    }
+
+    fn checkpoint(&self, source: &dyn Source) {
+        let (path, options) = (self.dir.image_path(), WriteOptions { full: false, keep_foreign: true });
+        let result = image::write(source, &path, options, &mut |progress| {
+            self.state.lock().status.progress = Some(progress)
+        });
+        let mut state = self.state.lock();
+        match result {
+            Ok(summary) => (state.status.last, state.status.error) = (Some(summary), None),
+            Err(ImageError::Locked(_)) => {
+                state.is_requested = true;
+                self.changed.wait_for(&mut state, RETRY_INTERVAL);
+            }
+            Err(error) => {
+                tracing::error!("checkpoint failed: {error}");
+                state.status.error = Some(error.to_string());
+            }
+        }
+        state.status.progress = state.is_requested.then(Progress::default);
+    }
+}

@@ -1,0 +1,202 @@
+//! The directory of `state=`, from whose image a new cluster starts.
+//!
+//! While the founder restores it, the root directory has no owner. Members that join wait for that to change.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use scios::cluster::Standing;
+use thiserror::Error;
+
+use super::control::mounts;
+use super::incarnation::FOUNDER;
+use crate::checkpoint::image::{Image, ImageError};
+use crate::checkpoint::restore::{Restore, RestoreError};
+use crate::fuse::{Backend, FuseService};
+use crate::namespace::{Attr, Query, QueryResult, ROOT, RootAttrs};
+
+const IMAGE_NAME: &str = "checkpoint.img";
+
+/// chown(2) cannot set this user ID.
+const NO_OWNER: u32 = u32::MAX;
+
+/// How long the previous user of the directory may take to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The founder waits this many failure timeouts for the members whose memory it needs.
+const MEMORY_TIMEOUTS: u32 = 6;
+/// A member stops waiting for a restore after this many failure timeouts without a lease.
+const ISOLATION_TIMEOUTS: u32 = 2;
+
+/// The options `state=` and `checkpoint_s=`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StateConfig {
+    pub dir: PathBuf,
+    /// The time between periodic checkpoints, if there are any.
+    pub interval: Option<Duration>,
+}
+
+impl StateConfig {
+    /// Fails if mounting would hide the directory.
+    pub(super) fn check_outside(&self, mountpoint: &Path) -> Result<(), StateError> {
+        let mut resolved = self.dir.ancestors().filter_map(|path| path.canonicalize().ok());
+        if resolved.any(|path| path.starts_with(mountpoint)) {
+            Err(StateError::Volatile(self.dir.clone()))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[derive(Debug, Error)]
+pub enum StateError {
+    #[error("cannot use state={dir}: {source}")]
+    Io { dir: PathBuf, source: io::Error },
+    #[error("state={0} is on SciFS, and would end with its cluster; choose a directory on a disk")]
+    Volatile(PathBuf),
+    #[error("state={0} is in use by a running cluster; join that cluster, or choose another directory")]
+    InUse(PathBuf),
+    #[error("{0} belongs to another user; if you trust it, change its owner with chown")]
+    Owner(PathBuf),
+    #[error(transparent)]
+    Image(#[from] ImageError),
+    #[error("cannot restore {path}, which is unchanged: {source}")]
+    Restore { path: PathBuf, source: RestoreError },
+    #[error("the founder of the cluster failed before it had restored its checkpoint; restart all nodes")]
+    FounderFailed,
+    #[error("lost contact with the cluster before it could be compared with state=; try again")]
+    NotServing,
+}
+
+#[derive(Debug)]
+pub(super) struct StateDir {
+    pub(super) config: StateConfig,
+    /// Each member that uses the directory holds a shared lock on it.
+    _lock: File,
+    was_unused: bool,
+}
+
+impl StateDir {
+    /// Creates and locks the directory. `must_found` says that there is no member to join.
+    pub(super) fn open(config: StateConfig, must_found: bool) -> Result<Self, StateError> {
+        let dir = config.dir.as_path();
+        let failed = |source| StateError::Io { dir: dir.into(), source };
+        let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
+        if mounts::containing(existing).map_err(failed)?.is_some() {
+            return Err(StateError::Volatile(dir.into()));
+        }
+        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+        rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).map_err(|errno| failed(errno.into()))?;
+        let (lock, start) = (File::open(dir).map_err(failed)?, Instant::now());
+        let was_unused = loop {
+            match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+                Ok(()) => break true,
+                Err(Errno::WOULDBLOCK) if !must_found => break false,
+                Err(Errno::WOULDBLOCK) if start.elapsed() < EXIT_TIMEOUT => std::thread::sleep(POLL_INTERVAL),
+                Err(Errno::WOULDBLOCK) => return Err(StateError::InUse(dir.into())),
+                Err(errno) => return Err(failed(errno.into())),
+            }
+        };
+        lock.lock_shared().map_err(failed)?;
+        // A checkpoint must not be lost with the name of a new directory.
+        let created = dir.ancestors().take_while(|path| *path != existing);
+        created
+            .filter_map(Path::parent)
+            .try_for_each(|parent| File::open(parent)?.sync_all())
+            .map_err(failed)?;
+        Ok(Self { config, _lock: lock, was_unused })
+    }
+
+    pub(super) fn image_path(&self) -> PathBuf {
+        self.config.dir.join(IMAGE_NAME)
+    }
+
+    /// Opens the latest complete checkpoint, if there is one.
+    pub(super) fn latest(&self) -> Result<Option<Image>, StateError> {
+        let path = self.image_path();
+        let image = loop {
+            match Image::open(&path) {
+                Ok(image) => break image,
+                Err(ImageError::Locked(_)) => std::thread::sleep(POLL_INTERVAL),
+                Err(ImageError::Empty(_)) => return Ok(None),
+                // A dangling link may lead to a disk that is not mounted yet.
+                Err(ImageError::Io { source, .. })
+                    if source.kind() == ErrorKind::NotFound && !path.is_symlink() =>
+                {
+                    return Ok(None);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        };
+        let is_own = rustix::fs::fstat(image.as_fd())
+            .is_ok_and(|stat| stat.st_uid == rustix::process::geteuid().as_raw());
+        if is_own { Ok(Some(image)) } else { Err(StateError::Owner(path)) }
+    }
+
+    /// Restores the image if this node has founded the cluster, and otherwise checks that the cluster descends
+    /// from it.
+    pub(super) fn resume(
+        &self,
+        image: Option<&Image>,
+        backend: &Backend,
+        failure_timeout: Duration,
+    ) -> Result<(), StateError> {
+        let is_founder = backend.namespace.member() == Some(FOUNDER);
+        if is_founder && !self.was_unused {
+            return Err(StateError::InUse(self.config.dir.clone()));
+        }
+        let Some(image) = image else { return Ok(()) };
+        if is_founder {
+            tracing::info!("restoring {}", image.path().display());
+            let restored = Restore::new(image, backend, failure_timeout * MEMORY_TIMEOUTS).run(0);
+            restored.map_err(|source| StateError::Restore { path: image.path().into(), source })
+        } else if root(backend).is_some_and(|root| root.birth != image.catalog().root().birth) {
+            Err(ImageError::Foreign(image.path().into()).into())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Returns the root directory of a cluster that starts from `image`. Its birth time identifies the file system.
+pub(super) fn unrestored_root(image: &Image) -> RootAttrs {
+    RootAttrs { uid: NO_OWNER, gid: 0, mode: 0, now: image.catalog().root().birth }
+}
+
+fn root(backend: &Backend) -> Option<Attr> {
+    match backend.namespace.query_local(&Query::GetAttr { inode: ROOT }) {
+        Ok(QueryResult::Attr(attr)) => Some(attr),
+        _ => None,
+    }
+}
+
+/// Blocks while the founder restores its checkpoint.
+pub(super) fn wait_for_restore(service: &FuseService, failure_timeout: Duration) -> Result<(), StateError> {
+    let mut last_serving = None;
+    loop {
+        match service.backend() {
+            Some(backend) if root(&backend).is_none_or(|root| root.uid != NO_OWNER) => return Ok(()),
+            Some(backend) if backend.cluster.view().member_by_number(FOUNDER).is_none() => {
+                return Err(StateError::FounderFailed);
+            }
+            Some(backend) if backend.cluster.status().standing == Standing::Serving => {
+                last_serving = Some(Instant::now())
+            }
+            None if last_serving.is_none() => return Ok(()),
+            _ if last_serving.get_or_insert_with(Instant::now).elapsed()
+                > failure_timeout * ISOLATION_TIMEOUTS =>
+            {
+                return Err(StateError::FounderFailed);
+            }
+            _ => {}
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

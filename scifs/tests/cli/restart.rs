@@ -1,0 +1,184 @@
+//! Tests of `state=`, `checkpoint_s=` and `scifs shutdown`.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::checkpoint::{MIB, describe, pattern, populate};
+use super::support::{
+    ChildGuard, NODE_OPTIONS, Sandbox, assert_success, free_port, is_mounted, is_running, signal, wait_for,
+};
+
+impl Sandbox {
+    fn join(&self, name: &str, member: &str, options: &str) -> String {
+        self.mount(name, &format!("join={},{options}", self.address(member)))
+    }
+
+    fn state(&self, name: &str) -> String {
+        format!("state={},checkpoint_s=0", self.path(name))
+    }
+
+    #[track_caller]
+    fn mount_fails(&self, options: &str, code: i32, message: &str) {
+        self.fails(&[&self.mkdir("refused"), "-o", &format!("{NODE_OPTIONS},{options}")], code, message);
+    }
+}
+
+#[test]
+fn a_shutdown_stops_all_nodes_and_each_state_directory_restarts_the_cluster() {
+    let sandbox = Sandbox::new("restart-shutdown");
+    let first = sandbox.mount("a", &sandbox.state("state-a"));
+    let second = sandbox.join("b", "a", "");
+    let options = format!("name=c,{NODE_OPTIONS},{}", sandbox.state("state-c"));
+    let mut donor = sandbox.command(&["node", &sandbox.address("a"), "-o", &options]);
+    let mut donor = ChildGuard(donor.spawn().unwrap());
+    wait_for("the third node", || sandbox.scifs(&["status", "c"]).status.success().then_some(()));
+    populate(&second);
+    let (before, pids) = (describe(&first), ["a", "b", "c"].map(|name| sandbox.pid(name).unwrap()));
+    assert!(sandbox.ok(&["status", "a"]).contains("no checkpoint yet in"));
+    let result: Value = serde_json::from_str(&sandbox.ok(&["shutdown", &second, "--json"])).unwrap();
+    assert_eq!(result["members"], serde_json::json!(["a", "b", "c"]));
+    assert_eq!(result["checkpoints"][1]["image"], sandbox.path("state-c/checkpoint.img"));
+    assert!(!pids.into_iter().any(is_running) && !is_mounted(&first) && !is_mounted(&second));
+    assert_eq!(donor.wait_for_exit(), Some(0));
+
+    assert_eq!(describe(&sandbox.mount("c", &sandbox.state("state-c"))), before);
+    assert!(sandbox.ok(&["status", "c"]).contains("17 inodes and 3.02 MiB of data"));
+    sandbox.join("a", "c", &sandbox.state("state-a"));
+    fs::write(format!("{first}/later"), "later").unwrap();
+    let before = describe(&first);
+    assert!(sandbox.ok(&["shutdown", "c"]).starts_with("stopped 2 nodes; the files are saved in"));
+    assert_eq!(describe(&sandbox.mount("a", &sandbox.state("state-a"))), before);
+}
+
+#[test]
+fn a_shutdown_keeps_every_write_that_succeeded() {
+    let sandbox = Sandbox::new("restart-busy");
+    let first = sandbox.mount("a", &sandbox.state("state"));
+    let mut file = File::create(format!("{}/log", sandbox.join("b", "a", ""))).unwrap();
+    let written = std::thread::scope(|scope| {
+        let slow_write = move |_: &u64| {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+            file.write_all(b"x").is_ok()
+        };
+        let writer = scope.spawn(|| (0..100_000).take_while(slow_write).count());
+        sandbox.ok(&["shutdown", &first]);
+        writer.join().unwrap()
+    });
+    sandbox.mount("a", &sandbox.state("state"));
+    assert_eq!(fs::read_to_string(format!("{first}/log")).unwrap(), "x".repeat(written));
+}
+
+#[test]
+fn a_periodic_checkpoint_survives_the_crash_of_all_nodes() {
+    let sandbox = Sandbox::new("restart-crash");
+    let options = format!("state={},checkpoint_s=1", sandbox.path("state"));
+    let (first, second) = (sandbox.mount("a", &options), sandbox.join("b", "a", ""));
+    populate(&second);
+    let before = describe(&first);
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let taken = |after| {
+        wait_for("a checkpoint", || {
+            sandbox.status("a")["state"]["last"]["time"].as_u64().filter(|time| *time > after)
+        })
+    };
+    // The first of these may have started before the last change.
+    taken(taken(now));
+    ["a", "b"].map(|name| sandbox.pid(name).unwrap()).into_iter().for_each(|pid| signal(pid, Signal::KILL));
+    assert_eq!(describe(&sandbox.mount("c", &options)), before);
+}
+
+#[test]
+fn unmounting_the_last_node_saves_the_files() {
+    let sandbox = Sandbox::new("restart-umount");
+    let first = sandbox.mount("a", &sandbox.state("state"));
+    let second = sandbox.join("b", "a", "");
+    fs::write(format!("{second}/file"), "first").unwrap();
+    sandbox.ok(&["umount", &second]);
+    assert_success(&Command::new("umount").arg(&first).output().unwrap(), "umount");
+    sandbox.mount("a", &sandbox.state("state"));
+    assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "first");
+
+    // A node that is not the last saves the files as they are when it leaves.
+    sandbox.join("b", "a", "");
+    fs::write(format!("{second}/file"), "second").unwrap();
+    sandbox.ok(&["umount", &first]);
+    assert!(sandbox.ok(&["shutdown", &second]).contains("discarded the files"));
+    sandbox.mount("a", &sandbox.state("state"));
+    assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "second");
+}
+
+#[test]
+fn the_cluster_outlives_a_final_checkpoint_that_fails() {
+    let sandbox = Sandbox::new("restart-full");
+    sandbox.disk("size=1M");
+    let (first, second) = (sandbox.mount("a", &sandbox.state("disk")), sandbox.join("b", "a", ""));
+    fs::write(format!("{second}/file"), pattern(1, 2 * MIB)).unwrap();
+    sandbox.fails(&["shutdown", &second], 32, "keeps running: the checkpoint on a failed");
+    assert!(sandbox.ok(&["status", &first]).contains("CHECKPOINT FAILED: cannot write"));
+    let (before, pid) = (describe(&first), sandbox.pid("a").unwrap());
+    sandbox.ok(&["umount", &second]);
+    sandbox.fails(&["umount", &first], 32, "No space left on device");
+    assert_eq!(sandbox.status("a")["leaving"]["blocker"]["reason"], "checkpoint");
+    sandbox.disk("remount,size=4M");
+    wait_for("the node to exit", || (!is_running(pid)).then_some(()));
+    assert_eq!(describe(&sandbox.mount("a", &sandbox.state("disk"))), before);
+}
+
+#[test]
+fn a_checkpoint_that_cannot_be_restored_is_never_replaced() {
+    let sandbox = Sandbox::new("restart-refused");
+    let (state, image) = (sandbox.state("state"), sandbox.path("state/checkpoint.img"));
+    let mountpoint = sandbox.mount("a", &state);
+    fs::write(format!("{mountpoint}/file"), pattern(1, 40 * MIB)).unwrap();
+    sandbox.mount_fails(&state, 1, "in use by a running cluster");
+    sandbox.mount_fails(&sandbox.state("a/state"), 1, "would end with its cluster");
+    sandbox.mount_fails(&sandbox.state("refused/state"), 1, "would end with its cluster");
+    sandbox.mount_fails("checkpoint_s=5", 1, "needs state=");
+    sandbox.ok(&["shutdown", &mountpoint]);
+    let good = fs::read(&image).unwrap();
+    sandbox.mount_fails(&format!("{state},memory=32M,failure_timeout_ms=500"), 32, "do not fit");
+    sandbox.mount("other", "");
+    sandbox.mount_fails(&format!("{state},join={}", sandbox.address("other")), 32, "another file system");
+    assert_eq!(sandbox.members("other"), 1);
+    let file = File::options().write(true).open(&image).unwrap();
+    file.write_all_at(b"rot", MIB as u64).unwrap();
+    sandbox.mount_fails(&state, 32, "has a wrong checksum");
+    file.write_all_at(&good[MIB..][..3], MIB as u64).unwrap();
+    assert!(fs::read(&image).unwrap() == good);
+    file.set_len(MIB as u64).unwrap();
+    sandbox.mount_fails(&state, 32, "is truncated");
+}
+
+#[test]
+fn the_founder_waits_for_the_memory_of_members_that_wait_for_the_restore() {
+    let sandbox = Sandbox::new("restart-large");
+    let first = sandbox.mount("a", &format!("memory=128M,{}", sandbox.state("state")));
+    fs::write(format!("{first}/file"), pattern(1, 70 * MIB)).unwrap();
+    let before = describe(&first);
+    sandbox.ok(&["shutdown", &first]);
+    let address = free_port();
+    std::thread::scope(|scope| {
+        scope.spawn(|| sandbox.mount("a", &format!("listen={address},{}", sandbox.state("state"))));
+        assert_eq!(describe(&sandbox.mount("b", &format!("join={address}"))), before);
+    });
+}
+
+#[test]
+fn a_new_mount_rescues_the_files_after_a_final_checkpoint_has_failed() {
+    let sandbox = Sandbox::new("restart-rescue");
+    sandbox.disk("size=1M");
+    let options = format!("replicas=2,{}", sandbox.state("disk"));
+    let mountpoint = sandbox.mount("a", &options);
+    fs::write(format!("{mountpoint}/file"), pattern(1, 2 * MIB)).unwrap();
+    let (before, pid) = (describe(&mountpoint), sandbox.pid("a").unwrap());
+    sandbox.fails(&["umount", &mountpoint], 32, "No space left on device");
+    sandbox.ok(&["checkpoint", "a", &sandbox.path("image")]);
+    sandbox.mount("a", &options);
+    wait_for("the first node to exit", || (!is_running(pid)).then_some(()));
+    assert_eq!(describe(&mountpoint), before);
+}
