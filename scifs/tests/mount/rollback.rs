@@ -38,7 +38,8 @@ fn wait_for_members(cluster: &Cluster, nodes: &[usize]) {
         let open = format!("open control {} r", cluster.path(*node, CONTROL_NAME).display());
         wait_for("the node to serve", || (process.try_run(&open) != EIO).then_some(()));
         wait_for("the view to change", || {
-            matches!(process.try_run("info control"), Reply::Ok(info) if info.contains(&expected)).then_some(())
+            matches!(process.try_run("info control"), Reply::Ok(info) if info.contains(&expected))
+                .then_some(())
         });
     }
 }

@@ -103,7 +103,8 @@ impl Cluster {
         if status.success() { Ok(()) } else { Err(format!("{host} left with {status}").into()) }
     }
 
-    pub(super) fn kill(&mut self, host: Host) {
+    /// Removes the mount of a daemon that has been killed.
+    pub(super) fn remove(&mut self, host: Host) {
         self.daemons.remove(&host);
     }
 

@@ -327,11 +327,15 @@ impl<'a> Coordinator<'a> {
         for &victim in victims {
             self.record(format!("kill {victim}"));
             self.workload.prepare_kill(victim);
-            self.cluster.kill(victim);
+            self.cluster.signal(victim, Signal::KILL)?;
             self.abort.sleep(interval)?;
         }
         self.members.retain(|member| !victims.contains(member));
-        victims.iter().try_for_each(|victim| self.workload.stop(*victim))?;
+        for &victim in victims {
+            // A running client would create files in the bare mountpoint.
+            self.workload.stop(victim)?;
+            self.cluster.remove(victim);
+        }
         self.cluster.settle()?;
         for &victim in victims {
             self.cluster.start(victim, &self.members)?;
