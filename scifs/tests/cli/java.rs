@@ -382,3 +382,25 @@ fn mpirun_starts_a_job() {
     echo.expect_exit(7, "[echo] null input\n");
     fixture.assert_clean(&["n0"]);
 }
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn an_object_graph_under_a_named_root_survives_a_shutdown() {
+    let (fixture, root) = (Fixture::new("java-restart"), Path::new(env!("CARGO_MANIFEST_DIR")));
+    fs::copy(root.join("../jvm-adapter/api/target/scifs-api.jar"), fixture.0.path("api.jar")).unwrap();
+    let mut javac = fixture.command("javac --release 17 -Xlint:all -Werror -cp api.jar -d classes");
+    assert_success(&javac.arg(root.join("tests/cli/Graph.java")).output().unwrap(), "javac");
+    let mut expected = String::new();
+    for (round, nodes) in [2, 1].into_iter().enumerate() {
+        fixture.0.mount("n0", &format!("memory=256M,state={}", fixture.0.path("state")));
+        for node in 1..nodes {
+            fixture.0.mount(&format!("n{node}"), &format!("memory=256M,join={}", fixture.0.address("n0")));
+        }
+        let arguments = format!("--heap-file graph.heap -cp classes:api.jar Graph run{round}");
+        let mut ranks: Vec<_> = (0..nodes).map(|rank| fixture.rank(rank, nodes, &arguments)).collect();
+        expected.insert_str(0, &format!("run{round} {round}.5 true\n"));
+        ranks[0].expect_exit(0, &expected);
+        ranks[1..].iter_mut().for_each(|rank| rank.expect_exit(0, ""));
+        fixture.0.ok(&["shutdown", "n0"]);
+    }
+}
