@@ -70,7 +70,8 @@ pub struct Restore<'a> {
     timeout: Duration,
     /// The directory entries by depth.
     levels: Vec<Vec<Entry<'a>>>,
-    /// The inode that was created for each position of the catalog. That of the root is the staging directory.
+    /// The inode that was created for each position of the catalog. That of the root is the staging
+    /// directory.
     inodes: Vec<OnceLock<Inode>>,
     /// Each inode counts as one page.
     done_pages: AtomicU64,

@@ -40,8 +40,8 @@ pub(super) struct CheckpointArgs {
 
 /// Bring back the files of an image, at their original addresses
 ///
-/// The cluster may have any number of nodes. Refuses if the image is damaged or does not fit, or if one of its
-/// top-level names or addresses is in use. The files appear only once they are complete.
+/// The cluster may have any number of nodes. Refuses if the image is damaged or does not fit, or if one of
+/// its top-level names or addresses is in use. The files appear only once they are complete.
 ///
 /// Run it as root, or as the user of the local daemon if all files in the image belong to that user.
 #[derive(Debug, clap::Args)]

@@ -15,9 +15,9 @@ use crate::exit::Exit;
 
 /// Stop all nodes of a cluster, after saving its files on the nodes with state=
 ///
-/// Every node with state=DIR first writes a checkpoint. If that fails or a member does not respond, the cluster
-/// keeps running. Otherwise all nodes unmount, the checkpoints are brought up to date, and the nodes exit.
-/// Programs that still have files open after five seconds get errors.
+/// Every node with state=DIR first writes a checkpoint. If that fails or a member does not respond, the
+/// cluster keeps running. Otherwise all nodes unmount, the checkpoints are brought up to date, and the nodes
+/// exit. Programs that still have files open after five seconds get errors.
 ///
 /// If no node has state=, ALL FILES ARE DISCARDED; save them first with scifs checkpoint.
 ///

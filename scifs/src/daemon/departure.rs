@@ -4,8 +4,8 @@
 //! and asks for the node's removal. Between attempts the node is an ordinary member and holds no lock.
 //! Nothing moves until everything fits, so a waiting node does not use up the memory of the others.
 //!
-//! Once every member is stopping, the first to get the lock has the final checkpoints written (`shutdown.rs`).
-//! Only then do the members leave without a handover.
+//! Once every member is stopping, the first to get the lock has the final checkpoints written
+//! (`shutdown.rs`). Only then do the members leave without a handover.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -308,8 +308,8 @@ impl Departure {
         }
     }
 
-    /// Brings this node's image up to date, once. Returns whether it has tried. The files outlive the node, so a
-    /// failure is only logged.
+    /// Brings this node's image up to date, once. Returns whether it has tried. The files outlive the node,
+    /// so a failure is only logged.
     fn checkpoint_before_handover(&self) -> bool {
         let Some(checkpointer) = self.hooks.shutdown.checkpointer() else { return false };
         if std::mem::replace(&mut self.state.lock().has_checkpointed, true) {

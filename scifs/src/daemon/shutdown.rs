@@ -86,7 +86,8 @@ impl ShutdownReport {
     }
 }
 
-/// Makes every member with `state=` write a checkpoint, and waits for them. `run` performs a step on all members.
+/// Makes every member with `state=` write a checkpoint, and waits for them. `run` performs a step on all
+/// members.
 pub fn checkpoint_members<E: From<Blocker>>(
     mut run: impl FnMut(ShutdownStep) -> Result<ShutdownReport, E>,
     mut on_progress: impl FnMut(Progress),

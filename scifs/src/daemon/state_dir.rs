@@ -140,8 +140,8 @@ impl StateDir {
         if is_own { Ok(Some(image)) } else { Err(StateError::Owner(path)) }
     }
 
-    /// Restores the image if this node has founded the cluster, and otherwise checks that the cluster descends
-    /// from it.
+    /// Restores the image if this node has founded the cluster, and otherwise checks that the cluster
+    /// descends from it.
     pub(super) fn resume(
         &self,
         image: Option<&Image>,
@@ -165,7 +165,8 @@ impl StateDir {
     }
 }
 
-/// Returns the root directory of a cluster that starts from `image`. Its birth time identifies the file system.
+/// Returns the root directory of a cluster that starts from `image`. Its birth time identifies the file
+/// system.
 pub(super) fn unrestored_root(image: &Image) -> RootAttrs {
     RootAttrs { uid: NO_OWNER, gid: 0, mode: 0, now: image.catalog().root().birth }
 }

@@ -25,10 +25,12 @@ const POPULATE: &str = r#"
 import os, socket, stat
 os.makedirs("a/b/c"); os.mkdir("empty"); os.mkdir("inheriting")
 open("a/b/text", "w").write("hello\n"); open("inheriting/older", "w").write("strict"); open(b"\xff\n", "w")
-os.setxattr("inheriting", "user.scifs.consistency", b"lazy"); os.setxattr("inheriting", "user.scifs.replicas", b"2")
+os.setxattr("inheriting", "user.scifs.consistency", b"lazy")
+os.setxattr("inheriting", "user.scifs.replicas", b"2")
 open("inheriting/newer", "w").write("lazy")
 os.link("a/b/text", "link"); os.link("a/b/text", "a/b/c/link"); os.symlink("../nowhere", "a/symlink")
-os.mkfifo("fifo"); os.mknod("char", stat.S_IFCHR | 0o600, os.makedev(1, 3)); socket.socket(socket.AF_UNIX).bind("socket")
+os.mkfifo("fifo"); os.mknod("char", stat.S_IFCHR | 0o600, os.makedev(1, 3))
+socket.socket(socket.AF_UNIX).bind("socket")
 os.mknod("block", stat.S_IFBLK | 0o640, os.makedev(259, 300))
 with open("sparse", "wb") as sparse:
     for offset in [4096, 1 << 30, 1 << 40]:

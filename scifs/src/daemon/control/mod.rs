@@ -1,7 +1,8 @@
 //! The control socket: a Unix socket through which commands talk to a local node.
 //!
 //! Each connection carries one request line and one JSON response, a cut (`cut.rs`) or a restore
-//! (`restore.rs`). The socket lives in a directory private to the node's user, and serves only that user and root.
+//! (`restore.rs`). The socket lives in a directory private to the node's user, and serves only that user and
+//! root.
 
 mod client;
 mod cut;
