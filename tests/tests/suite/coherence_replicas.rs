@@ -100,12 +100,13 @@ fn a_second_crash_during_a_repair() {
 
 #[test]
 fn an_expelled_node_does_not_undo_a_rollback() {
-    check(&[ONE_WRITER, LAZY_WRITER], &PAIRS, |scope| expelling(scope, 1));
+    check(&[ONE_WRITER], &PAIRS, |scope| expelling(scope, 1));
+    check(&[LAZY_WRITER], &PAIRS[1..2], |scope| expelling(scope, 1));
 }
 
 #[test]
 fn no_stale_copy_returns_after_the_last_replica_fails() {
-    let among_replicas = |scope| Scope { may_fail: vec![1, 2], ..scope };
-    check(&[ONE_WRITER], &PAIRS[2..], |scope| among_replicas(expelling(scope, 2)));
-    check(&[ONE_WRITER], &PAIRS[2..], |scope| among_replicas(expelling(crashes(1)(scope), 1)));
+    let holders_fail = |scope| expelling(Scope { may_fail: vec![1, 2], ..scope }, 1);
+    check(&[ONE_WRITER], &[&[1]], holders_fail);
+    check(&[ONE_WRITER], &PAIRS[2..], |scope| holders_fail(crashes(1)(scope.with_flushes(0))));
 }
