@@ -3,6 +3,7 @@
 mod apps;
 mod cluster;
 mod comparison;
+mod durability;
 mod fabric;
 mod heap;
 mod mapped;
@@ -40,6 +41,8 @@ enum Command {
     Membership(membership::Options),
     /// Compare the mutex and the shared heap with glibc, and measure collector pauses.
     Heap(heap::Options),
+    /// Compare replicas with a single copy and checkpoints with dd, and measure the pauses of a writer.
+    Durability(durability::Options),
     /// Internal: a mutator of the heap benchmark.
     #[command(hide = true, name = heap::pauses::COMMAND)]
     HeapWorker(heap::pauses::Options),
@@ -73,6 +76,8 @@ enum Error {
     Membership(#[from] membership::MembershipError),
     #[error(transparent)]
     Heap(#[from] heap::HeapBenchError),
+    #[error(transparent)]
+    Durability(#[from] durability::DurabilityError),
 }
 
 fn main() -> ExitCode {
@@ -95,6 +100,7 @@ fn run(command: &Command) -> Result<ExitCode, Error> {
         Command::Vm(options) => vm::compare(options)?,
         Command::Membership(options) => membership::compare(options)?,
         Command::Heap(options) => heap::compare(options)?,
+        Command::Durability(options) => durability::compare(options)?,
         Command::HeapWorker(options) => heap::pauses::run_worker(options)?,
         Command::VmWorker(options) => vm::worker(options)?,
         Command::Cluster(options) => {

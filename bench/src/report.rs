@@ -13,6 +13,8 @@ pub(crate) enum Unit {
     Latency,
     /// Time per operation, for very short ones.
     Nanoseconds,
+    /// Time per operation, for long ones.
+    Milliseconds,
     /// Bytes per second.
     Rate,
     /// Operations per second.
@@ -24,6 +26,7 @@ impl Unit {
         match self {
             Self::Latency => "µs",
             Self::Nanoseconds => "ns",
+            Self::Milliseconds => "ms",
             Self::Rate => "MiB/s",
             Self::Frequency => "1/s",
         }
@@ -33,6 +36,7 @@ impl Unit {
         match self {
             Self::Latency => nanos / 1000.0,
             Self::Nanoseconds => nanos,
+            Self::Milliseconds => nanos / 1e6,
             Self::Rate => 1e9 / nanos / f64::from(1 << 20),
             Self::Frequency => 1e9 / nanos,
         }
@@ -169,10 +173,10 @@ fn target(
         Bound::References(factor) => {
             references.iter().map(|(_, summary)| summary.median).sum::<f64>() * factor
         }
-        Bound::Microseconds(max) => max,
+        Bound::Microseconds(max) => unit.convert(max * 1000.0),
     };
     let reached = match unit {
-        Unit::Latency | Unit::Nanoseconds => scifs.median <= bound,
+        Unit::Latency | Unit::Nanoseconds | Unit::Milliseconds => scifs.median <= bound,
         Unit::Rate | Unit::Frequency => scifs.median >= bound,
     };
     Some(Target { bound, reached })

@@ -34,6 +34,8 @@ enum Benchmark {
     Membership,
     /// The mutex and the shared heap, compared with glibc, and collector pauses
     Heap,
+    /// Replicas, compared with a single copy, and checkpoints of 4 GiB, compared with dd
+    Durability,
     /// Java programs on the JVM adapter, compared with plain java, RMI and Hazelcast
     Jvm,
 }
@@ -45,7 +47,7 @@ enum Fabric {
 }
 
 /// All benchmarks, in the order they run.
-const BENCHMARKS: [(Benchmark, Fabric); 9] = [
+const BENCHMARKS: [(Benchmark, Fabric); 10] = [
     (Benchmark::Apps, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
@@ -54,6 +56,7 @@ const BENCHMARKS: [(Benchmark, Fabric); 9] = [
     (Benchmark::Vm, Fabric::Rdma),
     (Benchmark::Membership, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
+    (Benchmark::Durability, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
 ];
 
@@ -111,6 +114,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
         Benchmark::Vm => "vm",
         Benchmark::Membership => "membership",
         Benchmark::Heap => "heap",
+        Benchmark::Durability => "durability",
         Benchmark::Jvm => return java_command(),
     };
     match fabric {

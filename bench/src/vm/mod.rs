@@ -263,7 +263,7 @@ impl Generators<'_> {
             (Workload::LocalFault, _) => Measurement { p99: times.measured().p99, ..per_access(elapsed_ns) },
             (_, Unit::Latency) => times.measured(),
             (_, Unit::Rate) => per_access(elapsed_ns / PAGE_BYTES as f64),
-            (_, Unit::Frequency | Unit::Nanoseconds) => per_access(elapsed_ns),
+            (_, Unit::Frequency | Unit::Nanoseconds | Unit::Milliseconds) => per_access(elapsed_ns),
         })
     }
 
