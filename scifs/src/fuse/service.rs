@@ -194,12 +194,14 @@ impl FuseService {
         flush(&self.state, true);
     }
 
-    /// Publishes the sizes of the files that this node has extended, and returns whether it succeeded. Blocks.
-    pub fn publish_sizes(&self) -> bool {
-        let is_dirty = |inode: &Inode| publish::is_size_dirty(&self.state, *inode);
-        let dirty: Vec<_> = self.state.delegations.inodes().into_iter().filter(is_dirty).collect();
+    /// Publishes the buffered sizes and modification times, and returns whether all sizes are committed.
+    /// Blocks.
+    pub fn publish_writes(&self) -> bool {
+        let candidates = self.state.mtimes.dirty().into_iter().chain(self.state.delegations.inodes());
+        let dirty: BTreeSet<_> = candidates.filter(|inode| publish::is_dirty(&self.state, *inode)).collect();
+        let dirty = Vec::from_iter(dirty);
         self.backend().inspect(|backend| publish::flush(&self.state, backend, &dirty));
-        !dirty.iter().any(is_dirty)
+        !dirty.iter().any(|inode| publish::is_size_dirty(&self.state, *inode))
     }
 
     /// Publishes the remaining metadata and joins the threads. Call this after unmounting.

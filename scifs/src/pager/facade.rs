@@ -510,7 +510,7 @@ impl Pager {
 
     /// Begins this node's part of a consistent cut. Returns `None` while another exists.
     pub fn snapshot(&self) -> Option<Snapshot> {
-        Snapshot::begin(&self.dispatcher)
+        Snapshot::begin(&self.dispatcher, self.memory())
     }
 
     /// Returns each member's page counts for a file, or `None` if it did not reply in time. Blocks.

@@ -176,6 +176,9 @@ pub(super) const READ_PARK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The earlier snapshots for which changes are tracked. Each costs a bitmap update per write fault.
 pub(super) const SNAPSHOT_BASES_MAX: usize = 8;
 
+/// A snapshot's copies are read before its other pages while less than the budget divided by this is free.
+pub(super) const SNAPSHOT_LOW_MEMORY_DIVISOR: u64 = 4;
+
 /// The interval at which a snapshot checks for the requests and transfers that it waits for.
 pub(super) const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_micros(100);
 

@@ -1,23 +1,26 @@
 //! This node's part of a consistent cut. `checkpoint/DESIGN.md` describes the protocol.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use scios::limits::PAGE_BYTES;
+use parking_lot::Mutex;
+use scios::memory::Memory;
 use serde::{Deserialize, Serialize};
 
 use super::dispatch::Dispatcher;
 use super::error::SnapshotError;
 use super::file::{Extent, PageMask};
-use super::limits::{SHARDS, SNAPSHOT_POLL_INTERVAL};
-use super::shard::{ShardContext, SnapshotId, shard_of};
+use super::limits::{SHARDS, SNAPSHOT_LOW_MEMORY_DIVISOR, SNAPSHOT_POLL_INTERVAL};
+use super::shard::{Batch, ShardContext, SnapshotId, shard_of};
 
 /// The pages that this node holds at one instant, which stay readable while writers continue. Its methods
 /// block, and are called in the order in which they are declared.
 pub struct Snapshot {
     dispatcher: Arc<Dispatcher>,
+    memory: Arc<Memory>,
+    unread_extents: Mutex<VecDeque<Extent>>,
 }
 
 /// What a snapshot knows about an extent.
@@ -31,11 +34,15 @@ pub struct Holding {
 
 impl Snapshot {
     /// Returns `None` while another snapshot exists.
-    pub(super) fn begin(dispatcher: &Arc<Dispatcher>) -> Option<Self> {
+    pub(super) fn begin(dispatcher: &Arc<Dispatcher>, memory: &Arc<Memory>) -> Option<Self> {
         let flags = dispatcher.shards().snapshot();
         (!flags.exists.swap(true, Ordering::SeqCst)).then(|| {
             flags.is_out_of_memory.store(false, Ordering::SeqCst);
-            Self { dispatcher: Arc::clone(dispatcher) }
+            Self {
+                dispatcher: Arc::clone(dispatcher),
+                memory: Arc::clone(memory),
+                unread_extents: Mutex::default(),
+            }
         })
     }
 
@@ -83,8 +90,8 @@ impl Snapshot {
         (count, is_incomplete)
     }
 
-    /// Waits until this node has stopped writing and all copies have its stores. The write gate must be frozen.
-    /// Returns false if `proceed` does first.
+    /// Waits until this node has stopped writing and all copies have its stores. The write gate must be
+    /// frozen. Returns false if `proceed` does first.
     pub fn quiesce(&self, proceed: impl Fn() -> bool) -> bool {
         while !self.dispatcher.shards().writes().is_drained() || self.protect_once().1 {
             if !proceed() {
@@ -120,6 +127,7 @@ impl Snapshot {
             held.extents().for_each(|(extent, pages)| all.entry(extent).or_default().held = pages);
             changed.extents().for_each(|(extent, pages)| all.entry(extent).or_default().changed = pages);
         }
+        *self.unread_extents.lock() = all.keys().copied().collect();
         Ok(all.into_iter().collect())
     }
 
@@ -131,17 +139,24 @@ impl Snapshot {
         }
     }
 
-    /// Removes pages, and replaces `data` with their contents.
-    pub fn read(&self, pages: &[(Extent, PageMask)], data: &mut Vec<u8>) -> Result<(), SnapshotError> {
-        data.resize(pages.iter().map(|(_, mask)| mask.len() * PAGE_BYTES).sum(), 0);
-        let mut at = 0;
-        for &(extent, mask) in pages {
-            let read =
-                |shard: &mut ShardContext<'_>| shard.read_snapshot_pages(extent, mask, &mut data[at..]);
-            self.dispatcher.with_shard(shard_of(extent.page(0)), read)?;
-            at += mask.len() * PAGE_BYTES;
+    /// Fills `data` with unread pages, and returns which they are. They come in ascending order, unless
+    /// memory is short: reading the copies first then frees it as quickly as possible.
+    pub fn read(&self, data: &mut [u8]) -> Result<Vec<(Extent, PageMask)>, SnapshotError> {
+        let (mut extents, mut batch) = (self.unread_extents.lock(), Batch::new(data));
+        if self.memory.available_bytes() < self.memory.budget_bytes() / SNAPSHOT_LOW_MEMORY_DIVISOR {
+            self.dispatcher
+                .with_each_shard(|shard| shard.read_snapshot_copies(&mut batch))
+                .into_iter()
+                .try_for_each(|read| read)?;
         }
-        Ok(())
+        while batch.room() > 0 {
+            let extent = *extents.front().ok_or(SnapshotError::Discarded)?;
+            let read = |shard: &mut ShardContext<'_>| shard.read_snapshot_extent(extent, &mut batch);
+            if self.dispatcher.with_shard(shard_of(extent.page(0)), read)? {
+                extents.pop_front();
+            }
+        }
+        Ok(batch.pages)
     }
 }
 

@@ -334,21 +334,25 @@ fn writers_resume_if_the_coordinator_stops() {
     let file = cluster.open(1, "file");
     file.write_all_at(&[1; PAGE], 0).unwrap();
     let coordinator = source(&cluster, 2);
-    std::thread::scope(|scope| {
-        // Back-to-back cuts keep the writers frozen for much of the time.
-        let cuts =
-            scope.spawn(|| (0..scios::sample_size(200, 2000)).for_each(|_| drop(coordinator.open(None))));
-        while !cuts.is_finished() {
-            cluster.signal(2, Signal::STOP);
-            let written = file.write_all_at(&[2], 0);
-            let members =
-                request(&socket(&cluster, 1), "status").unwrap()["members"].as_array().map(Vec::len);
-            cluster.signal(2, Signal::CONT);
-            assert_eq!((written.is_ok(), members), (true, Some(3)), "the write waited for an expulsion");
-            // This also lets the coordinator run.
-            cluster.status(2);
-        }
-    });
+    let (results, cuts) = crossbeam_channel::unbounded();
+    // Back-to-back cuts keep the writers frozen for much of the time.
+    std::thread::spawn(move || while results.send(coordinator.open(None).is_ok()).is_ok() {});
+    for _ in 0..scios::sample_size(20, 200) {
+        cuts.try_iter().for_each(drop);
+        cuts.iter().find(|is_ok| *is_ok);
+        // The time that this takes varies the step in which the coordinator stops.
+        cluster.status(2);
+        cluster.signal(2, Signal::STOP);
+        let written = file.write_all_at(&[2], 0);
+        let status = request(&socket(&cluster, 1), "status");
+        cluster.signal(2, Signal::CONT);
+        written.unwrap();
+        assert_eq!(
+            status.unwrap()["members"].as_array().unwrap().len(),
+            3,
+            "the write waited for an expulsion"
+        );
+    }
 }
 
 #[test]
@@ -368,6 +372,23 @@ fn cut_fails_instead_of_a_write_when_memory_runs_out() {
     let mut image = Image::default();
     image.update(&source);
     image.assert_equals(&read_files(&cluster, 0));
+}
+
+#[test]
+fn cut_needs_little_memory_while_it_is_read_faster_than_the_file_changes() {
+    const SIZE: usize = 44 << 20;
+    let cluster = Cluster::with_options(1, "memory=64M");
+    let file = cluster.open(0, "file");
+    file.write_all_at(&vec![1; SIZE], 0).unwrap();
+    let (_, mut stream) = source(&cluster, 0).open(None).unwrap();
+    let mut read = 0;
+    // Writing backwards would make a cut in ascending order keep half of the file.
+    while let Some(batch) = stream.next().unwrap() {
+        assert!(batch.data.iter().all(|byte| *byte == 1));
+        read += batch.data.len();
+        file.write_all_at(&vec![2; batch.data.len()], (SIZE - read) as u64).unwrap();
+    }
+    assert_eq!(read, SIZE);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use super::members::{Failure, Members};
 use super::plan::{Plan, Sizes};
 use super::service::CutService;
 use super::stream::Stream;
-use super::wire::{Outcome, Pages, Step};
+use super::wire::{Outcome, Step};
 use crate::checkpoint::source::{Cut, CutError, CutId, ExportedInode, PageStream, Source};
 use crate::fuse::Backend;
 use crate::namespace::{Namespace, Query, QueryResult};
@@ -72,14 +72,13 @@ impl ClusterSource {
         let pages = assign_pages(&members, &tree, base_sizes.as_deref())?;
         self.bases.lock().push(Base { id, parent: base, sizes: Arc::new(Sizes::of(&tree)) });
 
-        let estimated_pages =
-            pages.iter().flat_map(|(_, pages)| pages).map(|(_, mask)| mask.len() as u64).sum();
+        let estimated_pages = pages.iter().map(|(_, count)| count).sum();
         let cut = Cut { id, is_incremental: base_sizes.is_some(), tree, estimated_pages };
         Ok((cut, Stream::new(members, pages)))
     }
 
-    /// Forgets the cuts that `base` supersedes: its own base, and the cuts from it that were not stored. Returns
-    /// its sizes, and the remaining cuts.
+    /// Forgets the cuts that `base` supersedes: its own base, and the cuts from it that were not stored.
+    /// Returns its sizes, and the remaining cuts.
     fn select_base(&self, base: Option<CutId>) -> (Option<Arc<Sizes>>, Vec<u64>) {
         let mut bases = self.bases.lock();
         let selected = bases.extract_if(.., |other| Some(other.id) == base).next();
@@ -108,7 +107,8 @@ impl Source for ClusterSource {
     }
 }
 
-/// Waits until all members have recovered, and fails if a file has lost pages. No more are lost in this epoch.
+/// Waits until all members have recovered, and fails if a file has lost pages. No more are lost in this
+/// epoch.
 fn check_availability(members: &Members) -> Result<(), CutError> {
     let linked_file = |inode| match members.backend.namespace.query_local(&Query::File { inode }) {
         Ok(QueryResult::File(info)) if info.attr.links > 0 => Some(info),
@@ -171,23 +171,23 @@ fn freeze_and_export(
     Ok((tree, has_base))
 }
 
-/// Returns the pages to read from each member, and lets the members forget their other pages.
+/// Returns the number of pages to read from each member, and lets the members forget their other pages.
 fn assign_pages(
     members: &Members,
     tree: &[ExportedInode],
     base: Option<&Sizes>,
-) -> Result<Vec<(usize, Pages)>, Failure> {
+) -> Result<Vec<(usize, u64)>, Failure> {
     let mut inventories = list_inventories(members)?;
     // Local pages are the cheapest to read.
     inventories.sort_by_key(|(member, _)| !members.is_local(*member));
     let mut plan = Plan::new(tree, base, inventories.iter().flat_map(|(_, inventory)| inventory));
     let mut pages = Vec::new();
     for (member, inventory) in &inventories {
-        let [read, skip] = plan.assign(inventory);
+        let (count, skip) = plan.assign(inventory);
         for skip in skip.chunks(EXTENTS_MAX) {
             members.call(*member, Step::Skip(skip.to_vec()))?;
         }
-        pages.push((*member, read));
+        pages.push((*member, count));
     }
     let incomplete = || CutError::Interrupted("no member holds a page that has changed".into()).into();
     plan.is_complete().then_some(pages).ok_or_else(incomplete)

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// How long the members may stay frozen in each attempt. Only a busy or deadlocked cluster needs a second one.
+/// How long the members may stay frozen in each attempt. Only a busy or deadlocked cluster needs a second
+/// one.
 pub(super) const FREEZE_TIMEOUTS: [Duration; 4] =
     [Duration::from_millis(200), Duration::from_millis(800), Duration::from_secs(3), FREEZE_TIMEOUT_MAX];
 pub(super) const FREEZE_TIMEOUT_MAX: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ pub(super) const QUEUED_STEPS_MAX: usize = 64;
 pub(super) const EXTENTS_MAX: usize = 4096;
 
 /// The size and number of concurrent reads. Together they fill half of a send queue, which page faults share.
-pub(super) const READ_PAGES_MAX: usize = 128;
+pub(super) const READ_PAGES_MAX: u8 = 128;
 pub(super) const READS_IN_FLIGHT: usize = 4;
 
 /// The earlier cuts that a coordinator can use as a base.

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use scios::limits::PAGE_BYTES;
 
 use super::access::find;
-use super::limits::READ_PAGES_MAX;
 use super::wire::Pages;
 use crate::checkpoint::source::{ExportedBody, ExportedInode, Inode};
 use crate::namespace::pages;
@@ -47,19 +46,18 @@ impl<'a> Plan<'a> {
         Self { tree, base, changed, assigned: BTreeMap::new() }
     }
 
-    /// Gives a member the wanted pages that no earlier one holds. Returns them, and its other pages.
-    pub(super) fn assign(&mut self, inventory: &[(Extent, Holding)]) -> [Pages; 2] {
-        let [mut read, mut skip] = [Pages::new(), Pages::new()];
+    /// Gives a member the wanted pages that no earlier one holds. Returns their number, and its other pages.
+    pub(super) fn assign(&mut self, inventory: &[(Extent, Holding)]) -> (u64, Pages) {
+        let (mut count, mut skip) = (0, Pages::new());
         for &(extent, Holding { held, .. }) in inventory {
             let wanted = self.wanted(extent);
             let assigned = self.assigned.entry(extent).or_default();
             let own = held & wanted & !*assigned;
             *assigned = *assigned | own;
-            for (list, pages) in [(&mut read, own), (&mut skip, held & !own)] {
-                list.extend((!pages.is_empty()).then_some((extent, pages)));
-            }
+            count += own.len() as u64;
+            skip.extend((own != held).then_some((extent, held & !own)));
         }
-        [read, skip]
+        (count, skip)
     }
 
     /// Returns whether every changed page has a supplier.
@@ -90,19 +88,4 @@ impl<'a> Plan<'a> {
         let changed = self.changed.get(&extent).copied().unwrap_or_default();
         visible & (changed | PageMask::of_range(extent, first_new..u64::MAX))
     }
-}
-
-/// Splits pages into the lists of single reads.
-pub(super) fn split_into_reads(pages: Pages) -> impl Iterator<Item = Pages> {
-    let mut pages = pages.into_iter().peekable();
-    std::iter::from_fn(move || {
-        let (mut read, mut room) = (Pages::new(), READ_PAGES_MAX);
-        while let Some((extent, rest)) = pages.peek_mut().filter(|_| room > 0) {
-            let part = rest.take_first(room);
-            room -= part.len();
-            read.push((*extent, part));
-            pages.next_if(|(_, rest)| rest.is_empty());
-        }
-        (!read.is_empty()).then_some(read)
-    })
 }

@@ -5,12 +5,12 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use scios::limits::PAGE_BYTES;
 use scios::rpc::{Incoming, Listener, Responder, Rpc, Service};
 use scios::{Nanos, NodeId, WorkerPool};
 
 use super::limits::{
-    EXTENTS_MAX, FREEZE_TIMEOUT_MAX, IDLE_TIMEOUT, QUEUED_STEPS_MAX, READ_PAGES_MAX, RECOVERY_TIMEOUT,
-    THREADS,
+    EXTENTS_MAX, FREEZE_TIMEOUT_MAX, IDLE_TIMEOUT, QUEUED_STEPS_MAX, RECOVERY_TIMEOUT, THREADS,
 };
 use super::wire::{KINDS, Outcome, Step, StepError, StepReply, StepRequest};
 use crate::checkpoint::source::CutId;
@@ -122,7 +122,7 @@ impl Session {
             Step::Freeze { timeout_ms } => {
                 self.freeze(Duration::from_millis((*timeout_ms).into()).min(FREEZE_TIMEOUT_MAX));
                 require(
-                    self.snapshot.quiesce(|| self.is_frozen()) && files.publish_sizes(),
+                    self.snapshot.quiesce(|| self.is_frozen()) && files.publish_writes(),
                     StepError::Thawed,
                 )
             }
@@ -154,12 +154,8 @@ impl Session {
                 Ok(Outcome::Done)
             }
             Step::Read(pages) => {
-                require(
-                    pages.iter().map(|(_, mask)| mask.len()).sum::<usize>() <= READ_PAGES_MAX,
-                    StepError::Invalid,
-                )?;
-                self.snapshot.read(pages, data)?;
-                Ok(Outcome::Done)
+                data.resize(usize::from(*pages) * PAGE_BYTES, 0);
+                Ok(Outcome::Read(self.snapshot.read(data)?))
             }
             Step::Renew | Step::End => Ok(Outcome::Done),
         }

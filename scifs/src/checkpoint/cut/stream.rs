@@ -6,18 +6,17 @@ use std::time::Instant;
 
 use scios::limits::PAGE_BYTES;
 
-use super::limits::{READS_IN_FLIGHT, RENEW_INTERVAL};
+use super::limits::{READ_PAGES_MAX, READS_IN_FLIGHT, RENEW_INTERVAL};
 use super::members::{Call, Members};
-use super::plan::split_into_reads;
-use super::wire::{Pages, Step};
+use super::wire::{Outcome, Step};
 use crate::checkpoint::source::{Batch, CutError, Inode, PageStream};
 
 pub(super) struct Stream {
     /// Dropped as soon as the cut is complete or has failed, and replaced by that result.
     members: Result<Members, Result<(), CutError>>,
-    /// The members that have more to read, which take turns.
-    reads: VecDeque<(usize, Box<dyn Iterator<Item = Pages> + Send>)>,
-    in_flight: VecDeque<(Pages, Call)>,
+    /// Each member and the number of its pages that have not been requested. The members take turns.
+    unrequested: VecDeque<(usize, u64)>,
+    in_flight: VecDeque<Call>,
     /// The result of the last read, and the inode, first page and bytes of its remaining batches.
     data: Vec<u8>,
     batches: VecDeque<(Inode, u32, Range<usize>)>,
@@ -25,11 +24,10 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn new(members: Members, pages: Vec<(usize, Pages)>) -> Self {
-        let reads = pages.into_iter().map(|(member, pages)| (member, Box::new(split_into_reads(pages)) as _));
+    pub(super) fn new(members: Members, pages: Vec<(usize, u64)>) -> Self {
         Self {
             members: Ok(members),
-            reads: reads.collect(),
+            unrequested: pages.into(),
             in_flight: VecDeque::new(),
             data: Vec::new(),
             batches: VecDeque::new(),
@@ -44,15 +42,20 @@ impl Stream {
             Err(result) => return result.clone().map(|()| false),
         };
         while self.in_flight.len() < READS_IN_FLIGHT
-            && let Some((member, mut reads)) = self.reads.pop_front()
+            && let Some((member, left)) = self.unrequested.pop_front()
         {
-            if let Some(pages) = reads.next() {
-                self.in_flight.push_back((pages.clone(), members.start(member, Step::Read(pages))));
-                self.reads.push_back((member, reads));
+            if left > 0 {
+                let pages = left.min(READ_PAGES_MAX.into());
+                self.in_flight.push_back(members.start(member, Step::Read(pages as u8)));
+                self.unrequested.push_back((member, left - pages));
             }
         }
-        let Some((pages, call)) = self.in_flight.pop_front() else { return Ok(false) };
-        members.finish(call, &mut self.data).map_err(|failure| failure.error)?;
+        let Some(call) = self.in_flight.pop_front() else { return Ok(false) };
+        let incomplete = || CutError::Interrupted("a member has sent incomplete pages".into());
+        let Outcome::Read(pages) = members.finish(call, &mut self.data).map_err(|failure| failure.error)?
+        else {
+            return Err(incomplete());
+        };
         let mut end = 0;
         for (extent, mask) in pages {
             for run in mask.runs() {
@@ -61,7 +64,6 @@ impl Stream {
                 self.batches.push_back((extent.inode, extent.first_page() + run.start, bytes));
             }
         }
-        let incomplete = || CutError::Interrupted("a member has sent incomplete pages".into());
         (end == self.data.len()).then_some(true).ok_or_else(incomplete)
     }
 }

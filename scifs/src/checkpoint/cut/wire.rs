@@ -40,7 +40,8 @@ pub(super) enum Step {
     /// Lists the next extents of the member's snapshot.
     Inventory,
     Skip(#[serde(with = "Bounded::<EXTENTS_MAX>")] Pages),
-    Read(#[serde(with = "Bounded::<EXTENTS_MAX>")] Pages),
+    /// Reads this many pages of the member's choice.
+    Read(u8),
     Renew,
     End,
 }
@@ -51,6 +52,7 @@ pub(super) enum Outcome {
     Protected(u64),
     Armed { has_base: bool },
     Inventory(#[serde(with = "Bounded::<EXTENTS_MAX>")] Vec<(Extent, Holding)>),
+    Read(#[serde(with = "Bounded::<EXTENTS_MAX>")] Pages),
 }
 
 /// Why a step failed. The messages follow the name of the member.
@@ -66,8 +68,6 @@ pub(super) enum StepError {
     Thawed,
     #[error("has seen a change of membership")]
     EpochChanged,
-    #[error("has received an invalid request")]
-    Invalid,
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
 }
@@ -120,8 +120,8 @@ mod tests {
     #[test]
     fn messages_have_their_documented_encoding_and_limits() {
         let extent = Extent { inode: 7, generation: 1, index: 2 };
-        let step = Step::Read(vec![(extent, PageMask::of_range(extent, 1025..1027))]);
-        let bytes = [9, 8, 1, 7, 1, 2, 6, 0, 0, 0, 0, 0, 0, 0];
+        let step = Step::Skip(vec![(extent, PageMask::of_range(extent, 1025..1027))]);
+        let bytes = [9, 7, 1, 7, 1, 2, 6, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(decode(&bytes), Ok(StepRequest { cut: CutId(9), step }));
         assert_eq!(decode(&[0, 0, 5]), Ok(StepReply { result: Ok(Outcome::Done), data: vec![5] }));
         assert_eq!(decode(&[1, 3]), Ok(StepReply { result: Err(StepError::Thawed), data: Vec::new() }));

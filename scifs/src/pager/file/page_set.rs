@@ -45,6 +45,12 @@ impl PageMask {
         }))
     }
 
+    pub(in crate::pager) fn of(page: PageId) -> Self {
+        let mut mask = Self::default();
+        mask.insert(page.index % EXTENT_PAGES);
+        mask
+    }
+
     pub fn is_empty(self) -> bool {
         self == Self::default()
     }
@@ -53,7 +59,7 @@ impl PageMask {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    pub fn offsets(self) -> impl Iterator<Item = u32> {
+    pub(in crate::pager) fn offsets(self) -> impl Iterator<Item = u32> {
         self.runs().flatten()
     }
 
@@ -72,7 +78,7 @@ impl PageMask {
     }
 
     /// Removes and returns the first `count` pages, or all if there are fewer.
-    pub fn take_first(&mut self, count: usize) -> Self {
+    pub(in crate::pager) fn take_first(&mut self, count: usize) -> Self {
         let mut first = Self::default();
         self.offsets().take(count).for_each(|offset| first.insert(offset));
         *self = *self & !first;
@@ -127,6 +133,10 @@ impl PageSet {
 
     pub(in crate::pager) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(in crate::pager) fn get(&self, extent: Extent) -> PageMask {
+        self.0.get(&extent).copied().unwrap_or_default()
     }
 
     /// Removes pages, and returns those that were present.

@@ -38,7 +38,7 @@ pub(super) use self::contention::ContentionTracker;
 pub use self::contention::{ByteMask, PageActivity};
 pub(super) use self::deferred::{DeferredActions, ProcessRevocation};
 use self::snapshot::SnapshotFlags;
-pub(super) use self::snapshot::SnapshotId;
+pub(super) use self::snapshot::{Batch, SnapshotId};
 use self::spare_frames::SpareFrames;
 use self::staging::StagingBuffer;
 use self::tokens::TokenSlab;

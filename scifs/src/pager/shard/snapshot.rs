@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::slice::ChunksExactMut;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use scios::NodeId;
@@ -25,6 +26,35 @@ pub(crate) struct SnapshotFlags {
     pub(crate) is_out_of_memory: AtomicBool,
 }
 
+/// Collects the pages of one read.
+pub(crate) struct Batch<'a> {
+    pub(crate) pages: Vec<(Extent, PageMask)>,
+    /// The pages of one mask must be added in ascending order.
+    last: Option<PageId>,
+    free: ChunksExactMut<'a, u8>,
+}
+
+impl<'a> Batch<'a> {
+    pub(crate) fn new(data: &'a mut [u8]) -> Self {
+        Self { pages: Vec::new(), last: None, free: data.chunks_exact_mut(PAGE_BYTES) }
+    }
+
+    pub(crate) fn room(&self) -> usize {
+        self.free.len()
+    }
+
+    /// Adds a page, and returns the place for its contents. There must be room.
+    fn push(&mut self, page: PageId) -> &mut [u8] {
+        let (extent, mask) = (Extent::of(page), PageMask::of(page));
+        match self.pages.last_mut().filter(|(last, _)| *last == extent && Some(page) > self.last) {
+            Some((_, pages)) => *pages = *pages | mask,
+            None => self.pages.push((extent, mask)),
+        }
+        self.last = Some(page);
+        self.free.next().unwrap_or_default()
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Tracking {
     /// The pages that got write access since each earlier snapshot of this epoch, oldest first.
@@ -42,7 +72,8 @@ struct Contents {
     is_scanned: bool,
     /// Whether pages that arrive may be newer than the snapshot.
     is_sealed: bool,
-    /// The pages of the snapshot that may still be read. They are in their frames, unless they are in `copies`.
+    /// The pages of the snapshot that may still be read. They are in their frames, unless they are in
+    /// `copies`.
     unread: PageSet,
     /// The pages that this node has written between the base and the snapshot.
     changed: PageSet,
@@ -58,8 +89,8 @@ impl Tracking {
         sets.map(PageSet::heap_bytes).sum::<usize>() + self.contents.as_ref().map_or(0, contents)
     }
 
-    /// Returns whether pages are being protected, so that a fault should make no more of them writable than it
-    /// needs.
+    /// Returns whether pages are being protected, so that a fault should make no more of them writable than
+    /// it needs.
     pub(super) fn is_protecting(&self) -> bool {
         self.writable.is_some()
     }
@@ -234,21 +265,32 @@ impl ShardContext<'_> {
         }
     }
 
-    pub(crate) fn read_snapshot_pages(
+    /// Moves unread pages of an extent into the batch, and returns whether none is left.
+    pub(crate) fn read_snapshot_extent(
         &mut self,
         extent: Extent,
-        pages: PageMask,
-        into: &mut [u8],
-    ) -> Result<(), SnapshotError> {
-        if self.valid_contents()?.unread.remove(extent, pages) != pages {
-            return Err(SnapshotError::Discarded);
-        }
-        for (offset, into) in pages.offsets().zip(into.chunks_exact_mut(PAGE_BYTES)) {
-            let page = extent.page(offset);
+        batch: &mut Batch<'_>,
+    ) -> Result<bool, SnapshotError> {
+        let unread = &mut self.valid_contents()?.unread;
+        let mut rest = unread.get(extent);
+        let pages = unread.remove(extent, rest.take_first(batch.room()));
+        for page in pages.offsets().map(|offset| extent.page(offset)) {
             match self.contents().and_then(|contents| contents.copies.remove(&page)) {
-                Some(copy) => into.copy_from_slice(&copy?),
-                None => self.read_frame(page, into)?,
+                Some(copy) => batch.push(page).copy_from_slice(&copy?),
+                None => self.read_frame(page, batch.push(page))?,
             }
+        }
+        Ok(rest.is_empty())
+    }
+
+    /// Moves copied pages into the batch.
+    pub(crate) fn read_snapshot_copies(&mut self, batch: &mut Batch<'_>) -> Result<(), SnapshotError> {
+        let Contents { unread, copies, .. } = self.valid_contents()?;
+        while batch.room() > 0
+            && let Some((page, copy)) = copies.pop_first()
+        {
+            unread.remove(Extent::of(page), PageMask::of(page));
+            batch.push(page).copy_from_slice(&copy?);
         }
         Ok(())
     }
