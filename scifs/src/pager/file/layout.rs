@@ -61,6 +61,17 @@ impl Layout {
         self.0.get(after).map_or(u32::MAX, |piece| piece.first_page - 1)
     }
 
+    /// Splits a range of pages at the boundaries of pieces, and returns each part with its generation.
+    pub(crate) fn runs(
+        &self,
+        pages: RangeInclusive<u32>,
+    ) -> impl Iterator<Item = (u32, RangeInclusive<u32>)> {
+        let (first, last) = pages.into_inner();
+        let next = move |page: &u32| self.piece_end(*page).checked_add(1).filter(|next| *next <= last);
+        let run = move |page| (self.generation(page), page..=self.piece_end(page).min(last));
+        std::iter::successors(Some(first), next).map(run)
+    }
+
     pub fn newest(&self) -> u32 {
         self.0.iter().map(|piece| piece.generation).max().unwrap_or(0)
     }
@@ -142,6 +153,8 @@ mod tests {
         assert_eq!([of(0), of(4), of(5), of(8), of(9), of(u32::MAX)], [2, 2, 3, 3, 4, 4]);
         assert_eq!((layout.piece_end(0), layout.piece_end(7), layout.piece_end(9)), (4, 8, u32::MAX));
         assert_eq!((layout.newest(), layout.has(3), layout.has(7)), (4, true, false));
+        assert!(layout.runs(3..=u32::MAX).eq([(2, 3..=4), (3, 5..=8), (4, 9..=u32::MAX)]));
+        assert!(layout.runs(6..=7).eq([(3, 6..=7)]));
     }
 
     #[test]

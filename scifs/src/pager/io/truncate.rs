@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use rustc_hash::FxHashSet;
 use scios::limits::PAGE_BYTES;
 
 use crate::coherence::{Mode, PageId, SegmentId};
@@ -35,11 +36,12 @@ pub(crate) fn apply_layout(
         return;
     }
     let (mut dropped, mut truncated) = (Vec::new(), Vec::new());
-    for piece in before.pieces() {
-        let segment = segment(file.inode(), piece.generation);
+    let live: FxHashSet<u32> = layout.pieces().iter().map(|piece| piece.generation).collect();
+    for (generation, pages) in changes.iter().flat_map(|(first, last)| before.runs(*first..=*last)) {
+        let segment = segment(file.inode(), generation);
         let page = |index| PageId { segment, index };
-        if layout.has(piece.generation) {
-            truncated.extend(changes.iter().map(|(first, last)| page(*first)..=page(*last)));
+        if live.contains(&generation) {
+            truncated.push(page(*pages.start())..=page(*pages.end()));
         } else {
             dropped.push(segment..=segment);
         }
