@@ -42,6 +42,7 @@ pub(crate) fn run_build(build: &mut Command) -> Result<(), Error> {
 
 /// Builds the command, the libraries and the Rust example, passing `more` on to Cargo.
 pub(crate) fn build_products(more: &[&str]) -> Result<(), Error> {
-    let packages = ["-pscifs", "-pscifs-c", "-pscifs-preload", "-pscifs-client", "-pscifs-jvm"];
+    let packages =
+        ["-pscifs", "-pscifs-c", "-pscifs-preload", "-pscifs-client", "-pscifs-jvm", "-pscifs-nbd"];
     build(&[&["--lib", "--bins", "--examples"], &packages[..], more].concat())
 }

@@ -21,12 +21,13 @@ pub(crate) struct Options {
 }
 
 /// Each installed path, relative to the prefix, and the source of its contents.
-const FILES: [(&str, Origin); 16] = [
+const FILES: [(&str, Origin); 17] = [
     ("bin/scifs", Origin::Built),
     ("lib/libscifs.so", Origin::Built),
     ("lib/libscifs.a", Origin::Built),
     ("lib/libscifs_preload.so", Origin::Built),
     ("lib/libscifs_jvm.so", Origin::Built),
+    ("lib/libscifs_nbd.so", Origin::Built),
     ("share/java/scifs-jvm.jar", Origin::Source(java::AGENT_JAR)),
     ("share/java/scifs-api.jar", Origin::Source(java::API_JAR)),
     ("include/scifs.h", Origin::Source("client/include/scifs.h")),

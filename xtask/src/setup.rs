@@ -26,6 +26,8 @@ pub(crate) enum Capability {
     Mpi,
     /// Run third-party file system tests
     FileTests,
+    /// Export block devices, and test them with third-party clients
+    Nbd,
     /// Run nodes in network namespaces
     Namespaces,
 }
@@ -51,6 +53,9 @@ impl Capability {
             Capability::Java => &["default-jdk-headless", "maven"],
             Capability::Mpi => &["mpich", "libmpich-dev"],
             Capability::FileTests => &["fio"],
+            Capability::Nbd => {
+                &["nbdkit", "libnbd-bin", "python3-libnbd", "qemu-utils", "fio", "openssl", "e2fsprogs"]
+            }
             Capability::Namespaces => &["iproute2", "util-linux"],
         }
     }

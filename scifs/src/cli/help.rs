@@ -128,6 +128,7 @@ SCIFS_LOG          log level (error, warn, info, debug, trace) or filter (warn,s
 SCIFS_RUNTIME_DIR  overrides the directory for control sockets and logs
 SCIFS_MOUNT        the mount that libscifs uses for calls not tied to a mapped file
 SCIFS_PRELOAD      overrides the path of the library that scifs exec preloads
+SCIFS_NBD_PLUGIN   overrides the path of the nbdkit plugin that scifs nbd loads (libscifs_nbd.so)
 SCIFS_JVM_JAR      overrides the path of the agent that scifs java loads (scifs-jvm.jar)
 SCIFS_JVM_LIBRARY  overrides the path of the agent's native library (libscifs_jvm.so)
 JAVA_HOME          the JDK that scifs java uses (default: that of java in PATH)

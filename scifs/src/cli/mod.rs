@@ -18,6 +18,7 @@ mod java;
 mod leave;
 mod manual;
 mod mount;
+mod nbd;
 mod node;
 mod process;
 mod query;
@@ -66,6 +67,7 @@ enum Command {
     Create(create::Args),
     Exec(exec::Args),
     Java(java::Args),
+    Nbd(nbd::Args),
     /// Inspect a shared heap
     #[command(subcommand)]
     Heap(heap::Command),
@@ -123,6 +125,7 @@ pub fn run() -> Exit {
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Java(args)) => java::run(&args),
+        Some(Command::Nbd(args)) => nbd::run(&args),
         Some(Command::Heap(command)) => heap::run(&command),
         Some(Command::Ping(args)) => query::ping(&args),
         Some(Command::Leave(args)) => leave::run(&args),

@@ -16,6 +16,7 @@ mod leaving;
 mod libscifs;
 mod manual;
 mod mounting;
+mod nbd;
 pub(crate) mod programs;
 mod pthreads;
 mod recover;

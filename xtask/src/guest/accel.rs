@@ -23,7 +23,7 @@ pub(crate) enum Accelerator {
 
 impl Accelerator {
     /// Returns the QEMU arguments that select this accelerator.
-    pub(super) fn arguments(self) -> [&'static str; 4] {
+    pub(crate) fn arguments(self) -> [&'static str; 4] {
         match self {
             Accelerator::Kvm => ["-accel", "kvm", "-cpu", "host"],
             // Five-level paging is slow to emulate. QEMU also advertises fast string instructions (ERMS,

@@ -20,9 +20,21 @@ const INIT: &str = include_str!("init.sh");
 const LOADED: [&str; 7] =
     ["virtio_pci", "virtio_console", "virtio_net", "9pnet_virtio", "9p", "overlay", "fuse"];
 
-/// Modules available to modprobe in the guest. rdma_rxe requests `crc32_generic` at run time.
-const AVAILABLE: [&str; 8] =
-    ["crc32_generic", "ib_uverbs", "rdma_ucm", "rdma_rxe", "dummy", "veth", "sch_netem", "nbd"];
+/// Modules available to modprobe in the guest. At run time, rdma_rxe requests `crc32_generic`, and ext4
+/// requests `crc32c_generic`.
+const AVAILABLE: [&str; 11] = [
+    "crc32_generic",
+    "ib_uverbs",
+    "rdma_ucm",
+    "rdma_rxe",
+    "dummy",
+    "veth",
+    "sch_netem",
+    "nbd",
+    "virtio_blk",
+    "crc32c_generic",
+    "ext4",
+];
 
 /// The busybox applets that `init.sh` uses.
 const APPLETS: [&str; 14] = [

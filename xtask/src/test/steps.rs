@@ -26,6 +26,7 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("chaos", Light, chaos, "pauses, partitions, joins, leaves and kills under a checked load"),
     Step::on_build("posix", Light, posix::posix, "pjdfstest, fsx and fio on mounts"),
     Step::on_build("guest", Background, guest_runner, "the QEMU guest runner"),
+    Step::on_build("nbd", Background, guest_nbd, "ext4 and swap on block device exports, in a guest"),
     Step::on_source("rxe", Background, rxe, "the soft-RoCE scripts, in the guest"),
     Step::on_build("verbs", Background, verbs, "fabric conformance over real verbs, in the guest"),
     Step::on_build("verbs-vm", Background, guest_mounts, "mounts and Java on verbs, old kernels, in a guest"),
@@ -81,7 +82,7 @@ fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
 }
 
 fn host(scale: Scale) -> Result<Tally, Error> {
-    setup::ensure(&[Capability::Mpi])?;
+    setup::ensure(&[Capability::Mpi, Capability::Nbd])?;
     let mut tally = nextest(scale, &[])?;
     tally += count(scale.export(&mut cargo(&["test", "--quiet", "--workspace", "--doc"])))?;
     Ok(tally)
@@ -137,6 +138,15 @@ fn fuzz(_: Scale) -> Result<Tally, Error> {
 fn guest_runner(scale: Scale) -> Result<Tally, Error> {
     let filter = scale.pick("package(xtask) & test(output_files_and_exit_code)", "package(xtask)");
     nextest(scale, &["--run-ignored=only", "-E", filter])
+}
+
+/// The script starts its own guest, because one that has mounted the host's root cannot migrate.
+fn guest_nbd(scale: Scale) -> Result<Tally, Error> {
+    setup::ensure(&[Capability::Nbd])?;
+    let image = guest::prepare(None)?;
+    let mut script = mounts::with_timeout(&paths::workspace().join("tests/guest/nbd.py"));
+    scale.export(&mut script).args([mounts::scifs_program(), image.vmlinux, image.initramfs]);
+    count(script.args(image.accelerator.arguments()))
 }
 
 /// Prepares `cargo xtask guest OPTIONS --`, with a timeout that suits emulation on a busy host.
