@@ -10,6 +10,7 @@ mod mapped;
 mod membership;
 mod mode;
 mod mount;
+mod nbd;
 mod report;
 mod sweep;
 mod vm;
@@ -43,6 +44,8 @@ enum Command {
     Heap(heap::Options),
     /// Compare replicas with a single copy and checkpoints with dd, and measure the pauses of a writer.
     Durability(durability::Options),
+    /// Compare scifs nbd with the memory plugin of nbdkit: reads and writes of resident pages.
+    Nbd(nbd::Options),
     /// Internal: a mutator of the heap benchmark.
     #[command(hide = true, name = heap::pauses::COMMAND)]
     HeapWorker(heap::pauses::Options),
@@ -78,6 +81,8 @@ enum Error {
     Heap(#[from] heap::HeapBenchError),
     #[error(transparent)]
     Durability(#[from] durability::DurabilityError),
+    #[error(transparent)]
+    Nbd(#[from] nbd::NbdBenchError),
 }
 
 fn main() -> ExitCode {
@@ -101,6 +106,7 @@ fn run(command: &Command) -> Result<ExitCode, Error> {
         Command::Membership(options) => membership::compare(options)?,
         Command::Heap(options) => heap::compare(options)?,
         Command::Durability(options) => durability::compare(options)?,
+        Command::Nbd(options) => nbd::compare(options)?,
         Command::HeapWorker(options) => heap::pauses::run_worker(options)?,
         Command::VmWorker(options) => vm::worker(options)?,
         Command::Cluster(options) => {

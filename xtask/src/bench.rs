@@ -36,6 +36,8 @@ enum Benchmark {
     Heap,
     /// Replicas, compared with a single copy, and checkpoints of 4 GiB, compared with dd
     Durability,
+    /// Block device exports, compared with the memory plugin of nbdkit
+    Nbd,
     /// Java programs on the JVM adapter, compared with plain java, RMI and Hazelcast
     Jvm,
 }
@@ -47,7 +49,7 @@ enum Fabric {
 }
 
 /// All benchmarks, in the order they run.
-const BENCHMARKS: [(Benchmark, Fabric); 10] = [
+const BENCHMARKS: [(Benchmark, Fabric); 11] = [
     (Benchmark::Apps, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
@@ -57,6 +59,7 @@ const BENCHMARKS: [(Benchmark, Fabric); 10] = [
     (Benchmark::Membership, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
     (Benchmark::Durability, Fabric::Tcp),
+    (Benchmark::Nbd, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
 ];
 
@@ -81,6 +84,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let includes = |only| wanted.iter().any(|(benchmark, _)| *benchmark == only);
     if includes(Benchmark::Apps) {
         setup::ensure(&[Capability::Mpi, Capability::Java])?;
+    }
+    if includes(Benchmark::Nbd) {
+        setup::ensure(&[Capability::Nbd])?;
     }
     if includes(Benchmark::Jvm) {
         let _spinner = progress::announce("building the JVM adapter".into());
@@ -115,6 +121,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
         Benchmark::Membership => "membership",
         Benchmark::Heap => "heap",
         Benchmark::Durability => "durability",
+        Benchmark::Nbd => "nbd",
         Benchmark::Jvm => return java_command(),
     };
     match fabric {
