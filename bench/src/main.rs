@@ -8,6 +8,7 @@ mod fabric;
 mod heap;
 mod mapped;
 mod membership;
+mod memory;
 mod mode;
 mod mount;
 mod nbd;
@@ -40,6 +41,8 @@ enum Command {
     Vm(vm::Options),
     /// Measure the longest stall of unrelated I/O while an empty node joins and leaves.
     Membership(membership::Options),
+    /// Compare a working set of three times the memory of a node with tmpfs.
+    Memory(memory::Options),
     /// Compare the mutex and the shared heap with glibc, and measure collector pauses.
     Heap(heap::Options),
     /// Compare replicas with a single copy and checkpoints with dd, and measure the pauses of a writer.
@@ -104,6 +107,7 @@ fn run(command: &Command) -> Result<ExitCode, Error> {
         Command::MountWorker(options) => mount::worker(options)?,
         Command::Vm(options) => vm::compare(options)?,
         Command::Membership(options) => membership::compare(options)?,
+        Command::Memory(options) => memory::compare(options)?,
         Command::Heap(options) => heap::compare(options)?,
         Command::Durability(options) => durability::compare(options)?,
         Command::Nbd(options) => nbd::compare(options)?,

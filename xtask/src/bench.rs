@@ -32,6 +32,8 @@ enum Benchmark {
     Vm,
     /// The longest stall of I/O while a node joins and leaves; holds 12 GiB unless given `-- --size SIZE`
     Membership,
+    /// A working set of three times the memory of a node, compared with tmpfs
+    Memory,
     /// The mutex and the shared heap, compared with glibc, and collector pauses
     Heap,
     /// Replicas, compared with a single copy, and checkpoints of 4 GiB, compared with dd
@@ -49,7 +51,7 @@ enum Fabric {
 }
 
 /// All benchmarks, in the order they run.
-const BENCHMARKS: [(Benchmark, Fabric); 11] = [
+const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Apps, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
@@ -57,6 +59,7 @@ const BENCHMARKS: [(Benchmark, Fabric); 11] = [
     (Benchmark::Vm, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Rdma),
     (Benchmark::Membership, Fabric::Tcp),
+    (Benchmark::Memory, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
     (Benchmark::Durability, Fabric::Tcp),
     (Benchmark::Nbd, Fabric::Tcp),
@@ -119,6 +122,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
         Benchmark::Mount => "mount",
         Benchmark::Vm => "vm",
         Benchmark::Membership => "membership",
+        Benchmark::Memory => "memory",
         Benchmark::Heap => "heap",
         Benchmark::Durability => "durability",
         Benchmark::Nbd => "nbd",

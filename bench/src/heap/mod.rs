@@ -94,7 +94,7 @@ fn compile(dir: &Path, libraries: &Path) -> Result<PathBuf, HeapBenchError> {
     Ok(dir.join("a.out"))
 }
 
-fn output_of(command: &mut Command) -> Result<Vec<u8>, HeapBenchError> {
+pub(crate) fn output_of(command: &mut Command) -> Result<Vec<u8>, HeapBenchError> {
     let output = command.output()?;
     if output.status.success() {
         return Ok(output.stdout);

@@ -190,7 +190,11 @@ impl Engine {
             }
             Input::Protect { page, scope } => self.protect(&mut cx, page, scope),
             Input::Unkeep { page } => self.unkeep(&mut cx, page),
-            Input::Evict { page } => self.evict(&mut cx, page),
+            Input::Evict { page, run } => {
+                (0..u32::from(run))
+                    .map_while(|n| page.offset_in_extent(n))
+                    .for_each(|page| self.evict(&mut cx, page));
+            }
             Input::Timer { page } => self.timer(&mut cx, page),
             Input::Message { from, message } => self.receive(&mut cx, from, message),
             Input::View(view) => self.change_view(&mut cx, view),

@@ -31,8 +31,8 @@ pub enum Input {
     Protect { page: PageId, scope: Protection },
     /// Ends the effect of `Fault::keep`, and frees the page's backup if it has one.
     Unkeep { page: PageId },
-    /// Tries to evict an unused page. Results in `Free` if the eviction succeeds.
-    Evict { page: PageId },
+    /// Tries to evict a run of unused pages. Results in `Free` for each eviction that succeeds.
+    Evict { page: PageId, run: u16 },
     /// A message from a peer. The driver keeps any page data until it has performed the effects.
     Message { from: MemberNo, message: Message },
     /// A timer set by `SetTimer` has expired.

@@ -135,15 +135,26 @@ pub(super) const FRAME_INDEX_BYTES: usize = 24;
 /// Deleted inodes remembered in order to ignore messages from members that have not seen the deletion.
 pub(super) const DELETED_FILES_MAX: usize = 65_536;
 
-/// Once a request has waited this long for memory, reclaim also evicts mapped pages and offers pages to
-/// members other than their home. The homes of the pages evicted so far may be full.
-pub(super) const URGENT_RECLAIM_AFTER: Duration = Duration::from_millis(10);
+/// Pages that reclaim may have in flight, and that it examines per acquisition of a shard lock.
+pub(super) const EVICTING_PAGES_MAX: usize = 1024;
+pub(super) const RECLAIM_RUN_PAGES_MAX: u64 = 64;
 
-/// Pages offered to other members per reclaim pass.
-pub(super) const OFFERED_PAGES_MAX: usize = 128;
+/// Pages that a reclaim pass examines unless a request is waiting.
+pub(super) const RECLAIM_SCAN_PAGES_MAX: u64 = 16_384;
 
-/// Pages per reclaim pass that are offered to homes last reported as full.
+/// Deactivated pages take up the memory budget divided by this. A page stays if it is used while that much
+/// memory is evicted.
+pub(super) const INACTIVE_DIVISOR: u64 = 8;
+
+/// The pages beyond its read reserve that a node frees at the expense of members that are short of memory.
+pub(super) const URGENT_RECLAIM_PAGES: u64 = 256;
+
+/// Pages per reclaim pass that are offered to members that seem to be full.
 pub(super) const FULL_HOME_PROBES_MAX: usize = 64;
+
+/// After this time, an eviction counts as ignored, and its recipient is avoided for `REFUSAL_RETENTION`.
+pub(super) const EVICTION_TIMEOUT: Duration = Duration::from_millis(50);
+pub(super) const REFUSAL_RETENTION: Duration = Duration::from_millis(200);
 
 /// Requests that may wait for memory. Further ones fail immediately.
 pub(super) const PARKED_MAX: usize = 4096;

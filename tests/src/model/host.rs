@@ -236,7 +236,7 @@ impl Host {
         if self.lazy.is_lazy(page) {
             self.unmap(cx, |mapped| mapped == page)?;
         }
-        self.feed(cx, Input::Evict { page }, &[])
+        self.feed(cx, Input::Evict { page, run: 1 }, &[])
     }
 
     /// Removes the mappings of the selected pages, unless they are being revoked.
@@ -281,7 +281,7 @@ impl Host {
             .into_iter()
             .filter_map(|(page, state)| match state {
                 HandoverState::SoleCopy => Some(Input::Offer { page: *page, run: 1, to: successor }),
-                HandoverState::RemoteHome => Some(Input::Evict { page: *page }),
+                HandoverState::RemoteHome => Some(Input::Evict { page: *page, run: 1 }),
                 HandoverState::Busy => None,
             })
             .collect();

@@ -243,7 +243,7 @@ fn leaving_home_allows_eviction_of_all_but_the_last_remote_copy() {
     net.feed(0, Input::Leave);
     for node in 1..4 {
         net.feed(node, Input::Released { page: page(0), run: 1, mapper: PROCESS, left: None });
-        net.feed(node, Input::Evict { page: page(0) });
+        net.feed(node, Input::Evict { page: page(0), run: 1 });
     }
     let copies: Vec<_> = (1..4).filter(|node| net.engines[*node].page(page(0)).is_some()).collect();
     assert_eq!(copies, [3]);

@@ -230,6 +230,6 @@ fn offer_run(shard: &mut ShardContext<'_>, run: Run, to: Option<MemberNo>, retri
         }
     }
     for (page, _) in remaining.into_iter().filter(|(_, status)| *status == HandoverState::RemoteHome) {
-        shard.input(Input::Evict { page });
+        shard.input(Input::Evict { page, run: 1 });
     }
 }

@@ -4,6 +4,6 @@ mod placement;
 mod queue;
 pub(super) mod watermarks;
 
-pub(super) use placement::FirstTouchPlacement;
 pub use placement::FreeMemory;
+pub(super) use placement::{FirstTouchPlacement, Room};
 pub(super) use queue::{PASS_INTERVAL, Parked, Progress, ReclaimQueue};

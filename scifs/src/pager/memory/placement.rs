@@ -6,13 +6,24 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use scios::limits::PAGE_BYTES;
 
-use super::watermarks::read_reserve;
+use super::watermarks::{high_watermark, read_reserve};
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::coherence::{ExtentId, MemberNo, Placement};
 
 /// The free memory that each member announced, and the bytes assigned to it since.
 #[derive(Debug, Default)]
 pub struct FreeMemory(Mutex<FxHashMap<u32, Estimate>>);
+
+/// How much free memory a member must have announced to receive evicted pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    /// So much that it need not evict any pages in turn.
+    Ample,
+    /// More than its read reserve.
+    Some,
+    /// None, if it is their home.
+    Unknown,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Estimate {
@@ -73,22 +84,41 @@ impl FreeMemory {
         self.0.lock().iter().any(|(member, free)| *member != me && free.fits_extent())
     }
 
-    /// Returns whether a member last reported that it was using its read reserve.
-    pub(in crate::pager) fn is_full(&self, member: MemberNo) -> bool {
-        self.0.lock().get(&member.0).is_some_and(|free| free.announced < read_reserve(free.budget))
+    /// Chooses a member with enough room to take over evicted pages: their home, which can return them in
+    /// fewer hops, or else the one with the most free memory.
+    pub(in crate::pager) fn choose_recipient(
+        &self,
+        home: Option<MemberNo>,
+        room: Room,
+        is_candidate: impl Fn(MemberNo) -> bool,
+    ) -> Option<MemberNo> {
+        let members = self.0.lock();
+        let qualifies = |member: MemberNo, free: &Estimate| {
+            let has_room = match (room, Some(member) == home) {
+                (Room::Ample, _) => free.announced >= high_watermark(free.budget) + EXTENT_BYTES,
+                (Room::Some, true) => free.announced >= read_reserve(free.budget),
+                (Room::Unknown, true) => true,
+                (_, false) => free.fits_extent(),
+            };
+            has_room && is_candidate(member)
+        };
+        home.filter(|home| {
+            members.get(&home.0).map_or_else(|| is_candidate(*home), |free| qualifies(*home, free))
+        })
+        .or_else(|| {
+            let others = members.iter().filter(|(member, free)| qualifies(MemberNo(**member), free));
+            others
+                .max_by_key(|(member, free)| (free.max_free(), **member))
+                .map(|(member, _)| MemberNo(*member))
+        })
     }
 
-    /// Assigns `bytes` of evicted pages to the peer with the most free memory, if they fit there.
-    pub(in crate::pager) fn assign_spill(&self, me: MemberNo, bytes: u64) -> Option<MemberNo> {
-        let mut members = self.0.lock();
-        let others = members.iter_mut().filter(|(member, _)| **member != me.0);
-        let (member, free) = others.max_by_key(|(member, free)| (free.max_free(), **member))?;
-        let room = free.max_free() - i128::from(read_reserve(free.budget));
-        if room < i128::from(bytes) {
-            return None;
-        }
-        free.assigned[0] = free.assigned[0].saturating_add(bytes);
-        Some(MemberNo(*member))
+    /// Records that `bytes` of pages are moving to a member.
+    pub(in crate::pager) fn assign(&self, member: MemberNo, bytes: u64) {
+        self.0
+            .lock()
+            .entry(member.0)
+            .and_modify(|free| free.assigned[0] = free.assigned[0].saturating_add(bytes));
     }
 
     /// Assigns `bytes` of replicas to up to `count` of the candidates. Prefers those with room, and then those

@@ -14,7 +14,7 @@ use crate::pager::limits::{
 };
 use crate::pager::request::PageRequest;
 
-/// The interval between reclaim passes while requests are parked.
+/// The interval between reclaim passes while memory is short.
 pub(crate) const PASS_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The longest interval between background passes, reached when they free nothing.
@@ -60,22 +60,8 @@ impl Parked {
 /// Rate-limits background reclaim, backing off while it frees nothing.
 #[derive(Default)]
 struct BackgroundBackoff {
-    free: u64,
     interval: Duration,
-    last: Option<Instant>,
-}
-
-impl BackgroundBackoff {
-    fn is_due(&mut self, free: u64) -> bool {
-        if self.last.is_some_and(|last| last.elapsed() < self.interval) {
-            return false;
-        }
-        let helped = free > self.free;
-        self.interval =
-            if helped { PASS_INTERVAL } else { (self.interval * 2).clamp(PASS_INTERVAL, BACKOFF_MAX) };
-        (self.free, self.last) = (free, Some(Instant::now()));
-        true
-    }
+    not_before: Option<Instant>,
 }
 
 /// Rate-limits the passes that make room for pages offered by peers.
@@ -92,6 +78,8 @@ struct State {
     pass_requested: bool,
     trim_requested: bool,
     background: BackgroundBackoff,
+    /// The last pass has left evictions in flight.
+    is_reclaiming: bool,
     peers: PeerDemand,
     under_pressure: bool,
     stopped: bool,
@@ -148,15 +136,19 @@ impl ReclaimQueue {
     }
 
     /// Requests a pass for which no request is waiting, subject to backoff.
-    pub(crate) fn request_background_pass(&self, free_bytes: u64) {
-        if self.state.lock().background.is_due(free_bytes) {
+    pub(crate) fn request_background_pass(&self) {
+        if self.state.lock().background.not_before.is_none_or(|at| Instant::now() >= at) {
             self.request_pass();
         }
     }
 
-    /// Makes the next background pass due immediately.
-    pub(crate) fn reset_backoff(&self) {
-        self.state.lock().background = BackgroundBackoff::default();
+    /// Schedules the next pass: soon while evictions are in flight, and later and later while it is futile.
+    pub(crate) fn end_pass(&self, is_evicting: bool, is_futile: bool) {
+        let mut state = self.state.lock();
+        state.is_reclaiming = is_evicting;
+        let backoff = (state.background.interval * 2).clamp(PASS_INTERVAL, BACKOFF_MAX);
+        let interval = if is_futile { backoff } else { Duration::ZERO };
+        state.background = BackgroundBackoff { interval, not_before: Some(Instant::now() + interval) };
     }
 
     /// Requests the eviction of read copies, because a peer offered pages while only the reserve was free.
@@ -194,21 +186,21 @@ impl ReclaimQueue {
     pub(crate) fn wait(&self) -> Work {
         let mut state = self.state.lock();
         let signalled = |state: &State| state.pass_requested || state.trim_requested || state.stopped;
-        while !signalled(&state) && state.parked.is_empty() {
+        let is_busy = |state: &State| state.is_reclaiming || !state.parked.is_empty();
+        while !signalled(&state) && !is_busy(&state) {
             self.changed.wait(&mut state);
         }
         if !signalled(&state) {
             self.changed.wait_for(&mut state, PASS_INTERVAL);
         }
-        let pass = std::mem::take(&mut state.pass_requested) || !state.parked.is_empty();
+        let pass = std::mem::take(&mut state.pass_requested) || is_busy(&state);
         Work { stop: state.stopped, trim: std::mem::take(&mut state.trim_requested), pass }
     }
 
-    /// Returns how long the oldest request has been parked, and whether this pass is on behalf of peers.
-    pub(crate) fn begin_pass(&self) -> (Option<Duration>, bool) {
+    /// Returns whether a request is parked, and whether this pass is on behalf of peers.
+    pub(crate) fn begin_pass(&self) -> (bool, bool) {
         let mut state = self.state.lock();
-        let waited = state.parked.front().map(|parked| parked.parked_at.elapsed());
-        (waited, std::mem::take(&mut state.peers.pending))
+        (!state.parked.is_empty(), std::mem::take(&mut state.peers.pending))
     }
 
     /// Sets the earliest start of the next pass on behalf of peers.

@@ -10,8 +10,15 @@ use crate::pager::limits::{
 
 const LOW_WATERMARK_DIVISOR: u64 = 16;
 
-/// Returns the free memory below which background reclaim starts.
-pub(crate) fn low_watermark(budget_bytes: u64) -> u64 {
+const RECLAIM_HEADROOM_BYTES_MAX: u64 = 32 << 20;
+
+/// Returns the free memory that background reclaim maintains.
+pub(crate) fn high_watermark(budget_bytes: u64) -> u64 {
+    low_watermark(budget_bytes) + (low_watermark(budget_bytes) / 2).min(RECLAIM_HEADROOM_BYTES_MAX)
+}
+
+/// Returns the free memory below which readahead stops.
+fn low_watermark(budget_bytes: u64) -> u64 {
     budget_bytes / LOW_WATERMARK_DIVISOR
 }
 

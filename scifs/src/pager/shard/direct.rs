@@ -11,6 +11,7 @@ use crate::pager::request::{Access, PageRequest};
 impl ShardContext<'_> {
     /// Copies the pages of `run` that are accessible now, and requests the others.
     pub(crate) fn start_access(&mut self, access: &Arc<Access>, run: Run) {
+        self.activate(run);
         let mut missing = Vec::new();
         for page in run.iter() {
             let Some(engine) = self.serving_engine() else {

@@ -11,6 +11,7 @@ mod deferred;
 mod direct;
 mod effects;
 mod frames;
+mod inactive;
 mod messages;
 mod page_cache;
 mod processes;
@@ -72,6 +73,8 @@ struct Shard {
     invalidating: FxHashMap<PageId, bool>,
     /// Pages being revoked from processes, each by one thread. They cannot be mapped until it finishes.
     unmapping: FxHashSet<PageId>,
+    /// The pages in the queue of the reclaim thread that have had no direct access since.
+    inactive: FxHashSet<PageId>,
     spare: SpareFrames,
     staging: StagingBuffer,
     twins: twins::Twins,

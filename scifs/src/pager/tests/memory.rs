@@ -79,13 +79,31 @@ fn full_node_evicts_pages_to_their_home() {
     }
 }
 
+#[test]
+fn pages_in_use_stay_while_a_scan_evicts_the_others() {
+    let mut cluster =
+        Cluster::new(&ClusterOptions { nodes: 1, memory_bytes: 16 << 20, ..ClusterOptions::default() });
+    cluster.add(&ClusterOptions { memory_bytes: 128 << 20, ..ClusterOptions::default() });
+    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let (pages, hot) = (16_000, || (0..64).map(|n| n * 31));
+    (0..pages).for_each(|page| b.write(7, page * PAGE, &page.to_le_bytes()).unwrap());
+    let (read, mut refetched) =
+        (|page: u64| assert_eq!(a.read(7, page * PAGE, 8).unwrap(), page.to_le_bytes()), 0);
+    for (page, hot_page) in (0..pages).zip(hot().cycle()) {
+        // The queue of inactive pages has its full length after one revolution.
+        refetched += usize::from(page > pages / 2 && !a.file(7).memory().is_resident(hot_page));
+        [page, hot_page].into_iter().for_each(read);
+    }
+    assert_eq!(refetched, 0);
+}
+
 /// Evictions are asynchronous, so a pass may find that enough memory is already free. It must report
 /// progress, or a parked write that loses the race for that memory would fail.
 #[test]
 fn reclaim_reports_progress_when_memory_is_already_free() {
     let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
     cluster.nodes[0].write(7, 0, b"an unevictable page").unwrap();
-    assert!(cluster.nodes[0].pager.reclaimer().reclaim(None, false));
+    assert!(cluster.nodes[0].pager.reclaimer().reclaim(false, false));
 }
 
 /// Writes to a file until memory is full and returns the number of pages written.
