@@ -70,6 +70,21 @@ fn two_survivors_of_five_keep_their_pages() {
 }
 
 #[test]
+fn synced_files_survive_the_loss_of_the_quorum() {
+    let sandbox = Sandbox::new("recover-replicas");
+    let (mounts, data) = (cluster(&sandbox, 2), vec![7; 5_000_000]);
+    rustix::fs::setxattr(&mounts[0], "user.scifs.replicas", b"2", rustix::fs::XattrFlags::empty()).unwrap();
+    let file = fs::File::create(format!("{}/file", mounts[0])).unwrap();
+    data.chunks(100_000)
+        .enumerate()
+        .for_each(|(at, chunk)| file.write_all_at(chunk, at as u64 * 100_000).unwrap());
+    file.sync_all().unwrap();
+    signal(sandbox.pid("n0").unwrap(), Signal::KILL);
+    sandbox.ok(&["recover", &mounts[1], "--force"]);
+    assert!(fs::read(format!("{}/file", mounts[1])).unwrap() == data);
+}
+
+#[test]
 fn three_second_pause_does_not_expel_a_node_by_default() {
     let sandbox = Sandbox::new("pause");
     let dir = sandbox.mkdir("cluster");

@@ -3,6 +3,7 @@
 
 use rustix::io::Errno;
 
+use crate::fuse::convert::namespace_errno;
 use crate::fuse::state::{Backend, DelegationPause, MountState};
 use crate::namespace::limits::WRITE_REPORTS_MAX;
 use crate::namespace::{Command, Inode, Query, QueryResult, WriteReport};
@@ -28,7 +29,16 @@ pub(crate) fn sync_replicas(state: &MountState, backend: &Backend, inode: Inode)
     if is_dirty(state, inode) {
         flush(state, backend, &[inode]);
     }
-    if is_size_dirty(state, inode) { Err(Errno::IO) } else { Ok(()) }
+    if is_size_dirty(state, inode) {
+        return Err(Errno::IO);
+    }
+    // A commit is only on a majority of the voters, which may be fewer nodes than the file wants.
+    let (index, wanted) =
+        backend.namespace.read(|namespace| (namespace.applied(), namespace.wanted_replicas(inode)));
+    if usize::from(wanted) > backend.cluster.status().voters.len() / 2 + 1 {
+        backend.namespace.barrier(index).map_err(namespace_errno)?;
+    }
+    Ok(())
 }
 
 /// Starts using a newly granted delegation, if any, or returns it if another node has the file open.
