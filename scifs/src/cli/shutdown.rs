@@ -25,10 +25,10 @@ use crate::exit::Exit;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Mountpoint, name or control socket path of a local node
-    mountpoint: String,
+    pub(super) mountpoint: String,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 /// How long the other nodes on this machine may take to exit after the one that was named.

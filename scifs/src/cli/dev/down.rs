@@ -1,7 +1,7 @@
 //! `scifs dev down`: unmounts and kills a development cluster, then removes what `dev up` created.
 //!
 //! Nodes that have already crashed are tolerated. There is no graceful leave, since no node remains to take
-//! over the pages.
+//! over the pages. A cluster with `state=` is shut down first.
 
 use std::fs;
 use std::io;
@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use super::state::{Node, State};
 use super::{DevError, IoContext};
 use crate::cli::process::Process;
-use crate::cli::{CliError, umount};
+use crate::cli::{CliError, shutdown, umount};
 use crate::daemon::control;
 use crate::daemon::control::mounts;
 
@@ -32,6 +32,11 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
         Err(_) => return Err(DevError::NotRunning { dir: args.dir.clone() }.into()),
     };
     let state = State::read(&dir)?;
+    let is_running = |node: &&Node| state.is_persistent && process_of(node, &state).is_some();
+    if let Some(node) = state.nodes.iter().find(is_running) {
+        let mountpoint = node.socket(&state.runtime).to_string_lossy().into_owned();
+        shutdown::run(&shutdown::Args { mountpoint, json: false })?;
+    }
     tear_down(&dir, &state)?;
     Ok(())
 }

@@ -25,6 +25,9 @@ pub(super) struct State {
     /// The directory holding the nodes' control sockets and logs.
     pub(super) runtime: PathBuf,
     pub(super) nodes: Vec<Node>,
+    /// The nodes have `state=`, so `dev down` must save their files.
+    #[serde(default)]
+    pub(super) is_persistent: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

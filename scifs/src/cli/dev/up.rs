@@ -34,6 +34,15 @@ pub(crate) struct Args {
     pub(crate) options: Vec<String>,
 }
 
+impl Args {
+    fn has_option(&self, name: &str) -> bool {
+        self.options
+            .iter()
+            .flat_map(|list| list.split(','))
+            .any(|entry| entry.split('=').next() == Some(name))
+    }
+}
+
 /// A sanity limit on the number of nodes on one host.
 const NODES_MAX: usize = 64;
 
@@ -55,11 +64,8 @@ pub(crate) fn start(args: &Args) -> Result<Vec<PathBuf>, CliError> {
     if !(1..=NODES_MAX).contains(&args.nodes) {
         return Err(DevError::Nodes { nodes: args.nodes, max: NODES_MAX }.into());
     }
-    for option in RESERVED_OPTIONS {
-        let given = |list: &String| list.split(',').any(|entry| entry.split('=').next() == Some(option));
-        if args.options.iter().any(given) {
-            return Err(DevError::Option { option }.into());
-        }
+    if let Some(option) = RESERVED_OPTIONS.into_iter().find(|option| args.has_option(option)) {
+        return Err(DevError::Option { option }.into());
     }
     let interrupted = Signals::new([SIGINT, SIGTERM]).map_err(CliError::Signals)?;
     let made_dir = !args.dir.exists();
@@ -98,7 +104,8 @@ impl<'a> Launcher<'a> {
             }
         };
         let nodes = (1..=args.nodes).map(node).collect();
-        let state = State { made_dir, runtime: runtime(&dir), nodes };
+        let state =
+            State { made_dir, runtime: runtime(&dir), nodes, is_persistent: args.has_option("state") };
         state.write(&dir)?;
         Ok(Self { dir, state, options: &args.options })
     }
