@@ -60,6 +60,9 @@ pub enum RestoreError {
     Cancelled,
 }
 
+/// An attribute of the root directory that describes the running cluster, and so is not restored.
+pub const XATTR_ORIGIN: &[u8] = b"trusted.scifs.origin";
+
 /// Restores an image, while other threads observe or cancel it.
 #[derive(Debug)]
 pub struct Restore<'a> {
@@ -317,7 +320,8 @@ impl<'a> Restore<'a> {
         let ExportedInode { attr, xattrs, .. } = self.node(position);
         let is_set =
             |name: &[u8]| attr.kind == Kind::File && matches!(name, XATTR_CONSISTENCY | XATTR_REPLICAS);
-        for (name, value) in xattrs.iter().filter(|(name, _)| !is_set(name)).cloned() {
+        for (name, value) in xattrs.iter().filter(|(name, _)| !is_set(name) && name != XATTR_ORIGIN).cloned()
+        {
             self.commit(
                 position,
                 &Command::SetXattr { inode, name, value, mode: XattrMode::Either, now: attr.ctime },

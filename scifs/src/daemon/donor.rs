@@ -54,7 +54,7 @@ impl Donor {
             let backend = service.backend().ok_or(StateError::NotServing)?;
             dir.resume(image.as_ref(), &backend, timeout)
         });
-        if let Err(StateError::Image(ImageError::Foreign(_))) = resumed {
+        if let Err(StateError::Image(ImageError::Foreign(_)) | StateError::Newer(_)) = resumed {
             donor.hooks.shutdown.connect(&donor.departure, None);
             donor.departure.run(|| {});
         }

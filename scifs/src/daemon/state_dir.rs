@@ -1,6 +1,7 @@
 //! The directory of `state=`, from whose image a new cluster starts.
 //!
 //! While the founder restores it, the root directory has no owner. Members that join wait for that to change.
+//! The founder also records there how recent its image was, so that no member overwrites a newer one.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -17,9 +18,9 @@ use thiserror::Error;
 use super::control::mounts;
 use super::incarnation::FOUNDER;
 use crate::checkpoint::image::{Image, ImageError};
-use crate::checkpoint::restore::{Restore, RestoreError};
+use crate::checkpoint::restore::{Restore, RestoreError, XATTR_ORIGIN};
 use crate::fuse::{Backend, FuseService};
-use crate::namespace::{Attr, Query, QueryResult, ROOT, RootAttrs};
+use crate::namespace::{Attr, Command, Query, QueryResult, ROOT, RootAttrs, Time, XattrMode};
 
 const IMAGE_NAME: &str = "checkpoint.img";
 
@@ -69,6 +70,11 @@ pub enum StateError {
     Image(#[from] ImageError),
     #[error("cannot restore {path}, which is unchanged: {source}")]
     Restore { path: PathBuf, source: RestoreError },
+    #[error(
+        "{0} is newer than the checkpoint from which this cluster started; shut the cluster down and start it on \
+         this node, or move the file away"
+    )]
+    Newer(PathBuf),
     #[error("the founder of the cluster failed before it had restored its checkpoint; restart all nodes")]
     FounderFailed,
     #[error("lost contact with the cluster before it could be compared with state=; try again")]
@@ -155,14 +161,47 @@ impl StateDir {
         let Some(image) = image else { return Ok(()) };
         if is_founder {
             tracing::info!("restoring {}", image.path().display());
+            // The time of day tells this cluster from others that started from the same image.
+            let now = Time::now();
+            let value = serde_json::json!((last_change(image), now)).to_string().into_bytes();
+            let record = Command::SetXattr {
+                inode: ROOT,
+                name: XATTR_ORIGIN.into(),
+                value,
+                mode: XattrMode::Either,
+                now,
+            };
+            backend.namespace.run(&record).map_err(|_| StateError::NotServing)?;
             let restored = Restore::new(image, backend, failure_timeout * MEMORY_TIMEOUTS).run(0);
             restored.map_err(|source| StateError::Restore { path: image.path().into(), source })
         } else if root(backend).is_some_and(|root| root.birth != image.catalog().root().birth) {
             Err(ImageError::Foreign(image.path().into()).into())
+        } else if is_newer(image, backend, failure_timeout) {
+            Err(StateError::Newer(image.path().into()))
         } else {
             Ok(())
         }
     }
+}
+
+fn last_change(image: &Image) -> Time {
+    image.catalog().tree.iter().map(|node| node.attr.ctime).max().unwrap_or_default()
+}
+
+/// Returns whether an earlier cluster wrote `image`, with changes that the current one lacks.
+fn is_newer(image: &Image, backend: &Backend, timeout: Duration) -> bool {
+    let start = Instant::now();
+    let origin = loop {
+        let is_restoring = root(backend).is_some_and(|root| root.uid == NO_OWNER);
+        match backend.namespace.query_local(&Query::GetXattr { inode: ROOT, name: XATTR_ORIGIN.into() }) {
+            Ok(QueryResult::Value(origin)) => break origin,
+            _ if is_restoring && start.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
+            _ => return false,
+        }
+    };
+    let mut xattrs = image.catalog().tree.iter().take(1).flat_map(|root| &root.xattrs);
+    !xattrs.any(|(name, value)| name == XATTR_ORIGIN && *value == origin)
+        && serde_json::from_slice::<(Time, Time)>(&origin).is_ok_and(|(start, _)| last_change(image) > start)
 }
 
 /// Returns the root directory of a cluster that starts from `image`. Its birth time identifies the file

@@ -130,6 +130,45 @@ fn the_cluster_outlives_a_final_checkpoint_that_fails() {
 }
 
 #[test]
+fn a_node_with_a_newer_image_than_the_founders_does_not_join() {
+    let sandbox = Sandbox::new("restart-newer");
+    let first = sandbox.mount("a", &sandbox.state("newer"));
+    let second = sandbox.join("b", "a", &sandbox.state("older"));
+    sandbox.ok(&["umount", &second]);
+    fs::write(format!("{first}/file"), "only in the newer image").unwrap();
+    sandbox.ok(&["shutdown", &first]);
+    sandbox.mount("b", &sandbox.state("older"));
+    sandbox.mount_fails(
+        &format!("{},join={}", sandbox.state("newer"), sandbox.address("b")),
+        32,
+        "is newer than",
+    );
+    sandbox.ok(&["leave", "b", "--force"]);
+
+    // An image that the running cluster wrote is no obstacle.
+    sandbox.mount("a", &sandbox.state("newer"));
+    for _ in 0..2 {
+        sandbox.join("c", "a", &sandbox.state("third"));
+        fs::write(format!("{first}/later"), "later").unwrap();
+        sandbox.ok(&["umount", &sandbox.path("c")]);
+    }
+    assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "only in the newer image");
+}
+
+#[test]
+fn a_development_cluster_with_a_state_directory_keeps_its_files() {
+    let sandbox = Sandbox::new("restart-dev");
+    let (dir, state) = (sandbox.mkdir("cluster"), sandbox.state("state"));
+    let up = ["dev", "up", "--nodes", "2", &dir, "-o", &state];
+    sandbox.ok(&up);
+    fs::write(format!("{dir}/n2/file"), "kept").unwrap();
+    sandbox.ok(&["dev", "down", &dir]);
+    sandbox.ok(&up);
+    assert_eq!(fs::read_to_string(format!("{dir}/n1/file")).unwrap(), "kept");
+    sandbox.ok(&["dev", "down", &dir]);
+}
+
+#[test]
 fn a_checkpoint_that_cannot_be_restored_is_never_replaced() {
     let sandbox = Sandbox::new("restart-refused");
     let (state, image) = (sandbox.state("state"), sandbox.path("state/checkpoint.img"));

@@ -44,7 +44,7 @@ pub enum ImageError {
     #[error("{0} belongs to another user, who could read the checkpoint; choose another path")]
     Owner(PathBuf),
     #[error(
-        "{0} holds a checkpoint of another file system; found the cluster with this node to restore it, or \
+        "{0} holds a checkpoint of another file system; start a new cluster on this node to restore it, or \
          move it away"
     )]
     Foreign(PathBuf),

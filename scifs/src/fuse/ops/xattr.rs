@@ -142,10 +142,12 @@ pub(crate) fn set(
 }
 
 /// Returns the NUL-terminated names. As on other file systems, only root sees `trusted.` attributes.
+/// Those of SciFS itself are not listed, so that no program copies them.
 pub(crate) fn list(backend: &Backend, inode: Inode, is_root: bool) -> Result<Vec<u8>, Errno> {
     match backend.query(&Query::ListXattr { inode })? {
         QueryResult::XattrNames(names) => {
-            let visible = names.iter().filter(|name| is_root || !name.starts_with(b"trusted."));
+            let hidden: &[u8] = if is_root { b"trusted.scifs." } else { b"trusted." };
+            let visible = names.iter().filter(|name| !name.starts_with(hidden));
             Ok(visible.flat_map(|name| name.iter().copied().chain([0])).collect())
         }
         _ => Err(unexpected_response("listxattr")),
