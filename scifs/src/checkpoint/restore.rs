@@ -79,6 +79,8 @@ pub struct Restore<'a> {
     /// Each inode counts as one page.
     done_pages: AtomicU64,
     is_cancelled: AtomicBool,
+    /// Not all replicas fit, so files become replicated only once all data is restored.
+    defers_replicas: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -109,8 +111,8 @@ impl<'a> Restore<'a> {
             levels.push(level);
         }
         let inodes = vec![OnceLock::new(); catalog.tree.len()];
-        let (done_pages, is_cancelled) = Default::default();
-        Self { image, catalog, backend, timeout, levels, inodes, done_pages, is_cancelled }
+        let (done_pages, is_cancelled, defers_replicas) = Default::default();
+        Self { image, catalog, backend, timeout, levels, inodes, done_pages, is_cancelled, defers_replicas }
     }
 
     pub fn progress(&self) -> Progress {
@@ -172,7 +174,13 @@ impl<'a> Restore<'a> {
         {
             return Err(RestoreError::Exists(std::ffi::OsStr::from_bytes(entry.name).into()));
         }
-        self.retry(|| self.check_memory())?;
+        match self.retry(|| self.check_memory(self.backend.cluster.view().len())) {
+            Err(RestoreError::NoMemory { .. }) => {
+                self.check_memory(1)?;
+                self.defers_replicas.store(true, Ordering::Relaxed);
+            }
+            checked => checked?,
+        }
         Ok(
             match (
                 query(Query::GetAttr { inode: ROOT }),
@@ -187,10 +195,10 @@ impl<'a> Restore<'a> {
         )
     }
 
-    fn check_memory(&self) -> Result<(), RestoreError> {
-        let members = self.backend.cluster.view().len();
+    fn check_memory(&self, copies_max: usize) -> Result<(), RestoreError> {
         let files = self.catalog.tree.iter().zip(&self.catalog.pages);
-        let pages: usize = files.map(|(node, pages)| pages.len() * members.min(replicas(node).into())).sum();
+        let pages: usize =
+            files.map(|(node, pages)| pages.len() * copies_max.min(replicas(node).into())).sum();
         let (needed_bytes, (_, free_bytes)) = ((pages * PAGE_BYTES) as u64, self.backend.cluster_memory());
         if needed_bytes > free_bytes {
             Err(RestoreError::NoMemory { needed_bytes, free_bytes })
@@ -252,7 +260,12 @@ impl<'a> Restore<'a> {
 
     fn create(&self, entry: &Entry<'_>) -> Result<(), RestoreError> {
         let node = self.node(entry.position);
-        let kind = new_inode(node).ok_or_else(|| self.failed(entry.position, FsError::WrongKind))?;
+        let mut kind = new_inode(node).ok_or_else(|| self.failed(entry.position, FsError::WrongKind))?;
+        if let (NewInode::File { replicas, .. }, true) =
+            (&mut kind, self.defers_replicas.load(Ordering::Relaxed))
+        {
+            *replicas = 1;
+        }
         let (parent, name, Attr { mode, uid, gid, birth, .. }) =
             (self.inode(entry.parent), entry.name.into(), node.attr);
         self.create_inode(
@@ -318,8 +331,10 @@ impl<'a> Restore<'a> {
 
     fn set_attributes(&self, position: usize, inode: Inode) -> Result<(), RestoreError> {
         let ExportedInode { attr, xattrs, .. } = self.node(position);
-        let is_set =
-            |name: &[u8]| attr.kind == Kind::File && matches!(name, XATTR_CONSISTENCY | XATTR_REPLICAS);
+        let is_deferred = self.defers_replicas.load(Ordering::Relaxed);
+        let is_set = |name: &[u8]| {
+            attr.kind == Kind::File && (name == XATTR_CONSISTENCY || name == XATTR_REPLICAS && !is_deferred)
+        };
         for (name, value) in xattrs.iter().filter(|(name, _)| !is_set(name) && name != XATTR_ORIGIN).cloned()
         {
             self.commit(
