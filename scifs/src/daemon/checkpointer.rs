@@ -12,6 +12,8 @@ use crate::checkpoint::source::Source;
 
 /// How often a checkpoint is attempted while another process uses the image.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// After this time, such a checkpoint fails.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The checkpoints of one node. Field names are part of `scifs status --json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -96,16 +98,19 @@ impl Checkpointer {
 
     fn checkpoint(&self, source: &dyn Source) {
         let (path, options) = (self.dir.image_path(), WriteOptions { full: false, keep_foreign: true });
-        let result = image::write(source, &path, options, &mut |progress| {
-            self.state.lock().status.progress = Some(progress)
-        });
+        let (start, mut on_progress) =
+            (Instant::now(), |progress| self.state.lock().status.progress = Some(progress));
+        let result = loop {
+            match image::write(source, &path, options, &mut on_progress) {
+                Err(ImageError::Locked(_)) if start.elapsed() < LOCK_TIMEOUT => {
+                    std::thread::sleep(RETRY_INTERVAL)
+                }
+                result => break result,
+            }
+        };
         let mut state = self.state.lock();
         match result {
             Ok(summary) => (state.status.last, state.status.error) = (Some(summary), None),
-            Err(ImageError::Locked(_)) => {
-                state.is_requested = true;
-                self.changed.wait_for(&mut state, RETRY_INTERVAL);
-            }
             Err(error) => {
                 tracing::error!("checkpoint failed: {error}");
                 state.status.error = Some(error.to_string());

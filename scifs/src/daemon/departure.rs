@@ -124,6 +124,7 @@ struct State {
     shortage: Option<(Blocker, Instant)>,
     /// The members up to this number are shutting down, and so must not receive pages.
     shutdown: Option<u32>,
+    shutdown_began: Option<Instant>,
     /// Local requests fail, so no write can be missing from a later checkpoint.
     is_sealed: bool,
     /// The checkpoint that precedes a handover has been attempted.
@@ -202,6 +203,7 @@ impl Departure {
     pub(super) fn start_shutdown(&self, newest: u32) -> Option<()> {
         let (mut state, stop) = (self.state.lock(), self.stop.get()?);
         (state.shutdown, state.is_drain, state.failed_checkpoint) = (Some(newest), false, None);
+        state.shutdown_began = Some(Instant::now());
         match &mut state.progress {
             Some(progress) => progress.blocker = None,
             None => stop.send(StopReason::Requested).ok()?,
@@ -334,7 +336,10 @@ impl Departure {
             }
             let before = self.run_on_all(ShutdownStep::Status).require_replies()?;
             if before.states.is_empty() {
-                return Ok(true);
+                // The operator may have counted on a member with `state=` that has failed since.
+                let began = self.state.lock().shutdown_began;
+                let members = began.map(|began| self.hooks.expelled_since(began)).unwrap_or_default();
+                return if members.is_empty() { Ok(true) } else { Err(Blocker::Unreachable { members }) };
             }
             self.seal(backend);
             let on_progress = |checkpoint| self.update(|progress| progress.checkpoint = Some(checkpoint));

@@ -6,10 +6,11 @@
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use nix::libc::O_NOFOLLOW;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use scios::cluster::Standing;
@@ -23,6 +24,7 @@ use crate::fuse::{Backend, FuseService};
 use crate::namespace::{Attr, Command, Query, QueryResult, ROOT, RootAttrs, Time, XattrMode};
 
 const IMAGE_NAME: &str = "checkpoint.img";
+const LOCK_NAME: &str = "lock";
 
 /// chown(2) cannot set this user ID.
 const NO_OWNER: u32 = u32::MAX;
@@ -84,7 +86,7 @@ pub enum StateError {
 #[derive(Debug)]
 pub(super) struct StateDir {
     pub(super) config: StateConfig,
-    /// Each member that uses the directory holds a shared lock on it.
+    /// Each member that uses the directory holds a shared lock on this file in it.
     _lock: File,
     was_unused: bool,
 }
@@ -100,7 +102,14 @@ impl StateDir {
         }
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
         rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).map_err(|errno| failed(errno.into()))?;
-        let (lock, start) = (File::open(dir).map_err(failed)?, Instant::now());
+        // Any user who may list the directory could lock that itself.
+        let lock = File::options()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .custom_flags(O_NOFOLLOW)
+            .open(dir.join(LOCK_NAME));
+        let (lock, start) = (lock.map_err(failed)?, Instant::now());
         let was_unused = loop {
             match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
                 Ok(()) => break true,

@@ -130,6 +130,39 @@ fn the_cluster_outlives_a_final_checkpoint_that_fails() {
 }
 
 #[test]
+fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_dies() {
+    let (sandbox, options) = (Sandbox::new("restart-killed"), "replicas=2,failure_timeout_ms=2000");
+    let first = sandbox.mount("a", options);
+    sandbox.join("b", "a", options);
+    let saving = format!("{options},{}", sandbox.state("state"));
+    sandbox.join("c", "a", &saving);
+    wait_for("the voters", || (sandbox.status("a")["failures_tolerated"] == 1).then_some(()));
+    let pid = sandbox.pid("c").unwrap();
+    // Open files delay the departures.
+    let [mut file, _on_b, _on_c] =
+        ["a", "b", "c"].map(|name| File::create(sandbox.path(&format!("{name}/{name}"))).unwrap());
+    let mut shutdown = ChildGuard(sandbox.command(&["shutdown", &first]).spawn().unwrap());
+    wait_for("the unmount", || (!is_mounted(&first)).then_some(()));
+    file.write_all(b"late").and_then(|()| file.sync_all()).unwrap();
+    signal(pid, Signal::KILL);
+    assert_eq!(shutdown.wait_for_exit(), Some(32));
+    assert_eq!(fs::read(format!("{}/a", sandbox.join("d", "a", &saving))).unwrap(), b"late");
+}
+
+#[test]
+fn files_are_restored_even_if_their_replicas_do_not_fit() {
+    let sandbox = Sandbox::new("restart-replicas");
+    let (first, image) = (sandbox.mount("a", "replicas=2"), sandbox.path("image"));
+    fs::write(format!("{first}/file"), pattern(1, 40 * MIB)).unwrap();
+    sandbox.ok(&["checkpoint", &first, &image]);
+    let other = sandbox.mount("b", "memory=32M");
+    sandbox.join("c", "b", "memory=32M");
+    sandbox.ok(&["restore", &image, &other]);
+    assert!(fs::read(format!("{other}/file")).unwrap() == pattern(1, 40 * MIB));
+    assert_eq!(sandbox.status("b")["replication"]["under_replicated_files"], 1);
+}
+
+#[test]
 fn a_node_with_a_newer_image_than_the_founders_does_not_join() {
     let sandbox = Sandbox::new("restart-newer");
     let first = sandbox.mount("a", &sandbox.state("newer"));
