@@ -102,7 +102,8 @@ pub const ALL: [u32; 21] = [
     KEYED_SYNC,
 ];
 
-/// The bits of an inode number. In the kernel's cached attributes, the higher bits may vary for one open file.
+/// The bits of an inode number. In the kernel's cached attributes, the higher bits may vary for one open
+/// file.
 pub const INODE_BITS: u32 = 41;
 
 /// The name of the control file. It exists in every directory of a mount without being listed, is empty, and

@@ -103,7 +103,8 @@ pub fn release_range(start: usize, mut end: usize) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Does the part of msync(2) that the kernel omits on the fast path: fsync(2) for MS_SYNC, and else a release.
+/// Does the part of msync(2) that the kernel omits on the fast path: fsync(2) for MS_SYNC, and else a
+/// release.
 pub fn msync(start: usize, mut end: usize, flags: i32) -> Result<(), Errno> {
     if flags & libc::MS_SYNC == 0 {
         return release_range(start, end);

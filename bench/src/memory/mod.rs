@@ -30,7 +30,8 @@ const ROWS: [(&str, Unit, Bound); 5] = [
 pub(crate) struct Options {
     #[command(flatten)]
     common: Common,
-    /// The scifs binary to benchmark, next to its libraries [default: the one in this executable's directory].
+    /// The scifs binary to benchmark, next to its libraries [default: the one in this executable's
+    /// directory].
     #[arg(long, value_name = "PATH")]
     scifs: Option<PathBuf>,
 }

@@ -13,8 +13,9 @@ use crate::exit::Exit;
 
 /// Move all data off a node, so that it can be switched off
 ///
-/// The node may be on any machine. It unmounts, hands its pages and replicas over to the other members, leaves
-/// the cluster and exits. Programs on other nodes keep running. Those that still use its own mount get errors.
+/// The node may be on any machine. It unmounts, hands its pages and replicas over to the other members,
+/// leaves the cluster and exits. Programs on other nodes keep running. Those that still use its own mount get
+/// errors.
 ///
 /// Refuses if data would be lost, and then changes nothing. Interrupting the command does not stop a drain
 /// that has started. Run it as root or as the user of the local daemon.

@@ -48,7 +48,8 @@ impl Engine {
         self.held.get(&page)?.busy.as_ref()?.recipient
     }
 
-    /// Returns whether this node waits for another to accept a page, as its new owner or from a retained copy.
+    /// Returns whether this node waits for another to accept a page, as its new owner or from a retained
+    /// copy.
     pub fn is_in_flight(&self, page: PageId) -> bool {
         let transaction = || self.directory.get(&page)?.transaction();
         self.held.get(&page).is_some_and(|held| held.state.is_in_transfer())

@@ -110,8 +110,8 @@ impl Engine {
         self.returning.unlocated.is_empty() || mutant!(self, ReturnBeforeLookups)
     }
 
-    /// Iterates over the retained copies that wait for a decision. Their pages are unavailable unless they have
-    /// been replaced.
+    /// Iterates over the retained copies that wait for a decision. Their pages are unavailable unless they
+    /// have been replaced.
     pub fn retained_pages(&self) -> impl Iterator<Item = PageId> {
         let is_undecided = |page: &PageId| self.held.get(page).is_some_and(|held| held.keep != Keep::Backup);
         self.retained_counts.keys().flat_map(|extent| self.retained_in(*extent)).filter(is_undecided)

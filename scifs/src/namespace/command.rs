@@ -10,8 +10,8 @@ use super::replicas::ReplicaChange;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewInode {
     /// A regular file of `size` zero bytes. Without an `address`, one is assigned on first use. `delegate`
-    /// requests the size delegation for a member. `consistency` and `replicas` apply unless the directory sets
-    /// them.
+    /// requests the size delegation for a member. `consistency` and `replicas` apply unless the directory
+    /// sets them.
     File {
         consistency: Consistency,
         address: Option<u64>,

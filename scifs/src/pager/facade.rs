@@ -420,8 +420,8 @@ impl Pager {
         self.io.fetch_replicas(file, pages.into_inner(), Box::new(|result, _| done(result)));
     }
 
-    /// Stops keeping the flushed pages among `pages`, except in the extents for which `is_replica` holds. That
-    /// runs under a shard lock, so it cannot race with a fetch.
+    /// Stops keeping the flushed pages among `pages`, except in the extents for which `is_replica` holds.
+    /// That runs under a shard lock, so it cannot race with a fetch.
     pub fn unkeep(&self, file: &File, pages: &RoaringBitmap, is_replica: impl Fn(u32) -> bool) {
         self.for_each_page(file, pages, |shard, page| {
             if shard.is_kept(page) && !is_replica(page.extent().index) {

@@ -15,8 +15,9 @@ pub(super) fn first_failure(result: Result<Failures, ReplicationError>) -> Outco
 }
 
 impl Job<'_> {
-    /// Flushes this node's writes to some files, and ends its intent on those that are then clean. A file that
-    /// is already being flushed is skipped, unless `wait` is set, which needs the inodes in ascending order.
+    /// Flushes this node's writes to some files, and ends its intent on those that are then clean. A file
+    /// that is already being flushed is skipped, unless `wait` is set, which needs the inodes in ascending
+    /// order.
     pub(super) fn flush(&mut self, inodes: &[Inode], wait: bool) -> Result<Failures, ReplicationError> {
         let (pager, writes) = (&self.store.pager, self.store.pager.writes());
         let begin = |inode: &Inode| Some((*inode, writes.begin_flush(*inode, wait)?));

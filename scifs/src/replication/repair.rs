@@ -101,7 +101,8 @@ impl Job<'_> {
         let mut found = Pages::new();
         for (inode, mut data) in data {
             let is_damaged = |page| !self.read(|n| n.is_recoverable((inode, page / EXTENT_PAGES)));
-            // The pages past EOF are marked lost with the rest of their extent, but nothing can overwrite them.
+            // The pages past EOF are marked lost with the rest of their extent, but nothing can overwrite
+            // them.
             if data.max().is_some_and(is_damaged)
                 && let QueryResult::File(info) = self.store.namespace.query(&Query::File { inode })?
                 && let Ok(end) = u32::try_from(pages(info.attr.size))

@@ -1,7 +1,7 @@
 //! A model of the driver's part of replication: the replica table, dirty pages, flushes and repairs.
 //!
-//! All pages share one set of replicas. The table is linearizable, and a request to fetch a page is delayed by
-//! a separate step instead of by the network.
+//! All pages share one set of replicas. The table is linearizable, and a request to fetch a page is delayed
+//! by a separate step instead of by the network.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
-//! Model checking of replicated pages. Any node may fail at any step, so the failures hit the home, the owner,
-//! each replica and the requester. See "Replicas" in `scifs/src/coherence/PROTOCOL.md`.
+//! Model checking of replicated pages. Any node may fail at any step, so the failures hit the home, the
+//! owner, each replica and the requester. See "Replicas" in `scifs/src/coherence/PROTOCOL.md`.
 
 use scifs_tests::model::explore::verify;
 use scifs_tests::model::replicated::{

@@ -127,7 +127,8 @@ pub(crate) fn flush(
     });
 }
 
-/// Returns whether a rollback, or the expulsion of a node with lazy stores, may have undone a handle's writes.
+/// Returns whether a rollback, or the expulsion of a node with lazy stores, may have undone a handle's
+/// writes.
 fn has_lost_writes(state: &MountState, fh: u64) -> bool {
     state.open_files.get(fh).is_ok_and(|handle| {
         handle.writable && handle.token.is_fenced() && (!handle.has_lost_lock() || handle.file.is_lazy())

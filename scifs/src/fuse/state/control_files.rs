@@ -50,7 +50,8 @@ impl ControlFiles {
         FileKey { inode, secret: self.key_hasher.hash_one(inode).wrapping_add(fences.into()) }
     }
 
-    /// Returns the number of fences that preceded a key, or `None` if it is forged. There were `raised` in all.
+    /// Returns the number of fences that preceded a key, or `None` if it is forged. There were `raised` in
+    /// all.
     pub(crate) fn fences_before(&self, key: FileKey, raised: u32) -> Option<u32> {
         let fences = key.secret.wrapping_sub(self.key_hasher.hash_one(key.inode));
         u32::try_from(fences).ok().filter(|fences| *fences <= raised)

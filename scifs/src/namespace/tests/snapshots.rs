@@ -98,7 +98,8 @@ fn encoding_matches_golden_bytes() {
         Command::Create { parent: ROOT, name: b"ab".to_vec(), kind, mode: 0o644, uid: 5, gid: 6, now };
     namespace.apply(9, &create).result.unwrap();
     let golden: Vec<u8> = [
-        // Version, applied index, next inode, members {1}, no orphans, no delegations, no replicas, two inodes.
+        // Version, applied index, next inode, members {1}, no orphans, no delegations, no replicas, two
+        // inodes.
         &[4, 9, 3, 1, 1, 0, 0, 0, 0, 0, 2][..],
         // Inode 1: mode 0o700, uid, gid, links, ctime, four times equal to ctime, no xattrs.
         &[1, 0xc0, 3, 1, 2, 2, 6, 4, 0, 0, 0, 0, 0],

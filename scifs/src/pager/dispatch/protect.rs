@@ -24,7 +24,8 @@ impl Dispatcher {
         pending.into_iter().for_each(|batch| self.wait_until_protected(batch));
     }
 
-    /// Blocks until the revocations of write access that are in progress for some pages of a shard have ended.
+    /// Blocks until the revocations of write access that are in progress for some pages of a shard have
+    /// ended.
     pub(super) fn wait_until_protected(self: &Arc<Self>, mut pages: Vec<PageId>) {
         while let Some(index) = pages.first().copied().map(shard_of) {
             self.with_shard(index, |shard| pages.retain(|page| shard.is_protecting(*page)));

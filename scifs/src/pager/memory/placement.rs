@@ -121,8 +121,8 @@ impl FreeMemory {
             .and_modify(|free| free.assigned[0] = free.assigned[0].saturating_add(bytes));
     }
 
-    /// Assigns `bytes` of replicas to up to `count` of the candidates. Prefers those with room, and then those
-    /// that come first.
+    /// Assigns `bytes` of replicas to up to `count` of the candidates. Prefers those with room, and then
+    /// those that come first.
     pub fn assign_replicas(&self, mut candidates: Vec<u32>, count: usize, bytes: u64) -> Vec<u32> {
         let mut members = self.0.lock();
         // A node needs a quarter of its memory for the pages that its processes use.

@@ -1,10 +1,10 @@
 //! The reclaim thread, which frees memory when this node runs low.
 //!
 //! It releases spare frames first, and then evicts the pages that were used least recently (`clock`). A
-//! redundant copy is dropped. Any other page moves to its home or, since a page need not be stored there, to the
-//! member with the most free memory. Eviction is asynchronous and starts in the background, before any request
-//! has to wait. Requests stay parked for as long as it makes progress. Metadata cannot be evicted, so pages make
-//! room for it.
+//! redundant copy is dropped. Any other page moves to its home or, since a page need not be stored there, to
+//! the member with the most free memory. Eviction is asynchronous and starts in the background, before any
+//! request has to wait. Requests stay parked for as long as it makes progress. Metadata cannot be evicted, so
+//! pages make room for it.
 
 mod clock;
 mod pass;
@@ -165,8 +165,8 @@ impl Reclaimer {
 
     /// Frees frames and starts evictions. Returns whether memory was freed or soon will be.
     ///
-    /// `is_waiting` means that a request is parked. `for_peers` raises the target, so that this node can accept
-    /// pages from other members.
+    /// `is_waiting` means that a request is parked. `for_peers` raises the target, so that this node can
+    /// accept pages from other members.
     pub(super) fn reclaim(&self, is_waiting: bool, for_peers: bool) -> bool {
         let (memory, mut state) = (self.files.memory(), self.state.lock());
         let (clock, transfers) = &mut *state;

@@ -240,9 +240,9 @@ impl WriteGate {
         Some(file.flushing.insert(std::mem::take(&mut file.dirty)).clone())
     }
 
-    /// Ends a flush. After a failure, its pages are dirty again. If the file is clean, gives up the intent and
-    /// returns the log index at which that began. `recorded` is that index according to the namespace before
-    /// the call, where an intent may remain that an earlier flush has given up.
+    /// Ends a flush. After a failure, its pages are dirty again. If the file is clean, gives up the intent
+    /// and returns the log index at which that began. `recorded` is that index according to the namespace
+    /// before the call, where an intent may remain that an earlier flush has given up.
     pub fn end_flush(&self, inode: u64, succeeded: bool, recorded: Option<u64>) -> Option<u64> {
         let mut guard = self.state.lock();
         let state = &mut *guard;

@@ -1,5 +1,5 @@
-//! As long as one replica is complete, no page is unavailable, no diff is lost, and recovery leaves no retained
-//! copy other than the backups.
+//! As long as one replica is complete, no page is unavailable, no diff is lost, and recovery leaves no
+//! retained copy other than the backups.
 
 use scifs::coherence::{PageId, SegmentId};
 
