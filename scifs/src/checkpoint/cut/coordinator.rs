@@ -57,6 +57,7 @@ impl ClusterSource {
         let id = CutId(RandomState::new().hash_one(Instant::now()));
         let members = Members::new(&self.service, id)?;
         let namespace = &members.backend.namespace;
+        namespace.catch_up().map_err(|error| CutError::Interrupted(error.to_string()))?;
         // A user who will be refused must not pause the writers.
         self.reader.iter().try_for_each(|reader| reader.check(&namespace.read(Namespace::export)))?;
         let epoch = members.backend.pager.epoch();
