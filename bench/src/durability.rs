@@ -84,9 +84,9 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, DurabilityError> {
 }
 
 impl Benchmark<'_> {
-    /// Starts two nodes that each have room for `mib` of data.
+    /// Starts two nodes that each have room for `mib` of data, and for a copy of it during a checkpoint.
     fn cluster(&self, mib: usize) -> Result<Cluster, ClusterError> {
-        cluster::start(&self.scifs, 2, &format!("memory={}M", mib + mib / 2 + 256), &self.interrupts)
+        cluster::start(&self.scifs, 2, &format!("memory={}M", 2 * mib + mib / 4 + 256), &self.interrupts)
     }
 
     fn replicas(&self, mib: usize) -> Result<Row, DurabilityError> {
