@@ -1,0 +1,30 @@
+"""NumPy arrays, locks and barriers that processes on many machines share through a SciFS mount.
+
+with scifs.local_cluster(2) as (n1, n2):
+    a = scifs.array(n1 / "a.npy", (1000, 1000), "float64")
+    a[3, 4] = 42
+    assert scifs.array(n2 / "a.npy")[3, 4] == 42
+"""
+
+from threading import BrokenBarrierError
+
+from . import _dask
+from ._array import SharedArray, array
+from ._barrier import Barrier
+from ._cluster import local_cluster
+from ._locks import Condition, Lock, RLock
+from ._native import __version__
+
+__all__ = [
+    "Barrier",
+    "BrokenBarrierError",
+    "Condition",
+    "Lock",
+    "RLock",
+    "SharedArray",
+    "__version__",
+    "array",
+    "local_cluster",
+]
+
+_dask.install()

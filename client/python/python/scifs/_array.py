@@ -1,0 +1,206 @@
+"""NumPy arrays in SciFS files."""
+
+from __future__ import annotations
+
+import errno
+import operator
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, SupportsIndex
+
+import numpy as np
+from numpy.typing import DTypeLike, NDArray
+
+from . import _npy
+from ._file import PAGE, File, StrPath, creating, resolve
+
+if TYPE_CHECKING:
+    _Base = np.ndarray[Any, np.dtype[Any]]
+else:
+    _Base = np.ndarray
+
+
+class _Memory:
+    """The base of all views of a file, which keeps it mapped."""
+
+    def __init__(self, file: File) -> None:
+        self.file = file
+        data = (file.mapping.address, not file.writable)
+        self.__array_interface__ = dict(version=3, typestr="|u1", shape=(file.mapping.length,), data=data)
+
+
+def _view(
+    file: File, offset: int, shape: tuple[int, ...], dtype: np.dtype[Any], **layout: Any
+) -> SharedArray:
+    return SharedArray(shape, dtype, np.asarray(_Memory(file)), offset, **layout)
+
+
+def _unpickle(
+    file: File, offset: int, shape: tuple[int, ...], dtype: np.dtype[Any], strides: Any, writable: bool
+) -> SharedArray:
+    view = _view(file, offset, shape, dtype, strides=strides)
+    view.flags.writeable = writable
+    return view
+
+
+class SharedArray(_Base):
+    """An array in a SciFS file, or a view of one. `scifs.array` creates it.
+
+    It pickles as a reference to the file. Copies and the results of computations are in private memory
+    and pickle by value; their `path` is None.
+    """
+
+    @property
+    def _file(self) -> File | None:
+        base: Any = self.base
+        while base is not None and not isinstance(base, _Memory):
+            base = getattr(base, "base", None)
+        if base is None:
+            return None
+        file: File = base.file
+        # NumPy also sets the base of a temporary copy that it will write back.
+        return file if self.size == 0 or 0 <= self._offset(file) < file.mapping.length else None
+
+    def _offset(self, file: File) -> int:
+        return int(self.__array_interface__["data"][0]) - file.mapping.address
+
+    @property
+    def path(self) -> Path | None:
+        """The file that holds the elements, or None for a private copy."""
+        file = self._file
+        return file.path if file else None
+
+    @property
+    def fallback(self) -> str | None:
+        """The reason why the array uses the slower FUSE path, or None if it uses the fast path."""
+        file = self._file
+        return file.mapping.fallback if file else None
+
+    def fetch(self, *, write: bool = False) -> None:
+        """Bring the elements to this node, for reading or for writing.
+
+        Raises OSError if some were lost with a node, where an access would raise SIGBUS.
+        """
+        file = self._file
+        if write and not self.flags.writeable:
+            raise ValueError("the array is read-only; omit write=True")
+        if file is None or self.nbytes == 0:
+            return
+        # Merge the inner axes into one range, as long as that includes no page without an element.
+        starts, length = np.array([self._offset(file)]), self.itemsize
+        for count, stride in sorted(
+            zip(self.shape, self.strides, strict=True), key=lambda axis: abs(axis[1])
+        ):
+            starts += min(0, (count - 1) * stride)
+            if abs(stride) - length < PAGE:
+                length += (count - 1) * abs(stride)
+            else:
+                starts = np.add.outer(np.arange(count) * abs(stride), starts).ravel()
+        file.mapping.fetch([(start, length) for start in starts.tolist()], write)
+
+    def flush(self) -> None:
+        """Block until earlier stores are visible on all nodes and have reached the file's replicas."""
+        if file := self._file:
+            file.mapping.sync()
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> Any:
+        file = self._file
+        if file is None:
+            return self.view(np.ndarray).__reduce_ex__(protocol)
+        if file.mapping.is_lazy:
+            # The receiver expects to see the sender's stores, but sending a message does not publish them.
+            file.mapping.release()
+        offset = self._offset(file) if self.size else 0
+        return _unpickle, (file, offset, self.shape, self.dtype, self.strides, self.flags.writeable)
+
+    def __array_wrap__(self, array: NDArray[Any], context: Any = None, return_scalar: bool = False) -> Any:
+        """Make computations return plain arrays and scalars, as numpy.memmap does."""
+        if array is self:
+            return self
+        is_scalar = array.shape == () and (return_scalar or np.__version__.startswith("1."))
+        return array[()] if is_scalar else array.view(np.ndarray)
+
+    def _checked(self) -> NDArray[Any]:
+        """Return a plain view. Shells and debuggers print arrays unasked, also after the cluster is gone."""
+        if file := self._file:
+            file.mapping.ping()
+        return self.view(np.ndarray)
+
+    def __repr__(self) -> str:
+        plain = self._checked()
+        return super().__repr__() if self._file else repr(plain)
+
+    def __str__(self) -> str:
+        return str(self._checked())
+
+
+def _shape_of(shape: SupportsIndex | Iterable[SupportsIndex]) -> tuple[int, ...]:
+    try:
+        lengths = tuple(map(operator.index, shape if np.iterable(shape) else [shape]))
+    except TypeError:
+        raise TypeError(f"the shape must be an integer or a sequence of integers, not {shape!r}") from None
+    if any(length < 0 for length in lengths):
+        raise ValueError(f"the shape {lengths} has a negative dimension")
+    return lengths
+
+
+def _create(path: Path, shape: tuple[int, ...], dtype: np.dtype[Any], order: str, model: str | None) -> None:
+    # Let NumPy reject too many dimensions or elements before there is a file.
+    np.broadcast_to(np.empty((), dtype), shape)
+    text = _npy.encode(shape, dtype, order == "F")
+    size = _npy.Header(shape, dtype, order == "F", len(text)).file_size
+    with creating(path, "array", consistency=model) as descriptor:
+        # Pages are allocated on first use, when a shortage can only be reported as SIGBUS.
+        space = os.fstatvfs(descriptor)
+        if size > (free := space.f_bavail * space.f_frsize) and not path.exists():
+            message = f"the array needs {size} bytes, but {free} are free; add nodes or raise memory="
+            raise OSError(errno.ENOSPC, message, str(path))
+        os.ftruncate(descriptor, size)
+        os.pwrite(descriptor, text, 0)
+        if int(os.getxattr(descriptor, "user.scifs.replicas")) > 1:
+            os.fsync(descriptor)
+
+
+def array(
+    path: StrPath,
+    shape: SupportsIndex | Iterable[SupportsIndex] | None = None,
+    dtype: DTypeLike | None = None,
+    *,
+    order: Literal["C", "F"] | None = None,
+    consistency: Literal["strict", "lazy"] | None = None,
+    readonly: bool = False,
+) -> SharedArray:
+    """Map a .npy file on a SciFS mount. With a `shape`, first create it, filled with zeros, if it is missing.
+
+    Any number of processes may make the same call at once, and all get the same array. An existing file is
+    never changed. The defaults for a new one are float64, C order and the directory's consistency model.
+
+    Raises ValueError if the file differs from an argument that was given, TypeError if the dtype cannot be
+    shared, and OSError if the path is not on a SciFS mount or the cluster fails.
+    """
+    path = resolve(path)
+    if order not in (None, "C", "F"):
+        raise ValueError(f"the order must be 'C' or 'F', not {order!r}")
+    if consistency not in (None, "strict", "lazy"):
+        raise ValueError(f"the consistency must be 'strict' or 'lazy', not {consistency!r}")
+    # This expands subarray dtypes and strings without a length, as numpy.zeros does.
+    element = np.empty((), dtype)
+    _npy.check_dtype(element.dtype)
+    lengths = None if shape is None else _shape_of(shape) + element.shape
+    if lengths is not None and not path.exists():
+        _create(path, lengths, element.dtype, order or "C", consistency)
+
+    file = File.open(path, writable=not readonly)
+    header = _npy.read(file)
+    view = _view(file, header.offset, header.shape, header.dtype, order="F" if header.is_fortran else "C")
+    comparisons = {
+        "shape": (lengths, view.shape),
+        "dtype": (None if dtype is None else element.dtype, view.dtype),
+        "order": (order, order if order and view.flags[order] else "F" if header.is_fortran else "C"),
+        "consistency": (consistency, "lazy" if file.mapping.is_lazy else "strict"),
+    }
+    for name, (wanted, found) in comparisons.items():
+        if wanted is not None and wanted != found:
+            raise ValueError(f"{path} has {name} {found}, not {wanted}; omit the {name}, or remove the file")
+    return view
