@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use crate::cargo::build_products;
 use crate::error::Error;
+use crate::python::Venv;
 use crate::setup::{self, Capability};
 use crate::{java, paths, progress};
 
@@ -42,6 +43,8 @@ enum Benchmark {
     Nbd,
     /// Java programs on the JVM adapter, compared with plain java, RMI and Hazelcast
     Jvm,
+    /// A NumPy array of 1 GiB that two nodes share, compared with Dask and Redis
+    Python,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -64,10 +67,11 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Durability, Fabric::Tcp),
     (Benchmark::Nbd, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
+    (Benchmark::Python, Fabric::Tcp),
 ];
 
-/// The options of the other benchmarks that the `jvm` benchmark also accepts.
-const JVM_OPTIONS: [&str; 2] = ["--json", "--check"];
+/// The options of the other benchmarks that the `jvm` and `python` benchmarks also accept.
+const COMMON_OPTIONS: [&str; 2] = ["--json", "--check"];
 
 /// Each of the two polling receive threads needs its own CPU.
 const GUEST_CPUS: &str = "2";
@@ -103,10 +107,10 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let mut worst = 0;
     for (benchmark, fabric) in wanted {
         let mut arguments = options.arguments.clone();
-        if *benchmark == Benchmark::Jvm && options.benchmark.is_none() {
-            arguments.retain(|argument| JVM_OPTIONS.contains(&argument.as_str()));
+        if matches!(benchmark, Benchmark::Jvm | Benchmark::Python) && options.benchmark.is_none() {
+            arguments.retain(|argument| COMMON_OPTIONS.contains(&argument.as_str()));
         }
-        worst = worst.max(run_benchmark(command_of(*benchmark, *fabric), &arguments)?);
+        worst = worst.max(run_benchmark(command_of(*benchmark, *fabric)?, &arguments)?);
     }
     Ok(worst)
 }
@@ -115,9 +119,9 @@ fn program() -> PathBuf {
     paths::target().join("release/scifs-bench")
 }
 
-fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
+fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
     let name = match benchmark {
-        Benchmark::Apps => return apps_command(),
+        Benchmark::Apps => return Ok(apps_command()),
         Benchmark::Fabric => "fabric",
         Benchmark::Mount => "mount",
         Benchmark::Vm => "vm",
@@ -126,9 +130,10 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
         Benchmark::Heap => "heap",
         Benchmark::Durability => "durability",
         Benchmark::Nbd => "nbd",
-        Benchmark::Jvm => return java_command(),
+        Benchmark::Jvm => return Ok(java_command()),
+        Benchmark::Python => return python_command(),
     };
-    match fabric {
+    Ok(match fabric {
         Fabric::Tcp => {
             let mut command = Command::new(program());
             command.arg(name);
@@ -139,7 +144,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Command {
             command.arg(program()).args([name, "--fabric", "rdma"]);
             command
         }
-    }
+    })
 }
 
 fn jar() -> PathBuf {
@@ -157,6 +162,13 @@ fn java_command() -> Command {
     java::export_agent(&mut command).arg("-jar").arg(jar());
     command.arg("--scifs").arg(paths::target().join("release/scifs"));
     command
+}
+
+fn python_command() -> Result<Command, Error> {
+    let _spinner = progress::announce("installing the Python package".into());
+    let venv = Venv::ensure()?;
+    venv.install("release")?;
+    venv.benchmark(&paths::target().join("release/scifs"))
 }
 
 fn run_benchmark(mut command: Command, arguments: &[String]) -> Result<u8, Error> {

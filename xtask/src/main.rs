@@ -13,6 +13,7 @@ mod install;
 mod java;
 mod paths;
 mod progress;
+mod python;
 mod setup;
 mod test;
 mod tools;

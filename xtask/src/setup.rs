@@ -22,6 +22,10 @@ pub(crate) enum Capability {
     Languages,
     /// Build and run the JVM adapter
     Java,
+    /// Build and test the Python package
+    Python,
+    /// Compare the Python package with Redis
+    Redis,
     /// Build MPI programs and start jobs with mpirun
     Mpi,
     /// Run third-party file system tests
@@ -51,6 +55,9 @@ impl Capability {
             Capability::Fuse => &["fuse3"],
             Capability::Languages => &["gcc", "g++", "libc6-dev", "liblmdb-dev", "python3"],
             Capability::Java => &["default-jdk-headless", "maven"],
+            Capability::Python => &["python3", "python3-venv"],
+            // This package has the server too, and unlike redis-server it starts no service.
+            Capability::Redis => &["redis-tools"],
             Capability::Mpi => &["mpich", "libmpich-dev"],
             Capability::FileTests => &["fio"],
             Capability::Nbd => {

@@ -3,6 +3,7 @@
 mod mounts;
 mod output;
 mod posix;
+mod python;
 mod steps;
 mod tally;
 mod vm;

@@ -6,9 +6,10 @@ use clap::ValueEnum;
 
 use super::Load::{Background, Exclusive, Light};
 use super::tally::{Tally, check, concurrently, count};
-use super::{Scale, Step, mounts, output, posix, vm};
+use super::{Scale, Step, mounts, output, posix, python, vm};
 use crate::cargo::{cargo, cargo_tool};
 use crate::error::{Context, Error, output_of};
+use crate::python::Venv;
 use crate::setup::{self, Capability};
 use crate::tools::{DENY, FSX, NEXTEST, PJDFSTEST};
 use crate::{guest, java, paths};
@@ -22,6 +23,7 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("litmus", Exclusive, mounts::litmus, "litmus and stress tests on two and four nodes"),
     Step::on_build("vm", Exclusive, vm::vm, "litmus and stress tests, fsx and kills on the fast path"),
     Step::on_build("jvm", Exclusive, jvm, "the JVM adapter and its launcher"),
+    Step::on_build("python", Exclusive, python::python, "the Python package: ruff, mypy and pytest"),
     Step::on_build("hostile", Light, hostile, "stopping and killing nodes and processes"),
     Step::on_build("chaos", Light, chaos, "pauses, partitions, joins, leaves and kills under a checked load"),
     Step::on_build("posix", Light, posix::posix, "pjdfstest, fsx and fio on mounts"),
@@ -40,6 +42,7 @@ pub(super) fn prepare() -> Result<(), Error> {
     DENY.ensure()?;
     NEXTEST.ensure()?;
     setup::ensure(Capability::value_variants())?;
+    Venv::ensure()?;
     FSX.ensure()?;
     PJDFSTEST.ensure()?;
     guest::prepare(None)?;
@@ -60,7 +63,8 @@ fn format(_: Scale) -> Result<Tally, Error> {
 fn lint(_: Scale) -> Result<Tally, Error> {
     setup::ensure(&[Capability::Languages])?;
     let clippy = |scope: &[&str]| {
-        check(cargo(&["clippy", "--quiet", "--workspace"]).args(scope).args(["--", "-Dwarnings"]))
+        let mut clippy = cargo(&["clippy", "--quiet", "--workspace", "--features=scifs-python/extension"]);
+        check(clippy.args(scope).args(["--", "-Dwarnings"]))
     };
     let mut tally = clippy(&["--all-targets"])?;
     // The test crate enables the `mutations` feature. Check the production configuration too.

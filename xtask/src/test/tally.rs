@@ -34,13 +34,17 @@ impl Tally {
         Self { passed: 0, failed: 1, failures: vec![report] }
     }
 
-    /// Parses the summary line of nextest, libtest, pjdfstest, Maven Surefire or one of our own runners.
+    /// Parses the summary line of nextest, libtest, pjdfstest, pytest, Maven Surefire or one of our own runners.
     fn from_summary(line: &str) -> Self {
         let words: Vec<_> = line.split([' ', ',', ';']).filter(|word| !word.is_empty()).collect();
         let number = |label| words.windows(2).find(|pair| pair[1] == label)?[0].parse().ok();
         let [passed, failed] = ["passed", "failed"].map(|label| number(label).unwrap_or(0));
         match words[..] {
             ["Summary" | "Summary:", ..] | ["test", "result:", ..] | [_, "passed", _, "failed", ..] => {
+                Self { passed, failed, failures: Vec::new() }
+            }
+            // pytest frames its summary with equals signs.
+            [first, .., "in", _, _] | [first, .., "in", _, _, _] if first.starts_with("==") => {
                 Self { passed, failed, failures: Vec::new() }
             }
             // The line for a single class continues with the elapsed time.
@@ -162,6 +166,7 @@ mod tests {
         assert_eq!(parse("   Summary [ 1.2s] 9 tests run: 9 passed (1 slow), 3 skipped"), (9, 0));
         assert_eq!(parse("Summary: 1 failed, 2 skipped, 3 passed"), (3, 1));
         assert_eq!(parse("7 passed, 1 failed"), (7, 1));
+        assert_eq!(parse("==== 1 failed, 7 passed in 61.20s (0:01:01) ===="), (7, 1));
         assert_eq!(parse("[ERROR] Tests run: 9, Failures: 1, Errors: 2, Skipped: 1"), (5, 3));
         assert_eq!(
             parse("[INFO] Tests run: 9, Failures: 0, Errors: 0, Skipped: 0, Time elapsed: 1 s"),
