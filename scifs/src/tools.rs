@@ -20,9 +20,13 @@ const STANDARD_DIRS: [&str; 6] =
 /// The standard directories are searched before `PATH`, which mount(8) resets and systemd keeps short.
 pub fn find(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let path_dirs = std::env::split_paths(&path);
-    let candidates = STANDARD_DIRS.iter().map(PathBuf::from).chain(path_dirs).map(|dir| dir.join(name));
-    candidates.into_iter().find(|program| is_executable(program)).unwrap_or_else(|| name.into())
+    let in_path = || std::env::split_paths(&path).map(|dir| dir.join(name)).find(|it| is_executable(it));
+    find_standard(name).or_else(in_path).unwrap_or_else(|| name.into())
+}
+
+/// Finds an executable in the standard directories.
+pub(crate) fn find_standard(name: &str) -> Option<PathBuf> {
+    STANDARD_DIRS.iter().map(|dir| Path::new(dir).join(name)).find(|program| is_executable(program))
 }
 
 /// Spawns this executable as a process that outlives the daemon.

@@ -13,6 +13,9 @@ through mount(8): mount -t fuse scifs /dsm";
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
+  Check whether this machine has what SciFS needs:
+    scifs doctor
+
   Mount a single-node cluster, with no configuration:
     scifs /dsm                             or: mount -t fuse scifs /dsm
     scifs status /dsm

@@ -7,6 +7,7 @@ mod checkpoint;
 mod completions;
 mod create;
 mod dev;
+mod doctor;
 mod drain;
 mod error;
 mod exec;
@@ -82,6 +83,7 @@ enum Command {
     /// Manage a development cluster on this machine
     #[command(subcommand)]
     Dev(dev::Command),
+    Doctor(doctor::Args),
     Completions(completions::Args),
     Manual(manual::Args),
     #[command(hide = true)]
@@ -136,6 +138,7 @@ pub fn run() -> Exit {
         Some(Command::Recover(args)) => recover::run(&args),
         Some(Command::Node(args)) => node::run(&args),
         Some(Command::Dev(command)) => dev::run(&command),
+        Some(Command::Doctor(args)) => doctor::run(&args),
         Some(Command::Completions(args)) => completions::run(&args),
         Some(Command::Manual(_)) => manual::run(),
         Some(Command::Guard(args)) => mount::guard(&args),

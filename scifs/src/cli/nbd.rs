@@ -127,11 +127,22 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     Err(NbdError::Run(exec_with_listener(&mut nbdkit, &listener)).into())
 }
 
-fn nbdkit_command(args: &Args) -> Result<Command, NbdError> {
-    check_directory(&args.dir).map_err(|source| NbdError::Directory { dir: args.dir.clone(), source })?;
+/// Looks for everything that an export needs, and describes it.
+pub(super) fn check() -> Result<String, CliError> {
+    let (plugin, program) = find_plugin_and_nbdkit()?;
+    Ok(format!("{}, {}", program.display(), plugin.display()))
+}
+
+fn find_plugin_and_nbdkit() -> Result<(PathBuf, PathBuf), NbdError> {
     let plugin =
         installed::find(PLUGIN, PLUGIN_VARIABLE, &installed::LIBRARY_DIRS).map_err(NbdError::NoPlugin)?;
     let program = Some(tools::find("nbdkit")).filter(|path| path.is_file()).ok_or(NbdError::NoNbdkit)?;
+    Ok((plugin, program))
+}
+
+fn nbdkit_command(args: &Args) -> Result<Command, NbdError> {
+    check_directory(&args.dir).map_err(|source| NbdError::Directory { dir: args.dir.clone(), source })?;
+    let (plugin, program) = find_plugin_and_nbdkit()?;
     let check_readable =
         |path: PathBuf| File::open(&path).map(drop).map_err(|source| NbdError::Credentials { path, source });
     let mut nbdkit = Command::new(program);

@@ -42,7 +42,7 @@ pub enum MountError {
     NotADirectory { path: PathBuf },
     #[error("cannot open /dev/fuse: {source}; run `modprobe fuse`, or give the container --device /dev/fuse")]
     Device { source: io::Error },
-    #[error("failed to mount {path}: {source}")]
+    #[error("failed to mount {path}: {source}{}", capability_hint(source))]
     Refused { path: PathBuf, source: io::Error },
     #[error("cannot run fusermount3, which non-root mounts require: {source}; install the package fuse3")]
     Helper { source: io::Error },
@@ -52,6 +52,14 @@ pub enum MountError {
     Unmount { path: PathBuf, source: io::Error },
     #[error("cannot {operation}: {source}")]
     System { operation: &'static str, source: io::Error },
+}
+
+fn capability_hint(error: &io::Error) -> &'static str {
+    if error.kind() == io::ErrorKind::PermissionDenied {
+        "; in a container, add --cap-add SYS_ADMIN and, with AppArmor, --security-opt apparmor=unconfined"
+    } else {
+        ""
+    }
 }
 
 fn permission_hint(stderr: &str) -> &'static str {

@@ -6,6 +6,7 @@ mod check;
 mod checkpoint;
 mod containers;
 mod dev;
+mod doctor;
 mod exec;
 mod files;
 mod heap;

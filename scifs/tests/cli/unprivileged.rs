@@ -10,7 +10,7 @@ use super::exec::{CLOSES_EVERYTHING, THREADS};
 use super::programs::{Driver, Linkage, PROT_READ_WRITE, Pair, assert_shared, command, compile, install};
 use super::support::{Sandbox, assert_success, signal, wait_for};
 
-const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
+pub(super) const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
 const EFAULT: &str = "error 14 Bad address";
 const KILLED_BY_SIGBUS: &str = "child exited 7";
 

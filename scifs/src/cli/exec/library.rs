@@ -9,7 +9,7 @@ use crate::cli::installed;
 const NAME: &str = "libscifs_preload.so";
 const OVERRIDE_ENV: &str = "SCIFS_PRELOAD";
 
-pub(super) fn find() -> Result<PathBuf, ExecError> {
+pub(crate) fn find() -> Result<PathBuf, ExecError> {
     let path = installed::find(NAME, OVERRIDE_ENV, &installed::LIBRARY_DIRS)
         .map_err(|paths| ExecError::NoLibrary { name: NAME, paths })?;
     if is_loadable(&path) { Ok(path) } else { Err(ExecError::BadPath { path }) }

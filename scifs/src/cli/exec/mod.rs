@@ -16,6 +16,8 @@ use super::{CliError, CommandError};
 use crate::exit::Exit;
 use program::ProgramKind;
 
+pub(super) use library::find as find_library;
+
 /// Run a program with its SciFS mappings on the fast path
 ///
 /// Shared mappings of SciFS files are served through userfaultfd instead of the page cache. This is faster,

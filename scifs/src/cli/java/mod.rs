@@ -125,6 +125,12 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     std::process::exit(code.into())
 }
 
+/// Looks for everything that a job needs, and describes it.
+pub(super) fn check() -> Result<String, CliError> {
+    let (jdk, jar, _library) = (jdk::Jdk::find()?, find_jar()?, find_library()?);
+    Ok(format!("{}, {}", jdk.home.display(), jar.display()))
+}
+
 fn temporary_cluster(args: &Args, nodes: u32, id: &str) -> Result<Cluster, CliError> {
     let memory = format!("memory={:.3}%", 50.0 / f64::from(nodes));
     let options = [&[memory], &args.options[..]].concat();
