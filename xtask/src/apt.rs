@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::error::{Context, Error, output_of};
-use crate::setup::is_root;
+use crate::root;
 
 const ARCHIVE: &str = "http://deb.debian.org/debian";
 const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
@@ -32,9 +32,14 @@ impl Apt {
         Ok(Self { state_dir: Some(dir) })
     }
 
-    /// Prepares a non-interactive `apt-get` that waits for the dpkg lock.
+    /// Prepares an `apt-get` that needs no privileges.
     pub(crate) fn get(&self) -> Command {
-        let mut command = self.command("apt-get");
+        self.command("apt-get")
+    }
+
+    /// Prepares a non-interactive `apt-get` that runs as root and waits for the dpkg lock.
+    pub(crate) fn get_as_root() -> Command {
+        let mut command = root::command("apt-get");
         command.env("DEBIAN_FRONTEND", "noninteractive").args(["-o", "DPkg::Lock::Timeout=120"]);
         command
     }
@@ -44,11 +49,12 @@ impl Apt {
     }
 
     pub(crate) fn update(&self) -> Result<(), Error> {
-        output_of(self.get().args(["update", "--quiet=2"])).map(drop)
+        let mut command = if self.state_dir.is_some() { self.get() } else { Self::get_as_root() };
+        output_of(command.args(["update", "--quiet=2"])).map(drop)
     }
 
     pub(crate) fn may_update(&self) -> bool {
-        self.state_dir.is_some() || is_root()
+        self.state_dir.is_some() || root::is_available("refresh the package lists")
     }
 
     fn command(&self, program: &str) -> Command {

@@ -40,9 +40,11 @@ pub(crate) fn run_build(build: &mut Command) -> Result<(), Error> {
     Err(Error::Failed { command, status, stderr: "see the compiler's messages above".into() })
 }
 
+/// Selects the packages of the command and the libraries.
+pub(crate) const PRODUCTS: [&str; 6] =
+    ["-pscifs", "-pscifs-c", "-pscifs-preload", "-pscifs-client", "-pscifs-jvm", "-pscifs-nbd"];
+
 /// Builds the command, the libraries and the Rust example, passing `more` on to Cargo.
 pub(crate) fn build_products(more: &[&str]) -> Result<(), Error> {
-    let packages =
-        ["-pscifs", "-pscifs-c", "-pscifs-preload", "-pscifs-client", "-pscifs-jvm", "-pscifs-nbd"];
-    build(&[&["--lib", "--bins", "--examples"], &packages[..], more].concat())
+    build(&[&["--lib", "--bins", "--examples"], &PRODUCTS[..], more].concat())
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::error::Error;
 use crate::setup::{self, Capability};
-use crate::{cargo, paths};
+use crate::{cargo, paths, root};
 
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
@@ -16,6 +16,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
+    root::rerun("create network namespaces")?;
     let mut command = command()?;
     cargo::build(&["--workspace", "--lib", "--bins", "--examples"])?;
     // Replacing this process lets the test handle signals and clean up before the shell regains control.

@@ -15,7 +15,7 @@ pub(crate) enum Error {
     #[error("cannot {context}")]
     Io { context: String, source: io::Error },
 
-    #[error("cannot start `{program}`; is it installed? `cargo xtask setup` as root installs what is needed")]
+    #[error("cannot start `{program}`; is it installed? `cargo xtask setup` installs what is needed")]
     Spawn { program: String, source: io::Error },
 
     #[error("`{command}` failed ({status}):\n{stderr}")]

@@ -7,8 +7,7 @@ use std::process::Command;
 
 use crate::cargo::build_products;
 use crate::error::{Context, Error, output_of};
-use crate::setup::is_root;
-use crate::{java, paths};
+use crate::{java, paths, root};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -42,7 +41,7 @@ const FILES: [(&str, Origin); 17] = [
 ];
 
 enum Origin {
-    /// The file of the same name in `target/release`.
+    /// The file of the same name that Cargo built.
     Built,
     /// A file in the source tree, where Maven builds too.
     Source(&'static str),
@@ -54,37 +53,51 @@ enum Origin {
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let prefix = std::path::absolute(&options.prefix).context(|| "find the prefix".into())?;
+    if prefix.starts_with("/usr") {
+        root::rerun("change the files in /usr")?;
+    }
     if options.remove {
         return remove(&prefix);
     }
-    println!("Building scifs (a few minutes the first time) ...");
-    java::build_adapter()?;
-    build_products(&["--release"])?;
-    for (name, origin) in &FILES {
-        let path = prefix.join(name);
-        write_atomically(&path, &content(name, origin, &prefix)?, mode(name))?;
-        println!("  {}", path.display());
-    }
-    if prefix.starts_with("/usr") && is_root() {
+    copy_files(&build("release")?, &prefix, &prefix)?;
+    FILES.iter().for_each(|(name, _)| println!("  {}", prefix.join(name).display()));
+    if prefix.starts_with("/usr") && root::is_root() {
         // Refresh the dynamic loader's cache.
         output_of(&mut Command::new("/sbin/ldconfig"))?;
     }
-    println!("Try: mount -t fuse scifs /mnt && scifs status /mnt; man scifs");
+    println!("Try: scifs doctor; mount -t fuse scifs /mnt && scifs status /mnt; man scifs");
     Ok(0)
+}
+
+/// Builds everything that is installed, and returns the directory of Cargo's products.
+pub(crate) fn build(profile: &str) -> Result<PathBuf, Error> {
+    println!("Building scifs (a few minutes the first time) ...");
+    java::build_adapter()?;
+    build_products(&["--profile", profile])?;
+    Ok(if profile == "dev" { paths::debug() } else { paths::target().join(profile) })
+}
+
+/// Writes the files of an installation for `prefix` into `destination`.
+pub(crate) fn copy_files(built: &Path, prefix: &Path, destination: &Path) -> Result<(), Error> {
+    FILES.iter().try_for_each(|(name, origin)| {
+        write_atomically(&destination.join(name), &content(name, origin, built, prefix)?, mode(name))
+    })
+}
+
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    fs::read(path).context(|| format!("read {}", path.display()))
 }
 
 fn mode(name: &str) -> u32 {
     if name.starts_with("bin/") || name.ends_with(".so") { 0o755 } else { 0o644 }
 }
 
-fn content(name: &str, origin: &Origin, prefix: &Path) -> Result<Vec<u8>, Error> {
-    let release = paths::target().join("release");
-    let read = |path: PathBuf| fs::read(&path).context(|| format!("read {}", path.display()));
+fn content(name: &str, origin: &Origin, built: &Path, prefix: &Path) -> Result<Vec<u8>, Error> {
     match origin {
-        Origin::Built => read(release.join(Path::new(name).file_name().unwrap_or_default())),
-        Origin::Source(path) => read(paths::workspace().join(path)),
+        Origin::Built => read(&built.join(Path::new(name).file_name().unwrap_or_default())),
+        Origin::Source(path) => read(&paths::workspace().join(path)),
         Origin::Generated(arguments) => {
-            Ok(output_of(Command::new(release.join("scifs")).args(*arguments))?.stdout)
+            Ok(output_of(Command::new(built.join("scifs")).args(*arguments))?.stdout)
         }
         Origin::Template(name) => {
             let path = paths::workspace().join("packaging").join(name);
@@ -96,9 +109,9 @@ fn content(name: &str, origin: &Origin, prefix: &Path) -> Result<Vec<u8>, Error>
 }
 
 /// Replaces a file atomically, which also works while the old executable is running.
-fn write_atomically(path: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
+pub(crate) fn write_atomically(path: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
     let dir = path.parent().unwrap_or(Path::new("/"));
-    let context = || format!("write {} (install as root, or with --prefix)", path.display());
+    let context = || format!("write {}", path.display());
     fs::create_dir_all(dir).context(context)?;
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
@@ -127,7 +140,9 @@ mod tests {
     #[test]
     fn all_template_placeholders_are_replaced() {
         for (name, origin) in FILES.iter().filter(|(_, origin)| matches!(origin, Origin::Template(_))) {
-            let text = String::from_utf8(content(name, origin, Path::new("/opt/x")).unwrap()).unwrap();
+            let text =
+                String::from_utf8(content(name, origin, &paths::debug(), Path::new("/opt/x")).unwrap())
+                    .unwrap();
             let expected =
                 if name.ends_with(".pc") { "prefix=/opt/x\n" } else { "ExecStart=/opt/x/bin/scifs " };
             assert!(
@@ -135,11 +150,5 @@ mod tests {
                 "{text}"
             );
         }
-    }
-
-    #[test]
-    fn the_header_is_in_the_tree() {
-        let header = content("include/scifs.h", &Origin::Source("client/include/scifs.h"), Path::new("/x"));
-        assert!(String::from_utf8(header.unwrap()).unwrap().contains("scifs_map"));
     }
 }

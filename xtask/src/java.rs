@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 use crate::paths;
@@ -20,8 +21,14 @@ pub(crate) fn maven(pom: &str) -> Command {
 
 /// Builds the jars of the JVM adapter. Prints nothing, so background steps may call it.
 pub(crate) fn build_adapter() -> Result<(), Error> {
-    setup::ensure(&[Capability::Java])?;
-    package(ADAPTER_POM, &["--projects", "agent,api"])
+    // Maven takes many seconds even if nothing has changed, and several test steps need the jars.
+    static IS_BUILT: AtomicBool = AtomicBool::new(false);
+    if !IS_BUILT.load(Ordering::Relaxed) {
+        setup::ensure(&[Capability::Java])?;
+        package(ADAPTER_POM, &["--projects", "agent,api"])?;
+        IS_BUILT.store(true, Ordering::Relaxed);
+    }
+    Ok(())
 }
 
 /// Builds a project's jars without testing them.

@@ -11,9 +11,11 @@ mod error;
 mod guest;
 mod install;
 mod java;
+mod package;
 mod paths;
 mod progress;
 mod python;
+mod root;
 mod setup;
 mod test;
 mod tools;
@@ -45,6 +47,8 @@ enum Command {
     Chaos(chaos::Options),
     /// Install the command, its libraries, the JVM adapter, the manual page and systemd units
     Install(install::Options),
+    /// Build the Debian package, the Python wheel and the Java API jar
+    Package(package::Options),
     /// Install the Debian packages that the other commands need
     Setup(setup::Options),
 }
@@ -57,6 +61,7 @@ fn main() -> ExitCode {
         Command::Test(options) => test::run(&options),
         Command::Chaos(options) => chaos::run(&options),
         Command::Install(options) => install::run(&options),
+        Command::Package(options) => package::run(&options),
         Command::Setup(options) => setup::run(&options),
     };
     match outcome {

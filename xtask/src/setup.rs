@@ -1,4 +1,4 @@
-//! Finds missing Debian packages, and installs them when running as root.
+//! Finds missing Debian packages, and installs them as root or through sudo.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 
 use crate::apt::Apt;
 use crate::error::{Error, output_of};
-use crate::{paths, tools};
+use crate::{paths, root, tools};
 
 /// A group of packages needed for one purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -34,6 +34,8 @@ pub(crate) enum Capability {
     Nbd,
     /// Run nodes in network namespaces
     Namespaces,
+    /// Build the Debian package, and test it in a new Debian root
+    Packaging,
 }
 
 impl Capability {
@@ -53,7 +55,7 @@ impl Capability {
             ],
             Capability::Rdma => &["iproute2", "kmod", "libibverbs1", "ibverbs-providers", "librdmacm1"],
             Capability::Fuse => &["fuse3"],
-            Capability::Languages => &["gcc", "g++", "libc6-dev", "liblmdb-dev", "python3"],
+            Capability::Languages => &["gcc", "g++", "libc6-dev", "liblmdb-dev", "pkgconf", "python3"],
             Capability::Java => &["default-jdk-headless", "maven"],
             Capability::Python => &["python3", "python3-venv"],
             // This package has the server too, and unlike redis-server it starts no service.
@@ -64,6 +66,7 @@ impl Capability {
                 &["nbdkit", "libnbd-bin", "python3-libnbd", "qemu-utils", "fio", "openssl", "e2fsprogs"]
             }
             Capability::Namespaces => &["iproute2", "util-linux"],
+            Capability::Packaging => &["binutils", "dpkg-dev", "mmdebstrap"],
         }
     }
 }
@@ -135,13 +138,8 @@ fn missing_packages(wanted: &[Capability]) -> Result<Vec<&'static str>, Error> {
     Ok(packages)
 }
 
-/// Checks whether this process may install packages.
-pub(crate) fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
 fn install(packages: &[&str]) -> Result<(), Error> {
-    if !is_root() {
+    if !root::is_available("install Debian packages") {
         return Err(Error::PackagesMissing(packages.join(" ")));
     }
     eprintln!("setup: installing {} ...", packages.join(" "));
@@ -158,7 +156,7 @@ fn install(packages: &[&str]) -> Result<(), Error> {
 }
 
 fn apt_install(packages: &[&str]) -> Result<(), Error> {
-    let mut command = Apt::default().get();
+    let mut command = Apt::get_as_root();
     command.args(["install", "--yes", "--quiet=2", "--no-install-recommends"]).args(packages);
     output_of(&mut command).map(drop)
 }

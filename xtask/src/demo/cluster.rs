@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::error::{Error, output_of};
-use crate::paths;
+use crate::{paths, root};
 
 /// Stops the cluster on drop, so that a failed demo cleans up too.
 pub(super) struct Cluster {
@@ -58,8 +58,9 @@ impl Cluster {
     pub(super) fn keep(mut self) -> u8 {
         self.up = false;
         let (dir, scifs) = (self.path(), self.scifs.display().to_string());
+        let user = if root::is_root() { " as root" } else { "" };
         println!(
-            "\nThe cluster is still running. Try:\n  \
+            "\nThe cluster is still running. Try{user}:\n  \
              export PATH=$PATH:{}\n  \
              echo hello > {dir}/n1/greeting; cat {dir}/n3/greeting\n  \
              scifs ping {dir}/n1\n  \

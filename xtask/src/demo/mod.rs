@@ -5,10 +5,12 @@ mod baseline;
 mod cluster;
 mod programs;
 
+use std::fs::File;
+
 use crate::cargo::build_products;
 use crate::error::Error;
-use crate::java;
 use crate::setup::{self, Capability};
+use crate::{java, root};
 use cluster::Cluster;
 
 #[derive(clap::Args)]
@@ -22,7 +24,10 @@ const NOTES: u32 = 12;
 const ROUNDS: u32 = 2_000;
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
-    setup::ensure(&[Capability::Fuse, Capability::Languages])?;
+    if File::options().read(true).write(true).open("/dev/fuse").is_err() {
+        root::rerun("mount, because this user cannot open /dev/fuse")?;
+    }
+    setup::ensure(&[Capability::Fuse, Capability::Languages, Capability::Java])?;
     println!("Building scifs and the examples (a few minutes the first time) ...");
     build_products(&[])?;
     java::build_adapter()?;

@@ -108,7 +108,7 @@ impl Programs {
     pub(super) fn ring_by_exec(&self, cluster: &Cluster) -> Result<(), Error> {
         let file = format!("{}/alone", cluster.mountpoint(2));
         cluster.scifs(&["create", &file, "--size", "1M"])?;
-        let mut exec = cluster.command(&["exec", "--verbose", "--", "python3"]);
+        let mut exec = cluster.command(&["exec", "--verbose", "--user-mode-only", "--", "python3"]);
         exec.arg(self.source("ring.py")).args([&file, "0", "1", "3", "Python"]);
         Running::start(exec)?.finish(TIMEOUT).map(drop)
     }

@@ -4,6 +4,7 @@ mod mounts;
 mod output;
 mod posix;
 mod python;
+mod readme;
 mod steps;
 mod tally;
 mod vm;
@@ -16,12 +17,12 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, unbounded};
 
 use crate::error::{Error, output_of};
-use crate::progress;
+use crate::{progress, root};
 use tally::Tally;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The steps to run (see --list) [default: all]
+    /// The steps to run (see --list) [default: all; package only with --full]
     steps: Vec<String>,
     /// Use the full numbers of seeds, iterations and kills instead of a sample; needs an idle machine
     #[arg(long)]
@@ -144,19 +145,22 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if options.prepare {
         return steps::prepare().map(|()| 0);
     }
+    let chosen = choose(&options.steps, options.full)?;
+    if chosen.iter().any(|step| step.needs_build) {
+        root::rerun("run the tests, which mount file systems, create namespaces and switch users")?;
+    }
     thread::scope(|scope| {
         if options.steps.is_empty() {
             // Download while the compiler runs. After an error, the step that lacks something tries again and
             // reports it.
             scope.spawn(|| drop(output_of(&mut crate::command(&["test", "--prepare"]))));
         }
-        run_steps(scope, options)
+        run_steps(scope, &chosen, options)
     })
 }
 
-fn run_steps<'a>(scope: &'a Scope<'a, '_>, options: &Options) -> Result<u8, Error> {
+fn run_steps<'a>(scope: &'a Scope<'a, '_>, chosen: &[&'static Step], options: &Options) -> Result<u8, Error> {
     let scale = Scale { full: options.full };
-    let chosen = choose(&options.steps)?;
     let (mut total, mut failed_steps, mut built) = (Tally::default(), Vec::new(), false);
     let mut background = VecDeque::new();
     for (index, step) in chosen.iter().enumerate() {
@@ -192,9 +196,9 @@ fn run_steps<'a>(scope: &'a Scope<'a, '_>, options: &Options) -> Result<u8, Erro
     Ok(u8::from(total.failed > 0))
 }
 
-fn choose(names: &[String]) -> Result<Vec<&'static Step>, Error> {
+fn choose(names: &[String], is_full: bool) -> Result<Vec<&'static Step>, Error> {
     if names.is_empty() {
-        return Ok(steps::ALL.iter().collect());
+        return Ok(steps::ALL.iter().filter(|step| is_full || step.name != steps::FULL_ONLY).collect());
     }
     let find = |name: &String| {
         steps::ALL.iter().find(|step| step.name == name).ok_or_else(|| {
@@ -212,7 +216,7 @@ mod tests {
 
     fn background_of(names: &[&str]) -> Vec<&'static str> {
         let names: Vec<_> = names.iter().map(|name| name.to_string()).collect();
-        background_steps(&choose(&names).unwrap()).iter().map(|step| step.name).collect()
+        background_steps(&choose(&names, false).unwrap()).iter().map(|step| step.name).collect()
     }
 
     #[test]

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 use super::Load::{Background, Exclusive, Light};
 use super::tally::{Tally, check, concurrently, count};
-use super::{Scale, Step, mounts, output, posix, python, vm};
+use super::{Scale, Step, mounts, output, posix, python, readme, vm};
 use crate::cargo::{cargo, cargo_tool};
 use crate::error::{Context, Error, output_of};
 use crate::python::Venv;
@@ -24,6 +24,7 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("vm", Exclusive, vm::vm, "litmus and stress tests, fsx and kills on the fast path"),
     Step::on_build("jvm", Exclusive, jvm, "the JVM adapter and its launcher"),
     Step::on_build("python", Exclusive, python::python, "the Python package: ruff, mypy and pytest"),
+    Step::on_build("readme", Exclusive, readme::readme, "the examples of the README"),
     Step::on_build("hostile", Light, hostile, "stopping and killing nodes and processes"),
     Step::on_build("chaos", Light, chaos, "pauses, partitions, joins, leaves and kills under a checked load"),
     Step::on_build("posix", Light, posix::posix, "pjdfstest, fsx and fio on mounts"),
@@ -32,7 +33,11 @@ pub(super) const ALL: &[Step] = &[
     Step::on_source("rxe", Background, rxe, "the soft-RoCE scripts, in the guest"),
     Step::on_build("verbs", Background, verbs, "fabric conformance over real verbs, in the guest"),
     Step::on_build("verbs-vm", Background, guest_mounts, "mounts and Java on verbs, old kernels, in a guest"),
+    Step::on_build(FULL_ONLY, Exclusive, package, "the packages, installed in a new Debian root"),
 ];
+
+/// The step that a quick run includes only on request. It is last because it builds with other features.
+pub(super) const FULL_ONLY: &str = "package";
 
 /// A Debian release whose kernel needs the writeback barrier.
 const BARRIER_SUITE: &str = "trixie";
@@ -125,6 +130,16 @@ fn chaos(scale: Scale) -> Result<Tally, Error> {
         tally += count(crate::chaos::command()?.args([replicas, scale.pick(quick, "--faults=200")]))?;
     }
     tally += nextest(scale, &["--run-ignored=only", "-E", "test(/^chaos::/)"])?;
+    Ok(tally)
+}
+
+fn package(scale: Scale) -> Result<Tally, Error> {
+    let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
+    let mut build = crate::command(&["package", "--profile=dev", "--out"]);
+    let mut tally = check(scale.export(&mut build).arg(out.path()))?;
+    if tally.failed == 0 {
+        tally += count(mounts::with_timeout(&paths::workspace().join("tests/package.sh")).arg(out.path()))?;
+    }
     Ok(tally)
 }
 

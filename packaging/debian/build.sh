@@ -1,0 +1,40 @@
+#!/bin/sh
+# Usage: build.sh VERSION OUTPUT_DIR
+# Adapts the installation in ./debian/scifs/usr to Debian's policy, and builds the package. It is run by
+# `cargo xtask package`. The package has no maintainer scripts: restarting a node on an upgrade could lose data.
+set -eu
+umask 022
+version=$1 out=$2
+here=$(dirname "$0")
+source=$here/../..
+tree=debian/scifs
+doc=$tree/usr/share/doc/scifs
+
+# Only scifs loads these libraries, so they do not belong on the linker's path.
+mkdir -p $tree/usr/lib/scifs $tree/etc/scifs $tree/DEBIAN
+mv $tree/usr/lib/libscifs_*.so $tree/usr/lib/scifs
+mv $tree/usr/share/zsh/site-functions $tree/usr/share/zsh/vendor-completions
+strip --strip-unneeded --remove-section=.comment $tree/usr/bin/scifs $tree/usr/lib/*.so $tree/usr/lib/scifs/*.so
+strip --strip-debug --remove-section=.comment --remove-section=.llvmbc --remove-section=.llvmcmd \
+    $tree/usr/lib/libscifs.a
+
+cp "$here/control" debian
+cat > debian/changelog <<END
+scifs ($version-1) unstable; urgency=medium
+
+  * See changelog.gz for the changes in this version.
+
+ -- $(sed -n 's/^Maintainer: //p' debian/control)  $(date --rfc-email --reference "$source/CHANGELOG.md")
+END
+cp debian/changelog $doc/changelog.Debian
+cp "$source/CHANGELOG.md" $doc/changelog
+gzip -9n $doc/* $tree/usr/share/man/man8/*
+cp "$here/copyright" $doc
+install -D "$here/lintian-overrides" $tree/usr/share/lintian/overrides/scifs
+
+dpkg-shlibdeps $tree/usr/bin/scifs $tree/usr/lib/*.so $tree/usr/lib/scifs/*.so
+dpkg-gencontrol -P$tree
+(cd $tree && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
+find $tree -type d -exec chmod 00755 {} + -o -exec chmod 644 {} +
+chmod 755 $tree/usr/bin/scifs
+dpkg-deb --root-owner-group --build $tree "$out"

@@ -1,0 +1,55 @@
+#!/bin/sh
+# Installs the packages in DIR with apt in a new, minimal Debian root of this machine's release, and uses them.
+#   tests/package.sh DIR
+# It needs root. Its mounts and processes are in private namespaces, so they end with it.
+set -eu
+if [ $$ != 1 ]; then
+    root=$(mktemp -d)
+    trap 'rmdir "$root"' EXIT
+    unshare --mount --pid --fork --kill-child --mount-proc "$0" "$1" "$root"
+    exit
+fi
+packages=$1 root=$2
+
+suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
+mirror=$(apt-get indextargets --format '$(REPO_URI)' "Codename: $suite" 'Component: main' | head -n 1)
+mount -t tmpfs -o mode=755 none "$root"
+mmdebstrap --quiet --mode=root --variant=apt "$suite" "$root" "deb ${mirror:?run apt-get update} $suite main"
+mount -t proc proc "$root/proc"
+mknod -m 666 "$root/dev/fuse" c 10 229
+cp "$packages"/* "$(dirname "$0")/../examples/readme/counter.c" "$root/tmp"
+
+chroot "$root" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive sh -eux -c '
+cd /tmp
+install() { apt-get install --yes --no-install-recommends "$@" > apt.log 2>&1 || { cat apt.log; exit 1; }; }
+apt-get update --quiet=2
+
+# The dependencies of the package are enough to mount.
+install ./scifs_*.deb
+test -z "$(dpkg --verify scifs)"
+scifs doctor --require kernel,userfaultfd,mount-helper,libraries
+mkdir /dsm
+mount -t fuse scifs /dsm
+echo hello > /dsm/greeting
+test "$(cat /dsm/greeting)" = hello
+
+install gcc libc6-dev pkgconf nbdkit default-jre-headless
+scifs doctor --require java,nbd
+cc counter.c -o counter $(pkg-config --cflags --libs scifs)
+scifs create /dsm/counter --size 4K
+./counter /dsm/counter &
+./counter /dsm/counter | grep -x 2000
+wait $!
+
+install python3-numpy
+python3 -m zipfile --extract scifs-*.whl .
+python3 -c "import scifs; scifs.array(\"/dsm/ones.npy\", (10,), \"int64\")[:] = 1"
+scifs exec --verbose -- python3 -c "import numpy; print(numpy.load(\"/dsm/ones.npy\", \"r+\").sum())" > log 2>&1
+grep "by userfaultfd" log
+grep -x 10 log
+
+umount /dsm
+dpkg --purge scifs
+test ! -e /usr/lib/scifs
+'
+echo "1 passed, 0 failed"
