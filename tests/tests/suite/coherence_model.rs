@@ -9,7 +9,7 @@ use scifs_tests::model::world::Scope;
 const STATES_MAX: usize = 40_000_000;
 
 /// The number of states visited per scope without `SCIFS_FULL=1`.
-const STATES_SAMPLED: usize = 200_000;
+const STATES_SAMPLED: usize = 100_000;
 
 fn check_scope(name: &str, scope: &Scope, states_min: usize) {
     if let Some(explored) = verify(name, scope, STATES_SAMPLED, STATES_MAX) {

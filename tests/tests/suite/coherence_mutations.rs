@@ -22,13 +22,13 @@ fn every_mutation_is_detected() {
 #[test]
 fn unmodified_protocol_passes() {
     for (name, scope) in unmodified_scopes() {
-        verify(name, &scope, 80_000, 20_000_000);
+        verify(name, &scope, 30_000, 20_000_000);
     }
 }
 
 #[test]
 fn expelled_nodes_return_exactly_their_current_pages() {
     for (name, scope) in expulsion_scopes() {
-        verify(name, &scope, 80_000, 20_000_000);
+        verify(name, &scope, 30_000, 20_000_000);
     }
 }

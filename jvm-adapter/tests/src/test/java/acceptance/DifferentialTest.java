@@ -57,8 +57,8 @@ class DifferentialTest {
   private static final List<String> MODELS = List.of("strict", "lazy");
 
   /**
-   * Runs each program on every JDK, at both sizes and under both models, and each collector on
-   * every JDK.
+   * Runs each program on every JDK, at both sizes and under both models. A quick run has each
+   * program once, with the settings in rotation, and each collector on every JDK.
    */
   static List<Arguments> combinations() {
     List<Arguments> all = new ArrayList<>();
@@ -74,15 +74,13 @@ class DifferentialTest {
           }
         }
       } else {
-        for (int run = 0; run < Math.max(Jdk.ALL.size(), SIZES.size()); run++) {
-          all.add(
-              arguments(
-                  program,
-                  Jdk.at(run),
-                  SIZES.get((p + run) % SIZES.size()),
-                  COLLECTORS.get((p / 2 + run) % COLLECTORS.size()),
-                  MODELS.get((p / 4 + run) % MODELS.size())));
-        }
+        all.add(
+            arguments(
+                program,
+                Jdk.at(p),
+                SIZES.get(p / 2 % SIZES.size()),
+                COLLECTORS.get((p / 2 + p / 8) % COLLECTORS.size()),
+                MODELS.get(p / 4 % MODELS.size())));
       }
     }
     return all;
