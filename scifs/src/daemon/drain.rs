@@ -5,12 +5,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use scios::node::Node;
-use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
 use scios::rpc::{Incoming, Responder, Service};
 use scios::{NodeId, WorkerPool};
 use serde::{Deserialize, Serialize};
 
 use super::{Departure, LeaveProgress};
+use crate::namespace::rpc;
 
 pub(super) const DRAIN_KINDS: RangeInclusive<u16> = 368..=383;
 
@@ -41,39 +41,10 @@ pub enum DrainState {
 }
 
 /// The progress as JSON, because postcard cannot decode the tagged enums in it.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct DrainReply(String);
 
-impl Message for DrainStep {
-    const KIND: u16 = 368;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.serialize(self);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        from.deserialize()
-    }
-}
-
-impl Message for DrainReply {
-    const KIND: u16 = 369;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.serialize(&self.0);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        from.deserialize().map(Self)
-    }
-}
-
-impl Request for DrainStep {
-    type Reply = DrainReply;
-    const IDEMPOTENT: bool = true;
-}
+rpc!(DrainStep = 368, DrainReply = 369);
 
 impl DrainStep {
     /// Performs the step on the member with this number, which may be the local node. Blocks.

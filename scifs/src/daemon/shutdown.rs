@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use scios::NodeId;
 use scios::node::Node;
-use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
 use scios::rpc::{Incoming, Responder, Service};
 use serde::{Deserialize, Serialize};
 
 use super::checkpointer::{Checkpointer, StateStatus};
 use super::{Blocker, Departure};
 use crate::checkpoint::image::Progress;
+use crate::namespace::rpc;
 
 pub(super) const SHUTDOWN_KINDS: RangeInclusive<u16> = 336..=351;
 
@@ -34,7 +34,7 @@ pub enum ShutdownStep {
 }
 
 /// The checkpoints of a member, if it has `state=`.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct ShutdownReply(Option<StateStatus>);
 
 /// The replies of all members to one step.
@@ -49,36 +49,7 @@ pub struct ShutdownReport {
     pub states: Vec<(String, StateStatus)>,
 }
 
-impl Message for ShutdownStep {
-    const KIND: u16 = 336;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.serialize(self);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        from.deserialize()
-    }
-}
-
-impl Message for ShutdownReply {
-    const KIND: u16 = 337;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.serialize(&self.0);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        from.deserialize().map(Self)
-    }
-}
-
-impl Request for ShutdownStep {
-    type Reply = ShutdownReply;
-    const IDEMPOTENT: bool = true;
-}
+rpc!(ShutdownStep = 336, ShutdownReply = 337);
 
 impl ShutdownReport {
     pub fn require_replies(self) -> Result<Self, Blocker> {

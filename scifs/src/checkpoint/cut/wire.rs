@@ -8,6 +8,7 @@ use thiserror::Error;
 
 use super::limits::{BASES_MAX, EXTENTS_MAX};
 use crate::checkpoint::source::CutId;
+use crate::namespace::rpc;
 use crate::pager::{Extent, Holding, PageMask, SnapshotError};
 
 pub(super) const KINDS: RangeInclusive<u16> = 352..=367;
@@ -79,18 +80,7 @@ pub(super) struct StepReply {
     pub(super) data: Vec<u8>,
 }
 
-impl Message for StepRequest {
-    const KIND: u16 = 352;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.serialize(self);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        from.deserialize()
-    }
-}
+rpc!(StepRequest = 352);
 
 impl Message for StepReply {
     const KIND: u16 = 353;
