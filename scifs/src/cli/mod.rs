@@ -25,6 +25,7 @@ mod process;
 mod query;
 mod recover;
 mod report;
+mod resize;
 mod secret;
 mod show;
 mod shutdown;
@@ -75,6 +76,7 @@ enum Command {
     Ping(query::PingArgs),
     Leave(leave::Args),
     Drain(drain::Args),
+    Resize(resize::Args),
     Shutdown(shutdown::Args),
     Checkpoint(checkpoint::CheckpointArgs),
     Restore(checkpoint::RestoreArgs),
@@ -132,6 +134,7 @@ pub fn run() -> Exit {
         Some(Command::Ping(args)) => query::ping(&args),
         Some(Command::Leave(args)) => leave::run(&args),
         Some(Command::Drain(args)) => drain::run(&args),
+        Some(Command::Resize(args)) => resize::run(&args),
         Some(Command::Shutdown(args)) => shutdown::run(&args),
         Some(Command::Checkpoint(args)) => checkpoint::checkpoint(&args),
         Some(Command::Restore(args)) => checkpoint::restore(&args),

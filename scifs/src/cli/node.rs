@@ -9,7 +9,7 @@ use super::supervisor::{RunningNode, Supervisor, node_config};
 use super::{CliError, help};
 use crate::checkpoint::cut::ClusterSource;
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport};
+use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport, ResizeError};
 use crate::namespace::replicas::ReplicationTotals;
 use crate::options::Options;
 use scios::node::Node;
@@ -46,6 +46,10 @@ impl RunningNode for Donor {
 
     fn replication(&self) -> Option<ReplicationTotals> {
         Donor::replication(self)
+    }
+
+    fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
+        Donor::resize(self, bytes)
     }
 
     fn cut_source(&self) -> ClusterSource {

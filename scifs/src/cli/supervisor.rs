@@ -17,11 +17,13 @@ pub(super) use crate::daemon::StopReason;
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::control::{self, Server};
 use crate::daemon::metrics_http::MetricsServer;
-use crate::daemon::{DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome};
+use crate::daemon::{DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome, ResizeError};
 use crate::exit::Exit;
 use crate::namespace::replicas::ReplicationTotals;
-use crate::options::{HostPort, Options};
+use crate::options::{HostPort, Options, Size};
 use scios::auth::Secret;
+use scios::limits::PAGE_BYTES;
+use scios::memory::MachineMemory;
 use scios::node::{Node, NodeConfig};
 
 /// A running node, with or without a mount.
@@ -30,6 +32,7 @@ pub(super) trait RunningNode: Send + Sync {
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport>;
     fn hot(&self, reset: bool) -> Option<HotReport>;
     fn replication(&self) -> Option<ReplicationTotals>;
+    fn resize(&self, bytes: u64) -> Result<(), ResizeError>;
     fn cut_source(&self) -> ClusterSource;
     fn departure(&self) -> &Departure;
     /// Returns the status of the mount, if there is one.
@@ -182,12 +185,23 @@ fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::
                 let (member, step): (u32, DrainStep) = serde_json::from_str(arguments).ok()?;
                 json!(step.run_on(member, running.node(), running.departure()))
             }
+            _ if let Some(size) = request.strip_prefix("resize ") => {
+                resize(&*running, size).unwrap_or_else(|error| json!({ "error": error.to_string() }))
+            }
             _ if let Some(step) = request.strip_prefix("shutdown ") => {
                 json!(running.departure().run_on_all(serde_json::from_str(step).ok()?))
             }
             _ => return None,
         })
     })
+}
+
+/// Resolves a size against the limits of this process, which may differ from those of the command.
+fn resize(running: &dyn RunningNode, size: &str) -> Result<Value, Box<dyn std::error::Error>> {
+    let bytes = Size::parse(size)?.resolve(MachineMemory::read()?)?;
+    let bytes = bytes - bytes % PAGE_BYTES as u64;
+    running.resize(bytes)?;
+    Ok(json!({ "memory_bytes": bytes }))
 }
 
 fn status_json(running: &dyn RunningNode) -> Value {
@@ -226,6 +240,7 @@ pub(super) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
         spin_us: options.spin_us,
         failure_timeout: Duration::from_millis(options.failure_timeout_ms),
         voters_max: u8::try_from(options.voters).unwrap_or(u8::MAX),
+        is_persistent: options.state.is_some(),
     })
 }
 

@@ -176,6 +176,7 @@ impl Engine {
         let mut cx = Context { now, effects, loopback: SmallVec::new() };
         match input {
             Input::Fault(fault) => self.fault(&mut cx, fault),
+            Input::Faults(faults) => faults.into_iter().for_each(|fault| self.fault(&mut cx, fault)),
             Input::Cancel { page, token } => self.cancel(&mut cx, page, token),
             Input::Released { page, run, mapper, left } => {
                 for page in (0..u32::from(run)).map_while(|n| page.offset_in_extent(n)) {
@@ -257,6 +258,7 @@ impl Engine {
             Body::HomeBackup { home } => self.on_home_backup(cx, from, page.extent(), home),
             Body::HomeBackupAck => self.on_home_backup_ack(cx, from, page.extent()),
             Body::Get { mode, overwrite } => self.on_get(cx, page, GetRequest { overwrite, ..get(mode) }),
+            Body::Refetch { version } => self.on_refetch(cx, from, page, version),
             Body::GetLazy => self.on_get(cx, page, GetRequest { lazy: true, ..get(Mode::Write) }),
             Body::GetReplica => self.on_get(cx, page, GetRequest { replica: true, ..get(Mode::Read) }),
             Body::Diffs(batch) => self.on_diff_batch(cx, from, page, batch),

@@ -17,7 +17,11 @@ impl Engine {
     pub(super) fn fault(&mut self, cx: &mut Context, fault: Fault) {
         let Fault { page, mapper, mode, overwrite, run, token, consistency, keep } = fault;
         self.held.get_or_default(page).consistency = consistency;
-        self.request_access(cx, page, Waiter { mapper, mode, overwrite, keep, token: Some(token) });
+        self.request_access(
+            cx,
+            page,
+            Waiter { overwrite, keep, token: Some(token), ..Waiter::new(mapper, mode) },
+        );
         // The page cache is filled on demand, so pages prefetched for it are only placed in local frames.
         let mapper = if mapper.has_private_copy() { MapperId::PREFETCH } else { mapper };
         let waiter = Waiter { keep, ..Waiter::new(mapper, mode) };
@@ -66,7 +70,10 @@ impl Engine {
 
     pub(super) fn cancel(&mut self, cx: &mut Context, page: PageId, token: Token) {
         if let Some(busy) = self.held.get_mut(&page).and_then(|h| h.busy.as_mut()) {
-            busy.waiters.retain(|w| w.token != Some(token) || w.overwrite);
+            busy.waiters.retain_mut(|waiter| {
+                waiter.is_cancelled |= waiter.token == Some(token);
+                !waiter.is_cancelled || waiter.overwrite
+            });
         }
         self.advance(cx, page);
     }
@@ -219,7 +226,7 @@ impl Engine {
 
     /// Executes a forwarded request after all conflicting mappers have released the page.
     pub(super) fn perform(&mut self, cx: &mut Context, page: PageId, forward: PendingForward) -> bool {
-        let ForwardedRequest { kind, to, acks, version } = forward.request;
+        let ForwardedRequest { kind, to, acks, version, overwrite } = forward.request;
         if let Some(held) = self.held.get_mut(&page) {
             held.busy().forward = None;
         }
@@ -235,14 +242,8 @@ impl Engine {
             }
             ForwardKind::FwdGetShared => self.send(cx, to, page, read_grant(version, Confirm::Home)),
             ForwardKind::FwdGetExclusive => {
-                let grant = Grant {
-                    mode: Mode::Write,
-                    data: Data::Carried,
-                    acks,
-                    version,
-                    confirm: Confirm::PreviousOwner,
-                };
-                self.send(cx, to, page, Body::Grant(grant));
+                let data = if overwrite { Data::Omitted } else { Data::Carried };
+                self.send(cx, to, page, transfer_grant(data, acks, version));
                 if let Some(held) = self.held.get_mut(&page) {
                     held.busy().recipient = Some(to);
                 }
@@ -334,6 +335,10 @@ impl Engine {
 
 fn read_grant(version: u64, confirm: Confirm) -> Body {
     Body::Grant(Grant { mode: Mode::Read, data: Data::Carried, acks: 0, version, confirm })
+}
+
+pub(super) fn transfer_grant(data: Data, acks: u16, version: u64) -> Body {
+    Body::Grant(Grant { mode: Mode::Write, data, acks, version, confirm: Confirm::PreviousOwner })
 }
 
 pub(super) fn event_of(kind: ForwardKind) -> PageEvent {

@@ -1,7 +1,7 @@
 //! Holder-side message handlers: forwarded requests, grants and acks.
 
 use super::engine::{Context, Engine, mutant};
-use super::holder::event_of;
+use super::holder::{event_of, transfer_grant};
 use super::ids::{MemberNo, Mode, PageId};
 use super::input::{Effect, Violation};
 use super::local_page::PendingForward;
@@ -39,7 +39,7 @@ impl Engine {
     }
 
     fn on_grant_read(&mut self, cx: &mut Context, from: MemberNo, page: PageId, grant: Grant) {
-        if grant.data == Data::Upgrade {
+        if matches!(grant.data, Data::Upgrade | Data::Omitted) {
             return cx.violation(from, page, Violation::Unsolicited);
         }
         if !self.transition(cx, from, page, PageEvent::GrantRead) {
@@ -48,7 +48,7 @@ impl Engine {
         self.take_retained(page);
         cx.effects.push(match grant.data {
             Data::Carried => Effect::Fill { page },
-            Data::Zero | Data::Upgrade => Effect::Zero { page },
+            Data::Zero | Data::Upgrade | Data::Omitted => Effect::Zero { page },
         });
         self.record_grant(cx, page, grant.version.max(mutant!(self, WriteUntouchedCopy).into()));
         self.confirm(cx, page, grant.confirm, from);
@@ -68,8 +68,12 @@ impl Engine {
         busy.acks_expected = Some(grant.acks);
         busy.confirm = Some((grant.confirm, from));
         busy.zero = grant.data == Data::Zero;
-        held.version = grant.version;
-        self.take_retained(page);
+        if grant.data == Data::Omitted {
+            busy.omitted = Some(grant.version);
+        } else {
+            held.version = grant.version;
+            self.take_retained(page);
+        }
         if grant.data == Data::Carried {
             cx.effects.push(Effect::Fill { page });
             self.transition(cx, from, page, PageEvent::DataWrite);
@@ -96,8 +100,9 @@ impl Engine {
     fn complete(&mut self, cx: &mut Context, page: PageId) {
         let early = mutant!(self, WriteBeforeAcks);
         let one_less = u16::from(mutant!(self, OneAckLess));
+        let discard_data = mutant!(self, DiscardOmittedData);
         let Some(held) = self.held.get_mut(&page) else { return };
-        let version = held.version;
+        let (version, overwrites) = (held.version, held.overwrites_at_once() || discard_data);
         let busy = held.busy();
         let Some(expected) = busy.acks_expected else { return };
         if busy.acks < expected.saturating_sub(one_less) && !early {
@@ -106,14 +111,21 @@ impl Engine {
         busy.acks_expected = None;
         busy.acks = 0;
         let (zero, confirm) = (std::mem::take(&mut busy.zero), busy.confirm.take());
-        if zero {
+        let omitted = busy.omitted.take();
+        if let (Some(version), Some((_, supplier))) = (omitted, confirm) {
+            if !overwrites {
+                return self.send(cx, supplier, page, Body::Refetch { version });
+            }
+            self.take_retained(page);
+        }
+        if zero || omitted.is_some() {
             cx.effects.push(Effect::Zero { page });
         }
         if mutant!(self, OwnerSkipsTwin) {
             self.held.get_or_default(page).has_diffs = false;
         }
         self.transition(cx, self.me, page, PageEvent::GrantWrite);
-        self.record_grant(cx, page, version);
+        self.record_grant(cx, page, omitted.unwrap_or(version));
         if let Some((confirm, supplier)) = confirm {
             self.confirm(cx, page, confirm, supplier);
         }
@@ -138,6 +150,14 @@ impl Engine {
             _ if mutant!(self, DontConfirm) => {}
             Confirm::PreviousOwner => self.send(cx, supplier, page, Body::GrantAck),
             Confirm::Home => self.send_home(cx, page, Body::Unblock),
+        }
+    }
+
+    pub(super) fn on_refetch(&mut self, cx: &mut Context, from: MemberNo, page: PageId, version: u64) {
+        if self.transfer_recipient(page) == Some(from) {
+            self.send(cx, from, page, transfer_grant(Data::Carried, 0, version));
+        } else {
+            cx.violation(from, page, Violation::Unsolicited);
         }
     }
 

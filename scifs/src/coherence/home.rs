@@ -138,8 +138,8 @@ impl Engine {
         let version = entry.version;
         let acks = plan.invalidate.len() as u16;
         for sharer in plan.invalidate.iter() {
-            let invalidate =
-                ForwardedRequest { kind: ForwardKind::Invalidate, to: request.requester, acks: 0, version };
+            let (kind, to) = (ForwardKind::Invalidate, request.requester);
+            let invalidate = ForwardedRequest { kind, to, acks: 0, version, overwrite: false };
             self.send(cx, sharer, page, Body::Forward(invalidate));
         }
         let data = match plan.source {
@@ -175,12 +175,8 @@ impl Engine {
         if is_primary && self.share_if_idle(cx, page, request.requester, version) {
             return None;
         }
-        self.send(
-            cx,
-            supplier,
-            page,
-            Body::Forward(ForwardedRequest { kind, to: request.requester, acks, version }),
-        );
+        let (to, overwrite) = (request.requester, request.overwrite);
+        self.send(cx, supplier, page, Body::Forward(ForwardedRequest { kind, to, acks, version, overwrite }));
         let unblock_from =
             if kind == ForwardKind::FwdGetShared && !is_primary { request.requester } else { supplier };
         Some(Transaction { supplier: Some(supplier), ..Transaction::until_unblock_from(unblock_from) })
@@ -212,7 +208,8 @@ impl Engine {
             if set.is_empty() {
                 entry.holders = Holders::Untouched;
             }
-            let request = ForwardedRequest { kind: ForwardKind::Evict, to: me, acks: 0, version };
+            let request =
+                ForwardedRequest { kind: ForwardKind::Evict, to: me, acks: 0, version, overwrite: false };
             self.send(cx, requester, page, Body::Forward(request));
             return Some(Transaction::until_unblock_from(requester));
         }

@@ -12,8 +12,10 @@ use thiserror::Error;
 pub enum Input {
     /// A mapper needs access. Unless cancelled, results in exactly one `Install` or `Failed` with its token.
     Fault(Fault),
-    /// Cancels a `Fault`. A full-page overwrite cannot be cancelled, because a lost page may already have
-    /// been replaced with zeros.
+    /// Several faults, whose messages are coalesced.
+    Faults(Vec<Fault>),
+    /// Cancels a `Fault`. A full-page overwrite is still answered, because a lost page may already have been
+    /// replaced with zeros, but any other page arrives with its contents.
     Cancel { page: PageId, token: Token },
     /// A mapper has written its changes to the frame and reduced its access to `left`.
     ///
@@ -58,7 +60,7 @@ pub struct Fault {
     pub page: PageId,
     pub mapper: MapperId,
     pub mode: Mode,
-    /// The whole page will be overwritten, so a lost page may be granted as zeros.
+    /// The whole page will be overwritten as soon as it is installed, so it may be granted as zeros.
     pub overwrite: bool,
     /// The number of pages to fetch, including `page`. Clamped to the end of the extent.
     pub run: u16,

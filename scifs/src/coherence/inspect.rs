@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use scios::Nanos;
 
 use super::backup::Keep;
+use super::directory::NEVER_WRITTEN;
 use super::engine::Engine;
 use super::ids::{MapperId, MemberNo, Mode, PageId, Token};
 use super::local_page::{LocalPage, Waiter};
@@ -29,6 +30,13 @@ pub struct PageView<'a> {
     pub busy: bool,
 }
 
+impl PageView<'_> {
+    /// Returns whether the page ever had a writer, or `None` if this node has no readable copy to tell.
+    pub fn was_written(&self) -> Option<bool> {
+        self.state.permits(Mode::Read).then_some(self.version != NEVER_WRITTEN)
+    }
+}
+
 /// The directory entry of a page homed on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HomeView<'a> {
@@ -36,6 +44,13 @@ pub struct HomeView<'a> {
     pub holders: &'a Holders,
     pub version: u64,
     pub busy: bool,
+}
+
+impl HomeView<'_> {
+    /// Returns whether some member has to retain the page.
+    pub fn was_written(&self) -> bool {
+        self.version != NEVER_WRITTEN && *self.holders != Holders::Untouched
+    }
 }
 
 impl Engine {

@@ -87,6 +87,8 @@ pub(super) struct Busy {
     pub(super) confirm: Option<(Confirm, MemberNo)>,
     /// The frame must be zero-filled when the write grant completes.
     pub(super) zero: bool,
+    /// The version of a write grant that came without data. It takes effect only if the page is overwritten.
+    pub(super) omitted: Option<u64>,
     /// The member to which the page was transferred. The frame is retained until its `GrantAck` arrives.
     pub(super) recipient: Option<MemberNo>,
 }
@@ -96,6 +98,8 @@ pub(super) struct Waiter {
     pub(super) mapper: MapperId,
     pub(super) mode: Mode,
     pub(super) overwrite: bool,
+    /// The overwrite may no longer happen, so the page must not lose its contents.
+    pub(super) is_cancelled: bool,
     pub(super) keep: bool,
     /// `None` for a prefetch.
     pub(super) token: Option<Token>,
@@ -104,7 +108,7 @@ pub(super) struct Waiter {
 impl Waiter {
     /// Creates a waiter that no request depends on.
     pub(super) fn new(mapper: MapperId, mode: Mode) -> Self {
-        Self { mapper, mode, overwrite: false, keep: false, token: None }
+        Self { mapper, mode, overwrite: false, is_cancelled: false, keep: false, token: None }
     }
 }
 
@@ -224,6 +228,13 @@ impl LocalPage {
             return (mode, Body::GetReplica);
         }
         (mode, Body::Get { mode, overwrite: mode == Mode::Write && waiters.iter().all(|w| w.overwrite) })
+    }
+
+    /// Returns whether the page would be overwritten in the same step in which this node becomes its owner.
+    pub(super) fn overwrites_at_once(&self) -> bool {
+        let Some(busy) = self.busy.as_deref() else { return false };
+        let is_ready = !self.has_diffs && self.mappers.is_empty() && busy.revoking.is_empty();
+        is_ready && busy.waiters.first().is_some_and(|waiter| waiter.overwrite && !waiter.is_cancelled)
     }
 
     /// Frees the transient state if it is unused and resets the fields that an invalid page does not use.

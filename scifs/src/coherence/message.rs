@@ -40,6 +40,8 @@ pub enum Body {
     Forward(ForwardedRequest),
     /// Holder or home to requester: access is granted.
     Grant(Grant),
+    /// Requester to previous owner: repeat this [`Data::Omitted`] grant with the data.
+    Refetch { version: u64 },
     /// Home to requester: all nodes that held the page have failed.
     PageLost,
     /// Sharer to requester: the copy has been invalidated.
@@ -164,6 +166,8 @@ pub struct ForwardedRequest {
     /// The number of invalidation acks that the requester must collect.
     pub acks: u16,
     pub version: u64,
+    /// The requester will overwrite the whole page, so a transfer needs no data.
+    pub overwrite: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -197,6 +201,8 @@ pub enum Data {
     Zero,
     /// The page data follows the message.
     Carried,
+    /// No data: the page is about to be overwritten. The previous owner retains it until the `GrantAck`.
+    Omitted,
 }
 
 /// The confirmation that the requester sends when a grant is complete.

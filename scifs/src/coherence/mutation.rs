@@ -10,6 +10,8 @@ use super::protocol::{GetRequest, Holders, Plan, Source};
 /// A bug that breaks one assumption of the correctness argument in `PROTOCOL.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
+    /// A grant without data is accepted although the overwrite was cancelled.
+    DiscardOmittedData,
     /// A sharer acks an invalidation but keeps its copy.
     AckAndKeep,
     /// The requester writes without waiting for invalidation acks.
@@ -159,7 +161,8 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 46] = [
+        Self::DiscardOmittedData,
         Self::AckAndKeep,
         Self::WriteBeforeAcks,
         Self::OneAckLess,

@@ -10,6 +10,7 @@ use super::checkpointer::Checkpointer;
 use super::damage::{DamageDetail, DamageReport};
 use super::hooks::DaemonHooks;
 use super::hot::HotReport;
+use super::resize::{ResizeError, resize};
 use super::state_dir::{StateConfig, StateDir, StateError, unrestored_root, wait_for_restore};
 use super::{Departure, StartError};
 use crate::checkpoint::cut::ClusterSource;
@@ -118,6 +119,12 @@ impl Donor {
     /// Asks all members for their most contended pages. Returns `None` while this node is rejoining.
     pub fn hot(&self, reset: bool) -> Option<HotReport> {
         Some(HotReport::collect(&*self.hooks.service()?.backend()?, reset))
+    }
+
+    /// Starts to change the memory that this node donates.
+    pub fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
+        let backend = self.hooks.service().and_then(FuseService::backend);
+        resize(&*backend.ok_or(ResizeError::Rejoining)?, bytes)
     }
 
     /// Returns what is under-replicated, according to the local namespace replica, unless the node is

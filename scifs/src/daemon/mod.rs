@@ -15,6 +15,7 @@ mod incarnation;
 pub mod metrics_http;
 pub mod notify;
 mod rejoin;
+mod resize;
 mod shutdown;
 mod state_dir;
 mod transport;
@@ -39,6 +40,7 @@ pub use departure::{Blocker, Departure, LeaveOutcome, LeaveProgress, StopReason}
 pub use donor::Donor;
 pub use drain::{DrainState, DrainStep};
 pub use hot::{ByteRange, ByteRanges, HotNode, HotReport, HotRow, Sharing};
+pub use resize::ResizeError;
 pub use shutdown::{ShutdownReport, ShutdownStep, checkpoint_members};
 pub use state_dir::{StateConfig, StateError};
 
@@ -110,6 +112,10 @@ impl Mount {
 
     pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         self.donor.damage(detail)
+    }
+
+    pub fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
+        self.donor.resize(bytes)
     }
 
     pub fn hot(&self, reset: bool) -> Option<HotReport> {

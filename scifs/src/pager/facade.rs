@@ -21,6 +21,7 @@ use super::host::{KernelCache, Membership, NoProcesses, NodeView, ProcessMapping
 use super::io::{self, PageIo, PrefetchExecutor, PrefetchRange, truncate};
 use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT, SHARDS};
 use super::membership::{Gate, Handover, Lifecycle, RetainedPages, StallWatchdog};
+use super::memory::watermarks::read_reserve;
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::{Metrics, PageCounts};
 use super::net::{Peers, wire};
@@ -288,6 +289,25 @@ impl Pager {
     ) {
         let (offset, bytes) = (u64::from(pages.start), pages.len());
         self.write(file, offset * PAGE_BYTES as u64, vec![0; bytes * PAGE_BYTES], done);
+    }
+
+    /// Returns the pages in a range that have no memory of their own. Blocks.
+    pub fn unallocated_pages(
+        &self,
+        file: &Arc<File>,
+        pages: RangeInclusive<u32>,
+    ) -> Result<RoaringBitmap, PagerError> {
+        Seeker::new(self.dispatcher.shards(), &self.peers).unwritten_pages(file, pages)
+    }
+
+    /// Gives a non-empty range of pages memory of their own, without changing them. `done` runs as for `read`.
+    pub fn allocate(
+        &self,
+        file: &Arc<File>,
+        pages: RangeInclusive<u32>,
+        done: impl FnOnce(Result<(), PagerError>) + Send + 'static,
+    ) {
+        self.io.allocate(file, *pages.start(), *pages.end(), Box::new(|result, _| done(result)));
     }
 
     /// Serves a page cache READ that arrived at `started_at`. `done` runs once, possibly under a shard lock.
@@ -583,6 +603,31 @@ impl Pager {
     /// the memory of redundant copies, which is expensive to count. Blocks.
     pub fn query_capacity(&self, reclaimable: bool) -> Vec<(NodeId, Option<Capacity>)> {
         self.peers.query_all(&CapacityQuery { reclaimable })
+    }
+
+    /// Returns how many bytes of pages the other members can take over. Counts their redundant copies only if
+    /// less than `wanted` is free. Blocks.
+    fn room_elsewhere(&self, wanted: u64) -> u64 {
+        let room = |reclaimable| {
+            let replies = self.query_capacity(reclaimable).into_iter().filter_map(|(_, capacity)| capacity);
+            replies.filter(|capacity| !capacity.stopping).map(|capacity| capacity.bytes).sum()
+        };
+        Some(room(false)).filter(|free| *free >= wanted).unwrap_or_else(|| room(true))
+    }
+
+    /// Returns by how many bytes the cluster is too small if this node's budget were `budget_bytes` and it had
+    /// to store `added_bytes` more. Counts pages only if necessary. Blocks.
+    pub fn shortage(&self, budget_bytes: u64, added_bytes: u64) -> u64 {
+        let status = self.memory().status();
+        let overhead = status.metadata_bytes + status.reserve_bytes + read_reserve(budget_bytes);
+        let excess = |stored: u64| (stored + added_bytes + overhead).saturating_sub(budget_bytes);
+        match excess(status.segments_bytes) {
+            0 => 0,
+            at_most => match self.room_elsewhere(at_most) {
+                room if room >= at_most => 0,
+                room => excess(self.usage().retained_bytes).saturating_sub(room),
+            },
+        }
     }
 
     /// Tells the members that query this node's capacity that it is waiting to leave.

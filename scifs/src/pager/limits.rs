@@ -170,6 +170,9 @@ pub(super) const CRITICAL_RESERVE_DIVISOR: u64 = 2;
 /// Metadata may use the read reserve until this fraction of it is left.
 pub(super) const METADATA_RESERVE_DIVISOR: u64 = 4;
 
+/// After this time, a write that waits for memory checks whether its page exists already.
+pub(super) const PROBE_DELAY: Duration = Duration::from_millis(250);
+
 /// How long a write waits for memory while no eviction is in progress but other members have room.
 pub(super) const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(500);
 

@@ -16,6 +16,7 @@ mod node_failure;
 mod out_of_memory;
 pub(crate) mod process;
 mod replicas;
+mod resize;
 mod rollback;
 mod single_node;
 pub(crate) mod support;

@@ -1,12 +1,15 @@
 //! Behaviour when a node or the whole cluster runs out of memory.
 
 use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 
 use super::process::{ENOSPC, Process, Reply, SIGBUS, TIMEOUT, value};
 use super::support::{Cluster, PAGE};
+use crate::cli::support::wait_for;
 
 /// The memory budget of one node.
 const NODE_PAGES: usize = 4096;
@@ -254,4 +257,78 @@ fn stores_to_a_full_cluster_raise_sigbus_without_data_loss() {
     );
     drop(reader);
     check_intact_and_recovers(&cluster, processes, stored);
+}
+
+fn allocate(
+    cluster: &Cluster,
+    node: usize,
+    name: &str,
+    flags: FallocateFlags,
+    pages: usize,
+) -> Result<(), Errno> {
+    fallocate(cluster.open(node, name), flags, 0, (pages * PAGE) as u64)
+}
+
+#[test]
+fn allocated_pages_can_be_written_from_any_node_of_a_full_cluster() {
+    let cluster = Cluster::with_options(3, OPTIONS);
+    let pages = NODE_PAGES * 5 / 4;
+    let mut processes = [0, 1, 2].map(|node| start_process(&cluster, node, "reserved"));
+    // Neither existing data nor holes that were only read may stop the rest from being allocated.
+    set_size(&mut processes[0], "reserved", pages / 2);
+    processes[1].run("fill reserved 0 8 1");
+    processes[1].run(&format!("zeros reserved {} {}", 8 * PAGE, pages / 4 * PAGE));
+    allocate(&cluster, 0, "reserved", FallocateFlags::empty(), pages).unwrap();
+    allocate(&cluster, 1, "appended", FallocateFlags::KEEP_SIZE, 300).unwrap();
+    assert_eq!(processes[2].try_run("check reserved 0 8 1"), value(8));
+    processes.iter_mut().for_each(|process| process.open("filler"));
+    set_size(&mut processes[0], "filler", 4 * NODE_PAGES);
+    let filled = processes.iter_mut().fold(0, |filled, process| filled + fill_up(process, filled));
+    assert!(filled + pages < 3 * NODE_PAGES, "{filled} pages were written besides the allocated ones");
+    assert_eq!(allocate(&cluster, 2, "more", FallocateFlags::empty(), NODE_PAGES / 4), Err(Errno::NOSPC));
+    assert_eq!(allocate(&cluster, 2, "reserved", FallocateFlags::empty(), pages), Ok(()));
+
+    assert_eq!(processes[2].try_run(&format!("fill reserved 0 {pages} 3")), value(pages));
+    processes[1].run(&format!("map reserved {pages}"));
+    assert_eq!(processes[1].try_run(&format!("store_all reserved 0 {pages} 4")), value(pages));
+    assert_eq!(processes[0].try_run(&format!("check reserved 0 {pages} 4")), value(pages));
+    processes[0].open("appended");
+    assert_eq!(processes[0].try_run("fill appended 0 300 5"), value(300));
+    assert_eq!(processes[2].try_run(&format!("check filler 0 {filled} 2")), value(filled));
+}
+
+#[test]
+fn allocation_that_cannot_fit_takes_no_memory_and_truncation_frees_one_that_does() {
+    let cluster = Cluster::with_options(2, OPTIONS);
+    let used = || [0, 1].map(|node| cluster.status(node)["memory"]["segments_bytes"].as_u64().unwrap());
+    assert_eq!(allocate(&cluster, 0, "file", FallocateFlags::empty(), 2 * NODE_PAGES), Err(Errno::NOSPC));
+    assert_eq!((used(), cluster.path(0, "file").metadata().unwrap().len()), ([0, 0], 0));
+    allocate(&cluster, 0, "file", FallocateFlags::empty(), 1).unwrap();
+    allocate(&cluster, 0, "file", FallocateFlags::KEEP_SIZE, NODE_PAGES).unwrap();
+    assert!(used().iter().sum::<u64>() >= (NODE_PAGES * PAGE) as u64);
+    cluster.open(1, "file").set_len(0).unwrap();
+    wait_for("the allocated pages to be freed", || (used() == [0, 0]).then_some(()));
+}
+
+#[test]
+fn overwriting_whole_pages_does_not_fetch_them() {
+    let cluster = Cluster::new(3);
+    let received = || {
+        let status = cluster.status(1);
+        let mut families = status["metrics"]["families"].as_array().unwrap().iter();
+        let family = families.find(|family| family["name"] == "scifs_pages_received_total").unwrap();
+        family["series"][0]["value"].as_u64().unwrap()
+    };
+    let mut expected = vec![1; 600 * PAGE];
+    std::fs::write(cluster.path(0, "file"), &expected).unwrap();
+    cluster.open(2, "file").read_exact_at(&mut [0; 8 * PAGE], 0).unwrap();
+    let (file, mut write) = (cluster.open(1, "file"), Vec::new());
+    write.extend((0..40).map(|page| (page * PAGE, PAGE)));
+    write.extend([(40 * PAGE, 200 * PAGE), (400 * PAGE + 1, 100 * PAGE)]);
+    for (offset, bytes) in write {
+        file.write_all_at(&vec![2; bytes], offset as u64).unwrap();
+        expected[offset..offset + bytes].fill(2);
+    }
+    assert_eq!(received(), 2, "only the ends of the unaligned write need their old contents");
+    assert!((0..3).all(|node| std::fs::read(cluster.path(node, "file")).unwrap() == expected));
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -86,14 +86,14 @@ impl Cluster {
 
     /// Returns the output of `scifs status --json`, or null if that fails.
     pub(crate) fn status(&self, node: usize) -> serde_json::Value {
-        let status = Command::new(env!("CARGO_BIN_EXE_scifs"))
-            .arg("status")
-            .arg(&self.nodes[node].mountpoint)
-            .arg("--json")
-            .env("SCIFS_RUNTIME_DIR", &self.directory)
-            .output()
-            .unwrap();
-        serde_json::from_slice(&status.stdout).unwrap_or_default()
+        serde_json::from_slice(&self.command("status", node, &["--json"]).stdout).unwrap_or_default()
+    }
+
+    /// Runs a subcommand of `scifs` on a node's mountpoint.
+    pub(crate) fn command(&self, name: &str, node: usize, arguments: &[&str]) -> Output {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_scifs"));
+        command.arg(name).arg(&self.nodes[node].mountpoint).args(arguments);
+        command.env("SCIFS_RUNTIME_DIR", &self.directory).output().unwrap()
     }
 
     /// Returns a daemon's directory in /proc.

@@ -80,6 +80,7 @@ impl Member {
             spin_us: 0,
             failure_timeout: FAILURE_TIMEOUT,
             voters_max: 3,
+            is_persistent: false,
         };
         let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn MembershipHooks>).expect("start node");
         let namespace = hooks.client.lock().clone().expect("node has joined");

@@ -102,6 +102,11 @@ pub enum Input {
     Ready {
         first: u32,
     },
+    /// Proposes new values for these fields of this node's `Member`.
+    Describe {
+        memory: u64,
+        is_persistent: bool,
+    },
     /// Keeps a connection to this member open for the upper layers.
     KeepConnected {
         peer: NodeId,

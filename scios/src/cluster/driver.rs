@@ -190,6 +190,11 @@ impl<M: StateMachine> ClusterNode<M> {
         self.feed(Input::Ready { first });
     }
 
+    /// Proposes new values for these fields of this node's `Member`. Repeat this until the view shows them.
+    pub fn describe(&self, memory: u64, is_persistent: bool) {
+        self.feed(Input::Describe { memory, is_persistent });
+    }
+
     /// Keeps a connection to `member` open while both nodes are members. By default, members connect only to
     /// the voters and the leader.
     ///

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 
 use super::MemoryError;
@@ -93,8 +93,9 @@ impl Drop for MetadataCharge {
 }
 
 pub(super) struct Budget {
-    frames: u64,
-    reserve: u64,
+    /// Changed under the `target` lock, and never below it.
+    frames: AtomicU64,
+    target: Mutex<u64>,
     /// The frames of resident pages.
     resident: AtomicU64,
     metadata_bytes: AtomicU64,
@@ -111,14 +112,38 @@ thread_local! {
 impl Budget {
     pub(super) fn new(frames: u64) -> Self {
         Self {
-            frames,
-            reserve: RESERVE_FRAMES_MAX.min(frames / RESERVE_SHARE),
+            frames: AtomicU64::new(frames),
+            target: Mutex::new(frames),
             resident: AtomicU64::new(0),
             metadata_bytes: AtomicU64::new(0),
             evictor: RwLock::new(None),
             evictions: Counter::default(),
             refusals: Counter::default(),
         }
+    }
+
+    fn frames(&self) -> u64 {
+        self.frames.load(Ordering::Relaxed)
+    }
+
+    fn reserve(&self) -> u64 {
+        RESERVE_FRAMES_MAX.min(self.frames() / RESERVE_SHARE)
+    }
+
+    pub(super) fn resize(&self, frames: u64) {
+        let mut target = self.target.lock();
+        *target = frames;
+        self.frames.fetch_max(frames, Ordering::Relaxed);
+    }
+
+    /// Gives up at most `frames` of the frames beyond the target.
+    pub(super) fn shrink(&self, frames: u64) {
+        let target = self.target.lock();
+        self.frames.store(self.frames().saturating_sub(frames).max(*target), Ordering::Relaxed);
+    }
+
+    pub(super) fn target_bytes(&self) -> u64 {
+        *self.target.lock() * PAGE_BYTES as u64
     }
 
     pub(super) fn set_evictor(&self, evictor: Arc<dyn Evictor>) {
@@ -128,7 +153,7 @@ impl Budget {
     /// Reserves frames if enough are free. Never evicts, so it is safe to call with locks held.
     pub(super) fn try_reserve(&self, frames: u64, priority: Priority) -> bool {
         let limit = match priority {
-            Priority::Normal => (self.frames - self.reserve).saturating_sub(self.metadata_frames()),
+            Priority::Normal => self.frames().saturating_sub(self.reserve() + self.metadata_frames()),
             Priority::Mandatory => u64::MAX,
         };
         let add = |resident: u64| resident.checked_add(frames).filter(|total| *total <= limit);
@@ -145,7 +170,7 @@ impl Budget {
 
     /// Returns how many frames must be freed to allocate `frames` and also refill the reserve.
     fn missing(&self, frames: u64) -> u64 {
-        (self.used() + frames + self.reserve).saturating_sub(self.frames)
+        (self.used() + frames + self.reserve()).saturating_sub(self.frames())
     }
 
     pub(super) fn credit(&self, frames: u64) {
@@ -155,15 +180,15 @@ impl Budget {
 
     /// Returns the number of free frames, including the reserve.
     pub(super) fn free(&self) -> u64 {
-        self.frames.saturating_sub(self.used())
+        self.frames().saturating_sub(self.used())
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.frames * PAGE_BYTES as u64
+        self.frames() * PAGE_BYTES as u64
     }
 
     pub(super) fn available_bytes(&self) -> u64 {
-        self.free().saturating_sub(self.reserve) * PAGE_BYTES as u64
+        self.free().saturating_sub(self.reserve()) * PAGE_BYTES as u64
     }
 
     pub(super) fn status(&self) -> MemoryStatus {
@@ -172,7 +197,7 @@ impl Budget {
         MemoryStatus {
             budget_bytes: self.bytes(),
             free_bytes: self.bytes().saturating_sub(segments_bytes + metadata_bytes),
-            reserve_bytes: self.reserve * PAGE_BYTES as u64,
+            reserve_bytes: self.reserve() * PAGE_BYTES as u64,
             segments_bytes,
             metadata_bytes,
             pool_bytes: 0,
@@ -236,7 +261,7 @@ pub(super) fn retry_with_eviction(
     frames: u64,
     mut attempt: impl FnMut() -> bool,
 ) -> Result<(), MemoryError> {
-    if frames <= budget.frames - budget.reserve {
+    if frames <= budget.frames() - budget.reserve() {
         for _ in 0..EVICTIONS_MAX {
             if attempt() {
                 return Ok(());

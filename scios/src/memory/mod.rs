@@ -56,13 +56,34 @@ impl Memory {
     /// Creates a budget of `budget_bytes`, rounded down to whole pages, without allocating any frames. Use
     /// [`MachineMemory::check`] to validate the size.
     pub fn new(budget_bytes: u64) -> Result<Arc<Self>, MemoryError> {
+        Self::growable(budget_bytes, budget_bytes)
+    }
+
+    /// Works like `new`, and reserves address space so that the frame pool can grow to `limit_bytes`.
+    pub fn growable(budget_bytes: u64, limit_bytes: u64) -> Result<Arc<Self>, MemoryError> {
         let frames = budget_bytes / PAGE_BYTES as u64;
         if frames == 0 {
             return Err(MemoryError::TooSmall { requested: budget_bytes, min: PAGE_BYTES as u64 });
         }
         let budget = Arc::new(Budget::new(frames));
-        let (pool, windows) = (FramePool::new(frames), Clock::new(WINDOWS_MAX));
-        Ok(Arc::new(Self { budget, pool, windows, memfds: Arc::default() }))
+        let pool =
+            FramePool::new(frames.max(limit_bytes / PAGE_BYTES as u64)).or_else(|| FramePool::new(frames));
+        Ok(Arc::new(Self { budget, pool, windows: Clock::new(WINDOWS_MAX), memfds: Arc::default() }))
+    }
+
+    /// Sets the size that the budget should have. It grows at once, and shrinks through [`Self::shrink`].
+    pub fn resize(&self, bytes: u64) {
+        self.budget.resize(bytes / PAGE_BYTES as u64);
+    }
+
+    /// Lowers the budget towards its target, as far as `available_bytes` stay available.
+    pub fn shrink(&self, available_bytes: u64) {
+        self.budget.shrink(self.available_bytes().saturating_sub(available_bytes) / PAGE_BYTES as u64);
+    }
+
+    /// Returns the size that the budget has, or is shrinking to.
+    pub fn target_bytes(&self) -> u64 {
+        self.budget.target_bytes()
     }
 
     /// Sets or replaces the evictor that is called when the budget is exhausted.

@@ -19,7 +19,7 @@ use crate::limits::{FREE_FRAME_RETENTION, PAGE_BYTES};
 /// A page-to-frame map up to this capacity never shrinks, so that a migrating page causes no reallocation.
 const MAP_CAPACITY_KEPT: usize = 16;
 
-/// A sparse private region as large as the whole budget. Callers charge the budget before taking a frame.
+/// A sparse private region as large as the budget can become. Callers charge the budget before taking a frame.
 pub(super) struct FramePool {
     region: Arc<Region>,
     frames: Mutex<FreeList>,

@@ -46,6 +46,8 @@ pub struct NodeConfig {
     pub failure_timeout: Duration,
     /// Maximum number of voters: 1, 3 or 5.
     pub voters_max: u8,
+    /// See `Member::is_persistent`.
+    pub is_persistent: bool,
 }
 
 impl NodeConfig {

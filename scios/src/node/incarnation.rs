@@ -58,7 +58,7 @@ impl Incarnation {
         let observer = Observer::new(number, to_supervisor, resources);
         let timing = Timing::new(config.failure_timeout);
         let membership = Config {
-            memory: config.memory_bytes,
+            memory: memory.target_bytes(),
             join: config.join.clone(),
             // Never bootstrap when rejoining: the cluster exists, even if it is unreachable.
             may_bootstrap: number == 0 && config.may_bootstrap(&fabric.address()),
@@ -72,7 +72,14 @@ impl Incarnation {
         let machine = hooks.on_start(&IncarnationContext { number, id, rpc: &rpc, memory, registry });
         let cluster = ClusterNode::new(&rpc, membership, machine, watcher);
         hooks.on_cluster(number, &cluster);
-        let incarnation = Self::start(&rpc, &cluster, memory, number, observer);
+        rpc.listen(Arc::new(Announcer {
+            cluster: Arc::clone(&cluster),
+            id,
+            is_persistent: config.is_persistent,
+            memory: Arc::clone(memory),
+            due: Mutex::default(),
+        }));
+        let incarnation = Self::start(&rpc, &cluster, number, observer);
         // Without a stop, reference cycles would keep the port bound and block the next incarnation.
         incarnation.inspect_err(|_| rpc.stop())
     }
@@ -80,16 +87,10 @@ impl Incarnation {
     fn start(
         rpc: &Arc<Rpc>,
         cluster: &Arc<AnyCluster>,
-        memory: &Arc<Memory>,
         number: u64,
         observer: Arc<Observer>,
     ) -> Result<Arc<Self>, NodeError> {
         let pinger = Pinger::serve(rpc)?;
-        rpc.listen(Arc::new(Announcer {
-            cluster: Arc::clone(cluster),
-            memory: Arc::clone(memory),
-            due: Mutex::default(),
-        }));
         rpc.start()?;
         cluster.start(NodeId::random().map_err(NodeError::Random)?.get());
         let (rpc, cluster) = (Arc::clone(rpc), Arc::clone(cluster));
@@ -259,6 +260,8 @@ fn log_changes(previous: Option<&View>, view: &View) {
 /// Periodically reports this node's free memory and load to the cluster.
 struct Announcer {
     cluster: Arc<AnyCluster>,
+    id: NodeId,
+    is_persistent: bool,
     memory: Arc<Memory>,
     due: Mutex<Nanos>,
 }
@@ -275,6 +278,13 @@ impl Listener for Announcer {
             *due = now + ANNOUNCE_INTERVAL;
         }
         self.cluster.announce(self.memory.available_bytes(), load_per_mille());
+        let (memory, view) = (self.memory.target_bytes(), self.cluster.view());
+        if view
+            .member(self.id)
+            .is_some_and(|me| (me.memory, me.is_persistent) != (memory, self.is_persistent))
+        {
+            self.cluster.describe(memory, self.is_persistent);
+        }
     }
 }
 

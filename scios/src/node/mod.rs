@@ -29,7 +29,7 @@ use incarnation::Resources;
 
 use crate::cluster::{Cluster, JoinError, Termination};
 use crate::limits::{DESCRIPTORS_MAX, FLAP_BACKOFF_MAX_MS, FLAP_TIMEOUTS, REJOIN_PAUSE_MAX_MS, TICK_MS};
-use crate::memory::{Memory, MemoryError};
+use crate::memory::{MachineMemory, Memory, MemoryError};
 use crate::metrics::Registry;
 use crate::verbs::FabricError;
 
@@ -81,7 +81,7 @@ impl Node {
     pub fn start(config: NodeConfig, hooks: Arc<dyn MembershipHooks>) -> Result<Self, NodeError> {
         config.check()?;
         raise_descriptor_limit();
-        let memory = Memory::new(config.memory_bytes)?;
+        let memory = Memory::growable(config.memory_bytes, MachineMemory::read()?.total_bytes)?;
         let registry = Registry::new();
         memory.register_metrics(&registry);
         let (to_supervisor, events) = unbounded();

@@ -46,6 +46,8 @@ pub struct MemberStatus {
     pub id: String,
     pub address: String,
     pub memory_bytes: u64,
+    /// The member has `state=`.
+    pub has_state: bool,
     /// The member's last report, or `null` if none has reached this node.
     pub free_bytes: Option<u64>,
     pub load_per_mille: Option<u32>,
@@ -63,6 +65,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         id: member.id.to_hex(),
         address: member.address.clone(),
         memory_bytes: member.memory,
+        has_state: member.is_persistent,
         free_bytes: announced(member.id).map(|a| a.free),
         load_per_mille: announced(member.id).map(|a| a.load),
         votes: cluster.voters.contains(&member.id),

@@ -54,6 +54,7 @@ fn hooks_are_called_in_lifecycle_order() {
         // Long, so that a scheduling stall does not interrupt serving and add events.
         failure_timeout: Duration::from_secs(30),
         voters_max: 1,
+        is_persistent: false,
     };
     let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn MembershipHooks>).unwrap();
     let incarnation = node.incarnation();

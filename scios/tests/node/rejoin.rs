@@ -20,6 +20,7 @@ fn start(name: &str, join: Vec<String>, hooks: Arc<dyn MembershipHooks>) -> Node
         spin_us: 0,
         failure_timeout: Duration::from_secs(4),
         voters_max: 3,
+        is_persistent: false,
     };
     Node::start(config, hooks).unwrap()
 }

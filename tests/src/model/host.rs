@@ -27,6 +27,8 @@ pub enum Op {
     Write(PageId),
     /// A write of the whole page, which does not need the old contents.
     Overwrite(PageId),
+    /// An overwrite that is cancelled as soon as it faults. It must then find the old contents.
+    CancelledOverwrite(PageId),
     /// Loads the byte at this position.
     Load(PageId, u8),
     /// Stores to the byte at a position the value that follows it.
@@ -195,7 +197,11 @@ impl Host {
             cx,
             Input::Fault(Fault { page, mapper, mode, overwrite, run, token, consistency, keep: false }),
             &[],
-        )
+        )?;
+        match self.threads[thread].current_op {
+            Some(Op::CancelledOverwrite(_)) => self.handle(cx, Input::Cancel { page, token }, &[]),
+            _ => Ok(()),
+        }
     }
 
     /// Feeds one input to the engine and performs the effects.
@@ -489,7 +495,7 @@ impl Host {
                 cx.oracle.store(me, epoch, page, at, value);
                 None
             }
-            Op::Read(_) | Op::Await(..) => Some(Observed::Read(copy.counter())),
+            Op::Read(_) | Op::Await(..) | Op::CancelledOverwrite(_) => Some(Observed::Read(copy.counter())),
             Op::Write(_) | Op::Overwrite(_) => {
                 // The engine may have given up the page in the same step that produced this access.
                 let held = self.engine.page(page).filter(|p| p.state.permits(Mode::Write));
@@ -538,7 +544,7 @@ impl Op {
         match self {
             Self::Read(page) | Self::Await(page, _) | Self::Load(page, _) => Some((page, Mode::Read, false)),
             Self::Write(page) | Self::Store(page, ..) => Some((page, Mode::Write, false)),
-            Self::Overwrite(page) => Some((page, Mode::Write, true)),
+            Self::Overwrite(page) | Self::CancelledOverwrite(page) => Some((page, Mode::Write, true)),
             Self::Release => None,
         }
     }

@@ -114,6 +114,13 @@ pub fn overwriting(scope: Scope) -> Scope {
     Scope { ops, ..scope }
 }
 
+/// Adds full-page overwrites of page 0 that are cancelled. No page may be lost.
+pub fn cancelling(scope: Scope) -> Scope {
+    let scope = overwriting(scope);
+    let threads = vec![vec![MapperId::DIRECT]; scope.threads.len()];
+    Scope { ops: [&scope.ops[..], &[Op::CancelledOverwrite(page(0))]].concat(), threads, ..scope }
+}
+
 /// Creates a scope with a crash and a second epoch change, so that a view can arrive during recovery.
 pub fn two_epoch_changes(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
     Scope { epoch_bumps: 1, restarts: 0, ..crash_and_restart(nodes, pages, ops_per_thread) }

@@ -8,8 +8,8 @@ use scifs::coherence::Mutation;
 
 use crate::model::explore::{Counterexample, explore};
 use crate::model::scopes::{
-    bumping, cold, crash_and_restart, crash_only, crashing, evicting, expelling, failure_free, leaving,
-    mixed_epochs, overwriting, slow_mappers, threads_on, two_epoch_changes, with_hold_time, writing,
+    bumping, cancelling, cold, crash_and_restart, crash_only, crashing, evicting, expelling, failure_free,
+    leaving, mixed_epochs, overwriting, slow_mappers, threads_on, two_epoch_changes, with_hold_time, writing,
 };
 use crate::model::violation::Violation;
 use crate::model::world::Scope;
@@ -66,6 +66,7 @@ fn scope(mutation: Mutation) -> Scope {
             failure_free(3, 1, 2)
         }
         M::KeepCopyInUpgrade | M::UpgradeWithoutCopy | M::ReuseVersion => failure_free(3, 1, 2),
+        M::DiscardOmittedData => cancelling(failure_free(3, 1, 1)),
         M::DontWaitForMappers => slow_mappers(2, 2),
         M::EvictLastCopy => evicting(failure_free(2, 1, 2), 2),
         M::EvictPrimaryCopy => evicting(two_epoch_changes(3, 1, 1), 1),
@@ -164,6 +165,8 @@ pub fn unmodified_scopes() -> Vec<(&'static str, Scope)> {
         ("evictions and a leave", leaving(evicting(failure_free(3, 1, 2), 1))),
         ("evictions, a leave and a crash", leaving(evicting(crash_only(3, 1, 1), 1))),
         ("a leave and a crash", leaving(crash_only(3, 1, 1))),
+        ("whole pages overwritten, or not after all", cancelling(failure_free(3, 1, 2))),
+        ("cancelled overwrites, and a new epoch", cancelling(bumping(failure_free(3, 1, 1)))),
         ("whole pages overwritten, and a crash", overwriting(crash_and_restart(3, 1, 1))),
     ]
 }

@@ -354,17 +354,17 @@ fn random_messages_are_rejected_without_panic() {
             ForwardKind::Invalidate,
             ForwardKind::Evict,
         ][random(4) as usize];
-        let data = [Data::Upgrade, Data::Zero, Data::Carried][random(3) as usize];
+        let data = [Data::Upgrade, Data::Zero, Data::Carried, Data::Omitted][random(4) as usize];
         let confirm = [Confirm::None, Confirm::PreviousOwner, Confirm::Home][random(3) as usize];
         let to = MemberNo(random(70_000) as u32);
         let (acks, version) = (random(70_000) as u16, random(u64::MAX));
-        let body = match random(22) {
+        let body = match random(23) {
             0 => Body::HomeLookup,
             1 => Body::HomeReply { home: to },
             2 => Body::HomeBackup { home: to },
             3 => Body::HomeBackupAck,
             4 => Body::Get { mode, overwrite: random(2) == 0 },
-            5 => Body::Forward(ForwardedRequest { kind, to, acks, version }),
+            5 => Body::Forward(ForwardedRequest { kind, to, acks, version, overwrite: random(2) == 0 }),
             6 => Body::Grant(Grant { mode, data, acks, version, confirm }),
             7 => Body::PageLost,
             8 => Body::InvAck,
@@ -377,6 +377,7 @@ fn random_messages_are_rejected_without_panic() {
             15 => Body::PageList([PageReport { offset: acks, held: HeldAs::Retained(to.0), version }].into()),
             16 => Body::Discard,
             17 => Body::GetLazy,
+            21 => Body::Refetch { version },
             18..21 => {
                 let (diff, flag) = (one_byte_diff(), random(2) == 0);
                 let item = match random(8) {

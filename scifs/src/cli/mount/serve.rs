@@ -11,7 +11,7 @@ use crate::cli::CliError;
 use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, Mount};
+use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, Mount, ResizeError};
 use crate::namespace::replicas::ReplicationTotals;
 use scios::node::Node;
 
@@ -33,6 +33,10 @@ impl RunningNode for Mount {
 
     fn replication(&self) -> Option<ReplicationTotals> {
         Mount::replication(self)
+    }
+
+    fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
+        Mount::resize(self, bytes)
     }
 
     fn cut_source(&self) -> ClusterSource {

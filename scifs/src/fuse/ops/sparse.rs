@@ -1,5 +1,6 @@
 //! Sparse files: fallocate(2), SEEK_DATA and SEEK_HOLE.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use fuser::ReplyEmpty;
@@ -8,13 +9,16 @@ use rustix::io::Errno;
 
 use crate::fuse::convert::{PAGE, namespace_errno, pager_errno};
 use crate::fuse::reply::Reply;
-use crate::fuse::size::extend;
+use crate::fuse::size::{extend, publish};
 use crate::fuse::state::{Backend, Handle, MountState, Pool, block_on};
 use crate::namespace::Inode;
 use crate::namespace::limits::FILE_BYTES_MAX;
 
 /// Holes below 2 MiB are zeroed page by page. Larger ones change the layout, which frees their memory.
 const ZEROED_PAGES_MAX: u64 = 511;
+
+/// The pages that are allocated in one request.
+const ALLOCATED_PAGES_MAX: u32 = 256;
 
 pub(crate) fn fallocate(
     state: &Arc<MountState>,
@@ -29,27 +33,64 @@ pub(crate) fn fallocate(
         return reply.error(Errno::FBIG);
     };
     state.mtimes.touch(handle.inode);
-    state.defer(Pool::Invalidate, move |state| match apply_mode(&backend, &handle, offset, end, mode) {
-        Ok(()) if mode & FALLOC_FL_KEEP_SIZE == 0 => {
-            extend::to_size(state, backend, handle.inode, end, reply)
+    let pool = if handle.file.is_replicated() { Pool::Replicate } else { Pool::Invalidate };
+    state.defer(pool, move |state| {
+        let mut reached = 0;
+        let result = apply_mode(state, &backend, &handle, offset..end, mode, &mut reached);
+        // As in ext4, the size covers what a failed call has allocated, so that a truncation frees it.
+        match if result.is_ok() { end } else { reached } {
+            size @ 1.. if mode & FALLOC_FL_KEEP_SIZE == 0 => {
+                extend::to_size(state, backend, handle.inode, size, reply.id(), move |done| {
+                    reply.send(result.and(done))
+                })
+            }
+            _ => reply.send(result),
         }
-        result => reply.send(result),
     });
 }
 
-fn apply_mode(backend: &Backend, handle: &Handle, offset: u64, end: u64, mode: i32) -> Result<(), Errno> {
+/// Sets `reached` to the end of the last page that may have been allocated.
+fn apply_mode(
+    state: &MountState,
+    backend: &Backend,
+    handle: &Handle,
+    range: Range<u64>,
+    mode: i32,
+    reached: &mut u64,
+) -> Result<(), Errno> {
+    let zero = || zero(backend, handle, range.start, range.end.min(backend.attr(handle.inode)?.size));
     match mode & !FALLOC_FL_KEEP_SIZE {
-        // Memory is not reserved, but a range that cannot fit fails now rather than at a later store.
-        0 => {
-            let (_, free) = backend.cluster_memory();
-            if end - offset > free { Err(Errno::NOSPC) } else { Ok(()) }
-        }
+        0 => {}
         // PUNCH_HOLE is valid only together with KEEP_SIZE.
-        FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE if mode != FALLOC_FL_PUNCH_HOLE => {
-            zero(backend, handle, offset, end.min(backend.attr(handle.inode)?.size))
-        }
-        _ => Err(Errno::OPNOTSUPP),
+        FALLOC_FL_PUNCH_HOLE if mode != FALLOC_FL_PUNCH_HOLE => return zero(),
+        FALLOC_FL_ZERO_RANGE => zero()?,
+        _ => return Err(Errno::OPNOTSUPP),
     }
+    allocate(backend, handle, range, reached)?;
+    if handle.file.is_replicated() { publish::sync_replicas(state, backend, handle.inode) } else { Ok(()) }
+}
+
+/// Gives the holes in a byte range memory. A range that clearly does not fit gets none.
+fn allocate(backend: &Backend, handle: &Handle, range: Range<u64>, reached: &mut u64) -> Result<(), Errno> {
+    let (pager, file) = (&backend.pager, &handle.file);
+    let page_of = |at: u64| u32::try_from(at / PAGE).map_err(|_| Errno::FBIG);
+    // A truncation on another node must not leave the new pages in a discarded segment.
+    backend.refresh(handle.inode)?;
+    let pages = page_of(range.start)?..=page_of(range.end.saturating_sub(1))?;
+    let mut holes = pager.unallocated_pages(file, pages).map_err(pager_errno)?;
+    let replicas = backend.namespace.read(|namespace| namespace.wanted_replicas(handle.inode)).max(1);
+    let bytes = holes.len() * PAGE * u64::from(replicas);
+    if bytes > 0 && pager.shortage(backend.memory.budget_bytes(), bytes) > 0 {
+        return Err(Errno::NOSPC);
+    }
+    while let Some(first) = holes.min() {
+        let run = holes.iter().zip(first..=first.saturating_add(ALLOCATED_PAGES_MAX - 1));
+        let last = run.take_while(|(page, next)| page == next).last().map_or(first, |(page, _)| page);
+        *reached = range.end.min((u64::from(last) + 1) * PAGE);
+        block_on(|done| pager.allocate(file, first..=last, done))?;
+        holes.remove_range(first..=last);
+    }
+    Ok(())
 }
 
 /// Zeroes a byte range and frees the pages that it covers completely.

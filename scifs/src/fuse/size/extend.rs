@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{ReplyEmpty, ReplyWrite};
+use fuser::ReplyWrite;
 use rustix::io::Errno;
 
 use super::resize::{AttemptError, AttemptResult, Resize};
@@ -87,7 +87,8 @@ pub(crate) fn to_size(
     backend: Arc<Backend>,
     inode: Inode,
     size: u64,
-    reply: Reply<ReplyEmpty>,
+    request: u64,
+    done: impl FnOnce(Result<(), Errno>) + Send + 'static,
 ) {
     let attempt = move |_: &MountState, backend: &Backend, timeout| {
         let (file, info) = eof::refresh_for_extension(backend, inode, |eof| eof..size)?;
@@ -96,7 +97,7 @@ pub(crate) fn to_size(
         }
         Ok(((), commit_size(backend, &file, info.attr.size, size, None)?))
     };
-    Resize::new(inode, reply.id(), attempt, |_, result| reply.send(result)).submit(state, backend);
+    Resize::new(inode, request, attempt, |_, result| done(result)).submit(state, backend);
 }
 
 fn write_with_lock(state: &Arc<MountState>, backend: Arc<Backend>, request: WriteRequest, data: Vec<u8>) {

@@ -1,4 +1,8 @@
 //! Reserves frames for a request and passes it to its shard, or parks it until reclaim frees memory.
+//!
+//! When memory is short, a write to a hole has to wait, but a write to a page that exists does not: it frees
+//! the page's frame on another member, to which reclaim can move a page in turn. A node finds out which it is
+//! by *probing*, that is by fetching the page for reading.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,8 +15,8 @@ use scios::verbs::Fabric;
 use crate::coherence::{Engine, Mode, PageId};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, Run};
-use crate::pager::limits::SHARDS;
-use crate::pager::memory::{FreeMemory, ReclaimQueue, watermarks};
+use crate::pager::limits::{PROBE_DELAY, SHARDS, WRITE_TOTAL_TIMEOUT};
+use crate::pager::memory::{FreeMemory, Parked, ReclaimQueue, watermarks};
 use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
 
@@ -50,7 +54,8 @@ impl Admission {
         let pages = if is_unrestricted && file.memory().try_populate_run(run.frames()) {
             run.pages
         } else {
-            run.iter().take_while(|page| self.reserve_frame(file, *page, mode)).count() as u16
+            run.iter().take_while(|page| self.reserve_frame(file, *page, mode, !access.keeps())).count()
+                as u16
         };
         let admitted = Run { pages, ..run };
         self.shards.with_run(admitted, deferred, |shard| shard.start_access(access, admitted));
@@ -75,7 +80,7 @@ impl Admission {
     pub(crate) fn submit_cache_fault(&self, fault: CacheFault, deferred: &mut DeferredActions) {
         let (page, _) = fault.file.chunk(fault.page, fault.page);
         let mode = fault.mode();
-        if self.reserve_frame(&fault.file, page, mode) {
+        if self.reserve_frame(&fault.file, page, mode, true) {
             self.shards.with_run(Run::single(page), deferred, |shard| shard.start_cache_fault(page, fault));
         } else {
             self.park(page, mode, self.to_instant(fault.started_at), PageRequest::Cache(fault), deferred);
@@ -84,10 +89,7 @@ impl Admission {
 
     pub(crate) fn submit_process_fault(&self, fault: ProcessFault, deferred: &mut DeferredActions) {
         let (page, _) = fault.file.chunk(fault.range.page, fault.range.page);
-        let (memory, index) = (fault.file.memory(), u64::from(fault.range.page));
-        let fits = (!self.is_blocked_by_reserve(page, fault.mode) || memory.is_resident(index))
-            && memory.populate(index).is_ok();
-        if fits {
+        if self.reserve_frame(&fault.file, page, fault.mode, true) {
             self.shards.with_run(Run::single(page), deferred, |shard| shard.start_process_fault(page, fault));
         } else {
             self.park(
@@ -111,14 +113,22 @@ impl Admission {
 
     /// Fails a parked request for which no memory could be freed.
     pub(crate) fn reject(&self, request: PageRequest, deferred: &mut DeferredActions) {
-        match request {
-            // A read by another thread may have allocated the frame in the meantime.
-            PageRequest::Process(fault) if fault.file.memory().is_resident(fault.range.page.into()) => {
-                self.submit_process_fault(fault, deferred);
-            }
-            request if self.reclaim_snapshot(deferred) => self.resume(request, deferred),
-            request => deferred.fail(request, PagerError::Full),
+        match self.reclaim_snapshot(deferred) {
+            true => self.resume(request, deferred),
+            false => deferred.fail(request, PagerError::Full),
         }
+    }
+
+    /// Returns whether a parked request should be retried, provided that some memory is free.
+    pub(crate) fn may_resume(&self, parked: &Parked) -> bool {
+        !self.is_blocked_by_reserve(parked.page, parked.mode)
+            || parked.may_probe && self.is_probe_due(parked.started_at)
+    }
+
+    /// Returns whether waiting for reclaim is unlikely to help a write.
+    fn is_probe_due(&self, started_at: Instant) -> bool {
+        started_at.elapsed() >= PROBE_DELAY
+            || self.shards.local_member().is_some_and(|me| !self.free.others_have_room(me.0))
     }
 
     /// Fails a snapshot that has copied pages, because programs come first. Returns whether there was one.
@@ -129,12 +139,19 @@ impl Admission {
 
     /// Returns whether there is enough memory to fetch pages speculatively.
     pub(crate) fn allows_prefetch(&self) -> bool {
-        !self.queue.is_under_pressure() && !watermarks::only_reserve_left(&self.memory)
+        !watermarks::only_reserve_left(&self.memory)
+    }
+
+    /// Returns whether readahead may fetch a page. It may borrow from the read reserve like a write, since
+    /// single faults would take even more time away from reclaim.
+    pub(crate) fn allows_readahead(&self, page: PageId) -> bool {
+        self.queue.poll_watermark(&self.memory);
+        !self.is_blocked_by_reserve(page, Mode::Write)
     }
 
     /// Returns whether a request would need the read reserve but may not use it. A write may borrow from the
     /// reserve if the page can be evicted to a remote home.
-    pub(crate) fn is_blocked_by_reserve(&self, page: PageId, mode: Mode) -> bool {
+    fn is_blocked_by_reserve(&self, page: PageId, mode: Mode) -> bool {
         if mode == Mode::Read || !watermarks::only_reserve_left(&self.memory) {
             return false;
         }
@@ -146,22 +163,35 @@ impl Admission {
             || self.shards.inspect(shard_of(page), is_evictable) == Some(false)
     }
 
-    fn reserve_frame(&self, file: &File, page: PageId, mode: Mode) -> bool {
-        let is_charged = |engine: &Engine| watermarks::is_already_charged(file, engine, page);
+    /// `moves` means that the request takes the page from its holders, instead of adding a replica.
+    fn reserve_frame(&self, file: &File, page: PageId, mode: Mode, moves: bool) -> bool {
+        let needs_no_memory = |engine: &Engine| {
+            watermarks::is_already_charged(file, engine, page)
+                || moves && was_written(engine, page) == Some(true)
+        };
         (!self.is_blocked_by_reserve(page, mode)
-            || self.shards.inspect(shard_of(page), is_charged) == Some(true))
+            || self.shards.inspect(shard_of(page), needs_no_memory) == Some(true))
             && file.memory().populate(page.index.into()).is_ok()
     }
 
     fn park(
         &self,
         page: PageId,
-        mode: Mode,
+        mut mode: Mode,
         started_at: Instant,
         request: PageRequest,
         deferred: &mut DeferredActions,
     ) {
-        if let Some(rejected) = self.queue.park(page, mode, started_at, request) {
+        let may_probe = request.is_write()
+            && started_at.elapsed() < WRITE_TOTAL_TIMEOUT
+            && self.shards.inspect(shard_of(page), |engine| was_written(engine, page)) == Some(None);
+        if may_probe && self.is_probe_due(started_at) {
+            if request.file().memory().populate(page.index.into()).is_ok() {
+                return self.shards.with_run(Run::single(page), deferred, |shard| shard.probe(page, request));
+            }
+            mode = Mode::Read;
+        }
+        if let Some(rejected) = self.queue.park(Parked::new(page, mode, started_at, may_probe, request)) {
             deferred.fail(rejected, PagerError::Full);
         }
     }
@@ -171,4 +201,8 @@ impl Admission {
         let now = Instant::now();
         now.checked_sub(self.clock.now().since(time)).unwrap_or(now)
     }
+}
+
+fn was_written(engine: &Engine, page: PageId) -> Option<bool> {
+    engine.page(page)?.was_written()
 }

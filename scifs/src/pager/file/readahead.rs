@@ -103,6 +103,13 @@ impl Readahead {
         }
     }
 
+    /// Records that there was no memory for the pages from `page` on, so that they are requested again.
+    pub(crate) fn on_postponed(&mut self, page: u32) {
+        if let Some(stream) = self.streams.find(|stream| (stream.next..stream.fetched).contains(&page)) {
+            stream.fetched = page;
+        }
+    }
+
     /// Records that a page left this node. If it was read ahead but never used, another node is working on
     /// the same range. Readahead then backs off, or the nodes would keep stealing each other's next pages.
     pub(crate) fn on_page_lost(&mut self, page: u32) {

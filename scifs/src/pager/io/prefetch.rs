@@ -87,7 +87,7 @@ impl Prefetch {
             // An access with an empty buffer acquires the pages without copying anything.
             let offset = u64::from(first) * PAGE_BYTES as u64;
             let access = Access::new(&self.file, (mode, mode), offset, Vec::new(), pages, Box::new(done));
-            self.io.submit(&access, first, first + (pages - 1));
+            self.io.submit(&Arc::new(access), first, first + (pages - 1));
         }
     }
 

@@ -92,7 +92,7 @@ impl PageIo {
         let offset = u64::from(first) * PAGE_BYTES as u64;
         let access = Access::new(file, (Mode::Read, Mode::Write), offset, Vec::new(), last - first + 1, done);
         self.when_admitted(self.gate.now(), move |this| match this {
-            Some(this) => this.submit(&access, first, last),
+            Some(this) => this.submit(&Arc::new(access), first, last),
             None => access.abort(),
         });
     }
@@ -131,27 +131,39 @@ impl PageIo {
             return None;
         };
         let pages = last - first + 1;
-        let access = Access::new(file, (mode, admission_mode), offset, bytes, pages, done);
+        let access = Arc::new(Access::new(file, (mode, admission_mode), offset, bytes, pages, done));
         // A partial first page was counted by the previous access. This keeps a stream sequential when the
         // kernel splits a large read in the middle of a page.
         let counted = u32::from(!offset.is_multiple_of(PAGE_BYTES as u64));
-        // A large write requests all its pages at once and rarely needs their old contents.
-        let benefits = mode == Mode::Read || pages <= READAHEAD_WRITE_PAGES_MAX;
+        // A large write requests all its pages at once. Like a write of whole pages, it is usually followed
+        // by writes that do not need the old contents.
+        let is_partial = !access.covers(first) || !access.covers(last);
+        let benefits = mode == Mode::Read || is_partial && pages <= READAHEAD_WRITE_PAGES_MAX;
         let readahead = if benefits && pages > counted {
             file.readahead().on_read(first + counted, pages - counted)
         } else {
             None
         };
         let handle = PendingWrite(Arc::clone(&access));
-        self.when_permitted(file, mode, self.gate.now(), move |admitted| match admitted {
+        self.submit_when_permitted(access, first, last);
+        self.read_ahead(file, readahead, mode, Holes::Stop);
+        Some(handle)
+    }
+
+    /// Acquires pages for writing without changing them, so that the cluster has to retain them.
+    pub(crate) fn allocate(self: &Arc<Self>, file: &Arc<File>, first: u32, last: u32, done: AccessDone) {
+        self.submit_when_permitted(Arc::new(Access::allocation(file, last - first + 1, done)), first, last);
+    }
+
+    fn submit_when_permitted(self: &Arc<Self>, access: Arc<Access>, first: u32, last: u32) {
+        let file = Arc::clone(&access.file);
+        self.when_permitted(&file, access.mode, self.gate.now(), move |admitted| match admitted {
             Some((this, permit)) => {
                 permit.into_iter().for_each(|permit| access.set_permit(permit));
                 this.submit(&access, first, last);
             }
             None => access.abort(),
         });
-        self.read_ahead(file, readahead, mode, Holes::Stop);
-        Some(handle)
     }
 
     pub(super) fn submit(&self, access: &Arc<Access>, first: u32, last: u32) {
@@ -226,7 +238,7 @@ impl PageIo {
     /// Requests a readahead range, given as first page and length, as far as free memory allows.
     fn read_ahead(&self, file: &File, range: Option<(u32, u32)>, mode: Mode, holes: Holes) {
         let Some((first, pages)) = range else { return };
-        if !self.may_prefetch() {
+        if !self.gate.is_open() {
             return;
         }
         let last = first.saturating_add(pages - 1).min(file.last_page());
@@ -239,8 +251,13 @@ impl PageIo {
                         shard.leading_data_pages(run.first, run.pages.into()) as u16
                     });
                 }
-                if run.pages == 0 || !file.memory().try_populate_run(run.frames()) {
+                if run.pages == 0 {
                     break;
+                }
+                if !self.admission.allows_readahead(run.first)
+                    || !file.memory().try_populate_run(run.frames())
+                {
+                    return file.readahead().on_postponed(run.first.index);
                 }
                 shards.with_run(run, deferred, |shard| shard.read_ahead(run, mode));
                 next = run.first.index.checked_add(run.pages.into());

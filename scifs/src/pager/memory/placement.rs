@@ -23,6 +23,8 @@ pub(crate) enum Room {
     Some,
     /// None, if it is their home.
     Unknown,
+    /// None. The pages may use up to half of its read reserve.
+    Reserve,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,7 +99,7 @@ impl FreeMemory {
             let has_room = match (room, Some(member) == home) {
                 (Room::Ample, _) => free.announced >= high_watermark(free.budget) + EXTENT_BYTES,
                 (Room::Some, true) => free.announced >= read_reserve(free.budget),
-                (Room::Unknown, true) => true,
+                (Room::Unknown, true) | (Room::Reserve, _) => true,
                 (_, false) => free.fits_extent(),
             };
             has_room && is_candidate(member)
@@ -111,6 +113,18 @@ impl FreeMemory {
                 .max_by_key(|(member, free)| (free.max_free(), **member))
                 .map(|(member, _)| MemberNo(*member))
         })
+    }
+
+    /// Chooses each of the candidates in turn, for when announcements are too old to be of use.
+    pub(in crate::pager) fn choose_in_turn(
+        &self,
+        turn: usize,
+        is_candidate: impl Fn(MemberNo) -> bool,
+    ) -> Option<MemberNo> {
+        let members = self.0.lock();
+        let candidates =
+            || members.keys().map(|member| MemberNo(*member)).filter(|member| is_candidate(*member));
+        candidates().nth(turn.checked_rem(candidates().count())?)
     }
 
     /// Records that `bytes` of pages are moving to a member.

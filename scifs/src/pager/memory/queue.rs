@@ -6,8 +6,9 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use scios::memory::Evictor;
+use scios::memory::{Evictor, Memory};
 
+use super::watermarks::high_watermark;
 use crate::coherence::{Mode, PageId};
 use crate::pager::limits::{
     PARKED_MAX, READ_PARK_TIMEOUT, WRITE_PARK_TIMEOUT, WRITE_STALL_TIMEOUT, WRITE_TOTAL_TIMEOUT,
@@ -39,13 +40,28 @@ pub(crate) enum Progress {
 pub(crate) struct Parked {
     parked_at: Instant,
     /// The start of the overall timeout. A request can be parked several times.
-    started_at: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) page: PageId,
     pub(crate) mode: Mode,
+    /// The request is a write, and this node does not know whether the page is a hole.
+    pub(crate) may_probe: bool,
     request: PageRequest,
 }
 
 impl Parked {
+    pub(crate) fn new(
+        page: PageId,
+        mode: Mode,
+        started_at: Instant,
+        may_probe: bool,
+        request: PageRequest,
+    ) -> Self {
+        let parked_at = Instant::now();
+        // Reads need no overall timeout: read copies are evictable, so a read always makes progress.
+        let started_at = if request.is_write() || mode == Mode::Write { started_at } else { parked_at };
+        Self { parked_at, started_at, page, mode, may_probe, request }
+    }
+
     pub(crate) fn has_timed_out(&self, progress: Progress) -> bool {
         let timeout = match (self.mode, progress) {
             (Mode::Read, _) => READ_PARK_TIMEOUT,
@@ -81,7 +97,6 @@ struct State {
     /// The last pass has left evictions in flight.
     is_reclaiming: bool,
     peers: PeerDemand,
-    under_pressure: bool,
     stopped: bool,
 }
 
@@ -100,21 +115,12 @@ pub(crate) struct ReclaimQueue {
 
 impl ReclaimQueue {
     /// Parks a request and wakes the reclaim thread. Returns the request if the queue is full or stopped.
-    pub(crate) fn park(
-        &self,
-        page: PageId,
-        mode: Mode,
-        started_at: Instant,
-        request: PageRequest,
-    ) -> Option<PageRequest> {
+    pub(crate) fn park(&self, parked: Parked) -> Option<PageRequest> {
         let mut state = self.state.lock();
         if state.stopped || state.parked.len() >= PARKED_MAX {
-            return Some(request);
+            return Some(parked.request);
         }
-        let parked_at = Instant::now();
-        // Reads need no overall timeout: read copies are evictable, so a read always makes progress.
-        let started_at = if mode == Mode::Write { started_at } else { parked_at };
-        state.parked.push_back(Parked { parked_at, started_at, page, mode, request });
+        state.parked.push_back(parked);
         drop(state);
         self.request_pass();
         None
@@ -135,9 +141,16 @@ impl ReclaimQueue {
         self.changed.notify_one();
     }
 
-    /// Requests a pass for which no request is waiting, subject to backoff.
-    pub(crate) fn request_background_pass(&self) {
-        if self.state.lock().background.not_before.is_none_or(|at| Instant::now() >= at) {
+    /// Requests a pass if free memory is below the high watermark or the budget has to shrink, unless passes
+    /// are already running or backing off.
+    pub(crate) fn poll_watermark(&self, memory: &Memory) {
+        let budget = memory.budget_bytes();
+        let is_due = |state: &State| {
+            !state.is_reclaiming && state.background.not_before.is_none_or(|at| Instant::now() >= at)
+        };
+        if (memory.available_bytes() < high_watermark(budget) || memory.target_bytes() < budget)
+            && is_due(&self.state.lock())
+        {
             self.request_pass();
         }
     }
@@ -166,15 +179,6 @@ impl ReclaimQueue {
     pub(crate) fn request_trim(&self) {
         self.state.lock().trim_requested = true;
         self.changed.notify_one();
-    }
-
-    /// Returns whether memory was still low after the last pass or trim.
-    pub(crate) fn is_under_pressure(&self) -> bool {
-        self.state.lock().under_pressure
-    }
-
-    pub(crate) fn set_under_pressure(&self, under_pressure: bool) {
-        self.state.lock().under_pressure = under_pressure;
     }
 
     pub(crate) fn stop(&self) {

@@ -17,8 +17,8 @@ pub(crate) fn high_watermark(budget_bytes: u64) -> u64 {
     low_watermark(budget_bytes) + (low_watermark(budget_bytes) / 2).min(RECLAIM_HEADROOM_BYTES_MAX)
 }
 
-/// Returns the free memory below which readahead stops.
-fn low_watermark(budget_bytes: u64) -> u64 {
+/// Returns the free memory below which a node counts as short of memory.
+pub(crate) fn low_watermark(budget_bytes: u64) -> u64 {
     budget_bytes / LOW_WATERMARK_DIVISOR
 }
 

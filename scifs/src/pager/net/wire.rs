@@ -150,6 +150,10 @@ fn put_body(to: &mut Writer, body: &Body) {
         Body::Discard => to.u8(20),
         Body::GetLazy => to.u8(21),
         Body::GetReplica => to.u8(23),
+        Body::Refetch { version } => {
+            to.u8(24);
+            to.u64(*version);
+        }
         Body::Diffs(batch) => {
             to.u8(22);
             to.list(
@@ -187,6 +191,7 @@ fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
         20 => Body::Discard,
         21 => Body::GetLazy,
         23 => Body::GetReplica,
+        24 => Body::Refetch { version: from.u64()? },
         22 => {
             let items =
                 from.list("diff messages", DIFF_BATCH_BYTES_MAX / DIFF_HEADER_BYTES, get_diff_message)?;
@@ -270,6 +275,7 @@ fn put_forward(to: &mut Writer, forward: &ForwardedRequest) {
     to.u32(forward.to.0);
     to.u16(forward.acks);
     to.u64(forward.version);
+    to.bool(forward.overwrite);
 }
 
 fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
@@ -287,6 +293,7 @@ fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
         to: MemberNo(from.u32()?),
         acks: from.u16()?,
         version: from.u64()?,
+        overwrite: from.bool()?,
     })
 }
 
@@ -296,6 +303,7 @@ fn put_grant(to: &mut Writer, grant: &Grant) {
         Data::Upgrade => 0,
         Data::Zero => 1,
         Data::Carried => 2,
+        Data::Omitted => 3,
     });
     to.u16(grant.acks);
     to.u64(grant.version);
@@ -309,7 +317,11 @@ fn put_grant(to: &mut Writer, grant: &Grant) {
 fn get_grant(from: &mut Reader<'_>) -> Result<Grant, DecodeError> {
     Ok(Grant {
         mode: get_mode(from)?,
-        data: decode_tag("data kind", from.u8()?, &[Data::Upgrade, Data::Zero, Data::Carried])?,
+        data: decode_tag(
+            "data kind",
+            from.u8()?,
+            &[Data::Upgrade, Data::Zero, Data::Carried, Data::Omitted],
+        )?,
         acks: from.u16()?,
         version: from.u64()?,
         confirm: decode_tag(

@@ -27,6 +27,8 @@ pub(super) enum Filter {
     Unavailable = 1,
     /// At least one unavailable page of each segment that has any.
     DamagedSegments = 2,
+    /// Like `Data`, but without the pages that were only read and therefore have no memory of their own.
+    Written = 3,
 }
 
 /// Asks a member for the matching pages whose home it is.
@@ -145,9 +147,13 @@ impl DirectoryReply {
             return self.add(ranges().flat_map(|range| first_unavailable_per_segment(engine, range)));
         }
         self.add(ranges().flat_map(|range| engine.unavailable_in(range)));
-        if filter == Filter::Data {
+        if filter != Filter::Unavailable {
             let homes = ranges().flat_map(|range| engine.homes_in(range));
-            self.add(homes.filter(|home| *home.holders != Holders::Untouched).map(|home| home.page));
+            let homes = homes.filter(|home| match filter {
+                Filter::Written => home.was_written(),
+                _ => *home.holders != Holders::Untouched,
+            });
+            self.add(homes.map(|home| home.page));
         }
     }
 
@@ -200,6 +206,7 @@ impl Message for DirectoryQuery {
             0 => Filter::Data,
             1 => Filter::Unavailable,
             2 => Filter::DamagedSegments,
+            3 => Filter::Written,
             value => return Err(DecodeError::Invalid { what: "directory filter", value: value.into() }),
         };
         Ok(Self { filter, ranges: from.list("page ranges", SCAN_RANGES_MAX, decode_range)? })

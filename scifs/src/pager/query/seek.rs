@@ -72,20 +72,39 @@ impl<'a> Seeker<'a> {
         &self,
         ranges: &[(Arc<File>, RangeInclusive<u32>)],
     ) -> Result<BTreeMap<u64, RoaringBitmap>, PagerError> {
+        self.find(Filter::Data, ranges)
+    }
+
+    /// Returns the pages in a range for which no member has to keep a frame.
+    pub(crate) fn unwritten_pages(
+        &self,
+        file: &Arc<File>,
+        pages: RangeInclusive<u32>,
+    ) -> Result<RoaringBitmap, PagerError> {
+        let mut unwritten = RoaringBitmap::new();
+        unwritten.insert_range(pages.clone());
+        self.find(Filter::Written, &[(Arc::clone(file), pages)])?
+            .values()
+            .for_each(|written| unwritten -= written);
+        Ok(unwritten)
+    }
+
+    fn find(
+        &self,
+        filter: Filter,
+        ranges: &[(Arc<File>, RangeInclusive<u32>)],
+    ) -> Result<BTreeMap<u64, RoaringBitmap>, PagerError> {
         let mut pieces = Vec::new();
         for (file, pages) in ranges {
-            let (layout, mut next) = (file.layout(), Some(*pages.start()));
-            while let Some(index) = next.filter(|index| index <= pages.end()) {
-                let first = PageId { segment: segment(file.inode(), layout.generation(index)), index };
-                let last = layout.piece_end(index).min(*pages.end());
-                pieces.push(first..=PageId { index: last, ..first });
-                next = last.checked_add(1);
+            for (generation, run) in file.layout().runs(pages.clone()) {
+                let page = |index| PageId { segment: segment(file.inode(), generation), index };
+                pieces.push(page(*run.start())..=page(*run.end()));
             }
         }
         pieces.sort_unstable_by_key(|piece| *piece.start());
         let mut scan = DirectoryScan::new(self.shards, self.peers, QUERY_TIMEOUT);
         let mut data = BTreeMap::<_, RoaringBitmap>::new();
-        for run in scan.all(Filter::Data, &pieces) {
+        for run in scan.all(filter, &pieces) {
             data.entry(inode_of(*run.start())).or_default().insert_range(run.start().index..=run.end().index);
         }
         if scan.silent().is_empty() { Ok(data) } else { Err(PagerError::MembershipEnded) }

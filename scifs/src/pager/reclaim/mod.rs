@@ -26,7 +26,9 @@ use super::limits::{
     EVICTING_PAGES_MAX, FULL_HOME_PROBES_MAX, SHARDS, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP,
     URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
 };
-use super::memory::watermarks::{high_watermark, is_exhausted, is_low, only_reserve_left, read_reserve};
+use super::memory::watermarks::{
+    high_watermark, is_critical, is_exhausted, low_watermark, only_reserve_left, read_reserve,
+};
 use super::memory::{FreeMemory, PASS_INTERVAL, Parked, Progress, ReclaimQueue};
 use super::shard::{DeferredActions, ShardContext, Shards, shard_of};
 
@@ -74,7 +76,6 @@ impl Reclaimer {
                 this.trim(SPARE_FRAMES_MAX);
                 this.files.close_excess_memfds();
                 this.files.memory().trim();
-                queue.set_under_pressure(is_low(this.files.memory()));
             }
             if work.pass {
                 this.run_pass();
@@ -92,14 +93,7 @@ impl Reclaimer {
         if memory.needs_trim() || self.files.has_excess_memfds() {
             self.queue.request_trim();
         }
-        if self.is_below_target() {
-            self.queue.request_background_pass();
-        }
-    }
-
-    fn is_below_target(&self) -> bool {
-        let memory = self.files.memory();
-        memory.available_bytes() < high_watermark(memory.budget_bytes())
+        self.queue.poll_watermark(memory);
     }
 
     /// Blocks until metadata may grow, or fails if reclaim cannot make room in time.
@@ -132,10 +126,8 @@ impl Reclaimer {
         };
         self.trim(SPARE_FRAMES_MAX);
         let has_memory = self.files.memory().available_bytes() > 0;
-        self.queue.set_under_pressure(is_low(self.files.memory()));
         if has_memory {
-            let fits = |parked: &Parked| !self.admission.is_blocked_by_reserve(parked.page, parked.mode);
-            for request in self.queue.unpark(fits) {
+            for request in self.queue.unpark(|parked| self.admission.may_resume(parked)) {
                 self.dispatcher.run(|deferred| self.admission.resume(request, deferred));
             }
         }
@@ -178,6 +170,8 @@ impl Reclaimer {
         let in_flight = transfers.poll(remaining);
         // The frames of evicted pages count as free only after a trim.
         let has_released = self.trim(0);
+        // A shrinking budget leaves programs as much memory as they have while reclaim keeps up with them.
+        memory.shrink(low_watermark(memory.budget_bytes()).midpoint(high_watermark(memory.budget_bytes())));
         let (budget, reserve) = (memory.budget_bytes(), read_reserve(memory.budget_bytes()));
         let missing = |target: u64| {
             let pages = target.saturating_sub(memory.available_bytes()).div_ceil(PAGE_BYTES as u64) as usize;
@@ -189,13 +183,20 @@ impl Reclaimer {
         let pages = missing(high_watermark(budget).max(if for_peers { 2 * reserve } else { 0 })).max(urgent);
         let probes = if is_waiting { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
         let (dispatcher, files, free) = (&self.dispatcher, &*self.files, &*self.free);
-        let demand = Demand { pages, urgent, probes, is_waiting };
+        transfers.is_exchanging &= is_critical(memory);
+        let exchange = if transfers.is_exchanging { missing(reserve / 2 + urgent_bytes / 8) } else { 0 };
+        let demand = Demand { pages, urgent, probes, exchange, is_waiting };
         // Parked requests keep waiting if there is enough memory but new ones take it first.
         let progressed = has_released || pages == 0;
-        let progressed = Pass { dispatcher, files, free, clock, transfers, demand, progressed }.run();
-        let is_exhausted = clock.is_exhausted(memory.status().segments_bytes / PAGE_BYTES as u64);
-        self.queue.end_pass(!transfers.is_idle(), transfers.is_idle() && is_exhausted && pages > 0);
-        progressed || !transfers.is_idle() || !is_exhausted
+        let (progressed, unmet) =
+            Pass { dispatcher, files, free, clock, transfers, demand, progressed }.run();
+        let is_stuck = clock.is_exhausted(memory.status().segments_bytes / PAGE_BYTES as u64);
+        let starts_exchange =
+            (is_stuck || is_waiting && unmet.urgent > 0) && is_exhausted(memory) && !transfers.is_exchanging;
+        transfers.is_exchanging |= starts_exchange;
+        let is_futile = transfers.is_idle() && is_stuck && pages > 0 && !starts_exchange;
+        self.queue.end_pass(!transfers.is_idle(), is_futile);
+        progressed || !transfers.is_idle() || !is_stuck
     }
 }
 

@@ -22,6 +22,8 @@ pub(super) struct Demand {
     pub(super) urgent: usize,
     /// How many of them may go to a member that seems to be full, since it may have freed memory.
     pub(super) probes: usize,
+    /// How many of them may go into the read reserve of any member. See `Transfers::is_exchanging`.
+    pub(super) exchange: usize,
     /// A request is waiting, so the hand may make a whole revolution.
     pub(super) is_waiting: bool,
 }
@@ -46,8 +48,8 @@ enum Eviction {
 }
 
 impl Pass<'_> {
-    /// Returns the final value of `progressed`.
-    pub(super) fn run(mut self) -> bool {
+    /// Returns the final values of `progressed` and `demand`.
+    pub(super) fn run(mut self) -> (bool, Demand) {
         let status = self.files.memory().status();
         let [resident, budget] = [status.segments_bytes, status.budget_bytes].map(|n| n / PAGE_BYTES as u64);
         let mut allowance =
@@ -72,7 +74,7 @@ impl Pass<'_> {
                 self.evict(run);
             }
         }
-        self.progressed
+        (self.progressed, self.demand)
     }
 
     /// Unmaps the evictable pages of a run and queues them.
@@ -121,7 +123,7 @@ impl Pass<'_> {
                 let Some((to, room)) = self.destination(shard, run) else { break };
                 let is_home = shard.engine().and_then(|engine| engine.home(run.first)) == Some(to);
                 let (page, pages) = (run.first, run.pages);
-                shard.input(if is_home {
+                shard.input(if is_home && room != Room::Reserve {
                     Input::Evict { page, run: pages }
                 } else {
                     Input::Offer { page, run: pages, to }
@@ -138,6 +140,7 @@ impl Pass<'_> {
     fn on_evicted(&mut self, run: Run, to: Option<MemberNo>) {
         self.transfers.begin(run, to);
         self.demand.pages = self.demand.pages.saturating_sub(run.pages.into());
+        self.demand.exchange = self.demand.exchange.saturating_sub(run.pages.into());
         self.demand.urgent = self.demand.urgent.saturating_sub(run.pages.into());
     }
 
@@ -145,13 +148,22 @@ impl Pass<'_> {
     fn destination(&self, shard: &ShardContext<'_>, run: Run) -> Option<(MemberNo, Room)> {
         let engine = shard.engine()?;
         let (me, home) = (engine.me(), engine.home(run.first));
-        let Demand { urgent, probes, .. } = self.demand;
-        let rooms = [(Room::Ample, true), (Room::Some, urgent > 0), (Room::Unknown, probes > 0)];
-        rooms.into_iter().filter(|(_, is_allowed)| *is_allowed).find_map(|(room, _)| {
-            let is_candidate =
-                |member| member != me && (room == Room::Unknown || !self.transfers.has_refused(member));
-            Some((self.free.choose_recipient(home, room, is_candidate)?, room))
-        })
+        let Demand { urgent, probes, exchange, .. } = self.demand;
+        let is_willing = |member| member != me && !self.transfers.has_refused(member);
+        let choose = |room| match room {
+            Room::Unknown => self.free.choose_recipient(home, room, |member| member != me),
+            Room::Reserve => self.free.choose_in_turn(self.transfers.count, is_willing),
+            Room::Ample | Room::Some => self.free.choose_recipient(home, room, is_willing),
+        };
+        [
+            (Room::Ample, true),
+            (Room::Some, urgent > 0),
+            (Room::Reserve, exchange > 0),
+            (Room::Unknown, probes > 0),
+        ]
+        .into_iter()
+        .filter(|(_, is_allowed)| *is_allowed)
+        .find_map(|(room, _)| Some((choose(room)?, room)))
     }
 
     /// Returns how a page can be evicted once it is unmapped. If it cannot be, helps it along if possible.

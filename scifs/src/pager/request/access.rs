@@ -25,6 +25,8 @@ pub(crate) struct Access {
     /// The mode used for memory admission. With `Read`, the access may use the read reserve.
     pub(crate) admission_mode: Mode,
     permit: Mutex<Option<WritePermit>>,
+    /// Counts as a write to each page, although it changes no byte.
+    is_allocation: bool,
     offset: u64,
     length: usize,
     bytes: Mutex<Vec<u8>>,
@@ -44,8 +46,9 @@ impl Access {
         bytes: Vec<u8>,
         pages: u32,
         done: AccessDone,
-    ) -> Arc<Self> {
-        Arc::new(Self {
+    ) -> Self {
+        Self {
+            is_allocation: false,
             file: Arc::clone(file),
             mode,
             admission_mode,
@@ -57,7 +60,15 @@ impl Access {
             failed: Mutex::new(None),
             done: Mutex::new(Some(done)),
             started_at: Instant::now(),
-        })
+        }
+    }
+
+    /// Creates an access that gives `pages` pages memory of their own.
+    pub(crate) fn allocation(file: &Arc<File>, pages: u32, done: AccessDone) -> Self {
+        Self {
+            is_allocation: true,
+            ..Self::new(file, (Mode::Write, Mode::Write), 0, Vec::new(), pages, done)
+        }
     }
 
     /// Copies between the buffer and the frame of `page`, in the direction given by the mode. Returns false
@@ -95,7 +106,7 @@ impl Access {
     }
 
     pub(crate) fn mapper(&self) -> MapperId {
-        if self.length == 0 { MapperId::PREFETCH } else { MapperId::DIRECT }
+        if self.length == 0 && !self.is_allocation { MapperId::PREFETCH } else { MapperId::DIRECT }
     }
 
     /// Returns whether the access overwrites the whole page.
@@ -116,6 +127,11 @@ impl Access {
     pub(crate) fn abort(&self) {
         self.fail(PagerError::MembershipEnded);
         self.finish();
+    }
+
+    /// Returns whether the access has completed without waiting for all its pages.
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.done.lock().is_none()
     }
 
     /// Counts one part as finished and returns whether it was the last.

@@ -15,6 +15,9 @@ pub(super) use release::{Release, Releases};
 pub use write_gate::WriteGate;
 pub(super) use write_gate::WritePermit;
 
+use super::file::File;
+use crate::coherence::Mode;
+
 /// A request for one page, while it waits for memory or for the engine.
 pub(crate) enum PageRequest {
     /// The page with this index in a direct read or write (`MapperId::DIRECT`).
@@ -23,4 +26,23 @@ pub(crate) enum PageRequest {
     Cache(CacheFault),
     /// A fault on the fast path (`MapperId::VM`).
     Process(ProcessFault),
+}
+
+impl PageRequest {
+    pub(crate) fn file(&self) -> &File {
+        match self {
+            Self::Access(access, _) => &access.file,
+            Self::Cache(fault) => &fault.file,
+            Self::Process(fault) => &fault.file,
+        }
+    }
+
+    pub(crate) fn is_write(&self) -> bool {
+        Mode::Write
+            == match self {
+                Self::Access(access, _) => access.mode,
+                Self::Cache(fault) => fault.mode(),
+                Self::Process(fault) => fault.mode,
+            }
+    }
 }

@@ -32,24 +32,21 @@ impl ShardContext<'_> {
         message_runs(&missing).for_each(|run| self.fault_run(run, access));
     }
 
-    /// Submits one fault per page. The first requests the whole run in one message, and the rest wait for it.
+    /// Submits one fault per page in a single step, so that one message requests them all.
     fn fault_run(&mut self, run: Run, access: &Arc<Access>) {
         self.env.metrics.faults.add(run.pages.into());
-        for page in run.iter() {
-            let token = self.shard.waiting.put(Some(PageRequest::Access(Arc::clone(access), page.index)));
-            let pages = if page == run.first { run.pages } else { 1 };
-            let (consistency, pages) = self.consistency(Run { first: page, pages }, access.mode);
-            self.input(Input::Fault(Fault {
-                page,
-                consistency,
-                mapper: access.mapper(),
-                mode: access.mode,
-                overwrite: access.covers(page.index),
-                keep: access.keeps(),
-                run: pages,
-                token,
-            }));
-        }
+        let fault = |page: PageId| Fault {
+            page,
+            consistency: self.consistency(Run::single(page), access.mode).0,
+            mapper: access.mapper(),
+            mode: access.mode,
+            overwrite: access.covers(page.index) && !access.is_aborted(),
+            keep: access.keeps(),
+            run: 1,
+            token: self.shard.waiting.put(Some(PageRequest::Access(Arc::clone(access), page.index))),
+        };
+        let faults = run.iter().map(fault).collect();
+        self.input(Input::Faults(faults));
         self.deferred.flush_acks |= !self.shard.invalidating.is_empty();
     }
 

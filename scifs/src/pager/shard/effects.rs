@@ -149,6 +149,9 @@ impl ShardContext<'_> {
                 .for_each(|fault| self.deferred.retry(fault));
         }
         match self.shard.waiting.take(token).flatten() {
+            Some(request) if mapper == MapperId::PREFETCH && mode == Mode::Read && request.is_write() => {
+                self.deferred.retry(request)
+            }
             Some(PageRequest::Cache(fault)) => self.complete_cache_fault(page, fault),
             Some(PageRequest::Process(fault)) => self.complete_process_fault(page, fault),
             Some(PageRequest::Access(access, _)) => self.copy_page(page, &access),
@@ -216,6 +219,18 @@ impl ShardContext<'_> {
             _ => return false,
         }
         true
+    }
+
+    /// Fetches a page for reading, and then retries a request to write it.
+    pub(crate) fn probe(&mut self, page: PageId, request: PageRequest) {
+        if self.serving_engine().is_none() {
+            self.deferred.fail(request, PagerError::MembershipEnded);
+        } else if !request.file().is_current(page) || !request.file().memory().is_resident(page.index.into())
+        {
+            self.deferred.retry(request);
+        } else {
+            self.fault(page, MapperId::PREFETCH, Mode::Read, request);
+        }
     }
 
     /// Submits a fault for which no request waits.
@@ -294,15 +309,19 @@ impl ShardContext<'_> {
     }
 
     /// Fails the pending faults, and returns the pending accesses for the caller to abort after unlocking.
-    /// The accesses stay registered, because a page requested for overwriting may arrive without its
-    /// contents.
+    /// The accesses stay registered, because a lost page that was requested for overwriting arrives as zeros.
     pub(crate) fn time_out_requests(&mut self) -> Vec<Arc<Access>> {
         self.fail_requests(|request| !matches!(request, Some(PageRequest::Access(..))));
-        let accesses = self.shard.waiting.values().filter_map(|request| match request {
-            Some(PageRequest::Access(access, _)) => Some(Arc::clone(access)),
-            _ => None,
-        });
-        accesses.collect()
+        let (mut accesses, mut overwrites) = (Vec::new(), Vec::new());
+        for (token, request) in self.shard.waiting.iter() {
+            let Some(PageRequest::Access(access, index)) = request else { continue };
+            overwrites.extend(
+                access.covers(*index).then(|| Input::Cancel { page: access.file.page(*index), token }),
+            );
+            accesses.push(Arc::clone(access));
+        }
+        overwrites.into_iter().for_each(|cancel| self.input(cancel));
+        accesses
     }
 
     /// Freezes the engine and fails all pending requests.

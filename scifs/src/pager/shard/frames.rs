@@ -17,7 +17,8 @@ use crate::pager::limits::{SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
 use crate::pager::net::wire;
 use crate::pager::request::ReceivedPage;
 
-static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
+static ZEROS: [u8; ZERO_PAGES * PAGE_BYTES] = [0; ZERO_PAGES * PAGE_BYTES];
+const ZERO_PAGES: usize = 16;
 
 /// The run length from which one system call is cheaper than copying each page.
 const BATCH_PAGES_MIN: usize = 4;
@@ -60,7 +61,7 @@ impl<'a> ShardContext<'a> {
         self.file.as_ref()
     }
 
-    /// Performs the `Fill` effects of a step up front if they form a run. This is safe because such a page
+    /// Performs the `Fill` or `Zero` effects of a step up front if they form a run. This is safe because such a page
     /// had no local data that an earlier effect could read.
     pub(super) fn fill_batch(&mut self, effects: &[Effect], read_only: bool) {
         self.filled = Filled::default();
@@ -73,22 +74,33 @@ impl<'a> ShardContext<'a> {
         }
         if self.payload.is_some_and(|(_, body)| !wire::poison_flags(body).is_empty())
             || self.postpone_store(effects)
-            || self.payload.is_none_or(|(_, body)| body.len() < BATCH_PAGES_MIN * PAGE_BYTES)
+            || effects.len() < BATCH_PAGES_MIN
         {
             return;
         }
-        let mut filled = effects.iter().filter_map(|effect| match effect {
-            Effect::Fill { page } => Some(*page),
+        let mut stores = effects.iter().filter_map(|effect| match effect {
+            Effect::Fill { page } => Some((*page, true)),
+            Effect::Zero { page } => Some((*page, false)),
             _ => None,
         });
-        let Some(first) = filled.next() else { return };
-        let pages =
-            1 + filled.zip(1..).take_while(|(page, n)| first.offset_in_extent(*n) == Some(*page)).count();
-        let bytes = self.payload_bytes(first, pages).filter(|_| pages >= BATCH_PAGES_MIN);
-        let (Some(bytes), Some(file)) = (bytes, self.file(first)) else { return };
-        if file.fill(first, bytes) {
-            self.env.metrics.pages_received.add(pages as u64);
-            self.filled = Filled { pages: first.index..first.index + pages as u32, read_only };
+        let Some((first, in_payload)) = stores.next() else { return };
+        let follows = |((page, from_payload), n): &((PageId, bool), u32)| {
+            first.offset_in_extent(*n) == Some(*page) && *from_payload == in_payload
+        };
+        let pages = 1 + stores.zip(1..).take_while(follows).count();
+        let Some(file) = self.file(first).filter(|_| pages >= BATCH_PAGES_MIN) else { return };
+        let zero = |at: usize| {
+            let page = PageId { index: first.index + at as u32, ..first };
+            file.fill(page, &ZEROS[..ZERO_PAGES.min(pages - at) * PAGE_BYTES])
+        };
+        let is_stored = match in_payload {
+            true => self.payload_bytes(first, pages).is_some_and(|bytes| file.fill(first, bytes)),
+            false => (0..pages).step_by(ZERO_PAGES).all(zero),
+        };
+        if is_stored {
+            self.env.metrics.pages_received.add(if in_payload { pages as u64 } else { 0 });
+            self.filled =
+                Filled { pages: first.index..first.index + pages as u32, read_only: read_only && in_payload };
         }
     }
 
@@ -96,7 +108,7 @@ impl<'a> ShardContext<'a> {
     /// frame in one call, and the FUSE path replies straight from the payload.
     fn postpone_store(&mut self, effects: &[Effect]) -> bool {
         let Some((page, in_payload)) = single_waiter_fill(effects) else { return false };
-        let bytes = if in_payload { self.payload_bytes(page, 1) } else { Some(ZEROS.as_slice()) };
+        let bytes = if in_payload { self.payload_bytes(page, 1) } else { Some(&ZEROS[..PAGE_BYTES]) };
         let (Some(bytes), Some(file)) = (bytes, self.open_file(page)) else { return false };
         let reserved = file.memory().populate_from_reserve(u64::from(page.index)).is_ok();
         if reserved {
@@ -119,7 +131,7 @@ impl<'a> ShardContext<'a> {
     pub(super) fn zero(&mut self, page: PageId) {
         self.zeroed = Some(page);
         if !self.filled.pages.contains(&page.index) {
-            self.store(page, &ZEROS);
+            self.store(page, &ZEROS[..PAGE_BYTES]);
         }
     }
 
@@ -134,7 +146,7 @@ impl<'a> ShardContext<'a> {
             }
             // The sender's copy is poisoned.
             None => {
-                self.store(page, &ZEROS);
+                self.store(page, &ZEROS[..PAGE_BYTES]);
                 self.file(page).iter().for_each(|file| file.poison(page));
             }
         }

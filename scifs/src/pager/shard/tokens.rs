@@ -24,7 +24,7 @@ impl<T> TokenSlab<T> {
         });
         let Some((generation, slot)) = self.slots.get_mut(index as usize) else { return Token(u64::MAX) };
         *slot = Some(value);
-        Token(u64::from(*generation) << 32 | u64::from(index))
+        token(*generation, index)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -50,8 +50,9 @@ impl<T> TokenSlab<T> {
         Some(value)
     }
 
-    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
-        self.slots.iter().filter_map(|(_, slot)| slot.as_ref())
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Token, &T)> {
+        let slots = self.slots.iter().zip(0..);
+        slots.filter_map(|((generation, slot), index)| Some((token(*generation, index), slot.as_ref()?)))
     }
 
     /// Removes and returns all matching values.
@@ -65,6 +66,10 @@ impl<T> TokenSlab<T> {
         });
         all.collect()
     }
+}
+
+fn token(generation: u32, index: u32) -> Token {
+    Token(u64::from(generation) << 32 | u64::from(index))
 }
 
 #[cfg(test)]
@@ -85,6 +90,6 @@ mod tests {
         assert_eq!(tokens.get(second), Some(&"b"));
         let third = tokens.put("c");
         assert_eq!(tokens.extract(|value| *value == "b"), ["b"]);
-        assert_eq!((tokens.get(second), tokens.get(third), tokens.values().count()), (None, Some(&"c"), 1));
+        assert_eq!((tokens.get(second), tokens.get(third), tokens.iter().count()), (None, Some(&"c"), 1));
     }
 }

@@ -142,6 +142,9 @@ impl<M: StateMachine> Cluster<M> {
                 proposals.report_message_loss(cx, replica.view(), departures_seen);
             }
             Input::Ready { first } => proposals.submit_once(cx, Origin::Ready, Command::Ready { first }),
+            Input::Describe { memory, is_persistent } => {
+                proposals.submit_once(cx, Origin::Describe, Command::Describe { memory, is_persistent })
+            }
             Input::KeepConnected { peer } => {
                 if dialer.pin(replica.view(), peer) {
                     dialer.dial(cx, raft.as_ref(), replica.view(), lease);

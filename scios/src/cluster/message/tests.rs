@@ -135,6 +135,7 @@ fn log_entries_match_their_golden_bytes() {
         (Command::MessageLoss { departures_seen: 5 }, &[4, 5]),
         (Command::Recover { cluster: 6 }, &[5, 6]),
         (Command::Ready { first: 7 }, &[6, 7]),
+        (Command::Describe { memory: 8, is_persistent: true }, &[7, 8, 1]),
     ] {
         let entry = Entry { proposer: id(1), sequence: 3, low_watermark: 2, command };
         let bytes = entry.encode().unwrap();
@@ -149,7 +150,7 @@ fn log_entries_match_their_golden_bytes() {
 #[test]
 fn snapshots_round_trip_and_inconsistent_ones_are_rejected() {
     let header = [9, 4, 1, 0, 3, 2];
-    let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0, 1];
+    let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0, 1, 0];
     let absent = [1, 8, 1, 1, b'b', 1, b'i', 1];
     let (removed, sessions, machine) = ([1, 8], [1, 5, 1, 1, 1, 2], [0]);
     let golden = [&header[..], &members, &absent, &removed, &sessions, &machine].concat();

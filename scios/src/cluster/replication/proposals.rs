@@ -22,6 +22,7 @@ pub(crate) enum Origin {
     Leave,
     MessageLoss,
     Ready,
+    Describe,
 }
 
 impl Origin {
@@ -36,7 +37,7 @@ impl Origin {
                 };
                 cx.send(peer, Payload::JoinReply(JoinReply::Retry(reason)));
             }
-            Self::Leave | Self::MessageLoss | Self::Ready => {}
+            Self::Leave | Self::MessageLoss | Self::Ready | Self::Describe => {}
         }
     }
 }

@@ -63,6 +63,7 @@ impl<M: StateMachine> Replica<M> {
             handed_over_at: None,
             joined: 0,
             ready: true,
+            is_persistent: false,
         };
         self.state = State::bootstrap(cluster, config.voters_max, founder);
         self.machine.members_changed(1, self.state.view());

@@ -56,6 +56,8 @@ pub(crate) enum Command {
     Recover { cluster: u64 },
     /// Marks the proposer as ready. It has the memory of its incarnations from member number `first` on.
     Ready { first: u32 },
+    /// Updates the fields of the same names in the proposer's `Member`.
+    Describe { memory: u64, is_persistent: bool },
 }
 
 /// Why a member is removed.

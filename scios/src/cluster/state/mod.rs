@@ -164,6 +164,15 @@ impl State {
                 view.handed_over = None;
                 Outcome::Changed
             }
+            Command::Describe { memory, is_persistent } => {
+                match Arc::make_mut(&mut self.view).member_mut(entry.proposer) {
+                    Some(member) if (member.memory, member.is_persistent) != (memory, is_persistent) => {
+                        (member.memory, member.is_persistent) = (memory, is_persistent)
+                    }
+                    _ => return Outcome::Changed,
+                }
+                Outcome::Changed
+            }
             Command::MessageLoss { departures_seen } => {
                 if departures_seen != self.view.departures {
                     return Outcome::Changed;
@@ -199,8 +208,19 @@ impl State {
         self.next_number += 1;
         let view = Arc::make_mut(&mut self.view);
         let joined = view.departures;
-        let (leaving, handed_over_at, ready) = (false, None, false);
-        view.insert(Member { id, number, name, address, memory, leaving, handed_over_at, joined, ready });
+        let (leaving, handed_over_at, ready, is_persistent) = (false, None, false, false);
+        view.insert(Member {
+            id,
+            number,
+            name,
+            address,
+            memory,
+            leaving,
+            handed_over_at,
+            joined,
+            ready,
+            is_persistent,
+        });
         Ok(number)
     }
 

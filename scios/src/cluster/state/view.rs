@@ -31,6 +31,8 @@ pub struct Member {
     pub joined: u64,
     /// The member has taken up its duties, and has returned the memory of its earlier incarnations.
     pub ready: bool,
+    /// The member saves the cluster's data on a disk when the cluster ends.
+    pub is_persistent: bool,
 }
 
 /// A former member that did not hand over its data, and may still have it.

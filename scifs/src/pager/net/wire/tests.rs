@@ -27,8 +27,13 @@ fn bytes(message: &Message) -> Vec<u8> {
 const HEADER: [u8; 20] = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0x0b, 0x0a, 0, 0];
 
 fn golden_messages() -> Vec<(Body, Vec<u8>)> {
-    let forward =
-        ForwardedRequest { kind: ForwardKind::FwdGetExclusive, to: MemberNo(5), acks: 6, version: 7 };
+    let forward = ForwardedRequest {
+        kind: ForwardKind::FwdGetExclusive,
+        to: MemberNo(5),
+        acks: 6,
+        version: 7,
+        overwrite: true,
+    };
     let grant = Grant {
         mode: Mode::Write,
         data: Data::Carried,
@@ -64,7 +69,9 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::HomeBackup { home: MemberNo(1) }, vec![2, 1, 0, 0, 0]),
         (Body::HomeBackupAck, vec![3]),
         (Body::Get { mode: Mode::Write, overwrite: true }, vec![4, 1, 1]),
-        (Body::Forward(forward), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0]),
+        (Body::Forward(forward), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0, 1]),
+        (Body::Refetch { version: 7 }, vec![24, 7, 0, 0, 0, 0, 0, 0, 0]),
+        (Body::Grant(Grant { data: Data::Omitted, ..grant }), vec![6, 1, 3, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
         (Body::Grant(grant), vec![6, 1, 2, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
         (Body::PageLost, vec![7]),
         (Body::InvAck, vec![8]),
