@@ -63,6 +63,10 @@ pub enum Blocker {
         HumanBytes(*remaining_bytes)
     )]
     Stalled { remaining_bytes: u64 },
+    #[error(
+        "{member} has failed, and no other member has state= to save the files; start a node with state="
+    )]
+    Unsaved { member: String },
     #[error("there is no response from {}; restore the connection", members.join(", "))]
     Unreachable { members: Vec<String> },
     #[error(
@@ -279,9 +283,12 @@ impl Departure {
         self.plan(&backend, requested_at)?;
         self.update(|progress| {
             // These are over only when pages move again or the node leaves.
-            progress
-                .blocker
-                .take_if(|blocker| !matches!(blocker, Blocker::Stalled { .. } | Blocker::Checkpoint { .. }));
+            progress.blocker.take_if(|blocker| {
+                !matches!(
+                    blocker,
+                    Blocker::Stalled { .. } | Blocker::Checkpoint { .. } | Blocker::Unsaved { .. }
+                )
+            });
         });
         let _lock = backend.acquire_leave_lock(|| has_quorum(&backend)).ok_or(Blocker::NoQuorum)?;
         // Any epoch change before the removal invalidates the handover.
@@ -336,7 +343,10 @@ impl Departure {
             }
             let before = self.run_on_all(ShutdownStep::Status).require_replies()?;
             if before.states.is_empty() {
-                // The operator may have counted on a member with `state=` that has failed since.
+                if let Some(member) = self.hooks.expelled_with_state() {
+                    return Err(Blocker::Unsaved { member });
+                }
+                // A member that has only just joined may not have announced `state=` yet.
                 let began = self.state.lock().shutdown_began;
                 let members = began.map(|began| self.hooks.expelled_since(began)).unwrap_or_default();
                 return if members.is_empty() { Ok(true) } else { Err(Blocker::Unreachable { members }) };
@@ -372,7 +382,12 @@ impl Departure {
             // The operator expected these members to keep the data, and they may only be paused.
             unreachable = self.hooks.expelled_since(requested_at);
             if unreachable.is_empty() {
-                return if self.is_drain() { Err(Blocker::LastNode) } else { Ok(Plan::EndCluster) };
+                let is_alone = recipients.is_empty() && self.hooks.shutdown.checkpointer().is_none();
+                return match self.hooks.expelled_with_state().filter(|_| is_alone) {
+                    _ if self.is_drain() => Err(Blocker::LastNode),
+                    Some(member) => Err(Blocker::Unsaved { member }),
+                    None => Ok(Plan::EndCluster),
+                };
             }
         }
         if !unreachable.is_empty() && (recipients.is_empty() || !self.is_forced()) {
@@ -552,7 +567,7 @@ impl Departure {
 
     fn grace_ms(&self, blocker: Option<&Blocker>) -> u64 {
         let grace = match blocker {
-            None | Some(Blocker::Checkpoint { .. }) => Duration::ZERO,
+            None | Some(Blocker::Checkpoint { .. } | Blocker::Unsaved { .. }) => Duration::ZERO,
             Some(Blocker::Mounted { .. }) => self.failover_time() + UNMOUNT_DELAY_MAX,
             Some(Blocker::NoMemory { .. }) => DELETION_DELAY_MAX,
             Some(_) if self.is_unused() => self.failover_time() * 2,

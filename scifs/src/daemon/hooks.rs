@@ -92,6 +92,10 @@ impl DaemonHooks {
         self.expulsions.lock().since(start)
     }
 
+    pub(super) fn expelled_with_state(&self) -> Option<String> {
+        self.expulsions.lock().persistent()
+    }
+
     fn shared(&self, memory: &Arc<Memory>) -> Result<&SharedServices, String> {
         if let Some(shared) = self.shared.get() {
             return Ok(shared);

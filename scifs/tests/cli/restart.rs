@@ -150,6 +150,20 @@ fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_dies() {
 }
 
 #[test]
+fn the_last_node_keeps_the_files_if_the_node_with_the_state_directory_has_died() {
+    let (sandbox, options) = (Sandbox::new("restart-unsaved"), "failure_timeout_ms=2000");
+    let first = sandbox.mount("a", options);
+    let saving = format!("{options},{}", sandbox.state("state"));
+    sandbox.join("b", "a", &saving);
+    fs::write(format!("{first}/file"), "unsaved").unwrap();
+    wait_for("the announcement", || (sandbox.status("a")["members"][1]["has_state"] == true).then_some(()));
+    signal(sandbox.pid("b").unwrap(), Signal::KILL);
+    wait_for("the expulsion", || (sandbox.members("a") == 1).then_some(()));
+    sandbox.fails(&["umount", &first], 32, "b has failed, and no other member has state=");
+    assert_eq!(fs::read(format!("{}/file", sandbox.join("c", "a", &saving))).unwrap(), b"unsaved");
+}
+
+#[test]
 fn files_are_restored_even_if_their_replicas_do_not_fit() {
     let sandbox = Sandbox::new("restart-replicas");
     let (first, image) = (sandbox.mount("a", "replicas=2"), sandbox.path("image"));
