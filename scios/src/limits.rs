@@ -281,3 +281,14 @@ pub const FLAP_BACKOFF_MAX_MS: u64 = 60_000;
 
 /// Maximum unreachable members that one member reports.
 pub const UNREACHABLE_REPORTED_MAX: usize = 32;
+
+/// A spill file holds at most this multiple of the memory budget. Every page in it needs about 200 bytes of
+/// memory, which then take up half of the budget.
+pub const SPILL_BUDGET_FACTOR: u64 = 10;
+/// The heap memory charged for a spilled page: its block, and an entry in a half-full B-tree.
+pub const SPILL_BLOCK_HEAP_BYTES: usize = 64;
+/// Free slots of a spill file that keep their disk space.
+pub const SPILL_SPARE_SLOTS: u64 = 1024;
+/// The interval at which a spill file returns disk space, and the holes that it punches each time.
+pub const SPILL_TRIM_INTERVAL: Duration = Duration::from_millis(250);
+pub const SPILL_PUNCH_RUNS_MAX: usize = 1024;

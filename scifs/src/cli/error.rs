@@ -123,6 +123,7 @@ fn mount_exit(error: &StartError) -> Exit {
         StartError::State(
             StateError::Io { .. } | StateError::Volatile(_) | StateError::InUse(_) | StateError::Owner(_),
         ) => Exit::Usage,
+        StartError::Spill(_) => Exit::Usage,
         StartError::State(_) => Exit::Failed,
         _ => Exit::System,
     }

@@ -62,6 +62,8 @@ Node options (-o):
   fabric=tcp|verbs      transport (default: tcp); verbs needs rdma-core and an RDMA NIC or
                         soft-RoCE
   memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)
+  spill=DIR             move cold pages to a temporary file in DIR when the cluster's memory is
+                        full, up to ten times memory= (default: off)
   secret=FILE           file holding the cluster's shared secret, with mode 600 (default: a
                         per-user secret, generated on first use; scifs status shows its path)
   config=FILE           TOML file that uses these option names as keys

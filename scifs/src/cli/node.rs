@@ -70,7 +70,7 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     let config = node_config(&options)?;
     scios::logging::init(args.debug)?;
     let mut supervisor = Supervisor::start(&config.name)?;
-    let donor = Arc::new(Donor::start(config, options.state)?);
+    let donor = Arc::new(Donor::start(config, options.state, options.spill_dir.as_deref())?);
     supervisor.serve(&donor, options.metrics.as_ref())?;
     announce(Donor::node(&donor));
     supervisor.wait();

@@ -64,6 +64,7 @@ pub(super) fn status(status: &Value) -> String {
         optional_bytes(&memory["metadata_bytes"]),
         optional_bytes(&memory["free_bytes"]),
     );
+    spill(status, &mut text);
     unavailable_pages(status, &mut text);
     replication(&status["replication"], &mut text);
     state(&status["state"], &mut text);
@@ -94,6 +95,20 @@ pub(super) fn status(status: &Value) -> String {
         );
     }
     text
+}
+
+/// Lists the spill files of this node and of the other members.
+fn spill(status: &Value, text: &mut String) {
+    let others =
+        status["members"].as_array().into_iter().flatten().filter(|member| member["id"] != status["id"]);
+    for (node, is_local) in [(status, true)].into_iter().chain(others.map(|member| (member, false))) {
+        let [used, free] =
+            ["used_bytes", "free_bytes"].map(|key| node["spill"][key].as_u64().unwrap_or_default());
+        if used > 0 || free > 0 || is_local && node["spill"].is_object() {
+            let name = optional_str(&node["name"]);
+            let _ = writeln!(text, "spill on {name}: {} used, {} free", bytes(used), bytes(free));
+        }
+    }
 }
 
 fn unavailable_pages(status: &Value, text: &mut String) {

@@ -102,7 +102,7 @@ impl Engine {
     pub(super) fn evict(&mut self, cx: &mut Context, page: PageId) {
         let idle = |h: &LocalPage| {
             h.busy.is_none()
-                && h.mappers.is_empty()
+                && !h.is_mapped()
                 && !h.keep.is_kept()
                 && matches!(h.state, PageState::Shared | PageState::Exclusive)
         };

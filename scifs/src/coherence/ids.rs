@@ -97,6 +97,8 @@ impl MapperId {
     pub const FILE: Self = Self(0);
     /// All local processes that map frames directly (the userfaultfd fast path).
     pub const VM: Self = Self(1);
+    /// The spill file. The frame may lack the page's contents, so every other use revokes this mapper.
+    pub const DISK: Self = Self(u32::MAX - 2);
     /// Fetches pages for a later access. Unlike `DIRECT`, it accepts a shared copy for a lazy write.
     pub const PREFETCH: Self = Self(u32::MAX - 1);
     /// A single access by the daemon itself (`read` or `write`).

@@ -35,6 +35,10 @@ impl PageView<'_> {
     pub fn was_written(&self) -> Option<bool> {
         self.state.permits(Mode::Read).then_some(self.version != NEVER_WRITTEN)
     }
+
+    pub fn is_spilled(&self) -> bool {
+        self.mappers.iter().any(|(mapper, _)| *mapper == MapperId::DISK)
+    }
 }
 
 /// The directory entry of a page homed on this node.

@@ -187,7 +187,7 @@ impl Engine {
         if self.home_of(page) != Some(self.me) {
             let busy = held.busy.is_some()
                 || held.state.is_pending()
-                || !held.mappers.is_empty()
+                || held.is_mapped()
                 || held.state == PageState::InTransfer;
             return Some(if busy { HandoverState::Busy } else { HandoverState::RemoteHome });
         }

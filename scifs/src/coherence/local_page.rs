@@ -174,6 +174,11 @@ impl LocalPage {
             && !self.has_diffs
     }
 
+    /// Returns whether the page has a mapper other than the disk.
+    pub(super) fn is_mapped(&self) -> bool {
+        self.mappers.iter().any(|(mapper, _)| *mapper != MapperId::DISK)
+    }
+
     /// Returns whether the frame holds a retained copy of a kept page.
     pub(super) fn is_backup(&self) -> bool {
         self.retained.is_some() && self.keep.is_kept()
@@ -246,6 +251,7 @@ impl LocalPage {
             self.hold_until = Nanos::ZERO;
             self.version = 0;
             self.keep = Keep::No;
+            self.unmap(MapperId::DISK, None);
         }
     }
 
@@ -323,7 +329,10 @@ impl LocalPage {
     }
 
     fn conflicts(&self, revocation_for: impl Fn(MapperId, Mode) -> Revocation) -> Conflicts {
-        let all = self.mappers.iter().map(|(mapper, mode)| (*mapper, revocation_for(*mapper, *mode)));
+        let all = self.mappers.iter().map(|&(mapper, mode)| match mapper {
+            MapperId::DISK => (mapper, Revocation::All),
+            _ => (mapper, revocation_for(mapper, mode)),
+        });
         all.filter(|(_, revocation)| *revocation != Revocation::Nothing).collect()
     }
 

@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 
 use super::backup::Keep;
 use super::engine::{Context, Engine, mutant};
-use super::ids::{Epoch, ExtentId, MemberNo, PageId, SegmentId};
+use super::ids::{Epoch, ExtentId, MapperId, MemberNo, PageId, SegmentId};
 use super::input::Violation;
 use super::limits::RETURN_LOOKUPS_MAX;
 use super::local_page::{IN_DOUBT, LocalPage};
@@ -65,7 +65,7 @@ impl Engine {
         active
     }
 
-    /// Returns the state to keep for the next membership. No page may be mapped any more.
+    /// Returns the state to keep for the next membership. Only the disk may still be a mapper.
     pub fn into_retained(mut self) -> Retained {
         // Failures from here on were not seen by this engine.
         let unseen = self.epoch().next();
@@ -85,7 +85,12 @@ impl Engine {
         let valid_until = u32::try_from(unseen.0).ok().and_then(NonZeroU32::new).unwrap_or(IN_DOUBT);
         for held in self.held.values_mut() {
             let retained = if held.state.has_frame() { Some(valid_until) } else { held.retained };
-            *held = LocalPage { retained, version: held.version, ..LocalPage::default() };
+            let mappers = held
+                .mappers
+                .drain(..)
+                .filter(|(mapper, _)| *mapper == MapperId::DISK && retained.is_some())
+                .collect();
+            *held = LocalPage { retained, version: held.version, mappers, ..LocalPage::default() };
         }
         self.held.retain(|held| !held.is_unused());
         let mut counts = BTreeMap::new();

@@ -420,7 +420,7 @@ impl Departure {
         let missing = |needed: u64, recipients: &[(NodeId, Capacity)]| {
             recipients.iter().fold(needed, |rest, (_, capacity)| rest.saturating_sub(capacity.bytes))
         };
-        if missing(backend.memory.status().segments_bytes, recipients) == 0 {
+        if missing(backend.memory.stored_bytes(), recipients) == 0 {
             return Ok(());
         }
         let start = Instant::now();
@@ -500,7 +500,7 @@ impl Departure {
     fn discard_pages(&self) -> LeaveOutcome {
         let lost_bytes = match self.backend() {
             Ok(backend) => backend.pager.usage().retained_bytes,
-            Err(_) => self.node.memory().status().segments_bytes,
+            Err(_) => self.node.memory().stored_bytes(),
         };
         tracing::error!(lost_bytes, "forced to leave; data held only by this node is lost");
         self.leave_if_reachable();
@@ -545,7 +545,7 @@ impl Departure {
 
     /// Returns whether this node neither stores a page nor knows where any is.
     fn is_unused(&self) -> bool {
-        self.node.memory().status().segments_bytes == 0
+        self.node.memory().stored_bytes() == 0
             && !self.backend().is_ok_and(|backend| backend.pager.knows_extents())
     }
 

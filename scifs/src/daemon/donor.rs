@@ -12,7 +12,7 @@ use super::hooks::DaemonHooks;
 use super::hot::HotReport;
 use super::resize::{ResizeError, resize};
 use super::state_dir::{StateConfig, StateDir, StateError, unrestored_root, wait_for_restore};
-use super::{Departure, StartError};
+use super::{Departure, StartError, spill_dir};
 use crate::checkpoint::cut::ClusterSource;
 use crate::checkpoint::image::ImageError;
 use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, Session};
@@ -37,19 +37,26 @@ pub struct Donor {
 
 impl Donor {
     /// Joins or creates the cluster, and waits until it has restored its checkpoint, if there is one.
-    pub fn start(config: NodeConfig, state: Option<StateConfig>) -> Result<Self, StartError> {
-        Self::start_with(config, state, FuseConfig::default())
+    pub fn start(
+        config: NodeConfig,
+        state: Option<StateConfig>,
+        spill_dir: Option<&Path>,
+    ) -> Result<Self, StartError> {
+        Self::start_with(config, state, spill_dir, FuseConfig::default())
     }
 
     /// Starts a node that will serve a mount.
     pub(super) fn start_with(
         config: NodeConfig,
         state: Option<StateConfig>,
+        spill_dir: Option<&Path>,
         fuse_config: FuseConfig,
     ) -> Result<Self, StartError> {
+        let spill = spill_dir.map(spill_dir::create_file).transpose()?;
         let dir = state.map(|state| StateDir::open(state, config.join.is_empty())).transpose()?;
         let image = dir.as_ref().map(StateDir::latest).transpose()?.flatten();
         let donor = Self::join(config, image.as_ref().map_or_else(empty_root, unrestored_root), fuse_config)?;
+        spill.into_iter().for_each(|file| donor.node.memory().set_spill(file, donor.node.registry()));
         let (service, timeout) = (donor.service()?, donor.node.config().failure_timeout);
         let resumed = dir.as_ref().map_or(Ok(()), |dir| {
             let backend = service.backend().ok_or(StateError::NotServing)?;

@@ -17,6 +17,7 @@ pub mod notify;
 mod rejoin;
 mod resize;
 mod shutdown;
+mod spill_dir;
 mod state_dir;
 mod transport;
 
@@ -42,6 +43,7 @@ pub use drain::{DrainState, DrainStep};
 pub use hot::{ByteRange, ByteRanges, HotNode, HotReport, HotRow, Sharing};
 pub use resize::ResizeError;
 pub use shutdown::{ShutdownReport, ShutdownStep, checkpoint_members};
+pub use spill_dir::SpillError;
 pub use state_dir::{StateConfig, StateError};
 
 /// The configuration of a mounted node.
@@ -49,6 +51,7 @@ pub use state_dir::{StateConfig, StateError};
 pub struct MountConfig {
     pub node: NodeConfig,
     pub state: Option<StateConfig>,
+    pub spill_dir: Option<PathBuf>,
     pub mountpoint: PathBuf,
     pub kernel_options: KernelMountOptions,
     pub fast_path_users: FastPathUsers,
@@ -70,6 +73,8 @@ pub enum StartError {
     Mount(#[from] MountError),
     #[error(transparent)]
     State(#[from] StateError),
+    #[error(transparent)]
+    Spill(#[from] SpillError),
     #[error("cannot start the file system services: {0}")]
     Services(String),
 }
@@ -101,7 +106,7 @@ impl Mount {
         let fuse_config =
             FuseConfig { consistency, replicas, replicate_interval, workers, ..FuseConfig::default() };
         config.state.iter().try_for_each(|state| state.check_outside(&config.mountpoint))?;
-        let donor = Donor::start_with(config.node, config.state, fuse_config)?;
+        let donor = Donor::start_with(config.node, config.state, config.spill_dir.as_deref(), fuse_config)?;
         let session = donor.mount(&config.mountpoint, &config.kernel_options, config.fast_path_users)?;
         Ok(Self { mountpoint: config.mountpoint, session, donor })
     }

@@ -95,15 +95,15 @@ pub(super) fn file_attr(attr: &Attr, files: &FileTable) -> FileAttr {
     }
 }
 
-/// Computes `st_blocks` from the pages resident on this node. A value below the size makes copy tools look
+/// Computes `st_blocks` from the pages stored on this node. A value below the size makes copy tools look
 /// for holes. It is never 0 for a non-empty file, which some tools would treat as one large hole.
 fn blocks(attr: &Attr, files: &FileTable) -> u64 {
     let total = attr.size.next_multiple_of(PAGE) / 512;
     if attr.kind != Kind::File {
         return total;
     }
-    let resident = files.get(attr.inode).map_or(0, |file| file.memory().resident_pages());
-    (resident * (PAGE / 512)).clamp(total.min(1), total)
+    let stored = files.get(attr.inode).map_or(0, |file| file.stored_pages());
+    (stored * (PAGE / 512)).clamp(total.min(1), total)
 }
 
 /// Extracts the attributes from the result of a lookup or getattr query.

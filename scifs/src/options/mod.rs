@@ -44,6 +44,8 @@ pub struct Options {
     pub fabric: FabricKind,
     /// The frame budget, validated against the host's memory.
     pub memory_bytes: u64,
+    /// The directory for the pages that fit in no node's memory.
+    pub spill_dir: Option<PathBuf>,
     pub secret: Option<PathBuf>,
     /// The consistency model of new files in directories that set none.
     pub consistency: Consistency,
@@ -153,6 +155,7 @@ impl OptionsBuilder {
             join: Vec::new(),
             fabric: FabricKind::Tcp,
             memory_bytes: 0,
+            spill_dir: None,
             secret: None,
             consistency: Consistency::Strict,
             replicas: 1,

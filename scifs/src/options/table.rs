@@ -69,6 +69,9 @@ const OPTIONS: &[OptionSpec] = &[
         builder.memory = Size::parse(text)?;
         Ok(())
     }),
+    value("spill", "spill=/var/tmp", |builder, text| {
+        set(&mut builder.options.spill_dir, Ok(builder.base.join(text)))
+    }),
     value("secret", "secret=/etc/scifs/secret", |builder, text| {
         builder.options.secret = Some(builder.base.join(text));
         Ok(())

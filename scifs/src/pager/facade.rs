@@ -618,10 +618,11 @@ impl Pager {
     /// Returns by how many bytes the cluster is too small if this node's budget were `budget_bytes` and it had
     /// to store `added_bytes` more. Counts pages only if necessary. Blocks.
     pub fn shortage(&self, budget_bytes: u64, added_bytes: u64) -> u64 {
-        let status = self.memory().status();
+        let (status, spill) = (self.memory().status(), self.memory().spill_status());
+        let capacity = budget_bytes + spill.used_bytes + spill.free_bytes;
         let overhead = status.metadata_bytes + status.reserve_bytes + read_reserve(budget_bytes);
-        let excess = |stored: u64| (stored + added_bytes + overhead).saturating_sub(budget_bytes);
-        match excess(status.segments_bytes) {
+        let excess = |stored: u64| (stored + added_bytes + overhead).saturating_sub(capacity);
+        match excess(status.segments_bytes + spill.used_bytes) {
             0 => 0,
             at_most => match self.room_elsewhere(at_most) {
                 room if room >= at_most => 0,

@@ -156,6 +156,15 @@ pub(super) const FULL_HOME_PROBES_MAX: usize = 64;
 pub(super) const EVICTION_TIMEOUT: Duration = Duration::from_millis(50);
 pub(super) const REFUSAL_RETENTION: Duration = Duration::from_millis(200);
 
+/// The pages that are read from the spill file at once, and the longest delay while the budget is overdrawn.
+pub(super) const SPILL_LOAD_PAGES_MAX: usize = 64;
+pub(super) const SPILL_LOAD_DELAY_MAX: Duration = Duration::from_millis(200);
+
+/// A node that can spill keeps the budget divided by the divisor free in addition, up to the maximum. That
+/// absorbs its own writes and the evictions of other members while it waits for the disk.
+pub(super) const SPILL_HEADROOM_DIVISOR: u64 = 8;
+pub(super) const SPILL_HEADROOM_BYTES_MAX: u64 = 16 << 20;
+
 /// Requests that may wait for memory. Further ones fail immediately.
 pub(super) const PARKED_MAX: usize = 4096;
 

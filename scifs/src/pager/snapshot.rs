@@ -156,7 +156,7 @@ impl Snapshot {
                 extents.pop_front();
             }
         }
-        Ok(batch.pages)
+        batch.finish()
     }
 }
 

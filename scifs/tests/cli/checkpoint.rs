@@ -17,7 +17,7 @@ use super::heap::build;
 use super::programs::{Driver, install};
 use super::support::{ChildGuard, Sandbox, assert_success, signal, wait_for};
 
-pub(super) const MIB: usize = 1 << 20;
+pub(crate) const MIB: usize = 1 << 20;
 const PAGE: usize = 4096;
 
 /// Creates an inode of every kind, with every property that a checkpoint keeps.
@@ -43,7 +43,7 @@ os.lchown("a/symlink", 7, 8); os.chmod("empty", 0)
 "#;
 
 /// Returns data in which every page is different.
-pub(super) fn pattern(seed: u32, bytes: usize) -> Vec<u8> {
+pub(crate) fn pattern(seed: u32, bytes: usize) -> Vec<u8> {
     let page =
         |page: usize| [seed, page as u32, u32::MAX, 0].map(u32::to_le_bytes).concat().repeat(PAGE / 16);
     (0..bytes / PAGE).map(page).collect::<Vec<_>>().concat()
@@ -123,7 +123,7 @@ impl Sandbox {
     }
 
     /// Mounts a tmpfs on the directory `disk`, or changes its size.
-    pub(super) fn disk(&self, options: &str) -> String {
+    pub(crate) fn disk(&self, options: &str) -> String {
         let path = self.mkdir("disk");
         assert_success(
             &Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs", &path]).output().unwrap(),
@@ -137,7 +137,7 @@ impl Sandbox {
     }
 
     #[track_caller]
-    pub(super) fn fails(&self, arguments: &[&str], code: i32, message: &str) {
+    pub(crate) fn fails(&self, arguments: &[&str], code: i32, message: &str) {
         let output = self.scifs(arguments);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(

@@ -3,7 +3,7 @@
 mod bad_input;
 mod barriers;
 mod check;
-mod checkpoint;
+pub(crate) mod checkpoint;
 mod containers;
 mod dev;
 mod doctor;

@@ -269,6 +269,32 @@ fn changes_during_a_cut_appear_only_in_the_next() {
 }
 
 #[test]
+fn cut_keeps_spilled_pages_that_change_while_it_is_read() {
+    let sandbox = Sandbox::new("cut-spill");
+    let cluster = Cluster::with_options(1, &format!("memory=16M,spill={}", sandbox.mkdir("spill")));
+    add_ballast(&cluster, 1);
+    let names = ["written", "truncated", "filler"];
+    let mut writer = spawn(&cluster, 0, None, &names, 0);
+    for (name, pages) in names.into_iter().zip([64, 6000, 6000]) {
+        writer.run(&format!("fill {name} 0 {pages} 1"));
+    }
+    let before = read_files(&cluster, 0);
+    // Only these pages are in memory now.
+    (0..2).for_each(|_| drop(writer.run("check filler 0 6000 1")));
+
+    let (source, mut image) = (source(&cluster, 0), Image::default());
+    let opened = image.open(&source);
+    writer.run("fill written 0 64 2");
+    writer.run("truncate truncated 0");
+    // This would reuse the slots of the truncated pages.
+    assert_eq!(writer.run("fill truncated 0 6000 2"), "6000");
+    image.store(opened);
+    image.assert_equals(&before);
+    assert_eq!(image.update(&source), (true, 6064));
+    image.assert_equals(&read_files(&cluster, 0));
+}
+
+#[test]
 fn cut_omits_holes_and_covers_more_extents_than_one_message() {
     const EXTENTS: u64 = 4200;
     let cluster = Cluster::new(2);

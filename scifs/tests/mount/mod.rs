@@ -19,6 +19,7 @@ mod replicas;
 mod resize;
 mod rollback;
 mod single_node;
+mod spill;
 pub(crate) mod support;
 mod truncate;
 mod unmount;

@@ -35,7 +35,7 @@ fn expect_ok_or_eio(process: &mut Process, command: &str) -> Reply {
 }
 
 /// Waits until a node has rejoined. Until then it returns `EIO`.
-fn wait_until_rejoined(cluster: &Cluster, node: usize) {
+pub(super) fn wait_until_rejoined(cluster: &Cluster, node: usize) {
     let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = fs::write(cluster.path(node, "served"), b"again") {
         assert_eq!(error.raw_os_error(), Some(5), "{error}");

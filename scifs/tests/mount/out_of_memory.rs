@@ -152,7 +152,7 @@ fn check_intact_and_recovers(cluster: &Cluster, mut processes: [Process; 2], fil
 }
 
 /// Fills pages, retrying on `ENOSPC`: a node's view of its peers' free memory may be stale.
-fn fill_with_retry(process: &mut Process, file: &str, pages: usize, seed: usize) {
+pub(super) fn fill_with_retry(process: &mut Process, file: &str, pages: usize, seed: usize) {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match process.run(&format!("fill {file} 0 {pages} {seed}")) {

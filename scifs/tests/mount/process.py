@@ -117,6 +117,13 @@ def store_all(name, first, pages, seed):
     return pages
 
 
+def invert(name, pages, word):
+    """Inverts one word of each page through the mapping."""
+    for at in range(8 * int(word), int(pages) * PAGE, PAGE):
+        maps[name][at:at + 8] = bytes(byte ^ 0xFF for byte in maps[name][at:at + 8])
+    return pages
+
+
 def check(name, first, pages, seed):
     """Counts the pages that contain the pattern."""
     return sum(data == pattern(page, int(seed)) for page, data in read_all(name, first, pages))
@@ -358,7 +365,7 @@ COMMANDS = {
     "raw_ioctl": raw_ioctl, "alarm": alarm, "lock_loop": lock_loop, "replace_loop": replace_loop,
     "read_loop": read_loop, "follow_growth": follow_growth, "unlink": os.unlink, "pid": os.getpid,
     "key": key, "keyed_wait": keyed_wait, "claim": claim, "pin": pin, "prefetchv": prefetchv,
-    "relay": relay, "sweep": sweep,
+    "relay": relay, "sweep": sweep, "invert": invert,
     "pin_range": lambda name, *fields: ioctl(name, IOCTL["pin"], struct.pack("<QQ", *map(int, fields)))[0],
     "keyed_pin": lambda name, offset, length: keyed("keyed_pin", name, "<QQ", offset, length),
     "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),

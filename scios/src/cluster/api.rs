@@ -9,6 +9,7 @@ use thiserror::Error;
 use super::message::ClusterMessage;
 use super::state::{Outcome, Rejection, View};
 use super::timing::Timing;
+use crate::memory::SpillStatus;
 use crate::verbs::ConnectError;
 use crate::{Nanos, NodeId};
 
@@ -93,6 +94,7 @@ pub enum Input {
     Announce {
         free: u64,
         load: u32,
+        spill: SpillStatus,
     },
     /// Messages to or from a live member were lost while `View::departures` had this value.
     MessageLoss {

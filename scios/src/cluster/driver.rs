@@ -17,6 +17,7 @@ use super::engine::Cluster;
 use super::message::ClusterMessage;
 use super::state::{Outcome, StateMachine, View};
 use super::status::Status;
+use crate::memory::SpillStatus;
 use crate::rpc::codec::Message;
 use crate::rpc::{Incoming, Listener, Responder, Rpc, Service};
 use crate::verbs::{ConnectError, DownReason, FabricError};
@@ -173,9 +174,9 @@ impl<M: StateMachine> ClusterNode<M> {
         receiver.recv_timeout(timeout * 2).unwrap_or(Err(ProposeError::TimedOut { waited_ms }))
     }
 
-    /// Sets the free memory and load that this node reports to the cluster.
-    pub fn announce(&self, free: u64, load: u32) {
-        self.feed(Input::Announce { free, load });
+    /// Sets the free memory, load and spill space that this node reports to the cluster.
+    pub fn announce(&self, free: u64, load: u32, spill: SpillStatus) {
+        self.feed(Input::Announce { free, load, spill });
     }
 
     /// Reports that messages to or from a live member were lost while `View::departures` was

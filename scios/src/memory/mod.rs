@@ -20,13 +20,14 @@ mod pool;
 mod region;
 mod resident;
 mod segment;
+mod spill;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod windows;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub use budget::{Evictor, MemoryStatus, MetadataCharge};
 pub use diff::{Diff, LINE_BYTES};
@@ -35,6 +36,7 @@ pub use machine::MachineMemory;
 pub use pool::ReuseGuard;
 pub use region::{MemoryError, Region, RegionId, RegionSlice};
 pub use segment::SegmentMemory;
+pub use spill::{SpillBlock, SpillBuffer, SpillFile, SpillStatus};
 
 use crate::limits::{PAGE_BYTES, WINDOW_BYTES, WINDOWS_MAX};
 use crate::metrics::Registry;
@@ -50,6 +52,7 @@ pub struct Memory {
     pool: Option<Arc<FramePool>>,
     windows: Arc<Clock>,
     memfds: Arc<OpenMemfds>,
+    spill: OnceLock<Arc<SpillFile>>,
 }
 
 impl Memory {
@@ -68,7 +71,13 @@ impl Memory {
         let budget = Arc::new(Budget::new(frames));
         let pool =
             FramePool::new(frames.max(limit_bytes / PAGE_BYTES as u64)).or_else(|| FramePool::new(frames));
-        Ok(Arc::new(Self { budget, pool, windows: Clock::new(WINDOWS_MAX), memfds: Arc::default() }))
+        Ok(Arc::new(Self {
+            budget,
+            pool,
+            windows: Clock::new(WINDOWS_MAX),
+            memfds: Arc::default(),
+            spill: OnceLock::new(),
+        }))
     }
 
     /// Sets the size that the budget should have. It grows at once, and shrinks through [`Self::shrink`].
@@ -89,6 +98,24 @@ impl Memory {
     /// Sets or replaces the evictor that is called when the budget is exhausted.
     pub fn set_evictor(&self, evictor: Arc<dyn Evictor>) {
         self.budget.set_evictor(evictor);
+    }
+
+    /// Makes an empty file the spill file, unless there already is one.
+    pub fn set_spill(&self, file: std::fs::File, registry: &Registry) {
+        self.spill.get_or_init(|| SpillFile::new(file, &self.budget, registry));
+    }
+
+    pub fn spill(&self) -> Option<&Arc<SpillFile>> {
+        self.spill.get()
+    }
+
+    pub fn spill_status(&self) -> SpillStatus {
+        self.spill().map(|spill| spill.status()).unwrap_or_default()
+    }
+
+    /// Returns the size of all pages in frames and in the spill file.
+    pub fn stored_bytes(&self) -> u64 {
+        self.status().segments_bytes + self.spill_status().used_bytes
     }
 
     /// Creates the backing store for a segment. No two segments may have the same `id` at the same time.
@@ -119,16 +146,18 @@ impl Memory {
         self.pool.as_ref().map(FramePool::guard)
     }
 
-    /// Returns whether the frame pool caches memory that should be returned to the kernel.
+    /// Returns whether the frame pool or the spill file may have space to return to the kernel.
     pub fn needs_trim(&self) -> bool {
         self.pool.as_ref().is_some_and(|pool| pool.needs_trim(self.budget.free()))
+            || self.spill().is_some_and(|spill| spill.needs_trim())
     }
 
-    /// Returns the frame pool's excess memory to the kernel. May be slow.
+    /// Returns the excess space of the frame pool and the spill file to the kernel. May be slow.
     pub fn trim(&self) {
         if let Some(pool) = &self.pool {
             pool.trim(self.budget.free());
         }
+        self.spill().into_iter().filter(|spill| spill.needs_trim()).for_each(|spill| spill.trim());
     }
 
     pub fn status(&self) -> MemoryStatus {

@@ -153,7 +153,13 @@ fn runs_are_contiguous_and_offsets_match_in_every_window() {
 fn window_eviction_preserves_data_and_spares_hot_windows() {
     const MAX: usize = 4;
     let budget = Arc::new(Budget::new(1 << 12));
-    let memory = Memory { budget, pool: None, windows: Clock::new(MAX), memfds: Arc::default() };
+    let memory = Memory {
+        spill: Default::default(),
+        budget,
+        pool: None,
+        windows: Clock::new(MAX),
+        memfds: Arc::default(),
+    };
     let segments: Vec<_> = (0..10).map(|id| SegmentMemory::new(&memory, id, 2 * PAGE)).collect();
     let slices: Vec<_> = (0..40u64)
         .map(|n| {

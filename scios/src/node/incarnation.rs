@@ -277,7 +277,7 @@ impl Listener for Announcer {
             }
             *due = now + ANNOUNCE_INTERVAL;
         }
-        self.cluster.announce(self.memory.available_bytes(), load_per_mille());
+        self.cluster.announce(self.memory.available_bytes(), load_per_mille(), self.memory.spill_status());
         let (memory, view) = (self.memory.target_bytes(), self.cluster.view());
         if view
             .member(self.id)

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::Incarnation;
 use super::config::NodeConfig;
 use crate::cluster::{Cluster, Quorum, RecoveryState};
-use crate::memory::{Memory, MemoryStatus};
+use crate::memory::{Memory, MemoryStatus, SpillStatus};
 
 /// A node's state and its view of the cluster. The field names are the stable keys of `--json` output.
 #[derive(Clone, Debug, Serialize)]
@@ -37,6 +37,8 @@ pub struct NodeStatus {
     pub absent: Vec<String>,
     pub memory: MemoryStatus,
     pub used_bytes: u64,
+    /// `null` without `spill=`.
+    pub spill: Option<SpillStatus>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -51,13 +53,14 @@ pub struct MemberStatus {
     /// The member's last report, or `null` if none has reached this node.
     pub free_bytes: Option<u64>,
     pub load_per_mille: Option<u32>,
+    pub spill: Option<SpillStatus>,
     pub votes: bool,
     pub leads: bool,
 }
 
 pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &Memory) -> NodeStatus {
     let cluster = incarnation.cluster().status();
-    let memory = memory.status();
+    let (spill, memory) = (memory.spill().map(|_| memory.spill_status()), memory.status());
     let announced = |id| cluster.announcements.iter().find(|a| a.member == id);
     let members = cluster.view.members().map(|member| MemberStatus {
         number: member.number,
@@ -68,6 +71,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         has_state: member.is_persistent,
         free_bytes: announced(member.id).map(|a| a.free),
         load_per_mille: announced(member.id).map(|a| a.load),
+        spill: announced(member.id).map(|a| a.spill),
         votes: cluster.voters.contains(&member.id),
         leads: cluster.leader == Some(member.id),
     });
@@ -97,5 +101,6 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         absent: cluster.view.absent_names(),
         used_bytes: memory.used_bytes(),
         memory,
+        spill,
     }
 }

@@ -26,9 +26,10 @@ impl Sim {
                 (self.random.between(0, nodes as u64), self.random.between(1_000, self.workload.busy_ns));
             self.schedule(after, node as usize, 0, Action::Evict);
         }
-        for _ in 0..self.workload.background_actions {
+        let background = (0..self.workload.background_actions).map(|_| Action::Background);
+        for action in background.chain((0..self.workload.spills).map(|_| Action::Spill)) {
             let (node, after) = (self.random.below(nodes as u64), self.random.below(self.workload.busy_ns));
-            self.schedule(after, node as usize, 0, Action::Background);
+            self.schedule(after, node as usize, 0, action);
         }
     }
 

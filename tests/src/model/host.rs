@@ -92,6 +92,8 @@ pub struct Host {
     pub engine: Engine,
     pub threads: Vec<Thread>,
     pub(super) frames: BTreeMap<PageId, Contents>,
+    /// The pages in `frames` that are on the disk, so that no effect may use them.
+    spilled: BTreeSet<PageId>,
     /// The page cache's private copies.
     pub(super) cache: BTreeMap<PageId, Contents>,
     /// Current mappings, which allow access without a fault.
@@ -113,6 +115,7 @@ pub struct Host {
 pub struct Expelled {
     retained: Retained,
     frames: BTreeMap<PageId, Contents>,
+    spilled: BTreeSet<PageId>,
 }
 
 impl<'a> Context<'a> {
@@ -137,6 +140,7 @@ impl Host {
             engine,
             threads: mappers.iter().map(thread).collect(),
             frames: BTreeMap::new(),
+            spilled: BTreeSet::new(),
             cache: BTreeMap::new(),
             maps: BTreeMap::new(),
             revoking: BTreeMap::new(),
@@ -159,7 +163,7 @@ impl Host {
         self.perform(cx, hello, None, &[])?;
         let Some(memory) = memory else { return Ok(()) };
         self.engine.adopt(memory.retained);
-        self.frames = memory.frames;
+        (self.frames, self.spilled) = (memory.frames, memory.spilled);
         self.feed(cx, Input::Return, &[])
     }
 
@@ -245,6 +249,43 @@ impl Host {
         self.feed(cx, Input::Evict { page, run: 1 }, &[])
     }
 
+    /// Unmaps all pages, and moves the idle ones to the disk.
+    pub fn spill(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
+        self.unmap(cx, |_| true)?;
+        let (mapper, mode, token) = (MapperId::DISK, Mode::Read, Token(0));
+        let unmapped = self.engine.pages().filter(|view| view.mappers.is_empty()).map(|view| view.page);
+        for page in unmapped.filter(|page| self.engine.is_accessible(*page, mapper, mode)).collect::<Vec<_>>()
+        {
+            let consistency = self.lazy.consistency(page, mode);
+            let fault =
+                Fault { page, mapper, mode, overwrite: false, run: 1, token, consistency, keep: false };
+            // The only effect is the `Install`.
+            self.engine.handle(cx.now, Input::Fault(fault));
+            self.spilled.insert(page);
+        }
+        self.settle(cx)
+    }
+
+    /// Fails if an effect needs a page that is on the disk, and discards the spilled pages that it replaces.
+    fn check_spilled(&mut self, effect: &Effect) -> Result<(), Violation> {
+        let is_retained = |page| self.engine.page(page).is_some_and(|view| view.is_retained);
+        let (first, pages) = match *effect {
+            Effect::Send { ref message, .. } if message.body.carries_pages() => (message.page, message.run),
+            Effect::Install { page, .. } => (page, 1),
+            // The pager poisons a retained copy instead.
+            Effect::Patch { page, .. } if !is_retained(page) => (page, 1),
+            Effect::Fill { page } | Effect::Zero { page } | Effect::Free { page } => {
+                self.spilled.remove(&page);
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        let mut pages = (0..pages.into()).filter_map(|n| first.offset_in_extent(n));
+        pages
+            .find(|page| self.spilled.contains(page))
+            .map_or(Ok(()), |page| Err(Violation::MissingData(page)))
+    }
+
     /// Removes the mappings of the selected pages, unless they are being revoked.
     fn unmap(&mut self, cx: &mut Context<'_>, selects: impl Fn(PageId) -> bool) -> Result<(), Violation> {
         let mapped = self.maps.keys().filter(|map| selects(map.0) && !self.revoking.contains_key(map));
@@ -267,7 +308,7 @@ impl Host {
         self.lazy = LazyState::default();
         self.revoking.clear();
         self.unmap(&mut Context::new(Nanos::ZERO, oracle, &mut Replication::default()), |_| true)?;
-        Ok(Expelled { retained: self.engine.into_retained(), frames: self.frames })
+        Ok(Expelled { retained: self.engine.into_retained(), frames: self.frames, spilled: self.spilled })
     }
 
     pub fn is_leaving(&self) -> bool {
@@ -346,6 +387,8 @@ impl Host {
         if mapper.has_private_copy() {
             self.write_back(page);
             self.cache.remove(&page);
+        } else if mapper == MapperId::DISK {
+            self.spilled.remove(&page);
         }
         let held = self.maps.remove(&(page, mapper));
         let left = left.filter(|_| !mapper.has_private_copy() && held.is_some());
@@ -368,6 +411,7 @@ impl Host {
     ) -> Result<Vec<(PageId, MapperId)>, Violation> {
         let mut released = Vec::new();
         for effect in effects {
+            self.check_spilled(&effect)?;
             match effect {
                 Effect::Send { to, message } => {
                     let data = self.attach(&message)?;

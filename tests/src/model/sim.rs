@@ -78,6 +78,7 @@ pub(super) enum Action {
     Timer { page: PageId },
     View { view: usize },
     Evict,
+    Spill,
     Crash,
     Expel,
     Join,
@@ -167,16 +168,16 @@ pub fn run_lazy(seed: u64, mutation: Option<Mutation>) -> Result<Summary, Violat
 /// Works like [`run`] or [`run_lazy`], with two or three replicas of each page.
 pub fn run_replicated(seed: u64, mutation: Option<Mutation>) -> Result<Summary, Violation> {
     let mut random = Random::new(seed);
-    let mut setup =
-        if random.percent(30) { Setup::random(&mut random, seed) } else { Setup::lazy(&mut random, seed) };
+    let mut setup = Setup::replicated(&mut random, seed);
     setup.config = Arc::new(Config { mutation, ..(*setup.config).clone() });
-    (setup.nodes, setup.keeps_an_anchor) = (setup.nodes.max(3), true);
-    let first = random.below(setup.nodes.into());
-    let replicas: Vec<_> =
-        (0..random.between(2, 4)).map(|n| ((first + n) % u64::from(setup.nodes)) as usize).collect();
-    let budget =
-        Budget { flushes: *random.pick(&[2, 10, 60]), repairs: 8, retirements: random.below(3) as u8 };
-    setup.replication = Replication::new(&replicas, setup.pages.clone(), budget);
+    simulate(random, setup)
+}
+
+/// Works like one of the other three, on nodes that keep moving their pages to a disk.
+pub fn run_spilling(seed: u64) -> Result<Summary, Violation> {
+    let mut random = Random::new(seed);
+    let mut setup = [Setup::random, Setup::lazy, Setup::replicated][seed as usize % 3](&mut random, seed);
+    setup.workload.spills = random.between(10, 200);
     simulate(random, setup)
 }
 
@@ -273,6 +274,19 @@ impl Setup {
         setup.pages.retain(|page| page.index < pages_per_extent);
         Self { nodes: random.between(2, 7) as u32, workload: Workload::lazy(random, &setup.pages), ..setup }
     }
+
+    fn replicated(random: &mut Random, seed: u64) -> Self {
+        let mut setup =
+            if random.percent(30) { Self::random(random, seed) } else { Self::lazy(random, seed) };
+        (setup.nodes, setup.keeps_an_anchor) = (setup.nodes.max(3), true);
+        let first = random.below(setup.nodes.into());
+        let replicas: Vec<_> =
+            (0..random.between(2, 4)).map(|n| ((first + n) % u64::from(setup.nodes)) as usize).collect();
+        let budget =
+            Budget { flushes: *random.pick(&[2, 10, 60]), repairs: 8, retirements: random.below(3) as u8 };
+        setup.replication = Replication::new(&replicas, setup.pages.clone(), budget);
+        setup
+    }
 }
 
 impl Sim {
@@ -367,7 +381,7 @@ impl Sim {
                 Action::Break { other } => self.break_connection(node, other),
                 action
                     if self.nodes[node].incarnation == incarnation
-                        || matches!(action, Action::Evict | Action::Background) =>
+                        || matches!(action, Action::Evict | Action::Spill | Action::Background) =>
                 {
                     self.step(node, action)?
                 }
@@ -451,6 +465,7 @@ impl Sim {
                 let page = *self.random.pick(&self.pages);
                 self.with(node, |host, cx| host.evict(cx, page))
             }
+            Action::Spill => self.with(node, Host::spill),
             Action::View { view } => {
                 let input = Input::View(self.membership.views[view].clone());
                 self.with(node, |host, cx| host.feed(cx, input, &[]))

@@ -21,6 +21,8 @@ pub(super) struct Workload {
     pub(super) busy_ns: u64,
     pub(super) until_ns: u64,
     pub(super) background_actions: u64,
+    /// How often a node moves all its idle pages to the disk.
+    pub(super) spills: u64,
     /// The number of additional failures that strike while a diff is in flight.
     pub(super) aimed_failures: u64,
     pub(super) short_of_memory_percent: u64,
@@ -49,6 +51,7 @@ impl Workload {
             busy_ns: 800_000,
             until_ns: u64::MAX,
             background_actions: 0,
+            spills: 0,
             aimed_failures: 0,
             short_of_memory_percent: 0,
         }
@@ -69,6 +72,7 @@ impl Workload {
             busy_ns: u64::from(ops_per_thread) * 100_000,
             until_ns: u64::MAX,
             background_actions: random.below(80),
+            spills: 0,
             aimed_failures: random.below(3),
             short_of_memory_percent: *random.pick(&[0, 0, 10]),
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use scifs::coherence::Mutation;
-use scifs_tests::model::sim::{Summary, run, run_lazy, run_replicated, shares};
+use scifs_tests::model::sim::{Summary, run, run_lazy, run_replicated, run_spilling, shares};
 use scifs_tests::model::violation::Violation;
 
 fn number(variable: &str) -> Option<u64> {
@@ -84,6 +84,11 @@ fn the_simulator_detects_bugs_in_replicas() {
         let is_detected = (0..1_000).any(|seed| run_replicated(seed, Some(mutation)).is_err());
         assert!(is_detected, "{mutation:?} is undetected");
     }
+}
+
+#[test]
+fn spilled_pages_are_read_back_before_any_use() {
+    simulate(300, run_spilling);
 }
 
 #[test]

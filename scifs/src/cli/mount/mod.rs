@@ -110,6 +110,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
         mount: MountConfig {
             node: node_config(&options)?,
             state: options.state,
+            spill_dir: options.spill_dir,
             mountpoint,
             kernel_options,
             fast_path_users: mount.fast_path_users.clone(),

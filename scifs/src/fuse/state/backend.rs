@@ -166,18 +166,21 @@ impl Backend {
         Ok(index)
     }
 
-    /// Returns the total and the free bytes of the cluster, as last announced by its members.
+    /// Returns the total and the free bytes of the cluster's memory and spill files, as last announced.
     pub(crate) fn cluster_memory(&self) -> (u64, u64) {
         let status = self.cluster.status();
-        let announced =
-            |id| status.announcements.iter().find(|entry| entry.member == id).map(|entry| entry.free);
+        let announced = |id| status.announcements.iter().find(|entry| entry.member == id);
         status.view.members().fold((0, 0), |(total, free), member| {
-            let member_free = if member.id == status.id {
-                self.memory.status().free_bytes
+            let (member_free, spill) = if member.id == status.id {
+                (self.memory.status().free_bytes, self.memory.spill_status())
             } else {
-                announced(member.id).unwrap_or(member.memory)
+                announced(member.id)
+                    .map_or((member.memory, Default::default()), |entry| (entry.free, entry.spill))
             };
-            (total + member.memory, free + member_free)
+            (
+                total + member.memory + spill.used_bytes + spill.free_bytes,
+                free + member_free + spill.free_bytes,
+            )
         })
     }
 
@@ -187,6 +190,7 @@ impl Backend {
         for announcement in &status.announcements {
             if let Some(member) = status.view.member(announcement.member) {
                 self.pager.free_memory().set(member.number, announcement.free);
+                self.pager.free_memory().set_spill(member.number, announcement.spill);
             }
         }
         if let Some(local) = status.view.member(status.id) {

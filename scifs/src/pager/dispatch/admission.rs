@@ -15,8 +15,8 @@ use scios::verbs::Fabric;
 use crate::coherence::{Engine, Mode, PageId};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, Run};
-use crate::pager::limits::{PROBE_DELAY, SHARDS, WRITE_TOTAL_TIMEOUT};
-use crate::pager::memory::{FreeMemory, Parked, ReclaimQueue, watermarks};
+use crate::pager::limits::{PROBE_DELAY, SHARDS, SPILL_LOAD_DELAY_MAX, WRITE_TOTAL_TIMEOUT};
+use crate::pager::memory::{FreeMemory, PASS_INTERVAL, Parked, ReclaimQueue, watermarks};
 use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
 
@@ -135,6 +135,16 @@ impl Admission {
     fn reclaim_snapshot(&self, deferred: &mut DeferredActions) -> bool {
         let reclaim = |index: &usize| self.shards.with(*index, deferred, |shard| shard.reclaim_snapshot());
         self.shards.snapshot().exists.load(Ordering::SeqCst) && (0..SHARDS).filter(reclaim).count() > 0
+    }
+
+    /// Lets reclaim catch up with the spilled pages that other members request, for which no frames are
+    /// reserved. Blocks, but only briefly, because reclaim may depend on one of them.
+    pub(super) fn wait_until_not_overdrawn(&self) {
+        let start = Instant::now();
+        while self.memory.status().free_bytes == 0 && start.elapsed() < SPILL_LOAD_DELAY_MAX {
+            self.queue.request_pass();
+            std::thread::sleep(PASS_INTERVAL);
+        }
     }
 
     /// Returns whether there is enough memory to fetch pages speculatively.

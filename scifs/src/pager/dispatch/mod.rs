@@ -6,6 +6,7 @@ mod cache_revoker;
 mod flusher;
 mod process_revoker;
 mod protect;
+mod spill;
 mod timers;
 
 use std::ops::RangeInclusive;
@@ -46,6 +47,8 @@ pub(super) struct Dispatcher {
     recovery_thread: BackgroundThread,
     /// Performs the releases that are large or must wait for the kernel.
     flush_thread: BackgroundThread,
+    /// Reads spilled pages.
+    load_thread: BackgroundThread,
 }
 
 impl Dispatcher {
@@ -77,6 +80,7 @@ impl Dispatcher {
                 reply_thread: BackgroundThread::start("read-replies"),
                 recovery_thread: BackgroundThread::start("recovery"),
                 flush_thread: BackgroundThread::start("flusher"),
+                load_thread: BackgroundThread::start("spill-reads"),
             }
         })
     }
@@ -140,6 +144,7 @@ impl Dispatcher {
             if batch.flush_acks {
                 self.peers.flush();
             }
+            self.load(&batch.loads);
             self.processes.revoke(batch.process_revocations, deferred);
             self.invalidate(batch.invalidations, batch.file_hint, deferred);
             self.set_timers(batch.timers, deferred);
@@ -278,6 +283,7 @@ impl Dispatcher {
         self.reply_thread.stop();
         self.recovery_thread.stop();
         self.flush_thread.stop();
+        self.load_thread.stop();
     }
 }
 

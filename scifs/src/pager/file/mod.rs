@@ -8,6 +8,7 @@ mod pins;
 mod poison;
 mod readahead;
 mod run;
+mod spilled;
 mod state;
 mod table;
 

@@ -19,6 +19,7 @@ use super::layout::{self, Layout, Piece, generation_of};
 use super::pins::Pins;
 use super::poison::PoisonedPages;
 use super::readahead::Readahead;
+use super::spilled::SpilledPages;
 use crate::coherence::PageId;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::failpoint::{self, Step};
@@ -66,6 +67,7 @@ pub struct File {
     deleted: AtomicBool,
     fences: Fences,
     poisoned: PoisonedPages,
+    spilled: SpilledPages,
     lazy: AtomicBool,
     /// Whether the file is replicated (the lowest bit), as of the log index in the other bits.
     replicated: AtomicU64,
@@ -162,6 +164,7 @@ impl File {
             deleted: AtomicBool::new(false),
             fences: Fences::default(),
             poisoned: PoisonedPages::default(),
+            spilled: SpilledPages::default(),
             lazy: AtomicBool::new(false),
             replicated: AtomicU64::new(0),
             pins: RwLock::default(),
@@ -382,6 +385,16 @@ impl File {
         &self.memory
     }
 
+    /// Returns the pages in the spill file. Change them under the shard lock, and add only current ones.
+    pub(in crate::pager) fn spilled(&self) -> &SpilledPages {
+        &self.spilled
+    }
+
+    /// Counts the pages in frames and in the spill file.
+    pub fn stored_pages(&self) -> u64 {
+        self.memory.resident_pages() + self.spilled.count() as u64
+    }
+
     /// Takes one step of [`SegmentMemory::close_memfd`].
     pub(super) fn close_memfd(&mut self, from: u64) -> ControlFlow<bool, u64> {
         self.memory.close_memfd(from).unwrap_or_else(|error| {
@@ -392,7 +405,7 @@ impl File {
 
     /// Returns whether all of this state can be rebuilt from the namespace.
     pub(super) fn is_disposable(&mut self) -> bool {
-        self.memory.resident_pages() == 0
+        self.stored_pages() == 0
             && self.size_state.get_mut().uncommitted.is_none()
             && !self.has_writers()
             && !self.has_poisoned_pages()
@@ -706,6 +719,7 @@ impl File {
         generations.stale_ranges.extend(&changes);
         generations.has_stale_cache |= !changes.is_empty() && self.memory.resident_pages() > 0;
         for (first, last) in &changes {
+            self.spilled.remove_stale((*first, *last), layout);
             // Keep the pages of the new generation that have already arrived.
             let kept: Vec<u32> = generations.newer.range(first..=last).map(|(page, _)| *page).collect();
             let mut at = u64::from(*first);
@@ -731,6 +745,7 @@ impl File {
     pub(in crate::pager) fn reset(&self) {
         self.update_generations(|generations| {
             generations.newer.clear();
+            self.spilled.clear();
             // Another cluster has a different Raft log.
             self.replicated.store(0, Ordering::SeqCst);
             *self.size_state.lock() = SizeState::default();

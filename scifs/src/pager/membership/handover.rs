@@ -178,10 +178,9 @@ impl<'a> Handover<'a> {
     }
 
     fn is_mapped(&self, page: PageId) -> bool {
-        let mapped = self
-            .dispatcher
-            .shards()
-            .inspect(shard_of(page), |engine| engine.page(page).is_some_and(|view| !view.mappers.is_empty()));
+        let mapped = self.dispatcher.shards().inspect(shard_of(page), |engine| {
+            engine.page(page).is_some_and(|view| !view.mappers.is_empty() && !view.is_spilled())
+        });
         mapped == Some(true)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use scios::limits::PAGE_BYTES;
+use scios::memory::SpillStatus;
 
 use super::watermarks::{high_watermark, read_reserve};
 use crate::coherence::limits::EXTENT_PAGES;
@@ -19,6 +20,8 @@ pub struct FreeMemory(Mutex<FxHashMap<u32, Estimate>>);
 pub(crate) enum Room {
     /// So much that it need not evict any pages in turn.
     Ample,
+    /// None, if it has room in its spill file.
+    Disk,
     /// More than its read reserve.
     Some,
     /// None, if it is their home.
@@ -32,6 +35,7 @@ struct Estimate {
     /// The member's memory budget, or 0 if unknown.
     budget: u64,
     announced: u64,
+    spill: SpillStatus,
     /// Bytes assigned in each recent announcement interval, newest first. `announced` may not reflect them
     /// yet.
     assigned: [u64; ANNOUNCEMENT_LAG],
@@ -57,7 +61,11 @@ impl Estimate {
     }
 
     fn fits_extent(&self) -> bool {
-        self.announced >= read_reserve(self.budget) + EXTENT_BYTES
+        self.announced >= read_reserve(self.budget) + EXTENT_BYTES || self.can_spill_extent()
+    }
+
+    fn can_spill_extent(&self) -> bool {
+        self.spill.free_bytes >= EXTENT_BYTES
     }
 }
 
@@ -69,6 +77,11 @@ impl FreeMemory {
         free.announced = free_bytes;
         free.assigned.rotate_right(1);
         free.assigned[0] = 0;
+    }
+
+    /// Records the spill space that a member has announced.
+    pub fn set_spill(&self, member: u32, spill: SpillStatus) {
+        self.0.lock().entry(member).or_default().spill = spill;
     }
 
     /// Records a member's budget, which counts as free until its first announcement.
@@ -97,7 +110,8 @@ impl FreeMemory {
         let members = self.0.lock();
         let qualifies = |member: MemberNo, free: &Estimate| {
             let has_room = match (room, Some(member) == home) {
-                (Room::Ample, _) => free.announced >= high_watermark(free.budget) + EXTENT_BYTES,
+                (Room::Ample, _) => free.announced >= high_watermark(free.budget, free.spill) + EXTENT_BYTES,
+                (Room::Disk, _) => free.can_spill_extent(),
                 (Room::Some, true) => free.announced >= read_reserve(free.budget),
                 (Room::Unknown, true) | (Room::Reserve, _) => true,
                 (_, false) => free.fits_extent(),

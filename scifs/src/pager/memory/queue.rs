@@ -148,7 +148,8 @@ impl ReclaimQueue {
         let is_due = |state: &State| {
             !state.is_reclaiming && state.background.not_before.is_none_or(|at| Instant::now() >= at)
         };
-        if (memory.available_bytes() < high_watermark(budget) || memory.target_bytes() < budget)
+        if (memory.available_bytes() < high_watermark(budget, memory.spill_status())
+            || memory.target_bytes() < budget)
             && is_due(&self.state.lock())
         {
             self.request_pass();

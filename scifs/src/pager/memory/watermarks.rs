@@ -1,11 +1,12 @@
 //! The free-memory thresholds that control admission and reclaim.
 
-use scios::memory::Memory;
+use scios::memory::{Memory, SpillStatus};
 
 use crate::coherence::{Engine, PageId};
 use crate::pager::file::File;
 use crate::pager::limits::{
     CRITICAL_RESERVE_DIVISOR, METADATA_RESERVE_DIVISOR, READ_RESERVE_BYTES_MAX, READ_RESERVE_DIVISOR,
+    SPILL_HEADROOM_BYTES_MAX, SPILL_HEADROOM_DIVISOR,
 };
 
 const LOW_WATERMARK_DIVISOR: u64 = 16;
@@ -13,8 +14,12 @@ const LOW_WATERMARK_DIVISOR: u64 = 16;
 const RECLAIM_HEADROOM_BYTES_MAX: u64 = 32 << 20;
 
 /// Returns the free memory that background reclaim maintains.
-pub(crate) fn high_watermark(budget_bytes: u64) -> u64 {
-    low_watermark(budget_bytes) + (low_watermark(budget_bytes) / 2).min(RECLAIM_HEADROOM_BYTES_MAX)
+pub(crate) fn high_watermark(budget_bytes: u64, spill: SpillStatus) -> u64 {
+    let spill_headroom =
+        (budget_bytes / SPILL_HEADROOM_DIVISOR).min(SPILL_HEADROOM_BYTES_MAX).min(spill.free_bytes);
+    low_watermark(budget_bytes)
+        + (low_watermark(budget_bytes) / 2).min(RECLAIM_HEADROOM_BYTES_MAX)
+        + spill_headroom
 }
 
 /// Returns the free memory below which a node counts as short of memory.

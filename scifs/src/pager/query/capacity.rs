@@ -95,8 +95,9 @@ impl CapacityReporter {
 
     pub(crate) fn respond(&self, query: CapacityQuery, responder: Responder) {
         let (status, stopping) = (self.memory.status(), self.stopping.load(Ordering::Acquire));
+        let spill = self.memory.spill_status();
         let reply = move |free: u64| {
-            let bytes = free.saturating_sub(read_reserve(status.budget_bytes));
+            let bytes = (free + spill.free_bytes).saturating_sub(read_reserve(status.budget_bytes));
             if let Err(error) = responder.reply(&Capacity { bytes, stopping }, &[]) {
                 tracing::debug!(%error, "failed to reply to a capacity query");
             }
@@ -106,7 +107,8 @@ impl CapacityReporter {
         }
         let shards = Arc::clone(&self.shards);
         let scan = move || {
-            let reclaimable = status.segments_bytes.saturating_sub(usage(&shards).retained_bytes);
+            let reclaimable =
+                (status.segments_bytes + spill.used_bytes).saturating_sub(usage(&shards).retained_bytes);
             reply(status.available_bytes() + reclaimable);
         };
         if let Err(error) = self.scanner.execute(scan) {

@@ -2,12 +2,13 @@
 //!
 //! It releases spare frames first, and then evicts the pages that were used least recently (`clock`). A
 //! redundant copy is dropped. Any other page moves to its home or, since a page need not be stored there, to
-//! the member with the most free memory. Eviction is asynchronous and starts in the background, before any
-//! request has to wait. Requests stay parked for as long as it makes progress. Metadata cannot be evicted, so
-//! pages make room for it.
+//! the member with the most free memory. If all are full, it goes to the spill file, or to a member that has
+//! one. Eviction is asynchronous and starts in the background, before any request has to wait. Requests stay
+//! parked for as long as it makes progress. Metadata cannot be evicted, so pages make room for it.
 
 mod clock;
 mod pass;
+mod spills;
 mod transfers;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use scios::limits::PAGE_BYTES;
 
 use self::clock::Clock;
 use self::pass::{Demand, Pass};
+use self::spills::Spills;
 use self::transfers::Transfers;
 use super::dispatch::{Admission, Dispatcher};
 use super::error::PagerError;
@@ -170,8 +172,9 @@ impl Reclaimer {
         let in_flight = transfers.poll(remaining);
         // The frames of evicted pages count as free only after a trim.
         let has_released = self.trim(0);
+        let (spill, before) = (memory.spill_status(), memory.budget_bytes());
         // A shrinking budget leaves programs as much memory as they have while reclaim keeps up with them.
-        memory.shrink(low_watermark(memory.budget_bytes()).midpoint(high_watermark(memory.budget_bytes())));
+        memory.shrink(low_watermark(before).midpoint(high_watermark(before, spill)));
         let (budget, reserve) = (memory.budget_bytes(), read_reserve(memory.budget_bytes()));
         let missing = |target: u64| {
             let pages = target.saturating_sub(memory.available_bytes()).div_ceil(PAGE_BYTES as u64) as usize;
@@ -180,7 +183,8 @@ impl Reclaimer {
         let urgent_bytes = (URGENT_RECLAIM_PAGES * PAGE_BYTES as u64).min(reserve);
         let urgent =
             if is_waiting || only_reserve_left(memory) { missing(reserve + urgent_bytes) } else { 0 };
-        let pages = missing(high_watermark(budget).max(if for_peers { 2 * reserve } else { 0 })).max(urgent);
+        let pages =
+            missing(high_watermark(budget, spill).max(if for_peers { 2 * reserve } else { 0 })).max(urgent);
         let probes = if is_waiting { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
         let (dispatcher, files, free) = (&self.dispatcher, &*self.files, &*self.free);
         transfers.is_exchanging &= is_critical(memory);
@@ -188,8 +192,9 @@ impl Reclaimer {
         let demand = Demand { pages, urgent, probes, exchange, is_waiting };
         // Parked requests keep waiting if there is enough memory but new ones take it first.
         let progressed = has_released || pages == 0;
+        let spills = Spills::new(spill);
         let (progressed, unmet) =
-            Pass { dispatcher, files, free, clock, transfers, demand, progressed }.run();
+            Pass { dispatcher, files, free, clock, transfers, spills, demand, progressed }.run();
         let is_stuck = clock.is_exhausted(memory.status().segments_bytes / PAGE_BYTES as u64);
         let starts_exchange =
             (is_stuck || is_waiting && unmet.urgent > 0) && is_exhausted(memory) && !transfers.is_exchanging;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use scios::limits::PAGE_BYTES;
 
 use super::clock::Clock;
+use super::spills::Spills;
 use super::transfers::Transfers;
 use crate::coherence::{Input, MemberNo, Mode, PageId, PageState};
 use crate::pager::dispatch::Dispatcher;
@@ -34,6 +35,7 @@ pub(super) struct Pass<'a> {
     pub(super) free: &'a FreeMemory,
     pub(super) clock: &'a mut Clock,
     pub(super) transfers: &'a mut Transfers,
+    pub(super) spills: Spills,
     pub(super) demand: Demand,
     /// Memory was freed, or will be once a transfer or a flush completes.
     pub(super) progressed: bool,
@@ -45,6 +47,8 @@ enum Eviction {
     /// Another member has a copy that it must retain.
     Drop,
     Move,
+    /// The page is a replica, which must stay on this node.
+    Spill,
 }
 
 impl Pass<'_> {
@@ -74,7 +78,7 @@ impl Pass<'_> {
                 self.evict(run);
             }
         }
-        (self.progressed, self.demand)
+        (self.spills.write(self.dispatcher, self.files.memory()) || self.progressed, self.demand)
     }
 
     /// Unmaps the evictable pages of a run and queues them.
@@ -82,7 +86,7 @@ impl Pass<'_> {
         let (mut pages, mut cached, mut mapped) = (Vec::new(), Vec::new(), Vec::new());
         let dispatcher = self.dispatcher;
         dispatcher.with_shard(shard_of(run.first), |shard| {
-            let can_move = self.destination(shard, run).is_some();
+            let can_move = self.spills.has_room() || self.destination(shard, run).is_some();
             for page in run.iter() {
                 let is_evictable = |eviction| can_move || eviction == Eviction::Drop;
                 if !self.classify(shard, file, page).is_some_and(is_evictable) || !shard.deactivate(page) {
@@ -106,12 +110,13 @@ impl Pass<'_> {
     fn evict(&mut self, run: Run) {
         let (dispatcher, file) = (self.dispatcher, self.files.get(inode_of(run.first)));
         dispatcher.with_shard(shard_of(run.first), |shard| {
-            let (mut dropped, mut moved) = (Vec::new(), Vec::new());
+            let (mut dropped, mut moved, mut kept) = (Vec::new(), Vec::new(), Vec::new());
             for page in run.iter() {
                 let (true, Some(file)) = (shard.take_inactive(page), &file) else { continue };
                 match self.classify(shard, file, page) {
                     Some(Eviction::Drop) => dropped.push(page),
                     Some(Eviction::Move) => moved.push(page),
+                    Some(Eviction::Spill) => kept.push(page),
                     None => {}
                 }
             }
@@ -119,8 +124,12 @@ impl Pass<'_> {
                 shard.input(Input::Evict { page: run.first, run: run.pages });
                 self.on_evicted(run, None);
             }
+            message_runs(&kept).for_each(|run| self.spill(run));
             for run in message_runs(&moved) {
-                let Some((to, room)) = self.destination(shard, run) else { break };
+                let Some((to, room)) = self.destination(shard, run) else {
+                    self.spill(run);
+                    continue;
+                };
                 let is_home = shard.engine().and_then(|engine| engine.home(run.first)) == Some(to);
                 let (page, pages) = (run.first, run.pages);
                 shard.input(if is_home && room != Room::Reserve {
@@ -139,9 +148,18 @@ impl Pass<'_> {
 
     fn on_evicted(&mut self, run: Run, to: Option<MemberNo>) {
         self.transfers.begin(run, to);
-        self.demand.pages = self.demand.pages.saturating_sub(run.pages.into());
-        self.demand.exchange = self.demand.exchange.saturating_sub(run.pages.into());
-        self.demand.urgent = self.demand.urgent.saturating_sub(run.pages.into());
+        self.reduce_demand(run.pages);
+    }
+
+    fn spill(&mut self, run: Run) {
+        let pages = self.spills.push(run);
+        self.reduce_demand(pages);
+    }
+
+    fn reduce_demand(&mut self, pages: u16) {
+        self.demand.pages = self.demand.pages.saturating_sub(pages.into());
+        self.demand.urgent = self.demand.urgent.saturating_sub(pages.into());
+        self.demand.exchange = self.demand.exchange.saturating_sub(pages.into());
     }
 
     /// Chooses the member to take over pages, and returns how much room it needed to qualify.
@@ -153,41 +171,49 @@ impl Pass<'_> {
         let choose = |room| match room {
             Room::Unknown => self.free.choose_recipient(home, room, |member| member != me),
             Room::Reserve => self.free.choose_in_turn(self.transfers.count, is_willing),
-            Room::Ample | Room::Some => self.free.choose_recipient(home, room, is_willing),
+            Room::Ample | Room::Disk | Room::Some => self.free.choose_recipient(home, room, is_willing),
         };
-        [
+        let rooms = [
             (Room::Ample, true),
+            (Room::Disk, true),
             (Room::Some, urgent > 0),
             (Room::Reserve, exchange > 0),
             (Room::Unknown, probes > 0),
-        ]
-        .into_iter()
-        .filter(|(_, is_allowed)| *is_allowed)
-        .find_map(|(room, _)| Some((choose(room)?, room)))
+        ];
+        // The local disk is better than a member that would have to evict other pages in turn.
+        let tried = if self.spills.has_room() { 1 } else { rooms.len() };
+        let mut allowed = rooms.into_iter().take(tried).filter(|(_, is_allowed)| *is_allowed);
+        allowed.find_map(|(room, _)| Some((choose(room)?, room)))
     }
 
     /// Returns how a page can be evicted once it is unmapped. If it cannot be, helps it along if possible.
     fn classify(&mut self, shard: &mut ShardContext<'_>, file: &File, page: PageId) -> Option<Eviction> {
+        if shard.tidy_spilled(file, page) {
+            return None;
+        }
         let engine = shard.engine()?;
         let Some(view) = engine.page(page) else {
             file.release(page, 1);
             self.progressed = true;
             return None;
         };
+        let is_idle = !view.busy
+            && matches!(view.state, PageState::Shared | PageState::Exclusive)
+            && !shard.is_invalidating(page);
         if view.is_kept {
             let writes = self.dispatcher.shards().writes();
             if writes.is_unflushed(file.inode(), page.index) {
                 writes.request_flush();
                 self.progressed = true;
+            } else if self.spills.has_room() && is_idle {
+                return Some(Eviction::Spill);
             }
         } else if let Some(new_owner) = engine.transfer_recipient(page) {
             shard.request_ack_flush(new_owner, page);
             self.progressed = true;
         } else if view.busy {
             self.progressed = true;
-        } else if matches!(view.state, PageState::Shared | PageState::Exclusive)
-            && !shard.is_invalidating(page)
-        {
+        } else if is_idle {
             return Some(if engine.must_retain(page) { Eviction::Move } else { Eviction::Drop });
         }
         None

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use scios::memory::SpillBlock;
 use scios::{Nanos, NodeId};
 use smallvec::SmallVec;
 
@@ -34,6 +35,8 @@ pub(crate) struct DeferredActions {
     /// Usually the file of the last invalidation, which saves a table lookup.
     pub(crate) file_hint: Option<Arc<File>>,
     pub(crate) process_revocations: Vec<ProcessRevocation>,
+    /// Pages to read back from the spill file.
+    pub(crate) loads: Vec<(PageId, Arc<SpillBlock>)>,
     /// The tokens of the diffs that are done, and how many of them were lost.
     pub(crate) finished_diffs: Vec<Token>,
     pub(crate) lost_diffs: usize,
@@ -60,6 +63,7 @@ impl DeferredActions {
             && self.gated_faults.is_empty()
             && self.invalidations.is_empty()
             && self.process_revocations.is_empty()
+            && self.loads.is_empty()
             && self.finished_diffs.is_empty()
             && self.flushes.is_empty()
             && self.disconnects.is_empty()

@@ -94,10 +94,12 @@ impl ShardContext<'_> {
     /// Requests the pages of `run` that are neither held nor in flight.
     pub(crate) fn read_ahead(&mut self, run: Run, mode: Mode) {
         let Some(engine) = self.serving_engine() else { return };
-        // Replace backups. For a writer, also upgrade shared pages, unless that would need a page cache
-        // invalidation.
+        // Replace backups and load spilled pages. For a writer, also upgrade shared pages, unless that would
+        // need a page cache invalidation.
         let may_be_upgraded = |known: &PageView<'_>| {
-            (mode == Mode::Write && known.state == PageState::Shared || known.is_kept && known.is_retained)
+            (mode == Mode::Write && known.state == PageState::Shared
+                || known.is_kept && known.is_retained
+                || known.is_spilled())
                 && !known.busy
                 && known.mappers.iter().all(|(mapper, _)| !mapper.has_private_copy())
         };

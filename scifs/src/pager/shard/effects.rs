@@ -42,7 +42,7 @@ impl ShardContext<'_> {
         self.apply_follow_ups();
     }
 
-    pub(super) fn apply_follow_ups(&mut self) {
+    pub(crate) fn apply_follow_ups(&mut self) {
         while let Some(input) = self.follow_ups.pop_front() {
             if let Input::Released { page, run, mapper, .. } = input
                 && !self.shard.twins.is_empty()
@@ -61,6 +61,7 @@ impl ShardContext<'_> {
         let mut effects = Effects::default();
         engine.step(now, input, &mut effects);
         let arrivals = has_snapshot.then(|| self.before_effects(effects.as_slice()));
+        self.discard_blocks(effects.as_slice());
         self.drain_staging(effects.as_slice());
         self.fill_batch(effects.as_slice(), read_only);
         self.perform_all(&mut effects);
@@ -171,6 +172,8 @@ impl ShardContext<'_> {
             }
         } else if mapper == MapperId::VM && !stale {
             self.revoke_from_processes(page, retained);
+        } else if mapper == MapperId::DISK && !stale {
+            self.revoke_from_disk(page);
         } else {
             // The contents of a stale page no longer matter, so there is no need to wait for the kernel.
             self.queue_release(page, mapper, None);

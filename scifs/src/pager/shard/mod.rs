@@ -2,8 +2,9 @@
 //!
 //! Extents are hashed to shards. [`Shards`] locks one and lends it out as a [`ShardContext`], which steps the
 //! engine and performs its effects (`effects`), exchanges messages (`messages`), stores page data (`frames`)
-//! and serves the three mappers (`direct`, `page_cache`, `processes`), whose lazy writes it tracks (`twins`).
-//! It never calls a higher layer of the pager, and records such work in [`DeferredActions`] instead.
+//! and serves the mappers (`direct`, `page_cache`, `processes`, `spill`), whose lazy writes it tracks
+//! (`twins`). It never calls a higher layer of the pager, and records such work in [`DeferredActions`]
+//! instead.
 
 mod acks;
 mod contention;
@@ -17,6 +18,7 @@ mod page_cache;
 mod processes;
 mod snapshot;
 mod spare_frames;
+mod spill;
 mod staging;
 mod tokens;
 mod twins;

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::slice::ChunksExactMut;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use scios::NodeId;
 use scios::limits::PAGE_BYTES;
+use scios::memory::SpillBlock;
 use smallvec::SmallVec;
 
 use super::ShardContext;
@@ -28,15 +30,17 @@ pub(crate) struct SnapshotFlags {
 
 /// Collects the pages of one read.
 pub(crate) struct Batch<'a> {
-    pub(crate) pages: Vec<(Extent, PageMask)>,
+    pages: Vec<(Extent, PageMask)>,
     /// The pages of one mask must be added in ascending order.
     last: Option<PageId>,
     free: ChunksExactMut<'a, u8>,
+    /// The pages that `finish` still has to read.
+    spilled: Vec<(PageId, Arc<SpillBlock>, &'a mut [u8])>,
 }
 
 impl<'a> Batch<'a> {
     pub(crate) fn new(data: &'a mut [u8]) -> Self {
-        Self { pages: Vec::new(), last: None, free: data.chunks_exact_mut(PAGE_BYTES) }
+        Self { pages: Vec::new(), last: None, free: data.chunks_exact_mut(PAGE_BYTES), spilled: Vec::new() }
     }
 
     pub(crate) fn room(&self) -> usize {
@@ -44,7 +48,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Adds a page, and returns the place for its contents. There must be room.
-    fn push(&mut self, page: PageId) -> &mut [u8] {
+    fn push(&mut self, page: PageId) -> &'a mut [u8] {
         let (extent, mask) = (Extent::of(page), PageMask::of(page));
         match self.pages.last_mut().filter(|(last, _)| *last == extent && Some(page) > self.last) {
             Some((_, pages)) => *pages = *pages | mask,
@@ -52,6 +56,25 @@ impl<'a> Batch<'a> {
         }
         self.last = Some(page);
         self.free.next().unwrap_or_default()
+    }
+
+    fn push_spilled(&mut self, page: PageId, block: Arc<SpillBlock>) {
+        let into = self.push(page);
+        self.spilled.push((page, block, into));
+    }
+
+    /// Reads the spilled pages, and returns all pages. The caller must hold no shard lock.
+    pub(crate) fn finish(self) -> Result<Vec<(Extent, PageMask)>, SnapshotError> {
+        let blocks: Vec<&SpillBlock> = self.spilled.iter().map(|(_, block, _)| &**block).collect();
+        let (mut buffer, intact) = SpillBlock::read_all(&blocks);
+        for (((page, _, into), bytes), is_intact) in self.spilled.into_iter().zip(buffer.pages()).zip(intact)
+        {
+            if !is_intact {
+                return Err(SnapshotError::Poisoned(inode_of(page)));
+            }
+            into.copy_from_slice(bytes);
+        }
+        Ok(self.pages)
     }
 }
 
@@ -72,18 +95,23 @@ struct Contents {
     is_scanned: bool,
     /// Whether pages that arrive may be newer than the snapshot.
     is_sealed: bool,
-    /// The pages of the snapshot that may still be read. They are in their frames, unless they are in
-    /// `copies`.
+    /// The pages of the snapshot that may still be read. They are in their frames or blocks, unless they are
+    /// in `copies` or `blocks`.
     unread: PageSet,
     /// The pages that this node has written between the base and the snapshot.
     changed: PageSet,
     copies: BTreeMap<PageId, Result<Box<[u8]>, SnapshotError>>,
+    /// Keeping the block of a spilled page takes the place of a copy.
+    blocks: BTreeMap<PageId, Arc<SpillBlock>>,
 }
 
 impl Tracking {
     pub(super) fn heap_bytes(&self) -> usize {
         let contents = |contents: &Contents| {
-            contents.unread.heap_bytes() + contents.changed.heap_bytes() + contents.copies.len() * PAGE_BYTES
+            contents.unread.heap_bytes()
+                + contents.changed.heap_bytes()
+                + contents.copies.len() * PAGE_BYTES
+                + 2 * contents.blocks.len() * size_of::<(PageId, Arc<SpillBlock>)>()
         };
         let sets = self.bases.iter().map(|(_, pages)| pages).chain(&self.writable);
         sets.map(PageSet::heap_bytes).sum::<usize>() + self.contents.as_ref().map_or(0, contents)
@@ -171,9 +199,16 @@ impl ShardContext<'_> {
 
     /// Copies a page if the snapshot still needs its frame.
     pub(super) fn preserve(&mut self, page: PageId) {
-        let is_needed =
-            |contents: &mut Contents| contents.unread.contains(page) && !contents.copies.contains_key(&page);
+        let is_needed = |contents: &mut Contents| {
+            contents.unread.contains(page)
+                && !contents.copies.contains_key(&page)
+                && !contents.blocks.contains_key(&page)
+        };
         if !self.contents().is_some_and(is_needed) {
+            return;
+        }
+        if let Some((block, contents)) = self.unpoisoned_block(page).zip(self.contents()) {
+            contents.blocks.insert(page, block);
             return;
         }
         let is_out_of_memory = &self.env.snapshot.is_out_of_memory;
@@ -194,6 +229,10 @@ impl ShardContext<'_> {
         let Some(contents) = self.contents() else { return };
         let pages: Vec<_> = contents.unread.pages_in(&segments(inode)).filter(is_discarded).collect();
         pages.into_iter().for_each(|page| self.preserve(page));
+    }
+
+    fn unpoisoned_block(&mut self, page: PageId) -> Option<Arc<SpillBlock>> {
+        self.existing_file(page).filter(|file| !file.is_poisoned(page))?.spilled().get(page)
     }
 
     fn read_frame(&mut self, page: PageId, into: &mut [u8]) -> Result<(), SnapshotError> {
@@ -258,10 +297,13 @@ impl ShardContext<'_> {
     }
 
     pub(crate) fn skip_snapshot_pages(&mut self, extent: Extent, pages: PageMask) {
-        let Some(Contents { unread, copies, .. }) = self.contents() else { return };
+        let Some(Contents { unread, copies, blocks, .. }) = self.contents() else { return };
         let skipped = unread.remove(extent, pages);
-        if !copies.is_empty() {
-            skipped.offsets().for_each(|offset| drop(copies.remove(&extent.page(offset))));
+        if !copies.is_empty() || !blocks.is_empty() {
+            for page in skipped.offsets().map(|offset| extent.page(offset)) {
+                copies.remove(&page);
+                blocks.remove(&page);
+            }
         }
     }
 
@@ -275,9 +317,13 @@ impl ShardContext<'_> {
         let mut rest = unread.get(extent);
         let pages = unread.remove(extent, rest.take_first(batch.room()));
         for page in pages.offsets().map(|offset| extent.page(offset)) {
-            match self.contents().and_then(|contents| contents.copies.remove(&page)) {
-                Some(copy) => batch.push(page).copy_from_slice(&copy?),
-                None => self.read_frame(page, batch.push(page))?,
+            let Contents { copies, blocks, .. } = self.valid_contents()?;
+            if let Some(copy) = copies.remove(&page) {
+                batch.push(page).copy_from_slice(&copy?);
+            } else if let Some(block) = blocks.remove(&page).or_else(|| self.unpoisoned_block(page)) {
+                batch.push_spilled(page, block);
+            } else {
+                self.read_frame(page, batch.push(page))?;
             }
         }
         Ok(rest.is_empty())

@@ -137,7 +137,7 @@ impl<M: StateMachine> Cluster<M> {
                     self.read_lease.request(cx, leader);
                 }
             }
-            Input::Announce { free, load } => lease.set_load(free, load),
+            Input::Announce { free, load, spill } => lease.set_load(free, load, spill),
             Input::MessageLoss { departures_seen } => {
                 proposals.report_message_loss(cx, replica.view(), departures_seen);
             }

@@ -144,6 +144,7 @@ fn full_cluster_rejects_joins_and_renews_every_lease() {
             sent_at: Nanos(5),
             free: n,
             load: 0,
+            spill: Default::default(),
             cursor: Cursor::default(),
             unreachable: Vec::new(),
         });

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     fn announcement(n: u64) -> Announcement {
-        Announcement { member: NodeId::new(n).unwrap(), free: n, load: 0 }
+        Announcement { member: NodeId::new(n).unwrap(), free: n, load: 0, spill: Default::default() }
     }
 
     #[test]

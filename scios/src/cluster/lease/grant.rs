@@ -19,7 +19,7 @@ pub(crate) struct GrantHandler<'a> {
 
 impl GrantHandler<'_> {
     pub(crate) fn on_renew(self, cx: &mut Context, from: NodeId, request: RenewRequest) {
-        let RenewRequest { sent_at, free, load, cursor, unreachable } = request;
+        let RenewRequest { sent_at, free, load, spill, cursor, unreachable } = request;
         self.detector.on_unreachable_report(from, unreachable);
         if !self.raft.is_leader() {
             let leader = self.raft.leader().filter(|id| *id != from).and_then(|id| self.view.member(id));
@@ -33,7 +33,7 @@ impl GrantHandler<'_> {
             // A member that is being removed gets no reply until the removal is applied.
             Some(member) if member.leaving || self.detector.ignores(from) => {}
             Some(_) => {
-                self.announcements.update(Announcement { member: from, free, load });
+                self.announcements.update(Announcement { member: from, free, load, spill });
                 let (cursor, announcements) = self.announcements.since(cursor);
                 cx.send(from, Payload::Granted(LeaseGrant { sent_at, cursor, announcements }));
             }

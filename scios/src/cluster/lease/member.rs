@@ -10,6 +10,7 @@ use crate::cluster::context::Context;
 use crate::cluster::message::{Announcement, Cursor, LeaseGrant, Payload, RenewRequest};
 use crate::cluster::raft::RaftNode;
 use crate::cluster::state::View;
+use crate::memory::SpillStatus;
 use crate::{Nanos, NodeId};
 
 /// Grants are accepted for this many of the most recent requests.
@@ -30,6 +31,7 @@ pub(crate) struct MemberLease {
     // The remaining fields are piggybacked on each request.
     free: u64,
     load: u32,
+    spill: SpillStatus,
     cursor: Cursor,
     unreachable: UnreachablePeers,
 }
@@ -59,8 +61,8 @@ impl MemberLease {
         cx.emit(Effect::Lease { until: self.until });
     }
 
-    pub(crate) fn set_load(&mut self, free: u64, load: u32) {
-        (self.free, self.load) = (free, load);
+    pub(crate) fn set_load(&mut self, free: u64, load: u32, spill: SpillStatus) {
+        (self.free, self.load, self.spill) = (free, load, spill);
     }
 
     pub(crate) fn set_unreachable(&mut self, now: Nanos, peers: impl Iterator<Item = NodeId>) {
@@ -100,7 +102,12 @@ impl MemberLease {
             }
         } else if leader_lease.may_grant(now, raft) {
             self.next_renewal = now + timing.renew;
-            announcements.update(Announcement { member: cx.id(), free: self.free, load: self.load });
+            announcements.update(Announcement {
+                member: cx.id(),
+                free: self.free,
+                load: self.load,
+                spill: self.spill,
+            });
             self.record_request(now);
             self.extend(cx, now);
         }
@@ -141,8 +148,8 @@ impl MemberLease {
     fn send_request(&mut self, cx: &mut Context, to: NodeId) {
         let (sent_at, unreachable) = (cx.now(), self.unreachable.report(cx));
         self.record_request(sent_at);
-        let Self { free, load, cursor, .. } = *self;
-        cx.send(to, Payload::Renew(RenewRequest { sent_at, free, load, cursor, unreachable }));
+        let Self { free, load, spill, cursor, .. } = *self;
+        cx.send(to, Payload::Renew(RenewRequest { sent_at, free, load, spill, cursor, unreachable }));
     }
 
     fn record_request(&mut self, sent_at: Nanos) {

@@ -9,6 +9,7 @@ use crate::limits::{
     ADDRESS_BYTES_MAX, ANNOUNCEMENTS_PER_REPLY_MAX, MEMBERS_MAX, NODE_NAME_BYTES_MAX,
     SNAPSHOT_PART_BYTES_MAX, UNREACHABLE_REPORTED_MAX, VOTERS_MAX,
 };
+use crate::memory::SpillStatus;
 use crate::rpc::codec::{Bounded, DecodeError, Message, Reader, Writer};
 use crate::{Epoch, Nanos, NodeId};
 
@@ -192,6 +193,7 @@ pub(super) struct RenewRequest {
     pub(super) sent_at: Nanos,
     pub(super) free: u64,
     pub(super) load: u32,
+    pub(super) spill: SpillStatus,
     pub(super) cursor: Cursor,
     /// Members that the sender needs but cannot connect to.
     #[serde(with = "Bounded::<UNREACHABLE_REPORTED_MAX>")]
@@ -235,6 +237,7 @@ pub struct Announcement {
     pub free: u64,
     /// Load average per CPU, in thousandths.
     pub load: u32,
+    pub spill: SpillStatus,
 }
 
 #[cfg(test)]

@@ -44,13 +44,14 @@ fn raft_snapshot() -> Payload {
 /// Returns an example of each payload with its encoding.
 fn examples() -> Vec<(Payload, &'static [u8])> {
     let (sent_at, cursor) = (Nanos(5), Cursor { term: 1, version: 2 });
-    let announcements = vec![Announcement { member: id(5), free: 6, load: 7 }];
+    let spill = SpillStatus { used_bytes: 3, free_bytes: 4 };
+    let announcements = vec![Announcement { member: id(5), free: 6, load: 7, spill }];
     let contact = Contact { id: id(5), address: "h".into() };
     let accepted = JoinReply::Accepted { number: 2, contacts: vec![contact.clone()] };
     let position = LogPosition { term: 3, index: 4 };
     let plan = RecoveryPlan { cluster: 2, position, survivors: vec![contact.clone()] };
     let probe_reply = RecoveryMessage::ProbeReply { position, has_lease: true, address: "h".into() };
-    let renew = RenewRequest { sent_at, free: 6, load: 7, cursor, unreachable: vec![id(8)] };
+    let renew = RenewRequest { sent_at, free: 6, load: 7, spill, cursor, unreachable: vec![id(8)] };
     vec![
         (join("a", "h"), &[0, 1, b'a', 1, b'h', 4, 0xac, 2]),
         (Payload::JoinReply(accepted), &[1, 0, 2, 1, 5, 1, b'h']),
@@ -58,8 +59,8 @@ fn examples() -> Vec<(Payload, &'static [u8])> {
         (Payload::JoinReply(JoinReply::Rejected(Rejection::Stale)), &[1, 2, 4]),
         (Payload::JoinReply(JoinReply::OtherCluster), &[1, 3]),
         (Payload::Propose { entry: vec![1, 2] }, &[2, 2, 1, 2]),
-        (Payload::Renew(renew), &[3, 5, 6, 7, 1, 2, 1, 8]),
-        (Payload::Granted(LeaseGrant { sent_at, cursor, announcements }), &[4, 5, 1, 2, 1, 5, 6, 7]),
+        (Payload::Renew(renew), &[3, 5, 6, 7, 3, 4, 1, 2, 1, 8]),
+        (Payload::Granted(LeaseGrant { sent_at, cursor, announcements }), &[4, 5, 1, 2, 1, 5, 6, 7, 3, 4]),
         (Payload::NotLeader { leader: Some(contact) }, &[5, 1, 5, 1, b'h']),
         (Payload::Expelled { epoch: Epoch(4) }, &[6, 4]),
         (raft_append(), &[7, 0, 3, 2, 7, 6, 0, 0, 0, 0, 1, 0, 3, 8, 2, 0xaa, 0xbb, 0, 0]),
