@@ -47,6 +47,13 @@ fn spilled_pages(cluster: &Cluster, node: usize) -> usize {
     cluster.status(node)["spill"]["used_bytes"].as_u64().unwrap() as usize / PAGE
 }
 
+fn pages_read(cluster: &Cluster, node: usize) -> u64 {
+    let status = cluster.status(node);
+    let mut families = status["metrics"]["families"].as_array().unwrap().iter();
+    let family = families.find(|family| family["name"] == "scifs_spill_pages_read_total").unwrap();
+    family["series"][0]["value"].as_u64().unwrap()
+}
+
 /// Returns the path of a daemon's spill file in /proc.
 fn spill_file(cluster: &Cluster, node: usize, dir: &str) -> PathBuf {
     let mut files = fs::read_dir(cluster.proc_dir(node).join("fd")).unwrap().map(|file| file.unwrap().path());
@@ -104,19 +111,24 @@ fn spilled_pages_are_coherent_on_all_paths_and_nodes() {
 fn lazy_writes_reach_spilled_copies() {
     let (sandbox, pages) = (Sandbox::new("spill-lazy"), 3 * NODE_PAGES);
     let cluster = start(2, &sandbox.mkdir("spill"), "consistency=lazy");
+    drop(create(&cluster, 1, "ballast", pages));
+    wait_for("node 0 to learn that node 1 is full", || {
+        (cluster.status(0)["members"][1]["spill"]["used_bytes"].as_u64()? > 0).then_some(())
+    });
     drop(create(&cluster, 0, "file", 64));
     let mut writer = open(&cluster, 1, "file");
     writer.run("share file 64");
     // The writer keeps its copies in memory while those of node 0 go to the disk.
-    writer.run("check file 0 64 1");
     let mut filler = open(&cluster, 0, "filler");
     filler.run(&format!("truncate filler {}", pages * PAGE));
-    for first in (0..pages).step_by(256) {
-        assert_eq!(filler.try_run(&format!("fill filler {first} 256 1")), value(256));
+    for first in (0..2 * NODE_PAGES).step_by(256) {
         writer.run("check file 0 64 1");
+        assert_eq!(filler.try_run(&format!("fill filler {first} 256 1")), value(256));
     }
+    let before = pages_read(&cluster, 0);
     writer.run("store_all file 0 64 2");
     writer.run("fsync file");
+    assert!(pages_read(&cluster, 0) > before, "the copies were not spilled");
     check(&cluster, 0, "file", 64, 2);
 }
 

@@ -330,7 +330,7 @@ fn member_with_an_outdated_handover_stays_until_it_repeats_it() {
 fn announcements_reach_every_member() {
     let mut world = cluster_of(5);
     for (at, node) in world.nodes.iter().enumerate() {
-        node.cluster.announce(1000 + at as u64, at as u32);
+        node.cluster.announce(1000 + at as u64, at as u32, Default::default());
     }
     let known = |w: &World| {
         w.nodes.iter().all(|n| {
