@@ -313,22 +313,15 @@ fn allocation_that_cannot_fit_takes_no_memory_and_truncation_frees_one_that_does
 #[test]
 fn overwriting_whole_pages_does_not_fetch_them() {
     let cluster = Cluster::new(3);
-    let received = || {
-        let status = cluster.status(1);
-        let mut families = status["metrics"]["families"].as_array().unwrap().iter();
-        let family = families.find(|family| family["name"] == "scifs_pages_received_total").unwrap();
-        family["series"][0]["value"].as_u64().unwrap()
-    };
     let mut expected = vec![1; 600 * PAGE];
     std::fs::write(cluster.path(0, "file"), &expected).unwrap();
     cluster.open(2, "file").read_exact_at(&mut [0; 8 * PAGE], 0).unwrap();
-    let (file, mut write) = (cluster.open(1, "file"), Vec::new());
-    write.extend((0..40).map(|page| (page * PAGE, PAGE)));
-    write.extend([(40 * PAGE, 200 * PAGE), (400 * PAGE + 1, 100 * PAGE)]);
-    for (offset, bytes) in write {
+    let (file, single_pages) = (cluster.open(1, "file"), (0..40).map(|page| (page * PAGE, PAGE)));
+    for (offset, bytes) in single_pages.chain([(40 * PAGE, 200 * PAGE), (400 * PAGE + 1, 100 * PAGE)]) {
         file.write_all_at(&vec![2; bytes], offset as u64).unwrap();
         expected[offset..offset + bytes].fill(2);
     }
-    assert_eq!(received(), 2, "only the ends of the unaligned write need their old contents");
+    let received = cluster.counter(1, "scifs_pages_received_total");
+    assert_eq!(received, 2, "only the ends of the unaligned write need their old contents");
     assert!((0..3).all(|node| std::fs::read(cluster.path(node, "file")).unwrap() == expected));
 }

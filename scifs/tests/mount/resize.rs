@@ -53,11 +53,7 @@ fn bad_sizes_are_refused_and_change_nothing() {
     for (size, reason) in
         [("24M", "would lack"), ("1K", "out of range"), ("9P", "out of range"), ("big", "not a size")]
     {
-        let output = cluster.command("resize", 0, &[size]);
-        assert!(
-            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason),
-            "{output:?}"
-        );
+        cluster.assert_fails("resize", &[size], reason);
     }
     assert_eq!(cluster.status(0)["memory"]["budget_bytes"], 64 * MIB);
     resize(&cluster, 0, "40M");

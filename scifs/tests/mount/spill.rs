@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate};
 use rustix::process::Signal;
@@ -48,27 +48,13 @@ fn spilled_pages(cluster: &Cluster, node: usize) -> usize {
 }
 
 fn pages_read(cluster: &Cluster, node: usize) -> u64 {
-    let status = cluster.status(node);
-    let mut families = status["metrics"]["families"].as_array().unwrap().iter();
-    let family = families.find(|family| family["name"] == "scifs_spill_pages_read_total").unwrap();
-    family["series"][0]["value"].as_u64().unwrap()
+    cluster.counter(node, "scifs_spill_pages_read_total")
 }
 
 /// Returns the path of a daemon's spill file in /proc.
 fn spill_file(cluster: &Cluster, node: usize, dir: &str) -> PathBuf {
     let mut files = fs::read_dir(cluster.proc_dir(node).join("fd")).unwrap().map(|file| file.unwrap().path());
     files.find(|file| file.read_link().is_ok_and(|target| target.starts_with(dir))).unwrap()
-}
-
-/// Runs a subcommand of `scifs`, with the first mountpoint before its other arguments.
-fn assert_fails(cluster: &Cluster, arguments: &[&str], message: &str) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_scifs"));
-    command.arg(arguments[0]).arg(cluster.mountpoint(0)).args(&arguments[1..]);
-    let output = command.env("SCIFS_RUNTIME_DIR", cluster.mountpoint(0).parent().unwrap()).output().unwrap();
-    assert!(
-        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(message),
-        "{output:?}"
-    );
 }
 
 fn sort(sandbox: &Sandbox, mountpoint: &str, mib: usize) {
@@ -195,7 +181,7 @@ fn damaged_blocks_give_errors_until_their_pages_are_overwritten() {
     (0..8).for_each(|slot| spill.write_all_at(b"wrong", slot * PAGE as u64 + 77).unwrap());
     spill.set_len(2048 * PAGE as u64).unwrap();
     spill.sync_all().unwrap();
-    assert_fails(&cluster, &["checkpoint", &sandbox.path("image")], "has pages that were lost");
+    cluster.assert_fails("checkpoint", &[&sandbox.path("image")], "has pages that were lost");
     cluster.add();
     for (node, first) in [(0, 0), (1, 4), (0, 2100), (1, 2104)] {
         assert_eq!(open(&cluster, node, "file").try_run(&format!("pread file {first}")), EIO);
@@ -245,7 +231,7 @@ fn a_leaving_node_hands_over_its_spilled_pages_if_they_fit() {
     // This node has room for the pages in memory, but not for the spilled ones.
     cluster.set_options("memory=24M");
     cluster.add();
-    assert_fails(&cluster, &["umount"], "of memory is missing");
+    cluster.assert_fails("umount", &[], "of memory is missing");
     cluster.set_options(&format!("memory=16M,spill={dir}"));
     cluster.add();
     assert!(cluster.unmount(0));

@@ -96,6 +96,20 @@ impl Cluster {
         command.env("SCIFS_RUNTIME_DIR", &self.directory).output().unwrap()
     }
 
+    /// Asserts that a subcommand fails on the first node with an error that contains `message`.
+    #[track_caller]
+    pub(crate) fn assert_fails(&self, name: &str, arguments: &[&str], message: &str) {
+        let output = self.command(name, 0, arguments);
+        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(message), "{output:?}");
+    }
+
+    /// Returns the value of a metric without labels.
+    pub(crate) fn counter(&self, node: usize, name: &str) -> u64 {
+        let status = self.status(node);
+        let mut families = status["metrics"]["families"].as_array().unwrap().iter();
+        families.find(|family| family["name"] == name).unwrap()["series"][0]["value"].as_u64().unwrap()
+    }
+
     /// Returns a daemon's directory in /proc.
     pub(crate) fn proc_dir(&self, node: usize) -> PathBuf {
         format!("/proc/{}", self.nodes[node].daemon().as_raw_nonzero()).into()
