@@ -1,4 +1,4 @@
-//! A file that extends a node's memory. It is divided into page-sized *slots*, whose checksums stay in memory.
+//! A file that extends a node's memory. It consists of page-sized *slots*, whose checksums stay in memory.
 //!
 //! No lock is held during I/O, so any thread may drop a block or ask for the status. A released slot keeps
 //! its disk space for a while. Pages that return to memory thus make room for others even on a full disk.
@@ -256,7 +256,7 @@ impl SpillBlock {
                     if is_read { Ok(()) } else { read(block, page) }.and_then(|()| block.verify(page));
                 if let Err(error) = &result {
                     spill.read_errors.increment();
-                    tracing::error!(%error, slot = block.slot, "failed to read a spilled page; check the disk");
+                    tracing::error!(%error, slot = block.slot, "lost a spilled page; check the disk");
                 }
                 intact.push(result.is_ok());
             }

@@ -14,8 +14,8 @@ use crate::pager::shard::shard_of;
 impl Dispatcher {
     /// Spills those of some pages that are idle, and returns the number of frames freed. Blocks.
     ///
-    /// Calls must not be concurrent. A page whose spill was cancelled then cannot return to the disk before its
-    /// outdated block has been discarded.
+    /// Calls must not be concurrent. A page whose spill was cancelled then cannot return to the disk before
+    /// its outdated block has been discarded.
     pub(crate) fn spill(self: &Arc<Self>, file: &Arc<SpillFile>, pages: BTreeSet<PageId>) -> usize {
         let (mut buffer, mut begun, mut count) = (SpillBuffer::new(pages.len()), Vec::new(), 0);
         for run in coalesce(Vec::from_iter(pages)) {

@@ -119,7 +119,7 @@ impl ShardContext<'_> {
                 Effect::Fill { page } | Effect::Zero { page } | Effect::Free { page } => {
                     self.existing_file(page).iter().for_each(|file| file.spilled().remove(page));
                 }
-                // Recovery replays a diff, which cannot wait for the disk. The page must not appear without it.
+                // Recovery replays a diff, which cannot wait for the disk and must not be missing.
                 Effect::Patch { page, .. } if self.block(page).is_some() => {
                     self.existing_file(page).iter().for_each(|file| file.poison(page));
                 }
