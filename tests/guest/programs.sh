@@ -5,6 +5,7 @@
 set -eu
 [ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest: cargo xtask guest --cpus 2 -- $0 SCIFS PROGRAMS" >&2; exit 2; }
 scifs=$1 programs=$2
+"$scifs" doctor --require userfaultfd,rdma,memlock
 here=$(mktemp -d)
 mkdir "$here/n1" "$here/n2"
 secret=$here/secret
