@@ -17,6 +17,7 @@ VIEWS = {
     "row": lambda a: a[7],
     "reversed": lambda a: a[::-2, 50:3:-7],
     "transposed": lambda a: a.T[1:],
+    "squeezed": lambda a: a[2:3].squeeze(),
     "element": lambda a: a[-1, -1, ...],
     "empty": lambda a: a[100:],
     "bytes": lambda a: a.view("u1")[:, 3::8],

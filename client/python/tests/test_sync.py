@@ -68,6 +68,11 @@ def test_the_lock_of_a_killed_process_passes_on(dirs, start):
     assert waiter.result()
 
 
+def test_dropping_a_lock_releases_it(dirs):
+    assert scifs.Lock(dirs[0] / "lock").acquire()
+    assert scifs.Lock(dirs[1] / "lock").acquire(timeout=TIMEOUT)
+
+
 def test_objects_refuse_files_of_other_kinds(dirs):
     a = scifs.array(dirs[0] / "array", 3)
     lock, barrier = scifs.Lock(dirs[0] / "lock"), scifs.Barrier(dirs[0] / "barrier", 2)

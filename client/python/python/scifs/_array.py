@@ -118,6 +118,9 @@ class SharedArray(_Base):
         """Make computations return plain arrays and scalars, as numpy.memmap does."""
         if array is self:
             return self
+        # Some functions, such as squeeze, pass a view.
+        if array.base is not None and (view := array.view(SharedArray))._file:
+            return view
         is_scalar = array.shape == () and (return_scalar or np.__version__.startswith("1."))
         return array[()] if is_scalar else array.view(np.ndarray)
 
@@ -149,7 +152,8 @@ def _create(path: Path, shape: tuple[int, ...], dtype: np.dtype[Any], order: str
     # Let NumPy reject too many dimensions or elements before there is a file.
     np.broadcast_to(np.empty((), dtype), shape)
     text = _npy.encode(shape, dtype, order == "F")
-    size = _npy.Header(shape, dtype, order == "F", len(text)).file_size
+    # Older versions of numpy.memmap cannot map an empty array at the end of a page.
+    size = max(_npy.Header(shape, dtype, order == "F", len(text)).file_size, len(text) + 1)
     with creating(path, "array", consistency=model) as descriptor:
         # Pages are allocated on first use, when a shortage can only be reported as SIGBUS.
         space = os.fstatvfs(descriptor)

@@ -43,6 +43,9 @@ def _require_mount(descriptor: int, path: Path) -> None:
 
 
 def resolve(path: StrPath) -> Path:
+    # Strict mode stops at the first error. Without a quorum, each takes several failure timeouts.
+    with contextlib.suppress(FileNotFoundError):
+        return Path(os.path.realpath(path, strict=True))
     return Path(os.path.realpath(path))
 
 
