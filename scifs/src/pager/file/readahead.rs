@@ -70,6 +70,15 @@ struct Stream {
 }
 
 impl Stream {
+    /// Returns the largest useful window. Fetching for writing invalidates the other nodes' copies, so a
+    /// stream of stores looks ahead no further than it has come.
+    fn window_max(&self) -> u32 {
+        match self.origin {
+            Some((first, Mode::Write)) => self.next.saturating_sub(first).min(READAHEAD_PAGES_MAX),
+            _ => READAHEAD_PAGES_MAX,
+        }
+    }
+
     /// Records a fault, and returns the access with which to fetch the following pages.
     fn advance(&mut self, page: u32, mode: Mode) -> Mode {
         if self.is_unwritten {
@@ -206,7 +215,7 @@ impl Readahead {
         if stream.window == READAHEAD_PAGES_MAX {
             self.last_backoff = 0;
         }
-        stream.window = (stream.window * 2).clamp(INITIAL_WINDOW, READAHEAD_PAGES_MAX);
+        stream.window = (stream.window * 2).min(stream.window_max()).max(INITIAL_WINDOW);
         let from = stream.fetched.max(end);
         let until = end.saturating_add(stream.window);
         // Batch the requests, but issue them before the reader catches up.
@@ -308,6 +317,17 @@ mod tests {
                 |n: &u32| readahead.on_fault(512 + 3 * n, Mode::Write, is_lazy).fetch == Some((512, 512));
             assert_eq!((1..150).filter(fetches).collect::<Vec<_>>(), expected);
         }
+    }
+
+    #[test]
+    fn a_run_of_stores_takes_at_most_twice_its_pages_from_other_nodes() {
+        let mut readahead = Readahead::default();
+        for length in 1..2_000 {
+            let fetch = readahead.on_fault(99 + length, Mode::Write, false).fetch;
+            let taken = fetch.map_or(0, |(first, pages)| first + pages - 100);
+            assert!(taken <= 2 * length.max(INITIAL_WINDOW), "{taken} pages for {length}");
+        }
+        assert_eq!(readahead.window(), READAHEAD_PAGES_MAX);
     }
 
     #[test]
