@@ -13,6 +13,7 @@ import os
 import secrets
 import struct
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import astuple, dataclass, replace
 from multiprocessing.util import Finalize
@@ -22,6 +23,7 @@ from typing import Any
 
 from ._file import PAGE, StrPath
 from ._locks import EVERYONE, MUTEX, SyncFile
+from ._native import Mapping
 
 # Every process that has the barrier open holds a read lock on this byte.
 _USERS = 1
@@ -81,6 +83,7 @@ class _BarrierFile(SyncFile):
                     os.pwrite(self.descriptor, _State.new(parties=parties).pack().ljust(PAGE, b"\0"), 0)
                 self.mapping.lock(_USERS, False, None)
                 self.user = os.getpid()
+                weakref.finalize(self, _stop_using, self.mapping).atexit = False
             yield _State.unpack(self._page())
         finally:
             self.mapping.unlock(MUTEX, True)
@@ -122,7 +125,13 @@ class _BarrierFile(SyncFile):
         return bool(dead)
 
 
-def _leave(descriptor: int, mapping: object, flag: int) -> None:
+def _stop_using(mapping: Mapping) -> None:
+    # Closing the file would unlock it only in the background.
+    with contextlib.suppress(OSError):
+        mapping.unlock(_USERS, False)
+
+
+def _leave(descriptor: int, mapping: Mapping, flag: int) -> None:
     """Clear this process's flag. The reference to `mapping` keeps the flag locked until then."""
     with contextlib.suppress(OSError), open(descriptor, "wb", buffering=0):
         os.pwrite(descriptor, b"\0", flag)
