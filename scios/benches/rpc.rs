@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use scios::memory::{Region, RegionId, RegionSlice};
+use scios::memory::{Region, RegionSlice};
 use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
 use scios::rpc::session::{Incoming, Session};
 use scios::rpc::{CallSpec, Responder, Rpc, Service};
-use scios::verbs::{Event, Fabric, FabricError, Handler, OpId, Operation, RemoteKey, Rights, SendError};
+use scios::verbs::{Event, Fabric, FabricError, Handler, SendError};
 use scios::{Epoch, Nanos, NodeId};
 
 const ROUNDS: usize = 15;
@@ -68,17 +68,6 @@ impl Fabric for LoopbackFabric {
         Ok(())
     }
     fn disconnect(&self, _: NodeId) {}
-    fn register(&self, _: &Arc<Region>) -> Result<(), FabricError> {
-        Ok(())
-    }
-    fn deregister(&self, _: RegionId) {}
-    fn grant(&self, _: NodeId, _: &RegionSlice, _: Rights, _: Nanos) -> Result<RemoteKey, FabricError> {
-        Err(FabricError::Stopped)
-    }
-    fn revoke(&self, _: NodeId, _: &RemoteKey) {}
-    fn post(&self, peer: NodeId, _: OpId, _: Operation<'_>) -> Result<(), SendError> {
-        Err(SendError::NotConnected(peer))
-    }
     fn stop(&self) {}
 }
 

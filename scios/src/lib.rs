@@ -3,7 +3,7 @@
 //! - [`node`]: assembles the services below into a running node.
 //! - [`cluster`]: membership, epochs, leases and the replicated state machine.
 //! - [`rpc`]: typed requests and one-way messages.
-//! - [`verbs`]: the fabric: ordered messages and one-sided operations over TCP, RDMA or a simulator.
+//! - [`verbs`]: the fabric: ordered messages over TCP, RDMA or a simulator.
 //! - [`auth`]: peer authentication and encryption.
 //! - [`memory`]: shareable memory regions and the node's frame budget.
 //! - [`metrics`], [`logging`]: observability.

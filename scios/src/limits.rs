@@ -9,30 +9,14 @@ pub const PAGE_BYTES: usize = 4096;
 /// Maximum size of a fabric message: 16 pages plus a header. The RPC session fragments larger messages.
 pub const MESSAGE_BYTES_MAX: usize = 16 * PAGE_BYTES + 1024;
 
-/// Maximum length of a one-sided read, write or `Place` operation.
-pub const PLACED_BYTES_MAX: usize = 1 << 20;
-
-/// Maximum length of the gather list of a message or one-sided operation.
+/// Maximum length of the gather list of a message.
 pub const GATHER_SLICES_MAX: usize = 16;
 
 /// Per-peer send queue capacity. When it is exceeded, `send` returns `Full`.
 pub const SEND_QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// Maximum total length of outstanding one-sided reads per peer; further reads return `Full`. This also
-/// bounds the response data buffered for a peer that issues reads but does not drain its socket.
-pub const READ_BYTES_IN_FLIGHT_MAX: usize = 4 << 20;
-
 /// Size of a TCP connection's receive buffer. Holds several messages of maximum size.
 pub const RECEIVE_BUFFER_BYTES: usize = 256 << 10;
-
-/// Maximum outstanding one-sided operations per peer; further operations return `Full`.
-pub const OPS_IN_FLIGHT_MAX: usize = 256;
-
-/// Upper bound on the header and ack bytes of all outstanding operations to one peer.
-pub const HEADERS_IN_FLIGHT_BYTES_MAX: usize = OPS_IN_FLIGHT_MAX * 64;
-
-/// Maximum active memory grants, across all peers.
-pub const GRANTS_MAX: usize = 65_536;
 
 /// Maximum connections per node, inbound plus outbound.
 pub const CONNECTIONS_MAX: usize = 4096;
@@ -143,9 +127,8 @@ pub const RDMA_SEND_BUFFERS_LONG: u32 = 16;
 /// footprint of the send queue ring: doubling both adds 10% to the round-trip time.
 pub const RDMA_INLINE_BYTES_MAX: usize = 256;
 
-/// Send queue depth per connection, and the entries reserved for memory window binds.
+/// Send queue depth per connection.
 pub const RDMA_SEND_QUEUE_DEPTH: u32 = 512;
-pub const RDMA_BIND_RESERVE: u64 = 128;
 
 /// Depth of the completion queue, which all connections share.
 pub const RDMA_COMPLETIONS: u32 = 32_768;
@@ -158,22 +141,18 @@ pub const RDMA_BACKLOG: usize = 32;
 pub const RDMA_SIGNAL_EVERY: u32 = 16;
 pub const RDMA_SIGNAL_EVERY_LONG: u32 = 4;
 
-/// Maximum outstanding RDMA reads and atomics per queue pair.
-pub const RDMA_READS_IN_FLIGHT: u8 = 16;
-
-/// Registration cache limits: the number and total size of implicitly registered memory regions.
-pub const RDMA_REGISTRATIONS_MAX: usize = 1024;
-pub const RDMA_REGISTERED_BYTES_MAX: u64 = 1 << 30;
+/// Buffers of `MESSAGE_BYTES_MAX` in the ring that receives one peer's RDMA WRITEs.
+pub const RDMA_RING_BUFFERS: usize = 8;
+/// A node with this many connections offers no ring to the next peer. This pins at most 33 MiB.
+pub const RDMA_RINGS_MAX: usize = 64;
 
 /// Time allowed for a failed queue pair to flush its work requests before it is destroyed.
 pub const RDMA_DRAIN_MS: u64 = 200;
-/// How long revocation waits for a pending memory window bind before it fails the queue pair.
-pub const RDMA_REVOKE_MS: u64 = 500;
 
 /// How long to wait for the listen address to appear in a device's GID table.
 pub const RDMA_GID_WAIT_MS: u64 = 300;
 
-/// Maximum size of a reassembled RPC message. Larger data must be chunked or use one-sided operations.
+/// Maximum size of a reassembled RPC message. Larger data must be chunked.
 pub const RPC_MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum outstanding calls per peer. Must fit in the slot bits of a request ID (`rpc/session/calls.rs`).

@@ -12,8 +12,8 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use scios::NodeId;
 use scios::auth::{Handshake, Local, Progress, Secret};
-use scios::limits::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, PLACED_BYTES_MAX, RECEIVE_BUFFER_BYTES};
-use scios::verbs::tcp::frame::{Bye, Header, Target};
+use scios::limits::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, RECEIVE_BUFFER_BYTES};
+use scios::verbs::tcp::frame::{Bye, Header};
 use scios::verbs::tcp::inbox::{Frame, Inbox};
 
 /// The allowance for the test's own buffers and for allocator rounding.
@@ -43,24 +43,14 @@ fn seed() -> u64 {
 
 /// Generates a valid frame header.
 fn valid(random: &mut Random) -> Header {
-    let target = Target { key: random.next_u64(), at: random.next_u64() };
-    let tag = random.next_u64() as u32;
     let bytes = match random.below(50) {
         0 => random.below(MESSAGE_BYTES_MAX + 1),
         _ => random.below(200),
     } as u32;
-    match random.below(11) {
-        0 => Header::Message { bytes },
-        1 => Header::Ping,
-        2 => Header::Bye(Bye::Denied),
-        3 => Header::Read { tag, target, bytes },
-        4 => Header::Write { tag, target, bytes },
-        5 => Header::WriteImm { tag, target, bytes, imm: tag },
-        6 => Header::Place { head_bytes: bytes / 2, target, bytes },
-        7 => Header::CompareAndSwap { tag, target, expected: 1, new: 2 },
-        8 => Header::FetchAdd { tag, target, add: 3 },
-        9 => Header::Data { tag, bytes },
-        _ => Header::Done { tag, denied: false, value: 4 },
+    match random.below(6) {
+        0 => Header::Ping,
+        1 => Header::Bye(Bye::Protocol),
+        _ => Header::Message { bytes },
     }
 }
 
@@ -82,12 +72,12 @@ fn mutated(random: &mut Random, stream: &mut Vec<u8>) -> bool {
         }
         // Set a length above every limit.
         1 => {
-            let length = (PLACED_BYTES_MAX + 1 + random.below(1 << 30)) as u32;
+            let length = (MESSAGE_BYTES_MAX + 1 + random.below(1 << 30)) as u32;
             frame[4..8].copy_from_slice(&length.to_le_bytes());
             true
         }
         2 => {
-            frame[0] = 12 + random.below(244) as u8;
+            frame[0] = 4 + random.below(252) as u8;
             true
         }
         3 => {
@@ -113,7 +103,7 @@ fn mutated(random: &mut Random, stream: &mut Vec<u8>) -> bool {
         }
         // Change only the frame kind.
         _ => {
-            frame[0] = 1 + random.below(11) as u8;
+            frame[0] = 1 + random.below(3) as u8;
             false
         }
     }
@@ -130,10 +120,7 @@ fn is_rejected(inbox: &mut Inbox, stream: &[u8], chunk: usize) -> bool {
             loop {
                 match inbox.next_frame() {
                     Ok(Some(Frame::Message(bytes))) => assert!(bytes.len() <= MESSAGE_BYTES_MAX),
-                    Ok(Some(Frame::Begin { head, payload_bytes, .. })) => {
-                        assert!(head.len() <= MESSAGE_BYTES_MAX && payload_bytes <= PLACED_BYTES_MAX);
-                    }
-                    Ok(Some(Frame::Control(_) | Frame::Payload(_))) => {}
+                    Ok(Some(Frame::Ping | Frame::Bye(_))) => {}
                     Ok(None) => break,
                     Err(_) => return true,
                 }
@@ -160,7 +147,7 @@ fn mutated_frames(random: &mut Random) {
             known_malformed += 1;
             assert!(rejected, "malformed frame {frame} was accepted: {:?}", &stream[..stream.len().min(48)]);
         }
-        aligned = rejected || (inbox.is_empty() && inbox.payload_left() == 0);
+        aligned = rejected || inbox.is_empty();
         if rejected {
             // Simulate a reconnect.
             rejections += 1;

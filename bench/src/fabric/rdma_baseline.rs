@@ -7,12 +7,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use rustix::event::{PollFd, PollFlags};
-use scios::memory::Region;
-use scios::verbs::Rights;
 use scios::verbs::rdma::ffi::{
     Access, Channel, Completion, CompletionKind, CompletionQueue, Device, Gid, Library, Outcome, PathToPeer,
-    Payload, Port, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, Registration, Remote, Sge,
-    VerbsError, Window, WorkKind, WorkRequest,
+    Payload, Port, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, Registration, Remote,
+    RemoteAccess, Sge, VerbsError, Window, WorkKind, WorkRequest,
 };
 
 use super::BenchError;
@@ -80,8 +78,7 @@ impl Verbs {
             gid: remote_gid.try_into().map_err(|_| unexpected("truncated address"))?,
             lid: port.lid,
             mtu: port.mtu,
-            initiator_depth: MAX_READS,
-            responder_resources: MAX_READS,
+            reads_max: MAX_READS,
         };
         this.queue_pair.connect(&path).map_err(verbs_error)?;
         // This second exchange is also a barrier: afterwards both queue pairs are ready.
@@ -95,21 +92,20 @@ impl Verbs {
         Ok(this)
     }
 
-    /// Grants the peer read access to the first page of the local buffer.
+    /// Grants the peer read access to the local buffer.
     fn expose_page(&mut self) -> Result<Remote, BenchError> {
-        let (key, range) = (self.window.next_key(), self.message.slice().part(0, PAGE_BYTES)?);
-        let kind = WorkKind::Bind { window: &self.window, key, range: &range, rights: Rights::READ };
+        let kind = WorkKind::Bind { window: &self.window, access: RemoteAccess::Read };
         let work = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
-        self.queue_pair.post(&[work]).map_err(verbs_error)?;
+        self.queue_pair.post(&work).map_err(verbs_error)?;
         self.wait_for_completion()?;
-        Ok(Remote { address: range.base() as u64, key })
+        Ok(self.window.remote())
     }
 
     fn read_page(&mut self) -> Result<(), BenchError> {
         let sges = [self.message(PAGE_BYTES)?];
         let kind = WorkKind::Read { from: self.page };
         let work = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&sges) };
-        self.queue_pair.post(&[work]).map_err(verbs_error)?;
+        self.queue_pair.post(&work).map_err(verbs_error)?;
         self.wait_for_completion()
     }
 
@@ -128,11 +124,8 @@ impl Verbs {
         let sizes =
             QueuePairSizes { send_queue_depth: SEND_DEPTH, max_sge: 1, inline_bytes: REQUEST_BYTES as u32 };
         let queue_pair = QueuePair::new(&domain, &completions, &receives, sizes)?;
-        let region = Region::new("baseline", MESSAGE_BYTES_MAX as u64).map_err(|error| VerbsError::Call {
-            operation: "memory",
-            source: std::io::Error::other(error),
-        })?;
-        let message = Arc::new(Registration::new(&domain, &region.whole(), Access::Windows)?);
+        let message =
+            Arc::new(Registration::allocate(&domain, "baseline", MESSAGE_BYTES_MAX, Access::Windows)?);
         let (window, page) = (Window::new(Arc::clone(&message))?, Remote::default());
         let pending = std::collections::VecDeque::new();
         let (posted, acknowledged) = (0, 0);
@@ -194,7 +187,7 @@ impl Verbs {
         self.posted += 1;
         let signaled = self.posted.is_multiple_of(SIGNAL_EVERY);
         let work = WorkRequest { id: self.posted, signaled, kind: WorkKind::Send { imm: 0 }, payload };
-        self.queue_pair.post(&[work]).map_err(verbs_error)
+        self.queue_pair.post(&work).map_err(verbs_error)
     }
 
     fn send_request(&mut self, what: u64) -> Result<(), BenchError> {

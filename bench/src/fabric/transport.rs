@@ -5,6 +5,7 @@ use std::process::Command;
 use clap::ValueEnum;
 use scios::NodeId;
 use scios::auth::Secret;
+use scios::metrics::Registry;
 use scios::verbs::rdma::RdmaFabric;
 use scios::verbs::tcp::TcpFabric;
 use scios::verbs::{FabricConfig, FabricError};
@@ -54,7 +55,7 @@ impl Transport {
             Self::TcpBaseline => Err(BenchError::Spawn(std::io::ErrorKind::Unsupported.into())),
             Self::TcpLoop => tcp_loop::serve(mode, ready),
             Self::RdmaBaseline => rdma_baseline::serve(mode, ready),
-            Self::Rdma => subject::serve(RdmaFabric::new(config(mode, false)?)?, ready),
+            Self::Rdma => subject::serve(RdmaFabric::new(config(mode, false)?, &Registry::new())?, ready),
             Self::Tcp => subject::serve(TcpFabric::new(config(mode, false)?)?, ready),
             Self::TcpEncrypted => subject::serve(TcpFabric::new(config(mode, true)?)?, ready),
         }
@@ -72,9 +73,12 @@ impl Transport {
             Self::TcpBaseline => tcp_baseline::run_client(address, mode, workload, repeats),
             Self::TcpLoop => tcp_loop::run_client(address, mode, workload, repeats),
             Self::RdmaBaseline => rdma_baseline::run_client(address, mode, workload, repeats),
-            Self::Rdma => {
-                subject::run_client(RdmaFabric::new(config(mode, false)?)?, address, workload, repeats)
-            }
+            Self::Rdma => subject::run_client(
+                RdmaFabric::new(config(mode, false)?, &Registry::new())?,
+                address,
+                workload,
+                repeats,
+            ),
             Self::Tcp => {
                 subject::run_client(TcpFabric::new(config(mode, false)?)?, address, workload, repeats)
             }

@@ -60,7 +60,7 @@ Node options (-o):
   join=HOST:PORT        member to join; may be repeated. All nodes can share one list: the
                         first node in it creates the cluster if no other responds
   fabric=tcp|verbs      transport (default: tcp); verbs needs rdma-core and an RDMA NIC or
-                        soft-RoCE
+                        soft-RoCE; verbs-send is verbs without one-sided RDMA
   memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)
   spill=DIR             move cold pages to a temporary file in DIR when the cluster's memory is
                         full, up to ten times memory= (default: off)

@@ -61,8 +61,11 @@ const OPTIONS: &[OptionSpec] = &[
         Ok(())
     }),
     value("fabric", "fabric=tcp", |builder, text| {
-        builder.options.fabric =
-            choice("fabric", text, &[("tcp", FabricKind::Tcp), ("verbs", FabricKind::Verbs)])?;
+        builder.options.fabric = choice(
+            "fabric",
+            text,
+            &[FabricKind::Tcp, FabricKind::Verbs, FabricKind::VerbsSend].map(|kind| (kind.name(), kind)),
+        )?;
         Ok(())
     }),
     value("memory", "memory=4G", |builder, text| {

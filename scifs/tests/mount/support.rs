@@ -280,7 +280,7 @@ impl Map {
         let (mut from, to) = UnixStream::pair().unwrap();
         from.write_all(bytes).unwrap();
         let target = self.0.part(at, bytes.len()).unwrap();
-        scios::memory::recv_into(to.as_fd(), &target, &mut [], true).is_ok()
+        scios::memory::recv_into(to.as_fd(), &target).is_ok()
     }
 
     pub(crate) fn load(&self, at: usize, bytes: usize) -> Vec<u8> {

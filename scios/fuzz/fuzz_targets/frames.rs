@@ -2,8 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use scios::limits::{MESSAGE_BYTES_MAX, PLACED_BYTES_MAX};
-use scios::verbs::tcp::frame::Header;
+use scios::limits::MESSAGE_BYTES_MAX;
 use scios::verbs::tcp::inbox::{Frame, Inbox};
 
 fuzz_target!(|input: &[u8]| {
@@ -17,7 +16,8 @@ fuzz_target!(|input: &[u8]| {
             rest = &rest[consumed..];
             loop {
                 match inbox.next_frame() {
-                    Ok(Some(frame)) => check(&frame),
+                    Ok(Some(Frame::Message(bytes))) => assert!(bytes.len() <= MESSAGE_BYTES_MAX),
+                    Ok(Some(Frame::Ping | Frame::Bye(_))) => {}
                     Ok(None) => break,
                     // The fabric would close the connection.
                     Err(_) => return,
@@ -26,21 +26,3 @@ fuzz_target!(|input: &[u8]| {
         }
     }
 });
-
-fn check(frame: &Frame<'_>) {
-    match frame {
-        Frame::Message(bytes) => assert!(bytes.len() <= MESSAGE_BYTES_MAX),
-        Frame::Begin { header, head, payload_bytes } => {
-            assert!(head.len() <= MESSAGE_BYTES_MAX && *payload_bytes <= PLACED_BYTES_MAX);
-            assert_round_trip(header);
-        }
-        Frame::Control(header) => assert_round_trip(header),
-        Frame::Payload(bytes) => assert!(!bytes.is_empty() && bytes.len() <= PLACED_BYTES_MAX),
-    }
-}
-
-/// Asserts that a decoded header survives being encoded and decoded again.
-fn assert_round_trip(header: &Header) {
-    let encoded = header.encode();
-    assert_eq!(Header::decode(encoded.bytes()), Ok(Some((*header, encoded.bytes().len()))));
-}

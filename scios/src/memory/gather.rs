@@ -42,26 +42,10 @@ pub fn send_gather(
     usize::try_from(sent).map_err(|_| io::Error::last_os_error())
 }
 
-/// Receives into `into` and then `rest` with one `recvmsg`, blocking for the first byte if `wait` is set.
-/// Returns the total number of bytes, or 0 at the end of the stream.
-pub fn recv_into(
-    socket: BorrowedFd<'_>,
-    into: &RegionSlice,
-    rest: &mut [u8],
-    wait: bool,
-) -> io::Result<usize> {
-    let flags = if wait { 0 } else { libc::MSG_DONTWAIT };
-    let mut vectors = [
-        libc::iovec { iov_base: into.base().cast(), iov_len: into.bytes() },
-        libc::iovec { iov_base: rest.as_mut_ptr().cast(), iov_len: rest.len() },
-    ];
-    // SAFETY: an all-zero msghdr is valid: no name, no control data.
-    let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
-    message.msg_iov = vectors.as_mut_ptr();
-    message.msg_iovlen = vectors.len() as _;
-    // SAFETY: the slice is mapped writable for the whole call and permits concurrent modification. `rest` is
-    // exclusively borrowed.
-    let received = unsafe { libc::recvmsg(socket.as_raw_fd(), &mut message, flags) };
+/// Receives into a slice with one blocking `recv`. Returns the number of bytes, or 0 at EOF.
+pub fn recv_into(socket: BorrowedFd<'_>, into: &RegionSlice) -> io::Result<usize> {
+    // SAFETY: the slice is mapped writable for the whole call and permits concurrent modification.
+    let received = unsafe { libc::recv(socket.as_raw_fd(), into.base().cast(), into.bytes(), 0) };
     usize::try_from(received).map_err(|_| io::Error::last_os_error())
 }
 

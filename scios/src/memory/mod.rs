@@ -34,7 +34,7 @@ pub use diff::{Diff, LINE_BYTES};
 pub use gather::{coalesce, recv_into, send_gather, write_gather};
 pub use machine::MachineMemory;
 pub use pool::ReuseGuard;
-pub use region::{MemoryError, Region, RegionId, RegionSlice};
+pub use region::{MemoryError, Region, RegionSlice};
 pub use segment::SegmentMemory;
 pub use spill::{SpillBlock, SpillBuffer, SpillFile, SpillStatus};
 

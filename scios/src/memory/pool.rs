@@ -19,6 +19,9 @@ use crate::limits::{FREE_FRAME_RETENTION, PAGE_BYTES};
 /// A page-to-frame map up to this capacity never shrinks, so that a migrating page causes no reallocation.
 const MAP_CAPACITY_KEPT: usize = 16;
 
+/// So many newly freed frames are sorted before any of them is reused.
+const SORTED_FRAMES_MIN: usize = 16;
+
 /// A sparse private region as large as the budget can become. Callers charge the budget before taking a frame.
 pub(super) struct FramePool {
     region: Arc<Region>,
@@ -28,6 +31,8 @@ pub(super) struct FramePool {
 struct FreeList {
     /// Free frames that are backed by memory. LIFO, since the last one freed may still be in the CPU cache.
     warm: Vec<u32>,
+    /// The number of frames at the end of `warm` that have not been sorted.
+    unsorted: usize,
     /// Free frames whose memory was returned to the kernel.
     unbacked: Vec<u32>,
     /// Frames from this index on have never been used.
@@ -38,6 +43,8 @@ struct FreeList {
     /// IDs of the active guards, in ascending order.
     guards: Vec<u64>,
     last_guard: u64,
+    /// The frames of each loan, and those among them that have been freed.
+    loans: Vec<(Range<u32>, Vec<u32>)>,
     /// The minimum length of `warm` in the current period, which is how many frames went unused.
     low_watermark: usize,
     period_start: Instant,
@@ -47,12 +54,14 @@ impl FreeList {
     fn new(count: u32, period_start: Instant) -> Self {
         Self {
             warm: Vec::new(),
+            unsorted: 0,
             unbacked: Vec::new(),
             untouched: 0,
             count,
             deferred: VecDeque::new(),
             guards: Vec::new(),
             last_guard: 0,
+            loans: Vec::new(),
             low_watermark: 0,
             period_start,
         }
@@ -77,12 +86,14 @@ impl FreeList {
 
     /// Assigns frames to pages in order until none are left. The frames contain stale data.
     fn allocate(&mut self, pages: &[u64], mut assign: impl FnMut(u64, u32)) {
-        let warm = self.warm.len().saturating_sub(pages.len());
-        self.low_watermark = self.low_watermark.min(warm);
-        let (first, rest) = pages.split_at(self.warm.len() - warm);
-        first.iter().zip(self.warm.drain(warm..)).for_each(|(page, frame)| assign(*page, frame));
-        for page in rest {
-            let frame = self.unbacked.pop().unwrap_or(self.untouched);
+        // Hand out ascending frames, so that consecutive pages form one slice, which RDMA can send in place.
+        let freed = if self.unsorted >= SORTED_FRAMES_MIN { std::mem::take(&mut self.unsorted) } else { 0 };
+        let first = self.warm.len().saturating_sub(freed.max(pages.len()));
+        self.warm[first..].sort_unstable_by(|a, b| b.cmp(a));
+        self.unsorted = self.unsorted.saturating_sub(pages.len());
+        self.low_watermark = self.low_watermark.min(self.warm.len().saturating_sub(pages.len()));
+        for page in pages {
+            let frame = self.warm.pop().or_else(|| self.unbacked.pop()).unwrap_or(self.untouched);
             if frame >= self.count {
                 break;
             }
@@ -93,10 +104,26 @@ impl FreeList {
 
     fn free(&mut self, frame: u32) {
         if self.guards.is_empty() {
-            self.warm.push(frame);
+            self.free_unless_lent(frame);
         } else {
             self.deferred.push_back((self.last_guard, frame));
         }
+    }
+
+    fn free_unless_lent(&mut self, frame: u32) {
+        match self.loans.iter_mut().find(|(frames, _)| frames.contains(&frame)) {
+            Some((_, freed)) => freed.push(frame),
+            None => {
+                self.warm.push(frame);
+                self.unsorted += 1;
+            }
+        }
+    }
+
+    fn end_loan(&mut self, frames: &Range<u32>) {
+        let Some(at) = self.loans.iter().position(|(lent, _)| lent == frames) else { return };
+        let (_, freed) = self.loans.swap_remove(at);
+        freed.into_iter().for_each(|frame| self.free_unless_lent(frame));
     }
 
     fn guard(&mut self) -> u64 {
@@ -108,8 +135,9 @@ impl FreeList {
     fn drop_guard(&mut self, id: u64) {
         self.guards.retain(|guard| *guard != id);
         let oldest = self.guards.first().copied().unwrap_or(u64::MAX);
-        let free = self.deferred.iter().take_while(|(guard, _)| *guard < oldest).count();
-        self.warm.extend(self.deferred.drain(..free).map(|(_, frame)| frame));
+        while let Some((_, frame)) = self.deferred.pop_front_if(|(guard, _)| *guard < oldest) {
+            self.free_unless_lent(frame);
+        }
     }
 }
 
@@ -143,7 +171,7 @@ impl FramePool {
                 tracing::warn!(%error, "failed to trim the frame pool");
             }
         }
-        self.frames.lock().unbacked.extend(trimmed);
+        self.frames.lock().unbacked.extend(trimmed.into_iter().rev());
     }
 
     fn frame(&self, frame: u32) -> Option<RegionSlice> {
@@ -161,6 +189,22 @@ pub struct ReuseGuard {
 impl Drop for ReuseGuard {
     fn drop(&mut self) {
         self.pool.frames.lock().drop_guard(self.id);
+    }
+}
+
+/// Keeps the frames of one slice from being reused, if they belong to the pool. Unlike a [`ReuseGuard`], it
+/// holds back no other frames, so it may wait for a slow peer.
+#[derive(Debug)]
+pub(super) struct Loan {
+    pooled: Option<(Arc<FramePool>, Range<u32>)>,
+    _counter: Arc<()>,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        if let Some((pool, frames)) = &self.pooled {
+            pool.frames.lock().end_loan(frames);
+        }
     }
 }
 
@@ -212,6 +256,18 @@ impl PooledPages {
         }
         let frame = self.frames.lock().get(&page.try_into().ok()?).copied();
         self.pool.as_ref()?.frame(frame?)
+    }
+
+    /// Starts a loan of `slice`, which holds `counter` until it ends.
+    pub(super) fn lend(&self, slice: &RegionSlice, counter: Arc<()>) -> Loan {
+        let pool = self.pool.as_ref().filter(|pool| Arc::ptr_eq(&pool.region, slice.region()));
+        let pooled = pool.map(|pool| {
+            let (page, end) = (PAGE_BYTES as u64, slice.offset() + slice.bytes() as u64);
+            let frames = (slice.offset() / page) as u32..end.div_ceil(page) as u32;
+            pool.frames.lock().loans.push((frames.clone(), Vec::new()));
+            (Arc::clone(pool), frames)
+        });
+        Loan { pooled, _counter: counter }
     }
 
     /// Returns the frames of these pages to the pool, and reports how many there were.

@@ -1,10 +1,10 @@
-//! Mappings that other threads, processes and RDMA peers can modify at any time.
+//! Mappings that other threads and processes can modify at any time.
 //!
 //! No `&[u8]` into a region is ever created; all access goes through copies and atomics.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::{fmt, io};
 
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use thiserror::Error;
 
 use super::file::MemoryFile;
+use super::pool::Loan;
 
 #[derive(Debug, Error)]
 pub enum MemoryError {
@@ -46,15 +47,8 @@ pub enum MemoryError {
     Machine { path: &'static str, what: String },
 }
 
-/// Identifies a region within this process. Used as the key of RDMA registration caches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct RegionId(u64);
-
-static NEXT_REGION: AtomicU64 = AtomicU64::new(1);
-
 /// A sparse read-write mapping. It stays mapped as long as any slice of it exists.
 pub struct Region {
-    id: RegionId,
     mapping: MmapRaw,
     /// `None` for private anonymous memory.
     file: Option<Arc<MemoryFile>>,
@@ -101,12 +95,7 @@ impl Region {
         let size = usize::try_from(bytes).ok().filter(|size| *size > 0);
         let size = size.ok_or_else(|| failed(Errno::INVAL.into()))?;
         let mapping = map(MmapOptions::new().len(size).no_reserve_swap()).map_err(failed)?;
-        let id = RegionId(NEXT_REGION.fetch_add(1, Ordering::Relaxed));
-        Ok(Arc::new(Self { id, mapping, file, file_offset }))
-    }
-
-    pub fn id(&self) -> RegionId {
-        self.id
+        Ok(Arc::new(Self { mapping, file, file_offset }))
     }
 
     pub fn bytes(&self) -> u64 {
@@ -125,15 +114,15 @@ impl Region {
     /// Creates a slice without cloning the `Arc`.
     pub(super) fn into_slice(self: Arc<Self>, offset: u64, bytes: usize) -> Result<RegionSlice, MemoryError> {
         self.check(offset, bytes as u64)?;
-        Ok(RegionSlice { region: self, offset, bytes })
+        Ok(RegionSlice { region: self, offset, bytes, loan: None })
     }
 
     pub fn whole(self: &Arc<Self>) -> RegionSlice {
-        RegionSlice { region: Arc::clone(self), offset: 0, bytes: self.mapping.len() }
+        RegionSlice { region: Arc::clone(self), offset: 0, bytes: self.mapping.len(), loan: None }
     }
 
-    /// Frees the memory of a page-aligned range, which then reads as zeros. Deregister the range from RDMA
-    /// first, or the NIC keeps using the old pages.
+    /// Frees the memory of a page-aligned range, which then reads as zeros. An RDMA registration keeps the
+    /// old pages.
     pub fn punch(&self, offset: u64, bytes: u64) -> Result<(), MemoryError> {
         self.check(offset, bytes)?;
         if let Some(file) = &self.file {
@@ -156,7 +145,7 @@ impl Region {
 
 impl fmt::Debug for Region {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Region").field("id", &self.id).field("bytes", &self.bytes()).finish_non_exhaustive()
+        f.debug_struct("Region").field("bytes", &self.bytes()).finish_non_exhaustive()
     }
 }
 
@@ -166,9 +155,19 @@ pub struct RegionSlice {
     region: Arc<Region>,
     offset: u64,
     bytes: usize,
+    loan: Option<Arc<Loan>>,
 }
 
 impl RegionSlice {
+    pub(super) fn with_loan(self, loan: Loan) -> Self {
+        Self { loan: Some(Arc::new(loan)), ..self }
+    }
+
+    /// Returns whether this slice has been [lent](super::SegmentMemory::lend). Its parts are not.
+    pub fn is_lent(&self) -> bool {
+        self.loan.is_some()
+    }
+
     pub fn region(&self) -> &Arc<Region> {
         &self.region
     }
@@ -194,15 +193,19 @@ impl RegionSlice {
             region: Arc::clone(&self.region),
             offset: self.offset,
             bytes: self.bytes + next.bytes,
+            loan: None,
         })
     }
 
     /// Returns a subslice.
     pub fn part(&self, offset: usize, bytes: usize) -> Result<Self, MemoryError> {
         match offset.checked_add(bytes) {
-            Some(end) if end <= self.bytes => {
-                Ok(Self { region: Arc::clone(&self.region), offset: self.offset + offset as u64, bytes })
-            }
+            Some(end) if end <= self.bytes => Ok(Self {
+                region: Arc::clone(&self.region),
+                offset: self.offset + offset as u64,
+                bytes,
+                loan: None,
+            }),
             _ => Err(MemoryError::Range {
                 offset: offset as u64,
                 bytes: bytes as u64,
@@ -268,6 +271,8 @@ impl RegionSlice {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use super::*;
 
     #[test]

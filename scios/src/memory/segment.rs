@@ -43,6 +43,8 @@ pub struct SegmentMemory {
     pooled: PooledPages,
     /// Clients map the memfd, so new frames no longer come from the pool.
     exposed: AtomicBool,
+    /// Each loan holds a clone.
+    loans: Arc<()>,
 }
 
 struct Mapped {
@@ -62,6 +64,7 @@ impl SegmentMemory {
             resident: Mutex::default(),
             pooled: PooledPages::new(memory.pool.clone()),
             exposed: AtomicBool::new(false),
+            loans: Arc::default(),
         }
     }
 
@@ -120,8 +123,8 @@ impl SegmentMemory {
         Ok(ControlFlow::Continue(run.end))
     }
 
-    /// Returns the bytes of a page, whether or not it is populated. The slice's region, which is the unit of
-    /// RDMA registration, may differ between calls.
+    /// Returns the bytes of a page, whether or not it is populated. The slice's region may differ between
+    /// calls.
     pub fn page(&self, page: u64) -> Result<RegionSlice, MemoryError> {
         self.pooled.page(page).map_or_else(|| self.run_in_file(page, 1), Ok)
     }
@@ -147,6 +150,21 @@ impl SegmentMemory {
         }
         last.into_iter().for_each(piece);
         Ok(())
+    }
+
+    /// Marks a slice from [`run`](Self::run) as stable, so that a fabric may send it without copying it.
+    ///
+    /// The caller must not modify the frames while the message can still take effect at its recipient. It may
+    /// release them once `Fabric::send` has returned: pool frames are not reused until the last clone of the
+    /// result is dropped, and the fabric pins memfd pages.
+    pub fn lend(&self, frames: RegionSlice) -> RegionSlice {
+        let loan = self.pooled.lend(&frames, Arc::clone(&self.loans));
+        frames.with_loan(loan)
+    }
+
+    /// Returns whether any lent slice still exists.
+    pub fn has_loans(&self) -> bool {
+        Arc::strong_count(&self.loans) > 1
     }
 
     /// Splits a range into runs stored in the memfd (`None`) and single pages with their pool frame.

@@ -167,7 +167,10 @@ fn window_eviction_preserves_data_and_spares_hot_windows() {
             let slice = segments[n as usize % 10].page(n / 10).unwrap();
             slice.write_from(&n.to_le_bytes()).unwrap();
             assert!(segments.iter().map(SegmentMemory::windows_mapped).sum::<usize>() <= MAX);
-            assert_eq!(segments[0].page(0).unwrap().region().id(), busy.region().id(), "hot window evicted");
+            assert!(
+                std::sync::Arc::ptr_eq(segments[0].page(0).unwrap().region(), busy.region()),
+                "hot window evicted"
+            );
             slice
         })
         .collect();
@@ -407,6 +410,20 @@ fn pool_frames_are_reused_until_the_segment_is_exposed() {
 }
 
 #[test]
+fn consecutive_pages_get_contiguous_frames_when_frames_are_reused() {
+    let memory = Memory::new(64 * PAGE).unwrap();
+    let segment = new_segment(&memory);
+    for is_trimmed in [false, false, true] {
+        if is_trimmed {
+            memory.pool.as_ref().unwrap().trim(0);
+        }
+        (0..32).for_each(|page| assert!(segment.populate(page).unwrap()));
+        assert_eq!(run_of(&segment, 0, 32).unwrap().len(), 1);
+        (0..32).map(|n| n * 5 % 32).for_each(|page| _ = segment.release(page..page + 1).unwrap());
+    }
+}
+
+#[test]
 fn a_guard_defers_frame_reuse() {
     let memory = Memory::new(64 * PAGE).unwrap();
     let segment = new_segment(&memory);
@@ -419,6 +436,25 @@ fn a_guard_defers_frame_reuse() {
     drop(hold);
     segment.fill(2, &[3; PAGE_BYTES]).unwrap();
     assert_eq!(page.to_vec(), [3; PAGE_BYTES]);
+}
+
+#[test]
+fn a_loan_defers_the_reuse_of_only_its_own_frames() {
+    let memory = Memory::new(64 * PAGE).unwrap();
+    let segment = new_segment(&memory);
+    segment.fill(0, &[1; 2 * PAGE_BYTES]).unwrap();
+    let (first, second, guard) = (segment.page(0).unwrap(), segment.page(1).unwrap(), memory.defer_reuse());
+    // The frames are freed even before the loan begins.
+    segment.release(0..2).unwrap();
+    let (lent, again) = (segment.lend(first.clone()), segment.lend(first.clone()));
+    drop((guard, lent));
+    segment.fill(2, &[2; 2 * PAGE_BYTES]).unwrap();
+    assert_eq!((first.to_vec()[0], second.to_vec()[0]), (1, 2));
+    assert!(segment.has_loans());
+    drop(again);
+    assert!(!segment.has_loans());
+    segment.fill(4, &[3; PAGE_BYTES]).unwrap();
+    assert_eq!(first.to_vec(), [3; PAGE_BYTES]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use super::{NodeError, address};
 use crate::NodeId;
 use crate::auth::Secret;
 use crate::limits::NODE_NAME_BYTES_MAX;
+use crate::metrics::Registry;
 use crate::verbs::rdma::RdmaFabric;
 use crate::verbs::tcp::TcpFabric;
 use crate::verbs::{Fabric, FabricConfig, FabricError};
@@ -16,6 +17,8 @@ use crate::verbs::{Fabric, FabricConfig, FabricError};
 pub enum FabricKind {
     Tcp,
     Verbs,
+    /// Verbs without one-sided operations.
+    VerbsSend,
 }
 
 impl FabricKind {
@@ -24,6 +27,7 @@ impl FabricKind {
         match self {
             Self::Tcp => "tcp",
             Self::Verbs => "verbs",
+            Self::VerbsSend => "verbs-send",
         }
     }
 }
@@ -62,13 +66,19 @@ impl NodeConfig {
     }
 
     /// Opens the fabric and listens.
-    pub(super) fn open_fabric(&self, id: NodeId) -> Result<Arc<dyn Fabric>, FabricError> {
+    pub(super) fn open_fabric(
+        &self,
+        id: NodeId,
+        registry: &Registry,
+    ) -> Result<Arc<dyn Fabric>, FabricError> {
         if let Some(listen) = &self.listen {
-            return self.open_at(id, listen);
+            return self.open_at(id, registry, listen);
         }
         let default = address::default_listen_address(&self.join);
-        self.open_at(id, &default.to_string()).or_else(|error| match error {
-            FabricError::Listen { .. } => self.open_at(id, &SocketAddr::new(default.ip(), 0).to_string()),
+        self.open_at(id, registry, &default.to_string()).or_else(|error| match error {
+            FabricError::Listen { .. } => {
+                self.open_at(id, registry, &SocketAddr::new(default.ip(), 0).to_string())
+            }
             other => Err(other),
         })
     }
@@ -78,18 +88,19 @@ impl NodeConfig {
         self.join.len() > 1 && self.join.first().is_some_and(|first| address::is_same(first, address))
     }
 
-    fn open_at(&self, id: NodeId, listen: &str) -> Result<Arc<dyn Fabric>, FabricError> {
+    fn open_at(&self, id: NodeId, registry: &Registry, listen: &str) -> Result<Arc<dyn Fabric>, FabricError> {
         let config = FabricConfig {
             listen: listen.into(),
             secret: self.secret.clone(),
             spin_us: self.spin_us,
             // Connections time out before members do, which leaves time to reconnect.
             liveness_timeout_ms: (self.failure_timeout.as_millis() as u64 / 2).max(1),
+            one_sided: self.fabric != FabricKind::VerbsSend,
             ..FabricConfig::new(id)
         };
         Ok(match self.fabric {
             FabricKind::Tcp => TcpFabric::new(config)?,
-            FabricKind::Verbs => RdmaFabric::new(config)?,
+            FabricKind::Verbs | FabricKind::VerbsSend => RdmaFabric::new(config, registry)?,
         })
     }
 }

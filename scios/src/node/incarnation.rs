@@ -52,7 +52,7 @@ impl Incarnation {
     ) -> Result<Arc<Self>, NodeError> {
         let Resources { memory, registry, hooks } = resources;
         let id = NodeId::random().map_err(NodeError::Random)?;
-        let fabric = config.open_fabric(id)?;
+        let fabric = config.open_fabric(id, registry)?;
         id.set_name(&config.name);
         let rpc = Rpc::with_metrics(Arc::clone(&fabric), registry);
         let observer = Observer::new(number, to_supervisor, resources);

@@ -352,8 +352,6 @@ impl Handler for Rpc {
             Event::ConnectFailed { address, reason } => {
                 self.notify_listeners(|l| l.connect_failed(address, &reason))
             }
-            Event::Written { peer, imm, bytes } => self.notify_listeners(|l| l.written(peer, imm, bytes)),
-            Event::Done { peer, op, result } => self.notify_listeners(|l| l.done(peer, op, result)),
             Event::Writable { peer } => {
                 if let Some(peer) = self.peer(peer) {
                     peer.with(session::Session::writable);

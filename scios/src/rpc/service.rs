@@ -10,7 +10,7 @@ use super::driver::Responder;
 use super::error::CallError;
 use super::frame::ErrorCode;
 pub use super::session::Incoming;
-use crate::verbs::{ConnectError, DownReason, OpError, OpId};
+use crate::verbs::{ConnectError, DownReason};
 use crate::{Epoch, Nanos, NodeId};
 
 /// Serves a range of message kinds.
@@ -27,14 +27,12 @@ pub trait Service: Send + Sync + 'static {
     }
 }
 
-/// Receives connection events, completions of one-sided operations and timer ticks.
+/// Receives connection events and timer ticks.
 pub trait Listener: Send + Sync + 'static {
     fn up(&self, _peer: NodeId, _address: &str) {}
     /// Reports a lost connection, after the calls that fail because of it have completed.
     fn down(&self, _peer: NodeId, _reason: &DownReason) {}
     fn connect_failed(&self, _address: &str, _reason: &ConnectError) {}
-    fn done(&self, _peer: NodeId, _op: OpId, _result: Result<u64, OpError>) {}
-    fn written(&self, _peer: NodeId, _imm: u32, _bytes: usize) {}
     fn writable(&self, _peer: NodeId) {}
     fn tick(&self, _now: Nanos) {}
     /// Reports that the peer rejected a one-way message, because of an epoch mismatch or overload.

@@ -1,4 +1,4 @@
-//! The fabric: the transport layer, providing ordered messages and RDMA-style one-sided operations.
+//! The fabric: the transport layer, providing ordered messages.
 //!
 //! Three backends implement the [`Fabric`] trait, and all run the same conformance suite
 //! (`tests/src/conformance`):
@@ -13,14 +13,11 @@
 //!   events are delivered for it outside that interval. There is at most one connection per peer, even after
 //!   a simultaneous connect.
 //! - **Ordering.** A peer's messages are delivered once, intact and in order, by one thread at a time. `Up`
-//!   is the first event. `Down` is the last, and follows a `Done` for every outstanding operation.
-//! - **Run to completion.** The receive thread calls the handler directly. It holds no lock that `send` or
-//!   `post` needs, so the handler can reply inline. The handler must not block, as that would stall other
-//!   peers.
+//!   is the first event. `Down` is the last.
+//! - **Run to completion.** The receive thread calls the handler directly. It holds no lock that `send`
+//!   needs, so the handler can reply inline. The handler must not block, as that would stall other peers.
 //! - **Backpressure.** Send queues are bounded per peer. A full queue returns [`SendError::Full`], and
 //!   [`Event::Writable`] follows once it is half empty. A slow peer cannot cause unbounded buffering.
-//! - **Protection.** A peer can access only memory granted to it, with the grant's rights and until the grant
-//!   expires. A violation fails with [`OpError::Denied`] and closes the connection.
 //! - **Liveness.** A peer goes down after `liveness_timeout_ms` without incoming traffic, regardless of the
 //!   state of the underlying connection.
 //! - **Malformed input.** At worst, invalid input closes the sender's connection. The reason is logged.
@@ -36,7 +33,7 @@ use std::sync::{Arc, Weak};
 
 use thiserror::Error;
 
-use crate::memory::{MemoryError, Region, RegionId, RegionSlice};
+use crate::memory::RegionSlice;
 use crate::{Nanos, NodeId};
 
 pub use poll_hook::PollHook;
@@ -72,27 +69,9 @@ pub trait Fabric: Send + Sync + 'static {
     /// Closes the connection to a peer. `Down` follows with `DownReason::Closed`.
     fn disconnect(&self, peer: NodeId);
 
-    /// Pre-registers a region so that the first transfer does not pay for registration. Optional.
-    fn register(&self, region: &Arc<Region>) -> Result<(), FabricError>;
-
-    /// Deregisters a region and revokes its grants. Must be called before its memory is hole-punched or
-    /// unmapped.
-    fn deregister(&self, region: RegionId);
-
-    /// Grants `peer` access to `slice`. The grant expires at `until` or when the peer goes down.
-    fn grant(
-        &self,
-        peer: NodeId,
-        slice: &RegionSlice,
-        rights: Rights,
-        until: Nanos,
-    ) -> Result<RemoteKey, FabricError>;
-
-    /// Revokes a grant before it expires. Subsequent operations on it are denied.
-    fn revoke(&self, peer: NodeId, key: &RemoteKey);
-
     /// Sends `head` followed by `body` as one message of at most `MESSAGE_BYTES_MAX`, using a single
-    /// transport operation. The buffers may be reused as soon as this returns.
+    /// transport operation. The buffers may be reused as soon as this returns, except for a slice that is
+    /// [lent](crate::memory::SegmentMemory::lend), which the fabric may read until the peer has received it.
     fn send(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError>;
 
     /// Sends a non-urgent message, which may be deferred and piggybacked on the next message to the same
@@ -112,10 +91,6 @@ pub trait Fabric: Send + Sync + 'static {
 
     /// Sends all messages deferred by `send_piggybacked` immediately.
     fn flush_piggybacked(&self) {}
-
-    /// Posts a one-sided operation, which completes with an `Event::Done` carrying `op`. Operations and
-    /// messages to one peer take effect in submission order, except that a read may observe later writes.
-    fn post(&self, peer: NodeId, op: OpId, operation: Operation<'_>) -> Result<(), SendError>;
 
     /// Installs a hook for the receive threads to poll. Only the first call has an effect, and a backend may
     /// ignore the hook.
@@ -140,97 +115,10 @@ pub enum Event<'a> {
     ConnectFailed { address: &'a str, reason: ConnectError },
     /// A message has arrived. `bytes` is the head followed by the body.
     Message { peer: NodeId, bytes: &'a [u8] },
-    /// A peer's `WriteImm` has written `bytes` bytes to local memory.
-    Written { peer: NodeId, imm: u32, bytes: usize },
-    /// A posted operation has completed. The result is the previous value for atomics and 0 otherwise.
-    Done { peer: NodeId, op: OpId, result: Result<u64, OpError> },
     /// The send queue has space again after `SendError::Full`.
     Writable { peer: NodeId },
     /// Periodic timer, delivered about every `TICK_MS`.
     Tick { now: Nanos },
-}
-
-/// Caller-chosen operation ID, opaque to the fabric.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct OpId(pub u64);
-
-/// A one-sided operation on a peer's memory. The local and remote ranges must have the same length, and the
-/// caller must not touch the local range until `Done`.
-#[derive(Clone, Debug)]
-pub enum Operation<'a> {
-    /// Reads remote memory.
-    Read {
-        from: RemoteSlice,
-        into: RegionSlice,
-    },
-    /// Writes remote memory. `Done` means that the data has been written at the peer.
-    Write {
-        from: &'a [RegionSlice],
-        into: RemoteSlice,
-    },
-    /// Like `Write`, but also delivers `Written` to the peer's handler afterwards.
-    WriteImm {
-        from: &'a [RegionSlice],
-        into: RemoteSlice,
-        imm: u32,
-    },
-    /// A write followed by a message: the peer receives `head` after the data has been written. `Done` means
-    /// only that `from` may be reused.
-    Place {
-        head: &'a [u8],
-        from: &'a [RegionSlice],
-        into: RemoteSlice,
-    },
-    /// Atomics operate on an aligned little-endian 64-bit word.
-    CompareAndSwap {
-        at: RemoteSlice,
-        expected: u64,
-        new: u64,
-    },
-    FetchAdd {
-        at: RemoteSlice,
-        add: u64,
-    },
-}
-
-/// Access rights of a grant.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rights {
-    pub read: bool,
-    pub write: bool,
-    pub atomic: bool,
-}
-
-impl Rights {
-    pub const READ: Self = Self { read: true, write: false, atomic: false };
-    pub const WRITE: Self = Self { read: false, write: true, atomic: false };
-    pub const ALL: Self = Self { read: true, write: true, atomic: true };
-}
-
-/// Handle for granted memory, like an RDMA rkey with its range. It is not a bearer token: only the grantee
-/// can use it. Encoded in 24 bytes (`rpc/WIRE.md`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct RemoteKey {
-    /// Backend-specific grant identifier.
-    pub key: u64,
-    /// Remote address of offset 0.
-    pub base: u64,
-    pub bytes: u64,
-}
-
-/// A range within a grant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RemoteSlice {
-    pub key: RemoteKey,
-    pub offset: u64,
-    pub bytes: usize,
-}
-
-impl RemoteKey {
-    /// Returns a subrange of the grant. Bounds are checked by the granting node on each operation, not here.
-    pub fn slice(&self, offset: u64, bytes: usize) -> RemoteSlice {
-        RemoteSlice { key: *self, offset, bytes }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -241,10 +129,8 @@ pub enum DownReason {
     TimedOut { timeout_ms: u64 },
     /// The underlying transport failed.
     Lost(String),
-    /// The peer violated the protocol or accessed memory without a valid grant.
+    /// The peer violated the protocol.
     Protocol(String),
-    /// The peer closed the connection because this node accessed memory without a valid grant.
-    Denied,
 }
 
 impl fmt::Display for DownReason {
@@ -254,7 +140,6 @@ impl fmt::Display for DownReason {
             Self::TimedOut { timeout_ms } => write!(f, "nothing received for {timeout_ms} ms"),
             Self::Lost(what) => write!(f, "connection lost: {what}"),
             Self::Protocol(what) => write!(f, "protocol violation: {what}"),
-            Self::Denied => f.write_str("remote memory access denied"),
         }
     }
 }
@@ -312,12 +197,6 @@ pub enum FabricError {
          specify a reachable address, such as listen=10.0.0.1:7000"
     )]
     WildcardAddress { address: String },
-    #[error("peer {0} is not connected")]
-    NotConnected(NodeId),
-    #[error("limit of {max} active grants reached; revoke some first")]
-    Grants { max: usize },
-    #[error(transparent)]
-    Memory(#[from] MemoryError),
     #[error("{operation} failed: {source}")]
     System { operation: &'static str, source: std::io::Error },
     #[error("the fabric has been stopped")]
@@ -330,18 +209,10 @@ pub enum SendError {
     NotConnected(NodeId),
     #[error("send queue is full; retry when the peer is writable")]
     Full,
-    #[error("{bytes} bytes exceed the limit of {max} per operation")]
+    #[error("{bytes} bytes exceed the limit of {max} per message")]
     TooLong { bytes: usize, max: usize },
-    #[error("local and remote lengths differ, or an atomic does not target an aligned 8-byte word")]
-    InvalidRange,
-}
-
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-pub enum OpError {
-    #[error("connection lost before the operation completed")]
-    PeerLost,
-    #[error("access denied: no valid grant covers this operation and range")]
-    Denied,
+    #[error("the message consists of too many slices")]
+    TooManySlices,
 }
 
 /// Configuration common to all backends.
@@ -354,6 +225,8 @@ pub struct FabricConfig {
     /// How long the receive thread busy-polls after an event before it blocks. 0 disables busy polling.
     pub spin_us: u64,
     pub liveness_timeout_ms: u64,
+    /// Allows the RDMA backend to send and receive lent slices with RDMA WRITE.
+    pub one_sided: bool,
     /// Always `PROTOCOL_VERSION`, except in version mismatch tests.
     pub version: u16,
 }
@@ -367,6 +240,7 @@ impl FabricConfig {
             secret: None,
             spin_us: 50,
             liveness_timeout_ms: 2_000,
+            one_sided: true,
             version: PROTOCOL_VERSION,
         }
     }

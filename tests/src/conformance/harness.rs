@@ -4,19 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::sync::Arc;
 
+use scios::NodeId;
 use scios::memory::{Region, RegionSlice};
-use scios::verbs::{
-    DownReason, Event, Fabric, FabricConfig, FabricError, OpError, OpId, Operation, RemoteKey, Rights,
-    SendError,
-};
-use scios::{Nanos, NodeId};
+use scios::verbs::{DownReason, Event, Fabric, FabricConfig, FabricError, SendError};
 
 use super::backend::{Backend, Endpoint, Process};
 use super::recorder::{Recorded, Recorder};
 use super::signal::Signal;
-
-/// A grant lifetime longer than any test case.
-pub const GRANT_LIFETIME: std::time::Duration = std::time::Duration::from_secs(3_600);
 
 pub struct Harness<'w> {
     backend: &'w dyn Backend,
@@ -122,18 +116,9 @@ impl<'w> Harness<'w> {
 
     /// Sends a message, waiting for `Writable` if the queue is full.
     pub fn send(&self, from: &Node, to: NodeId, head: &[u8], body: &[RegionSlice]) {
-        self.retry_when_full(from, to, || from.fabric.send(to, head, body));
-    }
-
-    /// Posts an operation, waiting for `Writable` if the queue is full.
-    pub fn post(&self, from: &Node, to: NodeId, op: u64, operation: &Operation<'_>) {
-        self.retry_when_full(from, to, || from.post(to, op, operation.clone()));
-    }
-
-    fn retry_when_full(&self, from: &Node, to: NodeId, mut submit: impl FnMut() -> Result<(), SendError>) {
         loop {
             let before = from.writables(to);
-            match submit() {
+            match from.fabric.send(to, head, body) {
                 Ok(()) => return,
                 Err(SendError::Full) => {
                     self.wait("Writable", || from.writables(to) > before);
@@ -141,17 +126,6 @@ impl<'w> Harness<'w> {
                 Err(error) => panic!("cannot send: {error}"),
             }
         }
-    }
-
-    /// Posts an operation and waits for its result.
-    pub fn run(&self, from: &Node, to: NodeId, op: u64, operation: &Operation<'_>) -> Result<u64, OpError> {
-        self.post(from, to, op, operation);
-        self.result(from, to, op)
-    }
-
-    pub fn result(&self, from: &Node, to: NodeId, op: u64) -> Result<u64, OpError> {
-        self.wait("an operation to complete", || from.result(to, op).is_some());
-        from.result(to, op).expect("checked by the wait")
     }
 
     /// Delivers a ping in each direction, which also ensures that all earlier messages have arrived.
@@ -237,38 +211,8 @@ impl Node {
         self.recorder.peer_stats(peer, |stats| stats.writables)
     }
 
-    /// Returns the number of completed operations to `peer`.
-    pub fn done_count(&self, peer: NodeId) -> usize {
-        self.recorder.peer_stats(peer, |stats| stats.done.len())
-    }
-
-    pub fn post(&self, to: NodeId, op: u64, operation: Operation<'_>) -> Result<(), SendError> {
-        self.recorder.record_post(to, OpId(op));
-        let posted = self.fabric.post(to, OpId(op), operation);
-        if posted.is_err() {
-            self.recorder.cancel_post(to, OpId(op));
-        }
-        posted
-    }
-
-    pub fn result(&self, peer: NodeId, op: u64) -> Option<Result<u64, OpError>> {
-        self.recorder.peer_stats(peer, |stats| stats.done.get(&OpId(op)).copied())
-    }
-
     pub fn set_callback(&self, callback: impl Fn(&Event<'_>) + Send + Sync + 'static) {
         self.recorder.set_callback(Some(Arc::new(callback)));
-    }
-
-    /// Allocates a region and grants all of it to a peer.
-    pub fn grant_region(&self, to: NodeId, bytes: u64, rights: Rights) -> (Arc<Region>, RemoteKey) {
-        let region = region(bytes);
-        let until = self.grant_expiry();
-        let key = self.fabric.grant(to, &region.whole(), rights, until).expect("grant");
-        (region, key)
-    }
-
-    pub fn grant_expiry(&self) -> Nanos {
-        self.fabric.now() + GRANT_LIFETIME
     }
 }
 

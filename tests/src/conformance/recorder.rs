@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
 use scios::NodeId;
-use scios::verbs::{ConnectError, DownReason, Event, Handler, OpError, OpId};
+use scios::verbs::{ConnectError, DownReason, Event, Handler};
 
 use super::signal::Signal;
 
@@ -18,8 +18,6 @@ pub enum Recorded {
     Down { peer: NodeId, reason: DownReason },
     ConnectFailed { address: String, reason: ConnectError },
     Message { peer: NodeId, bytes: Vec<u8> },
-    Written { peer: NodeId, imm: u32, bytes: usize },
-    Done { peer: NodeId, op: OpId, result: Result<u64, OpError> },
     Writable { peer: NodeId },
 }
 
@@ -30,7 +28,6 @@ pub struct PeerStats {
     pub downs: usize,
     pub messages: usize,
     pub writables: usize,
-    pub done: BTreeMap<OpId, Result<u64, OpError>>,
     pub reason: Option<DownReason>,
 }
 
@@ -42,8 +39,6 @@ struct Inner {
     /// Per-peer summaries, so that wait conditions need not scan the log after each event.
     stats: BTreeMap<NodeId, PeerStats>,
     ticks: u64,
-    /// Posted operations, in order.
-    posted: Vec<(NodeId, OpId)>,
     /// Handler calls in progress per peer, used to detect concurrent delivery.
     busy: BTreeMap<NodeId, usize>,
     overlaps: Vec<NodeId>,
@@ -98,27 +93,14 @@ impl Recorder {
         self.resumed.notify_all();
     }
 
-    pub fn record_post(&self, peer: NodeId, op: OpId) {
-        self.inner.lock().posted.push((peer, op));
-    }
-
-    /// Undoes `record_post` for an operation that the fabric rejected.
-    pub fn cancel_post(&self, peer: NodeId, op: OpId) {
-        let mut inner = self.inner.lock();
-        if let Some(at) = inner.posted.iter().rposition(|posted| *posted == (peer, op)) {
-            inner.posted.remove(at);
-        }
-    }
-
     /// Checks the invariants of any event log: a peer's events are serialized and lie between `Up` and
-    /// `Down`, and each posted operation completes exactly once unless its connection is still up.
+    /// `Down`.
     pub fn check_invariants(&self) -> Result<(), String> {
         let inner = self.inner.lock();
         if let Some(peer) = inner.overlaps.first() {
             return Err(format!("events for {peer} were handled concurrently"));
         }
         let mut peers: BTreeMap<NodeId, bool> = BTreeMap::new();
-        let mut done: BTreeMap<(NodeId, OpId), usize> = BTreeMap::new();
         for recorded in &inner.log {
             let Some(peer) = recorded.peer() else { continue };
             let up = peers.entry(peer).or_default();
@@ -127,23 +109,10 @@ impl Recorder {
                 Recorded::Up { .. } => *up = true,
                 _ if !*up => return Err(format!("{recorded:?} while the peer is not up")),
                 Recorded::Down { .. } => *up = false,
-                Recorded::Done { op, .. } => *done.entry((peer, *op)).or_default() += 1,
                 _ => {}
             }
         }
-        for posted in &inner.posted {
-            let (peer, op) = posted;
-            match done.remove(posted) {
-                Some(1) => {}
-                Some(times) => return Err(format!("{op:?} to {peer} completed {times} times")),
-                None if peers.get(peer) == Some(&true) => {}
-                None => return Err(format!("{op:?} to {peer} did not complete before Down")),
-            }
-        }
-        match done.pop_first() {
-            Some(((peer, op), _)) => Err(format!("{op:?} to {peer} completed but was never posted")),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     fn enter(&self, event: &Event<'_>) -> Option<Arc<Callback>> {
@@ -192,10 +161,7 @@ impl PeerStats {
             }
             Recorded::Message { .. } => self.messages += 1,
             Recorded::Writable { .. } => self.writables += 1,
-            Recorded::Done { op, result, .. } => {
-                self.done.insert(*op, *result);
-            }
-            Recorded::Written { .. } | Recorded::ConnectFailed { .. } => {}
+            Recorded::ConnectFailed { .. } => {}
         }
     }
 }
@@ -209,8 +175,6 @@ impl Recorded {
                 Self::ConnectFailed { address: (*address).into(), reason: reason.clone() }
             }
             Event::Message { peer, bytes } => Self::Message { peer: *peer, bytes: bytes.to_vec() },
-            Event::Written { peer, imm, bytes } => Self::Written { peer: *peer, imm: *imm, bytes: *bytes },
-            Event::Done { peer, op, result } => Self::Done { peer: *peer, op: *op, result: *result },
             Event::Writable { peer } => Self::Writable { peer: *peer },
             Event::Tick { .. } => return None,
         })
@@ -221,8 +185,6 @@ impl Recorded {
             Self::Up { peer, .. }
             | Self::Down { peer, .. }
             | Self::Message { peer, .. }
-            | Self::Written { peer, .. }
-            | Self::Done { peer, .. }
             | Self::Writable { peer } => Some(*peer),
             Self::ConnectFailed { .. } => None,
         }
@@ -240,8 +202,6 @@ impl fmt::Debug for Recorded {
                 let start = String::from_utf8_lossy(bytes.get(..bytes.len().min(16)).unwrap_or_default());
                 write!(f, "Message({} bytes from {peer}: {start:?})", bytes.len())
             }
-            Self::Written { peer, imm, bytes } => write!(f, "Written({bytes} bytes from {peer}, {imm})"),
-            Self::Done { peer, op, result } => write!(f, "Done({} to {peer}: {result:?})", op.0),
             Self::Writable { peer } => write!(f, "Writable({peer})"),
         }
     }

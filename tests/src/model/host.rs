@@ -483,6 +483,16 @@ impl Host {
         pages.map(|page| self.frames.get(&page).copied().ok_or(Violation::MissingData(page))).collect()
     }
 
+    /// Checks that the fabric could have read the strict pages of a grant from this host as late as now.
+    pub(super) fn check_stable(&self, sent: &Packet) -> Result<(), Violation> {
+        let pages = (0..).map_while(|n| sent.message.page.offset_in_extent(n));
+        let changed = pages.zip(&sent.data).find(|(page, data)| {
+            !self.lazy.settings.pages.contains(page)
+                && self.frames.get(page).is_some_and(|frame| frame != *data)
+        });
+        changed.map_or(Ok(()), |(page, _)| Err(Violation::UnstableFrame(page)))
+    }
+
     fn install(&mut self, page: PageId, mapper: MapperId, mode: Mode) -> Result<(), Violation> {
         let value = *self.frames.get(&page).ok_or(Violation::MissingData(page))?;
         if mapper.is_transient() {

@@ -472,6 +472,12 @@ impl Sim {
             }
             Action::Deliver { from, packet } => {
                 let Some(packet) = self.packets[packet].take() else { return Ok(()) };
+                let (sender, epoch) = (&self.nodes[from.0.0 as usize], packet.message.epoch);
+                if self.nodes[node].host.as_ref().is_some_and(|host| host.engine.epoch() == epoch)
+                    && let Some(supplier) = sender.host.as_ref().filter(|_| sender.incarnation == from.1)
+                {
+                    supplier.check_stable(&packet)?;
+                }
                 let input = Input::Message { from: from.0, message: packet.message };
                 self.with(node, |host, cx| host.feed(cx, input, &packet.data))
             }

@@ -21,6 +21,8 @@ pub enum Violation {
     VersionReused { page: PageId, version: u64, last: u64 },
     #[error("{0:?}: page data is missing")]
     MissingData(PageId),
+    #[error("{0:?}: the supplier's frame changed while its grant was in flight")]
+    UnstableFrame(PageId),
     #[error("{0:?}: frame freed while mapped")]
     FreedWhileMapped(PageId),
     #[error("{0:?}: lost although only survivors held it")]

@@ -6,19 +6,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use scifs_tests::conformance::harness::{filled, region};
-use scifs_tests::conformance::peer::{decode, encode};
+use scifs_tests::conformance::harness::filled;
 use scifs_tests::conformance::recorder::{Recorded, Recorder};
 use scifs_tests::conformance::signal::Signal;
 use scios::NodeId;
-use scios::memory::Region;
 use scios::verbs::sim::{SimConfig, SimFabric, SimNet};
-use scios::verbs::{Event, Fabric, FabricConfig, FabricError, OpId, Operation, RemoteKey, Rights};
+use scios::verbs::{Fabric, FabricConfig};
 
 const ACTIONS: u64 = 400;
 const NODES: u64 = 5;
-const PAGE: usize = 4096;
 
 /// A xorshift PRNG, separate from the simulator's so that it does not perturb the simulation.
 struct Rng(u64);
@@ -35,22 +31,14 @@ impl Rng {
 struct Member {
     fabric: Arc<SimFabric>,
     recorder: Arc<Recorder>,
-    /// Grants received from peers.
-    keys: Arc<Mutex<BTreeMap<NodeId, RemoteKey>>>,
     sent: BTreeMap<NodeId, u64>,
-    next_op: u64,
 }
 
 impl Member {
     fn start(fabric: Arc<SimFabric>) -> Self {
         let recorder = Arc::new(Recorder::new(Arc::new(Signal::default())));
-        let keys = Arc::new(Mutex::new(BTreeMap::new()));
-        let page = region(PAGE as u64);
-        let (reacting, found) = (Arc::clone(&fabric), Arc::clone(&keys));
-        recorder
-            .set_callback(Some(Arc::new(move |event: &Event<'_>| on_event(&reacting, &page, &found, event))));
         fabric.start(recorder.clone()).expect("start");
-        Self { fabric, recorder, keys, sent: BTreeMap::new(), next_op: 0 }
+        Self { fabric, recorder, sent: BTreeMap::new() }
     }
 
     fn send(&mut self, to: NodeId, bytes: usize) {
@@ -59,56 +47,6 @@ impl Member {
         if self.fabric.send(to, &head, &[filled(&vec![*sent as u8; bytes])]).is_ok() {
             *sent += 1;
         }
-    }
-
-    fn post(&mut self, to: NodeId, rng: &mut Rng) {
-        let Some(key) = self.keys.lock().get(&to).copied() else { return };
-        let (op, bytes) = (OpId(self.next_op), PAGE / 2);
-        self.next_op += 1;
-        // Occasionally go out of bounds.
-        let at = key.slice(if rng.below(100) == 0 { PAGE as u64 } else { 0 }, bytes);
-        let from = [filled(&[3; PAGE / 2])];
-        let operation = match rng.below(5) {
-            0 => Operation::Read { from: at, into: region(PAGE as u64).slice(0, bytes).expect("in range") },
-            1 => Operation::Write { from: &from, into: at },
-            2 => Operation::WriteImm { from: &from, into: at, imm: 1 },
-            3 => Operation::Place { head: b"placed", from: &from, into: at },
-            _ => Operation::FetchAdd { at: key.slice(0, 8), add: 1 },
-        };
-        self.recorder.record_post(to, op);
-        if self.fabric.post(to, op, operation).is_err() {
-            self.recorder.cancel_post(to, op);
-        }
-    }
-}
-
-/// Grants a page to each new peer and tracks the keys received from peers.
-fn on_event(
-    fabric: &SimFabric,
-    page: &Arc<Region>,
-    keys: &Mutex<BTreeMap<NodeId, RemoteKey>>,
-    event: &Event<'_>,
-) {
-    match event {
-        Event::Up { peer, .. } => {
-            let until = fabric.now() + Duration::from_secs(3);
-            match fabric.grant(*peer, &page.whole(), Rights::ALL, until) {
-                Ok(key) => {
-                    let _ = fabric.send(*peer, &[b"k", &encode(&key)[..]].concat(), &[]);
-                }
-                Err(FabricError::NotConnected(_)) => {}
-                Err(error) => panic!("grant: {error}"),
-            }
-        }
-        Event::Message { peer, bytes } => {
-            if let Some(key) = bytes.strip_prefix(b"k").and_then(decode) {
-                keys.lock().insert(*peer, key);
-            }
-        }
-        Event::Down { peer, .. } => {
-            keys.lock().remove(peer);
-        }
-        _ => {}
     }
 }
 
@@ -149,11 +87,10 @@ impl Chaos {
         let ((at, id), (other, peer)) = (self.any(), self.any());
         match self.rng.below(40) {
             0..6 => self.connect(at, other),
-            6..16 => {
+            6..26 => {
                 let bytes = self.rng.below(60_000) as usize;
                 self.members[at].send(peer, bytes);
             }
-            16..26 => self.members[at].post(peer, &mut self.rng),
             26 => self.members[at].fabric.disconnect(peer),
             27 => self.net.partition(&[id], &[peer]),
             28 => self.net.partition_one_way(&[id], &[peer]),

@@ -8,7 +8,7 @@ use scios::verbs::sim::SimConfig;
 fn assert_conforms(seed: u64, config: &SimConfig) {
     let summary = run(&cases::all(), "", &|| Box::new(SimBackend::new(seed, config.clone())));
     assert!(summary.failed.is_empty(), "seed {seed}, {config:?}: {:?}", summary.failed);
-    assert!(summary.passed > 50, "only {} cases ran", summary.passed);
+    assert!(summary.passed > 40, "only {} cases ran", summary.passed);
 }
 
 #[test]

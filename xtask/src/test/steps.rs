@@ -185,8 +185,8 @@ fn verbs(scale: Scale) -> Result<Tally, Error> {
     let filter = ["verbs::rdma", "--include-ignored", "--test-threads=1"];
     let mut tally = count(in_guest(scale, &[]).arg(unit_test_binary(scale, "scios")?).args(filter))?;
     let (mut reliable, mut lossy) = (in_guest(scale, &[]), in_guest(scale, &["--wire", "veth"]));
-    // The lossy run covers ordering and one-sided operations, so the sample here is memory protection.
-    reliable.arg(&suite).args(["rdma", scale.pick("is_denied", "")]);
+    // The lossy run covers ordering, so the sample here is flow control.
+    reliable.arg(&suite).args(["rdma", scale.pick("a_slow_peer", "")]);
     lossy.arg(&suite).args(["rdma", "--loss", "5"]);
     // Each of these guests has one CPU.
     tally += concurrently(&mut [reliable, lossy], count)?;

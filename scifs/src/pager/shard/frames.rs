@@ -13,7 +13,7 @@ use super::ShardContext;
 use crate::coherence::{Body, Effect, Grant, Input, MapperId, Message, Mode, PageId};
 use crate::failpoint::{self, Step};
 use crate::pager::file::{File, Frames, Run, coalesce, inode_of};
-use crate::pager::limits::{SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
+use crate::pager::limits::{LENT_PAGES_MIN, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
 use crate::pager::net::wire;
 use crate::pager::request::ReceivedPage;
 
@@ -195,6 +195,15 @@ impl<'a> ShardContext<'a> {
         };
         if run.iter().any(|page| file.is_poisoned(page)) {
             frames.extend(run.iter().map(|page| self.env.flags[usize::from(file.is_poisoned(page))].clone()));
+        }
+        // The frames of a strict grant do not change while the requester can accept it ("Stable frames" in
+        // coherence/PROTOCOL.md). The staging buffer is reused at once.
+        if let [whole] = frames.as_mut_slice()
+            && run.pages >= LENT_PAGES_MIN
+            && !file.is_lazy()
+            && run.iter().all(|page| staging.get(page).is_none())
+        {
+            *whole = file.memory().lend(whole.clone());
         }
         self.env.metrics.pages_sent.add(run.pages.into());
         Some(frames)

@@ -38,7 +38,8 @@ impl ShardContext<'_> {
         let (memory, twins) = (env.files.memory(), env.releases.count() * PAGE_BYTES);
         let is_short = watermarks::only_reserve_left(memory)
             || twins as u64 > memory.budget_bytes() / TWIN_MEMORY_DIVISOR;
-        let consistency = match is_lazy && !(mode == Mode::Write && is_short) {
+        // Frames that were lent before the file became lazy must not change until the requester has them.
+        let consistency = match is_lazy && !(mode == Mode::Write && (is_short || file.memory().has_loans())) {
             true => Consistency::lazy(file.readahead().update_credit(run.first.index)),
             false => Consistency::Strict,
         };

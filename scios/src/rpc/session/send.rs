@@ -172,7 +172,7 @@ impl<C> Session<C> {
             SendError::Full => CallError::Full,
             SendError::NotConnected(_) => CallError::PeerLost { may_have_run: false },
             SendError::TooLong { bytes, .. } => CallError::TooLong { bytes },
-            SendError::InvalidRange => CallError::TooLong { bytes: frame_bytes(payload, body) },
+            SendError::TooManySlices => CallError::TooLong { bytes: frame_bytes(payload, body) },
         };
         match header.frame_type {
             FrameType::Request => self.request_not_sent(now, header.id, error),

@@ -6,16 +6,18 @@ use std::time::{Duration, Instant};
 
 use super::ffi::{
     Channel, CompletionQueue, Device, DeviceLimits, Gid, GidKind, Library, Port, ProtectionDomain, QueuePair,
-    QueuePairSizes, ReceiveQueue, VerbsError,
+    QueuePairSizes, ReceiveQueue, ReceiveRing, VerbsError, Window,
 };
 use crate::limits::{
-    GATHER_SLICES_MAX, MESSAGE_BYTES_MAX, RDMA_BIND_RESERVE, RDMA_COMPLETIONS, RDMA_GID_WAIT_MS,
-    RDMA_INLINE_BYTES_MAX, RDMA_READS_IN_FLIGHT, RDMA_RECEIVE_BUFFERS, RDMA_RECEIVE_BUFFERS_FEW,
-    RDMA_SEND_QUEUE_DEPTH,
+    MESSAGE_BYTES_MAX, RDMA_COMPLETIONS, RDMA_GID_WAIT_MS, RDMA_INLINE_BYTES_MAX, RDMA_RECEIVE_BUFFERS,
+    RDMA_RECEIVE_BUFFERS_FEW, RDMA_RING_BUFFERS, RDMA_SEND_QUEUE_DEPTH,
 };
 
 /// A peer's credit window is the shared receive queue depth divided by this.
 const WINDOW_DIVISOR: u32 = 4;
+
+/// An RDMA WRITE gathers the head and the lent slice.
+const WRITE_SGES: u32 = 2;
 
 #[derive(Debug)]
 pub(super) struct Adapter {
@@ -28,10 +30,9 @@ pub(super) struct Adapter {
     pub(super) work_requests_max: u64,
     /// Credit window advertised to each peer, in messages.
     pub(super) window: u8,
-    pub(super) initiator_depth: u8,
-    pub(super) responder_resources: u8,
-    /// See [`DeviceLimits::window_range_checked`].
-    pub(super) window_range_checked: bool,
+    /// Whether this node sends lent slices with RDMA WRITE, and whether it offers rings to receive them.
+    pub(super) sends_writes: bool,
+    receives_writes: bool,
 }
 
 /// An active port and one of its GIDs.
@@ -43,20 +44,33 @@ struct Candidate {
 
 impl Adapter {
     /// Opens the port whose GID matches the listen address, or else the first one with a routable GID.
-    pub(super) fn open(listen: &str) -> Result<Self, VerbsError> {
+    pub(super) fn open(listen: &str, one_sided: bool) -> Result<Self, VerbsError> {
         let devices = Library::load()?.devices()?;
         let candidate = select_port(&devices, listen.parse::<SocketAddr>().ok().map(|address| address.ip()))?;
         let (device, port, gid) = (candidate.device, candidate.port, candidate.gid);
         let limits = device.limits()?;
         check_capabilities(&device, &limits)?;
-        tracing::info!(device = device.name(), port = port.number, gid = %gid.ip(), mtu = port.mtu, "RDMA device");
 
         let domain = ProtectionDomain::new(&device)?;
         let completions_max = RDMA_COMPLETIONS.min(limits.completions_max);
         let completions = CompletionQueue::new(&Channel::new(&device)?, completions_max)?;
         let receives_max = RDMA_RECEIVE_BUFFERS.min(limits.receives_max);
-        let receives = ReceiveQueue::new(&domain, receives_max, MESSAGE_BYTES_MAX)
-            .or_else(|_| ReceiveQueue::new(&domain, RDMA_RECEIVE_BUFFERS_FEW, MESSAGE_BYTES_MAX))?;
+        // Under a low RLIMIT_MEMLOCK, rings and pinned frames would use up what new queue pairs need.
+        let (receives, one_sided) = match ReceiveQueue::new(&domain, receives_max, MESSAGE_BYTES_MAX) {
+            Ok(receives) => (receives, one_sided),
+            Err(_) => (ReceiveQueue::new(&domain, RDMA_RECEIVE_BUFFERS_FEW, MESSAGE_BYTES_MAX)?, false),
+        };
+        let sends_writes = one_sided && limits.gather_max >= WRITE_SGES;
+        let receives_writes = one_sided && limits.windows;
+        tracing::info!(
+            device = device.name(),
+            port = port.number,
+            gid = %gid.ip(),
+            mtu = port.mtu,
+            sends_writes,
+            receives_writes,
+            "RDMA device"
+        );
         Ok(Self {
             window: u8::try_from(receives.count() / WINDOW_DIVISOR).unwrap_or(u8::MAX).max(1),
             receives,
@@ -65,36 +79,36 @@ impl Adapter {
             port,
             gid,
             work_requests_max: completions_max.saturating_sub(receives_max).into(),
-            initiator_depth: RDMA_READS_IN_FLIGHT.min(limits.initiator_depth_max),
-            responder_resources: RDMA_READS_IN_FLIGHT.min(limits.responder_resources_max),
-            window_range_checked: limits.window_range_checked,
+            sends_writes,
+            receives_writes,
         })
     }
 
     pub(super) fn queue_pair(&self) -> Result<QueuePair, VerbsError> {
         let sizes = QueuePairSizes {
             send_queue_depth: RDMA_SEND_QUEUE_DEPTH,
-            max_sge: GATHER_SLICES_MAX as u32,
+            max_sge: if self.sends_writes { WRITE_SGES } else { 1 },
             inline_bytes: RDMA_INLINE_BYTES_MAX as u32,
         };
         QueuePair::new(&self.domain, &self.completions, &self.receives, sizes)
+    }
+
+    /// Creates a ring for one peer's RDMA WRITEs, or returns `None` if the peer must use SEND.
+    pub(super) fn ring(&self) -> Option<(ReceiveRing, Window)> {
+        let ring = self
+            .receives_writes
+            .then(|| ReceiveRing::new(&self.domain, RDMA_RING_BUFFERS, MESSAGE_BYTES_MAX))?;
+        ring.inspect_err(|error| tracing::info!(%error, "receiving from a peer by SEND only")).ok()
     }
 }
 
 fn check_capabilities(device: &Device, limits: &DeviceLimits) -> Result<(), VerbsError> {
     let unsupported = |what| Err(VerbsError::Unsupported { device: device.name().into(), what });
-    if !limits.windows {
-        return unsupported("grant per-peer memory access (no type 2B memory windows)");
+    if limits.receives_max == 0 {
+        return unsupported("share a receive queue among connections");
     }
-    if !limits.atomics {
-        return unsupported("perform atomic operations");
-    }
-    if limits.gather_max < GATHER_SLICES_MAX as u32 {
-        return unsupported("use 16 scatter/gather entries per work request");
-    }
-    if u64::from(limits.send_queue_depth_max) < u64::from(RDMA_SEND_QUEUE_DEPTH)
+    if limits.send_queue_depth_max < RDMA_SEND_QUEUE_DEPTH
         || limits.completions_max <= limits.receives_max.min(RDMA_RECEIVE_BUFFERS)
-        || RDMA_BIND_RESERVE >= RDMA_SEND_QUEUE_DEPTH.into()
     {
         return unsupported("queue 512 work requests per connection");
     }

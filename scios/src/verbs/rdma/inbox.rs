@@ -15,8 +15,8 @@ use super::control::{ControlError, ControlMessage};
 use crate::NodeId;
 use crate::verbs::{ConnectError, DownReason, Event, Fabric, Handler};
 
-/// A peer sends at most `Endpoint`, `Ready` and `Denied` on one connection.
-const CONTROL_MESSAGES_MAX: u32 = 3;
+/// A peer sends only `Endpoint` and `Ready` on one connection.
+const CONTROL_MESSAGES_MAX: u32 = 2;
 
 #[derive(Debug)]
 pub(super) enum Input {
@@ -144,7 +144,7 @@ impl Handler for ControlHandler {
                 self.inbox.push(Input::ControlFailed { address: address.into(), reason });
             }
             Event::Message { peer, bytes } => self.on_message(peer, bytes),
-            Event::Written { .. } | Event::Done { .. } | Event::Writable { .. } | Event::Tick { .. } => {}
+            Event::Writable { .. } | Event::Tick { .. } => {}
         }
     }
 }

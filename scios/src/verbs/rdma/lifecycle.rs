@@ -15,11 +15,11 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 
 use super::control::{ControlError, ControlMessage, Endpoint, NUMBER_MASK};
-use super::ffi::{PathToPeer, Payload, VerbsError, WorkKind, WorkRequest};
+use super::ffi::{PathToPeer, Payload, RemoteAccess, VerbsError, WorkKind, WorkRequest};
 use super::inbox::Input;
-use super::link::{Done, InFlightKind, Link, Peer, Phase, Teardown};
+use super::link::{InFlight, Link, Peer, Phase, Teardown};
 use super::receiver::Receiver;
-use crate::limits::{HANDSHAKE_TIMEOUT_MS, RDMA_DRAIN_MS};
+use crate::limits::{HANDSHAKE_TIMEOUT_MS, RDMA_DRAIN_MS, RDMA_RINGS_MAX};
 use crate::verbs::{ConnectError, DownReason, Event};
 use crate::{Nanos, NodeId};
 
@@ -30,8 +30,6 @@ pub(super) enum CloseMode {
     Now,
     /// Wait briefly for the peer to close it, since the peer may report a more precise reason.
     Wait,
-    /// Report this node's access violation to the peer, which then closes it.
-    Denied,
     /// It is already closed.
     ControlDown,
 }
@@ -85,20 +83,19 @@ impl Receiver {
         }
         let adapter = &self.shared.adapter;
         let queue_pair = adapter.queue_pair()?;
-        let psn = random_psn()?;
+        let ring = if self.shared.peer_count() < RDMA_RINGS_MAX { adapter.ring() } else { None };
         let endpoint = Endpoint {
             mtu: adapter.port.mtu,
-            responder_resources: adapter.responder_resources,
             window: adapter.window,
             queue_pair: queue_pair.number(),
-            psn,
+            psn: random_psn()?,
             lid: adapter.port.lid,
             gid: adapter.gid.raw,
+            ring: ring.as_ref().map(|(_, window)| window.remote()),
         };
         let deadline = Nanos::monotonic() + Duration::from_millis(HANDSHAKE_TIMEOUT_MS);
-        let window = adapter.window;
         let peer =
-            self.shared.add(|number| Peer::new(id, address, number, queue_pair, psn, window, deadline));
+            self.shared.add(|number| Peer::new(id, address, number, queue_pair, ring, &endpoint, deadline));
         self.transitioning.insert(peer.number);
         self.send_control(&peer, ControlMessage::Endpoint(endpoint));
         Ok(())
@@ -119,10 +116,6 @@ impl Receiver {
                         CloseMode::Now,
                     );
                 }
-            }
-            Ok(ControlMessage::Denied) => {
-                let what = "peer accessed memory that was not granted".into();
-                self.tear_down(peer, DownReason::Protocol(what), CloseMode::Now);
             }
             Err(error) => self.tear_down(peer, DownReason::Protocol(error.to_string()), CloseMode::Now),
         }
@@ -150,11 +143,17 @@ impl Receiver {
             gid: remote.gid,
             lid: remote.lid,
             mtu: adapter.port.mtu.min(remote.mtu),
-            initiator_depth: adapter.initiator_depth.min(remote.responder_resources),
-            responder_resources: adapter.responder_resources,
+            reads_max: 0,
         })?;
         *ready = true;
         link.credit.open(remote.window);
+        link.peer_ring = remote.ring.filter(|_| adapter.sends_writes);
+        if let Some(window) = link.window.take() {
+            let kind = WorkKind::Bind { window: &window, access: RemoteAccess::Write };
+            let bind = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
+            self.shared.post(peer, link, bind, InFlight::default());
+            link.window = Some(window);
+        }
         Ok(())
     }
 
@@ -211,9 +210,6 @@ impl Receiver {
             }
         }
         drop(link);
-        if mode == CloseMode::Denied {
-            self.send_control(peer, ControlMessage::Denied);
-        }
         if close {
             self.shared.control.disconnect(peer.id);
         }
@@ -229,7 +225,6 @@ impl Receiver {
         {
             tracing::error!(peer = %peer.id, %error);
         }
-        self.shared.revoke_all_grants(peer, link);
         // Post a drain marker, which completes last. Earlier requests are flushed with a completion even if
         // they were unsignaled.
         let last = WorkRequest {
@@ -238,7 +233,7 @@ impl Receiver {
             kind: WorkKind::Send { imm: 0 },
             payload: Payload::Inline(&[]),
         };
-        self.shared.post(peer, link, &mut [last], InFlightKind::Other);
+        self.shared.post(peer, link, last, InFlight::default());
     }
 
     /// Advances connections in setup or teardown and enforces their deadlines.
@@ -276,14 +271,15 @@ impl Receiver {
         }
     }
 
-    /// Destroys the queue pair, fails all outstanding operations and delivers `Down`.
+    /// Destroys the queue pair, discards the unsent messages and delivers `Down`.
     pub(super) fn finish_teardown(&mut self, peer: &Arc<Peer>) {
         self.transitioning.remove(&peer.number);
-        let mut done = Done::new();
         let mut link = peer.link.lock();
-        // Destroy the queue pair first, so that DMA has stopped before the operations release their memory.
+        drop(link.window.take());
+        // Destroy the queue pair first, so that DMA has stopped before the messages release their memory.
         drop(link.queue_pair.take());
-        link.abandon(&mut done);
+        link.retire(u64::MAX);
+        link.pending.clear();
         self.shared.work_requests.fetch_sub(peer.advance_completed(link.posted), Ordering::AcqRel);
         let (was_up, reason) = match &link.phase {
             Phase::Teardown(teardown) => (teardown.was_up, teardown.reason.clone()),
@@ -291,7 +287,6 @@ impl Receiver {
         };
         drop(link);
         self.shared.remove(peer);
-        self.deliver_done(peer, done);
         if was_up {
             self.deliver(Event::Down { peer: peer.id, reason });
         } else {

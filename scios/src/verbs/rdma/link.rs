@@ -7,19 +7,16 @@
 //! ```
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
 
+use super::control::Endpoint;
 use super::credit::Credit;
-use super::ffi::{QueuePair, Registration};
-use super::grants::Grant;
-use super::job::Job;
+use super::ffi::{QueuePair, ReceiveRing, Registration, Remote, Window};
 use super::slots::{Slot, SlotUsage};
-use crate::limits::{OPS_IN_FLIGHT_MAX, RDMA_SEND_QUEUE_DEPTH, SEND_QUEUE_BYTES_MAX};
-use crate::verbs::{DownReason, OpError, OpId};
+use crate::limits::{RDMA_SEND_QUEUE_DEPTH, SEND_QUEUE_BYTES_MAX};
+use crate::verbs::DownReason;
 use crate::{Nanos, NodeId};
 
 /// Set in the IDs of send work requests. Receive work requests use the buffer index as their ID.
@@ -41,12 +38,16 @@ pub(super) struct Peer {
     failed: AtomicBool,
     /// Immediate data of the latest message received: the peer's cumulative credit ack.
     latest_ack: AtomicU32,
+    /// Receives the peer's RDMA WRITEs.
+    pub(super) ring: Option<ReceiveRing>,
     pub(super) link: Mutex<Link>,
 }
 
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) phase: Phase,
+    /// Gives the peer access to `Peer::ring`. Must be dropped before the queue pair.
+    pub(super) window: Option<Window>,
     /// `None` after teardown.
     pub(super) queue_pair: Option<QueuePair>,
     /// `disconnect` was called, so sends are rejected and incoming messages are dropped.
@@ -56,17 +57,19 @@ pub(super) struct Link {
     /// Sequence number of the latest posted work request.
     pub(super) posted: u64,
     pub(super) in_flight: VecDeque<InFlight>,
-    pub(super) pending: VecDeque<Job>,
+    pub(super) pending: VecDeque<Pending>,
     /// Bytes charged for messages that were accepted but have not completed.
     pub(super) queued_bytes: usize,
-    pub(super) operations: usize,
     /// A sender got `Full` and is waiting for `Writable`.
     pub(super) full: bool,
     /// Work requests posted since the last signaled one.
     pub(super) unsignaled: u32,
     pub(super) usage: SlotUsage,
     pub(super) credit: Credit,
-    pub(super) grants: FxHashMap<u32, Grant>,
+    /// The ring that the peer offered for RDMA WRITEs.
+    pub(super) peer_ring: Option<Remote>,
+    /// Something has arrived on the queue pair, so the peer has bound its ring, which it does first.
+    pub(super) has_received: bool,
 }
 
 #[derive(Debug)]
@@ -94,33 +97,24 @@ pub(super) struct Teardown {
     pub(super) deadline: Nanos,
 }
 
-/// A posted message or operation (one or two work requests) that has not been retired.
+/// A message that waits for resources.
 #[derive(Debug)]
+pub(super) struct Pending {
+    /// The whole message, or only its head if it has a lent body.
+    pub(super) bytes: Box<[u8]>,
+    pub(super) lent: Option<Registration>,
+}
+
+/// A posted work request that has not been retired, and the resources that it holds.
+#[derive(Debug, Default)]
 pub(super) struct InFlight {
-    pub(super) first: u64,
-    pub(super) last: u64,
-    pub(super) what: InFlightKind,
+    pub(super) sequence: u64,
+    /// The bytes charged to `Link::queued_bytes`.
+    pub(super) cost: usize,
+    pub(super) slot: Option<Slot>,
+    /// Keeps the body of an RDMA WRITE pinned and lent.
+    pub(super) _lent: Option<Registration>,
 }
-
-#[derive(Debug)]
-pub(super) enum InFlightKind {
-    Message {
-        cost: usize,
-        slot: Option<Slot>,
-    },
-    Operation {
-        id: OpId,
-        atomic: bool,
-        bytes: usize,
-        slot: Option<Slot>,
-        registrations: Vec<Arc<Registration>>,
-    },
-    /// A window bind, an ack-only SEND or a drain marker.
-    Other,
-}
-
-/// Results of completed operations, to be delivered after the link is unlocked.
-pub(super) type Done = Vec<(OpId, Result<u64, OpError>)>;
 
 impl Peer {
     pub(super) fn new(
@@ -128,10 +122,11 @@ impl Peer {
         address: &str,
         number: u32,
         queue_pair: QueuePair,
-        psn: u32,
-        window: u8,
+        ring: Option<(ReceiveRing, Window)>,
+        endpoint: &Endpoint,
         deadline: Nanos,
     ) -> Self {
+        let (ring, window) = ring.unzip();
         Self {
             id,
             address: address.into(),
@@ -140,21 +135,23 @@ impl Peer {
             completed: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             latest_ack: AtomicU32::new(0),
+            ring,
             link: Mutex::new(Link {
+                window,
                 phase: Phase::Connecting { ready: false, deadline },
                 queue_pair: Some(queue_pair),
                 closing: false,
-                psn,
+                psn: endpoint.psn,
                 posted: 0,
                 in_flight: VecDeque::new(),
                 pending: VecDeque::new(),
                 queued_bytes: 0,
-                operations: 0,
                 full: false,
                 unsignaled: 0,
                 usage: SlotUsage::default(),
-                credit: Credit::new(window),
-                grants: FxHashMap::default(),
+                credit: Credit::new(endpoint.window),
+                peer_ring: None,
+                has_received: false,
             }),
         }
     }
@@ -201,78 +198,32 @@ impl Link {
         u64::from(RDMA_SEND_QUEUE_DEPTH).saturating_sub(self.posted.saturating_sub(completed))
     }
 
-    /// Returns true if the connection accepts new sends and operations.
+    /// Returns true if the connection accepts new messages.
     pub(super) fn is_up(&self) -> bool {
         matches!(self.phase, Phase::Up) && !self.closing
     }
 
-    /// Returns true if progress depends on a completion, either to finish an operation or to free resources.
+    /// Returns true if the peer is ready for RDMA WRITEs.
+    pub(super) fn can_write(&self) -> bool {
+        self.peer_ring.is_some() && self.has_received
+    }
+
+    /// Returns true if progress depends on a completion that frees resources.
     pub(super) fn needs_completion(&self) -> bool {
-        self.full || self.operations > 0 || !self.pending.is_empty()
+        self.full || !self.pending.is_empty()
     }
 
-    /// Retires work request `sequence` with `result`. All earlier requests have implicitly succeeded.
-    pub(super) fn retire(&mut self, sequence: u64, result: Result<(), OpError>, done: &mut Done) {
-        while self.in_flight.front().is_some_and(|front| front.last < sequence) {
-            self.retire_first(Ok(()), done);
-        }
-        // A failed two-request chain completes twice. Use the first result.
-        let first = self.in_flight.front();
-        let completed = match result {
-            Ok(()) => first.is_some_and(|front| front.last == sequence),
-            Err(_) => first.is_some_and(|front| front.first <= sequence),
-        };
-        if completed {
-            self.retire_first(result, done);
-        }
-    }
-
-    /// Retires messages up to sequence number `completed`. Stops at the first operation, because only the
-    /// receive thread may report its result.
-    pub(super) fn retire_messages(&mut self, completed: u64) {
-        let is_completed = |first: &InFlight| {
-            first.last <= completed && !matches!(first.what, InFlightKind::Operation { .. })
-        };
-        while self.in_flight.front().is_some_and(is_completed) {
-            self.retire_first(Ok(()), &mut Done::new());
-        }
-    }
-
-    fn retire_first(&mut self, result: Result<(), OpError>, done: &mut Done) {
-        match self.in_flight.pop_front().map(|first| first.what) {
-            Some(InFlightKind::Message { cost, slot }) => {
-                self.queued_bytes = self.queued_bytes.saturating_sub(cost);
-                slot.into_iter().for_each(|slot| slot.release(&mut self.usage));
-            }
-            Some(InFlightKind::Operation { id, atomic, bytes, slot, registrations }) => {
-                self.operations = self.operations.saturating_sub(1);
-                self.queued_bytes = self.queued_bytes.saturating_sub(bytes);
-                let value = if atomic { slot.as_ref().map_or(0, Slot::atomic_result) } else { 0 };
-                slot.into_iter().for_each(|slot| slot.release(&mut self.usage));
-                drop(registrations);
-                done.push((id, result.map(|()| value)));
-            }
-            Some(InFlightKind::Other) | None => {}
-        }
-    }
-
-    /// Discards all posted and pending jobs, failing operations with `PeerLost`.
-    pub(super) fn abandon(&mut self, done: &mut Done) {
-        while !self.in_flight.is_empty() {
-            self.retire_first(Err(OpError::PeerLost), done);
-        }
-        for job in self.pending.drain(..) {
-            if let Job::Operation(operation) = job {
-                done.push((operation.id, Err(OpError::PeerLost)));
-            }
+    /// Frees the resources of the work requests up to sequence number `completed`.
+    pub(super) fn retire(&mut self, completed: u64) {
+        while let Some(done) = self.in_flight.pop_front_if(|first| first.sequence <= completed) {
+            self.queued_bytes = self.queued_bytes.saturating_sub(done.cost);
+            done.slot.into_iter().for_each(|slot| slot.release(&mut self.usage));
         }
     }
 
     /// Returns true, once per `Full`, when `Writable` should be delivered.
     pub(super) fn take_writable(&mut self) -> bool {
-        let drained =
-            self.queued_bytes <= SEND_QUEUE_BYTES_MAX / 2 && self.operations <= OPS_IN_FLIGHT_MAX / 2;
-        let writable = self.full && drained && self.is_up();
+        let writable = self.full && self.queued_bytes <= SEND_QUEUE_BYTES_MAX / 2 && self.is_up();
         self.full &= !writable;
         writable
     }

@@ -1,25 +1,22 @@
 //! The RDMA backend: reliable-connection queue pairs on an RDMA NIC or soft-RoCE.
 //!
-//! Messages are SENDs into a shared receive queue. A `Place` is an RDMA WRITE chained with a SEND.
+//! A message is copied to a registered buffer and sent with SEND into the peer's shared receive queue. A
+//! message whose body is a lent slice is sent without that copy, with RDMA WRITE into a ring at the peer.
+//! `WIRE.md` describes both.
 //!
 //! - `ffi`: safe wrappers around libibverbs.
-//! - `adapter`: shared device resources. `slots` and `cache`: send buffers and the registration cache.
+//! - `adapter`: shared device resources. `slots`: send buffers.
 //! - `control`, `inbox`, `lifecycle`: connection management over a TCP fabric. That fabric authenticates
 //!   peers, encrypts the setup messages if a secret is set, and detects failures, which a queue pair may not
 //!   report for more than ten seconds.
-//! - `sending`, `posting`, `job`, `link`, `credit`: the send path and flow control.
-//! - `granting`, `grants`: remote access, which is only possible through per-peer memory windows.
+//! - `sending`, `posting`, `link`, `credit`: the send path and flow control.
 //! - `receiver`: the receive thread, which polls completions and calls the handler.
 
 mod adapter;
-mod cache;
 mod control;
 mod credit;
 pub mod ffi;
-mod granting;
-mod grants;
 mod inbox;
-mod job;
 mod lifecycle;
 mod link;
 mod posting;
@@ -39,16 +36,14 @@ use rustc_hash::FxHashMap;
 
 use self::adapter::Adapter;
 use self::ffi::VerbsError;
-use self::granting::fabric_error;
 use self::inbox::{ControlHandler, Inbox, Input};
 use self::receiver::Receiver;
 use self::shared::Shared;
 use super::tcp::TcpFabric;
-use super::{
-    Fabric, FabricConfig, FabricError, Handler, OpId, Operation, PollHook, RemoteKey, Rights, SendError,
-};
+use super::{Fabric, FabricConfig, FabricError, Handler, PollHook, SendError};
 use crate::limits::CONNECTIONS_MAX;
-use crate::memory::{Region, RegionId, RegionSlice};
+use crate::memory::RegionSlice;
+use crate::metrics::Registry;
 use crate::{Nanos, NodeId};
 
 /// A [`Fabric`] over RDMA verbs.
@@ -68,18 +63,14 @@ enum ThreadState {
 impl RdmaFabric {
     /// Opens the device and binds the control listener. If libibverbs, a device or a GID is missing, the
     /// error explains how to fix that.
-    pub fn new(config: FabricConfig) -> Result<Arc<Self>, FabricError> {
+    pub fn new(config: FabricConfig, registry: &Registry) -> Result<Arc<Self>, FabricError> {
         // Control connections carry only a few messages, so busy polling would be wasted.
         let control = TcpFabric::new(FabricConfig { spin_us: 0, ..config.clone() })?;
-        Self::with_control(config, control)
-    }
-
-    fn with_control(config: FabricConfig, control: Arc<dyn Fabric>) -> Result<Arc<Self>, FabricError> {
         let inbox = Inbox::new()
             .map_err(|source| FabricError::System { operation: "creating an eventfd", source })?;
         let verbs = |error: VerbsError| FabricError::Verbs { what: error.to_string() };
-        let adapter = Adapter::open(&control.address()).map_err(verbs)?;
-        let shared = Shared::new(config, control, inbox, adapter).map_err(verbs)?;
+        let adapter = Adapter::open(&control.address(), config.one_sided).map_err(verbs)?;
+        let shared = Shared::new(config, control, inbox, adapter, registry).map_err(verbs)?;
         Ok(Arc::new(Self { shared: Arc::new(shared), receiver: Mutex::new(ThreadState::NotStarted) }))
     }
 }
@@ -138,34 +129,8 @@ impl Fabric for RdmaFabric {
         }
     }
 
-    fn register(&self, region: &Arc<Region>) -> Result<(), FabricError> {
-        self.shared.cache.lock().register(region).map_err(fabric_error)
-    }
-
-    fn deregister(&self, region: RegionId) {
-        self.shared.deregister(region);
-    }
-
-    fn grant(
-        &self,
-        peer: NodeId,
-        slice: &RegionSlice,
-        rights: Rights,
-        until: Nanos,
-    ) -> Result<RemoteKey, FabricError> {
-        self.shared.grant(peer, slice, rights, until)
-    }
-
-    fn revoke(&self, peer: NodeId, key: &RemoteKey) {
-        self.shared.revoke(peer, key);
-    }
-
     fn send(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
         self.shared.send(peer, head, body)
-    }
-
-    fn post(&self, peer: NodeId, op: OpId, operation: Operation<'_>) -> Result<(), SendError> {
-        self.shared.submit(peer, op, &operation)
     }
 
     fn set_poll_hook(&self, hook: Weak<dyn PollHook>) {

@@ -1,39 +1,56 @@
-//! Builds and posts the work requests for a job. Callers hold the connection's link lock.
+//! Builds and posts work requests. Callers hold the connection's link lock.
 
 use std::sync::atomic::Ordering;
 
 use super::credit::ACK_ONLY;
-use super::ffi::{Payload, VerbsError, WorkKind, WorkRequest};
+use super::ffi::{Payload, Registration, Remote, VerbsError, WorkKind, WorkRequest};
 use super::inbox::Input;
-use super::job::{Job, MESSAGE_COST_BYTES, Operation, OperationKind, Requirements};
-use super::link::{InFlight, InFlightKind, Link, Peer};
+use super::link::{InFlight, Link, Peer};
 use super::shared::Shared;
 use super::slots::Slot;
-use crate::limits::{RDMA_BIND_RESERVE, RDMA_INLINE_BYTES_MAX, RDMA_SIGNAL_EVERY, RDMA_SIGNAL_EVERY_LONG};
+use crate::limits::{RDMA_INLINE_BYTES_MAX, RDMA_SIGNAL_EVERY, RDMA_SIGNAL_EVERY_LONG};
 use crate::memory::RegionSlice;
 
-/// A job could not be posted because its connection failed. The receive thread has been notified.
+/// Per-message overhead charged against the send queue limit, so that empty messages are bounded too.
+pub(super) const MESSAGE_COST_BYTES: usize = 64;
+
+/// Send queue entries that stay free for the drain marker of a teardown.
+const DRAIN_RESERVE: u64 = 1;
+
+/// A message could not be posted because its connection failed. The receive thread has been notified.
 #[derive(Debug)]
 pub(super) struct Broken;
 
 impl Shared {
-    /// Reserves a job's resources. Returns `None` if they are unavailable, and `Some(None)` if no slot is
-    /// needed.
-    pub(super) fn reserve(&self, peer: &Peer, link: &mut Link, needs: Requirements) -> Option<Option<Slot>> {
-        if peer.has_failed() || needs.message && !link.credit.may_send() {
+    /// Reserves the resources for a message of which `copied` bytes are not lent. Returns `None` if they are
+    /// unavailable, and `Some(None)` if the message is short enough to be sent inline.
+    pub(super) fn reserve(
+        &self,
+        peer: &Peer,
+        link: &mut Link,
+        copied: usize,
+        is_write: bool,
+    ) -> Option<Option<Slot>> {
+        let has_credit = if is_write { link.credit.may_write() } else { link.credit.may_send() };
+        if !has_credit || !self.may_post(peer, link) {
             return None;
         }
-        if link.send_queue_space(peer.completed()) < needs.work_requests + RDMA_BIND_RESERVE {
-            return None;
+        if !is_write && copied <= inline_bytes(link) {
+            return Some(None);
         }
-        if self.work_requests.load(Ordering::Acquire) + needs.work_requests > self.adapter.work_requests_max {
+        self.slots.take(copied, peer.number, &mut link.usage).map(Some)
+    }
+
+    /// Returns true if the send queue and the completion queue have space for another work request.
+    fn may_post(&self, peer: &Peer, link: &Link) -> bool {
+        if peer.has_failed() || link.send_queue_space(peer.completed()) <= DRAIN_RESERVE {
+            return false;
+        }
+        let has_space = self.work_requests.load(Ordering::Acquire) < self.adapter.work_requests_max;
+        if !has_space {
             self.slots.wait(peer.number);
-            return None;
         }
-        match needs.slot_bytes {
-            0 => Some(None),
-            bytes => self.slots.take(bytes, peer.number, &mut link.usage).map(Some),
-        }
+        has_space
     }
 
     /// Reclaims send buffers and credits on the sending thread, so that it need not wait for the receive
@@ -43,38 +60,35 @@ impl Shared {
         let _ = self.poll_completions();
         let completed = peer.completed();
         if !peer.has_failed() {
-            link.retire_messages(completed);
+            link.retire(completed);
             // The receive thread also processes this ack, and closes the connection if it is invalid.
             link.credit.on_ack(peer.latest_ack());
         }
     }
 
-    /// Posts pending jobs while resources are available.
+    /// Posts pending messages while resources are available.
     pub(super) fn post_pending(&self, peer: &Peer, link: &mut Link) {
         if !link.is_up() {
             return;
         }
-        let inline_bytes = inline_bytes(link);
-        while let Some(job) = link.pending.front() {
-            let Some(slot) = self.reserve(peer, link, job.needs(inline_bytes)) else { return };
-            let posted = match link.pending.pop_front() {
-                Some(Job::Message(bytes)) => self.post_message(peer, link, &bytes, &[], slot),
-                Some(Job::Operation(operation)) => self.post_operation(peer, link, operation, slot),
-                None => return,
-            };
-            if posted.is_err() {
+        while let Some(next) = link.pending.front() {
+            let (copied, is_write) = (next.bytes.len(), next.lent.is_some());
+            let Some(slot) = self.reserve(peer, link, copied, is_write) else { return };
+            let Some(next) = link.pending.pop_front() else { return };
+            if self.post_message(peer, link, (&next.bytes, &[]), next.lent, slot).is_err() {
                 return;
             }
         }
     }
 
-    /// Posts a message from the reserved `slot`, or inline if there is none.
+    /// Copies `head` and `body` to the reserved `slot`, or inline if there is none, and posts the message. If
+    /// it continues with a `lent` slice, it is written to the peer's ring.
     pub(super) fn post_message(
         &self,
         peer: &Peer,
         link: &mut Link,
-        head: &[u8],
-        body: &[RegionSlice],
+        (head, body): (&[u8], &[RegionSlice]),
+        lent: Option<Registration>,
         slot: Option<Slot>,
     ) -> Result<(), Broken> {
         let bytes = head.len() + body.iter().map(RegionSlice::bytes).sum::<usize>();
@@ -91,96 +105,54 @@ impl Shared {
             let signaled = should_signal(link);
             let work =
                 WorkRequest { id: 0, signaled, kind: next_send(link), payload: Payload::Inline(payload) };
-            self.post(peer, link, &mut [work], InFlightKind::Message { cost, slot: None });
+            self.post(peer, link, work, InFlight { cost, ..InFlight::default() });
             return Ok(());
         };
-        let sges = [self.fail_on_error(peer, fill_slot(&slot, head, body, bytes))?];
+        let copied = self.fail_on_error(peer, fill_slot(&slot, head, body, bytes))?;
+        if let Some(lent) = lent {
+            let target = lent.sge(lent.slice()).zip(link.peer_ring).ok_or_else(size_mismatch);
+            let (pages, ring) = self.fail_on_error(peer, target)?;
+            let into = Remote { address: ring.address.wrapping_add(link.credit.on_written() as u64), ..ring };
+            let kind = WorkKind::Write { into, imm: link.credit.take_ack() };
+            let cost = cost + lent.slice().bytes();
+            self.lent_written.add(lent.slice().bytes() as u64);
+            // Always signaled, because only the completion ends the loan.
+            let work =
+                WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[copied, pages]) };
+            self.post(peer, link, work, InFlight { sequence: 0, cost, slot: Some(slot), _lent: Some(lent) });
+            return Ok(());
+        }
         // Only a completion frees buffers. Signal more often for the few long buffers, and always when the
         // pool runs low, so that idle connections hold less than half of the pool.
         let every = if slot.is_long() { RDMA_SIGNAL_EVERY_LONG } else { RDMA_SIGNAL_EVERY };
         let signaled = slot.pool_low || link.unsignaled + 1 >= every;
-        let work = WorkRequest { id: 0, signaled, kind: next_send(link), payload: Payload::Gather(&sges) };
-        self.post(peer, link, &mut [work], InFlightKind::Message { cost, slot: Some(slot) });
-        Ok(())
-    }
-
-    pub(super) fn post_operation(
-        &self,
-        peer: &Peer,
-        link: &mut Link,
-        operation: Operation,
-        slot: Option<Slot>,
-    ) -> Result<(), Broken> {
-        let Operation { id, kind, mut sges, registrations, head } = operation;
-        let atomic = kind.is_atomic();
-        let mut inline = [0; RDMA_INLINE_BYTES_MAX];
-        let mut head_sge = None;
-        let mut head_inline = &[][..];
-        match (&head, &slot) {
-            (Some(head), Some(slot)) => {
-                head_sge = Some(self.fail_on_error(peer, fill_slot(slot, head, &[], head.len()))?);
-            }
-            (Some(head), None) => {
-                head_inline = self.fail_on_error(peer, fill_inline(&mut inline, head, &[], head.len()))?;
-            }
-            (None, Some(slot)) => sges.push(self.fail_on_error(peer, fill_slot(slot, &[0; 8], &[], 8))?),
-            (None, None) => {}
-        }
-        let bytes = head.as_ref().map_or(0, |head| head.len());
-        let in_flight = InFlightKind::Operation { id, atomic, bytes, slot, registrations };
-        let transfer = WorkRequest {
-            id: 0,
-            signaled: head.is_none(),
-            kind: kind.work(),
-            payload: Payload::Gather(&sges),
-        };
-        if head.is_none() {
-            if matches!(kind, OperationKind::WriteImm { .. }) {
-                link.credit.on_sent();
-            }
-            self.post(peer, link, &mut [transfer], in_flight);
-            return Ok(());
-        }
-        let payload = match &head_sge {
-            Some(sge) => Payload::Gather(std::slice::from_ref(sge)),
-            None => Payload::Inline(head_inline),
-        };
-        let message = WorkRequest { id: 0, signaled: true, kind: next_send(link), payload };
-        self.post(peer, link, &mut [transfer, message], in_flight);
+        let work =
+            WorkRequest { id: 0, signaled, kind: next_send(link), payload: Payload::Gather(&[copied]) };
+        self.post(peer, link, work, InFlight { cost, slot: Some(slot), ..InFlight::default() });
         Ok(())
     }
 
     /// Posts an ack-only SEND if an ack is due and the send queue has space.
     pub(super) fn send_ack_if_due(&self, peer: &Peer, link: &mut Link) {
-        let needs = Requirements { work_requests: 1, message: false, slot_bytes: 0 };
-        if link.is_up() && link.credit.ack_due() && self.reserve(peer, link, needs).is_some() {
+        if link.is_up() && link.credit.ack_due() && self.may_post(peer, link) {
             // Unsolicited is enough: a peer that is waiting for credit arms its queue for all completions.
             let kind = WorkKind::SendUnsolicited { imm: ACK_ONLY | link.credit.take_ack() };
             let signaled = should_signal(link);
             let work = WorkRequest { id: 0, signaled, kind, payload: Payload::Inline(&[]) };
-            self.post(peer, link, &mut [work], InFlightKind::Other);
+            self.post(peer, link, work, InFlight::default());
         }
     }
 
-    /// Assigns sequence numbers and posts the requests. They count as in flight even if posting fails;
-    /// teardown then retires them.
-    pub(super) fn post(
-        &self,
-        peer: &Peer,
-        link: &mut Link,
-        work_requests: &mut [WorkRequest<'_>],
-        what: InFlightKind,
-    ) {
-        let first = link.posted + 1;
-        for work in work_requests.iter_mut() {
-            link.posted += 1;
-            link.unsignaled = if work.signaled { 0 } else { link.unsignaled + 1 };
-            work.id = peer.work_id(link.posted);
-        }
-        self.work_requests.fetch_add(work_requests.len() as u64, Ordering::AcqRel);
-        link.in_flight.push_back(InFlight { first, last: link.posted, what });
+    /// Assigns a sequence number and posts the request. It counts as in flight even if posting fails;
+    /// teardown then retires it.
+    pub(super) fn post(&self, peer: &Peer, link: &mut Link, work: WorkRequest<'_>, held: InFlight) {
+        link.posted += 1;
+        link.unsignaled = if work.signaled { 0 } else { link.unsignaled + 1 };
+        self.work_requests.fetch_add(1, Ordering::AcqRel);
+        link.in_flight.push_back(InFlight { sequence: link.posted, ..held });
         if let Some(queue_pair) = &link.queue_pair {
-            let _handled_by_receiver = self.fail_on_error(peer, queue_pair.post(work_requests));
+            let posted = queue_pair.post(&WorkRequest { id: peer.work_id(link.posted), ..work });
+            let _handled_by_receiver = self.fail_on_error(peer, posted);
         }
     }
 
@@ -207,7 +179,7 @@ fn next_send(link: &mut Link) -> WorkKind<'static> {
 }
 
 /// Returns the connection's inline data limit.
-pub(super) fn inline_bytes(link: &Link) -> usize {
+fn inline_bytes(link: &Link) -> usize {
     link.queue_pair.as_ref().map_or(0, |queue_pair| queue_pair.inline_bytes().min(RDMA_INLINE_BYTES_MAX))
 }
 

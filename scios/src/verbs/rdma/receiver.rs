@@ -1,7 +1,7 @@
 //! The receive thread, which processes completions and is the only caller of the handler.
 //!
 //! It busy-polls until it has been idle for `spin_us`. It then arms the completion queue and sleeps until a
-//! completion, input from another thread, the next tick or the next grant expiry.
+//! completion, input from another thread or the next tick.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -15,10 +15,10 @@ use rustix::io::Errno;
 use super::credit::ACK_ONLY;
 use super::ffi::{Completion, CompletionKind, Outcome, ReceiveBuffer, VerbsError};
 use super::lifecycle::CloseMode;
-use super::link::{Done, Link, Peer, parse_work_id};
+use super::link::{Link, Peer, parse_work_id};
 use super::shared::{Polled, Shared};
 use crate::limits::{MESSAGE_BYTES_MAX, TICK_MS};
-use crate::verbs::{DownReason, Event, Handler, OpError};
+use crate::verbs::{DownReason, Event, Handler};
 use crate::{Alarm, Nanos};
 
 /// `IBV_WC_LOC_LEN_ERR`: a message did not fit in the receive buffer.
@@ -119,11 +119,8 @@ impl Receiver {
         worked || pending_input
     }
 
-    /// Handles grant expiry, connection deadlines and the periodic tick.
+    /// Handles connection deadlines and the periodic tick.
     fn run_timers(&mut self, now: Nanos) {
-        if self.shared.grants.next_expiry() <= now {
-            self.shared.expire_grants(now);
-        }
         if !self.transitioning.is_empty() {
             self.advance_transitions(now);
         }
@@ -158,25 +155,17 @@ impl Receiver {
         worked
     }
 
-    /// Handles a send completion: reports finished operations and posts jobs that were waiting for resources.
+    /// Handles a send completion: retires work requests and posts messages that were waiting for resources.
     fn on_send_completion(&mut self, peer: &Arc<Peer>, sequence: u64, outcome: Outcome) {
-        let result = match outcome {
-            Outcome::Done(_) => Ok(()),
-            Outcome::Denied => Err(OpError::Denied),
-            Outcome::Flushed | Outcome::Failed(_) => Err(OpError::PeerLost),
-        };
-        let mut done = Done::new();
         let writable = {
             let mut link = peer.link.lock();
-            link.retire(sequence, result, &mut done);
+            link.retire(sequence);
             self.shared.post_pending(peer, &mut link);
             self.shared.send_ack_if_due(peer, &mut link);
             link.take_writable()
         };
-        self.deliver_done(peer, done);
         match outcome {
             Outcome::Done(_) => {}
-            Outcome::Denied => self.tear_down(peer, DownReason::Denied, CloseMode::Denied),
             Outcome::Flushed => {
                 self.tear_down(peer, DownReason::Lost("the queue pair failed".into()), CloseMode::Wait)
             }
@@ -193,12 +182,6 @@ impl Receiver {
     pub(super) fn deliver(&self, event: Event<'_>) {
         if !self.shared.inbox.is_muted() {
             self.handler.on_event(event);
-        }
-    }
-
-    pub(super) fn deliver_done(&self, peer: &Peer, done: Done) {
-        for (op, result) in done {
-            self.deliver(Event::Done { peer: peer.id, op, result });
         }
     }
 
@@ -225,9 +208,6 @@ impl Receiver {
                 let what = format!("message exceeds {MESSAGE_BYTES_MAX} bytes");
                 self.tear_down(&peer, DownReason::Protocol(what), CloseMode::Now);
             }
-            Outcome::Denied => {
-                self.tear_down(&peer, DownReason::Protocol("bad message".into()), CloseMode::Now)
-            }
             Outcome::Failed(status) => {
                 let what = self.shared.adapter.completions.status_name(status).to_owned();
                 self.tear_down(&peer, DownReason::Lost(what), CloseMode::Wait);
@@ -238,30 +218,36 @@ impl Receiver {
     fn deliver_received(&mut self, peer: &Arc<Peer>, buffer: ReceiveBuffer, kind: CompletionKind) {
         let id = peer.id;
         let Some(mut link) = self.on_peer_ready(peer) else { return };
-        let valid = !matches!(kind, CompletionKind::Received { .. }) || self.on_ack(peer, &mut link);
+        link.has_received = true;
+        let valid = self.on_ack(peer, &mut link);
+        let was_written = matches!(kind, CompletionKind::Written { .. });
+        let offset = if was_written { link.credit.take_incoming() } else { 0 };
         drop(link);
-        match kind {
-            _ if !valid => {
-                let what = "peer acknowledged messages that were not sent".into();
-                return self.tear_down(peer, DownReason::Protocol(what), CloseMode::Now);
-            }
+        let bytes = match kind {
+            _ if !valid => Err("peer acknowledged messages that were not sent"),
             CompletionKind::Received { imm, .. } if imm & ACK_ONLY != 0 => return,
-            CompletionKind::Received { bytes, .. } => {
-                self.deliver(Event::Message { peer: id, bytes: buffer.bytes(bytes) });
-            }
-            CompletionKind::Written { bytes, imm } => self.deliver(Event::Written { peer: id, imm, bytes }),
+            CompletionKind::Received { bytes, .. } => Ok(buffer.bytes(bytes)),
+            CompletionKind::Written { bytes, .. } => peer
+                .ring
+                .as_ref()
+                .and_then(|ring| ring.message(offset, bytes))
+                .ok_or("RDMA WRITE fits no ring buffer"),
             CompletionKind::Sent => {
                 return tracing::error!(peer = %id, "send completion for a receive buffer");
             }
+        };
+        match bytes {
+            Ok(bytes) => self.deliver(Event::Message { peer: id, bytes }),
+            Err(what) => return self.tear_down(peer, DownReason::Protocol(what.into()), CloseMode::Now),
         }
         // Repost the buffer before returning the credit that lets the peer use it.
         drop(buffer);
         let mut link = peer.link.lock();
-        link.credit.on_handled();
+        link.credit.on_handled(was_written);
         self.shared.send_ack_if_due(peer, &mut link);
     }
 
-    /// Applies the peer's credit ack and posts the jobs it unblocks. Returns false if the ack is invalid.
+    /// Applies the peer's credit ack and posts the messages it unblocks. Returns false if the ack is invalid.
     fn on_ack(&self, peer: &Peer, link: &mut Link) -> bool {
         // Use the latest ack rather than this message's: a sending thread may already have applied a newer
         // one.
@@ -291,7 +277,7 @@ impl Receiver {
         }
         let wait_error =
             |errno: Errno| VerbsError::Call { operation: "waiting for completions", source: errno.into() };
-        self.alarm.set(self.next_tick.min(self.shared.grants.next_expiry())).map_err(wait_error)?;
+        self.alarm.set(self.next_tick).map_err(wait_error)?;
         let mut fds = [
             PollFd::new(completions.channel(), PollFlags::IN),
             PollFd::new(&*self.shared.inbox, PollFlags::IN),

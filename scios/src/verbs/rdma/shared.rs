@@ -12,14 +12,13 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashSet;
 
 use super::adapter::Adapter;
-use super::cache::RegistrationCache;
 use super::ffi::{Completion, CompletionKind, Outcome, VerbsError};
-use super::grants::GrantIndex;
 use super::inbox::Inbox;
 use super::link::{LINK_NUMBER_MASK, Peer, parse_work_id};
 use super::slots::SlotPool;
 use crate::NodeId;
 use crate::limits::RDMA_BACKLOG;
+use crate::metrics::{Counter, Registry};
 use crate::verbs::{Fabric, FabricConfig, PollHookSlot};
 
 pub(super) struct Shared {
@@ -27,8 +26,6 @@ pub(super) struct Shared {
     pub(super) control: Arc<dyn Fabric>,
     pub(super) inbox: Arc<Inbox>,
     peers: RwLock<Peers>,
-    pub(super) cache: Mutex<RegistrationCache>,
-    pub(super) grants: GrantIndex,
     pub(super) slots: Arc<SlotPool>,
     /// Outstanding work requests across all connections.
     pub(super) work_requests: AtomicU64,
@@ -43,6 +40,9 @@ pub(super) struct Shared {
     /// Addresses with a `connect` in progress.
     pub(super) connecting: Mutex<FxHashSet<String>>,
     pub(super) hook: PollHookSlot,
+    /// Lent bytes that were sent with RDMA WRITE, and those that fell back to a copy and SEND.
+    pub(super) lent_written: Counter,
+    pub(super) lent_copied: Counter,
     pub(super) adapter: Adapter,
 }
 
@@ -67,14 +67,18 @@ impl Shared {
         control: Arc<dyn Fabric>,
         inbox: Arc<Inbox>,
         adapter: Adapter,
+        registry: &Registry,
     ) -> Result<Self, VerbsError> {
+        let lent_bytes = |verb| {
+            let help =
+                "Bytes of bulk page transfers to peers: by RDMA WRITE, or by its fallback, a copy and SEND.";
+            registry.counter("scifs_rdma_bulk_bytes_total", help, &[("verb", verb)])
+        };
         Ok(Self {
             config,
             control,
             inbox,
             peers: RwLock::default(),
-            cache: Mutex::new(RegistrationCache::new(&adapter.domain)),
-            grants: GrantIndex::new(),
             slots: SlotPool::new(&adapter.domain)?,
             work_requests: AtomicU64::new(0),
             sending: AtomicBool::new(false),
@@ -83,6 +87,8 @@ impl Shared {
             backlog: Mutex::default(),
             connecting: Mutex::default(),
             hook: PollHookSlot::default(),
+            lent_written: lent_bytes("write"),
+            lent_copied: lent_bytes("send"),
             adapter,
         })
     }
@@ -101,6 +107,10 @@ impl Shared {
 
     pub(super) fn peers(&self) -> Vec<Arc<Peer>> {
         self.peers.read().by_id.values().cloned().collect()
+    }
+
+    pub(super) fn peer_count(&self) -> usize {
+        self.peers.read().by_id.len()
     }
 
     /// Inserts a new connection under an unused number.
@@ -163,7 +173,10 @@ impl Shared {
                     self.work_requests.fetch_sub(completed, Ordering::AcqRel);
                 }),
                 None => self.peer_by_queue_pair(completion.queue_pair).inspect(|peer| {
-                    if let Outcome::Done(CompletionKind::Received { imm, .. }) = completion.outcome {
+                    if let Outcome::Done(
+                        CompletionKind::Received { imm, .. } | CompletionKind::Written { imm, .. },
+                    ) = completion.outcome
+                    {
                         peer.set_latest_ack(imm);
                     }
                 }),

@@ -1,4 +1,4 @@
-//! Pool of registered buffers (slots) for outgoing messages and the results of atomics.
+//! Pool of registered buffers (slots) for outgoing messages.
 //!
 //! Pinned memory is scarce, so all connections share one pool and each may hold at most a quarter of it. A
 //! connection that finds the pool empty joins a wait list and is retried when buffers are freed.
@@ -9,11 +9,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::ffi::{Access, ProtectionDomain, Registration, Sge, VerbsError};
-use super::job::ATOMIC_BYTES;
 use crate::limits::{
     MESSAGE_BYTES_MAX, RDMA_SEND_BUFFER_SHORT_BYTES, RDMA_SEND_BUFFERS_LONG, RDMA_SEND_BUFFERS_SHORT,
 };
-use crate::memory::{Region, RegionSlice};
+use crate::memory::RegionSlice;
 
 /// A connection's quota is the number of buffers in a size class divided by this.
 const QUOTA_DIVISOR: u32 = 4;
@@ -57,11 +56,7 @@ impl SlotPool {
             offsets.extend((0..count).map(|index| offset + index * bytes as u32));
             offset += count * bytes as u32;
         }
-        let region = Region::new("scifs-send", offset.into()).map_err(|error| VerbsError::Call {
-            operation: "creating send buffers",
-            source: std::io::Error::other(error),
-        })?;
-        let registration = Registration::new(domain, &region.whole(), Access::Local)?;
+        let registration = Registration::allocate(domain, "scifs-send", offset as usize, Access::Local)?;
         Ok(Arc::new(Self { registration, free: Mutex::new(free) }))
     }
 
@@ -118,14 +113,6 @@ impl Slot {
 
     pub(super) fn sge(&self, part: &RegionSlice) -> Option<Sge> {
         self.pool.registration.sge(part)
-    }
-
-    /// Reads the result of an atomic operation.
-    pub(super) fn atomic_result(&self) -> u64 {
-        let mut bytes = [0; ATOMIC_BYTES];
-        // Cannot fail: every slot is larger than 8 bytes.
-        let read = self.part(ATOMIC_BYTES).is_some_and(|part| part.read_to(&mut bytes).is_ok());
-        if read { u64::from_le_bytes(bytes) } else { 0 }
     }
 
     /// Frees the buffer and credits it to the connection's quota.

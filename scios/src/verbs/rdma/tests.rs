@@ -1,141 +1,142 @@
-//! Smoke tests with two in-process nodes on a real device; the conformance suite covers the full contract.
-//! `cargo xtask test` runs them in the guest VM with `--ignored`.
+//! Tests of the choice between RDMA WRITE and SEND, with two in-process nodes on a real device. The
+//! conformance suite covers the rest of the contract. `cargo xtask test` runs them in the guest VM with
+//! `--ignored`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use parking_lot::{Condvar, Mutex};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
 
 use super::RdmaFabric;
-use crate::memory::Region;
-use crate::verbs::{Event, Fabric, FabricConfig, Handler, OpError, OpId, Operation, RemoteKey, Rights};
-use crate::{Nanos, NodeId};
+use crate::NodeId;
+use crate::limits::{PAGE_BYTES, RDMA_RING_BUFFERS};
+use crate::memory::{Memory, RegionSlice, SegmentMemory};
+use crate::metrics::Registry;
+use crate::verbs::{Event, Fabric, FabricConfig, Handler};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const RUN_PAGES: usize = 16;
+const RUN_BYTES: usize = RUN_PAGES * PAGE_BYTES;
 
-/// Records events as text.
-#[derive(Default)]
-struct Log {
-    lines: Mutex<Vec<String>>,
-    more: Condvar,
-}
+/// Enough messages that most of them have to wait for the ring.
+const RUNS: u8 = 3 * RDMA_RING_BUFFERS as u8;
 
-impl Handler for Log {
+/// Reports messages and changes of the connection. Blocks until the test takes each, which stalls the node.
+struct Rendezvous(SyncSender<Vec<u8>>);
+
+impl Handler for Rendezvous {
     fn on_event(&self, event: Event<'_>) {
-        let line = match event {
-            Event::Tick { .. } => return,
-            Event::Up { peer, .. } => format!("up {peer}"),
-            Event::Down { peer, reason } => format!("down {peer}: {reason}"),
-            Event::Message { bytes, .. } => format!("message {}", String::from_utf8_lossy(bytes)),
-            Event::Done { op: OpId(op), result, .. } => format!("done {op} {result:?}"),
-            Event::Written { imm, bytes, .. } => format!("written {imm} {bytes}"),
-            other => format!("{other:?}"),
+        let bytes = match event {
+            Event::Up { .. } => b"up",
+            Event::Down { .. } => b"down".as_slice(),
+            Event::Message { bytes, .. } => bytes,
+            _ => return,
         };
-        self.lines.lock().push(line);
-        self.more.notify_all();
-    }
-}
-
-impl Log {
-    fn wait(&self, line: &str) {
-        let deadline = Instant::now() + TIMEOUT;
-        let mut lines = self.lines.lock();
-        while !lines.iter().any(|seen| seen == line) {
-            assert!(!self.more.wait_until(&mut lines, deadline).timed_out(), "no {line:?} in {lines:?}");
-        }
+        // Fails only when the test has ended.
+        let _ = self.0.send(bytes.to_vec());
     }
 }
 
 struct Node {
+    /// Dropped first, which unblocks the handler.
+    events: Receiver<Vec<u8>>,
     fabric: Arc<RdmaFabric>,
-    log: Arc<Log>,
-    id: NodeId,
 }
 
-fn node(id: u64) -> Node {
-    let id = NodeId::new(id).unwrap();
-    let fabric = RdmaFabric::new(FabricConfig::new(id)).unwrap();
-    let log = Arc::new(Log::default());
-    fabric.start(Arc::clone(&log) as Arc<dyn Handler>).unwrap();
-    Node { fabric, log, id }
+impl Node {
+    fn new(one_sided: bool) -> Self {
+        let id = NodeId::random().unwrap();
+        let config = FabricConfig { one_sided, liveness_timeout_ms: 60_000, ..FabricConfig::new(id) };
+        let fabric = RdmaFabric::new(config, &Registry::new()).unwrap();
+        let (sender, events) = sync_channel(0);
+        fabric.start(Arc::new(Rendezvous(sender))).unwrap();
+        Self { events, fabric }
+    }
+
+    #[track_caller]
+    fn expect(&self, bytes: &[u8]) {
+        let event = self.events.recv_timeout(Duration::from_secs(30)).unwrap();
+        assert!(event == bytes, "unexpected event of {} bytes: {:?}", event.len(), event.get(..2));
+    }
+
+    /// Returns the lent bytes that were sent with RDMA WRITE, and with SEND.
+    fn counters(&self) -> (usize, usize) {
+        (self.fabric.shared.lent_written.get() as usize, self.fabric.shared.lent_copied.get() as usize)
+    }
 }
 
-fn pair() -> (Node, Node) {
-    let (a, b) = (node(1), node(2));
-    a.fabric.connect(&b.fabric.address()).unwrap();
-    a.log.wait(&format!("up {}", b.id));
-    b.log.wait(&format!("up {}", a.id));
-    (a, b)
+fn connect(sender: &Node, receiver: &Node) {
+    sender.fabric.connect(&receiver.fabric.address()).unwrap();
+    sender.expect(b"up");
+    receiver.expect(b"up");
+    receiver.fabric.send(sender.fabric.id(), b"request", &[]).unwrap();
+    sender.expect(b"request");
 }
 
-fn grant(owner: &Node, to: &Node, region: &Arc<Region>, rights: Rights) -> RemoteKey {
-    let until = Nanos::monotonic() + TIMEOUT;
-    owner.fabric.grant(to.id, &region.slice(64, 4096).unwrap(), rights, until).unwrap()
+/// Fills the first pages of a segment with `value` and lends them.
+fn lend(segment: &SegmentMemory, value: u8) -> RegionSlice {
+    segment.fill(0, &vec![value; RUN_BYTES]).unwrap();
+    let mut pieces = Vec::new();
+    segment.run(0, RUN_PAGES, |piece| pieces.push(piece)).unwrap();
+    assert_eq!(pieces.len(), 1);
+    segment.lend(pieces.remove(0))
 }
 
-#[test]
-#[ignore = "needs an RDMA device"]
-fn messages_operations_and_close_arrive_in_order() {
-    let (a, b) = pair();
-    let (remote_region, local_region) = (Region::new("b", 8192).unwrap(), Region::new("a", 8192).unwrap());
-    local_region.whole().write_from(b"page").unwrap();
-    let key = grant(&b, &a, &remote_region, Rights::ALL);
-
-    a.fabric.send(b.id, b"hello", &[]).unwrap();
-    let from = [local_region.slice(0, 4000).unwrap(), local_region.slice(4096, 96).unwrap()];
-    let place = Operation::Place { head: b"placed", from: &from, into: key.slice(0, 4096) };
-    a.fabric.post(b.id, OpId(1), place).unwrap();
-    let write = Operation::WriteImm { from: &from[..1], into: key.slice(0, 4000), imm: 7 };
-    a.fabric.post(b.id, OpId(2), write).unwrap();
-    let add = Operation::FetchAdd { at: key.slice(8, 8), add: 5 };
-    a.fabric.post(b.id, OpId(3), add).unwrap();
-    let swap = Operation::CompareAndSwap { at: key.slice(8, 8), expected: 5, new: 6 };
-    a.fabric.post(b.id, OpId(4), swap).unwrap();
-    a.log.wait("done 4 Ok(5)");
-    let read = Operation::Read { from: key.slice(0, 16), into: local_region.slice(4096, 16).unwrap() };
-    a.fabric.post(b.id, OpId(5), read).unwrap();
-    a.log.wait("done 5 Ok(0)");
-    assert_eq!(local_region.slice(4096, 16).unwrap().to_vec(), b"page\0\0\0\0\x06\0\0\0\0\0\0\0");
-
-    b.log.wait("written 7 4000");
-    b.fabric.stop();
-    let closed = format!("down {}: closed", b.id);
-    a.log.wait(&closed);
-    assert_eq!(
-        *b.log.lines.lock(),
-        [
-            format!("up {}", a.id),
-            "message hello".into(),
-            "message placed".into(),
-            "written 7 4000".into(),
-            format!("down {}: closed", a.id)
-        ]
-    );
+/// Sends lent runs to a stalled receiver, and frees and refills their pages meanwhile, as a truncation would.
+fn transfer(sender: &Node, receiver: &Node, in_memfd: bool) {
+    let memory = Memory::new(4 << 20).unwrap();
+    let segment = memory.segment(1);
+    if in_memfd {
+        segment.expose_empty(0..0);
+    }
+    for n in 0..RUNS {
+        sender.fabric.send(receiver.fabric.id(), &[n], &[lend(&segment, n)]).unwrap();
+        segment.release(0..RUN_PAGES as u64).unwrap();
+    }
+    for n in 0..RUNS {
+        receiver.expect(&vec![n; 1 + RUN_BYTES]);
+    }
 }
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn access_after_revocation_is_denied_and_closes_the_connection() {
-    let (a, b) = pair();
-    let (remote_region, local_region) = (Region::new("b", 8192).unwrap(), Region::new("a", 4096).unwrap());
-    let key = grant(&b, &a, &remote_region, Rights::READ);
-    let read = |op| {
-        let read = Operation::Read { from: key.slice(0, 4096), into: local_region.whole() };
-        a.fabric.post(b.id, OpId(op), read).unwrap();
-    };
-    read(1);
-    a.log.wait("done 1 Ok(0)");
-    b.fabric.revoke(a.id, &key);
-    read(2);
-    a.log.wait(&format!("done 2 {:?}", Err::<u64, _>(OpError::Denied)));
-    a.log.wait(&format!("down {}: remote memory access denied", b.id));
-    b.log.wait(&format!("down {}: protocol violation: peer accessed memory that was not granted", a.id));
+fn lent_pages_are_written_and_survive_being_freed() {
+    let (sender, receiver) = (Node::new(true), Node::new(true));
+    connect(&sender, &receiver);
+    transfer(&sender, &receiver, false);
+    transfer(&sender, &receiver, true);
+    assert_eq!(sender.counters(), (2 * usize::from(RUNS) * RUN_BYTES, 0));
+}
+
+#[test]
+#[ignore = "needs an RDMA device"]
+fn lent_pages_are_sent_if_either_node_cannot_use_writes() {
+    for is_sender_capable in [false, true] {
+        let (sender, receiver) = (Node::new(is_sender_capable), Node::new(!is_sender_capable));
+        connect(&sender, &receiver);
+        transfer(&sender, &receiver, false);
+        assert_eq!(sender.counters(), (0, usize::from(RUNS) * RUN_BYTES));
+    }
+}
+
+#[test]
+#[ignore = "needs an RDMA device"]
+fn a_broken_connection_ends_all_loans() {
+    let (sender, receiver) = (Node::new(true), Node::new(true));
+    connect(&sender, &receiver);
+    let memory = Memory::new(4 << 20).unwrap();
+    let segment = memory.segment(1);
+    for _ in 0..RUNS {
+        sender.fabric.send(receiver.fabric.id(), b"head", &[lend(&segment, 7)]).unwrap();
+    }
+    assert!(segment.has_loans());
+    sender.fabric.disconnect(receiver.fabric.id());
+    sender.expect(b"down");
+    assert!(!segment.has_loans());
 }
 
 #[test]
 fn missing_device_error_suggests_a_fix() {
     let config = FabricConfig::new(NodeId::new(1).unwrap());
-    if let Err(error) = RdmaFabric::new(config) {
+    if let Err(error) = RdmaFabric::new(config, &Registry::new()) {
         let text = error.to_string();
         assert!(text.contains("apt install") || text.contains("rxe-setup/up.sh"), "{text}");
     }

@@ -1,12 +1,12 @@
 //! Simulated connection teardown and liveness timeouts. Each side closes independently.
 
 use super::call::OwnedEvent;
-use super::conn::{Channel, ConnId, FRAME_BYTES, Frame, Side, State};
+use super::conn::{ConnId, FRAME_BYTES, Frame, Side, State};
 use super::net::Net;
 use super::node::NodeState;
 use super::queue::SimEvent;
 use crate::Nanos;
-use crate::verbs::{DownReason, OpError};
+use crate::verbs::DownReason;
 
 /// How the peer learns that the connection was closed.
 #[derive(Debug)]
@@ -16,8 +16,6 @@ pub(super) enum CloseKind {
     Close(DownReason),
     /// Abortive close. Frames in flight are dropped.
     Reset(DownReason),
-    /// The peer's operation `number` was denied.
-    Denied { number: u64 },
 }
 
 impl Net {
@@ -28,7 +26,6 @@ impl Net {
         if matches!(previous, State::Closing | State::Closed) {
             return;
         }
-        endpoint.drop_uncopied_writes();
         endpoint.reason = Some(reason);
         endpoint.state = if previous == State::Up { State::Closing } else { State::Closed };
         if previous == State::Up {
@@ -46,28 +43,21 @@ impl Net {
             && this.peers.get(&peer) == Some(&(conn, side))
         {
             this.peers.remove(&peer);
-            this.grants.revoke_peer(peer);
         }
     }
 
     fn notify_peer(&mut self, conn: ConnId, side: Side, kind: CloseKind) {
-        let drop_in_flight = match kind {
-            CloseKind::Close(_) => self.random.coin(),
-            CloseKind::Reset(_) => true,
-            CloseKind::Denied { .. } => false,
+        let (drop_in_flight, reason) = match kind {
+            CloseKind::Close(reason) => (self.random.coin(), reason),
+            CloseKind::Reset(reason) => (true, reason),
         };
         if drop_in_flight && let Some(endpoint) = self.endpoint_mut(conn, side) {
-            endpoint.queue_mut(Channel::Requests).frames.clear();
-            endpoint.queue_mut(Channel::Responses).frames.clear();
+            endpoint.outgoing.frames.clear();
         }
-        let (channel, frame) = match kind {
-            CloseKind::Close(reason) | CloseKind::Reset(reason) => (Channel::Requests, Frame::Close(reason)),
-            CloseKind::Denied { number } => (Channel::Responses, Frame::Denied { number }),
-        };
-        self.transmit(conn, side, channel, FRAME_BYTES, frame);
+        self.transmit(conn, side, FRAME_BYTES, Frame::Close(reason));
     }
 
-    /// Fails the outstanding operations and delivers `Down`.
+    /// Delivers `Down`.
     pub(super) fn finish_close(&mut self, conn: ConnId, side: Side) {
         let Some(connection) = self.conns.get_mut(conn).and_then(Option::as_mut) else { return };
         let peer = connection.endpoint(side.other()).id;
@@ -78,11 +68,6 @@ impl Net {
         endpoint.state = State::Closed;
         let node = endpoint.node;
         let reason = endpoint.reason.clone().unwrap_or(DownReason::Closed);
-        for (_, pending) in std::mem::take(&mut endpoint.ops) {
-            if !pending.completed {
-                self.emit(node, OwnedEvent::Done { peer, op: pending.op, result: Err(OpError::PeerLost) });
-            }
-        }
         tracing::debug!(node = %self.nodes[node].id, %peer, %reason, now = %self.now, "down");
         self.emit(node, OwnedEvent::Down { peer, reason });
         self.remove_if_closed(conn);

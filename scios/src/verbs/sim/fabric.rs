@@ -6,9 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::net::Net;
-use super::node::NodeState;
-use crate::memory::{Region, RegionId, RegionSlice};
-use crate::verbs::{Fabric, FabricError, Handler, OpId, Operation, RemoteKey, Rights, SendError};
+use crate::memory::RegionSlice;
+use crate::verbs::{Fabric, FabricError, Handler, SendError};
 use crate::{Nanos, NodeId};
 
 /// One node's fabric in a `SimNet`.
@@ -49,53 +48,8 @@ impl Fabric for SimFabric {
         self.net.lock().disconnect(self.node, peer);
     }
 
-    fn register(&self, _region: &Arc<Region>) -> Result<(), FabricError> {
-        match self.net.lock().nodes.get(self.node) {
-            Some(node) if matches!(node.state, NodeState::New | NodeState::Running) => Ok(()),
-            _ => Err(FabricError::Stopped),
-        }
-    }
-
-    fn deregister(&self, region: RegionId) {
-        if let Some(node) = self.net.lock().nodes.get_mut(self.node) {
-            node.grants.revoke_region(region);
-        }
-    }
-
-    fn grant(
-        &self,
-        peer: NodeId,
-        slice: &RegionSlice,
-        rights: Rights,
-        until: Nanos,
-    ) -> Result<RemoteKey, FabricError> {
-        let mut net = self.net.lock();
-        let key = net.random.any();
-        let now = net.now;
-        let node = net.nodes.get_mut(self.node).ok_or(FabricError::Stopped)?;
-        if !matches!(node.state, NodeState::New | NodeState::Running) {
-            return Err(FabricError::Stopped);
-        }
-        if !node.peers.contains_key(&peer) {
-            return Err(FabricError::NotConnected(peer));
-        }
-        let local_now = node.clock.at(now);
-        let full = FabricError::Grants { max: crate::limits::GRANTS_MAX };
-        node.grants.add(key, peer, slice, rights, until, local_now).ok_or(full)
-    }
-
-    fn revoke(&self, peer: NodeId, key: &RemoteKey) {
-        if let Some(node) = self.net.lock().nodes.get_mut(self.node) {
-            node.grants.revoke(peer, key.key);
-        }
-    }
-
     fn send(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
         self.net.lock().send(self.node, peer, head, body)
-    }
-
-    fn post(&self, peer: NodeId, op: OpId, operation: Operation<'_>) -> Result<(), SendError> {
-        self.net.lock().post(self.node, peer, op, operation)
     }
 
     fn stop(&self) {

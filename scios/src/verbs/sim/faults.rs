@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::closing::CloseKind;
-use super::conn::{Channel, ConnId, FRAME_BYTES, Frame, Side, State};
+use super::conn::{ConnId, FRAME_BYTES, Frame, Side, State};
 use super::net::Net;
 use super::node::NodeState;
 use super::queue::SimEvent;
@@ -37,12 +37,10 @@ impl Net {
     pub(super) fn crash(&mut self, node: usize) -> Option<Arc<dyn Handler>> {
         let resets = self.config.crash_resets;
         for (conn, side) in self.sides_of(node) {
-            for channel in [Channel::Requests, Channel::Responses] {
-                let kept = self.random.any();
-                if let Some(endpoint) = self.endpoint_mut(conn, side) {
-                    let frames = &mut endpoint.queue_mut(channel).frames;
-                    frames.truncate((kept % (frames.len() as u64 + 1)) as usize);
-                }
+            let kept = self.random.any();
+            if let Some(endpoint) = self.endpoint_mut(conn, side) {
+                let frames = &mut endpoint.outgoing.frames;
+                frames.truncate((kept % (frames.len() as u64 + 1)) as usize);
             }
             self.close_silently(conn, side);
             if resets {
@@ -65,13 +63,12 @@ impl Net {
     fn close_silently(&mut self, conn: ConnId, side: Side) {
         if let Some(endpoint) = self.endpoint_mut(conn, side) {
             endpoint.state = State::Closed;
-            endpoint.ops.clear();
         }
     }
 
     fn reset(&mut self, conn: ConnId, side: Side) {
         let reason = DownReason::Lost("connection reset by peer".into());
-        self.transmit(conn, side, Channel::Requests, FRAME_BYTES, Frame::Close(reason));
+        self.transmit(conn, side, FRAME_BYTES, Frame::Close(reason));
     }
 
     fn sides_of(&self, node: usize) -> Vec<(ConnId, Side)> {

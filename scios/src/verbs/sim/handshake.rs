@@ -5,7 +5,7 @@ use std::io;
 
 use super::call::OwnedEvent;
 use super::closing::CloseKind;
-use super::conn::{Channel, Conn, ConnId, Endpoint, FRAME_BYTES, Frame, Side, State};
+use super::conn::{Conn, ConnId, Endpoint, FRAME_BYTES, Frame, Side, State};
 use super::net::Net;
 use super::node::{Node, NodeState};
 use super::queue::SimEvent;
@@ -38,7 +38,7 @@ impl Net {
         let listener = Endpoint::new(usize::MAX, target, peer_id, State::Listening);
         self.conns.push(Some(Box::new(Conn::new(address.to_string(), dialer, listener))));
         self.queue.schedule(deadline, SimEvent::HandshakeTimeout { conn });
-        self.transmit(conn, Side::Dialer, Channel::Requests, FRAME_BYTES, Frame::Hello);
+        self.transmit(conn, Side::Dialer, FRAME_BYTES, Frame::Hello);
         Ok(())
     }
 
@@ -84,14 +84,14 @@ impl Net {
         if let Some(endpoint) = self.endpoint_mut(conn, Side::Listener) {
             (endpoint.node, endpoint.id, endpoint.state) = (listener, id, State::Accepted);
         }
-        self.transmit(conn, Side::Listener, Channel::Requests, FRAME_BYTES, Frame::Accept);
+        self.transmit(conn, Side::Listener, FRAME_BYTES, Frame::Accept);
     }
 
     fn reject(&mut self, conn: ConnId, error: Option<ConnectError>) {
         if let Some(endpoint) = self.endpoint_mut(conn, Side::Listener) {
             endpoint.state = State::Closed;
         }
-        self.transmit(conn, Side::Listener, Channel::Requests, FRAME_BYTES, Frame::Reject(error));
+        self.transmit(conn, Side::Listener, FRAME_BYTES, Frame::Reject(error));
     }
 
     /// Returns true if `conn` duplicates another connection between the same nodes. Also closes half-open
@@ -133,7 +133,7 @@ impl Net {
 
     pub(super) fn on_accept(&mut self, conn: ConnId) {
         if self.endpoint_mut(conn, Side::Dialer).is_some_and(|endpoint| endpoint.state == State::Dialing) {
-            self.transmit(conn, Side::Dialer, Channel::Requests, FRAME_BYTES, Frame::Confirm);
+            self.transmit(conn, Side::Dialer, FRAME_BYTES, Frame::Confirm);
             self.establish(conn, Side::Dialer);
         }
     }

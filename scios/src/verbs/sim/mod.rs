@@ -10,8 +10,7 @@
 //!
 //! Each `step` processes one event and calls the affected handlers on the caller's thread, with no lock held.
 //! The simulator randomizes exactly the behavior that the [`Fabric`](crate::verbs::Fabric) contract leaves
-//! unspecified: latency, when source buffers are read, the order of completions relative to messages, and
-//! whether a close drops data in flight.
+//! unspecified: latency, and whether a close drops data in flight.
 //!
 //! - `net`, `queue`: global state, frame delivery and the event queue.
 //! - `conn`, `handshake`, `transfer`, `closing`: connection state, setup, data transfer and teardown.
@@ -24,7 +23,6 @@ mod config;
 mod conn;
 mod fabric;
 mod faults;
-mod grants;
 mod handshake;
 mod net;
 mod node;
@@ -200,15 +198,6 @@ impl SimNet {
         let node = self.node(node);
         let by = u64::try_from(by.as_nanos()).unwrap_or(u64::MAX);
         self.net.lock().nodes[node].clock.jump(by);
-    }
-
-    /// Returns the queued bytes and outstanding operations from one node to another, or zeros if not
-    /// connected.
-    pub fn load(&self, from: NodeId, to: NodeId) -> (usize, usize) {
-        let node = self.node(from);
-        let net = self.net.lock();
-        let link = net.nodes[node].peers.get(&to);
-        link.and_then(|(conn, side)| Some(net.conn(*conn)?.endpoint(*side).load())).unwrap_or_default()
     }
 
     fn add_host(&self) -> usize {

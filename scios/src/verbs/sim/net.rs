@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use super::call::{Call, OwnedEvent};
 use super::config::SimConfig;
-use super::conn::{CHANNELS, Channel, Conn, ConnId, Endpoint, Frame, Side, State};
+use super::conn::{Conn, ConnId, Endpoint, Frame, Side, State};
 use super::node::{Node, NodeState};
 use super::queue::{Queue, SimEvent};
 use super::random::Random;
 use super::trace::Trace;
 use crate::Nanos;
-use crate::limits::{OPS_IN_FLIGHT_MAX, READ_BYTES_IN_FLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
+use crate::limits::SEND_QUEUE_BYTES_MAX;
 use crate::verbs::Handler;
 
 const US: u64 = 1_000;
@@ -73,13 +73,12 @@ impl Net {
             return true;
         }
         match event {
-            SimEvent::Arrive { conn, from, channel } => self.arrive(conn, from, channel),
+            SimEvent::Arrive { conn, from } => self.arrive(conn, from),
             SimEvent::Close { conn, side } => self.finish_close(conn, side),
             SimEvent::Writable { conn, side } => self.emit_writable(conn, side),
             SimEvent::LivenessTimeout { conn, side, generation } => {
                 self.on_liveness_timeout(conn, side, generation)
             }
-            SimEvent::SourceCopied { conn, side, op } => self.on_source_copied(conn, side, op),
             SimEvent::HandshakeTimeout { conn } => self.on_handshake_timeout(conn),
             SimEvent::ConnectTimeout { node, attempt } => self.on_connect_timeout(node, attempt),
             SimEvent::Tick { node } => self.tick(node),
@@ -93,8 +92,7 @@ impl Net {
         match event {
             SimEvent::Close { conn, side }
             | SimEvent::Writable { conn, side }
-            | SimEvent::LivenessTimeout { conn, side, .. }
-            | SimEvent::SourceCopied { conn, side, .. } => Some(self.conn(conn)?.endpoint(side).node),
+            | SimEvent::LivenessTimeout { conn, side, .. } => Some(self.conn(conn)?.endpoint(side).node),
             SimEvent::ConnectTimeout { node, .. } | SimEvent::Tick { node } => Some(node),
             SimEvent::Arrive { .. } | SimEvent::HandshakeTimeout { .. } => None,
         }
@@ -129,37 +127,30 @@ impl Net {
         delay_us * US
     }
 
-    pub(super) fn transmit(
-        &mut self,
-        conn: ConnId,
-        from: Side,
-        channel: Channel,
-        bytes: usize,
-        frame: Frame,
-    ) {
+    pub(super) fn transmit(&mut self, conn: ConnId, from: Side, bytes: usize, frame: Frame) {
         let delay = self.delay_ns();
         let now = self.now;
         let transmit_ns = (bytes as u64 * US).checked_div(self.config.bytes_per_us).unwrap_or(0);
         let Some(endpoint) = self.endpoint_mut(conn, from) else { return };
-        let queue = endpoint.queue_mut(channel);
+        let queue = &mut endpoint.outgoing;
         queue.busy_until = Nanos(queue.busy_until.max(now).0 + transmit_ns);
         queue.last_arrival = queue.last_arrival.max(Nanos(queue.busy_until.0 + delay));
         let arrival = queue.last_arrival;
         queue.frames.push_back((arrival, bytes, frame));
         if !std::mem::replace(&mut queue.scheduled, true) {
-            self.queue.schedule(arrival, SimEvent::Arrive { conn, from, channel });
+            self.queue.schedule(arrival, SimEvent::Arrive { conn, from });
         }
     }
 
-    fn arrive(&mut self, conn: ConnId, from: Side, channel: Channel) {
-        let deliverable = self.can_deliver(conn, from, channel);
+    fn arrive(&mut self, conn: ConnId, from: Side) {
+        let deliverable = self.can_deliver(conn, from);
         let now = self.now;
         let Some(endpoint) = self.endpoint_mut(conn, from) else { return };
-        let queue = endpoint.queue_mut(channel);
+        let queue = &mut endpoint.outgoing;
         match queue.frames.front() {
             Some((at, ..)) if *at > now => {
                 let at = *at;
-                return self.queue.schedule(at, SimEvent::Arrive { conn, from, channel });
+                return self.queue.schedule(at, SimEvent::Arrive { conn, from });
             }
             Some(_) if deliverable => {}
             _ => {
@@ -171,29 +162,18 @@ impl Net {
         let next = queue.frames.front().map(|(at, ..)| (*at).max(now));
         queue.scheduled = next.is_some();
         if let Some(at) = next {
-            self.queue.schedule(at, SimEvent::Arrive { conn, from, channel });
+            self.queue.schedule(at, SimEvent::Arrive { conn, from });
         }
-        if channel == Channel::Requests {
-            self.drained(conn, from, bytes);
-        }
+        self.drained(conn, from, bytes);
         self.refresh_liveness(conn, from.other());
         self.dispatch(conn, from.other(), frame);
     }
 
+    /// Frees send queue space, and schedules `Writable` for a blocked sender once the queue is half empty.
     fn drained(&mut self, conn: ConnId, side: Side, bytes: usize) {
-        if let Some(endpoint) = self.endpoint_mut(conn, side) {
-            endpoint.queued_bytes = endpoint.queued_bytes.saturating_sub(bytes);
-        }
-        self.check_writable(conn, side);
-    }
-
-    /// Schedules `Writable` for a blocked sender once usage has dropped to half of every limit.
-    pub(super) fn check_writable(&mut self, conn: ConnId, side: Side) {
         let Some(endpoint) = self.endpoint_mut(conn, side) else { return };
-        let half_free = endpoint.queued_bytes <= SEND_QUEUE_BYTES_MAX / 2
-            && endpoint.ops.len() <= OPS_IN_FLIGHT_MAX / 2
-            && endpoint.read_bytes <= READ_BYTES_IN_FLIGHT_MAX / 2;
-        if endpoint.wants_writable && half_free {
+        endpoint.queued_bytes = endpoint.queued_bytes.saturating_sub(bytes);
+        if endpoint.wants_writable && endpoint.queued_bytes <= SEND_QUEUE_BYTES_MAX / 2 {
             endpoint.wants_writable = false;
             self.queue.schedule(self.now, SimEvent::Writable { conn, side });
         }
@@ -208,11 +188,11 @@ impl Net {
     }
 
     /// Returns true if the path is not partitioned and the destination can accept the channel's next frame.
-    fn can_deliver(&self, conn: ConnId, from: Side, channel: Channel) -> bool {
+    fn can_deliver(&self, conn: ConnId, from: Side) -> bool {
         let Some(connection) = self.conn(conn) else { return false };
         let (sender, receiver) = (connection.endpoint(from), connection.endpoint(from.other()));
         // A connection request goes to the node that currently listens on the address.
-        let listening = receiver.state == State::Listening && channel == Channel::Requests;
+        let listening = receiver.state == State::Listening;
         let node = if listening {
             self.hosts.get(receiver.host).and_then(|host| host.node)
         } else {
@@ -227,28 +207,28 @@ impl Net {
     /// Restarts stalled channels after a partition heals or a node resumes.
     pub(super) fn unblock(&mut self) {
         for conn in 0..self.conns.len() {
-            for (from, channel) in CHANNELS {
-                if self.can_deliver(conn, from, channel) {
-                    self.unblock_channel(conn, from, channel);
+            for from in [Side::Dialer, Side::Listener] {
+                if self.can_deliver(conn, from) {
+                    self.unblock_channel(conn, from);
                 }
             }
         }
     }
 
-    fn unblock_channel(&mut self, conn: ConnId, from: Side, channel: Channel) {
+    fn unblock_channel(&mut self, conn: ConnId, from: Side) {
         let Some(endpoint) = self.endpoint_mut(conn, from) else { return };
-        let queue = endpoint.queue_mut(channel);
+        let queue = &mut endpoint.outgoing;
         if queue.scheduled || queue.frames.is_empty() {
             return;
         }
         queue.scheduled = true;
         let at = Nanos(self.now.0 + self.delay_ns());
         if let Some((arrival, ..)) =
-            self.endpoint_mut(conn, from).and_then(|endpoint| endpoint.queue_mut(channel).frames.front_mut())
+            self.endpoint_mut(conn, from).and_then(|endpoint| endpoint.outgoing.frames.front_mut())
         {
             *arrival = at;
         }
-        self.queue.schedule(at, SimEvent::Arrive { conn, from, channel });
+        self.queue.schedule(at, SimEvent::Arrive { conn, from });
     }
 
     fn tick(&mut self, node: usize) {

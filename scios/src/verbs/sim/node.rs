@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::clock::Clock;
 use super::conn::{ConnId, Side};
-use super::grants::Grants;
 use super::queue::SimEvent;
 use crate::NodeId;
 use crate::verbs::{FabricConfig, Handler};
@@ -36,7 +35,6 @@ pub(super) struct Node {
     pub(super) deferred: Vec<SimEvent>,
     /// Connected peers.
     pub(super) peers: BTreeMap<NodeId, (ConnId, Side)>,
-    pub(super) grants: Grants,
     /// Connection attempts in progress, by address.
     pub(super) attempts: BTreeMap<String, u64>,
 }
@@ -54,7 +52,6 @@ impl Node {
             paused: false,
             deferred: Vec::new(),
             peers: BTreeMap::new(),
-            grants: Grants::default(),
             attempts: BTreeMap::new(),
         }
     }
@@ -66,7 +63,6 @@ impl Node {
         self.running.store(false, Ordering::Relaxed);
         self.deferred.clear();
         self.peers.clear();
-        self.grants.clear();
         self.attempts.clear();
         self.handler.take()
     }

@@ -3,18 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::conn::{Channel, ConnId, Side};
+use super::conn::{ConnId, Side};
 use crate::Nanos;
-use crate::verbs::OpId;
 
 /// A simulator event. Events that refer to a removed connection or a stopped node are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SimEvent {
-    /// The first frame on a channel reaches its destination.
+    /// The first frame from one side reaches its destination.
     Arrive {
         conn: ConnId,
         from: Side,
-        channel: Channel,
     },
     /// Delivers `Down` for a closing endpoint.
     Close {
@@ -31,12 +29,6 @@ pub(super) enum SimEvent {
         conn: ConnId,
         side: Side,
         generation: u32,
-    },
-    /// A `Place` completes early because its source buffer has been copied.
-    SourceCopied {
-        conn: ConnId,
-        side: Side,
-        op: OpId,
     },
     HandshakeTimeout {
         conn: ConnId,

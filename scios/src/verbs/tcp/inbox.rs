@@ -1,10 +1,10 @@
 //! A connection's receive buffer and incremental frame decoder. The buffer has a fixed size, and the decoder
 //! does no I/O so that it can be fuzzed.
 
-use super::frame::{FrameError, Header, LEAD_BYTES};
+use super::frame::{Bye, FrameError, Header, LEAD_BYTES};
 use crate::limits::{MESSAGE_BYTES_MAX, PAGE_BYTES, RECEIVE_BUFFER_BYTES};
 
-/// The largest unit that must be buffered contiguously: a header plus a message or the head of a `Place`.
+/// The largest unit that must be buffered contiguously: a header plus a message.
 const WHOLE_BYTES_MAX: usize = super::frame::HEADER_BYTES_MAX + MESSAGE_BYTES_MAX;
 const _: () = assert!(RECEIVE_BUFFER_BYTES >= 2 * WHOLE_BYTES_MAX);
 
@@ -12,16 +12,8 @@ const _: () = assert!(RECEIVE_BUFFER_BYTES >= 2 * WHOLE_BYTES_MAX);
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
     Message(&'a [u8]),
-    /// The start of a frame whose payload follows as `Payload` items. `head` is the message of a `Place`.
-    Begin {
-        header: Header,
-        head: &'a [u8],
-        payload_bytes: usize,
-    },
-    /// A frame without payload.
-    Control(Header),
-    /// The next chunk of the current payload.
-    Payload(&'a [u8]),
+    Ping,
+    Bye(Bye),
 }
 
 pub struct Inbox {
@@ -30,16 +22,11 @@ pub struct Inbox {
     first: usize,
     start: usize,
     end: usize,
-    /// Unconsumed payload bytes of the current frame.
-    payload_left: usize,
 }
 
 impl std::fmt::Debug for Inbox {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Inbox")
-            .field("waiting", &(self.end - self.start))
-            .field("payload_left", &self.payload_left)
-            .finish_non_exhaustive()
+        f.debug_struct("Inbox").field("waiting", &(self.end - self.start)).finish_non_exhaustive()
     }
 }
 
@@ -49,7 +36,7 @@ impl Default for Inbox {
         let buffer: Box<[u8]> = vec![0; RECEIVE_BUFFER_BYTES + PAGE_BYTES].into();
         // Choose the start so that page data lands page-aligned, which lets the kernel copy it faster.
         let first = (buffer.as_ptr().addr() + LEAD_BYTES).wrapping_neg() % PAGE_BYTES;
-        Self { buffer, first, start: first, end: first, payload_left: 0 }
+        Self { buffer, first, start: first, end: first }
     }
 }
 
@@ -84,90 +71,51 @@ impl Inbox {
         fits
     }
 
-    /// Returns the number of payload bytes that remain in the current frame.
-    pub fn payload_left(&self) -> usize {
-        self.payload_left
-    }
-
     /// Returns true if no data is buffered.
     pub fn is_empty(&self) -> bool {
         self.start == self.end
     }
 
-    /// Accounts for payload that was received directly into its destination. The buffer must be empty.
-    pub fn payload_received(&mut self, bytes: usize) {
-        self.payload_left = self.payload_left.saturating_sub(bytes);
-    }
-
-    /// Decodes the next frame or payload chunk. Returns `None` if more data is needed.
+    /// Decodes the next frame. Returns `None` if more data is needed.
     pub fn next_frame(&mut self) -> Result<Option<Frame<'_>>, FrameError> {
-        if self.payload_left > 0 {
-            return Ok(self.next_payload());
-        }
         let waiting = self.buffer.get(self.start..self.end).unwrap_or_default();
         let Some((header, header_bytes)) = Header::decode(waiting)? else { return Ok(None) };
-        let whole_bytes = match header {
-            Header::Message { bytes } => bytes as usize,
-            Header::Place { head_bytes, .. } => head_bytes as usize,
-            _ => 0,
-        };
-        let Some(whole) = waiting.get(header_bytes..header_bytes + whole_bytes) else { return Ok(None) };
-        self.start += header_bytes + whole_bytes;
+        let frame_bytes = header_bytes + header.body_bytes();
+        let Some(body) = waiting.get(header_bytes..frame_bytes) else { return Ok(None) };
+        self.start += frame_bytes;
         Ok(Some(match header {
-            Header::Message { .. } => Frame::Message(whole),
-            Header::Write { .. } | Header::WriteImm { .. } | Header::Place { .. } | Header::Data { .. } => {
-                self.payload_left = header.body_bytes() - whole_bytes;
-                Frame::Begin { header, head: whole, payload_bytes: self.payload_left }
-            }
-            _ => Frame::Control(header),
+            Header::Message { .. } => Frame::Message(body),
+            Header::Ping => Frame::Ping,
+            Header::Bye(reason) => Frame::Bye(reason),
         }))
-    }
-
-    fn next_payload(&mut self) -> Option<Frame<'_>> {
-        let taken = self.payload_left.min(self.end - self.start);
-        if taken == 0 {
-            return None;
-        }
-        let from = self.start;
-        self.start += taken;
-        self.payload_left -= taken;
-        self.buffer.get(from..from + taken).map(Frame::Payload)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verbs::tcp::frame::Target;
 
     #[test]
     fn decoding_is_independent_of_fragmentation() {
-        let target = Target { key: 1, at: 2 };
         let mut stream = Vec::new();
         stream.extend_from_slice(Header::Message { bytes: 5 }.encode().bytes());
         stream.extend_from_slice(b"hello");
-        stream.extend_from_slice(Header::Place { head_bytes: 4, target, bytes: 6 }.encode().bytes());
-        stream.extend_from_slice(b"headplaced");
+        stream.extend_from_slice(Header::Message { bytes: 3 }.encode_padded(7).bytes());
+        stream.extend_from_slice(b"pad");
         stream.extend_from_slice(Header::Ping.encode().bytes());
         for piece in 1..stream.len() {
             let mut inbox = Inbox::default();
             let mut seen = Vec::new();
-            let mut placed = Vec::new();
             for bytes in stream.chunks(piece) {
                 assert_eq!(inbox.put(bytes), bytes.len());
                 while let Some(frame) = inbox.next_frame().unwrap() {
-                    match frame {
-                        Frame::Message(bytes) => seen.push(format!("message {}", bytes.len())),
-                        Frame::Begin { head, payload_bytes, .. } => {
-                            seen.push(format!("place {} {payload_bytes}", String::from_utf8_lossy(head)));
-                        }
-                        Frame::Control(header) => seen.push(format!("{header:?}")),
-                        Frame::Payload(bytes) => placed.extend_from_slice(bytes),
-                    }
+                    seen.push(match frame {
+                        Frame::Message(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+                        other => format!("{other:?}"),
+                    });
                 }
             }
-            assert_eq!(seen, ["message 5", "place head 6", "Ping"], "pieces of {piece}");
-            assert_eq!(placed, b"placed");
+            assert_eq!(seen, ["hello", "pad", "Ping"], "pieces of {piece}");
             assert!(inbox.is_empty());
         }
     }

@@ -11,20 +11,13 @@ use rustix::io::Errno;
 use rustix::net::{SendFlags, Shutdown};
 
 use super::frame::{Bye, Header, LEAD_BYTES};
-use super::ops::{Expect, Ops};
 use super::queue::SendQueue;
 use super::shared::Shared;
 use crate::NodeId;
 use crate::auth::Sealer;
-use crate::limits::{
-    HEADERS_IN_FLIGHT_BYTES_MAX, PLACED_BYTES_MAX, READ_BYTES_IN_FLIGHT_MAX, SEND_QUEUE_BYTES_MAX,
-};
+use crate::limits::SEND_QUEUE_BYTES_MAX;
 use crate::memory::{RegionSlice, coalesce, send_gather};
-use crate::verbs::{OpId, SendError};
-
-/// Send queue limit for responses. A peer that respects the in-flight limits never reaches it.
-const RESPONSE_BYTES_MAX: usize =
-    SEND_QUEUE_BYTES_MAX + PLACED_BYTES_MAX + READ_BYTES_IN_FLIGHT_MAX + HEADERS_IN_FLIGHT_BYTES_MAX;
+use crate::verbs::SendError;
 
 /// Encryption buffers are shrunk to this size after a large frame.
 const SCRATCH_KEPT_BYTES: usize = 128 << 10;
@@ -90,7 +83,6 @@ pub(super) struct Link {
     socket: Arc<OwnedFd>,
     shared: Arc<Shared>,
     outbox: Mutex<Outbox>,
-    ops: Mutex<Ops>,
     /// Whether data was sent or received since the last liveness check.
     sent: AtomicBool,
     received: AtomicBool,
@@ -139,7 +131,6 @@ impl Link {
             socket,
             shared,
             outbox,
-            ops: Mutex::default(),
             sent: AtomicBool::new(true),
             received: AtomicBool::new(true),
             sent_since_receive: AtomicBool::new(false),
@@ -149,7 +140,6 @@ impl Link {
         }
     }
 
-    /// Sends a frame that has no response.
     pub(super) fn send(&self, header: &Header, parts: Parts<'_>, order: Order) -> Result<(), SendError> {
         let mut outbox = self.admit(parts.bytes())?;
         self.transmit_ordered(&mut outbox, header, parts, order);
@@ -182,41 +172,6 @@ impl Link {
         if !outbox.deferred.is_empty() && !outbox.closed {
             self.transmit_bytes(&mut outbox, [&[], &[]], &[], Order::Fifo);
         }
-    }
-
-    /// Sends a request and tracks it until the response arrives.
-    pub(super) fn request(
-        &self,
-        op: OpId,
-        expect: Expect,
-        parts: Parts<'_>,
-        header: impl FnOnce(u32) -> Header,
-    ) -> Result<(), SendError> {
-        let mut outbox = self.admit(parts.bytes())?;
-        // Register the operation first, because the response can arrive before `transmit` returns. Holding
-        // the outbox lock keeps the operations in wire order.
-        let tag = self.ops.lock().begin(op, expect).ok_or(SendError::Full)?;
-        self.transmit(&mut outbox, &header(tag), parts);
-        Ok(())
-    }
-
-    /// Sends a `Place`, which completes as soon as it is sent. Its `Done` must come from the receive thread;
-    /// returns true if the caller needs to notify that thread because no earlier `Place` is pending.
-    pub(super) fn place(&self, op: OpId, header: &Header, parts: Parts<'_>) -> Result<bool, SendError> {
-        let mut outbox = self.admit(parts.bytes())?;
-        let first = self.ops.lock().begin_place(op).ok_or(SendError::Full)?;
-        self.transmit(&mut outbox, header, parts);
-        Ok(first)
-    }
-
-    /// Sends a response. Returns false if the peer has exceeded its limit of unread responses.
-    pub(super) fn respond(&self, header: &Header, body: &[RegionSlice]) -> bool {
-        let mut outbox = self.outbox.lock();
-        if outbox.queue.bytes() > RESPONSE_BYTES_MAX {
-            return false;
-        }
-        self.transmit(&mut outbox, header, Parts { head: &[], body });
-        true
     }
 
     /// Sends a heartbeat, unless data is already queued.
@@ -449,8 +404,7 @@ impl Link {
         take_writable(&mut outbox)
     }
 
-    /// Closes the send side, after sending `bye` if given. The caller, the receive thread, must then fail the
-    /// outstanding operations.
+    /// Closes the send side, after sending `bye` if given.
     pub(super) fn close(&self, bye: Option<Bye>) {
         let mut outbox = self.outbox.lock();
         if let Some(bye) = bye
@@ -463,10 +417,6 @@ impl Link {
             }
         }
         outbox.closed = true;
-    }
-
-    pub(super) fn ops(&self) -> MutexGuard<'_, Ops> {
-        self.ops.lock()
     }
 
     /// Returns true if data was sent since the previous call.

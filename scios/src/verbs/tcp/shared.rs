@@ -8,7 +8,6 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-use super::grants::Grants;
 use super::link::Link;
 use super::poll::Poller;
 use super::stream::CloseCause;
@@ -24,8 +23,6 @@ pub(super) enum Command {
         resolved: Vec<SocketAddr>,
     },
     Disconnect(NodeId),
-    /// Deliver `Done` for the `Place` operations sent on this link.
-    Placed(Arc<Link>),
     /// A reader thread is exiting and returns its connection to the receive thread.
     ReaderExited {
         token: u64,
@@ -41,7 +38,6 @@ pub(super) struct Shared {
     pub(super) poller: Poller,
     /// The peers that are up.
     pub(super) peers: ArcSwap<FxHashMap<NodeId, Arc<Link>>>,
-    pub(super) grants: Mutex<Grants>,
     pub(super) commands: Mutex<Vec<Command>>,
     pub(super) hook: PollHookSlot,
     pub(super) stopping: AtomicBool,

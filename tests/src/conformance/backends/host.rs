@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use scios::NodeId;
 use scios::auth::Secret;
+use scios::metrics::Registry;
 use scios::verbs::{Fabric, FabricConfig, FabricError};
 
 use super::endpoints;
@@ -35,7 +36,7 @@ pub fn kind(name: &str) -> Option<Kind> {
 
 const KINDS: &[Kind] = &[
     Kind { name: "tcp", make: |config| Ok(scios::verbs::tcp::TcpFabric::new(config)?) },
-    Kind { name: "rdma", make: |config| Ok(scios::verbs::rdma::RdmaFabric::new(config)?) },
+    Kind { name: "rdma", make: |config| Ok(scios::verbs::rdma::RdmaFabric::new(config, &Registry::new())?) },
     // Without busy polling, TCP uses a different receive path with one thread per connection.
     Kind {
         name: "tcp-blocking",

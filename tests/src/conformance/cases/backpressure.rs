@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use scios::limits::{MESSAGE_BYTES_MAX, OPS_IN_FLIGHT_MAX, PLACED_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
-use scios::verbs::{Operation, Rights, SendError};
+use scios::limits::{MESSAGE_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
+use scios::verbs::SendError;
 
-use crate::conformance::harness::{Harness, Node, pattern, region};
+use crate::conformance::harness::{Harness, Node, pattern};
 
 /// Allowance for buffering below the fabric's send queue: socket buffers on both sides and posted receives.
 const TRANSPORT_BUFFER_BYTES_MAX: usize = 64 << 20;
@@ -89,33 +89,4 @@ pub(super) fn disconnect_works_with_a_full_queue(harness: &Harness<'_>) {
     harness.wait_down(&b, a.id);
     harness.connect(&a, &b);
     harness.round_trip(&a, &b);
-}
-
-pub(super) fn operations_beyond_the_in_flight_limit_eventually_complete(harness: &Harness<'_>) {
-    let (a, b) = harness.pair();
-    let (memory, key) = b.grant_region(a.id, 8, Rights::ALL);
-    let count = OPS_IN_FLIGHT_MAX as u64 * 3;
-    for op in 0..count {
-        harness.post(&a, b.id, op, &Operation::FetchAdd { at: key.slice(0, 8), add: op });
-    }
-    harness.wait("all operations", || a.done_count(b.id) as u64 == count);
-    assert_eq!(memory.whole().to_vec(), (count * (count - 1) / 2).to_le_bytes());
-}
-
-pub(super) fn reads_beyond_the_in_flight_limit_eventually_complete(harness: &Harness<'_>) {
-    let (a, b) = harness.pair();
-    let (memory, key) = b.grant_region(a.id, PLACED_BYTES_MAX as u64, Rights::READ);
-    let bytes = pattern(5, PLACED_BYTES_MAX);
-    memory.whole().write_from(&bytes).expect("in range");
-    let into: Vec<_> = (0..12).map(|_| region(PLACED_BYTES_MAX as u64).whole()).collect();
-    for (op, into) in (0..).zip(&into) {
-        harness.post(
-            &a,
-            b.id,
-            op,
-            &Operation::Read { from: key.slice(0, PLACED_BYTES_MAX), into: into.clone() },
-        );
-    }
-    harness.wait("all operations", || a.done_count(b.id) == into.len());
-    assert!(into.iter().all(|into| into.to_vec() == bytes));
 }

@@ -1,14 +1,14 @@
-//! Failure detection: an unresponsive peer goes down in bounded time, and all operations to it complete.
+//! Failure detection: an unresponsive peer goes down in bounded time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use scios::NodeId;
-use scios::verbs::{DownReason, Operation, RemoteKey, SendError};
+use scios::verbs::{DownReason, SendError};
 
 use crate::conformance::backend::Process;
-use crate::conformance::harness::{Harness, Node, filled, region};
-use crate::conformance::peer::{ECHO, GRANT, decode};
+use crate::conformance::harness::{Harness, Node};
+use crate::conformance::peer::ECHO;
 
 const TIMEOUT_MS: u64 = 1_000;
 
@@ -39,29 +39,8 @@ fn echo(harness: &Harness<'_>, node: &Node, peer: NodeId, what: &str) {
     harness.wait("an echo", || node.has_message(peer, &message));
 }
 
-fn request_grant(harness: &Harness<'_>, node: &Node, peer: NodeId) -> RemoteKey {
-    harness.send(node, peer, GRANT, &[]);
-    let key = || node.messages(peer).last().and_then(|message| decode(message));
-    harness.wait("a key", || key().is_some());
-    key().expect("checked by the wait")
-}
-
-/// Submits one operation of each kind and a message. These may be rejected if the failure was already
-/// detected.
-fn submit_all_kinds(node: &Node, peer: NodeId, key: &RemoteKey) {
-    let page = [filled(&[1; 64])];
-    let operations = [
-        Operation::Read { from: key.slice(0, 64), into: region(64).whole() },
-        Operation::Write { from: &page, into: key.slice(0, 64) },
-        Operation::WriteImm { from: &page, into: key.slice(0, 64), imm: 1 },
-        Operation::Place { head: b"placed", from: &page, into: key.slice(0, 64) },
-        Operation::FetchAdd { at: key.slice(0, 8), add: 1 },
-        Operation::CompareAndSwap { at: key.slice(0, 8), expected: 0, new: 1 },
-    ];
-    for (op, operation) in (100..).zip(operations) {
-        let posted = node.post(peer, op, operation);
-        assert!(matches!(posted, Ok(()) | Err(SendError::NotConnected(_))), "{posted:?}");
-    }
+/// Sends a message, which may be rejected if the failure was already detected.
+fn send_unanswered(node: &Node, peer: NodeId) {
     let sent = node.fabric.send(peer, b"into the void", &[]);
     assert!(matches!(sent, Ok(()) | Err(SendError::NotConnected(_))), "{sent:?}");
 }
@@ -76,10 +55,10 @@ pub(super) fn an_idle_peer_stays_up(harness: &Harness<'_>) {
 
 pub(super) fn a_frozen_peer_is_down_in_bounded_time(harness: &Harness<'_>) {
     let (node, peer, process) = with_process(harness);
-    let key = request_grant(harness, &node, peer);
+    echo(harness, &node, peer, "alive");
     process.freeze();
     let frozen_at = node.fabric.now();
-    submit_all_kinds(&node, peer, &key);
+    send_unanswered(&node, peer);
     let reason = harness.wait_down(&node, peer);
     assert_eq!(reason, DownReason::TimedOut { timeout_ms: TIMEOUT_MS });
     let waited_ms = node.fabric.now().since(frozen_at).as_millis() as u64;
@@ -89,10 +68,10 @@ pub(super) fn a_frozen_peer_is_down_in_bounded_time(harness: &Harness<'_>) {
 
 pub(super) fn a_killed_peer_is_down_in_bounded_time(harness: &Harness<'_>) {
     let (node, peer, process) = with_process(harness);
-    let key = request_grant(harness, &node, peer);
+    echo(harness, &node, peer, "alive");
     process.kill();
     let killed_at = node.fabric.now();
-    submit_all_kinds(&node, peer, &key);
+    send_unanswered(&node, peer);
     let reason = harness.wait_down(&node, peer);
     assert!(matches!(reason, DownReason::TimedOut { .. } | DownReason::Lost(_)), "{reason:?}");
     let waited_ms = node.fabric.now().since(killed_at).as_millis() as u64;

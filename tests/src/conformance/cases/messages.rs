@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use scios::limits::{GATHER_SLICES_MAX, MESSAGE_BYTES_MAX, PAGE_BYTES};
-use scios::verbs::{Event, Rights, SendError};
+use scios::verbs::{Event, SendError};
 
 use crate::conformance::harness::{Harness, filled, pattern, region};
 
@@ -71,7 +71,7 @@ pub(super) fn an_oversized_gather_list_is_rejected(harness: &Harness<'_>) {
     let (a, b) = harness.pair();
     let slices = vec![filled(b"x"); GATHER_SLICES_MAX + 1];
     let refused = a.fabric.send(b.id, b"", &slices);
-    assert!(matches!(refused, Err(SendError::InvalidRange | SendError::TooLong { .. })), "{refused:?}");
+    assert_eq!(refused, Err(SendError::TooManySlices));
     harness.round_trip(&a, &b);
 }
 
@@ -127,14 +127,8 @@ pub(super) fn a_handler_can_reenter_the_fabric(harness: &Harness<'_>) {
     let (a, b) = harness.pair();
     let c = harness.node();
     let (fabric, elsewhere) = (Arc::clone(&b.fabric), c.fabric.address());
-    let memory = region(PAGE_BYTES as u64);
     b.set_callback(move |event| {
         if let Event::Message { peer, bytes: b"everything" } = event {
-            fabric.register(&memory).expect("register");
-            let until = fabric.now() + std::time::Duration::from_secs(60);
-            let key = fabric.grant(*peer, &memory.whole(), Rights::ALL, until).expect("grant");
-            fabric.revoke(*peer, &key);
-            fabric.deregister(memory.id());
             fabric.connect(&elsewhere).expect("connect");
             fabric.send(*peer, b"done", &[]).expect("queue has space");
         }

@@ -6,9 +6,7 @@ mod hostile;
 mod listening;
 mod liveness;
 mod messages;
-mod onesided;
 mod order;
-mod protection;
 mod secrets;
 mod shutdown;
 
@@ -26,17 +24,7 @@ macro_rules! cases {
 }
 
 pub fn all() -> Vec<Case> {
-    [
-        connecting(),
-        secrets(),
-        messages(),
-        backpressure(),
-        onesided(),
-        protection(),
-        liveness_and_shutdown(),
-        hostile(),
-    ]
-    .concat()
+    [connecting(), secrets(), messages(), backpressure(), liveness_and_shutdown(), hostile()].concat()
 }
 
 /// Returns the cases that are also run under packet loss.
@@ -97,6 +85,7 @@ fn messages() -> Vec<Case> {
         floods_in_both_directions_keep_their_order,
         concurrent_senders_keep_per_thread_order,
         long_and_short_messages_keep_their_order,
+        lent_pages_keep_their_order_among_other_messages,
         piggybacked_messages_keep_order_and_are_flushed,
         urgent_messages_overtake_only_piggybacked_ones,
     ));
@@ -104,74 +93,13 @@ fn messages() -> Vec<Case> {
 }
 
 fn backpressure() -> Vec<Case> {
-    let mut all = cases!(
+    cases!(
         backpressure,
         General,
         a_slow_peer_causes_full_and_then_writable,
         a_slow_peer_does_not_slow_down_others,
         empty_messages_are_bounded_too,
         disconnect_works_with_a_full_queue,
-        reads_beyond_the_in_flight_limit_eventually_complete,
-    )
-    .to_vec();
-    all.extend(cases!(
-        backpressure,
-        LossSensitive,
-        operations_beyond_the_in_flight_limit_eventually_complete
-    ));
-    all
-}
-
-fn onesided() -> Vec<Case> {
-    let mut all = cases!(
-        onesided,
-        General,
-        reads_of_every_size_return_the_data,
-        gathered_writes_are_visible_on_completion,
-        a_write_changes_only_its_range,
-        oversized_operations_are_rejected,
-        ranges_of_different_length_and_misaligned_atomics_are_refused,
-        compare_and_swap_writes_only_on_a_match,
-        fetch_and_add_returns_the_old_value_and_wraps,
-        post_requires_a_connected_peer,
-        a_handler_can_post_operations,
-    )
-    .to_vec();
-    all.extend(cases!(
-        onesided,
-        LossSensitive,
-        write_with_immediate_notifies_after_the_data_is_visible,
-        placed_pages_are_visible_before_their_message,
-        a_message_does_not_overtake_earlier_writes,
-        the_last_write_wins,
-        fetch_and_add_is_atomic_across_peers,
-        compare_and_swap_provides_mutual_exclusion,
-    ));
-    all
-}
-
-fn protection() -> Vec<Case> {
-    cases!(
-        protection,
-        General,
-        a_read_without_permission_is_denied,
-        a_write_without_permission_is_denied,
-        a_place_without_permission_is_denied,
-        an_atomic_without_permission_is_denied,
-        a_read_beyond_the_end_is_denied,
-        a_write_across_the_end_is_denied,
-        a_write_before_the_beginning_is_denied,
-        a_forged_key_cannot_extend_a_grant,
-        an_unknown_key_is_denied,
-        an_expired_grant_is_denied,
-        a_revoked_grant_is_denied,
-        a_deregistered_region_is_denied,
-        the_key_of_another_peer_is_denied,
-        disconnect_revokes_grants,
-        grant_requires_a_connected_peer,
-        grants_are_bounded_and_revoke_frees_a_slot,
-        memory_can_be_registered_and_deregistered_repeatedly,
-        a_peer_can_reconnect_after_a_violation,
     )
     .to_vec()
 }
@@ -191,7 +119,6 @@ fn liveness_and_shutdown() -> Vec<Case> {
         shutdown,
         General,
         disconnect_is_reported_on_both_sides,
-        every_operation_is_done_before_down,
         nothing_is_delivered_after_stop,
         a_stopped_fabric_refuses_everything,
         disconnecting_an_unknown_peer_is_a_no_op,

@@ -10,9 +10,9 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::nodes::{Add, Fetch, Notice, Page, Recorder, Sum, slice};
-use crate::memory::{Region, RegionId, RegionSlice};
+use crate::memory::RegionSlice;
 use crate::rpc::{CallError, Rpc};
-use crate::verbs::{Event, Fabric, FabricError, Handler, OpId, Operation, RemoteKey, Rights, SendError};
+use crate::verbs::{Event, Fabric, FabricError, Handler, SendError};
 use crate::{Epoch, Nanos, NodeId};
 
 const QUEUE_FRAMES: usize = 3;
@@ -114,17 +114,6 @@ impl Fabric for Arc<Channel> {
     }
     fn disconnect(&self, peer: NodeId) {
         panic!("unexpected protocol violation by {peer}");
-    }
-    fn register(&self, _: &Arc<Region>) -> Result<(), FabricError> {
-        Ok(())
-    }
-    fn deregister(&self, _: RegionId) {}
-    fn grant(&self, _: NodeId, _: &RegionSlice, _: Rights, _: Nanos) -> Result<RemoteKey, FabricError> {
-        Err(FabricError::Stopped)
-    }
-    fn revoke(&self, _: NodeId, _: &RemoteKey) {}
-    fn post(&self, peer: NodeId, _: OpId, _: Operation<'_>) -> Result<(), SendError> {
-        Err(SendError::NotConnected(peer))
     }
 }
 

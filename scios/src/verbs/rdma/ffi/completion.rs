@@ -6,8 +6,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use super::bindings::{
-    self, IBV_WC_RECV, IBV_WC_RECV_RDMA_WITH_IMM, IBV_WC_REM_ACCESS_ERR, IBV_WC_REM_INV_REQ_ERR,
-    IBV_WC_SUCCESS, IBV_WC_WITH_IMM, IBV_WC_WR_FLUSH_ERR,
+    self, IBV_WC_RECV, IBV_WC_RECV_RDMA_WITH_IMM, IBV_WC_SUCCESS, IBV_WC_WITH_IMM, IBV_WC_WR_FLUSH_ERR,
 };
 use super::protection::unsupported;
 use super::{Device, VerbsError};
@@ -74,8 +73,6 @@ pub enum Outcome {
     Done(CompletionKind),
     /// The request was flushed because the queue pair is in the error state.
     Flushed,
-    /// Remote access error or remote invalid request.
-    Denied,
     /// Any other failure, as `enum ibv_wc_status`.
     Failed(u32),
 }
@@ -213,7 +210,6 @@ impl Completion {
             (IBV_WC_SUCCESS, IBV_WC_RECV) => Outcome::Done(CompletionKind::Received { bytes, imm }),
             (IBV_WC_SUCCESS, _) => Outcome::Done(CompletionKind::Sent),
             (IBV_WC_WR_FLUSH_ERR, _) => Outcome::Flushed,
-            (IBV_WC_REM_ACCESS_ERR | IBV_WC_REM_INV_REQ_ERR, _) => Outcome::Denied,
             (status, _) => Outcome::Failed(status),
         };
         Self { id: wc.wr_id, queue_pair: wc.qp_num, outcome }

@@ -6,14 +6,9 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use super::bindings::{
-    self, IBV_ATOMIC_NONE, IBV_DEVICE_MEM_WINDOW_TYPE_2B, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V2,
-    IBV_PORT_ACTIVE,
+    self, IBV_DEVICE_MEM_WINDOW_TYPE_2B, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V2, IBV_PORT_ACTIVE,
 };
 use super::{Library, VerbsError};
-
-/// Vendor ID of soft-RoCE (rxe). It enforces a memory window's access flags and queue pair, but checks bounds
-/// against the underlying memory region instead of the window.
-const VENDOR_RXE: u32 = 0xff_ffff;
 
 pub struct Device {
     context: NonNull<bindings::ibv_context>,
@@ -32,14 +27,8 @@ pub struct DeviceLimits {
     pub gather_max: u32,
     pub completions_max: u32,
     pub receives_max: u32,
-    /// Maximum outstanding reads and atomics per queue pair, as responder and as initiator.
-    pub responder_resources_max: u8,
-    pub initiator_depth_max: u8,
-    pub atomics: bool,
     /// Supports type 2B memory windows, which are bound to one queue pair.
     pub windows: bool,
-    /// False if a window exposes its entire memory region rather than just the bound range.
-    pub window_range_checked: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,17 +97,12 @@ impl Device {
         let ret = unsafe { self.library.verbs().ibv_query_device(self.raw(), &mut attr) };
         VerbsError::check("querying RDMA device limits", ret)?;
         let count = |value: i32| u32::try_from(value).unwrap_or(0);
-        let small = |value: i32| u8::try_from(value.clamp(0, 255)).unwrap_or(u8::MAX);
         Ok(DeviceLimits {
             send_queue_depth_max: count(attr.max_qp_wr),
             gather_max: count(attr.max_sge),
             completions_max: count(attr.max_cqe),
             receives_max: count(attr.max_srq_wr),
-            responder_resources_max: small(attr.max_qp_rd_atom),
-            initiator_depth_max: small(attr.max_qp_init_rd_atom),
-            atomics: attr.atomic_cap != IBV_ATOMIC_NONE,
             windows: attr.device_cap_flags & IBV_DEVICE_MEM_WINDOW_TYPE_2B != 0,
-            window_range_checked: attr.vendor_id != VENDOR_RXE,
         })
     }
 

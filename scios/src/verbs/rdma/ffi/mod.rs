@@ -33,7 +33,7 @@ pub use completion::{Channel, Completion, CompletionKind, CompletionQueue, Outco
 pub use device::{Device, DeviceLimits, Gid, GidKind, Port};
 pub use error::VerbsError;
 pub use library::Library;
-pub use protection::{Access, ProtectionDomain, Registration, Window};
+pub use protection::{Access, ProtectionDomain, Registration, RemoteAccess, Window};
 pub use queue_pair::{PathToPeer, QueuePair, QueuePairSizes};
-pub use receive::{ReceiveBuffer, ReceiveQueue};
+pub use receive::{ReceiveBuffer, ReceiveQueue, ReceiveRing};
 pub use work::{Payload, Remote, Sge, WorkKind, WorkRequest};

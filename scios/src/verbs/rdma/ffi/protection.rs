@@ -5,12 +5,11 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use super::bindings::{
-    self, IBV_ACCESS_LOCAL_WRITE, IBV_ACCESS_MW_BIND, IBV_ACCESS_REMOTE_ATOMIC, IBV_ACCESS_REMOTE_READ,
-    IBV_ACCESS_REMOTE_WRITE, IBV_MW_TYPE_2,
+    self, IBV_ACCESS_LOCAL_WRITE, IBV_ACCESS_MW_BIND, IBV_ACCESS_REMOTE_READ, IBV_ACCESS_REMOTE_WRITE,
+    IBV_MW_TYPE_2,
 };
-use super::{Device, Sge, VerbsError};
-use crate::memory::RegionSlice;
-use crate::verbs::Rights;
+use super::{Device, Remote, Sge, VerbsError};
+use crate::memory::{Region, RegionSlice};
 
 /// A protection domain (`ibv_pd`). Objects from different domains cannot be used together.
 #[derive(Debug)]
@@ -102,6 +101,20 @@ impl Registration {
         Ok(Self { mr, slice: slice.clone(), domain: Arc::clone(domain) })
     }
 
+    /// Allocates and registers a new region.
+    pub fn allocate(
+        domain: &Arc<ProtectionDomain>,
+        name: &str,
+        bytes: usize,
+        access: Access,
+    ) -> Result<Self, VerbsError> {
+        let region = Region::new(name, bytes as u64).map_err(|error| VerbsError::Call {
+            operation: "allocating RDMA buffers",
+            source: io::Error::other(error),
+        })?;
+        Self::new(domain, &region.whole(), access)
+    }
+
     pub(super) fn raw(&self) -> *mut bindings::ibv_mr {
         self.mr.as_ptr()
     }
@@ -111,9 +124,9 @@ impl Registration {
     }
 
     /// Returns true if `slice` lies entirely within this registration.
-    pub fn covers(&self, slice: &RegionSlice) -> bool {
+    fn covers(&self, slice: &RegionSlice) -> bool {
         let (outer, inner) = (&self.slice, slice);
-        outer.region().id() == inner.region().id()
+        Arc::ptr_eq(outer.region(), inner.region())
             && outer.offset() <= inner.offset()
             && inner.offset() + inner.bytes() as u64 <= outer.offset() + outer.bytes() as u64
     }
@@ -137,11 +150,13 @@ impl Drop for Registration {
     }
 }
 
-/// A type 2 memory window, which grants one peer access to one range once it is bound (`WorkKind::Bind`).
+/// A type 2 memory window, which grants one peer access to a registration once it is bound
+/// (`WorkKind::Bind`). It always covers the whole registration, because soft-RoCE checks no other bounds.
 /// Dropping it revokes access synchronously. It must be dropped before its queue pair.
 #[derive(Debug)]
 pub struct Window {
     mw: NonNull<bindings::ibv_mw>,
+    key: u32,
     /// The underlying region. It outlives the window because fields are dropped after `Drop::drop` has run.
     registration: Arc<Registration>,
 }
@@ -162,11 +177,13 @@ impl Window {
         let mw = unsafe { alloc(registration.domain.raw(), IBV_MW_TYPE_2) };
         let mw = NonNull::new(mw).ok_or_else(|| VerbsError::last(OPERATION))?;
         // SAFETY: `mw` was just allocated. As in `ibv_alloc_mw`, the caller must set the context and domain.
-        unsafe {
+        let key = unsafe {
             (*mw.as_ptr()).context = device.raw();
             (*mw.as_ptr()).pd = registration.domain.raw();
-        }
-        Ok(Self { mw, registration })
+            (*mw.as_ptr()).rkey
+        };
+        // A bind needs a new tag in the low byte, as from `ibv_inc_rkey`.
+        Ok(Self { mw, key: (key & !0xff) | (key.wrapping_add(1) & 0xff), registration })
     }
 
     pub(super) fn raw(&self) -> *mut bindings::ibv_mw {
@@ -177,12 +194,9 @@ impl Window {
         &self.registration
     }
 
-    /// Returns the rkey for the next bind. Like `ibv_inc_rkey`, it increments the tag to invalidate stale
-    /// keys.
-    pub fn next_key(&self) -> u32 {
-        // SAFETY: the pointer is valid for the lifetime of `self`.
-        let key = unsafe { (*self.raw()).rkey };
-        (key & !0xff) | (key.wrapping_add(1) & 0xff)
+    /// Returns the address and key that the peer must use once the window is bound.
+    pub fn remote(&self) -> Remote {
+        Remote { address: self.registration.slice.base() as u64, key: self.key }
     }
 }
 
@@ -204,10 +218,18 @@ pub(super) fn unsupported(operation: &'static str) -> VerbsError {
     VerbsError::Call { operation, source: io::Error::from_raw_os_error(libc::EOPNOTSUPP) }
 }
 
-/// Converts `rights` to `ibv_access_flags`.
-pub(super) fn window_flags(rights: Rights) -> u32 {
-    let flag = |given, flag| if given { flag } else { 0 };
-    flag(rights.read, IBV_ACCESS_REMOTE_READ)
-        | flag(rights.write, IBV_ACCESS_REMOTE_WRITE)
-        | flag(rights.atomic, IBV_ACCESS_REMOTE_ATOMIC)
+/// What a memory window lets the peer do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemoteAccess {
+    Read,
+    Write,
+}
+
+impl RemoteAccess {
+    pub(super) fn flags(self) -> u32 {
+        match self {
+            Self::Read => IBV_ACCESS_REMOTE_READ,
+            Self::Write => IBV_ACCESS_REMOTE_WRITE,
+        }
+    }
 }

@@ -4,11 +4,10 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use super::bindings::{
-    self, IBV_ACCESS_REMOTE_ATOMIC, IBV_ACCESS_REMOTE_READ, IBV_ACCESS_REMOTE_WRITE, IBV_QP_ACCESS_FLAGS,
-    IBV_QP_AV, IBV_QP_DEST_QPN, IBV_QP_MAX_DEST_RD_ATOMIC, IBV_QP_MAX_QP_RD_ATOMIC, IBV_QP_MIN_RNR_TIMER,
-    IBV_QP_PATH_MTU, IBV_QP_PKEY_INDEX, IBV_QP_PORT, IBV_QP_RETRY_CNT, IBV_QP_RNR_RETRY, IBV_QP_RQ_PSN,
-    IBV_QP_SQ_PSN, IBV_QP_STATE, IBV_QP_TIMEOUT, IBV_QPS_ERR, IBV_QPS_INIT, IBV_QPS_RTR, IBV_QPS_RTS,
-    IBV_QPT_RC,
+    self, IBV_ACCESS_REMOTE_READ, IBV_ACCESS_REMOTE_WRITE, IBV_QP_ACCESS_FLAGS, IBV_QP_AV, IBV_QP_DEST_QPN,
+    IBV_QP_MAX_DEST_RD_ATOMIC, IBV_QP_MAX_QP_RD_ATOMIC, IBV_QP_MIN_RNR_TIMER, IBV_QP_PATH_MTU,
+    IBV_QP_PKEY_INDEX, IBV_QP_PORT, IBV_QP_RETRY_CNT, IBV_QP_RNR_RETRY, IBV_QP_RQ_PSN, IBV_QP_SQ_PSN,
+    IBV_QP_STATE, IBV_QP_TIMEOUT, IBV_QPS_ERR, IBV_QPS_INIT, IBV_QPS_RTR, IBV_QPS_RTS, IBV_QPT_RC,
 };
 use super::protection::unsupported;
 use super::{CompletionQueue, ProtectionDomain, ReceiveQueue, VerbsError, WorkRequest};
@@ -24,9 +23,6 @@ const RNR_TIMER: u8 = 14;
 const RNR_RETRY_INFINITE: u8 = 7;
 
 const HOP_LIMIT: u8 = 64;
-
-/// Maximum work requests per `post` call.
-const CHAIN_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub struct QueuePairSizes {
@@ -47,8 +43,8 @@ pub struct PathToPeer {
     pub gid: [u8; 16],
     pub lid: u16,
     pub mtu: u8,
-    pub initiator_depth: u8,
-    pub responder_resources: u8,
+    /// Maximum outstanding RDMA READs in each direction.
+    pub reads_max: u8,
 }
 
 #[derive(Debug)]
@@ -120,8 +116,8 @@ impl QueuePair {
         let mut init = bindings::ibv_qp_attr {
             qp_state: IBV_QPS_INIT,
             port_num: path.local_port,
-            // Enable all remote operations; memory windows restrict what they can access.
-            qp_access_flags: IBV_ACCESS_REMOTE_READ | IBV_ACCESS_REMOTE_WRITE | IBV_ACCESS_REMOTE_ATOMIC,
+            // Only memory windows make memory accessible to these operations.
+            qp_access_flags: IBV_ACCESS_REMOTE_READ | IBV_ACCESS_REMOTE_WRITE,
             ..Default::default()
         };
         let mask = IBV_QP_STATE | IBV_QP_PKEY_INDEX | IBV_QP_PORT | IBV_QP_ACCESS_FLAGS;
@@ -132,7 +128,7 @@ impl QueuePair {
             path_mtu: path.mtu.into(),
             dest_qp_num: path.queue_pair,
             rq_psn: path.remote_psn,
-            max_dest_rd_atomic: path.responder_resources,
+            max_dest_rd_atomic: path.reads_max,
             min_rnr_timer: RNR_TIMER,
             ..Default::default()
         };
@@ -157,7 +153,7 @@ impl QueuePair {
             retry_cnt: ACK_RETRIES,
             rnr_retry: RNR_RETRY_INFINITE,
             sq_psn: path.local_psn,
-            max_rd_atomic: path.initiator_depth,
+            max_rd_atomic: path.reads_max,
             ..Default::default()
         };
         let mask = IBV_QP_STATE
@@ -188,27 +184,15 @@ impl QueuePair {
         VerbsError::check(operation, ret)
     }
 
-    /// Posts a chain of up to [`CHAIN_MAX`] work requests. After an error, part of the chain may have been
-    /// posted, so the caller must `fail` the queue pair.
-    pub fn post(&self, works: &[WorkRequest<'_>]) -> Result<(), VerbsError> {
+    pub fn post(&self, work: &WorkRequest<'_>) -> Result<(), VerbsError> {
         const OPERATION: &str = "posting a work request";
         let post = self.domain.device().ops().post_send.ok_or_else(|| unsupported(OPERATION))?;
-        if works.is_empty() || works.len() > CHAIN_MAX {
-            return VerbsError::check(OPERATION, libc::EINVAL);
-        }
-        let mut requests = [bindings::ibv_send_wr::default(); CHAIN_MAX];
-        let mut inlines = [bindings::ibv_sge::default(); CHAIN_MAX];
-        for ((work, request), inline) in works.iter().zip(&mut requests).zip(&mut inlines) {
-            work.fill(request, inline);
-        }
-        let [first, second] = &mut requests;
-        if works.len() == CHAIN_MAX {
-            first.next = second;
-        }
+        let (mut request, mut inline) = (bindings::ibv_send_wr::default(), bindings::ibv_sge::default());
+        work.fill(&mut request, &mut inline);
         let mut bad = std::ptr::null_mut();
-        // SAFETY: the requests, gather lists and inline data outlive the call, which copies them. Later DMA
+        // SAFETY: the request, gather list and inline data outlive the call, which copies them. Later DMA
         // targets registered memory only, which the device enforces.
-        VerbsError::check(OPERATION, unsafe { post(self.qp.as_ptr(), first, &mut bad) })
+        VerbsError::check(OPERATION, unsafe { post(self.qp.as_ptr(), &mut request, &mut bad) })
     }
 }
 

@@ -7,13 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::memory::{Region, RegionSlice};
-use crate::verbs::Rights;
+use crate::memory::Region;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Pair {
-    device: Arc<Device>,
     domain: Arc<ProtectionDomain>,
     completions: Arc<CompletionQueue>,
     receives: Arc<ReceiveQueue>,
@@ -43,12 +41,11 @@ impl Pair {
                 gid: gid.raw,
                 lid: port.lid,
                 mtu: port.mtu,
-                initiator_depth: 4,
-                responder_resources: 4,
+                reads_max: 4,
             };
             queue_pairs[near].connect(&path).unwrap();
         }
-        Self { device, domain, completions, receives, queue_pairs, polled: RefCell::default() }
+        Self { domain, completions, receives, queue_pairs, polled: RefCell::default() }
     }
 
     fn next(&self) -> Completion {
@@ -62,7 +59,7 @@ impl Pair {
     }
 
     fn run(&self, side: usize, kind: WorkKind<'_>, payload: Payload<'_>) -> Outcome {
-        self.queue_pairs[side].post(&[WorkRequest { id: 7, signaled: true, kind, payload }]).unwrap();
+        self.queue_pairs[side].post(&WorkRequest { id: 7, signaled: true, kind, payload }).unwrap();
         let done = self.next();
         assert_eq!((done.id, done.queue_pair), (7, self.queue_pairs[side].number()));
         done.outcome
@@ -70,22 +67,26 @@ impl Pair {
 
     fn memory(&self, bytes: u64) -> (Arc<Region>, Arc<Registration>) {
         let region = Region::new("test", bytes).unwrap();
-        let registration = Registration::new(&self.domain, &region.whole(), Access::Windows).unwrap();
+        let registration = Registration::new(&self.domain, &region.whole(), Access::Local).unwrap();
         (region, Arc::new(registration))
     }
 
-    /// Grants queue pair 0 access to `range` by binding a window on queue pair 1.
-    fn grant(
-        &self,
-        registration: &Arc<Registration>,
-        range: &RegionSlice,
-        rights: Rights,
-    ) -> (Window, Remote) {
-        let window = Window::new(Arc::clone(registration)).unwrap();
-        let key = window.next_key();
-        let kind = WorkKind::Bind { window: &window, key, range, rights };
+    /// Grants queue pair 0 access to a new ring of two pages by binding its window on queue pair 1.
+    fn ring(&self) -> (ReceiveRing, Window) {
+        let (ring, window) = ReceiveRing::new(&self.domain, 2, 4096).unwrap();
+        let kind = WorkKind::Bind { window: &window, access: RemoteAccess::Write };
         assert_eq!(self.run(1, kind, Payload::Gather(&[])), SENT);
-        (window, Remote { address: range.base() as u64, key })
+        (ring, window)
+    }
+
+    /// Posts a transfer of 64 bytes on one side, and returns whether the other side refused it.
+    fn is_refused(&self, side: usize, kind: WorkKind<'_>) -> bool {
+        let (region, registration) = self.memory(64);
+        let sges = [registration.sge(&region.whole()).unwrap()];
+        let work = WorkRequest { id: 7, signaled: true, kind, payload: Payload::Gather(&sges) };
+        self.queue_pairs[side].post(&work).unwrap();
+        let done = std::iter::repeat_with(|| self.next()).find(|done| done.id == 7).unwrap();
+        matches!(done.outcome, Outcome::Failed(_))
     }
 }
 
@@ -128,7 +129,7 @@ fn messages_arrive_in_shared_buffers_in_order() {
     };
     // Send more messages than there are buffers, to exercise reposting.
     for _ in 0..10 {
-        pair.queue_pairs[0].post(&[small, large]).unwrap();
+        [small, large].iter().for_each(|work| pair.queue_pairs[0].post(work).unwrap());
         for (bytes, text) in [(5, b"small"), (5000, b"large")] {
             let got = pair.next();
             assert_eq!(got.outcome, Outcome::Done(CompletionKind::Received { bytes, imm: 9 }));
@@ -142,79 +143,42 @@ fn messages_arrive_in_shared_buffers_in_order() {
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn a_window_lets_a_peer_read_write_and_do_atomics() {
+fn a_write_arrives_in_the_ring_with_its_length_and_immediate_data() {
     let pair = Pair::new();
-    let (remote_region, registration) = pair.memory(8192);
-    let (local_region, local) = pair.memory(8192);
-    let (_window, remote) = pair.grant(&registration, &remote_region.whole(), Rights::ALL);
-
-    local_region.whole().write_from(b"written").unwrap();
-    let sges = [local.sge(&local_region.slice(0, 7).unwrap()).unwrap()];
-    assert_eq!(pair.run(0, WorkKind::Write { into: remote }, Payload::Gather(&sges)), SENT);
-    assert_eq!(remote_region.slice(0, 7).unwrap().to_vec(), b"written");
-
-    let sges = [local.sge(&local_region.slice(4096, 4096).unwrap()).unwrap()];
-    assert_eq!(pair.run(0, WorkKind::Read { from: remote }, Payload::Gather(&sges)), SENT);
-    assert_eq!(local_region.slice(4096, 7).unwrap().to_vec(), b"written");
-
-    let at = Remote { address: remote.address + 4096, ..remote };
-    let sges = [local.sge(&local_region.slice(0, 8).unwrap()).unwrap()];
-    assert_eq!(pair.run(0, WorkKind::FetchAdd { at, add: 5 }, Payload::Gather(&sges)), SENT);
-    let swap = WorkKind::CompareAndSwap { at, expected: 5, new: 9 };
-    assert_eq!(pair.run(0, swap, Payload::Gather(&sges)), SENT);
-    assert_eq!(local_region.slice(0, 8).unwrap().to_vec(), 5u64.to_le_bytes());
-    assert_eq!(remote_region.slice(4096, 8).unwrap().to_vec(), 9u64.to_le_bytes());
-
-    let write = WorkKind::WriteImm { into: remote, imm: 0xfedc_ba98 };
-    let sges = [local.sge(&local_region.slice(0, 6000).unwrap()).unwrap()];
-    let work = WorkRequest { id: 3, signaled: false, kind: write, payload: Payload::Gather(&sges) };
-    pair.queue_pairs[0].post(&[work]).unwrap();
-    let got = pair.next();
-    assert_eq!(got.outcome, Outcome::Done(CompletionKind::Written { bytes: 6000, imm: 0xfedc_ba98 }));
-    assert!(pair.receives.take(got.id).is_some());
+    let (ring, window) = pair.ring();
+    let into = Remote { address: window.remote().address + 4096, ..window.remote() };
+    let kind = WorkKind::Write { into, imm: 0xfedc_ba98 };
+    let work = WorkRequest { id: 3, signaled: false, kind, payload: Payload::Inline(b"written") };
+    pair.queue_pairs[0].post(&work).unwrap();
+    assert_eq!(pair.next().outcome, Outcome::Done(CompletionKind::Written { bytes: 7, imm: 0xfedc_ba98 }));
+    assert_eq!(ring.message(4096, 7), Some(&b"written"[..]));
+    assert_eq!(ring.message(0, 4097), None);
 }
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn a_window_denies_access_without_rights_or_after_drop() {
-    let read = |pair: &Pair, remote| {
-        let (local_region, local) = pair.memory(4096);
-        let sges = [local.sge(&local_region.slice(0, 64).unwrap()).unwrap()];
-        pair.run(0, WorkKind::Read { from: remote }, Payload::Gather(&sges))
-    };
-    let pair = Pair::new();
-    let (remote_region, registration) = pair.memory(8192);
-    let (_window, remote) = pair.grant(&registration, &remote_region.slice(0, 4096).unwrap(), Rights::WRITE);
-    assert_eq!(read(&pair, remote), Outcome::Denied);
-
-    let pair = Pair::new();
-    let (remote_region, registration) = pair.memory(8192);
-    let (window, remote) = pair.grant(&registration, &remote_region.whole(), Rights::READ);
-    assert_eq!(read(&pair, remote), SENT);
-    drop(window);
-    assert_eq!(read(&pair, remote), Outcome::Denied);
-}
-
-#[test]
-#[ignore = "needs an RDMA device"]
-fn window_bounds_are_enforced_by_the_device_or_an_exact_registration() {
-    for exact in [true, false] {
+fn a_ring_admits_only_writes_by_its_peer_within_its_bounds_and_lifetime() {
+    // A refusal breaks the connection, so each attempt needs its own.
+    let is_refused = |attempt: &dyn Fn(&Pair, Window) -> bool| {
         let pair = Pair::new();
-        let (remote_region, mut registration) = pair.memory(8192);
-        let range = remote_region.slice(64, 4096).unwrap();
-        if exact {
-            registration = Arc::new(Registration::new(&pair.domain, &range, Access::Windows).unwrap());
-        }
-        let (_window, remote) = pair.grant(&registration, &range, Rights::READ);
-        let (local_region, local) = pair.memory(4096);
-        let sges = [local.sge(&local_region.slice(0, 64).unwrap()).unwrap()];
-        let last = Remote { address: remote.address + 4032, ..remote };
-        assert_eq!(pair.run(0, WorkKind::Read { from: last }, Payload::Gather(&sges)), SENT);
-        let past_end = Remote { address: remote.address + 4033, ..remote };
-        let outcome = pair.run(0, WorkKind::Read { from: past_end }, Payload::Gather(&sges));
-        let refused = exact || pair.device.limits().unwrap().window_range_checked;
-        assert_eq!(outcome == Outcome::Denied, refused, "{outcome:?}");
-    }
+        let (_ring, window) = pair.ring();
+        attempt(&pair, window)
+    };
+    let write = |window: &Window, offset: i64| -> WorkKind<'static> {
+        let Remote { address, key } = window.remote();
+        WorkKind::Write { into: Remote { address: address.wrapping_add_signed(offset), key }, imm: 0 }
+    };
+    assert!(!is_refused(&|pair, window| pair.is_refused(0, write(&window, 8192 - 64))));
+    assert!(is_refused(&|pair, window| pair.is_refused(0, write(&window, 8192 - 63))), "past the end");
+    assert!(is_refused(&|pair, window| pair.is_refused(0, write(&window, -1))), "before the start");
+    assert!(is_refused(&|pair, window| pair.is_refused(1, write(&window, 0))), "another queue pair");
+    assert!(is_refused(&|pair, window| pair.is_refused(0, WorkKind::Read { from: window.remote() })), "read");
+    let after_drop = |pair: &Pair, window: Window| {
+        let late = write(&window, 0);
+        drop(window);
+        pair.is_refused(0, late)
+    };
+    assert!(is_refused(&after_drop), "revoked");
 }
 
 #[test]
@@ -232,12 +196,12 @@ fn an_armed_queue_wakes_its_channel() {
     let pair = Pair::new();
     pair.completions.arm().unwrap();
     pair.queue_pairs[0]
-        .post(&[WorkRequest {
+        .post(&WorkRequest {
             id: 1,
             signaled: false,
             kind: WorkKind::Send { imm: 9 },
             payload: Payload::Inline(b"x"),
-        }])
+        })
         .unwrap();
     let limit = Timespec { tv_sec: 20, tv_nsec: 0 };
     let mut files = [PollFd::new(pair.completions.channel(), PollFlags::IN)];

@@ -1,14 +1,10 @@
 //! Send work requests and their conversion to `ibv_send_wr`.
 
-use super::Window;
 use super::bindings::{
-    self, IBV_SEND_INLINE, IBV_SEND_SIGNALED, IBV_SEND_SOLICITED, IBV_WR_ATOMIC_CMP_AND_SWP,
-    IBV_WR_ATOMIC_FETCH_AND_ADD, IBV_WR_BIND_MW, IBV_WR_RDMA_READ, IBV_WR_RDMA_WRITE,
+    self, IBV_SEND_INLINE, IBV_SEND_SIGNALED, IBV_SEND_SOLICITED, IBV_WR_BIND_MW, IBV_WR_RDMA_READ,
     IBV_WR_RDMA_WRITE_WITH_IMM, IBV_WR_SEND_WITH_IMM,
 };
-use super::protection::window_flags;
-use crate::memory::RegionSlice;
-use crate::verbs::Rights;
+use super::{RemoteAccess, Window};
 
 /// A scatter/gather entry that refers to registered memory.
 #[derive(Clone, Copy, Debug)]
@@ -35,40 +31,16 @@ pub struct Remote {
 #[derive(Clone, Copy, Debug)]
 pub enum WorkKind<'a> {
     /// A solicited SEND with immediate data.
-    Send {
-        imm: u32,
-    },
+    Send { imm: u32 },
     /// A SEND without the solicited flag. It does not wake a receiver that armed its queue with
     /// `arm_solicited`.
-    SendUnsolicited {
-        imm: u32,
-    },
-    Write {
-        into: Remote,
-    },
-    WriteImm {
-        into: Remote,
-        imm: u32,
-    },
-    Read {
-        from: Remote,
-    },
-    CompareAndSwap {
-        at: Remote,
-        expected: u64,
-        new: u64,
-    },
-    FetchAdd {
-        at: Remote,
-        add: u64,
-    },
-    /// Binds a memory window to `range`, granting access to this queue pair's peer.
-    Bind {
-        window: &'a Window,
-        key: u32,
-        range: &'a RegionSlice,
-        rights: Rights,
-    },
+    SendUnsolicited { imm: u32 },
+    /// A solicited RDMA WRITE with immediate data. It consumes a receive buffer, but leaves it empty.
+    Write { into: Remote, imm: u32 },
+    /// An RDMA READ, which is the baseline of the page fault benchmark.
+    Read { from: Remote },
+    /// Binds a memory window, granting access to this queue pair's peer.
+    Bind { window: &'a Window, access: RemoteAccess },
 }
 
 /// The local buffers of a work request.
@@ -119,27 +91,22 @@ impl WorkRequest<'_> {
                 wr.opcode = IBV_WR_SEND_WITH_IMM;
                 wr.__bindgen_anon_1.imm_data = imm.to_be();
             }
-            WorkKind::Write { into } => Self::transfer(wr, IBV_WR_RDMA_WRITE, into),
             WorkKind::Read { from } => Self::transfer(wr, IBV_WR_RDMA_READ, from),
-            WorkKind::WriteImm { into, imm } => {
+            WorkKind::Write { into, imm } => {
                 Self::transfer(wr, IBV_WR_RDMA_WRITE_WITH_IMM, into);
                 wr.send_flags |= IBV_SEND_SOLICITED;
                 wr.__bindgen_anon_1.imm_data = imm.to_be();
             }
-            WorkKind::CompareAndSwap { at, expected, new } => {
-                Self::atomic(wr, IBV_WR_ATOMIC_CMP_AND_SWP, at, expected, new);
-            }
-            WorkKind::FetchAdd { at, add } => Self::atomic(wr, IBV_WR_ATOMIC_FETCH_AND_ADD, at, add, 0),
-            WorkKind::Bind { window, key, range, rights } => {
+            WorkKind::Bind { window, access } => {
                 wr.opcode = IBV_WR_BIND_MW;
                 wr.__bindgen_anon_2.bind_mw = bindings::ibv_send_wr__bindgen_ty_4__bindgen_ty_1 {
                     mw: window.raw(),
-                    rkey: key,
+                    rkey: window.remote().key,
                     bind_info: bindings::ibv_mw_bind_info {
                         mr: window.registration().raw(),
-                        addr: range.base() as u64,
-                        length: range.bytes() as u64,
-                        mw_access_flags: window_flags(rights),
+                        addr: window.remote().address,
+                        length: window.registration().slice().bytes() as u64,
+                        mw_access_flags: access.flags(),
                     },
                 };
             }
@@ -151,22 +118,6 @@ impl WorkRequest<'_> {
         wr.wr.rdma = bindings::ibv_send_wr__bindgen_ty_2__bindgen_ty_1 {
             remote_addr: remote.address,
             rkey: remote.key,
-        };
-    }
-
-    fn atomic(
-        wr: &mut bindings::ibv_send_wr,
-        opcode: bindings::ibv_wr_opcode,
-        at: Remote,
-        compare_add: u64,
-        swap: u64,
-    ) {
-        wr.opcode = opcode;
-        wr.wr.atomic = bindings::ibv_send_wr__bindgen_ty_2__bindgen_ty_2 {
-            remote_addr: at.address,
-            compare_add,
-            swap,
-            rkey: at.key,
         };
     }
 }

@@ -1,5 +1,4 @@
-//! Connection establishment and teardown. Each connection delivers exactly one `Up` and one `Down`, with all
-//! `Done` events in between.
+//! Connection establishment and teardown. Each connection delivers exactly one `Up` and one `Down`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +13,8 @@ use crate::limits::LINGER_MS;
 use crate::verbs::liveness::Liveness;
 use crate::verbs::tcp::frame::Bye;
 use crate::verbs::tcp::link::Link;
-use crate::verbs::tcp::stream::{CloseCause, Context, Stream, report_placed};
-use crate::verbs::{DownReason, Event, OpError};
+use crate::verbs::tcp::stream::{CloseCause, Stream};
+use crate::verbs::{DownReason, Event};
 
 impl Receiver {
     /// Brings a peer up after a successful handshake. `rest` is any data received after the handshake's last
@@ -55,8 +54,7 @@ impl Receiver {
     fn process_early_data(&mut self, token: u64, rest: &[u8]) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Phase::Up(Up { read_mode: ReadMode::Inline(stream), .. }) = &mut connection.phase else { return };
-        let cx = Context { shared: &self.shared, handler: &*self.handler };
-        if let Err(cause) = stream.process_early_data(rest, &cx) {
+        if let Err(cause) = stream.process_early_data(rest, &*self.handler) {
             self.close(token, cause);
         }
     }
@@ -100,13 +98,6 @@ impl Receiver {
     fn down(&mut self, link: &Link, reason: DownReason) {
         let peer = link.peer;
         self.shared.remove_peer(peer);
-        self.shared.grants.lock().revoke_peer(peer);
-        let cx = Context { shared: &self.shared, handler: &*self.handler };
-        report_placed(link, &cx);
-        loop {
-            let Some(op) = link.ops().abandon() else { break };
-            self.handler.on_event(Event::Done { peer, op, result: Err(OpError::PeerLost) });
-        }
         match &reason {
             DownReason::Closed => tracing::info!(%peer, "peer down: {reason}"),
             _ => tracing::warn!(%peer, "peer down: {reason}"),
@@ -156,10 +147,9 @@ impl Receiver {
 fn close_reasons(cause: CloseCause) -> (Option<Bye>, DownReason) {
     match cause {
         CloseCause::Bye(Bye::Closed) => (None, DownReason::Closed),
-        CloseCause::Bye(Bye::Denied) => (None, DownReason::Denied),
         CloseCause::Bye(Bye::Protocol) => (None, DownReason::Protocol("reported by the peer".into())),
         CloseCause::Lost(what) => (None, DownReason::Lost(what)),
-        CloseCause::Violation(bye, what) => (Some(bye), DownReason::Protocol(what)),
+        CloseCause::Violation(what) => (Some(Bye::Protocol), DownReason::Protocol(what)),
         CloseCause::Local(reason @ DownReason::Closed) => (Some(Bye::Closed), reason),
         CloseCause::Local(reason) => (None, reason),
     }

@@ -28,10 +28,10 @@ use self::backoff::SpinBackoff;
 use self::coalesce::Coalescer;
 use self::connections::{Connection, Connections, Phase, ReadMode, Up};
 use self::log_limiter::LogLimiter;
-pub(super) use self::reader::{is_fabric_thread, record_place};
+pub(super) use self::reader::is_fabric_thread;
 use super::poll::{self, LISTENER, Poller, Ready, TIMER};
 use super::shared::{Command, Shared};
-use super::stream::{CloseCause, Context, report_placed};
+use super::stream::CloseCause;
 use crate::Nanos;
 use crate::verbs::{ConnectError, DownReason, Event, Handler};
 
@@ -126,7 +126,7 @@ impl Receiver {
     }
 
     pub(super) fn run(mut self) {
-        reader::enter(None);
+        reader::enter();
         let (mut ready, mut consecutive_polls) = (Vec::new(), 0);
         while !self.has_stopped() {
             if self.shared.poller.take_work() {
@@ -154,8 +154,6 @@ impl Receiver {
         }
         self.shared.hook.release();
         self.stop_readers();
-        // Break the reference cycle from `Shared` through `Command::Placed` and its `Link`.
-        self.shared.commands.lock().clear();
     }
 
     /// Busy-polls the hot connection and the poll hook for one round.
@@ -236,8 +234,7 @@ impl Receiver {
         match &mut connection.phase {
             Phase::Up(Up { read_mode: ReadMode::Thread(_) | ReadMode::Stopped, .. }) => false,
             Phase::Up(Up { read_mode: ReadMode::Inline(stream), link, .. }) => {
-                let cx = Context { shared: &self.shared, handler: &*self.handler };
-                match stream.receive(&cx) {
+                match stream.receive(&*self.handler) {
                     Ok(false) => false,
                     Ok(true) => {
                         if self.shared.spin_us > 0 {
@@ -318,11 +315,6 @@ impl Receiver {
                     if let Some(link) = self.shared.link(peer) {
                         self.close(link.token, CloseCause::Local(DownReason::Closed));
                     }
-                }
-                Command::Placed(link) => {
-                    let cx = Context { shared: &self.shared, handler: &*self.handler };
-                    let _delivery = link.delivery();
-                    report_placed(&link, &cx);
                 }
                 Command::ReaderExited { token, cause } => self.on_reader_exit(token, cause),
             }

@@ -22,7 +22,7 @@ use super::connections::{Connection, Phase, ReadMode, Up};
 use crate::limits::RECEIVER_THREADS_MAX;
 use crate::verbs::Handler;
 use crate::verbs::tcp::shared::{Command, Shared};
-use crate::verbs::tcp::stream::{CloseCause, Context, Stream, report_placed};
+use crate::verbs::tcp::stream::{CloseCause, Stream};
 
 /// Release the poll hook after this many receives without a hook event. Watching it costs a `poll` per
 /// message.
@@ -34,31 +34,16 @@ const TIMER_SLACK_NS: Option<NonZeroU64> = NonZeroU64::new(10_000);
 thread_local! {
     /// Set on receive and reader threads.
     static FABRIC: Cell<bool> = const { Cell::new(false) };
-    /// On a reader thread, the token of its connection.
-    static READER: Cell<Option<u64>> = const { Cell::new(None) };
-    /// This reader thread has posted a `Place` on its own connection and not yet delivered its `Done`.
-    static PLACED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Marks the current thread as a fabric thread. A reader passes its connection's token.
-pub(super) fn enter(reader: Option<u64>) {
+/// Marks the current thread as a fabric thread.
+pub(super) fn enter() {
     FABRIC.set(true);
-    READER.set(reader);
 }
 
 /// Returns true on a fabric thread, which must not wait for the fabric to stop.
 pub(in crate::verbs::tcp) fn is_fabric_thread() -> bool {
     FABRIC.get()
-}
-
-/// Records a `Place` on connection `token`. Returns true if the current thread is that connection's reader
-/// and will deliver the `Done` itself.
-pub(in crate::verbs::tcp) fn record_place(token: u64) -> bool {
-    let is_reader = READER.get() == Some(token);
-    if is_reader {
-        PLACED.set(true);
-    }
-    is_reader
 }
 
 impl Receiver {
@@ -138,25 +123,20 @@ fn spawn_reader(up: &mut Up, shared: &Arc<Shared>, handler: &Arc<dyn Handler>) -
 
 fn run(mut stream: Stream, shared: &Shared, handler: Arc<dyn Handler>) {
     let token = stream.link.token;
-    enter(Some(token));
+    enter();
     // Best effort: failure only lengthens the coalescing delay.
     let _ = rustix::thread::set_current_timer_slack(TIMER_SLACK_NS);
-    let cx = Context { shared, handler: &*handler };
     let (mut coalescer, mut hook_poller) = (Coalescer::default(), HookPoller { shared, messages: 0 });
     let cause = loop {
         if coalescer.should_delay() && !stream.link.expects_reply() {
             std::thread::sleep(coalesce::DELAY);
         }
         let received = match shared.hook.watch() {
-            Some(fd) => hook_poller.receive(&mut stream, &cx, &*fd),
-            None => stream.receive(&cx),
+            Some(fd) => hook_poller.receive(&mut stream, &*handler, &*fd),
+            None => stream.receive(&*handler),
         };
         if !matches!(received, Ok(false)) {
             coalescer.on_receive(&stream.link);
-        }
-        if PLACED.take() {
-            let _delivery = stream.link.delivery();
-            report_placed(&stream.link, &cx);
         }
         match received {
             Ok(_) if stream.link.is_closing() => {
@@ -180,7 +160,12 @@ struct HookPoller<'a> {
 
 impl HookPoller<'_> {
     /// Waits until the socket or the hook's descriptor is readable, then serves both.
-    fn receive(&mut self, stream: &mut Stream, cx: &Context<'_>, fd: &dyn AsFd) -> Result<bool, CloseCause> {
+    fn receive(
+        &mut self,
+        stream: &mut Stream,
+        handler: &dyn Handler,
+        fd: &dyn AsFd,
+    ) -> Result<bool, CloseCause> {
         let [socket_ready, hook_ready] = {
             let fd = fd.as_fd();
             let mut fds = [PollFd::new(stream.socket(), PollFlags::IN), PollFd::new(&fd, PollFlags::IN)];
@@ -200,7 +185,7 @@ impl HookPoller<'_> {
             return Ok(false);
         }
         // Try the socket after a hook event too: the reply to its request has often arrived already.
-        stream.try_receive(cx)
+        stream.try_receive(handler)
     }
 }
 

@@ -28,7 +28,6 @@ impl Receiver {
         // EAGAIN is harmless, because the timer is periodic.
         let _ = rustix::io::read(&self.timer, &mut expirations);
         let now = Nanos::monotonic();
-        self.shared.grants.lock().expire(now);
         self.shared.flush_deferred();
         let interval_ms = (self.shared.liveness_timeout_ms / SWEEPS_PER_TIMEOUT).clamp(TICK_MS, SWEEP_MS_MAX);
         if now.since(self.last_sweep) >= Duration::from_millis(interval_ms) {

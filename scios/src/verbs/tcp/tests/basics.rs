@@ -1,10 +1,9 @@
-//! Tests of messages, one-sided operations and disconnects, with and without encryption.
+//! Tests of messages and disconnects, with and without encryption.
 
 use super::node::{Mode, Node, Recorded, pair};
-use crate::Nanos;
-use crate::limits::{MESSAGE_BYTES_MAX, PLACED_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
+use crate::limits::{MESSAGE_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
 use crate::memory::Region;
-use crate::verbs::{DownReason, Fabric, OpError, OpId, Operation, Rights, SendError};
+use crate::verbs::{DownReason, Fabric, SendError};
 
 /// Runs `test` with and without encryption, both with busy polling and with reader threads.
 fn in_all_modes(test: impl Fn(Mode)) {
@@ -33,60 +32,6 @@ fn messages_of_every_length_arrive_whole_and_in_order() {
         let long = vec![0; MESSAGE_BYTES_MAX + 1];
         let refused = a.fabric.send(b.id(), &long, &[]);
         assert_eq!(refused, Err(SendError::TooLong { bytes: long.len(), max: MESSAGE_BYTES_MAX }));
-    });
-}
-
-#[test]
-fn one_sided_operations_access_the_specified_ranges() {
-    in_all_modes(|mode| {
-        let (a, b) = pair(mode);
-        let (local, remote) = (Region::new("a", 4 << 20).unwrap(), Region::new("b", 4 << 20).unwrap());
-        let key = b.fabric.grant(a.id(), &remote.whole(), Rights::ALL, Nanos::MAX).unwrap();
-        let bytes: Vec<u8> = (0..PLACED_BYTES_MAX).map(|i| (i % 251) as u8).collect();
-        local.slice(0, bytes.len()).unwrap().write_from(&bytes).unwrap();
-        let from = [local.slice(0, bytes.len()).unwrap()];
-        let into = key.slice(4096, bytes.len());
-        a.fabric.post(b.id(), OpId(1), Operation::WriteImm { from: &from, into, imm: 9 }).unwrap();
-        a.expect(Recorded::Done(OpId(1), Ok(0)));
-        b.expect(Recorded::Written { imm: 9, bytes: bytes.len() });
-        assert!(remote.slice(4096, bytes.len()).unwrap().to_vec() == bytes);
-
-        let back = local.slice(2 << 20, bytes.len()).unwrap();
-        let read = Operation::Read { from: key.slice(4096, bytes.len()), into: back.clone() };
-        a.fabric.post(b.id(), OpId(2), read).unwrap();
-        a.expect(Recorded::Done(OpId(2), Ok(0)));
-        assert!(back.to_vec() == bytes);
-
-        let place = Operation::Place { head: b"placed", from: &from, into: key.slice(0, bytes.len()) };
-        a.fabric.post(b.id(), OpId(3), place).unwrap();
-        a.expect(Recorded::Done(OpId(3), Ok(0)));
-        b.expect(Recorded::Message(b"placed".to_vec()));
-        assert!(remote.slice(0, bytes.len()).unwrap().to_vec() == bytes);
-
-        let at = key.slice(3 << 20, 8);
-        a.fabric.post(b.id(), OpId(4), Operation::FetchAdd { at, add: 5 }).unwrap();
-        a.expect(Recorded::Done(OpId(4), Ok(0)));
-        a.fabric.post(b.id(), OpId(5), Operation::CompareAndSwap { at, expected: 5, new: 7 }).unwrap();
-        a.expect(Recorded::Done(OpId(5), Ok(5)));
-        a.fabric.post(b.id(), OpId(6), Operation::CompareAndSwap { at, expected: 5, new: 8 }).unwrap();
-        a.expect(Recorded::Done(OpId(6), Ok(7)));
-        assert_eq!(remote.slice(3 << 20, 8).unwrap().to_vec(), 7u64.to_le_bytes());
-    });
-}
-
-#[test]
-fn a_grant_violation_is_denied_and_closes_the_connection() {
-    in_all_modes(|mode| {
-        let (a, b) = pair(mode);
-        let region = Region::new("test", 8192).unwrap();
-        let key = b.fabric.grant(a.id(), &region.slice(0, 4096).unwrap(), Rights::READ, Nanos::MAX).unwrap();
-        let from = [region.slice(4096, 64).unwrap()];
-        let write = Operation::Write { from: &from, into: key.slice(0, 64) };
-        a.fabric.post(b.id(), OpId(1), write).unwrap();
-        a.expect(Recorded::Done(OpId(1), Err(OpError::Denied)));
-        a.expect(Recorded::Down(b.id(), DownReason::Denied));
-        assert!(matches!(b.next(), Recorded::Down(peer, DownReason::Protocol(_)) if peer == a.id()));
-        assert_eq!(a.fabric.send(b.id(), b"", &[]), Err(SendError::NotConnected(b.id())));
     });
 }
 

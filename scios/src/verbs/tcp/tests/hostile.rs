@@ -5,15 +5,12 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::node::{Mode, Node, Recorded, pair};
+use super::node::{Mode, Node, Recorded};
 use crate::NodeId;
 use crate::auth::{Handshake, Local, Progress, Secret};
-use crate::limits::{HANDSHAKES_MAX, MESSAGE_BYTES_MAX, PLACED_BYTES_MAX};
-use crate::memory::Region;
-use crate::verbs::tcp::frame::{Header, Target};
-use crate::verbs::{
-    ConnectError, DownReason, Fabric, FabricError, OpError, OpId, Operation, PROTOCOL_VERSION,
-};
+use crate::limits::{HANDSHAKES_MAX, MESSAGE_BYTES_MAX};
+use crate::verbs::tcp::frame::Header;
+use crate::verbs::{ConnectError, DownReason, Fabric, FabricError, PROTOCOL_VERSION};
 
 const SECRET: &str = "a secret of some length";
 
@@ -67,17 +64,10 @@ fn assert_still_serves(node: &Node) {
 #[test]
 fn malformed_frames_close_the_connection_with_a_reason() {
     let prefix = |kind: u8, bytes: u32| [[kind, 0, 0, 0], bytes.to_le_bytes()].concat();
-    let target = Target { key: 1, at: 0 };
     let malformed: Vec<(&str, Vec<u8>)> = vec![
         ("unknown frame kind 200", prefix(200, 0)),
         ("more than the", prefix(1, MESSAGE_BYTES_MAX as u32 + 1)),
-        ("more than the", prefix(4, PLACED_BYTES_MAX as u32 + 1)),
         ("reserved bits", vec![2, 0, 9, 0, 0, 0, 0, 0]),
-        ("unsolicited", Header::Done { tag: 3, denied: false, value: 0 }.encode().bytes().to_vec()),
-        ("unsolicited", Header::Data { tag: 3, bytes: 1 }.encode().bytes().to_vec()),
-        ("not granted", Header::Read { tag: 0, target, bytes: 8 }.encode().bytes().to_vec()),
-        ("not granted", Header::Write { tag: 0, target, bytes: 8 }.encode().bytes().to_vec()),
-        ("not granted", Header::FetchAdd { tag: 0, target, add: 1 }.encode().bytes().to_vec()),
     ];
     for spin_us in [0, 50] {
         let node = Node::new(Mode { secret: None, spin_us });
@@ -289,25 +279,6 @@ fn tampering_closes_an_encrypted_connection() {
 }
 
 #[test]
-fn outstanding_operations_fail_before_down() {
-    for spin_us in [0, 50] {
-        let node = Node::new(Mode { secret: None, spin_us });
-        let (stream, id) = raw_peer(&node);
-        let region = Region::new("test", 4096).unwrap();
-        let key = crate::verbs::RemoteKey { key: 1, base: 0, bytes: 4096 };
-        for op in 0..3 {
-            let read = Operation::Read { from: key.slice(0, 4096), into: region.whole() };
-            node.fabric.post(id, OpId(op), read).unwrap();
-        }
-        drop(stream);
-        for op in 0..3 {
-            node.expect(Recorded::Done(OpId(op), Err(OpError::PeerLost)));
-        }
-        assert!(matches!(node.next(), Recorded::Down(peer, DownReason::Lost(_)) if peer == id));
-    }
-}
-
-#[test]
 fn an_unresponsive_peer_times_out() {
     for spin_us in [0, 50] {
         let node = Node::with(|config| {
@@ -354,55 +325,6 @@ fn reconnecting_replaces_a_half_open_connection() {
         node.expect(Recorded::Up(id));
         drop(kept_open);
         assert!(node.has_no_events());
-    }
-}
-
-#[test]
-fn a_peer_that_does_not_read_responses_is_disconnected() {
-    let node = Node::new(Mode::PLAIN);
-    let (mut stream, id) = raw_peer(&node);
-    let region = Region::new("test", PLACED_BYTES_MAX as u64).unwrap();
-    let key = node.fabric.grant(id, &region.whole(), crate::verbs::Rights::READ, crate::Nanos::MAX).unwrap();
-    let target = Target { key: key.key, at: 0 };
-    for tag in 0..200 {
-        let read = Header::Read { tag, target, bytes: PLACED_BYTES_MAX as u32 };
-        if stream.write_all(read.encode().bytes()).is_err() {
-            break;
-        }
-    }
-    let Recorded::Down(_, DownReason::Protocol(reason)) = node.next() else { panic!("not disconnected") };
-    assert!(reason.contains("too many unread responses"), "{reason}");
-}
-
-#[test]
-fn grants_require_a_connected_peer() {
-    let (a, b) = pair(Mode::PLAIN);
-    let region = Region::new("test", 4096).unwrap();
-    a.fabric.stop();
-    assert!(matches!(b.next(), Recorded::Down(..)));
-    let refused = b.fabric.grant(a.id(), &region.whole(), crate::verbs::Rights::READ, crate::Nanos::MAX);
-    assert!(matches!(refused, Err(FabricError::NotConnected(peer)) if peer == a.id()));
-}
-
-#[test]
-fn a_stalled_write_cannot_complete_after_its_grant_is_revoked() {
-    for spin_us in [0, 50] {
-        let node = Node::new(Mode { secret: None, spin_us });
-        let (mut stream, id) = raw_peer(&node);
-        let memory = Region::new("test", 4096).unwrap().whole();
-        let contents = || memory.to_vec()[..2].to_vec();
-        let key = node.fabric.grant(id, &memory, crate::verbs::Rights::WRITE, crate::Nanos::MAX).unwrap();
-        let header = Header::Write { tag: 0, target: Target { key: key.key, at: key.base }, bytes: 2 };
-        stream.write_all(&[header.encode().bytes(), &[1]].concat()).unwrap();
-        while contents() != [1, 0] {
-            assert!(node.has_no_events());
-            std::thread::yield_now();
-        }
-        node.fabric.revoke(id, &key);
-        // A polling receiver may have closed the connection already.
-        let _ = stream.write_all(&[2]);
-        assert!(matches!(node.next(), Recorded::Down(_, DownReason::Protocol(_))));
-        assert_eq!(contents(), [1, 0]);
     }
 }
 

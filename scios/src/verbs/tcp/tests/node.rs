@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::auth::Secret;
 use crate::verbs::tcp::TcpFabric;
-use crate::verbs::{ConnectError, DownReason, Event, Fabric, FabricConfig, Handler, OpError, OpId};
+use crate::verbs::{ConnectError, DownReason, Event, Fabric, FabricConfig, Handler};
 use crate::{Nanos, NodeId};
 
 /// Timeout for every wait in these tests.
@@ -22,8 +22,6 @@ pub(super) enum Recorded {
     Down(NodeId, DownReason),
     ConnectFailed(ConnectError),
     Message(Vec<u8>),
-    Written { imm: u32, bytes: usize },
-    Done(OpId, Result<u64, OpError>),
     Writable,
 }
 
@@ -42,8 +40,6 @@ impl Handler for Recorder {
             Event::Down { peer, reason } => Recorded::Down(peer, reason),
             Event::ConnectFailed { reason, .. } => Recorded::ConnectFailed(reason),
             Event::Message { bytes, .. } => Recorded::Message(bytes.to_vec()),
-            Event::Written { imm, bytes, .. } => Recorded::Written { imm, bytes },
-            Event::Done { op, result, .. } => Recorded::Done(op, result),
             Event::Writable { .. } => Recorded::Writable,
             Event::Tick { now } => {
                 *self.ticked.lock() = now;
