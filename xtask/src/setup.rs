@@ -36,6 +36,8 @@ pub(crate) enum Capability {
     Namespaces,
     /// Build the Debian package, and test it in a new Debian root
     Packaging,
+    /// Test the dashboard in a browser, and scifs top in a terminal
+    Monitoring,
 }
 
 impl Capability {
@@ -67,6 +69,7 @@ impl Capability {
             }
             Capability::Namespaces => &["iproute2", "util-linux"],
             Capability::Packaging => &["binutils", "dpkg-dev", "mmdebstrap"],
+            Capability::Monitoring => &["chromium", "tmux"],
         }
     }
 }

@@ -5,6 +5,7 @@ mod counters;
 mod job;
 mod programs;
 mod table;
+mod watcher;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use tempfile::TempDir;
 use self::counters::Counters;
 use self::job::{Job, Outcome};
 use self::programs::{Build, PROGRAMS, Problem, Program, ROUND_TRIP};
-use self::table::{Comparison, Line, Table};
+use self::table::{Comparison, Line, Table, WATCHED};
 use crate::cluster::{self, Cluster, ClusterError};
 use crate::comparison::{self, Common};
 use crate::worker::{Interrupts, WorkerError};
@@ -49,6 +50,9 @@ pub(crate) struct Options {
     /// Use tiny problems, which only check the results.
     #[arg(long)]
     quick: bool,
+    /// Repeat each run on SciFS with an open dashboard, and report how much slower that is.
+    #[arg(long)]
+    watch: bool,
     /// Additional mount options, such as spin_us=0.
     #[arg(short = 'o', value_name = "OPTIONS")]
     mount_options: Vec<String>,
@@ -125,7 +129,7 @@ enum Platform<'a> {
     Sequential,
     Tmpfs,
     Mpi,
-    Scifs(Consistency, &'a Cluster),
+    Scifs { consistency: Consistency, cluster: &'a Cluster, is_watched: bool },
 }
 
 impl Platform<'_> {
@@ -134,7 +138,8 @@ impl Platform<'_> {
             Self::Sequential => "sequential",
             Self::Tmpfs => "tmpfs",
             Self::Mpi => "MPI",
-            Self::Scifs(consistency, _) => consistency.name(),
+            Self::Scifs { is_watched: true, .. } => WATCHED,
+            Self::Scifs { consistency, .. } => consistency.name(),
         }
     }
 }
@@ -200,7 +205,8 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, AppsError> {
         }
     }
     let path = format!("{:?}", options.path).to_lowercase();
-    Ok(options.common.finish(&Table { path, rounds: options.common.rounds, comparisons })?)
+    let (rounds, watching_ratio) = (options.common.rounds, table::watching_ratio(&comparisons));
+    Ok(options.common.finish(&Table { path, rounds, comparisons, watching_ratio })?)
 }
 
 impl Runner<'_> {
@@ -231,7 +237,11 @@ impl Runner<'_> {
             platforms.push(Platform::Tmpfs);
             platforms.extend(program.has_mpi.then_some(Platform::Mpi));
         }
-        platforms.extend(clusters.iter().map(|(model, cluster)| Platform::Scifs(*model, cluster)));
+        for (consistency, cluster) in clusters {
+            let platform = |is_watched| Platform::Scifs { consistency: *consistency, cluster, is_watched };
+            platforms.push(platform(false));
+            platforms.extend(self.options.watch.then_some(platform(true)));
+        }
         let rounds = if is_timed { self.options.common.rounds } else { 1 };
 
         let progress = comparison::progress_bar(u64::from(rounds) * platforms.len() as u64);
@@ -241,7 +251,12 @@ impl Runner<'_> {
         for _ in 0..rounds {
             for (&platform, runs) in platforms.iter().zip(&mut runs) {
                 progress.set_message(case.label(platform));
-                let run = self.run(case, platform)?;
+                let run = match platform {
+                    Platform::Scifs { cluster, is_watched: true, .. } => {
+                        watcher::while_watching(&self.scifs, &cluster.mounts[0], || self.run(case, platform))?
+                    }
+                    _ => self.run(case, platform)?,
+                };
                 let (found, expected) = (&run.outcome.checksum, &sequential.outcome.checksum);
                 if found != expected {
                     return Err(AppsError::Failed(format!(
@@ -271,7 +286,7 @@ impl Runner<'_> {
         let mut job = Job::start(case.label(platform), self.commands(case, platform)?, &self.interrupts)?;
         let mut samples = Vec::new();
         let outcome = job.supervise(|| {
-            if let Platform::Scifs(_, cluster) = platform {
+            if let Platform::Scifs { cluster, .. } = platform {
                 samples.push(Counters::read(&self.scifs, cluster)?);
             }
             Ok(())
@@ -297,7 +312,7 @@ impl Runner<'_> {
             Platform::Sequential => (on_tmpfs, vec![tmpfs]),
             Platform::Tmpfs => (on_tmpfs, vec![tmpfs; case.nodes]),
             Platform::Mpi => (Build::Mpi, vec![tmpfs]),
-            Platform::Scifs(_, cluster) => (on_scifs, cluster.mounts.iter().map(Path::new).collect()),
+            Platform::Scifs { cluster, .. } => (on_scifs, cluster.mounts.iter().map(Path::new).collect()),
         };
         let libraries = self.scifs.parent().unwrap_or(&self.scifs);
         let binary = case.program.compile(build, self.binaries.path(), libraries)?;
@@ -309,7 +324,7 @@ impl Runner<'_> {
                     command.envs(MPI_OVER_TCP).args(["-launcher", "fork", "-hosts", "127.0.0.1", "-n"]);
                     command.arg(case.nodes.to_string()).arg(&binary);
                 }
-                (Platform::Scifs(..), Build::Pthread) => {
+                (Platform::Scifs { .. }, Build::Pthread) => {
                     command = Command::new(&self.scifs);
                     command.args(["exec", "--"]).arg(&binary);
                 }

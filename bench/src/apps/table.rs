@@ -8,6 +8,10 @@ use super::counters::Counters;
 use super::programs::{Problem, Target};
 use crate::report::Findings;
 
+/// The name of a line that repeats the previous one while the cluster is being watched.
+pub(super) const WATCHED: &str = "+ watched";
+const WATCHING_RATIO_MAX: f64 = 1.05;
+
 /// One way to run a program.
 #[derive(Debug, Serialize)]
 pub(super) struct Line {
@@ -49,11 +53,21 @@ impl Comparison {
     }
 }
 
+/// Returns the geometric mean of the watched times divided by the unwatched ones, if there are any.
+pub(super) fn watching_ratio(comparisons: &[Comparison]) -> Option<f64> {
+    let pairs = comparisons.iter().flat_map(|comparison| comparison.lines.windows(2));
+    let pairs = pairs.filter(|pair| pair[1].name == WATCHED);
+    let logs: Vec<_> =
+        pairs.filter_map(|pair| Some((pair[1].milliseconds? / pair[0].milliseconds?).ln())).collect();
+    (!logs.is_empty()).then(|| (logs.iter().sum::<f64>() / logs.len() as f64).exp())
+}
+
 #[derive(Debug, Serialize)]
 pub(super) struct Table {
     pub(super) path: String,
     pub(super) rounds: u32,
     pub(super) comparisons: Vec<Comparison>,
+    pub(super) watching_ratio: Option<f64>,
 }
 
 impl Findings for Table {
@@ -63,6 +77,7 @@ impl Findings for Table {
 
     fn misses_targets(&self) -> bool {
         self.comparisons.iter().any(Comparison::misses_target)
+            || self.watching_ratio.is_some_and(|ratio| ratio >= WATCHING_RATIO_MAX)
     }
 }
 
@@ -130,7 +145,12 @@ impl fmt::Display for Table {
                 }
             }
         }
-        Ok(())
+        self.watching_ratio.map_or(Ok(()), |ratio| {
+            writeln!(
+                f,
+                "\nwatched / unwatched: {ratio:.3} (geometric mean; required: below {WATCHING_RATIO_MAX})"
+            )
+        })
     }
 }
 

@@ -64,6 +64,11 @@ impl Mutex {
         self.word.replace(me.0, 0).is_ok()
     }
 
+    /// Returns the process that owns a mutex whose word has this value.
+    pub fn owner_in(word: u64) -> Option<ProcessId> {
+        ProcessId::new(word >> ThreadId::PROCESS_SHIFT).filter(|_| !is_reserved(word))
+    }
+
     pub fn is_owned_by(&self, thread: ThreadId) -> bool {
         self.word.load() & OWNER == thread.0
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::daemon::control::ControlError;
-use crate::daemon::metrics_http::MetricsError;
+use crate::daemon::http::MetricsError;
 use crate::daemon::{StartError, StateError};
 use crate::exit::Exit;
 use crate::fuse::MountError;

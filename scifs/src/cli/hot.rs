@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::{Access, AtFlags, CWD, accessat};
-use rustix::thread::{CapabilitySet, capabilities};
 use serde::Serialize;
 use serde_json::json;
 
@@ -95,8 +94,7 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
 
 /// Keeps the rows of the files that this process may read. Without a path, that takes a capability.
 fn readable_rows(root: &Path, rows: Vec<HotRow>) -> Vec<Row> {
-    let reads_all = CapabilitySet::DAC_OVERRIDE | CapabilitySet::DAC_READ_SEARCH;
-    let is_privileged = capabilities(None).is_ok_and(|sets| sets.effective.intersects(reads_all));
+    let is_privileged = report::is_privileged();
     let mut paths = report::find_paths(root, rows.iter().map(|row| row.inode).collect());
     paths.retain(|_, path| accessat(CWD, &*path, Access::READ_OK, AtFlags::EACCESS).is_ok());
     let readable = |hot: HotRow| {

@@ -32,6 +32,7 @@ mod shutdown;
 mod stat;
 mod supervisor;
 mod umount;
+mod watch;
 
 use std::io::Write;
 
@@ -66,6 +67,8 @@ enum Command {
     Stat(stat::Args),
     Check(check::Args),
     Hot(hot::Args),
+    Top(watch::top::Args),
+    Dashboard(watch::dashboard::Args),
     Create(create::Args),
     Exec(exec::Args),
     Java(java::Args),
@@ -126,6 +129,8 @@ pub fn run() -> Exit {
         Some(Command::Stat(args)) => stat::run(&args),
         Some(Command::Check(args)) => check::run(&args),
         Some(Command::Hot(args)) => hot::run(&args),
+        Some(Command::Top(args)) => watch::top::run(&args),
+        Some(Command::Dashboard(args)) => watch::dashboard::run(&args),
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Java(args)) => java::run(&args),

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::supervisor::{RunningNode, Supervisor, node_config};
 use super::{CliError, help};
 use crate::checkpoint::cut::ClusterSource;
+use crate::daemon::monitor::Monitor;
 use crate::daemon::notify;
 use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport, ResizeError};
 use crate::namespace::replicas::ReplicationTotals;
@@ -42,6 +43,10 @@ impl RunningNode for Donor {
 
     fn hot(&self, reset: bool) -> Option<HotReport> {
         Donor::hot(self, reset)
+    }
+
+    fn monitor(&self) -> &Monitor {
+        Donor::monitor(self)
     }
 
     fn replication(&self) -> Option<ReplicationTotals> {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use rustix::thread::{CapabilitySet, capabilities};
 use serde::de::DeserializeOwned;
 
 use super::{CliError, query};
@@ -21,6 +22,12 @@ pub(super) fn request<T: DeserializeOwned>(path: &Path, request: &str) -> Result
     let report = serde_json::from_value(query::request_node(Some(&root.to_string_lossy()), request)?)
         .map_err(|error| ControlError::Request { request: request.into(), reason: error.to_string() })?;
     Ok((root, report))
+}
+
+/// Returns whether this process may read all files.
+pub(super) fn is_privileged() -> bool {
+    let reads_all = CapabilitySet::DAC_OVERRIDE | CapabilitySet::DAC_READ_SEARCH;
+    capabilities(None).is_ok_and(|sets| sets.effective.intersects(reads_all))
 }
 
 /// Walks the tree until it has a path for every file. Skips unreadable directories and other file systems.
@@ -48,11 +55,16 @@ pub(super) fn find_paths(root: &Path, mut missing: BTreeSet<Inode>) -> BTreeMap<
 
 pub(super) fn file_name(path: Option<&str>, inode: Inode) -> String {
     match path {
-        // Other users choose these names, which must not control the terminal.
-        Some(path) if path.contains(char::is_control) => format!("{path:?}"),
-        Some(path) => path.into(),
+        Some(path) => printable(path),
         None => format!("inode {inode} (no accessible path)"),
     }
+}
+
+/// Escapes a name that another user chose, if it could control the terminal or reorder the text around it.
+pub(super) fn printable(name: &str) -> String {
+    let is_unsafe =
+        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    if name.contains(is_unsafe) { format!("{name:?}") } else { name.into() }
 }
 
 pub(super) fn count(number: u64, noun: &str) -> String {

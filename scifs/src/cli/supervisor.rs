@@ -16,7 +16,8 @@ use crate::checkpoint::cut::ClusterSource;
 pub(super) use crate::daemon::StopReason;
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::control::{self, Server};
-use crate::daemon::metrics_http::MetricsServer;
+use crate::daemon::http::HttpServer;
+use crate::daemon::monitor::Monitor;
 use crate::daemon::{DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome, ResizeError};
 use crate::exit::Exit;
 use crate::namespace::replicas::ReplicationTotals;
@@ -31,6 +32,7 @@ pub(super) trait RunningNode: Send + Sync {
     fn node(&self) -> &Node;
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport>;
     fn hot(&self, reset: bool) -> Option<HotReport>;
+    fn monitor(&self) -> &Monitor;
     fn replication(&self) -> Option<ReplicationTotals>;
     fn resize(&self, bytes: u64) -> Result<(), ResizeError>;
     fn cut_source(&self) -> ClusterSource;
@@ -49,7 +51,7 @@ pub(super) struct Supervisor {
     signals: Handle,
     signal_thread: JoinHandle<()>,
     server: Server,
-    metrics: Option<MetricsServer>,
+    metrics: Option<HttpServer>,
 }
 
 impl Supervisor {
@@ -77,7 +79,7 @@ impl Supervisor {
         metrics: Option<&HostPort>,
     ) -> Result<(), CliError> {
         let registry = running.node().registry();
-        self.metrics = metrics.map(|at| MetricsServer::start(&at.to_string(), registry)).transpose()?;
+        self.metrics = metrics.map(|at| HttpServer::for_metrics(&at.to_string(), registry)).transpose()?;
         running.departure().allow_remote_stop(self.stop.clone());
         self.server.serve_cuts(running.cut_source());
         let weak: Weak<S> = Arc::downgrade(running);
@@ -149,7 +151,7 @@ fn handle_signals(mut signals: Signals, running: &NodeSlot, stop: &Sender<StopRe
 }
 
 fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::Handler> {
-    Arc::new(move |request| {
+    Arc::new(move |request, user| {
         let Some(running) = running.get() else {
             return Some(json!({ "error": "still starting; try again shortly" }));
         };
@@ -180,6 +182,15 @@ fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::
             _ if let Some(elapsed_ms) = request.strip_prefix("leave-check ") => {
                 let elapsed = Duration::from_millis(elapsed_ms.parse().ok()?);
                 json!(running.departure().check(Instant::now().checked_sub(elapsed)?))
+            }
+            _ if let Some(access) = request.strip_prefix("sample ") => report_json(running.monitor().sample(
+                running.node(),
+                user,
+                serde_json::from_str(access).ok()?,
+            )),
+            _ if let Some(arguments) = request.strip_prefix("browse ") => {
+                let (access, selection) = serde_json::from_str(arguments).ok()?;
+                report_json(running.monitor().browse(user, access, selection))
             }
             _ if let Some(arguments) = request.strip_prefix("drain ") => {
                 let (member, step): (u32, DrainStep) = serde_json::from_str(arguments).ok()?;

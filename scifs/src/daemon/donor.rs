@@ -10,6 +10,7 @@ use super::checkpointer::Checkpointer;
 use super::damage::{DamageDetail, DamageReport};
 use super::hooks::DaemonHooks;
 use super::hot::HotReport;
+use super::monitor::Monitor;
 use super::resize::{ResizeError, resize};
 use super::state_dir::{StateConfig, StateDir, StateError, unrestored_root, wait_for_restore};
 use super::{Departure, StartError, spill_dir};
@@ -132,6 +133,10 @@ impl Donor {
     pub fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
         let backend = self.hooks.service().and_then(FuseService::backend);
         resize(&*backend.ok_or(ResizeError::Rejoining)?, bytes)
+    }
+
+    pub fn monitor(&self) -> &Monitor {
+        &self.hooks.monitor
     }
 
     /// Returns what is under-replicated, according to the local namespace replica, unless the node is

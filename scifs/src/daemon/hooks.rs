@@ -14,6 +14,7 @@ use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 use super::drain::{DRAIN_KINDS, DrainService};
 use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
+use super::monitor::Monitor;
 use super::rejoin::{History, POLL_INTERVAL};
 use super::shutdown::{SHUTDOWN_KINDS, ShutdownService};
 use crate::checkpoint::cut::CutService;
@@ -46,6 +47,7 @@ pub(super) struct DaemonHooks {
     startup_error: Mutex<Option<String>>,
     expulsions: Mutex<Expulsions>,
     pub(super) drain: Arc<DrainService>,
+    pub(super) monitor: Arc<Monitor>,
     pub(super) shutdown: Arc<ShutdownService>,
 }
 
@@ -63,6 +65,7 @@ impl DaemonHooks {
             startup_error: Mutex::default(),
             expulsions: Mutex::default(),
             drain: DrainService::new(),
+            monitor: Monitor::new(),
             shutdown: Arc::default(),
         })
     }
@@ -125,6 +128,7 @@ impl DaemonHooks {
         context.rpc.serve(SHUTDOWN_KINDS, Arc::clone(&self.shutdown) as _);
         context.rpc.serve(DRAIN_KINDS, Arc::clone(&self.drain) as _);
         shared.cuts.serve(context.rpc);
+        self.monitor.serve(context.rpc, &shared.service);
         let settings = (&self.root_attrs, self.timeout);
         let services =
             IncarnationServices::new(context, &shared.files, (cache, processes), observer, settings)

@@ -97,6 +97,7 @@ impl IncarnationServices {
             replicator: Arc::clone(&self.replicator),
             locks: OnceLock::new(),
             futexes: OnceLock::new(),
+            waits: Arc::default(),
             cluster: Arc::clone(cluster),
             memory: Arc::clone(&self.memory),
         };

@@ -11,8 +11,9 @@ mod expulsions;
 pub(crate) mod fence;
 mod hooks;
 mod hot;
+pub mod http;
 mod incarnation;
-pub mod metrics_http;
+pub mod monitor;
 pub mod notify;
 mod rejoin;
 mod resize;
@@ -125,6 +126,10 @@ impl Mount {
 
     pub fn hot(&self, reset: bool) -> Option<HotReport> {
         self.donor.hot(reset)
+    }
+
+    pub fn monitor(&self) -> &monitor::Monitor {
+        self.donor.monitor()
     }
 
     pub fn replication(&self) -> Option<ReplicationTotals> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use scios::limits::PAGE_BYTES;
 use scios::memory::{Memory, MemoryError, Region};
 use scios::metrics::Registry;
 use scios::rpc::Rpc;
-use scios::rpc::codec::Message;
+use scios::rpc::codec::{Message, Request};
 use scios::{Nanos, NodeId};
 
 use super::dispatch::{Admission, CacheRevoker, Dispatcher, ProcessRevoker};
@@ -33,7 +34,7 @@ use super::request::{
     CacheFault, FaultRange, MapGrant, PendingWrite, ProcessFault, Release, Releases, WriteGate,
 };
 use super::service::PagerService;
-use super::shard::{ShardContext, ShardEnv, Shards, shard_of};
+use super::shard::{PageActivity, ShardContext, ShardEnv, Shards, shard_of};
 use super::snapshot::Snapshot;
 use crate::coherence::{Config, Input, MemberNo, Mode, NoReplicas, PageId, Replicas, Strict};
 use crate::namespace::FileInfo;
@@ -562,6 +563,46 @@ impl Pager {
     /// Returns the first hole in `page..=last`, or `last + 1` if there is none. Blocks.
     pub fn next_hole(&self, file: &File, page: u32, last: u32) -> Result<u64, PagerError> {
         Seeker::new(self.dispatcher.shards(), &self.peers).next_hole(file, page, last)
+    }
+}
+
+/// Monitoring.
+impl Pager {
+    /// Returns the histogram buckets of the latency of faults that needed another node, in nanoseconds.
+    pub fn remote_fault_latency(&self) -> Vec<(u64, u64)> {
+        self.metrics.remote_latency()
+    }
+
+    /// Returns the bytes that this node has received, by member number.
+    pub fn received_bytes(&self) -> Vec<(u32, u64)> {
+        self.peers.received_bytes()
+    }
+
+    /// Returns the inode and index of each page for which this node contends.
+    pub fn local_hot_pages(&self) -> Vec<(u64, u32, PageActivity)> {
+        query::local_hot_pages(self.dispatcher.shards())
+    }
+
+    /// Counts this node's pages in each of the first `buckets` parts of a file, without visiting them.
+    pub fn page_map(&self, inode: u64, bucket_pages: NonZeroU32, buckets: usize) -> Vec<u64> {
+        let Some(file) = self.files.get(inode) else { return vec![0; buckets] };
+        let width = u64::from(bucket_pages.get());
+        let frames = |at| file.memory().resident_pages_in(at * width..(at + 1) * width);
+        let mut counts: Vec<_> = (0..buckets as u64).map(frames).collect();
+        for index in self.dispatcher.with_each_shard(|shard| shard.spare_frames_of(&file)).concat() {
+            if let Some(count) = counts.get_mut((index / bucket_pages) as usize) {
+                *count = count.saturating_sub(file.memory().is_resident(index.into()).into());
+            }
+        }
+        counts
+    }
+
+    /// Sends a request of another subsystem to all other members. Blocks for at most `timeout`.
+    pub fn query_members<R>(&self, request: &R, timeout: Duration) -> Vec<(NodeId, Option<R::Reply>)>
+    where
+        R: Request<Reply: Send + 'static>,
+    {
+        self.peers.query(request, &[], timeout)
     }
 }
 

@@ -63,6 +63,10 @@ impl Metrics {
         }
     }
 
+    pub(super) fn remote_latency(&self) -> Vec<(u64, u64)> {
+        self.remote_latency.get().map(Histogram::buckets).unwrap_or_default()
+    }
+
     pub(super) fn register(&self, registry: &Registry) {
         let all = [
             ("scifs_page_faults_total", "Accesses that had to request a page.", &self.faults),

@@ -21,7 +21,7 @@ fn word(step: u64) -> u64 {
 }
 
 /// Lets two nodes take turns to write `length` bytes, each at its own offset.
-fn alternate(paths: &[String; 2], offsets: [u64; 2], length: usize) {
+pub(super) fn alternate(paths: &[String; 2], offsets: [u64; 2], length: usize) {
     let files = paths.each_ref().map(|path| File::options().write(true).open(path).unwrap());
     for step in 0..2 * ROUNDS as usize {
         files[step % 2].write_all_at(&vec![step as u8 + 1; length], offsets[step % 2]).unwrap();

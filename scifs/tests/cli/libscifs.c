@@ -206,6 +206,8 @@ static void run_command(void) {
         int status = 0;
         if (child < 0 || waitpid(child, &status, 0) < 0) { print_error(); return; }
         printf("%d\n", status);
+    } else if (is_command("mutex_lock")) {
+        print_result(scifs_mutex_lock((scifs_mutex_t *)address(1)));
     } else if (is_command("add")) {
         run_add_threads();
     } else if (is_command("wait")) {

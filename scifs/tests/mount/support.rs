@@ -100,7 +100,10 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn assert_fails(&self, name: &str, arguments: &[&str], message: &str) {
         let output = self.command(name, 0, arguments);
-        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(message), "{output:?}");
+        assert!(
+            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(message),
+            "{output:?}"
+        );
     }
 
     /// Returns the value of a metric without labels.

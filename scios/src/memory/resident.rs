@@ -28,6 +28,21 @@ impl ResidentSet {
         self.count
     }
 
+    /// Counts the pages in a range.
+    pub(super) fn count_in(&self, pages: Range<u64>) -> u64 {
+        let chunks = self.chunks.range(pages.start / CHUNK_PAGES..).map(|(number, chunk)| (number, &**chunk));
+        let count = |(number, chunk): (&u64, &Chunk)| {
+            let bit = |page: u64| page.saturating_sub(number * CHUNK_PAGES).min(CHUNK_PAGES) as usize;
+            let bits = bit(pages.start)..bit(pages.end);
+            match bits.len() as u64 {
+                0 => None,
+                CHUNK_PAGES => Some(chunk.count as u64),
+                _ => Some(chunk.bits[bits].count_ones() as u64),
+            }
+        };
+        chunks.map_while(count).sum()
+    }
+
     pub(super) fn contains(&self, page: u64) -> bool {
         let (chunk, bit) = bit_position(page);
         self.chunks.get(&chunk).is_some_and(|chunk| chunk.bits[bit])
@@ -148,6 +163,9 @@ mod tests {
                     _ => assert_eq!(set.insert(page), model.insert(page), "seed {seed}"),
                 }
                 assert_eq!(set.count(), model.len() as u64, "seed {seed}");
+                for range in [0..page, page..page + 9, page..u64::MAX] {
+                    assert_eq!(set.count_in(range.clone()), model.range(range).count() as u64, "seed {seed}");
+                }
                 let mut at = 0;
                 let mut walked = Vec::new();
                 while let Some(run) = set.next_run(at..u64::MAX) {

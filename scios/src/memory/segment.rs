@@ -314,6 +314,11 @@ impl SegmentMemory {
         self.resident.lock().count()
     }
 
+    /// Counts the resident pages in a range. Holes cost nothing.
+    pub fn resident_pages_in(&self, pages: Range<u64>) -> u64 {
+        self.resident.lock().count_in(pages)
+    }
+
     /// Removes resident pages from the memfd, which unmaps them from every process, and copies their final
     /// contents into `bytes`. The pages stay charged. Concurrent stores through userfaultfd mappings are not
     /// lost. Returns the number of pages removed, which is at least one but may not fill `bytes`.

@@ -55,6 +55,12 @@ impl Histogram {
         self.record(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
     }
 
+    /// Returns the inclusive upper bound and the count of each bucket that is not empty, in ascending order.
+    pub fn buckets(&self) -> Vec<(u64, u64)> {
+        let counts = self.0.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).enumerate();
+        counts.filter(|(_, count)| *count > 0).map(|(at, count)| (bucket_upper_bound(at), count)).collect()
+    }
+
     /// Summarizes the values recorded so far. Concurrent observations may be only partly included.
     pub fn summary(&self) -> HistogramSummary {
         let counts = self.0.buckets.each_ref().map(|bucket| bucket.load(Ordering::Relaxed));

@@ -58,6 +58,8 @@ pub struct PeerLoad {
     pub served: usize,
     /// Bytes queued for sending, being reassembled or deferred to a future epoch.
     pub buffered_bytes: usize,
+    /// Bytes received in this session, including RPC headers.
+    pub received_bytes: u64,
 }
 
 impl Rpc {
@@ -162,6 +164,7 @@ impl Rpc {
                 calls: session.calls_in_flight(),
                 served: session.requests_served(),
                 buffered_bytes: session.buffered_bytes(),
+                received_bytes: peer.received_bytes.load(Ordering::Relaxed),
             })
         })
     }
@@ -260,6 +263,7 @@ impl Rpc {
         let Some(peer) = peers.get(&id) else { return };
         self.metrics.messages.increment();
         self.metrics.bytes.add(bytes.len() as u64);
+        peer.received_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         let now = || self.fabric.now();
         let (received, frames, releases) =
             peer.with(|s| (s.receive(now, bytes), s.has_frames(), s.start_release()));

@@ -17,7 +17,8 @@ impl Credentials {
         find_path(tree, |attr| !self.may_read(attr)).map_or(Ok(()), |path| Err(CutError::Denied(path)))
     }
 
-    fn may_read(&self, attr: &Attr) -> bool {
+    /// Returns whether the user may read a file, or list and search a directory.
+    pub fn may_read(&self, attr: &Attr) -> bool {
         let needed = match attr.kind {
             Kind::File => 0o4,
             Kind::Directory => 0o5,

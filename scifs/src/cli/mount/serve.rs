@@ -10,6 +10,7 @@ use crate::checkpoint::cut::ClusterSource;
 use crate::cli::CliError;
 use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::control::mounts::MountRecord;
+use crate::daemon::monitor::Monitor;
 use crate::daemon::notify;
 use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, Mount, ResizeError};
 use crate::namespace::replicas::ReplicationTotals;
@@ -29,6 +30,10 @@ impl RunningNode for Mount {
 
     fn hot(&self, reset: bool) -> Option<HotReport> {
         Mount::hot(self, reset)
+    }
+
+    fn monitor(&self) -> &Monitor {
+        Mount::monitor(self)
     }
 
     fn replication(&self) -> Option<ReplicationTotals> {

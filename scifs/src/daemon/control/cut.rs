@@ -14,7 +14,7 @@ use scios::limits::PAGE_BYTES;
 use scios::rpc::codec::{Reader, Writer};
 use serde::{Deserialize, Serialize};
 
-use crate::checkpoint::cut::{ClusterSource, Credentials};
+use crate::checkpoint::cut::ClusterSource;
 use crate::checkpoint::source::{Batch, Cut, CutError, CutId, Inode, PageStream, Source};
 
 pub(super) const REQUEST_PREFIX: &str = "cut ";
@@ -52,9 +52,7 @@ pub(super) fn serve(
     socket.set_write_timeout(Some(WRITE_TIMEOUT))?;
     set_socket_send_buffer_size_force(socket, SOCKET_BUFFER_BYTES)
         .or_else(|_| set_socket_send_buffer_size(socket, SOCKET_BUFFER_BYTES))?;
-    // A peer other than root is the node's own user, and so has its supplementary groups.
-    let groups = rustix::process::getgroups()?.into_iter().map(|group| group.as_raw()).chain([peer.gid()]);
-    let source = source.restricted_to(Credentials { uid: peer.uid(), groups: groups.collect() });
+    let source = source.restricted_to(super::credentials(peer)?);
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, socket);
     let last = match source.open(base) {
         Ok((cut, stream)) => send_cut(&mut to, cut, stream)?,

@@ -19,7 +19,10 @@ pub(crate) use server::{ensure_private_dir, is_private_dir};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use nix::sys::socket::UnixCredentials;
 use thiserror::Error;
+
+use crate::checkpoint::cut::Credentials;
 
 /// The maximum length of a request line.
 const REQUEST_BYTES_MAX: u64 = 256;
@@ -46,6 +49,13 @@ pub enum ControlError {
     InsecureDir { dir: PathBuf },
     #[error("control request {request:?} failed: {reason}")]
     Request { request: String, reason: String },
+}
+
+/// Returns the user and the groups of a client.
+fn credentials(peer: UnixCredentials) -> std::io::Result<Credentials> {
+    // A peer other than root is the node's own user, and so has its supplementary groups.
+    let groups = rustix::process::getgroups()?.into_iter().map(|group| group.as_raw()).chain([peer.gid()]);
+    Ok(Credentials { uid: peer.uid(), groups: groups.collect() })
 }
 
 /// Returns the directory that holds the current user's control sockets.

@@ -17,10 +17,10 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, WATCH_EXIT, cut, restore, socket_path};
-use crate::checkpoint::cut::ClusterSource;
+use crate::checkpoint::cut::{ClusterSource, Credentials};
 
-/// Maps a request to its response, or to `None` if the request is unknown.
-pub type Handler = dyn Fn(&str) -> Option<Value> + Send + Sync;
+/// Maps a request of a user to its response, or to `None` if the request is unknown.
+pub type Handler = dyn Fn(&str, Credentials) -> Option<Value> + Send + Sync;
 
 /// The clients that wait for the node to exit.
 #[derive(Debug, Default)]
@@ -189,8 +189,8 @@ fn exchange(
         };
         return std::thread::Builder::new().name("restore".into()).spawn(serve).map(drop);
     }
-    let reply =
-        handler(request).unwrap_or_else(|| json!({ "error": format!("unknown request {request:?}") }));
+    let reply = handler(request, super::credentials(peer)?)
+        .unwrap_or_else(|| json!({ "error": format!("unknown request {request:?}") }));
     (&stream).write_all(reply.to_string().as_bytes())
 }
 
@@ -207,7 +207,7 @@ mod tests {
     }
 
     fn echo() -> Arc<Handler> {
-        Arc::new(|request| (request == "status").then(|| json!({ "request": request })))
+        Arc::new(|request, _| (request == "status").then(|| json!({ "request": request })))
     }
 
     #[test]

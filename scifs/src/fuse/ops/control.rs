@@ -11,6 +11,7 @@ use nix::libc::{O_ACCMODE, O_RDONLY, O_SYNC};
 use rustix::io::Errno;
 use scifs_client::abi;
 
+use super::ioctl::Caller;
 use super::{lazy, lock};
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
@@ -19,6 +20,7 @@ use crate::namespace::Inode;
 use crate::namespace::limits::INODE_MAX;
 use crate::pager::FencingToken;
 use crate::sync::locks::{Kind, LockRequest, LockSpace, Locks};
+use crate::vm::process_of;
 
 /// No file of the namespace has this number.
 pub(crate) const INODE: INodeNo = INodeNo(INODE_MAX);
@@ -96,7 +98,13 @@ pub(super) fn keyed_file(state: &MountState, key: abi::FileKey) -> Result<Fencin
     Ok(FencingToken { file: file.ok_or(Errno::STALE)?, fences })
 }
 
-pub(super) fn claim(state: &Arc<MountState>, fh: u64, claim: abi::Claim, reply: Reply<ReplyIoctl>) {
+pub(super) fn claim(
+    state: &Arc<MountState>,
+    caller: Caller,
+    fh: u64,
+    claim: abi::Claim,
+    reply: Reply<ReplyIoctl>,
+) {
     let abi::Claim { key, number, operation, reserved } = claim;
     let kind = match (operation, reserved, number) {
         (abi::claim::SHARED, 0, ..CLAIM_NUMBER_END) => Some(Kind::Read),
@@ -108,8 +116,10 @@ pub(super) fn claim(state: &Arc<MountState>, fh: u64, claim: abi::Claim, reply: 
         Err(errno) => return reply.error(errno),
     };
     let (lock_id, space) = (claim_lock_id(key.inode), LockSpace::Posix);
+    // An exclusive claim stands for a process, which `scifs top` names when it holds a mutex.
+    let pid = (operation == abi::claim::EXCLUSIVE).then(|| process_of(caller.thread)).flatten().unwrap_or(0);
     let request =
-        LockRequest { space, owner: fh, pid: 0, start: number, end: number, kind, wait: false, handle: fh };
+        LockRequest { space, owner: fh, pid, start: number, end: number, kind, wait: false, handle: fh };
     if operation == abi::claim::TEST {
         locks.test(lock_id, &request, reply.id(), |result| {
             reply.send(result.map(|holder| holder.is_some().into()))

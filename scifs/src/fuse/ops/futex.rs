@@ -7,9 +7,10 @@ use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_client::abi;
 
+use super::ioctl::Caller;
 use super::lazy;
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Backend, MountState, Pool};
+use crate::fuse::state::{Backend, MountState, Pool, WaitTarget};
 use crate::namespace::Inode;
 use crate::pager::FencingToken;
 use crate::sync::futex::{BarrierName, CheckResult, FutexWord, Futexes, ValueChecker};
@@ -20,6 +21,7 @@ const FILE_BARRIER_UID: u32 = u32::MAX;
 /// Waits on a word of a file. `token` is the result of looking up a handle or a key.
 pub(super) fn wait(
     state: &Arc<MountState>,
+    caller: Caller,
     token: Result<FencingToken, Errno>,
     wait: abi::Wait,
     reply: Reply<ReplyIoctl>,
@@ -32,10 +34,10 @@ pub(super) fn wait(
     // This overlaps the flush with the wait, and leaves less for the next release.
     lazy::release_in_background(state, |_| ());
     if is_in_bounds(&wait, token.file.size()) {
-        return start_wait(&backend, token, wait, reply);
+        return start_wait(&backend, caller, token, wait, reply);
     }
     state.defer(Pool::Namespace, move |_| match backend.current_size(token.file.inode()) {
-        Ok(size) if is_in_bounds(&wait, size) => start_wait(&backend, token, wait, reply),
+        Ok(size) if is_in_bounds(&wait, size) => start_wait(&backend, caller, token, wait, reply),
         Ok(_) => reply.error(Errno::INVAL),
         Err(errno) => reply.error(errno),
     });
@@ -62,37 +64,60 @@ pub(super) fn notify(
 /// Waits at a barrier. A handle of the control file stands for the arriving process.
 pub(super) fn barrier(
     state: &Arc<MountState>,
-    uid: u32,
+    caller: Caller,
     control: Option<u64>,
     input: &[u8],
     reply: Reply<ReplyIoctl>,
 ) {
     let barrier = abi::Barrier::from_bytes(input).ok().filter(|barrier| barrier.reserved == 0);
-    let name = barrier.as_ref().and_then(|barrier| BarrierName::new(uid, abi::text_of(&barrier.name)?));
+    let name =
+        barrier.as_ref().and_then(|barrier| BarrierName::new(caller.uid, abi::text_of(&barrier.name)?));
     let (Some(barrier), Some(name)) = (barrier, name) else { return reply.error(Errno::INVAL) };
     let timeout = timeout(barrier.timeout_ns);
     match futexes(state) {
         Ok(_) if control.is_some_and(|fh| state.control_files.take_lost_barrier(fh, name)) => {
             reply.error(Errno::OWNERDEAD);
         }
-        Ok(futexes) => lazy::release_then(state, reply, move |_, reply| {
-            futexes.arrive(name, barrier.parties, control, timeout, reply.id(), |result| reply.send(result));
+        Ok(futexes) => lazy::release_then(state, reply, move |state, reply| {
+            let (unique, done) = (reply.id(), list_arrival(state, caller, WaitTarget::Named(name), reply));
+            futexes.arrive(name, barrier.parties, control, timeout, unique, done);
         }),
         Err(errno) => reply.error(errno),
     }
 }
 
 /// Waits at the barrier for a place in a file. An arrival can release others early, so it needs write access.
-pub(super) fn keyed_barrier(state: &Arc<MountState>, barrier: abi::KeyedBarrier, reply: Reply<ReplyIoctl>) {
+pub(super) fn keyed_barrier(
+    state: &Arc<MountState>,
+    caller: Caller,
+    barrier: abi::KeyedBarrier,
+    reply: Reply<ReplyIoctl>,
+) {
     let abi::KeyedBarrier { key, offset, parties, reserved } = barrier;
     let name = BarrierName::new(FILE_BARRIER_UID, &format!("{}:{offset}", key.inode));
     match (futexes(state), name.filter(|_| reserved == 0)) {
         _ if key != state.control_files.write_key(key.inode) => reply.error(Errno::ACCESS),
-        (Ok(futexes), Some(name)) => lazy::release_then(state, reply, move |_, reply| {
-            futexes.arrive(name, parties, None, None, reply.id(), |result| reply.send(result));
+        (Ok(futexes), Some(name)) => lazy::release_then(state, reply, move |state, reply| {
+            let target = WaitTarget::Barrier { inode: key.inode, offset };
+            futexes.arrive(name, parties, None, None, reply.id(), list_arrival(state, caller, target, reply));
         }),
         (Err(errno), _) => reply.error(errno),
         (_, None) => reply.error(Errno::INVAL),
+    }
+}
+
+/// Lists the caller as waiting, and returns the callback that ends the wait.
+fn list_arrival(
+    state: &MountState,
+    caller: Caller,
+    target: WaitTarget,
+    reply: Reply<ReplyIoctl>,
+) -> impl FnOnce(Result<u32, Errno>) + Send + use<> {
+    let listed =
+        state.backends.current().map(|backend| backend.waits.insert(reply.id(), caller.thread, target));
+    move |result| {
+        reply.send(result);
+        drop(listed);
     }
 }
 
@@ -121,7 +146,13 @@ fn timeout(nanos: u64) -> Option<Duration> {
     (nanos != abi::FOREVER).then(|| Duration::from_nanos(nanos))
 }
 
-fn start_wait(backend: &Backend, token: FencingToken, wait: abi::Wait, reply: Reply<ReplyIoctl>) {
+fn start_wait(
+    backend: &Backend,
+    caller: Caller,
+    token: FencingToken,
+    wait: abi::Wait,
+    reply: Reply<ReplyIoctl>,
+) {
     let futexes = match backend.futexes() {
         Ok(futexes) => futexes,
         Err(errno) => return reply.error(errno),
@@ -129,20 +160,28 @@ fn start_wait(backend: &Backend, token: FencingToken, wait: abi::Wait, reply: Re
     let word = FutexWord { inode: token.file.inode(), offset: wait.offset };
     let pager = Arc::clone(&backend.pager);
     let reply = reply.guard(token.clone());
+    let (unique, waits) = (reply.id(), Arc::clone(&backend.waits));
+    let listed = waits.insert(unique, caller.thread, WaitTarget::Word(word));
     let compare: Arc<ValueChecker> = Arc::new(move |done| {
         // A later fence interrupts the wait.
         if token.is_fenced() {
             return done(CheckResult::Failed);
         }
-        pager.read(&token.file, wait.offset, wait.width as usize, move |bytes| {
-            done(match bytes.as_deref().map(|bytes| has_value(bytes, wait.expected)) {
-                Ok(true) => CheckResult::Match,
-                Ok(false) => CheckResult::Mismatch,
-                Err(_) => CheckResult::Failed,
-            });
+        // A mutex is waited on by halves, and only the whole word names its owner.
+        let (at, waits) = (wait.offset as usize % size_of::<u64>(), Arc::clone(&waits));
+        pager.read(&token.file, wait.offset - at as u64, size_of::<u64>(), move |bytes| {
+            let Some(bytes) = bytes.ok().and_then(|bytes| bytes.first_chunk().copied()) else {
+                return done(CheckResult::Failed);
+            };
+            waits.set_value(unique, u64::from_ne_bytes(bytes));
+            let matches = has_value(&bytes[at..at + wait.width as usize], wait.expected);
+            done(if matches { CheckResult::Match } else { CheckResult::Mismatch });
         });
     });
-    futexes.wait(word, compare, timeout(wait.timeout_ns), reply.id(), |result| reply.send(result));
+    futexes.wait(word, compare, timeout(wait.timeout_ns), unique, move |result| {
+        reply.send(result);
+        drop(listed);
+    });
 }
 
 /// Compares a futex word, in native byte order, with `expected`.

@@ -42,8 +42,8 @@ pub(crate) fn dispatch(
 ) {
     match (command, target) {
         (abi::INFO, _) => send_output(reply, info(state).map(|info| info.to_bytes())),
-        (abi::BARRIER, Target::Control(fh)) => futex::barrier(state, caller.uid, Some(fh), input, reply),
-        (abi::BARRIER, _) => futex::barrier(state, caller.uid, None, input, reply),
+        (abi::BARRIER, Target::Control(fh)) => futex::barrier(state, caller, Some(fh), input, reply),
+        (abi::BARRIER, _) => futex::barrier(state, caller, None, input, reply),
         (abi::LEAVE, Target::Control(fh)) => futex::leave(state, fh, reply),
         (abi::ATTACH, Target::File(fh)) => state.with_handle(fh, reply, |backend, handle, reply| {
             state.defer(Pool::Namespace, move |state| {
@@ -73,7 +73,7 @@ pub(crate) fn dispatch(
         }
         (abi::KEYED_BARRIER, Target::Control(_)) => {
             with_input(abi::KeyedBarrier::from_bytes(input), reply, |barrier, reply| {
-                futex::keyed_barrier(state, barrier, reply);
+                futex::keyed_barrier(state, caller, barrier, reply);
             });
         }
         (abi::DIFF_UNIT, Target::File(fh)) => {
@@ -107,7 +107,7 @@ pub(crate) fn dispatch(
             });
         }
         (abi::WAIT, Target::File(fh)) => with_input(abi::Wait::from_bytes(input), reply, |wait, reply| {
-            futex::wait(state, readable_file(state, fh), wait, reply);
+            futex::wait(state, caller, readable_file(state, fh), wait, reply);
         }),
         (abi::NOTIFY, Target::File(fh)) => {
             with_input(abi::Notify::from_bytes(input), reply, |notify, reply| {
@@ -116,7 +116,7 @@ pub(crate) fn dispatch(
         }
         (abi::KEYED_WAIT, Target::Control(_)) => {
             with_input(abi::KeyedWait::from_bytes(input), reply, |keyed, reply| {
-                futex::wait(state, control::keyed_file(state, keyed.key), keyed.wait, reply);
+                futex::wait(state, caller, control::keyed_file(state, keyed.key), keyed.wait, reply);
             });
         }
         (abi::KEYED_NOTIFY, Target::Control(_)) => {
@@ -127,7 +127,7 @@ pub(crate) fn dispatch(
         }
         (abi::CLAIM, Target::Control(fh)) => {
             with_input(abi::Claim::from_bytes(input), reply, |claim, reply| {
-                control::claim(state, fh, claim, reply);
+                control::claim(state, caller, fh, claim, reply);
             })
         }
         _ => reply.error(Errno::NOTTY),

@@ -12,6 +12,7 @@ use scios::cluster::Standing;
 use scios::memory::Memory;
 use scios::node::AnyCluster;
 
+use super::waits::Waits;
 use crate::fuse::convert::{self, namespace_errno, pager_errno, unexpected_response};
 use crate::namespace::limits::MEMORY_SHARE_DIVISOR;
 use crate::namespace::{
@@ -32,6 +33,7 @@ pub struct Backend {
     /// Set when the first membership view arrives, like `futexes`.
     pub locks: OnceLock<Arc<Locks>>,
     pub futexes: OnceLock<Arc<Futexes>>,
+    pub waits: Arc<Waits>,
     pub cluster: Arc<AnyCluster>,
     pub memory: Arc<Memory>,
 }

@@ -11,6 +11,7 @@ mod open_files;
 mod page_cache;
 mod pending;
 mod pools;
+mod waits;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -22,7 +23,7 @@ pub(super) use self::backend::{Backends, PAGER_TIMEOUT, PagerCallback, block_on,
 pub use self::cluster_lock::ClusterLockGuard;
 pub(super) use self::cluster_lock::resize_lock_id;
 use self::control_files::ControlFiles;
-pub(super) use self::control_files::{claim_lock_id, claimed_inode};
+pub(crate) use self::control_files::{claim_lock_id, claimed_inode};
 pub(super) use self::delegations::{DelegationPause, Delegations};
 use self::mtimes::Mtimes;
 use self::open_files::OpenFiles;
@@ -31,6 +32,7 @@ pub(super) use self::page_cache::{PageCache, mark_fuse_worker};
 use self::pending::PendingRequests;
 pub(super) use self::pools::Pool;
 use self::pools::Pools;
+pub use self::waits::{Wait, WaitTarget, Waits};
 use super::reply::{Reply, SendError, SendValue};
 use crate::namespace::{Consistency, NewInode};
 use crate::pager::{File, FileTable};

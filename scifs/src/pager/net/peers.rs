@@ -197,6 +197,14 @@ impl Peers {
         replies
     }
 
+    /// Returns the bytes that this node has received from each connected member.
+    pub(crate) fn received_bytes(&self) -> Vec<(u32, u64)> {
+        let received = |(number, link): (&MemberNo, &Arc<Link>)| {
+            Some((number.0, self.rpc.load(link.node)?.received_bytes))
+        };
+        self.roster().by_number.iter().filter_map(received).collect()
+    }
+
     pub(crate) fn roster(&self) -> Arc<Roster> {
         Arc::clone(&self.roster.read())
     }

@@ -53,7 +53,7 @@ pub(crate) fn hot_pages(shards: &Shards, peers: &Peers, reset: bool) -> HotPages
             by_page.entry(page).or_default().push((node, activity));
         }
     }
-    by_page.retain(|_, nodes| nodes.iter().any(|(_, seen)| seen.received.max(seen.diffs) >= HOT_EVENTS_MIN));
+    by_page.retain(|_, nodes| nodes.iter().any(|(_, seen)| is_contended(seen)));
     let hot_page = |(page, nodes): (PageId, _)| HotPage {
         inode: inode_of(page),
         generation: generation_of(page),
@@ -61,6 +61,16 @@ pub(crate) fn hot_pages(shards: &Shards, peers: &Peers, reset: bool) -> HotPages
         nodes,
     };
     HotPages { pages: by_page.into_iter().map(hot_page).collect(), silent }
+}
+
+/// Returns the inode and index of each page that this node has repeatedly fetched or sent diffs of.
+pub(crate) fn local_hot_pages(shards: &Shards) -> Vec<(u64, u32, PageActivity)> {
+    let pages = shards.hot_pages().into_iter().filter(|(_, seen)| is_contended(seen));
+    pages.map(|(page, seen)| (inode_of(page), page.index, seen)).collect()
+}
+
+fn is_contended(seen: &PageActivity) -> bool {
+    seen.received.max(seen.diffs) >= HOT_EVENTS_MIN
 }
 
 impl HotQuery {

@@ -13,7 +13,7 @@ pub use damage::Damage;
 pub(super) use damage::damage;
 pub(super) use directory::{DirectoryQuery, DirectoryScan};
 pub use hot::{HotPage, HotPages};
-pub(super) use hot::{HotQuery, hot_pages};
+pub(super) use hot::{HotQuery, hot_pages, local_hot_pages};
 pub use residency::FileStat;
 pub(super) use residency::{ResidencyQuery, residency};
 pub(super) use seek::Seeker;

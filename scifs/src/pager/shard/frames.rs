@@ -244,13 +244,22 @@ impl<'a> ShardContext<'a> {
         self.shard.spare.len()
     }
 
+    /// Returns the indices at which a file has frames although the pages have left.
+    pub(crate) fn spare_frames_of(&self, file: &File) -> Vec<u32> {
+        let pages = self.shard.spare.iter().filter(|page| inode_of(*page) == file.inode());
+        pages.filter(|page| self.is_unused(*page) && file.is_current(*page)).map(|page| page.index).collect()
+    }
+
+    fn is_unused(&self, page: PageId) -> bool {
+        self.engine().is_none_or(|engine| engine.page(page).is_none())
+    }
+
     /// Shrinks the spare list to `keep` entries, oldest first, and returns the number removed. A frame is
     /// only released if its page has not returned.
     pub(crate) fn release_spare(&mut self, keep: usize) -> usize {
         let excess = self.shard.spare.len().saturating_sub(keep);
         let oldest: Vec<PageId> = (0..excess).map_while(|_| self.shard.spare.pop()).collect();
-        let is_unused = |page: &PageId| self.engine().is_none_or(|engine| engine.page(*page).is_none());
-        for run in coalesce(oldest.into_iter().filter(is_unused).collect::<Vec<_>>()) {
+        for run in coalesce(oldest.into_iter().filter(|page| self.is_unused(*page)).collect::<Vec<_>>()) {
             if let Some(file) = self.env.files.get(inode_of(run.first)) {
                 file.release(run.first, run.pages.into());
             }

@@ -22,6 +22,10 @@ impl SpareFrames {
         self.latest.len()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = PageId> {
+        self.latest.keys().copied()
+    }
+
     pub(super) fn push(&mut self, page: PageId) {
         self.sequence += 1;
         self.queue.push_back((self.sequence, page));

@@ -1,5 +1,6 @@
 //! Identifiers of futex words, barriers, queue positions, barrier rounds and their parties.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use scios::rpc::codec::Bounded;
@@ -84,6 +85,14 @@ impl BarrierName {
         Self::from_bytes(uid, text.as_bytes())
     }
 
+    pub fn uid(&self) -> u32 {
+        self.uid
+    }
+
+    pub fn text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(self.padded.split(|byte| *byte == 0).next().unwrap_or_default())
+    }
+
     fn from_bytes(uid: u32, name: &[u8]) -> Option<Self> {
         let mut padded = [0; NAME_BYTES_MAX];
         padded.get_mut(..name.len())?.copy_from_slice(name);
@@ -125,8 +134,7 @@ impl Key {
 
 impl fmt::Debug for BarrierName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = self.padded.split(|byte| *byte == 0).next().unwrap_or_default();
-        write!(f, "{}:{:?}", self.uid, String::from_utf8_lossy(text))
+        write!(f, "{}:{:?}", self.uid, self.text())
     }
 }
 

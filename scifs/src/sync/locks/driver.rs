@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rustix::io::Errno;
@@ -9,6 +10,7 @@ use rustix::io::Errno;
 use super::handles::Handles;
 use super::ids::{Kind, LocalOwner, LockSpace, Range, Token};
 use super::input::{Conflict, Input, LockError, Request};
+use super::inspect::LocalLock;
 use super::message::Message;
 use super::protocol::LockProtocol;
 use crate::coherence::{MemberNo, View};
@@ -134,6 +136,11 @@ impl Locks {
                 locked.start(request, |_, token| Input::ReleaseOwner { inode, owner, token });
             }
         });
+    }
+
+    /// Lists up to `max` locks of local processes on some inodes, starting with the blocked requests.
+    pub fn local(&self, inodes: &RangeInclusive<u64>, max: usize) -> Vec<LocalLock> {
+        self.driver.state().protocol().local(inodes).take(max).collect()
     }
 
     /// Evicts the cached lock table of a deleted file.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::ids::{Kind, LocalOwner, Range};
+use super::ids::{Kind, LocalOwner, LockSpace, Range};
 use super::message::HeldReport;
 use super::ranges::Ranges;
 
@@ -57,10 +57,17 @@ impl LocalLocks {
     }
 
     pub(super) fn report(&self) -> impl Iterator<Item = HeldReport> + '_ {
-        self.held.iter().flat_map(|((inode, owner), locks)| {
-            let entry =
-                |(range, kind)| HeldReport { inode: *inode, owner: *owner, pid: locks.pid, range, kind };
-            locks.ranges.iter().map(entry)
-        })
+        self.report_from(0)
+    }
+
+    /// Iterates in order over the locks on the inodes from `first` on.
+    pub(super) fn report_from(&self, first: u64) -> impl Iterator<Item = HeldReport> + '_ {
+        self.held.range((first, LocalOwner { space: LockSpace::Posix, id: 0 })..).flat_map(
+            |((inode, owner), locks)| {
+                let entry =
+                    |(range, kind)| HeldReport { inode: *inode, owner: *owner, pid: locks.pid, range, kind };
+                locks.ranges.iter().map(entry)
+            },
+        )
     }
 }

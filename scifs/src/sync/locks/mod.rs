@@ -28,6 +28,7 @@ mod table;
 pub use driver::{LockRequest, Locks};
 pub use ids::{Kind, LocalOwner, LockSpace, Owner, Range, Token, WaiterId};
 pub use input::{Conflict, Input, LockError, Request};
+pub use inspect::LocalLock;
 pub use message::{
     Acquire, Body, DeadlockCheck, Edge, HeldEntry, HeldReport, Message, OpResult, TableOp, TableSnapshot,
     WaitReason, WaiterEntry,

@@ -5,15 +5,21 @@ use std::os::fd::{OwnedFd, RawFd};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal};
 
+/// Returns the PID of the process that contains a thread.
+pub(crate) fn process_of(thread: u32) -> Option<u32> {
+    // A thread may give itself a name that is not UTF-8.
+    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
+    String::from_utf8_lossy(&status).lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()
+}
+
 #[derive(Debug)]
 pub(crate) struct Pidfd(OwnedFd);
 
 impl Pidfd {
     /// Opens the process containing `thread`. The caller must ensure that the thread outlives this call.
     pub(crate) fn for_thread(thread: u32) -> Option<Self> {
-        let status = std::fs::read_to_string(format!("/proc/{thread}/status")).ok()?;
-        let leader = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()?;
-        pidfd_open(Pid::from_raw(leader)?, PidfdFlags::empty()).ok().map(Self)
+        let leader = Pid::from_raw(process_of(thread)?.try_into().ok()?)?;
+        pidfd_open(leader, PidfdFlags::empty()).ok().map(Self)
     }
 
     /// Duplicates one of the process's descriptors. Requires permission to ptrace it.

@@ -30,6 +30,7 @@ pub(super) struct Peer {
     pub id: NodeId,
     pub fabric: Arc<dyn Fabric>,
     pub metrics: Arc<Metrics>,
+    pub received_bytes: AtomicU64,
     session: Mutex<Session<Waiter>>,
     /// A copy of the session's next timeout, so that a tick can scan peers without locking them.
     next_timeout: AtomicU64,
@@ -40,7 +41,7 @@ impl Peer {
     pub(super) fn new(id: NodeId, fabric: Arc<dyn Fabric>, metrics: Arc<Metrics>, epoch: Epoch) -> Self {
         let session = Mutex::new(Session::new(epoch));
         let (next_timeout, down_since) = (AtomicU64::new(u64::MAX), AtomicU64::new(u64::MAX));
-        Self { id, fabric, metrics, session, next_timeout, down_since }
+        Self { id, fabric, metrics, received_bytes: AtomicU64::new(0), session, next_timeout, down_since }
     }
 
     /// Runs `f` under the session lock and refreshes the cached timeout. `f` must not call other components.

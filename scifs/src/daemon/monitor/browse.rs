@@ -1,0 +1,100 @@
+//! Lists one directory and maps the pages of one file, for `scifs dashboard`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::limits::{LISTING_ENTRIES_MAX, MAP_BUCKETS_MAX};
+use super::member::{Bucket, MapQuery};
+use super::paths::{Paths, Viewer, is_child};
+use super::{name_order, query_all};
+use crate::fuse::Backend;
+use crate::namespace::{Consistency, Inode, Kind, Query, QueryResult, ROOT, pages};
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Selection {
+    /// The directory to list, by default the root, and the cookie after which to start.
+    pub directory: Option<Inode>,
+    pub after: u64,
+    /// The file to map, by default the first one listed.
+    pub file: Option<Inode>,
+}
+
+/// Each part is absent if it does not exist or the user may not read it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Files {
+    pub listing: Option<Listing>,
+    pub map: Option<PageMap>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Listing {
+    pub path: String,
+    pub parent: Option<Inode>,
+    pub entries: Vec<ListedEntry>,
+    /// The cookie at which the listing may continue.
+    pub next: Option<u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ListedEntry {
+    pub inode: Inode,
+    pub name: String,
+    /// Absent for a directory.
+    pub size: Option<u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PageMap {
+    pub inode: Inode,
+    pub path: Option<String>,
+    pub size: u64,
+    pub consistency: Consistency,
+    pub replicas: u8,
+    pub bucket_pages: u32,
+    /// The name of each member, and its buckets if it answered.
+    pub members: Vec<(String, Option<Vec<Bucket>>)>,
+}
+
+impl Files {
+    pub(super) fn collect(backend: &Backend, viewer: &Viewer<'_>, paths: &mut Paths, at: Selection) -> Self {
+        let listing = list(viewer, paths, at.directory.unwrap_or(ROOT), at.after);
+        let first = || Some(listing.as_ref()?.entries.iter().find(|entry| entry.size.is_some())?.inode);
+        let map = at.file.or_else(first).and_then(|inode| map(backend, viewer, paths, inode));
+        Self { listing, map }
+    }
+}
+
+fn list(viewer: &Viewer<'_>, paths: &mut Paths, directory: Inode, after: u64) -> Option<Listing> {
+    let path = paths.find(viewer, BTreeSet::from([directory])).remove(&directory)?;
+    let parent = viewer.entries(directory, 0, 2).get(1)?.inode;
+    let all = viewer.entries(directory, after, LISTING_ENTRIES_MAX);
+    let next = all.get(LISTING_ENTRIES_MAX as usize - 1).map(|entry| entry.cookie);
+    let entries = all.into_iter().filter(is_child).filter_map(|entry| {
+        let attr =
+            viewer.readable(entry.inode).filter(|attr| matches!(attr.kind, Kind::File | Kind::Directory))?;
+        paths.insert(directory, &entry);
+        let (name, size) = (String::from_utf8_lossy(&entry.name).into(), attr.size);
+        Some(ListedEntry { inode: entry.inode, name, size: (attr.kind == Kind::File).then_some(size) })
+    });
+    Some(Listing { path, parent: (directory != ROOT).then_some(parent), entries: entries.collect(), next })
+}
+
+fn map(backend: &Backend, viewer: &Viewer<'_>, paths: &mut Paths, inode: Inode) -> Option<PageMap> {
+    let Ok(QueryResult::File(info)) = backend.namespace.query_local(&Query::File { inode }) else {
+        return None;
+    };
+    let path = paths.find(viewer, BTreeSet::from([inode])).remove(&inode);
+    if path.is_none() && viewer.user.is_some() {
+        return None;
+    }
+    let size = info.attr.size;
+    let bucket_pages = u32::try_from(pages(size).div_ceil(MAP_BUCKETS_MAX as u64).max(1)).ok()?;
+    let buckets = pages(size).div_ceil(bucket_pages.into()) as u16;
+    let query = MapQuery { inode, bucket_pages: bucket_pages.try_into().ok()?, buckets };
+    let members = query_all(backend, &query).into_iter();
+    let mut members: Vec<_> = members.map(|(member, map)| (member.name, map.map(|map| map.0))).collect();
+    members.sort_by_cached_key(|(name, _)| name_order(name));
+    let (consistency, replicas) = (info.consistency, info.replicas);
+    Some(PageMap { inode, path, size, consistency, replicas, bucket_pages, members })
+}

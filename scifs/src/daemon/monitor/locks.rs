@@ -1,0 +1,110 @@
+//! Combines the members' locks and waits into one list, and finds the holders of mutexes.
+//!
+//! A mutex lives in shared memory, and the daemons learn of it only when a thread sleeps on it. The word that
+//! the thread saw then contains the number of the owner's claim, which one member can map to a PID. That
+//! number has 40 random bits, so a match also shows that the word is a mutex.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scifs_client::primitives::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::member::MemberSample;
+use crate::fuse::{Wait, WaitTarget};
+use crate::namespace::Inode;
+use crate::sync::futex::FutexWord;
+use crate::sync::locks::{Kind, LocalLock, LockSpace};
+
+/// What a process holds or waits for. A `last` byte of `None` stands for the end of the file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum Lock {
+    Flock { exclusive: bool },
+    Record { first: u64, last: Option<u64>, exclusive: bool },
+    Mutex { offset: u64 },
+    Futex { offset: u64 },
+    Barrier { offset: u64 },
+    NamedBarrier { name: String, uid: u32 },
+}
+
+/// Field names are part of `scifs top --json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockRow {
+    /// Absent for a named barrier.
+    pub inode: Option<Inode>,
+    pub path: Option<String>,
+    #[serde(flatten)]
+    pub lock: Lock,
+    pub waiting: bool,
+    pub node: String,
+    /// 0 if the process is outside the PID namespace of its node's daemon.
+    pub pid: u32,
+}
+
+impl LockRow {
+    fn new(inode: Option<Inode>, lock: Lock, waiting: bool, (node, pid): (&str, u32)) -> Self {
+        Self { inode, path: None, lock, waiting, node: node.into(), pid }
+    }
+
+    fn of_file_lock(node: &str, &LocalLock { inode, space, kind, range, pid, waiting }: &LocalLock) -> Self {
+        let (exclusive, last) = (kind == Kind::Write, Some(range.end).filter(|end| *end < i64::MAX as u64));
+        let lock = match space {
+            LockSpace::Flock => Lock::Flock { exclusive },
+            LockSpace::Posix => Lock::Record { first: range.start, last, exclusive },
+        };
+        Self::new(Some(inode), lock, waiting, (node, pid))
+    }
+}
+
+/// Puts the files with waiters first, and the holders of each lock before its waiters.
+pub fn sort_locks(rows: &mut [LockRow]) {
+    let contended: BTreeSet<_> = rows.iter().filter(|row| row.waiting).map(|row| row.inode).collect();
+    rows.sort_by_cached_key(|row| {
+        let object = match row.lock {
+            Lock::Flock { .. } => Lock::Flock { exclusive: true },
+            Lock::Record { .. } => Lock::Record { first: 0, last: None, exclusive: true },
+            ref lock => lock.clone(),
+        };
+        (!contended.contains(&row.inode), row.inode, object, row.waiting, row.node.clone(), row.pid)
+    });
+}
+
+/// Lists the locks of all members, which are given with their names.
+pub(super) fn rows(members: &[(&str, &MemberSample)]) -> Vec<LockRow> {
+    let (mut rows, mut claims, mut waits) = (Vec::new(), BTreeMap::new(), Vec::<(&str, &Wait)>::new());
+    for &(node, sample) in members {
+        rows.extend(sample.locks.iter().map(|lock| LockRow::of_file_lock(node, lock)));
+        claims.extend(sample.claims.iter().map(|claim| ((claim.inode, claim.number), (node, claim.pid))));
+        waits.extend(sample.waits.iter().map(|wait| (node, wait)));
+    }
+    let mutex_at = |word: FutexWord| (word.inode, word.offset - word.offset % size_of::<u64>() as u64);
+    // The latest waiter has seen the latest holder.
+    waits.sort_by_key(|(_, wait)| wait.age_us);
+    let mut holders = BTreeMap::new();
+    for (_, wait) in &waits {
+        if let WaitTarget::Word(word) = wait.target
+            && let Some(holder) =
+                Mutex::owner_in(wait.value).and_then(|id| claims.get(&(word.inode, id.get())))
+        {
+            holders.entry(mutex_at(word)).or_insert(*holder);
+        }
+    }
+    for (node, wait) in waits {
+        let (inode, lock) = match wait.target {
+            WaitTarget::Word(word) if holders.contains_key(&mutex_at(word)) => {
+                (Some(word.inode), Lock::Mutex { offset: mutex_at(word).1 })
+            }
+            WaitTarget::Word(FutexWord { inode, offset }) => (Some(inode), Lock::Futex { offset }),
+            WaitTarget::Barrier { inode, offset } => (Some(inode), Lock::Barrier { offset }),
+            WaitTarget::Named(name) => {
+                (None, Lock::NamedBarrier { name: name.text().into(), uid: name.uid() })
+            }
+        };
+        rows.push(LockRow::new(inode, lock, true, (node, wait.pid)));
+    }
+    for ((inode, offset), holder) in holders {
+        rows.push(LockRow::new(Some(inode), Lock::Mutex { offset }, false, holder));
+    }
+    sort_locks(&mut rows);
+    rows
+}

@@ -1,0 +1,196 @@
+//! What each member reports about itself. `../WIRE.md` describes the messages.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use scios::Nanos;
+use scios::rpc::codec::{Bounded, Request};
+use serde::{Deserialize, Serialize};
+
+use super::limits::{HOT_FILES_MAX, HOT_IDLE_MAX, MAP_BUCKETS_MAX, MEMBER_LOCKS_MAX};
+use crate::fuse::{Backend, Wait, claim_lock_id, claimed_inode};
+use crate::namespace::limits::INODE_MAX;
+use crate::namespace::{Inode, rpc};
+use crate::pager::PageActivity;
+use crate::sync::locks::LocalLock;
+
+rpc!(SampleQuery = 432, MemberSample = 433);
+rpc!(MapQuery = 434, MemberMap = 435);
+
+/// A request that a member answers from its own state, without waiting.
+pub(super) trait MemberQuery: Request<Reply: Send + 'static> + Send + 'static {
+    fn evaluate(&self, backend: &Backend) -> Self::Reply;
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SampleQuery;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct MemberSample {
+    pub(super) counters: Counters,
+    #[serde(with = "Bounded::<HOT_FILES_MAX>")]
+    pub(super) hot: Vec<(Inode, Contention)>,
+    #[serde(with = "Bounded::<MEMBER_LOCKS_MAX>")]
+    pub(super) locks: Vec<LocalLock>,
+    #[serde(with = "Bounded::<MEMBER_LOCKS_MAX>")]
+    pub(super) waits: Vec<Wait>,
+    #[serde(with = "Bounded::<MEMBER_LOCKS_MAX>")]
+    pub(super) claims: Vec<Claim>,
+}
+
+/// A member's totals. Rates are the differences between two samples.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Counters {
+    /// The member's monotonic clock.
+    pub clock_ns: u64,
+    pub used_bytes: u64,
+    pub budget_bytes: u64,
+    pub faults: u64,
+    /// The faults that needed another node, by the upper bound of their latency in nanoseconds.
+    pub remote_faults: BTreeMap<u64, u64>,
+    /// By the number of the sender.
+    pub received_bytes: BTreeMap<u32, u64>,
+}
+
+/// The pages of one file that have moved repeatedly in the last minute.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Contention {
+    pub pages: u64,
+    /// Transfers and diffs.
+    pub moves: u64,
+    /// The average rate of the pages that are still moving.
+    pub moves_per_second: u64,
+    pub idle_seconds: u64,
+}
+
+/// The number by which the words of mutexes in a file refer to a process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Claim {
+    pub(super) inode: Inode,
+    pub(super) number: u64,
+    pub(super) pid: u32,
+}
+
+impl Contention {
+    fn of(page: &PageActivity) -> Self {
+        let moves = u64::from(page.received) + u64::from(page.diffs);
+        let rate = moves as f64 / page.active.as_secs_f64().max(1.0);
+        let moves_per_second = if page.idle <= HOT_IDLE_MAX { rate.ceil() as u64 } else { 0 };
+        Self { pages: 1, moves, moves_per_second, idle_seconds: page.idle.as_secs() }
+    }
+
+    /// Merges the entries of each file, with `pages` for their page counts. Returns the hottest files first.
+    pub(super) fn by_file(
+        entries: impl Iterator<Item = (Inode, Self)>,
+        pages: fn(u64, u64) -> u64,
+    ) -> Vec<(Inode, Self)> {
+        let mut files = BTreeMap::<_, Self>::new();
+        for (inode, entry) in entries {
+            let merge = |file: &mut Self| {
+                file.pages = pages(file.pages, entry.pages);
+                file.moves = file.moves.saturating_add(entry.moves);
+                file.moves_per_second = file.moves_per_second.saturating_add(entry.moves_per_second);
+                file.idle_seconds = file.idle_seconds.min(entry.idle_seconds);
+            };
+            files.entry(inode).and_modify(merge).or_insert(entry);
+        }
+        let mut files = Vec::from_iter(files);
+        files.sort_by_key(|(_, file)| std::cmp::Reverse((file.moves_per_second, file.moves)));
+        files.truncate(HOT_FILES_MAX);
+        files
+    }
+}
+
+impl MemberQuery for SampleQuery {
+    fn evaluate(&self, backend: &Backend) -> MemberSample {
+        let (pager, memory) = (&backend.pager, backend.memory.status());
+        let counters = Counters {
+            clock_ns: Nanos::monotonic().0,
+            used_bytes: memory.used_bytes(),
+            budget_bytes: memory.budget_bytes,
+            faults: pager.counts().faults,
+            remote_faults: pager.remote_fault_latency().into_iter().collect(),
+            received_bytes: pager.received_bytes().into_iter().collect(),
+        };
+        let hot = pager.local_hot_pages().into_iter().map(|(inode, _, page)| (inode, Contention::of(&page)));
+        let locks =
+            |ids| backend.locks().map(|locks| locks.local(&ids, MEMBER_LOCKS_MAX)).unwrap_or_default();
+        let claims = locks(claim_lock_id(0)..=claim_lock_id(INODE_MAX)).into_iter().map(|lock| Claim {
+            inode: claimed_inode(lock.inode),
+            number: lock.range.start,
+            pid: lock.pid,
+        });
+        MemberSample {
+            counters,
+            hot: Contention::by_file(hot, u64::saturating_add),
+            locks: locks(0..=INODE_MAX),
+            waits: backend.waits.list(MEMBER_LOCKS_MAX),
+            claims: claims.collect(),
+        }
+    }
+}
+
+/// Asks for the pages in each of the first `buckets` parts of a file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct MapQuery {
+    pub(super) inode: Inode,
+    pub(super) bucket_pages: NonZeroU32,
+    pub(super) buckets: u16,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct MemberMap(#[serde(with = "Bounded::<MAP_BUCKETS_MAX>")] pub(super) Vec<Bucket>);
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Bucket {
+    /// The pages that occupy the member's memory, including replicas.
+    pub pages: u64,
+    /// The member's recent fetches and diffs of contended pages.
+    pub moves: u64,
+}
+
+impl MemberQuery for MapQuery {
+    fn evaluate(&self, backend: &Backend) -> MemberMap {
+        let count = usize::from(self.buckets).min(MAP_BUCKETS_MAX);
+        let pages = backend.pager.page_map(self.inode, self.bucket_pages, count);
+        let mut buckets: Vec<_> = pages.into_iter().map(|pages| Bucket { pages, moves: 0 }).collect();
+        for (_, index, page) in backend.pager.local_hot_pages().iter().filter(|hot| hot.0 == self.inode) {
+            if let Some(bucket) = buckets.get_mut((*index / self.bucket_pages) as usize) {
+                bucket.moves += Contention::of(page).moves;
+            }
+        }
+        MemberMap(buckets)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use scios::rpc::codec::decode;
+
+    use super::*;
+    use crate::fuse::WaitTarget;
+    use crate::sync::locks::{Kind, LockSpace, Range};
+
+    #[test]
+    fn messages_have_the_documented_format_and_bounded_lists() {
+        let counters = [1, 2, 3, 4, 1, 5, 6, 1, 7, 8];
+        let (hot, lock) = ([1, 2, 9, 10, 11, 12], [1, 2, 1, 1, 13, 14, 15, 1]);
+        let (wait, claim) = ([1, 1, 2, 16, 17, 18, 19], [1, 2, 20, 21]);
+        let sample: MemberSample = decode(&[&counters[..], &hot, &lock, &wait, &claim].concat()).unwrap();
+        let Counters { faults, remote_faults, received_bytes, .. } = &sample.counters;
+        assert_eq!((*faults, remote_faults[&5], received_bytes[&7]), (4, 6, 8));
+        assert_eq!((sample.hot[0].1.moves_per_second, sample.claims[0].pid), (11, 21));
+        let (space, kind, range) = (LockSpace::Flock, Kind::Write, Range { start: 13, end: 14 });
+        assert_eq!(sample.locks, [LocalLock { inode: 2, space, kind, range, pid: 15, waiting: true }]);
+        let target = WaitTarget::Barrier { inode: 2, offset: 16 };
+        assert_eq!(sample.waits, [Wait { target, pid: 17, value: 18, age_us: 19 }]);
+
+        let query: MapQuery = decode(&[2, 3, 4]).unwrap();
+        assert_eq!((query.inode, query.bucket_pages.get(), query.buckets), (2, 3, 4));
+        assert!(decode::<MapQuery>(&[2, 0, 4]).is_err());
+        let map =
+            |buckets: u8| decode::<MemberMap>(&[vec![buckets, 1], [5, 6].repeat(buckets.into())].concat());
+        assert!(map(128).is_ok_and(|map| (map.0[0].pages, map.0[0].moves) == (5, 6)));
+        assert!(map(129).is_err());
+    }
+}

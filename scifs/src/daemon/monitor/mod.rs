@@ -1,0 +1,276 @@
+//! Samples the whole cluster for `scifs top` and `scifs dashboard`. Nothing runs while no client asks.
+//!
+//! The local daemon sends one query to each member and waits briefly. It needs neither a quorum nor the
+//! mount, so a sample shows failures instead of waiting for them.
+//!
+//! - `member`: the queries, and how a member answers them.
+//! - `locks`, `browse`: combine the answers.
+//! - `paths`: names the files that the user may read.
+
+mod browse;
+mod limits;
+mod locks;
+mod member;
+mod paths;
+mod throttle;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::Mutex;
+use scios::cluster::Member;
+use scios::node::Node;
+use scios::rpc::codec::Message;
+use scios::rpc::{Incoming, Responder, Rpc, Service};
+use scios::{NodeId, WorkerPool};
+use serde::{Deserialize, Serialize};
+
+pub use self::browse::{Files, ListedEntry, Listing, PageMap, Selection};
+use self::limits::{LOCK_ROWS_MAX, MEMBER_LOCKS_MAX, QUEUED_QUERIES_MAX, REPLY_TIMEOUT};
+pub use self::locks::{Lock, LockRow, sort_locks};
+pub use self::member::{Bucket, Contention, Counters};
+use self::member::{MapQuery, MemberQuery, MemberSample, SampleQuery};
+use self::paths::{Paths, Viewer};
+use self::throttle::Throttle;
+use super::damage::{DamageDetail, DamageReport};
+use crate::checkpoint::cut::Credentials;
+use crate::fuse::{Backend, FuseService};
+use crate::namespace::replicas::ReplicationTotals;
+use crate::namespace::{Inode, Namespace};
+
+const MONITOR_KINDS: RangeInclusive<u16> = 432..=447;
+
+/// The files that a client asks to see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Access {
+    Readable,
+    /// Granted only to root.
+    All,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Sample {
+    pub nodes: Vec<NodeSample>,
+    pub cluster: ClusterState,
+    pub files: FileActivity,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NodeSample {
+    pub node: NodeInfo,
+    /// Absent unless the node answered.
+    pub counters: Option<Counters>,
+}
+
+/// The field names of this and the following types are part of `scifs top --json`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeInfo {
+    pub number: u32,
+    pub name: String,
+    pub address: String,
+    pub state: NodeState,
+    pub votes: bool,
+    pub leads: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeState {
+    Up,
+    Leaving,
+    /// A member that did not answer in time.
+    Silent,
+    /// A former member that was removed without handing over its pages.
+    Failed,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ClusterState {
+    pub no_quorum: Option<String>,
+    pub failures_tolerated: usize,
+    pub replication: ReplicationTotals,
+    pub unavailable_pages: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct FileActivity {
+    /// The hottest first.
+    pub hot_files: Vec<HotFile>,
+    pub locks: Vec<LockRow>,
+    /// Whether there may be more locks than a sample has room for.
+    pub locks_truncated: bool,
+    /// The hot files and locks that the user may not see.
+    pub rows_hidden: usize,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HotFile {
+    pub inode: Inode,
+    /// Relative to the mountpoint. Absent if the file was deleted.
+    pub path: Option<String>,
+    #[serde(flatten)]
+    pub contention: Contention,
+}
+
+/// Gathers samples for local clients, and answers the queries of other members.
+#[derive(Debug)]
+pub struct Monitor {
+    service: OnceLock<Weak<FuseService>>,
+    /// Keeps queries off the receive threads.
+    pool: WorkerPool,
+    paths: Mutex<Paths>,
+    /// Counting these visits every extent, so a large file system gets an earlier result.
+    replication: Mutex<(Throttle, ReplicationTotals)>,
+    unavailable_pages: Mutex<(Throttle, u64)>,
+}
+
+impl Monitor {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            service: OnceLock::new(),
+            pool: WorkerPool::new("monitor", 1, QUEUED_QUERIES_MAX),
+            paths: Mutex::default(),
+            replication: Mutex::default(),
+            unavailable_pages: Mutex::default(),
+        })
+    }
+
+    /// Answers the queries that arrive at the endpoint of a new incarnation.
+    pub(super) fn serve(self: &Arc<Self>, rpc: &Arc<Rpc>, service: &Arc<FuseService>) {
+        self.service.get_or_init(|| Arc::downgrade(service));
+        rpc.serve(MONITOR_KINDS, Arc::clone(self) as _);
+    }
+
+    /// Samples all members. Returns `None` while this node is rejoining.
+    pub fn sample(&self, node: &Node, user: Credentials, access: Access) -> Option<Sample> {
+        let backend = self.backend()?;
+        let (replies, status) = (query_all(&backend, &SampleQuery), node.status());
+        let answers = replies.iter().filter_map(|(member, reply)| Some((&*member.name, reply.as_ref()?)));
+        let answers: Vec<_> = answers.collect();
+        let files = self.file_activity(&viewer(&backend, user, access), &answers);
+        let view = backend.cluster.view();
+
+        let (throttle, replication) = &mut *self.replication.lock();
+        throttle.run(|| *replication = backend.namespace.read(Namespace::replication));
+        let (throttle, unavailable_pages) = &mut *self.unavailable_pages.lock();
+        if view.absent.is_empty() {
+            *unavailable_pages = 0;
+        } else if answers.len() == replies.len() {
+            let count = || DamageReport::collect(&backend, DamageDetail::Count).unavailable_pages;
+            throttle.run(|| *unavailable_pages = count());
+        }
+
+        let mut nodes = Vec::new();
+        for (Member { number, name, address, leaving, .. }, reply) in replies {
+            let role = status.members.iter().find(|member| member.number == number);
+            let (votes, leads) = role.map(|role| (role.votes, role.leads)).unwrap_or_default();
+            let state = match (&reply, leaving) {
+                (None, _) => NodeState::Silent,
+                (_, true) => NodeState::Leaving,
+                (_, false) => NodeState::Up,
+            };
+            let node = NodeInfo { number, name, address, state, votes, leads };
+            nodes.push(NodeSample { node, counters: reply.map(|reply| reply.counters) });
+        }
+        for absent in view.absent.iter().rev() {
+            // A node that was restarted replaces its predecessor.
+            if nodes.iter().all(|known| known.node.name != absent.name) {
+                let (number, name, address) = (absent.number, absent.name.clone(), absent.address.clone());
+                let node =
+                    NodeInfo { number, name, address, state: NodeState::Failed, votes: false, leads: false };
+                nodes.push(NodeSample { node, counters: None });
+            }
+        }
+        nodes.sort_by_cached_key(|sample| name_order(&sample.node.name));
+        let cluster = ClusterState {
+            no_quorum: status.no_quorum,
+            failures_tolerated: status.failures_tolerated,
+            replication: *replication,
+            unavailable_pages: *unavailable_pages,
+        };
+        Some(Sample { nodes, cluster, files })
+    }
+
+    /// Lists a directory and maps a file. Returns `None` while this node is rejoining.
+    pub fn browse(&self, user: Credentials, access: Access, selection: Selection) -> Option<Files> {
+        let backend = self.backend()?;
+        Some(Files::collect(&backend, &viewer(&backend, user, access), &mut self.paths.lock(), selection))
+    }
+
+    fn file_activity(&self, viewer: &Viewer<'_>, members: &[(&str, &MemberSample)]) -> FileActivity {
+        // The members contend for the same pages, so their counts must not be added.
+        let hot = Contention::by_file(members.iter().flat_map(|(_, sample)| sample.hot.clone()), u64::max);
+        let mut locks = locks::rows(members);
+        let is_full = |sample: &MemberSample| sample.locks.len().max(sample.waits.len()) == MEMBER_LOCKS_MAX;
+        let locks_truncated =
+            locks.len() > LOCK_ROWS_MAX || members.iter().any(|(_, sample)| is_full(sample));
+        locks.truncate(LOCK_ROWS_MAX);
+
+        let inodes = hot.iter().map(|(inode, _)| *inode).chain(locks.iter().filter_map(|row| row.inode));
+        let paths = self.paths.lock().find(viewer, inodes.collect());
+        let rows = hot.len() + locks.len();
+        let hot_file = |(inode, contention)| HotFile { inode, path: paths.get(&inode).cloned(), contention };
+        let mut hot_files: Vec<_> = hot.into_iter().map(hot_file).collect();
+        locks.iter_mut().for_each(|row| row.path = row.inode.and_then(|inode| paths.get(&inode).cloned()));
+        if let Some(user) = &viewer.user {
+            hot_files.retain(|file| file.path.is_some());
+            locks.retain(|row| match row.lock {
+                Lock::NamedBarrier { uid, .. } => uid == user.uid,
+                _ => row.path.is_some(),
+            });
+        }
+        FileActivity { rows_hidden: rows - hot_files.len() - locks.len(), hot_files, locks, locks_truncated }
+    }
+
+    fn backend(&self) -> Option<Arc<Backend>> {
+        self.service.get()?.upgrade()?.backend()
+    }
+
+    fn respond<Q: MemberQuery>(&self, message: &Incoming<'_>, responder: Responder) {
+        let query = match message.decode::<Q>() {
+            Ok(query) => query,
+            Err(error) => return responder.malformed(&error.to_string()),
+        };
+        let Some(backend) = self.backend() else { return responder.fail("it is still joining") };
+        let reply = move || {
+            if let Err(error) = responder.reply(&query.evaluate(&backend), &[]) {
+                tracing::debug!(%error, "failed to reply to a monitoring query");
+            }
+        };
+        if let Err(error) = self.pool.execute(reply) {
+            tracing::debug!(%error, "rejected a monitoring query");
+        }
+    }
+}
+
+impl Service for Monitor {
+    fn request(&self, _: NodeId, message: Incoming<'_>, responder: Responder) {
+        match message.kind {
+            MapQuery::KIND => self.respond::<MapQuery>(&message, responder),
+            _ => self.respond::<SampleQuery>(&message, responder),
+        }
+    }
+
+    fn one_way(&self, peer: NodeId, _: Incoming<'_>) {
+        tracing::warn!(%peer, "ignored a one-way monitoring message");
+    }
+}
+
+fn viewer(backend: &Backend, user: Credentials, access: Access) -> Viewer<'_> {
+    let reads_all = user.uid == 0 && access == Access::All;
+    Viewer { namespace: &backend.namespace, user: (!reads_all).then_some(user) }
+}
+
+/// Returns a key that sorts n2 before n10.
+fn name_order(name: &str) -> (String, usize, String) {
+    (name.trim_end_matches(|c: char| c.is_ascii_digit()).into(), name.len(), name.into())
+}
+
+/// Returns all members, each with its reply if that came in time.
+fn query_all<Q: MemberQuery>(backend: &Backend, query: &Q) -> Vec<(Member, Option<Q::Reply>)> {
+    let view = backend.cluster.view();
+    let mut replies = BTreeMap::from([(backend.cluster.status().id, Some(query.evaluate(backend)))]);
+    replies.extend(backend.pager.query_members(query, REPLY_TIMEOUT));
+    view.members().map(|member| (member.clone(), replies.remove(&member.id).flatten())).collect()
+}
