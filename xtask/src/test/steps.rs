@@ -16,18 +16,18 @@ use crate::{guest, java, paths};
 
 pub(super) const ALL: &[Step] = &[
     Step::on_source("format", Exclusive, format, "rustfmt"),
-    Step::on_source("lint", Exclusive, lint, "clippy, with warnings as errors"),
     Step::on_source("licences", Exclusive, licences, "licences and sources of dependencies (cargo-deny)"),
     Step::on_build("host", Exclusive, host, "unit, model-checking, simulation and integration tests"),
     Step::on_build("fuzz", Exclusive, fuzz, "a smoke test of the fuzz targets"),
     Step::on_build("litmus", Exclusive, mounts::litmus, "litmus and stress tests on two and four nodes"),
     Step::on_build("vm", Exclusive, vm::vm, "litmus and stress tests, fsx and kills on the fast path"),
     Step::on_build("jvm", Exclusive, jvm, "the JVM adapter and its launcher"),
-    Step::on_build("python", Exclusive, python::python, "the Python package: ruff, mypy and pytest"),
-    Step::on_build("readme", Exclusive, readme::readme, "the examples of the README"),
+    Step::on_build("python", Light, python::python, "the Python package: ruff, mypy and pytest"),
+    Step::on_build("readme", Light, readme::readme, "the examples of the README"),
     Step::on_build("hostile", Light, hostile, "stopping and killing nodes and processes"),
     Step::on_build("chaos", Light, chaos, "pauses, partitions, joins, leaves and kills under a checked load"),
     Step::on_build("posix", Light, posix::posix, "pjdfstest, fsx and fio on mounts"),
+    Step::on_source("lint", Light, lint, "clippy, with warnings as errors"),
     Step::on_build("guest", Background, guest_runner, "the QEMU guest runner"),
     Step::on_build("nbd", Background, guest_nbd, "ext4 and swap on block device exports, in a guest"),
     Step::on_source("rxe", Background, rxe, "the soft-RoCE scripts, in the guest"),
@@ -91,7 +91,7 @@ fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
 }
 
 fn host(scale: Scale) -> Result<Tally, Error> {
-    setup::ensure(&[Capability::Mpi, Capability::Nbd])?;
+    setup::ensure(&[Capability::Mpi, Capability::Nbd, Capability::Monitoring])?;
     let mut tally = nextest(scale, &[])?;
     tally += count(scale.export(&mut cargo(&["test", "--quiet", "--workspace", "--doc"])))?;
     Ok(tally)
