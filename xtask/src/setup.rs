@@ -1,7 +1,8 @@
 //! Finds missing Debian packages, and installs them as root or through sudo.
 
+use std::collections::HashSet;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use clap::{Args, ValueEnum};
 
@@ -127,17 +128,13 @@ fn missing_packages(wanted: &[Capability]) -> Result<Vec<&'static str>, Error> {
             return Err(Error::NotDebian(tool, packages.join(" ")));
         }
     }
-    // Ignore the exit status: dpkg-query fails on an unknown package but still lists the others.
-    let listed = Command::new("dpkg-query")
-        .args(["--show", "--showformat=${Package} ${db:Status-Status}\n"])
-        .args(&packages)
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|source| Error::Spawn { program: "dpkg-query".into(), source })?;
-    let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
-    let installed =
-        |package: &str| listed.lines().any(|line| line.split_once(' ') == Some((package, "installed")));
-    packages.retain(|package| !installed(package));
+    // A renamed package provides its old name, as librdmacm1t64 does on Debian 13.
+    let format = "--showformat=${db:Status-Status} ${Package} ${Provides}\n";
+    let listed = output_of(Command::new("dpkg-query").args(["--show", format]))?.stdout;
+    let listed = String::from_utf8_lossy(&listed);
+    let names = listed.lines().filter_map(|line| line.strip_prefix("installed "));
+    let installed: HashSet<_> = names.flat_map(|names| names.split([' ', ','])).collect();
+    packages.retain(|package| !installed.contains(package));
     Ok(packages)
 }
 
