@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs the packages in DIR with apt in a new, minimal Debian root of this machine's release, and uses them.
+# Installs the packages in DIR in a new, minimal Debian root of this machine's release, and uses them.
 #   tests/package.sh DIR
 # It needs root. Its mounts and processes are in private namespaces, so they end with it.
 set -eu
@@ -44,7 +44,7 @@ wait $!
 install python3-numpy
 python3 -m zipfile --extract scifs-*.whl .
 python3 -c "import scifs; scifs.array(\"/dsm/ones.npy\", (10,), \"int64\")[:] = 1"
-scifs exec --verbose -- python3 -c "import numpy; print(numpy.load(\"/dsm/ones.npy\", \"r+\").sum())" > log 2>&1
+scifs exec -v python3 -c "import numpy; print(numpy.load(\"/dsm/ones.npy\", \"r+\").sum())" > log 2>&1
 grep "by userfaultfd" log
 grep -x 10 log
 

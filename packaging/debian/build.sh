@@ -1,7 +1,7 @@
 #!/bin/sh
 # Usage: build.sh VERSION OUTPUT_DIR
 # Adapts the installation in ./debian/scifs/usr to Debian's policy, and builds the package. It is run by
-# `cargo xtask package`. The package has no maintainer scripts: restarting a node on an upgrade could lose data.
+# `cargo xtask package`. There are no maintainer scripts: restarting a node on an upgrade could lose data.
 set -eu
 umask 022
 version=$1 out=$2
@@ -14,7 +14,8 @@ doc=$tree/usr/share/doc/scifs
 mkdir -p $tree/usr/lib/scifs $tree/etc/scifs $tree/DEBIAN
 mv $tree/usr/lib/libscifs_*.so $tree/usr/lib/scifs
 mv $tree/usr/share/zsh/site-functions $tree/usr/share/zsh/vendor-completions
-strip --strip-unneeded --remove-section=.comment $tree/usr/bin/scifs $tree/usr/lib/*.so $tree/usr/lib/scifs/*.so
+binaries="$tree/usr/bin/scifs $tree/usr/lib/*.so $tree/usr/lib/scifs/*.so"
+strip --strip-unneeded --remove-section=.comment $binaries
 strip --strip-debug --remove-section=.comment --remove-section=.llvmbc --remove-section=.llvmcmd \
     $tree/usr/lib/libscifs.a
 
@@ -32,7 +33,7 @@ gzip -9n $doc/* $tree/usr/share/man/man8/*
 cp "$here/copyright" $doc
 install -D "$here/lintian-overrides" $tree/usr/share/lintian/overrides/scifs
 
-dpkg-shlibdeps $tree/usr/bin/scifs $tree/usr/lib/*.so $tree/usr/lib/scifs/*.so
+dpkg-shlibdeps $binaries
 dpkg-gencontrol -P$tree
 (cd $tree && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
 find $tree -type d -exec chmod 00755 {} + -o -exec chmod 644 {} +
