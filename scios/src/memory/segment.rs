@@ -329,6 +329,12 @@ impl SegmentMemory {
         Ok(self.mapped()?.file.take(first * PAGE_BYTES as u64, bytes)? / PAGE_BYTES)
     }
 
+    /// Gives pool frames to pages that were just extracted, so that refilling them leaves holes in the memfd.
+    pub fn withdraw(&self, pages: Range<u64>) {
+        let resident = self.resident.lock();
+        self.pooled.add(&pages.filter(|page| resident.contains(*page)).collect::<Vec<_>>());
+    }
+
     /// Unmaps a page from every process and discards its contents. The page stays charged.
     pub fn discard(&self, page: u64) -> Result<(), MemoryError> {
         check(page)?;

@@ -27,7 +27,7 @@ use crate::pager::host::Membership;
 use crate::pager::limits::{SHARDS, SPIN_MAX};
 use crate::pager::net::Peers;
 use crate::pager::request::{Access, CacheFault};
-use crate::pager::shard::{DeferredActions, ShardContext, Shards};
+use crate::pager::shard::{DeferredActions, ShardContext, Shards, UnmapTo};
 
 /// Executes [`DeferredActions`], on the calling thread wherever that is safe.
 pub(super) struct Dispatcher {
@@ -206,7 +206,7 @@ impl Dispatcher {
         }
     }
 
-    /// Revokes pages that the caller has claimed, first from the page cache and then from processes. Blocks.
+    /// Revokes pages that reclaim has claimed, first from the page cache and then from processes. Blocks.
     pub(super) fn revoke_claimed(
         &self,
         cached: Vec<PageId>,
@@ -215,7 +215,7 @@ impl Dispatcher {
     ) {
         self.peers.flush();
         coalesce(cached).into_iter().for_each(|run| self.cache.revoke(run, deferred));
-        self.processes.unmap(mapped, deferred);
+        self.processes.unmap(mapped, UnmapTo::Pool, deferred);
     }
 
     /// Revokes every page from the page cache and from processes. Blocks.
@@ -242,7 +242,7 @@ impl Dispatcher {
                 });
             }
             let claimed_any = !cached.is_empty() || !mapped.is_empty();
-            self.processes.unmap(mapped, &mut deferred);
+            self.processes.unmap(mapped, UnmapTo::Staging, &mut deferred);
             self.peers.flush();
             cached.into_iter().for_each(|run| self.cache.revoke(run, &mut deferred));
             self.execute(&mut deferred);

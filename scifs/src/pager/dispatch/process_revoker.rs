@@ -9,7 +9,7 @@ use std::time::Instant;
 use crate::coherence::{Mode, PageId};
 use crate::pager::file::{Run, coalesce, inode_of};
 use crate::pager::host::ProcessMappings;
-use crate::pager::shard::{DeferredActions, ProcessRevocation, Shards, shard_of};
+use crate::pager::shard::{DeferredActions, ProcessRevocation, Shards, UnmapTo, shard_of};
 
 pub(crate) struct ProcessRevoker {
     shards: Arc<Shards>,
@@ -39,7 +39,11 @@ impl ProcessRevoker {
                     u32::from(pages.pages),
                 );
             let protect = start.map(|start| start.elapsed());
-            self.release(pages, first.retained, protected, deferred);
+            let to = match first.retained {
+                None => Some(UnmapTo::Staging),
+                Some(_) => (!protected).then_some(UnmapTo::Memfd),
+            };
+            self.release(pages, first.retained, to, deferred);
             if let (Some(start), Some(protect)) = (start, protect) {
                 let unmap = start.elapsed() - protect;
                 let retained = first.retained;
@@ -49,22 +53,17 @@ impl ProcessRevoker {
     }
 
     /// Unmaps pages that the caller has claimed without a request from the engine.
-    pub(super) fn unmap(&self, pages: Vec<PageId>, deferred: &mut DeferredActions) {
+    pub(super) fn unmap(&self, pages: Vec<PageId>, to: UnmapTo, deferred: &mut DeferredActions) {
         for run in coalesce(pages) {
-            self.release(run, None, true, deferred);
+            self.release(run, None, Some(to), deferred);
         }
     }
 
-    /// Reduces the permission to `retained`. `protected` means that any required write protection is in
-    /// place.
-    fn release(&self, run: Run, retained: Option<Mode>, protected: bool, deferred: &mut DeferredActions) {
+    /// Reduces the permission to `retained`. Without `to`, the pages stay mapped.
+    fn release(&self, run: Run, retained: Option<Mode>, to: Option<UnmapTo>, deferred: &mut DeferredActions) {
         let index = shard_of(run.first);
         let stuck = self.shards.with(index, deferred, |shard| {
-            let stuck = if retained.is_none() || !protected {
-                shard.unmap(run, retained.is_none())
-            } else {
-                Vec::new()
-            };
+            let stuck = to.map(|to| shard.unmap(run, to)).unwrap_or_default();
             if stuck.is_empty() {
                 shard.finish_unmap(run, retained);
             } else {

@@ -546,7 +546,7 @@ impl File {
     /// Unmaps a page from all processes, preserving its contents. Returns whether it may be mapped again.
     pub fn unmap_frame(&self, index: u32) -> bool {
         let page = self.page(index);
-        self.punch_out(page, 1, |_, _| false) == 1 && !self.is_poisoned(page)
+        self.punch_out(page, 1, false, |_, _| false) == 1 && !self.is_poisoned(page)
     }
 
     pub(in crate::pager) fn is_current(&self, page: PageId) -> bool {
@@ -595,17 +595,19 @@ impl File {
     /// Punches a run out of the memfd, which unmaps it from all processes.
     ///
     /// `keep` receives each page's final contents and returns whether it saved them. If not, they go into a
-    /// new frame. Returns the number of pages handled, or 0 if the first could not be punched out.
+    /// new frame, which with `to_pool` is not in the memfd. Returns the number of pages handled, or 0 if the
+    /// first could not be punched out.
     pub(in crate::pager) fn punch_out(
         &self,
         first: PageId,
         pages: u32,
+        to_pool: bool,
         mut keep: impl FnMut(PageId, &[u8]) -> bool,
     ) -> u32 {
         let mut done = 1;
         // A stale page counts as handled: whatever is mapped at its offset is its successor.
         self.while_current(first, pages, |pages| {
-            done = self.punch_frames(first, pages, &mut keep).unwrap_or_else(|error| {
+            done = self.punch_frames(first, pages, to_pool, &mut keep).unwrap_or_else(|error| {
                 tracing::error!(%error, ?first, "failed to unmap frames from processes");
                 0
             });
@@ -617,6 +619,7 @@ impl File {
         &self,
         first: PageId,
         pages: u32,
+        to_pool: bool,
         keep: &mut dyn FnMut(PageId, &[u8]) -> bool,
     ) -> Result<u32, MemoryError> {
         if failpoint::fails(Step::Punch) {
@@ -624,6 +627,9 @@ impl File {
         }
         let mut bytes = vec![0; pages as usize * PAGE_BYTES];
         let punched = self.memory.extract(first.index.into(), &mut bytes)? as u32;
+        if to_pool {
+            self.memory.withdraw(first.index.into()..u64::from(first.index) + u64::from(punched));
+        }
         for (n, bytes) in (0..punched).zip(bytes.chunks(PAGE_BYTES)) {
             let page = PageId { index: first.index + n, ..first };
             if !keep(page, bytes) {

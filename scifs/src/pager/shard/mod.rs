@@ -40,6 +40,7 @@ use self::acks::{IncomingAcks, OutgoingAcks};
 pub(super) use self::contention::ContentionTracker;
 pub use self::contention::{ByteMask, PageActivity};
 pub(super) use self::deferred::{DeferredActions, ProcessRevocation};
+pub(super) use self::processes::UnmapTo;
 use self::snapshot::SnapshotFlags;
 pub(super) use self::snapshot::{Batch, SnapshotId};
 use self::spare_frames::SpareFrames;

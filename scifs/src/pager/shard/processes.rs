@@ -14,6 +14,17 @@ use crate::pager::file::{Run, inode_of};
 use crate::pager::limits::PUNCH_PAGES_MAX;
 use crate::pager::request::{FaultRange, MapGrant, PageRequest, ProcessFault, ReceivedPage};
 
+/// Where the contents of a page go when it is unmapped, which takes its frame out of the memfd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnmapTo {
+    /// The page is about to be mapped again.
+    Memfd,
+    /// The page may be about to be sent. Otherwise it returns to the memfd.
+    Staging,
+    /// The page will probably be evicted later. The kernel then has no frame to allocate and free.
+    Pool,
+}
+
 impl ShardContext<'_> {
     /// Returns the permission that processes hold for a page.
     pub(crate) fn process_mode(&self, page: PageId) -> Option<Mode> {
@@ -138,8 +149,9 @@ impl ShardContext<'_> {
         let first = PageId { index: page.index - before, ..page };
         if before + pages > 1 {
             self.store_received_page();
-            fault.file.expose(first, before + pages, false);
         }
+        // Reclaim may have moved the page to the pool while the fault was waiting.
+        fault.file.expose(first, before + pages, self.unstored.is_some_and(|(unstored, _)| unstored == page));
         if fault.file.is_poisoned(page) {
             return (fault.done)(Err(PagerError::BadFrame));
         }
@@ -183,10 +195,9 @@ impl ShardContext<'_> {
         self.shard.unmapping.insert(page)
     }
 
-    /// Unmaps a run from all processes and returns the pages for which that failed. With `stage`, the
-    /// contents go to the staging buffer rather than into new frames.
-    pub(crate) fn unmap(&mut self, run: Run, stage: bool) -> Vec<PageId> {
-        let inode = inode_of(run.first);
+    /// Unmaps a run from all processes and returns the pages for which that failed.
+    pub(crate) fn unmap(&mut self, run: Run, to: UnmapTo) -> Vec<PageId> {
+        let (inode, stage) = (inode_of(run.first), to == UnmapTo::Staging);
         let Some(file) = self.env.files.get(inode) else { return Vec::new() };
         run.iter().filter(|_| stage).for_each(|page| self.preserve(page));
         let (mut stuck, mut rest) = (Vec::new(), run);
@@ -197,7 +208,8 @@ impl ShardContext<'_> {
                 self.env.processes.on_unmapped(inode, page.index);
                 stage && self.shard.staging.put(page, bytes)
             };
-            let done = if mapped > 0 { file.punch_out(rest.first, mapped, keep) } else { 1 };
+            let done =
+                if mapped > 0 { file.punch_out(rest.first, mapped, to == UnmapTo::Pool, keep) } else { 1 };
             if done == 0 {
                 stuck.push(rest.first);
             }
