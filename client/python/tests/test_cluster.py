@@ -112,7 +112,7 @@ def test_the_death_of_a_node_raises_exceptions_and_frees_its_lock(start):
         assert lock.acquire()
         with pytest.raises(scifs.BrokenBarrierError):
             survivor.result()
-        for call in a.fetch, a[1].fetch, lambda: scifs.array(n1 / "header", 3):
+        for call in a.fetch, a[1].fetch, a.__str__, a.__repr__, lambda: scifs.array(n1 / "header", 3):
             with pytest.raises(OSError) as caught:
                 call()
             assert caught.value.errno == errno.EIO

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import operator
 import os
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, SupportsIndex
+from typing import TYPE_CHECKING, Any, Literal, SupportsIndex, cast
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from . import _npy
-from ._file import PAGE, File, StrPath, creating, resolve
+from ._file import PAGE, File, StrPath, creating, naming, resolve
 
 if TYPE_CHECKING:
     _Base = np.ndarray[Any, np.dtype[Any]]
@@ -125,9 +126,17 @@ class SharedArray(_Base):
         return array[()] if is_scalar else array.view(np.ndarray)
 
     def _checked(self) -> NDArray[Any]:
-        """Return a plain view. Shells and debuggers print arrays unasked, also after the cluster is gone."""
+        """Fetch the elements that NumPy prints, and return a plain view.
+
+        Shells and debuggers print arrays unasked, also after a node or the cluster is gone.
+        """
         if file := self._file:
             file.mapping.ping()
+            options = np.get_printoptions()
+            edge = max(options["edgeitems"], 1) if self.size > options["threshold"] else self.size
+            axes = [[slice(edge), slice(-edge, None)] if n > 2 * edge else [slice(None)] for n in self.shape]
+            for corner in itertools.product(*axes):
+                cast(SharedArray, self[(*corner, ...)]).fetch()
         return self.view(np.ndarray)
 
     def __repr__(self) -> str:
@@ -196,7 +205,8 @@ def array(
         _create(path, lengths, element.dtype, order or "C", consistency)
 
     file = File.open(path, writable=not readonly)
-    header = _npy.read(file)
+    with naming(path):
+        header = _npy.read(file)
     view = _view(file, header.offset, header.shape, header.dtype, order="F" if header.is_fortran else "C")
     comparisons = {
         "shape": (lengths, view.shape),

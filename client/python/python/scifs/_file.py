@@ -37,7 +37,9 @@ def _attribute(file: int | Path, name: str) -> str | None:
 
 
 def _require_mount(descriptor: int, path: Path) -> None:
-    if not stat.S_ISREG(os.fstat(descriptor).st_mode) or not _attribute(descriptor, "user.scifs.address"):
+    with naming(path):
+        is_ours = stat.S_ISREG(os.fstat(descriptor).st_mode) and _attribute(descriptor, "user.scifs.address")
+    if not is_ours:
         advice = "list the mounts with findmnt -t fuse.scifs, or start some with scifs.local_cluster"
         raise OSError(errno.ENODEV, f"not a file on a SciFS mount; {advice}", str(path))
 
@@ -50,6 +52,15 @@ def resolve(path: StrPath) -> Path:
 
 
 @contextlib.contextmanager
+def naming(path: Path) -> Iterator[None]:
+    """Make errors name `path` instead of a descriptor or a temporary file."""
+    try:
+        yield
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(path)) from None
+
+
+@contextlib.contextmanager
 def creating(path: Path, kind: str, **attributes: str | None) -> Iterator[int]:
     """Yield the descriptor of a new file, and then give it the name `path` unless another file has it.
 
@@ -57,10 +68,8 @@ def creating(path: Path, kind: str, **attributes: str | None) -> Iterator[int]:
     """
     unique = uuid.uuid4().hex
     temporary = path.with_name(f".scifs-new-{unique}")
-    try:
+    with naming(path):
         descriptor = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666)
-    except OSError as error:
-        raise OSError(error.errno, error.strerror, str(path)) from None
     try:
         _require_mount(descriptor, path)
         os.setxattr(descriptor, _TAG, f"{kind} {unique}".encode())
