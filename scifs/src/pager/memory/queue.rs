@@ -64,6 +64,8 @@ impl Parked {
 
     pub(crate) fn has_timed_out(&self, progress: Progress) -> bool {
         let timeout = match (self.mode, progress) {
+            // A write must not fail before a probe has shown that its page is a hole.
+            _ if self.may_probe => READ_PARK_TIMEOUT,
             (Mode::Read, _) => READ_PARK_TIMEOUT,
             (Mode::Write, Progress::Evicting) => WRITE_PARK_TIMEOUT,
             (Mode::Write, Progress::PeersHaveRoom) => WRITE_STALL_TIMEOUT,

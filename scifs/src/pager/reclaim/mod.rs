@@ -185,9 +185,11 @@ impl Reclaimer {
             if is_waiting || only_reserve_left(memory) { missing(reserve + urgent_bytes) } else { 0 };
         let pages =
             missing(high_watermark(budget, spill).max(if for_peers { 2 * reserve } else { 0 })).max(urgent);
-        let probes = if is_waiting { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
         let (dispatcher, files, free) = (&self.dispatcher, &*self.files, &*self.free);
         transfers.is_exchanging &= is_critical(memory);
+        // Ignored probes would count as in flight and as refusals, and so hold up an exchange.
+        let may_probe = is_waiting && !transfers.is_exchanging && !is_exhausted(memory);
+        let probes = if may_probe { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
         let exchange = if transfers.is_exchanging { missing(reserve / 2 + urgent_bytes / 8) } else { 0 };
         let demand = Demand { pages, urgent, probes, exchange, is_waiting };
         // Parked requests keep waiting if there is enough memory but new ones take it first.
@@ -201,7 +203,7 @@ impl Reclaimer {
         transfers.is_exchanging |= starts_exchange;
         let is_futile = transfers.is_idle() && is_stuck && pages > 0 && !starts_exchange;
         self.queue.end_pass(!transfers.is_idle(), is_futile);
-        progressed || !transfers.is_idle() || !is_stuck
+        progressed || !transfers.is_idle() || !is_stuck || starts_exchange
     }
 }
 
