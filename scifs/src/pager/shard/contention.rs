@@ -16,7 +16,7 @@ use scios::limits::PAGE_BYTES;
 use scios::memory::RegionSlice;
 
 use super::{ShardContext, Shards};
-use crate::coherence::{Body, Diff, Grant, LINE_BYTES, Message, Mode, PageId};
+use crate::coherence::{Body, Data, Diff, Grant, LINE_BYTES, Message, Mode, PageId};
 use crate::pager::file::Run;
 use crate::pager::limits::{
     HOT_EVENTS_MIN, HOT_IDLE_TIMEOUT, HOT_RETENTION, HOT_SAMPLE_BURST, HOT_SAMPLE_PERIOD, HOT_SCORE_MAX,
@@ -31,7 +31,7 @@ type Contents = [u8; PAGE_BYTES];
 /// What one node has recently seen of a page. The counts are lower bounds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PageActivity {
-    /// Grants with data.
+    /// Grants with data, or for overwriting.
     pub sent: u32,
     pub received: u32,
     /// Diffs of a lazy page that the node has sent.
@@ -159,6 +159,14 @@ impl ContentionTracker {
         }
     }
 
+    /// Records a page that arrives without its contents, because a write replaces all of them.
+    fn record_overwritten(&self, page: PageId, now: Nanos) {
+        let mut set = self.set(page).lock();
+        let Some((Entry { activity, .. }, _)) = set.touch(page, now) else { return };
+        activity.received = activity.received.saturating_add(1);
+        activity.add_sample(&[u64::MAX; _]);
+    }
+
     /// Records a grant to another node, and returns whether it was compared with a snapshot. Calls `read`
     /// only if the page is being sampled.
     fn record_sent(
@@ -226,11 +234,14 @@ fn read_page(payload: &[RegionSlice], n: usize, into: &mut Contents) -> bool {
 }
 
 impl ShardContext<'_> {
-    /// Records the pages in the payload of an incoming message.
+    /// Records the pages that an incoming message transfers.
     pub(super) fn track_received(&mut self, message: &Message, payload: &[u8]) {
         let run = Run { first: message.page, pages: message.run };
         for (page, bytes) in run.iter().zip(payload.as_chunks().0).filter(|_| message.body.carries_pages()) {
             self.env.contention.record_received(page, bytes, self.now());
+        }
+        if let Body::Grant(Grant { data: Data::Omitted, .. }) = message.body {
+            run.iter().for_each(|page| self.env.contention.record_overwritten(page, self.now()));
         }
     }
 
@@ -239,9 +250,9 @@ impl ShardContext<'_> {
         self.env.contention.record_diff(page, &diff.masks(), self.now());
     }
 
-    /// Records the pages in the payload of an outgoing message.
+    /// Records the pages that an outgoing message transfers.
     pub(super) fn track_sent(&mut self, message: &Message, payload: &[RegionSlice]) {
-        let (Body::Grant(Grant { mode, .. }), true) = (&message.body, message.body.carries_pages()) else {
+        let Body::Grant(Grant { mode, data: Data::Carried | Data::Omitted, .. }) = &message.body else {
             return;
         };
         for (n, page) in (Run { first: message.page, pages: message.run }).iter().enumerate() {

@@ -140,12 +140,12 @@ fn unaligned_sequential_reads_trigger_readahead() {
 
 /// Without readahead, each write would cost a round trip.
 #[test]
-fn sequential_writes_prefetch_remote_pages_but_not_holes() {
+fn sequential_partial_writes_prefetch_remote_pages_but_not_holes() {
     let cluster = Cluster::new(&ClusterOptions::default());
     let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
     let write = |node: &Node, pages: u64| {
         node.file(7).update_size(1, 64 * PAGE);
-        (0..pages).for_each(|page| node.write(7, page * PAGE, &[1; PAGE_BYTES]).unwrap());
+        (0..2 * pages).for_each(|half| node.write(7, half * PAGE / 2, &[1; PAGE_BYTES / 2]).unwrap());
     };
     write(a, 32);
     assert_eq!(a.pager.metrics().readahead_pages.get(), 0);

@@ -114,7 +114,7 @@ fn every_message_matches_its_golden_bytes_and_round_trips() {
 fn payload_length_must_match_the_carried_pages() {
     for (body, _) in golden_messages() {
         let message = message(body);
-        let carries = matches!(message.body, Body::Grant(_));
+        let carries = matches!(message.body, Body::Grant(Grant { data: Data::Carried, .. }));
         let fits: Vec<usize> = (0..=3)
             .flat_map(|pages| [pages * PAGE_BYTES, pages * PAGE_BYTES + 1])
             .filter(|bytes| check_body(&message, &vec![0; *bytes]).is_ok())
