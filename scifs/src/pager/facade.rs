@@ -301,7 +301,7 @@ impl Pager {
         Seeker::new(self.dispatcher.shards(), &self.peers).unwritten_pages(file, pages)
     }
 
-    /// Gives a non-empty range of pages memory of their own, without changing them. `done` runs as for `read`.
+    /// Gives a non-empty range of pages memory, without changing them. `done` runs as for `read`.
     pub fn allocate(
         &self,
         file: &Arc<File>,
@@ -656,8 +656,8 @@ impl Pager {
         Some(room(false)).filter(|free| *free >= wanted).unwrap_or_else(|| room(true))
     }
 
-    /// Returns by how many bytes the cluster is too small if this node's budget were `budget_bytes` and it had
-    /// to store `added_bytes` more. Counts pages only if necessary. Blocks.
+    /// Returns by how many bytes the cluster is too small if this node's budget were `budget_bytes` and it
+    /// had to store `added_bytes` more. Counts pages only if necessary. Blocks.
     pub fn shortage(&self, budget_bytes: u64, added_bytes: u64) -> u64 {
         let (status, spill) = (self.memory().status(), self.memory().spill_status());
         let capacity = budget_bytes + spill.used_bytes + spill.free_bytes;

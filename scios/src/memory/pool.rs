@@ -22,7 +22,7 @@ const MAP_CAPACITY_KEPT: usize = 16;
 /// So many newly freed frames are sorted before any of them is reused.
 const SORTED_FRAMES_MIN: usize = 16;
 
-/// A sparse private region as large as the budget can become. Callers charge the budget before taking a frame.
+/// A sparse private region as large as the budget can become. Callers charge it before taking a frame.
 pub(super) struct FramePool {
     region: Arc<Region>,
     frames: Mutex<FreeList>,

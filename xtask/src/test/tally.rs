@@ -34,7 +34,7 @@ impl Tally {
         Self { passed: 0, failed: 1, failures: vec![report] }
     }
 
-    /// Parses the summary line of nextest, libtest, pjdfstest, pytest, Maven Surefire or one of our own runners.
+    /// Parses the summary line of nextest, libtest, pjdfstest, pytest, Maven Surefire or our own runners.
     fn from_summary(line: &str) -> Self {
         let words: Vec<_> = line.split([' ', ',', ';']).filter(|word| !word.is_empty()).collect();
         let number = |label| words.windows(2).find(|pair| pair[1] == label)?[0].parse().ok();

@@ -168,7 +168,7 @@ pub(super) fn is_silent(nodes: &[NodeReport], name: &str) -> bool {
 /// Lists what is wrong, the worst first.
 fn problems(mountpoint: &str, cluster: &ClusterState, nodes: &[NodeReport]) -> Vec<(Health, String)> {
     let mut problems = Vec::new();
-    problems.extend(cluster.no_quorum.iter().map(|why| (Health::Critical, format!("no quorum: {why}"))));
+    problems.extend(cluster.no_quorum.iter().map(|why| (Health::Critical, why.clone())));
     if cluster.unavailable_pages > 0 {
         let pages = count(cluster.unavailable_pages, "page");
         let text = format!("{pages} unavailable; list the damaged files with: scifs check {mountpoint}");

@@ -61,8 +61,8 @@ impl<'a> ShardContext<'a> {
         self.file.as_ref()
     }
 
-    /// Performs the `Fill` or `Zero` effects of a step up front if they form a run. This is safe because such a page
-    /// had no local data that an earlier effect could read.
+    /// Performs the `Fill` or `Zero` effects of a step up front if they form a run. This is safe because such
+    /// a page had no local data that an earlier effect could read.
     pub(super) fn fill_batch(&mut self, effects: &[Effect], read_only: bool) {
         self.filled = Filled::default();
         for effect in effects {
