@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use roaring::RoaringBitmap;
 
 use super::job::{Failures, Job, Pages, add_pages};
+use super::limits::PLACEMENT_ATTEMPTS;
 use super::wire::{Flush, FlushReply, Outcome, ReplicationError};
 use crate::namespace::Inode;
 use crate::namespace::replicas::{FileExtent, ReplicaOp, ReplicaState, copies};
@@ -59,13 +60,16 @@ impl Job<'_> {
             let is_new = |job: &Self, extent: &FileExtent| job.read(|n| !n.is_recorded(*extent));
             let is_wanted = |job: &Self, extent: &FileExtent| job.read(|n| n.wanted_replicas(extent.0) > 1);
             pending.retain(|extent, _| is_wanted(self, extent));
-            self.place(pending.iter().filter(|(extent, _)| is_new(self, extent)), true)?;
+            // A concurrent truncation may remove the replicas of an extent as soon as they are placed.
+            let mut unplaced: Vec<_> = pending.iter().filter(|(extent, _)| is_new(self, extent)).collect();
+            for _ in 0..PLACEMENT_ATTEMPTS {
+                self.place(unplaced.iter().copied(), true)?;
+                unplaced.retain(|(extent, _)| is_new(self, extent) && is_wanted(self, extent));
+            }
+            // No member is a candidate, or the namespace is full.
+            failures.extend(unplaced.iter().map(|(extent, _)| (extent.0, ReplicationError::Full)));
             let mut targets = Vec::new();
             for extent in pending.keys() {
-                // No member is a candidate, or the namespace is full.
-                if is_new(self, extent) && is_wanted(self, extent) {
-                    failures.insert(extent.0, ReplicationError::Full);
-                }
                 targets.extend(self.replicas_of(*extent).iter().map(|replica| (*extent, replica.member)));
             }
             let (mut changes, mut retry, mut lacking) = (Vec::new(), BTreeSet::new(), BTreeSet::new());

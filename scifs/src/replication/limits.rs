@@ -25,3 +25,6 @@ pub(super) const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The delay before a request to an unreachable member is repeated.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// How often a flush tries to find replicas for an extent before it reports that there is no room.
+pub(super) const PLACEMENT_ATTEMPTS: usize = 8;
