@@ -203,9 +203,9 @@ impl Engine {
             Input::CancelLeave => {
                 self.leaving.take_if(|phase| *phase == LeavePhase::HandingOver);
             }
-            Input::Offer { page, run, to } => {
+            Input::Offer { page, run, to, is_urgent } => {
                 for page in (0..u32::from(run)).map_while(|n| page.offset_in_extent(n)) {
-                    self.send(&mut cx, to, page, Body::Offer);
+                    self.send(&mut cx, to, page, Body::Offer { is_urgent });
                 }
             }
             Input::Close => self.close(&mut cx),
@@ -275,7 +275,7 @@ impl Engine {
             Body::PageQuery => self.on_page_query(cx, from, page.extent()),
             Body::PageList(pages) => self.on_page_list(cx, from, page.extent(), &pages),
             Body::Discard => self.on_discard(cx, from, page),
-            Body::Offer => self.on_offer(cx, page),
+            Body::Offer { .. } => self.on_offer(cx, page),
             Body::Leave(report) => self.on_leave(cx, from, *report),
             Body::LeaveAck => self.on_leave_ack(cx, from),
         }

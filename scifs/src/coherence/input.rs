@@ -46,7 +46,7 @@ pub enum Input {
     /// Cancels a graceful leave. Has no effect after `Close`, until the epoch changes.
     CancelLeave,
     /// Offers `run` pages within one extent to a member that has free memory.
-    Offer { page: PageId, run: u16, to: MemberNo },
+    Offer { page: PageId, run: u16, to: MemberNo, is_urgent: bool },
     /// Ends the handover phase of a graceful leave. Repeated until `Engine::has_handed_over` returns true.
     Close,
     /// Answers `Effect::ContinueRecovery`.

@@ -78,8 +78,9 @@ pub enum Body {
     Discard,
 
     // Graceful leave.
-    /// Invites the receiver to fetch the page. Ignored if the receiver has no free memory.
-    Offer,
+    /// Invites the receiver to fetch the page. Ignored if the receiver has no free memory, which for an
+    /// urgent offer includes most of its reserve.
+    Offer { is_urgent: bool },
     /// To all members: the sender starts no more transactions. Lists the extents the receiver may inherit.
     Leave(Box<Report>),
     /// To the leaving member: all its earlier grants have arrived.

@@ -327,7 +327,9 @@ impl Host {
         let inputs: Vec<_> = new
             .into_iter()
             .filter_map(|(page, state)| match state {
-                HandoverState::SoleCopy => Some(Input::Offer { page: *page, run: 1, to: successor }),
+                HandoverState::SoleCopy => {
+                    Some(Input::Offer { page: *page, run: 1, to: successor, is_urgent: false })
+                }
                 HandoverState::RemoteHome => Some(Input::Evict { page: *page, run: 1 }),
                 HandoverState::Busy => None,
             })

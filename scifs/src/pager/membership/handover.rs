@@ -225,7 +225,7 @@ fn offer_run(shard: &mut ShardContext<'_>, run: Run, to: Option<MemberNo>, retri
     let offered: Vec<_> = remaining.iter().filter(needs_recipient).map(|(page, _)| *page).collect();
     if let Some(to) = to {
         for run in message_runs(&offered) {
-            shard.input(Input::Offer { page: run.first, run: run.pages, to });
+            shard.input(Input::Offer { page: run.first, run: run.pages, to, is_urgent: false });
         }
     }
     for (page, _) in remaining.into_iter().filter(|(_, status)| *status == HandoverState::RemoteHome) {

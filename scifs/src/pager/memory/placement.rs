@@ -26,7 +26,7 @@ pub(crate) enum Room {
     Some,
     /// None, if it is their home.
     Unknown,
-    /// None. The pages may use up to half of its read reserve.
+    /// None. The pages may use most of its read reserve.
     Reserve,
 }
 

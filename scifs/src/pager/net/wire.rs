@@ -135,7 +135,10 @@ fn put_body(to: &mut Writer, body: &Body) {
             to.u8(13);
             to.bool(*keep);
         }
-        Body::Offer => to.u8(14),
+        Body::Offer { is_urgent } => {
+            to.u8(14);
+            to.bool(*is_urgent);
+        }
         Body::Leave(report) => {
             to.u8(15);
             put_report(to, report);
@@ -182,7 +185,7 @@ fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
         11 => Body::Put,
         12 => Body::Report(Box::new(get_report(from)?)),
         13 => Body::Resolve { keep: from.bool()? },
-        14 => Body::Offer,
+        14 => Body::Offer { is_urgent: from.bool()? },
         15 => Body::Leave(Box::new(get_report(from)?)),
         16 => Body::LeaveAck,
         17 => Body::ReportAck,

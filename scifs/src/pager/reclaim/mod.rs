@@ -25,8 +25,8 @@ use super::dispatch::{Admission, Dispatcher};
 use super::error::PagerError;
 use super::file::{FileTable, Run};
 use super::limits::{
-    EVICTING_PAGES_MAX, FULL_HOME_PROBES_MAX, SHARDS, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP,
-    URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
+    EVICTING_PAGES_MAX, EXCHANGE_RESERVE_DIVISOR, FULL_HOME_PROBES_MAX, SHARDS, SPARE_FRAMES_MAX,
+    SPARE_FRAMES_STEP, URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
 };
 use super::memory::watermarks::{
     high_watermark, is_critical, is_exhausted, low_watermark, only_reserve_left, read_reserve,
@@ -187,19 +187,18 @@ impl Reclaimer {
             missing(high_watermark(budget, spill).max(if for_peers { 2 * reserve } else { 0 })).max(urgent);
         let (dispatcher, files, free) = (&self.dispatcher, &*self.files, &*self.free);
         transfers.is_exchanging &= is_critical(memory);
+        let exchange_target = reserve / EXCHANGE_RESERVE_DIVISOR;
+        let is_depleted = memory.available_bytes() < exchange_target;
         // Ignored probes would count as in flight and as refusals, and so hold up an exchange.
-        let may_probe = is_waiting && !transfers.is_exchanging && !is_exhausted(memory);
-        let probes = if may_probe { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
-        let exchange = if transfers.is_exchanging { missing(reserve / 2 + urgent_bytes / 8) } else { 0 };
+        let probes = if is_waiting && !is_depleted { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
+        let exchange = if transfers.is_exchanging { missing(exchange_target) } else { 0 };
         let demand = Demand { pages, urgent, probes, exchange, is_waiting };
         // Parked requests keep waiting if there is enough memory but new ones take it first.
         let progressed = has_released || pages == 0;
         let spills = Spills::new(spill);
-        let (progressed, unmet) =
-            Pass { dispatcher, files, free, clock, transfers, spills, demand, progressed }.run();
+        let progressed = Pass { dispatcher, files, free, clock, transfers, spills, demand, progressed }.run();
         let is_stuck = clock.is_exhausted(memory.status().segments_bytes / PAGE_BYTES as u64);
-        let starts_exchange =
-            (is_stuck || is_waiting && unmet.urgent > 0) && is_exhausted(memory) && !transfers.is_exchanging;
+        let starts_exchange = is_stuck && is_depleted && !transfers.is_exchanging;
         transfers.is_exchanging |= starts_exchange;
         let is_futile = transfers.is_idle() && is_stuck && pages > 0 && !starts_exchange;
         self.queue.end_pass(!transfers.is_idle(), is_futile);

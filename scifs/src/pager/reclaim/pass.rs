@@ -52,8 +52,8 @@ enum Eviction {
 }
 
 impl Pass<'_> {
-    /// Returns the final values of `progressed` and `demand`.
-    pub(super) fn run(mut self) -> (bool, Demand) {
+    /// Returns the final value of `progressed`.
+    pub(super) fn run(mut self) -> bool {
         let status = self.files.memory().status();
         let [resident, budget] = [status.segments_bytes, status.budget_bytes].map(|n| n / PAGE_BYTES as u64);
         let mut allowance =
@@ -78,7 +78,7 @@ impl Pass<'_> {
                 self.evict(run);
             }
         }
-        (self.spills.write(self.dispatcher, self.files.memory()) || self.progressed, self.demand)
+        self.spills.write(self.dispatcher, self.files.memory()) || self.progressed
     }
 
     /// Unmaps the evictable pages of a run and queues them.
@@ -135,7 +135,7 @@ impl Pass<'_> {
                 shard.input(if is_home && room != Room::Reserve {
                     Input::Evict { page, run: pages }
                 } else {
-                    Input::Offer { page, run: pages, to }
+                    Input::Offer { page, run: pages, to, is_urgent: room == Room::Reserve }
                 });
                 self.free.assign(to, u64::from(pages) * PAGE_BYTES as u64);
                 if room == Room::Unknown {

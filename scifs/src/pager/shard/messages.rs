@@ -41,7 +41,7 @@ impl ShardContext<'_> {
         if matches!(message.body, Body::Grant(_)) && self.open_file(message.page).is_none() {
             return self.abort_transfer(from, message.page);
         }
-        let is_offer = matches!(message.body, Body::Put | Body::Offer);
+        let is_offer = matches!(message.body, Body::Put | Body::Offer { .. });
         if is_offer && !self.reserve_offered_frames(from, &message) {
             return;
         }
@@ -106,13 +106,14 @@ impl ShardContext<'_> {
     }
 
     /// Reserves frames for pages that a peer wants to evict to this node. If this fails, the offer is ignored
-    /// and the peer will repeat it. Such pages stay here, so they must not use the read reserve. An `Offer`
-    /// may use half of it, so that the members of a full cluster can still exchange pages.
+    /// and the peer will repeat it. Such pages stay here, so they must not use the read reserve. An urgent
+    /// offer may use most of it, so that the members of a full cluster can still exchange pages.
     fn reserve_offered_frames(&mut self, from: MemberNo, offer: &Message) -> bool {
         let Some(file) = self.file(offer.page) else { return false };
-        let is_full =
-            if offer.body == Body::Put { watermarks::only_reserve_left } else { watermarks::is_critical };
-        let is_full = is_full(self.env.files.memory());
+        let is_full = match offer.body {
+            Body::Offer { is_urgent: true } => watermarks::is_exhausted(self.env.files.memory()),
+            _ => watermarks::only_reserve_left(self.env.files.memory()),
+        };
         (0..u32::from(offer.run)).filter_map(|n| offer.page.offset_in_extent(n)).all(|page| {
             let index = u64::from(page.index);
             if offer.body == Body::Put && self.engine().is_some_and(|engine| engine.can_drop(page, from)) {

@@ -80,7 +80,7 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::Put, vec![11]),
         (Body::Report(Box::new(report)), report_bytes),
         (Body::Resolve { keep: true }, vec![13, 1]),
-        (Body::Offer, vec![14]),
+        (Body::Offer { is_urgent: true }, vec![14, 1]),
         (Body::Leave(Box::new(leave)), leave_bytes),
         (Body::LeaveAck, vec![16]),
         (Body::ReportAck, vec![17]),
