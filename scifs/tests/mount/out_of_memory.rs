@@ -325,3 +325,12 @@ fn overwriting_whole_pages_does_not_fetch_them() {
     assert_eq!(received, 2, "only the ends of the unaligned write need their old contents");
     assert!((0..3).all(|node| std::fs::read(cluster.path(node, "file")).unwrap() == expected));
 }
+
+#[test]
+fn allocation_includes_the_replicas_that_the_cluster_has_nodes_for() {
+    let mut cluster = Cluster::with_options(1, "memory=16M,replicas=2");
+    allocate(&cluster, 0, "alone", FallocateFlags::empty(), 1).unwrap();
+    cluster.add();
+    allocate(&cluster, 0, "file", FallocateFlags::empty(), 1000).unwrap();
+    assert!(cluster.status(1)["memory"]["segments_bytes"].as_u64() >= Some(1000 * PAGE as u64));
+}

@@ -67,7 +67,11 @@ fn apply_mode(
         _ => return Err(Errno::OPNOTSUPP),
     }
     allocate(backend, handle, range, reached)?;
-    if handle.file.is_replicated() { publish::sync_replicas(state, backend, handle.inode) } else { Ok(()) }
+    // Like a write, this succeeds while there are too few nodes for all replicas.
+    match handle.file.is_replicated().then(|| publish::sync_replicas(state, backend, handle.inode)) {
+        Some(Err(Errno::NOSPC)) => Err(Errno::NOSPC),
+        _ => Ok(()),
+    }
 }
 
 /// Gives the holes in a byte range memory. A range that clearly does not fit gets none.
