@@ -136,7 +136,8 @@ class SharedArray(_Base):
             edge = max(options["edgeitems"], 1) if self.size > options["threshold"] else self.size
             axes = [[slice(edge), slice(-edge, None)] if n > 2 * edge else [slice(None)] for n in self.shape]
             for corner in itertools.product(*axes):
-                cast(SharedArray, self[(*corner, ...)]).fetch()
+                index: Any = (*corner, ...)
+                cast(SharedArray, self[index]).fetch()
         return self.view(np.ndarray)
 
     def __repr__(self) -> str:
