@@ -183,12 +183,12 @@ pub(super) const CRITICAL_RESERVE_DIVISOR: u64 = 2;
 pub(super) const METADATA_RESERVE_DIVISOR: u64 = 4;
 
 /// A node of a full cluster keeps this fraction of its read reserve free by moving pages into the reserves of
-/// others. They accept pages while they have more than metadata may use, which is above this and below what new
-/// pages may use. So a member with room always exists, and it has no need to return the pages.
+/// others. They accept pages while they have more than metadata may use, which is above this and below what
+/// new pages may use. So a member with room always exists, and it has no need to return the pages.
 pub(super) const EXCHANGE_RESERVE_DIVISOR: u64 = 8;
 
 /// After this time, a write that waits for memory checks whether its page exists already.
-pub(super) const PROBE_DELAY: Duration = Duration::from_millis(250);
+pub(super) const HOLE_CHECK_DELAY: Duration = Duration::from_millis(250);
 
 /// How long a write waits for memory while no eviction is in progress but other members have room.
 pub(super) const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(500);

@@ -19,10 +19,10 @@ use crate::limits::{FREE_FRAME_RETENTION, PAGE_BYTES};
 /// A page-to-frame map up to this capacity never shrinks, so that a migrating page causes no reallocation.
 const MAP_CAPACITY_KEPT: usize = 16;
 
-/// So many newly freed frames are sorted before any of them is reused.
+/// The number of newly freed frames from which they are sorted before reuse.
 const SORTED_FRAMES_MIN: usize = 16;
 
-/// A sparse private region as large as the budget can become. Callers charge it before taking a frame.
+/// A sparse private region as large as the largest budget. Callers charge the budget before taking a frame.
 pub(super) struct FramePool {
     region: Arc<Region>,
     frames: Mutex<FreeList>,

@@ -2,7 +2,7 @@
 //!
 //! When memory is short, a write to a hole has to wait, but a write to a page that exists does not: it frees
 //! the page's frame on another member, to which reclaim can move a page in turn. A node finds out which it is
-//! by *probing*, that is by fetching the page for reading.
+//! by fetching the page for reading.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use scios::verbs::Fabric;
 use crate::coherence::{Engine, Mode, PageId};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, Run};
-use crate::pager::limits::{PROBE_DELAY, SHARDS, SPILL_LOAD_DELAY_MAX, WRITE_TOTAL_TIMEOUT};
+use crate::pager::limits::{HOLE_CHECK_DELAY, SHARDS, SPILL_LOAD_DELAY_MAX, WRITE_TOTAL_TIMEOUT};
 use crate::pager::memory::{FreeMemory, PASS_INTERVAL, Parked, ReclaimQueue, watermarks};
 use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
@@ -122,12 +122,12 @@ impl Admission {
     /// Returns whether a parked request should be retried, provided that some memory is free.
     pub(crate) fn may_resume(&self, parked: &Parked) -> bool {
         !self.is_blocked_by_reserve(parked.page, parked.mode)
-            || parked.may_probe && self.is_probe_due(parked.started_at)
+            || parked.may_exist && self.is_hole_check_due(parked.started_at)
     }
 
     /// Returns whether waiting for reclaim is unlikely to help a write.
-    fn is_probe_due(&self, started_at: Instant) -> bool {
-        started_at.elapsed() >= PROBE_DELAY
+    fn is_hole_check_due(&self, started_at: Instant) -> bool {
+        started_at.elapsed() >= HOLE_CHECK_DELAY
             || self.shards.local_member().is_some_and(|me| !self.free.others_have_room(me.0))
     }
 
@@ -192,16 +192,18 @@ impl Admission {
         request: PageRequest,
         deferred: &mut DeferredActions,
     ) {
-        let may_probe = request.is_write()
+        let may_exist = request.is_write()
             && started_at.elapsed() < WRITE_TOTAL_TIMEOUT
             && self.shards.inspect(shard_of(page), |engine| was_written(engine, page)) == Some(None);
-        if may_probe && self.is_probe_due(started_at) {
+        if may_exist && self.is_hole_check_due(started_at) {
             if request.file().memory().populate(page.index.into()).is_ok() {
-                return self.shards.with_run(Run::single(page), deferred, |shard| shard.probe(page, request));
+                return self
+                    .shards
+                    .with_run(Run::single(page), deferred, |shard| shard.check_for_hole(page, request));
             }
             mode = Mode::Read;
         }
-        if let Some(rejected) = self.queue.park(Parked::new(page, mode, started_at, may_probe, request)) {
+        if let Some(rejected) = self.queue.park(Parked::new(page, mode, started_at, may_exist, request)) {
             deferred.fail(rejected, PagerError::Full);
         }
     }

@@ -44,7 +44,7 @@ pub(crate) struct Parked {
     pub(crate) page: PageId,
     pub(crate) mode: Mode,
     /// The request is a write, and this node does not know whether the page is a hole.
-    pub(crate) may_probe: bool,
+    pub(crate) may_exist: bool,
     request: PageRequest,
 }
 
@@ -53,19 +53,19 @@ impl Parked {
         page: PageId,
         mode: Mode,
         started_at: Instant,
-        may_probe: bool,
+        may_exist: bool,
         request: PageRequest,
     ) -> Self {
         let parked_at = Instant::now();
         // Reads need no overall timeout: read copies are evictable, so a read always makes progress.
         let started_at = if request.is_write() || mode == Mode::Write { started_at } else { parked_at };
-        Self { parked_at, started_at, page, mode, may_probe, request }
+        Self { parked_at, started_at, page, mode, may_exist, request }
     }
 
     pub(crate) fn has_timed_out(&self, progress: Progress) -> bool {
         let timeout = match (self.mode, progress) {
-            // A write must not fail before a probe has shown that its page is a hole.
-            _ if self.may_probe => READ_PARK_TIMEOUT,
+            // A write must not fail before its page is known to be a hole.
+            _ if self.may_exist => READ_PARK_TIMEOUT,
             (Mode::Read, _) => READ_PARK_TIMEOUT,
             (Mode::Write, Progress::Evicting) => WRITE_PARK_TIMEOUT,
             (Mode::Write, Progress::PeersHaveRoom) => WRITE_STALL_TIMEOUT,

@@ -225,7 +225,7 @@ impl ShardContext<'_> {
     }
 
     /// Fetches a page for reading, and then retries a request to write it.
-    pub(crate) fn probe(&mut self, page: PageId, request: PageRequest) {
+    pub(crate) fn check_for_hole(&mut self, page: PageId, request: PageRequest) {
         if self.serving_engine().is_none() {
             self.deferred.fail(request, PagerError::MembershipEnded);
         } else if !request.file().is_current(page) || !request.file().memory().is_resident(page.index.into())
