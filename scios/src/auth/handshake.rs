@@ -288,8 +288,7 @@ impl Handshake {
         match records {
             None => self.send(step, &plain),
             Some((sealer, _)) => {
-                let mut sealed = Vec::new();
-                sealer.seal(&plain, &mut sealed).map_err(|e| HandshakeError::Crypto(e.to_string()))?;
+                let sealed = sealer.seal(&plain).map_err(|e| HandshakeError::Crypto(e.to_string()))?;
                 self.send(step, &sealed);
             }
         }
@@ -323,12 +322,11 @@ fn rejection(body: &[u8]) -> HandshakeError {
 }
 
 fn open_flag(records: &mut Option<(Sealer, Opener)>, message: Envelope<'_>) -> Result<bool, HandshakeError> {
-    let mut plain = [0; 32];
+    let mut record = message.body.to_vec();
     let flag = match (records, message.mode) {
         (None, Mode::Plain) => message.body,
-        (Some((_, opener)), Mode::Noise) if message.body.len() <= plain.len() => {
-            let bytes = opener.open(message.body, &mut plain).map_err(|_| HandshakeError::Unconfirmed)?;
-            plain.get(..bytes).unwrap_or_default()
+        (Some((_, opener)), Mode::Noise) => {
+            opener.open(&mut record, 0).map_err(|_| HandshakeError::Unconfirmed)?
         }
         _ => return Err(HandshakeError::Unconfirmed),
     };

@@ -11,5 +11,7 @@ mod secret;
 
 pub use handshake::{Established, Handshake, HandshakeError, Progress};
 pub use identity::{Local, Peer};
-pub use noise::{Opener, RECORD_PLAIN_BYTES_MAX, RecordError, Sealer};
+#[cfg(test)]
+pub(crate) use noise::record_layer;
+pub use noise::{Opener, RECORD_BYTES_MAX, RecordError, Sealer};
 pub use secret::{Secret, SecretError};

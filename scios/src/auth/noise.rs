@@ -4,11 +4,13 @@
 //!
 //! A record is a little-endian u16 length followed by ciphertext that ends in a 16-byte tag. The nonce is an
 //! implicit sequence number, so replaying, dropping, reordering or modifying a record makes decryption fail.
+//! Records are Noise transport messages, but are encrypted and decrypted in place.
 
 use std::fmt;
-use std::sync::Arc;
 
-use snow::{Builder, HandshakeState, StatelessTransportState};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use snow::error::StateProblem;
+use snow::{Builder, HandshakeState};
 use thiserror::Error;
 
 use super::secret::Secret;
@@ -21,7 +23,10 @@ const LENGTH_BYTES: usize = 2;
 const NOISE_MESSAGE_BYTES_MAX: usize = 65_535;
 
 /// The maximum plaintext length of a record.
-pub const RECORD_PLAIN_BYTES_MAX: usize = NOISE_MESSAGE_BYTES_MAX - TAG_BYTES;
+const RECORD_PLAIN_BYTES_MAX: usize = NOISE_MESSAGE_BYTES_MAX - TAG_BYTES;
+
+/// The maximum length of a record, including its prefix.
+pub const RECORD_BYTES_MAX: usize = LENGTH_BYTES + NOISE_MESSAGE_BYTES_MAX;
 
 /// The pre-shared key, derived from the secret with HKDF.
 pub(super) struct Psk([u8; PSK_BYTES]);
@@ -66,9 +71,14 @@ impl Exchange {
         Ok(payload)
     }
 
-    pub(super) fn finish(self) -> Result<(Sealer, Opener), snow::Error> {
-        let keys = Arc::new(self.0.into_stateless_transport_mode()?);
-        Ok((Sealer { keys: Arc::clone(&keys), records: 0 }, Opener { keys, records: 0 }))
+    pub(super) fn finish(mut self) -> Result<(Sealer, Opener), snow::Error> {
+        if !self.0.is_handshake_finished() {
+            return Err(StateProblem::HandshakeNotFinished.into());
+        }
+        let (initiator, responder) = self.0.dangerously_get_raw_split();
+        let (own, other) =
+            if self.0.is_initiator() { (initiator, responder) } else { (responder, initiator) };
+        Ok((Sealer(Cipher::new(&own)?), Opener(Cipher::new(&other)?)))
     }
 }
 
@@ -86,34 +96,74 @@ pub enum RecordError {
     Seal,
 }
 
-/// The sending half of an encrypted connection.
-pub struct Sealer {
-    keys: Arc<StatelessTransportState>,
+/// The key and the sequence number of one direction.
+struct Cipher {
+    key: Box<LessSafeKey>,
     records: u64,
 }
 
+impl Cipher {
+    fn new(key: &[u8]) -> Result<Self, snow::Error> {
+        let key = UnboundKey::new(&AES_256_GCM, key).map_err(|_| snow::Error::Input)?;
+        Ok(Self { key: Box::new(LessSafeKey::new(key)), records: 0 })
+    }
+
+    /// Processes the next record with its nonce. The sequence number advances only if that succeeds.
+    fn next_record<T, E>(&mut self, apply: impl FnOnce(&LessSafeKey, Nonce) -> Result<T, E>) -> Option<T> {
+        let next = self.records.checked_add(1)?;
+        let mut nonce = [0; NONCE_LEN];
+        *nonce.last_chunk_mut()? = self.records.to_be_bytes();
+        let result = apply(&self.key, Nonce::assume_unique_for_key(nonce)).ok()?;
+        self.records = next;
+        Some(result)
+    }
+}
+
+impl fmt::Debug for Cipher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cipher").field("records", &self.records).finish_non_exhaustive()
+    }
+}
+
+/// The sending half of an encrypted connection.
+#[derive(Debug)]
+pub struct Sealer(Cipher);
+
 impl Sealer {
-    /// Encrypts `plain` and appends it to `out` as one or more records.
-    pub fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), RecordError> {
-        for chunk in plain.chunks(RECORD_PLAIN_BYTES_MAX) {
-            let bytes = chunk.len() + TAG_BYTES;
-            let length = u16::try_from(bytes).map_err(|_| RecordError::Seal)?;
-            out.extend_from_slice(&length.to_le_bytes());
-            let start = out.len();
-            out.resize(start + bytes, 0);
-            let to = out.get_mut(start..).ok_or(RecordError::Seal)?;
-            self.keys.write_message(self.records, chunk, to).map_err(|_| RecordError::Seal)?;
-            self.records = self.records.checked_add(1).ok_or(RecordError::Seal)?;
+    /// Encrypts `plain` as one or more records.
+    pub fn seal(&mut self, plain: &[u8]) -> Result<Vec<u8>, RecordError> {
+        let mut records = Vec::new();
+        let read = |at: usize, into: &mut [u8]| into.copy_from_slice(&plain[at..][..into.len()]);
+        self.seal_from(plain.len(), read, &mut records)?;
+        Ok(records)
+    }
+
+    /// Encrypts `bytes` of plaintext, which `read` copies from a given offset. Returns the records, which are
+    /// at the start of `buffer`. It only ever grows, so that reusing it does not zero it again.
+    pub fn seal_from<'a>(
+        &mut self,
+        bytes: usize,
+        mut read: impl FnMut(usize, &mut [u8]),
+        buffer: &'a mut Vec<u8>,
+    ) -> Result<&'a [u8], RecordError> {
+        let total = bytes + bytes.div_ceil(RECORD_PLAIN_BYTES_MAX) * (LENGTH_BYTES + TAG_BYTES);
+        buffer.resize(total.max(buffer.len()), 0);
+        let records = buffer.get_mut(..total).ok_or(RecordError::Seal)?;
+        for (index, record) in records.chunks_mut(RECORD_BYTES_MAX).enumerate() {
+            let (length, body) = record.split_first_chunk_mut().ok_or(RecordError::Seal)?;
+            *length = u16::try_from(body.len()).map_err(|_| RecordError::Seal)?.to_le_bytes();
+            let (text, tag) = body.split_last_chunk_mut::<TAG_BYTES>().ok_or(RecordError::Seal)?;
+            read(index * RECORD_PLAIN_BYTES_MAX, text);
+            let seal = |key: &LessSafeKey, nonce| key.seal_in_place_separate_tag(nonce, Aad::empty(), text);
+            tag.copy_from_slice(self.0.next_record(seal).ok_or(RecordError::Seal)?.as_ref());
         }
-        Ok(())
+        Ok(records)
     }
 }
 
 /// The receiving half of an encrypted connection.
-pub struct Opener {
-    keys: Arc<StatelessTransportState>,
-    records: u64,
-}
+#[derive(Debug)]
+pub struct Opener(Cipher);
 
 impl Opener {
     /// Returns the total length of the record at the start of `bytes`, or `None` if its prefix is incomplete.
@@ -126,25 +176,28 @@ impl Opener {
         Ok(Some(LENGTH_BYTES + length))
     }
 
-    /// Decrypts one complete record and returns the plaintext length. `into` must be large enough.
-    pub fn open(&mut self, record: &[u8], into: &mut [u8]) -> Result<usize, RecordError> {
-        let sealed = record.get(LENGTH_BYTES..).ok_or(RecordError::Length(record.len()))?;
-        let bytes = self.keys.read_message(self.records, sealed, into).map_err(|_| RecordError::Open)?;
-        self.records = self.records.checked_add(1).ok_or(RecordError::Open)?;
-        Ok(bytes)
+    /// Decrypts the record `buffer[start..]` to the start of `buffer`, and returns the plaintext.
+    pub fn open<'a>(&mut self, buffer: &'a mut [u8], start: usize) -> Result<&'a [u8], RecordError> {
+        let ciphertext = start + LENGTH_BYTES..;
+        let open = |key: &LessSafeKey, nonce| key.open_within(nonce, Aad::empty(), buffer, ciphertext);
+        Ok(self.0.next_record(open).ok_or(RecordError::Open)?)
     }
 }
 
-impl fmt::Debug for Sealer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sealer").field("records", &self.records).finish_non_exhaustive()
-    }
+#[cfg(test)]
+fn exchanged() -> (Exchange, Exchange) {
+    let psk = Psk::derive(&Secret::from_bytes(b"0123456789abcdef"));
+    let (mut a, mut b) = (Exchange::initiator(&psk).unwrap(), Exchange::responder(&psk).unwrap());
+    b.read(&a.write(b"").unwrap()).unwrap();
+    a.read(&b.write(b"").unwrap()).unwrap();
+    (a, b)
 }
 
-impl fmt::Debug for Opener {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Opener").field("records", &self.records).finish_non_exhaustive()
-    }
+/// Returns the two ends of one direction of a connection.
+#[cfg(test)]
+pub(crate) fn record_layer() -> (Sealer, Opener) {
+    let (a, b) = exchanged();
+    (a.finish().unwrap().0, b.finish().unwrap().1)
 }
 
 #[cfg(test)]
@@ -162,11 +215,13 @@ mod tests {
         let answer = b.write(b"answer").unwrap();
         assert_eq!(a.read(&answer).unwrap(), b"answer");
         let ((mut sealer, _), (_, mut opener)) = (a.finish().unwrap(), b.finish().unwrap());
-        let mut record = Vec::new();
-        sealer.seal(b"record", &mut record).unwrap();
-        let mut plain = [0; 64];
-        assert_eq!(opener.open(&record, &mut plain), Ok(6));
+        let record = sealer.seal(b"record").unwrap();
+        assert_eq!(open(&mut opener, &record).unwrap(), b"record");
         (hello, answer, record)
+    }
+
+    fn open(opener: &mut Opener, record: &[u8]) -> Result<Vec<u8>, RecordError> {
+        opener.open(&mut record.to_vec(), 0).map(<[u8]>::to_vec)
     }
 
     fn hex(bytes: &[u8]) -> String {
@@ -188,45 +243,43 @@ mod tests {
     }
 
     #[test]
-    fn records_decrypt_only_intact_and_in_order() {
+    fn an_unfinished_exchange_yields_no_keys() {
         let psk = Psk::derive(&Secret::from_bytes(b"0123456789abcdef"));
-        let (mut a, mut b) = (Exchange::initiator(&psk).unwrap(), Exchange::responder(&psk).unwrap());
-        b.read(&a.write(b"").unwrap()).unwrap();
-        a.read(&b.write(b"").unwrap()).unwrap();
-        let ((mut sealer, mut own), (_, mut opener)) = (a.finish().unwrap(), b.finish().unwrap());
-        let mut records = [const { Vec::new() }; 3];
-        for record in &mut records {
-            sealer.seal(&[7; 100], record).unwrap();
-        }
-        let mut plain = [0; 200];
-        let [first, second, third] = records;
-        assert_eq!(opener.open(&second, &mut plain), Err(RecordError::Open), "skipped");
-        assert_eq!(opener.open(&first, &mut plain), Ok(100));
-        assert_eq!(opener.open(&first, &mut plain), Err(RecordError::Open), "replayed");
-        assert_eq!(own.open(&second, &mut plain), Err(RecordError::Open), "reflected");
-        assert_eq!(opener.open(&second, &mut plain), Ok(100));
-        let truncated = third.get(..third.len() - 1).unwrap();
-        assert_eq!(opener.open(truncated, &mut plain), Err(RecordError::Open), "truncated");
-        assert_eq!(opener.open(&third, &mut plain), Ok(100));
+        assert!(Exchange::initiator(&psk).unwrap().finish().is_err());
     }
 
     #[test]
-    fn long_plaintext_is_split_into_records() {
-        let psk = Psk::derive(&Secret::from_bytes(b"0123456789abcdef"));
-        let (mut a, mut b) = (Exchange::initiator(&psk).unwrap(), Exchange::responder(&psk).unwrap());
-        b.read(&a.write(b"").unwrap()).unwrap();
-        a.read(&b.write(b"").unwrap()).unwrap();
-        let ((mut sealer, _), (_, mut opener)) = (a.finish().unwrap(), b.finish().unwrap());
-        let long: Vec<u8> = (0..200_000u32).map(|i| (i % 249) as u8).collect();
-        let mut sealed = Vec::new();
-        sealer.seal(&long, &mut sealed).unwrap();
-        let (mut rest, mut opened, mut plain) = (sealed.as_slice(), Vec::new(), vec![0; 65_535]);
-        while let Some(bytes) = Opener::record_bytes(rest).unwrap() {
-            let got = opener.open(&rest[..bytes], &mut plain).unwrap();
-            opened.extend_from_slice(&plain[..got]);
-            rest = &rest[bytes..];
+    fn records_decrypt_only_intact_and_in_order() {
+        let (a, b) = exchanged();
+        let ((mut sealer, mut own), (_, mut opener)) = (a.finish().unwrap(), b.finish().unwrap());
+        let [first, second, third] = [(); 3].map(|()| sealer.seal(&[7; 100]).unwrap());
+        let (plain, failed) = (Ok(vec![7; 100]), Err(RecordError::Open));
+        assert_eq!(open(&mut own, &first), failed, "reflected");
+        assert_eq!(open(&mut opener, &second), failed, "skipped");
+        assert_eq!(open(&mut opener, &first), plain);
+        assert_eq!(open(&mut opener, &first), failed, "replayed");
+        assert_eq!(open(&mut opener, &second), plain);
+        for length in 0..third.len() {
+            assert_eq!(open(&mut opener, &third[..length]), failed, "truncated");
         }
-        assert!(opened == long);
+        assert_eq!(open(&mut opener, &third), plain);
         assert_eq!(Opener::record_bytes(&[16, 0]), Err(RecordError::Length(16)));
+    }
+
+    #[test]
+    fn long_plaintext_is_split_into_noise_transport_messages() {
+        let long: Vec<u8> = (0..200_000u32).map(|i| (i % 249) as u8).collect();
+        let (initiator, responder) = exchanged();
+        for (sender, receiver) in [exchanged(), (responder, initiator)] {
+            let sealed = sender.finish().unwrap().0.seal(&long).unwrap();
+            let mut noise = receiver.0.into_transport_mode().unwrap();
+            let (mut rest, mut opened, mut plain) = (sealed.as_slice(), Vec::new(), vec![0; 65_535]);
+            while let Some(bytes) = Opener::record_bytes(rest).unwrap() {
+                let length = noise.read_message(&rest[LENGTH_BYTES..bytes], &mut plain).unwrap();
+                opened.extend_from_slice(&plain[..length]);
+                rest = &rest[bytes..];
+            }
+            assert!(opened == long);
+        }
     }
 }

@@ -49,13 +49,10 @@ fn run(
 fn exchange_one_record(a: Established, b: Established) {
     assert_eq!(a.records.is_some(), b.records.is_some());
     if let (Some((mut sealer, _)), Some((_, mut opener))) = (a.records, b.records) {
-        let mut sealed = Vec::new();
-        sealer.seal(b"frames", &mut sealed).unwrap();
+        let mut sealed = sealer.seal(b"frames").unwrap();
         assert_eq!(Opener::record_bytes(&sealed), Ok(Some(sealed.len())));
-        let mut plain = [0; 64];
-        assert_eq!(opener.open(&sealed, &mut plain), Ok(6));
-        assert_eq!(&plain[..6], b"frames");
-        assert!(opener.open(&sealed, &mut plain).is_err(), "replayed record must be rejected");
+        assert_eq!(opener.open(&mut sealed.clone(), 0).unwrap(), b"frames");
+        assert!(opener.open(&mut sealed, 0).is_err(), "replayed record must be rejected");
     }
 }
 

@@ -1,12 +1,20 @@
 //! A connection's receive buffer and incremental frame decoder. The buffer has a fixed size, and the decoder
 //! does no I/O so that it can be fuzzed.
+//!
+//! Records are decrypted in place. Each moves towards the front, to follow the plaintext before it:
+//!
+//! ```text
+//! | consumed | plaintext | gap | records | free |
+//!            start       end   sealed    received
+//! ```
 
 use super::frame::{Bye, FrameError, Header, LEAD_BYTES};
+use crate::auth::{Opener, RECORD_BYTES_MAX, RecordError};
 use crate::limits::{MESSAGE_BYTES_MAX, PAGE_BYTES, RECEIVE_BUFFER_BYTES};
 
 /// The largest unit that must be buffered contiguously: a header plus a message.
 const WHOLE_BYTES_MAX: usize = super::frame::HEADER_BYTES_MAX + MESSAGE_BYTES_MAX;
-const _: () = assert!(RECEIVE_BUFFER_BYTES >= 2 * WHOLE_BYTES_MAX);
+const _: () = assert!(RECEIVE_BUFFER_BYTES >= 2 * WHOLE_BYTES_MAX + RECORD_BYTES_MAX);
 
 /// An item produced by the decoder.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,6 +30,10 @@ pub struct Inbox {
     first: usize,
     start: usize,
     end: usize,
+    /// Without an opener, these two equal `end`.
+    sealed: usize,
+    received: usize,
+    opener: Option<Opener>,
 }
 
 impl std::fmt::Debug for Inbox {
@@ -32,32 +44,50 @@ impl std::fmt::Debug for Inbox {
 
 impl Default for Inbox {
     fn default() -> Self {
-        // Zeroed allocations are faulted in lazily, so unused parts of the buffer cost no memory.
-        let buffer: Box<[u8]> = vec![0; RECEIVE_BUFFER_BYTES + PAGE_BYTES].into();
-        // Choose the start so that page data lands page-aligned, which lets the kernel copy it faster.
-        let first = (buffer.as_ptr().addr() + LEAD_BYTES).wrapping_neg() % PAGE_BYTES;
-        Self { buffer, first, start: first, end: first }
+        Self::new(None)
     }
 }
 
 impl Inbox {
-    /// Returns the free space to receive into. Never empty if `next_frame` was called until it returned
-    /// `None`.
+    pub(super) fn new(opener: Option<Opener>) -> Self {
+        // Zeroed allocations are faulted in lazily, so unused parts of the buffer cost no memory.
+        let buffer: Box<[u8]> = vec![0; RECEIVE_BUFFER_BYTES + PAGE_BYTES].into();
+        // Choose the start so that page data lands page-aligned, which lets the kernel copy it faster.
+        let first = (buffer.as_ptr().addr() + LEAD_BYTES).wrapping_neg() % PAGE_BYTES;
+        Self { buffer, first, start: first, end: first, sealed: first, received: first, opener }
+    }
+
+    /// Returns the free space to receive into. Never empty if all complete records and frames were consumed.
     pub fn spare(&mut self) -> &mut [u8] {
-        if self.start == self.end {
-            self.start = self.first;
-            self.end = self.first;
-        } else if self.buffer.len() - self.end < WHOLE_BYTES_MAX {
+        if self.is_empty() || self.buffer.len() - self.received < WHOLE_BYTES_MAX {
+            let end = self.first + (self.end - self.start);
             self.buffer.copy_within(self.start..self.end, self.first);
-            self.end -= self.start - self.first;
-            self.start = self.first;
+            self.buffer.copy_within(self.sealed..self.received, end);
+            self.received = end + (self.received - self.sealed);
+            (self.start, self.end, self.sealed) = (self.first, end, end);
         }
-        self.buffer.get_mut(self.end..).unwrap_or_default()
+        self.buffer.get_mut(self.received..).unwrap_or_default()
     }
 
     /// Commits `bytes` bytes written to `spare`.
     pub fn filled(&mut self, bytes: usize) {
-        self.end = (self.end + bytes).min(self.buffer.len());
+        self.received = (self.received + bytes).min(self.buffer.len());
+        if self.opener.is_none() {
+            (self.end, self.sealed) = (self.received, self.received);
+        }
+    }
+
+    /// Decrypts the next record. Returns false if no complete record is buffered.
+    pub(super) fn open_record(&mut self) -> Result<bool, RecordError> {
+        let Some(opener) = &mut self.opener else { return Ok(false) };
+        let records = self.buffer.get(self.sealed..self.received).unwrap_or_default();
+        let Some(bytes) = Opener::record_bytes(records)?.filter(|bytes| *bytes <= records.len()) else {
+            return Ok(false);
+        };
+        let up_to_record = self.buffer.get_mut(self.end..self.sealed + bytes).unwrap_or_default();
+        self.end += opener.open(up_to_record, self.sealed - self.end)?.len();
+        self.sealed += bytes;
+        Ok(true)
     }
 
     /// Copies in as much of `bytes` as fits and returns the number of bytes copied.
@@ -73,7 +103,7 @@ impl Inbox {
 
     /// Returns true if no data is buffered.
     pub fn is_empty(&self) -> bool {
-        self.start == self.end
+        self.start == self.end && self.sealed == self.received
     }
 
     /// Decodes the next frame. Returns `None` if more data is needed.
@@ -132,6 +162,35 @@ mod tests {
             let Ok(Some(Frame::Message(message))) = inbox.next_frame() else { panic!("no message") };
             let (_, page) = message.split_at(head_bytes);
             assert!(page == [2; PAGE_BYTES] && page.as_ptr().addr().is_multiple_of(PAGE_BYTES));
+        }
+    }
+
+    #[test]
+    fn encrypted_frames_survive_any_split_into_records_and_segments() {
+        let sizes = [MESSAGE_BYTES_MAX, 1, 4096, MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX, 77].repeat(3);
+        let message = |bytes: usize| (0..bytes).map(|i| (i % 251) as u8).collect::<Vec<u8>>();
+        let frame = |bytes: &usize| {
+            [Header::Message { bytes: *bytes as u32 }.encode().bytes(), &message(*bytes)].concat()
+        };
+        let plain: Vec<u8> = sizes.iter().flat_map(frame).collect();
+        for (record, segment) in
+            [(7, 100_003), (1000, 1), (50_001, 65_537), (plain.len(), 3001), (plain.len(), 1 << 20)]
+        {
+            let (mut sealer, opener) = crate::auth::record_layer();
+            let stream: Vec<u8> = plain.chunks(record).flat_map(|part| sealer.seal(part).unwrap()).collect();
+            let (mut inbox, mut rest, mut expected) =
+                (Inbox::new(Some(opener)), stream.as_slice(), sizes.iter());
+            while !rest.is_empty() {
+                let put = inbox.put(&rest[..rest.len().min(segment)]);
+                assert!(put > 0, "buffer is full but yields no frame");
+                rest = &rest[put..];
+                while inbox.open_record().unwrap() {
+                    while let Some(frame) = inbox.next_frame().unwrap() {
+                        assert!(frame == Frame::Message(&message(*expected.next().unwrap())));
+                    }
+                }
+            }
+            assert!(expected.next().is_none() && inbox.is_empty(), "{record}, {segment}");
         }
     }
 

@@ -19,9 +19,6 @@ use crate::limits::SEND_QUEUE_BYTES_MAX;
 use crate::memory::{RegionSlice, coalesce, send_gather};
 use crate::verbs::SendError;
 
-/// Encryption buffers are shrunk to this size after a large frame.
-const SCRATCH_KEPT_BYTES: usize = 128 << 10;
-
 /// Maximum size of the frames deferred for piggybacking.
 const DEFERRED_BYTES_MAX: usize = 1024;
 
@@ -56,9 +53,28 @@ pub(super) struct Frames<'a> {
 }
 
 impl Frames<'_> {
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let [first, second] = self.heads;
         first.len() + second.len() + body_bytes(self.body) + self.tail.len()
+    }
+
+    /// Fills `into` with the bytes from `offset` on.
+    pub(super) fn read_at(&self, mut offset: usize, mut into: &mut [u8]) {
+        // Given the length of the next part, returns the offset in it to copy from, and the destination.
+        let mut advance = |bytes: usize| {
+            let skipped = offset.min(bytes);
+            offset -= skipped;
+            (skipped, into.split_off_mut(..into.len().min(bytes - skipped)).unwrap_or_default())
+        };
+        let copy =
+            |part: &[u8], (from, to): (usize, &mut [u8])| to.copy_from_slice(&part[from..][..to.len()]);
+        self.heads.iter().for_each(|head| copy(head, advance(head.len())));
+        for slice in self.body {
+            let (from, to) = advance(slice.bytes());
+            // Cannot fail: the range is within the slice.
+            let _ = slice.part(from, to.len()).and_then(|part| part.read_to(to));
+        }
+        copy(self.tail, advance(self.tail.len()));
     }
 }
 
@@ -102,8 +118,7 @@ struct Outbox {
     /// Encoded frames waiting to be piggybacked on the next frame or flushed.
     deferred: Vec<u8>,
     sealer: Option<Sealer>,
-    /// Scratch buffers for the plaintext and ciphertext of an encrypted send.
-    plain: Vec<u8>,
+    /// The buffer in which a send is encrypted.
     sealed: Vec<u8>,
     /// Receives bypass epoll. The socket is then registered only while the send queue is non-empty.
     epoll_bypassed: bool,
@@ -234,11 +249,18 @@ impl Link {
     }
 
     fn transmit_frames(&self, outbox: &mut Outbox, frames: Frames<'_>) {
-        if outbox.sealer.is_some() {
-            self.transmit_sealed(outbox, frames);
-        } else {
-            self.transmit_plain(outbox, frames);
+        let Some(sealer) = &mut outbox.sealer else { return self.transmit_plain(outbox, frames) };
+        let mut buffer = std::mem::take(&mut outbox.sealed);
+        match sealer.seal_from(frames.bytes(), |offset, into| frames.read_at(offset, into), &mut buffer) {
+            Ok(records) => {
+                self.transmit_plain(outbox, Frames { heads: [records, &[]], body: &[], tail: &[] })
+            }
+            Err(error) => {
+                tracing::error!(peer = %self.peer, %error, "cannot encrypt; closing the connection");
+                self.fail(outbox, Errno::IO);
+            }
         }
+        outbox.sealed = buffer;
     }
 
     fn transmit_plain(&self, outbox: &mut Outbox, frames: Frames<'_>) {
@@ -285,35 +307,6 @@ impl Link {
         }
         send_gather(self.socket.as_fd(), [first, second], body, tail)
             .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
-    }
-
-    fn transmit_sealed(&self, outbox: &mut Outbox, frames: Frames<'_>) {
-        let Outbox { plain, sealed, sealer, .. } = outbox;
-        plain.clear();
-        sealed.clear();
-        for head in frames.heads {
-            plain.extend_from_slice(head);
-        }
-        for slice in frames.body {
-            let start = plain.len();
-            plain.resize(start + slice.bytes(), 0);
-            if let Some(into) = plain.get_mut(start..) {
-                // Cannot fail: the lengths are equal.
-                let _ = slice.read_to(into);
-            }
-        }
-        plain.extend_from_slice(frames.tail);
-        let Some(sealer) = sealer else { return };
-        if let Err(error) = sealer.seal(plain, sealed) {
-            tracing::error!(peer = %self.peer, %error, "cannot encrypt; closing the connection");
-            self.fail(outbox, Errno::IO);
-            return;
-        }
-        let sealed = std::mem::take(&mut outbox.sealed);
-        self.transmit_plain(outbox, Frames { heads: [&sealed, &[]], body: &[], tail: &[] });
-        outbox.sealed = sealed;
-        outbox.plain.shrink_to(SCRATCH_KEPT_BYTES);
-        outbox.sealed.shrink_to(SCRATCH_KEPT_BYTES);
     }
 
     /// Records a send error and shuts the socket down. The receive side then sees EOF and tears the

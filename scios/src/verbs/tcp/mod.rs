@@ -11,7 +11,6 @@ mod link;
 mod poll;
 mod queue;
 mod receiver;
-mod sealed;
 mod shared;
 mod stream;
 

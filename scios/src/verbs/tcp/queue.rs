@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 
 use super::link::Frames;
 use crate::limits::SEND_QUEUE_BYTES_MAX;
-use crate::memory::RegionSlice;
 
 /// Chunk size, and thus the maximum length of one `send` during a flush.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -46,44 +45,13 @@ impl SendQueue {
 
     /// Appends `frames`, omitting the first `skip` bytes, which have already been sent.
     pub(super) fn push_frames(&mut self, frames: Frames<'_>, skip: usize) {
-        let mut skip = skip;
-        let mut skipped = |bytes: usize| {
-            let len = skip.min(bytes);
-            skip -= len;
-            len
-        };
-        for head in frames.heads {
-            self.push(head.get(skipped(head.len())..).unwrap_or_default());
-        }
-        for slice in frames.body {
-            self.push_slice(slice, skipped(slice.bytes()));
-        }
-        self.push(frames.tail.get(skipped(frames.tail.len())..).unwrap_or_default());
-    }
-
-    fn push(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
+        let (mut offset, end) = (skip, frames.bytes());
+        while offset < end {
             let tail_space = self.tail_space();
-            let (part, rest) = bytes.split_at(tail_space.len().min(bytes.len()));
-            if let Some(into) = tail_space.get_mut(..part.len()) {
-                into.copy_from_slice(part);
-            }
-            self.commit(part.len());
-            bytes = rest;
-        }
-    }
-
-    fn push_slice(&mut self, slice: &RegionSlice, from: usize) {
-        let mut from = from;
-        while from < slice.bytes() {
-            let tail_space = self.tail_space();
-            let len = tail_space.len().min(slice.bytes() - from);
-            if let (Ok(part), Some(into)) = (slice.part(from, len), tail_space.get_mut(..len)) {
-                // Cannot fail: the lengths are equal.
-                let _ = part.read_to(into);
-            }
-            self.commit(len);
-            from += len;
+            let bytes = tail_space.len().min(end - offset);
+            frames.read_at(offset, &mut tail_space[..bytes]);
+            self.commit(bytes);
+            offset += bytes;
         }
     }
 

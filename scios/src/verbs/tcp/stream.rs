@@ -9,7 +9,6 @@ use rustix::net::RecvFlags;
 use super::frame::{Bye, FrameError};
 use super::inbox::{Frame, Inbox};
 use super::link::Link;
-use super::sealed::SealedInbox;
 use crate::auth::{Opener, RecordError};
 use crate::verbs::{DownReason, Event, Handler};
 
@@ -43,13 +42,11 @@ pub(super) struct Stream {
     pub(super) blocking: bool,
     socket: Arc<OwnedFd>,
     inbox: Inbox,
-    sealed: Option<SealedInbox>,
 }
 
 impl Stream {
     pub(super) fn new(link: Arc<Link>, socket: Arc<OwnedFd>, opener: Option<Opener>) -> Self {
-        let sealed = opener.map(SealedInbox::new);
-        Self { link, blocking: false, socket, inbox: Inbox::default(), sealed }
+        Self { link, blocking: false, socket, inbox: Inbox::new(opener) }
     }
 
     /// Processes data that was received together with the last handshake message.
@@ -60,11 +57,7 @@ impl Stream {
     ) -> Result<(), CloseCause> {
         let mut rest = bytes;
         while !rest.is_empty() {
-            let copied = match &mut self.sealed {
-                Some(sealed) => sealed.put(rest),
-                None => self.inbox.put(rest),
-            };
-            rest = rest.get(copied..).unwrap_or_default();
+            rest = rest.get(self.inbox.put(rest)..).unwrap_or_default();
             self.deliver_all(handler)?;
         }
         Ok(())
@@ -108,11 +101,6 @@ impl Stream {
     #[inline(always)]
     fn receive_bytes(&mut self, wait: bool) -> Result<usize, Errno> {
         let flags = if wait { RecvFlags::empty() } else { RecvFlags::DONTWAIT };
-        if let Some(sealed) = &mut self.sealed {
-            let received = rustix::net::recv(&*self.socket, sealed.spare(), flags)?.0;
-            sealed.filled(received);
-            return Ok(received);
-        }
         let received = rustix::net::recv(&*self.socket, self.inbox.spare(), flags)?.0;
         self.inbox.filled(received);
         Ok(received)
@@ -131,10 +119,7 @@ impl Stream {
 
     fn deliver_all(&mut self, handler: &dyn Handler) -> Result<(), CloseCause> {
         loop {
-            let opened = match &mut self.sealed {
-                Some(sealed) => sealed.open_into(&mut self.inbox)?,
-                None => false,
-            };
+            let opened = self.inbox.open_record()?;
             self.deliver(handler)?;
             if !opened {
                 return Ok(());
