@@ -7,6 +7,7 @@
 //! parked for as long as it makes progress. Metadata cannot be evicted, so pages make room for it.
 
 mod clock;
+mod exchange;
 mod pass;
 mod spills;
 mod transfers;
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
 
 use self::clock::Clock;
+use self::exchange::Exchange;
 use self::pass::{Demand, Pass};
 use self::spills::Spills;
 use self::transfers::Transfers;
@@ -25,11 +27,11 @@ use super::dispatch::{Admission, Dispatcher};
 use super::error::PagerError;
 use super::file::{FileTable, Run};
 use super::limits::{
-    EVICTING_PAGES_MAX, EXCHANGE_RESERVE_DIVISOR, FULL_HOME_PROBES_MAX, SHARDS, SPARE_FRAMES_MAX,
-    SPARE_FRAMES_STEP, URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
+    EVICTING_PAGES_MAX, FULL_HOME_PROBES_MAX, SHARDS, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP,
+    URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
 };
 use super::memory::watermarks::{
-    high_watermark, is_critical, is_exhausted, low_watermark, only_reserve_left, read_reserve,
+    high_watermark, is_exhausted, low_watermark, only_reserve_left, read_reserve,
 };
 use super::memory::{FreeMemory, PASS_INTERVAL, Parked, Progress, ReclaimQueue};
 use super::shard::{DeferredActions, ShardContext, Shards, shard_of};
@@ -41,7 +43,7 @@ pub(super) struct Reclaimer {
     admission: Arc<Admission>,
     files: Arc<FileTable>,
     free: Arc<FreeMemory>,
-    state: Mutex<(Clock, Transfers)>,
+    state: Mutex<(Clock, Transfers, Exchange)>,
 }
 
 impl Reclaimer {
@@ -163,7 +165,7 @@ impl Reclaimer {
     /// accept pages from other members.
     pub(super) fn reclaim(&self, is_waiting: bool, for_peers: bool) -> bool {
         let (memory, mut state) = (self.files.memory(), self.state.lock());
-        let (clock, transfers) = &mut *state;
+        let (clock, transfers, exchange) = &mut *state;
         let remaining = |run: Run| {
             let count =
                 |shard: &mut ShardContext<'_>| run.iter().filter(|page| shard.is_unmapped(*page)).count();
@@ -186,23 +188,19 @@ impl Reclaimer {
         let pages =
             missing(high_watermark(budget, spill).max(if for_peers { 2 * reserve } else { 0 })).max(urgent);
         let (dispatcher, files, free) = (&self.dispatcher, &*self.files, &*self.free);
-        transfers.is_exchanging &= is_critical(memory);
-        let exchange_target = reserve / EXCHANGE_RESERVE_DIVISOR;
-        let is_depleted = memory.available_bytes() < exchange_target;
-        // Ignored probes would count as in flight and as refusals, and so hold up an exchange.
-        let probes = if is_waiting && !is_depleted { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
-        let exchange = if transfers.is_exchanging { missing(exchange_target) } else { 0 };
-        let demand = Demand { pages, urgent, probes, exchange, is_waiting };
+        let exchanged = missing(exchange.begin_pass(memory));
+        let probes =
+            if is_waiting && exchange.allows_probes() { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
+        let demand = Demand { pages, urgent, probes, exchange: exchanged, is_waiting };
         // Parked requests keep waiting if there is enough memory but new ones take it first.
         let progressed = has_released || pages == 0;
         let spills = Spills::new(spill);
         let progressed = Pass { dispatcher, files, free, clock, transfers, spills, demand, progressed }.run();
-        let is_stuck = clock.is_exhausted(memory.status().segments_bytes / PAGE_BYTES as u64);
-        let starts_exchange = is_stuck && is_depleted && !transfers.is_exchanging;
-        transfers.is_exchanging |= starts_exchange;
-        let is_futile = transfers.is_idle() && is_stuck && pages > 0 && !starts_exchange;
-        self.queue.end_pass(!transfers.is_idle(), is_futile);
-        progressed || !transfers.is_idle() || !is_stuck || starts_exchange
+        let is_stuck = clock.is_exhausted(memory.status().segments_bytes / PAGE_BYTES as u64)
+            && !exchange.try_start()
+            && transfers.is_idle();
+        self.queue.end_pass(!transfers.is_idle(), is_stuck && pages > 0);
+        progressed || !is_stuck
     }
 }
 

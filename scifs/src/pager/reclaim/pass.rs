@@ -23,7 +23,7 @@ pub(super) struct Demand {
     pub(super) urgent: usize,
     /// How many of them may go to a member that seems to be full, since it may have freed memory.
     pub(super) probes: usize,
-    /// How many of them may go into the read reserve of any member. See `Transfers::is_exchanging`.
+    /// How many of them may go into the read reserve of any member. See [`super::exchange`].
     pub(super) exchange: usize,
     /// A request is waiting, so the hand may make a whole revolution.
     pub(super) is_waiting: bool,

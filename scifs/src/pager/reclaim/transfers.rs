@@ -13,9 +13,6 @@ pub(super) struct Transfers {
     in_flight: Vec<Transfer>,
     /// When each member last ignored an eviction. A full member does so, and announces it only later.
     refusals: FxHashMap<MemberNo, Instant>,
-    /// Pages that this node took from a full cluster have used up its read reserve. It makes room by moving
-    /// others into the frames that they left behind, until half of the reserve is free again.
-    pub(super) is_exchanging: bool,
     /// The number of evictions so far.
     pub(super) count: usize,
 }
