@@ -24,8 +24,8 @@ pub enum Why {
     )]
     Untrusted,
     #[error(
-        "this user cannot create a userfaultfd; as root, run chmod 666 /dev/userfaultfd or \
-         sysctl vm.unprivileged_userfaultfd=1; or, if the program passes no mapped memory to system calls, \
+        "this user cannot create a userfaultfd; if you trust all users of this machine, run chmod 666 \
+         /dev/userfaultfd as root; or, if the program passes no mapped memory to system calls, \
          use scifs exec --user-mode-only or set SCIFS_USER_MODE_ONLY=1"
     )]
     NoUserfault,
