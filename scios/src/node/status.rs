@@ -89,7 +89,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         no_quorum: match &cluster.quorum {
             Quorum::Reached => None,
             lost @ Quorum::Lost { .. } => {
-                Some(format!("{lost}; if they are gone for good, see: scifs recover {}", config.name))
+                Some(format!("{lost}; if they are gone for good, see: scifs recover --help"))
             }
         },
         voters_settled: cluster.voters_settled,
