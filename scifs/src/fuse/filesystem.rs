@@ -113,7 +113,7 @@ impl Filesystem for SciFs {
             backend.interrupt(id);
             // Applications do not repeat an unlock or a close after EINTR, so a release normally continues.
             if backend.is_isolated() {
-                self.state.releases.complete(id, Err(Errno::IO));
+                self.state.uninterruptible.complete(id, Err(Errno::IO));
             }
         }
         // The request may not have started waiting yet, or this node may lose its lease before the request is

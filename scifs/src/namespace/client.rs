@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::bounded;
 use parking_lot::RwLock;
-use scios::cluster::{Outcome, ProposeError, StateMachine};
+use scios::cluster::{Outcome, ProposeError, Quorum, StateMachine};
 use scios::node::AnyCluster;
 use scios::rpc::{CallError, Incoming, Listener, Responder, Rpc, Service};
 use scios::{Nanos, NodeId};
@@ -108,7 +108,7 @@ impl NamespaceClient {
         let bytes = command.encode().map_err(|error| protocol_error(error.to_string()))?;
         let started = Instant::now();
         let outcome = loop {
-            let left = self.timeout.saturating_sub(started.elapsed());
+            let left = self.outage_time_left(OPERATION)?.min(self.timeout.saturating_sub(started.elapsed()));
             match self.cluster(OPERATION)?.propose_and_wait(bytes.clone(), left) {
                 Err(ProposeError::TooMany { .. }) if started.elapsed() < self.timeout => {
                     thread::sleep(RETRY_DELAY)
@@ -149,6 +149,7 @@ impl NamespaceClient {
         let started = Instant::now();
         let mut last_error = "there is no leader".to_owned();
         while started.elapsed() < self.timeout {
+            self.outage_time_left(OPERATION)?;
             let cluster_id = self.cluster(OPERATION)?.view().cluster;
             let local_id = self.rpc.fabric().id();
             let reply = match self.serve_query(local_id, query) {
@@ -188,6 +189,18 @@ impl NamespaceClient {
             waited_ms: started.elapsed().as_millis() as u64,
             error: last_error,
         })
+    }
+
+    /// Returns how much longer operations wait for a quorum, or fails. The timeout runs from the loss of the
+    /// quorum, because it would otherwise be multiplied by the number of calls that a program makes.
+    fn outage_time_left(&self, operation: &'static str) -> Result<Duration, NamespaceError> {
+        let cluster = self.cluster(operation)?;
+        match (!cluster.has_lease()).then(|| cluster.status().quorum) {
+            Some(Quorum::Lost { since, detail }) => {
+                self.timeout.checked_sub(since).ok_or(NamespaceError::NoQuorum { operation, detail })
+            }
+            _ => Ok(self.timeout),
+        }
     }
 
     /// Waits until the local replica reaches `index` in the given cluster's log, which it normally has. The

@@ -134,6 +134,8 @@ pub enum NamespaceError {
     Fs(#[from] FsError),
     #[error("{operation}: this node is not a cluster member")]
     NotMember { operation: &'static str },
+    #[error("{operation}: the cluster has no quorum: {detail}")]
+    NoQuorum { operation: &'static str, detail: String },
     #[error(
         "{operation}: not committed within {waited_ms} ms: {error}; it may still take effect, so check \
  before retrying"

@@ -586,15 +586,8 @@ impl Pager {
     /// Counts this node's pages in each of the first `buckets` parts of a file, without visiting them.
     pub fn page_map(&self, inode: u64, bucket_pages: NonZeroU32, buckets: usize) -> Vec<u64> {
         let Some(file) = self.files.get(inode) else { return vec![0; buckets] };
-        let width = u64::from(bucket_pages.get());
-        let frames = |at| file.memory().resident_pages_in(at * width..(at + 1) * width);
-        let mut counts: Vec<_> = (0..buckets as u64).map(frames).collect();
-        for index in self.dispatcher.with_each_shard(|shard| shard.spare_frames_of(&file)).concat() {
-            if let Some(count) = counts.get_mut((index / bucket_pages) as usize) {
-                *count = count.saturating_sub(file.memory().is_resident(index.into()).into());
-            }
-        }
-        counts
+        let spare = self.dispatcher.with_each_shard(|shard| shard.spare_frames_of(&file)).concat();
+        query::page_map(&file, &spare, bucket_pages, buckets)
     }
 
     /// Sends a request of another subsystem to all other members. Blocks for at most `timeout`.
@@ -621,6 +614,16 @@ impl Pager {
     /// Starts or resumes serving requests after this node has obtained a lease.
     pub fn serve(&self) {
         self.gate.open();
+    }
+
+    /// Returns whether local requests have to wait because this node has no lease.
+    pub fn lacks_lease(&self) -> bool {
+        !self.gate.admits(self.gate.now())
+    }
+
+    /// Calls `done` with true once requests are served again, or with false after the isolation timeout.
+    pub fn wait_for_lease(&self, done: impl FnOnce(bool) + Send + 'static) {
+        self.gate.hold(Box::new(done));
     }
 
     /// Holds back requests until the next `serve`, and revokes all mapped pages in the background.

@@ -305,3 +305,27 @@ fn node_without_quorum_blocks_until_its_peers_return() {
     assert_eq!(fresh[1].run("load file 1"), "100");
     assert_eq!(fresh[2].run("pread file 1"), "100");
 }
+
+#[test]
+fn node_without_quorum_grants_no_locks_and_stops_waiting_after_the_timeout() {
+    let cluster = Cluster::with_options(2, "memory=64M,failure_timeout_ms=2000");
+    let mut process = start_processes(&cluster, 2).remove(1);
+    // Make node 1 the manager of the file's locks, so that it needs no other node to grant them.
+    for _ in 0..100 {
+        process.run("lock file posix try write 0 0");
+        process.run("lock file posix try none 0 0");
+    }
+    cluster.signal(0, Signal::STOP);
+    let stat = format!("stat {}", cluster.path(1, "file").display());
+    wait_for("the timeout", || {
+        process.send(&stat);
+        (process.recv(TIMEOUT) == EIO).then_some(())
+    });
+    for command in [&stat, "lock file posix try write 0 0", "flock file exclusive wait"] {
+        process.send(command);
+        assert_eq!(process.recv(LOCAL_ACCESS_TIMEOUT), EIO, "{command}");
+    }
+    cluster.signal(0, Signal::CONT);
+    wait_until_rejoined(&cluster, 1);
+    start_processes(&cluster, 2)[1].run("lock file posix try write 0 0");
+}

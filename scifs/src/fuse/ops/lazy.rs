@@ -52,11 +52,11 @@ pub(super) fn release_for(
     id: u64,
     done: impl FnOnce(Result<(), Errno>) + Send + 'static,
 ) {
-    state.releases.insert(id, done);
+    state.uninterruptible.insert(id, done);
     let shared = Arc::clone(state);
     release(state, move |result| {
         let has_failed = shared.has_lost_stores.swap(false, Ordering::Relaxed) || result.is_err();
-        shared.releases.complete(id, if has_failed { Err(Errno::IO) } else { Ok(()) });
+        shared.uninterruptible.complete(id, if has_failed { Err(Errno::IO) } else { Ok(()) });
     });
 }
 

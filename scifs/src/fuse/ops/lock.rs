@@ -38,7 +38,21 @@ pub(crate) fn set(state: &Arc<MountState>, inode: Inode, request: LockRequest, r
     if state.open_files.get(request.handle).is_ok_and(|handle| handle.has_lost_lock()) {
         return reply.error(Errno::IO);
     }
-    submit(state, inode, request, reply, true);
+    // The rest of the cluster may have expelled a node without a lease, and granted the lock to another.
+    match state.backends.current() {
+        Ok(backend) if request.kind.is_some() && backend.pager.lacks_lease() => {
+            let (id, shared) = (reply.id(), Arc::clone(state));
+            state.uninterruptible.insert(id, move |result| match result {
+                Ok(()) => set(&shared, inode, request, reply),
+                Err(errno) => reply.error(errno),
+            });
+            let shared = Arc::clone(state);
+            backend.pager.wait_for_lease(move |has_lease| {
+                shared.uninterruptible.complete(id, if has_lease { Ok(()) } else { Err(Errno::IO) });
+            });
+        }
+        _ => submit(state, inode, request, reply, true),
+    }
 }
 
 fn submit(

@@ -51,7 +51,8 @@ pub(super) struct MountState {
     pub(super) pools: Pools,
     pub(super) mtimes: Mtimes,
     pub(super) delegations: Arc<Delegations>,
-    pub(super) releases: PendingRequests,
+    /// Requests that wait for a release or for the lease. A signal ends them only while this node is isolated.
+    pub(super) uninterruptible: PendingRequests,
     /// A release has lost stores, and no request has reported that yet.
     pub(super) has_lost_stores: AtomicBool,
     pub(super) prefetches: PendingRequests,
@@ -77,7 +78,7 @@ impl MountState {
             pools: Pools::new(threads_per_pool),
             mtimes: Mtimes::default(),
             delegations: Arc::default(),
-            releases: PendingRequests::default(),
+            uninterruptible: PendingRequests::default(),
             has_lost_stores: false.into(),
             prefetches: PendingRequests::default(),
             fast_path: OnceLock::new(),

@@ -15,5 +15,5 @@ pub(super) use directory::{DirectoryQuery, DirectoryScan};
 pub use hot::{HotPage, HotPages};
 pub(super) use hot::{HotQuery, hot_pages, local_hot_pages};
 pub use residency::FileStat;
-pub(super) use residency::{ResidencyQuery, residency};
+pub(super) use residency::{ResidencyQuery, page_map, residency};
 pub(super) use seek::Seeker;

@@ -1,4 +1,6 @@
-//! Counts the pages of a file on each member, for `scifs stat`.
+//! Counts the pages of a file on each member, for `scifs stat` and the dashboard.
+
+use std::num::NonZeroU32;
 
 use scios::NodeId;
 use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
@@ -84,6 +86,19 @@ pub(crate) fn residency(shards: &Shards, peers: &Peers, file: &File) -> Vec<(Nod
     let mut stats = peers.query_all(&query);
     stats.push((peers.local_id(), Some(query.evaluate(shards))));
     stats
+}
+
+/// Counts this node's frames in each of the first `buckets` parts of a file, except for the `spare` ones.
+pub(crate) fn page_map(file: &File, spare: &[u32], bucket_pages: NonZeroU32, buckets: usize) -> Vec<u64> {
+    let width = u64::from(bucket_pages.get());
+    let frames = |at| file.memory().resident_pages_in(at * width..(at + 1) * width);
+    let mut counts: Vec<_> = (0..buckets as u64).map(frames).collect();
+    for &index in spare {
+        if let Some(count) = counts.get_mut((index / bucket_pages) as usize) {
+            *count = count.saturating_sub(file.memory().is_resident(index.into()).into());
+        }
+    }
+    counts
 }
 
 impl ResidencyQuery {
