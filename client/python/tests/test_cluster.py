@@ -34,7 +34,8 @@ def kill_node(mount):
 
 
 def test_a_cluster_is_removed_after_an_exception_and_its_objects_then_raise():
-    with pytest.raises(ZeroDivisionError), scifs.local_cluster(1) as (mount,):
+    with pytest.raises(ZeroDivisionError), scifs.local_cluster(1, noexec=True, ro=False) as (mount,):
+        assert os.statvfs(mount).f_flag & os.ST_NOEXEC
         a, lock = scifs.array(mount / "a", 3), scifs.Lock(mount / "lock")
         a[0] = 1 / 0
     assert not mount.parents[1].exists()

@@ -62,7 +62,7 @@ def test_a_reference_never_resolves_to_another_file(a, dirs):
     data = pickle.dumps(a)
     shutil.copy(a.path, dirs[0] / "b")
     (dirs[0] / "b").rename(a.path)
-    with pytest.raises(FileNotFoundError, match="replaced"):
+    with pytest.raises(pickle.UnpicklingError, match="replaced"):
         pickle.loads(data)
     with pytest.raises(pickle.PicklingError, match="replaced"):
         pickle.dumps(a)

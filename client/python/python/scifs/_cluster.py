@@ -26,11 +26,12 @@ def _binary() -> str:
 def local_cluster(n: int = 2, *, memory: int | str = "1G", **options: object) -> Iterator[list[Path]]:
     """Run `n` nodes on this machine, and yield their mountpoints.
 
-    `memory` is the limit of each node, and further keyword arguments are mount options. The files are gone
-    after the block, so copy what you need; accessing a shared array then raises SIGBUS.
+    `memory` is the limit of each node, and further keyword arguments are mount options, with True for a flag.
+    The files are gone after the block, so copy what you need; accessing a shared array then raises SIGBUS.
     """
     binary = _binary()
-    settings = ",".join(f"{name}={value}" for name, value in {"memory": memory, **options}.items())
+    given = {name: value for name, value in {"memory": memory, **options}.items() if value is not False}
+    settings = ",".join(name if value is True else f"{name}={value}" for name, value in given.items())
     directory = tempfile.mkdtemp(prefix="scifs-")
     # In its own session, the guard is not interrupted by Ctrl-C.
     guard = subprocess.Popen(

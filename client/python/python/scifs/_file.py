@@ -157,5 +157,6 @@ def _reopen(cls: type[F], mountpoint: str, name: str, writable: bool, identity: 
                 if file.identity == identity:
                     return file
     advice = "if its cluster is mounted elsewhere on this machine, set SCIFS_MOUNT to the mountpoint"
-    message = f"the file has been removed or replaced since it was pickled; {advice}"
-    raise FileNotFoundError(errno.ENOENT, message, str(Path(mountpoint, name)))
+    message = f"has been removed or replaced since it was pickled; {advice}"
+    # The workers of a multiprocessing.Pool would exit silently after an OSError.
+    raise pickle.UnpicklingError(f"{Path(mountpoint, name)} {message}")
