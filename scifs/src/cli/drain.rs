@@ -6,6 +6,7 @@ use indicatif::{HumanBytes, ProgressBar};
 use serde_json::{Value, json};
 
 use super::leave::{CHECK_INTERVAL, POLL_INTERVAL, draw};
+use super::supervisor::host_of_default_name;
 use super::{CliError, CommandError, print, query};
 use crate::daemon::control::ExitWatch;
 use crate::daemon::{Blocker, DrainState, DrainStep, LeaveOutcome};
@@ -23,7 +24,7 @@ use crate::exit::Exit;
 pub(super) struct Args {
     /// Mountpoint, name or control socket path of a local node
     mountpoint: String,
-    /// Name or number of the member to drain, as listed by scifs status
+    /// Name or number of the member to drain, as listed by scifs status, or the host of a default name
     node: String,
     /// Print the result as JSON
     #[arg(long)]
@@ -73,13 +74,15 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns the name and number of a member. A name takes precedence over a number.
+/// Returns the name and number of a member. A name takes precedence over a number, and that over a host.
 fn find_member(status: &Value, node: &str) -> Result<(String, u64), DrainError> {
     let members = status["members"].as_array().into_iter().flatten();
     let members: Vec<_> =
         members.filter_map(|member| Some((member["name"].as_str()?, member["number"].as_u64()?))).collect();
     let by_number = || members.iter().find(|(_, number)| node.parse() == Ok(*number));
-    let found = members.iter().find(|(name, _)| *name == node).or_else(by_number);
+    let on_host = members.iter().filter(|(name, _)| host_of_default_name(name) == Some(node));
+    let by_host = || on_host.clone().next().filter(|_| on_host.count() == 1);
+    let found = members.iter().find(|(name, _)| *name == node).or_else(by_number).or_else(by_host);
     found.map(|&(name, number)| (name.into(), number)).ok_or_else(|| DrainError::Unknown {
         node: node.into(),
         members: members.iter().map(|(name, number)| format!("{name} ({number})")).collect(),

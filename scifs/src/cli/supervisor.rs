@@ -261,3 +261,9 @@ fn default_name() -> String {
     let hostname: String = hostname.chars().take_while(|c| *c != '.').take(32).collect();
     format!("{hostname}-{:04x}", std::process::id() & 0xffff)
 }
+
+/// Returns the host in a name that has the form of [`default_name`].
+pub(super) fn host_of_default_name(name: &str) -> Option<&str> {
+    let (host, pid) = name.rsplit_once('-')?;
+    (pid.len() == 4 && u16::from_str_radix(pid, 16).is_ok()).then_some(host)
+}

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::hot::alternate;
 use super::programs::{Driver, LOCK_READ, LOCK_WRITE, PROT_READ_WRITE, Pair};
-use super::support::{Sandbox, assert_success, signal, wait_for};
+use super::support::{Sandbox, assert_success, free_port, signal, wait_for};
 
 /// Tries to set the terminal's title, to clear its screen and to reverse the text after it.
 const HOSTILE_NAME: &str = "\u{1b}]2;owned\u{7}\u{9b}2J\u{202e}";
@@ -248,4 +248,18 @@ fn invalid_arguments_are_usage_errors() {
             assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{output:?}");
         }
     }
+}
+
+#[test]
+fn a_node_that_is_restarted_under_another_name_replaces_its_failed_predecessor() {
+    let sandbox = Sandbox::new("top-restart");
+    let timeout = "failure_timeout_ms=2000";
+    let ant = sandbox.mount("ant", timeout);
+    let options = format!("{timeout},join={},listen={}", sandbox.address("ant"), free_port());
+    sandbox.mount("host-0001", &options);
+    signal(sandbox.pid("host-0001").unwrap(), Signal::KILL);
+    wait_for("the failure", || (top(&sandbox, &ant)["nodes"][1]["state"] == "failed").then_some(()));
+    sandbox.mount("host-0002", &options);
+    wait_for("the recovery", || (top(&sandbox, &ant)["health"] == "ok").then_some(()));
+    assert!(sandbox.ok(&["drain", &ant, "host"]).starts_with("host-0002 has handed over"));
 }

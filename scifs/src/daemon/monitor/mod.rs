@@ -174,8 +174,11 @@ impl Monitor {
             nodes.push(NodeSample { node, counters: reply.map(|reply| reply.counters) });
         }
         for absent in view.absent.iter().rev() {
-            // A node that was restarted replaces its predecessor.
-            if nodes.iter().all(|known| known.node.name != absent.name) {
+            // A node that was restarted replaces its predecessor. A default name changes with each start.
+            if nodes
+                .iter()
+                .all(|known| known.node.name != absent.name && known.node.address != absent.address)
+            {
                 let (number, name, address) = (absent.number, absent.name.clone(), absent.address.clone());
                 let node =
                     NodeInfo { number, name, address, state: NodeState::Failed, votes: false, leads: false };
