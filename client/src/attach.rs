@@ -24,9 +24,9 @@ pub enum Why {
     )]
     Untrusted,
     #[error(
-        "this user cannot create a userfaultfd; if you trust all users of this machine, run chmod 666 \
-         /dev/userfaultfd as root; or, if the program passes no mapped memory to system calls, \
-         use scifs exec --user-mode-only or set SCIFS_USER_MODE_ONLY=1"
+        "this user cannot create a userfaultfd; as root, run setfacl -m user:USER:rw /dev/userfaultfd, or \
+         chmod 666 /dev/userfaultfd if you trust all users; or, if the program passes no mapped memory to \
+         system calls, use scifs exec --user-mode-only or set SCIFS_USER_MODE_ONLY=1"
     )]
     NoUserfault,
     #[error(

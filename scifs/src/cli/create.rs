@@ -24,6 +24,7 @@ use crate::options::{Amount, Size};
 /// all nodes can map the file at the same virtual address; without --address, the cluster assigns one.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
+    /// The file to create, on a SciFS mount
     file: PathBuf,
     /// File size, such as 4096, 512M or 1T
     #[arg(long)]

@@ -33,7 +33,7 @@ pub(super) enum CliError {
     #[error(transparent)]
     Secret(#[from] SecretError),
     #[error(
-        "cannot generate a secret ({0}); pass secret=FILE, or set XDG_RUNTIME_DIR to a private directory"
+        "cannot generate a secret ({0}); pass secret=FILE, or set SCIFS_RUNTIME_DIR to a private directory"
     )]
     GenerateSecret(String),
     #[error(transparent)]
@@ -66,8 +66,9 @@ pub(super) enum CliError {
     #[error("{0}")]
     NodeSelection(String),
     #[error(
-        "the node serving {0} is not running, or runs as another user or with another XDG_RUNTIME_DIR; \
-         if it has died, remove the mount with: umount {0}"
+        "cannot find the node serving {0}; if another user mounted it, run this command as that user (sudo \
+         -u); if it has another XDG_RUNTIME_DIR or SCIFS_RUNTIME_DIR, set the same; if it has died, remove \
+         the mount with: umount {0}"
     )]
     NotServed(PathBuf),
     #[error("the node rejected the request: {0}")]

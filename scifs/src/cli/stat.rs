@@ -16,6 +16,7 @@ use crate::exit::Exit;
 /// Show a file's address, consistency model, home nodes, replicas and page states
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
+    /// A file on a SciFS mount
     file: PathBuf,
     /// Print JSON
     #[arg(long)]

@@ -20,6 +20,7 @@ use crate::daemon::control::mounts;
 /// Stop a cluster started by scifs dev up and remove its files
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// The directory that was given to scifs dev up
     pub(crate) dir: PathBuf,
 }
 
@@ -49,7 +50,7 @@ pub(super) fn tear_down(dir: &Path, state: &State) -> Result<(), DevError> {
         remove_empty_dir(&node.mountpoint)?;
     }
     match fs::remove_dir_all(&state.runtime) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+        Err(error) if state.runtime.exists() => {
             return Err(DevError::Io { operation: "remove", path: state.runtime.clone(), source: error });
         }
         _ => {}

@@ -40,10 +40,10 @@ pub enum ControlError {
     NoNode { name: String, path: PathBuf, source: std::io::Error },
     #[error("a node named {name:?} is already listening on {path}; choose another name=")]
     NameTaken { name: String, path: PathBuf },
-    #[error("cannot create control socket {path}: {source}; set XDG_RUNTIME_DIR to a writable directory")]
+    #[error("cannot create control socket {path}: {source}; set SCIFS_RUNTIME_DIR to a writable directory")]
     Listen { path: PathBuf, source: std::io::Error },
     #[error(
-        "{dir} is owned or writable by another user; remove it, or set XDG_RUNTIME_DIR to a private \
+        "{dir} is owned or writable by another user; remove it, or set SCIFS_RUNTIME_DIR to a private \
          directory"
     )]
     InsecureDir { dir: PathBuf },
