@@ -200,3 +200,11 @@ def test_fetch_moves_only_the_pages_of_a_view(dirs):
     b[:0].fetch()
     b.T.fetch(write=True)
     assert local_pages() == 1 + 16 * 64
+
+
+@pytest.mark.parametrize(("descr", "shape"), [("V0", (-1,)), ("<f8", (-1,)), ((), (1,)), ("<f8", "x")])
+def test_a_damaged_header_raises_value_error(dirs, descr, shape):
+    with open(dirs[0] / "a", "wb") as file:
+        np.lib.format.write_array_header_1_0(file, dict(descr=descr, fortran_order=False, shape=shape))
+    with pytest.raises(ValueError, match=r"not a \.npy file"):
+        scifs.array(dirs[1] / "a")

@@ -130,3 +130,16 @@ def test_dask_may_be_imported_first(a):
         import distributed.protocol, scifs, sys
         assert sum(map(len, distributed.protocol.serialize(scifs.array(sys.argv[1]))[1])) < 1000"""
     subprocess.run([sys.executable, "-c", script, a.path], check=True)
+
+
+def test_a_file_that_was_rewritten_in_place_raises_exceptions(dirs):
+    path = dirs[0] / "rewritten.npy"
+    a = scifs.array(path, 100_000)
+    data = pickle.dumps(a)
+    np.save(path, np.arange(200_000.0))
+    with pytest.raises(pickle.UnpicklingError, match="rewritten since"):
+        pickle.loads(data)
+    np.save(path, np.zeros(3))
+    for call in a.fetch, a.__repr__, lambda: f"{a[-1, ...]}":
+        with pytest.raises(OSError, match="truncated"):
+            call()

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import itertools
 import operator
 import os
+import pickle
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, SupportsIndex, cast
@@ -25,22 +27,30 @@ else:
 class _Memory:
     """The base of all views of a file, which keeps it mapped."""
 
-    def __init__(self, file: File) -> None:
-        self.file = file
+    def __init__(self, file: File, header: _npy.Header) -> None:
+        self.file, self.header = file, header
         data = (file.mapping.address, not file.writable)
         self.__array_interface__ = dict(version=3, typestr="|u1", shape=(file.mapping.length,), data=data)
 
+    def view(self, offset: int, shape: tuple[int, ...], dtype: np.dtype[Any], **layout: Any) -> SharedArray:
+        return SharedArray(shape, dtype, np.asarray(self), offset, **layout)
 
-def _view(
-    file: File, offset: int, shape: tuple[int, ...], dtype: np.dtype[Any], **layout: Any
-) -> SharedArray:
-    return SharedArray(shape, dtype, np.asarray(_Memory(file)), offset, **layout)
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _check_header, (self.file, self.header)
+
+
+def _check_header(file: File, header: _npy.Header) -> _Memory:
+    # numpy.save rewrites a file without replacing it.
+    with contextlib.suppress(ValueError), naming(file.path):
+        if _npy.read(file) == header:
+            return _Memory(file, header)
+    raise pickle.UnpicklingError(f"{file.path} has been rewritten since it was opened; open it again")
 
 
 def _unpickle(
-    file: File, offset: int, shape: tuple[int, ...], dtype: np.dtype[Any], strides: Any, writable: bool
+    memory: _Memory, offset: int, shape: tuple[int, ...], dtype: np.dtype[Any], strides: Any, writable: bool
 ) -> SharedArray:
-    view = _view(file, offset, shape, dtype, strides=strides)
+    view = memory.view(offset, shape, dtype, strides=strides)
     view.flags.writeable = writable
     return view
 
@@ -53,13 +63,18 @@ class SharedArray(_Base):
     """
 
     @property
-    def _file(self) -> File | None:
+    def _memory(self) -> _Memory | None:
         base: Any = self.base
         while base is not None and not isinstance(base, _Memory):
             base = getattr(base, "base", None)
-        if base is None:
+        memory: _Memory | None = base
+        return memory
+
+    @property
+    def _file(self) -> File | None:
+        if self._memory is None:
             return None
-        file: File = base.file
+        file = self._memory.file
         # NumPy also sets the base of a temporary copy that it will write back.
         return file if self.size == 0 or 0 <= self._offset(file) < file.mapping.length else None
 
@@ -81,7 +96,7 @@ class SharedArray(_Base):
     def fetch(self, *, write: bool = False) -> None:
         """Bring the elements to this node, for reading or for writing.
 
-        Raises OSError if some were lost with a node, where an access would raise SIGBUS.
+        Raises OSError if some were lost with a node or truncated away, where an access would raise SIGBUS.
         """
         file = self._file
         if write and not self.flags.writeable:
@@ -99,6 +114,8 @@ class SharedArray(_Base):
             else:
                 starts = np.add.outer(np.arange(count) * abs(stride), starts).ravel()
         file.mapping.fetch([(start, length) for start in starts.tolist()], write)
+        if starts.max() + length > os.fstat(file.descriptor).st_size:
+            raise OSError(errno.EIO, "the file has been truncated; open it again", str(file.path))
 
     def flush(self) -> None:
         """Block until earlier stores are visible on all nodes and have reached the file's replicas."""
@@ -113,7 +130,7 @@ class SharedArray(_Base):
             # The receiver expects to see the sender's stores, but sending a message does not publish them.
             file.mapping.release()
         offset = self._offset(file) if self.size else 0
-        return _unpickle, (file, offset, self.shape, self.dtype, self.strides, self.flags.writeable)
+        return _unpickle, (self._memory, offset, self.shape, self.dtype, self.strides, self.flags.writeable)
 
     def __array_wrap__(self, array: NDArray[Any], context: Any = None, return_scalar: bool = False) -> Any:
         """Make computations return plain arrays and scalars, as numpy.memmap does."""
@@ -146,6 +163,9 @@ class SharedArray(_Base):
 
     def __str__(self) -> str:
         return str(self._checked())
+
+    def __format__(self, specification: str) -> str:
+        return format(self._checked(), specification)
 
 
 def _shape_of(shape: SupportsIndex | Iterable[SupportsIndex]) -> tuple[int, ...]:
@@ -208,11 +228,12 @@ def array(
     file = File.open(path, writable=not readonly)
     with naming(path):
         header = _npy.read(file)
-    view = _view(file, header.offset, header.shape, header.dtype, order="F" if header.is_fortran else "C")
+    layout = "F" if header.is_fortran else "C"
+    view = _Memory(file, header).view(header.offset, header.shape, header.dtype, order=layout)
     comparisons = {
         "shape": (lengths, view.shape),
         "dtype": (None if dtype is None else element.dtype, view.dtype),
-        "order": (order, order if order and view.flags[order] else "F" if header.is_fortran else "C"),
+        "order": (order, order if order and view.flags[order] else layout),
         "consistency": (consistency, "lazy" if file.mapping.is_lazy else "strict"),
     }
     for name, (wanted, found) in comparisons.items():

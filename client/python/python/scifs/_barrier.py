@@ -241,7 +241,7 @@ class Barrier:
                     return state
             with self._locked() as state:
                 if state.round == arrival.round and (
-                    time.monotonic() >= deadline or self._file.remove_dead_parties()
+                    not time.monotonic() < deadline or self._file.remove_dead_parties()
                 ):
                     self._file.end_round(state, broken=True)
                 if state.round != arrival.round:

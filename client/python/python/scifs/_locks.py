@@ -212,7 +212,7 @@ class Condition:
         start = time.monotonic()
         while not (result := predicate()):
             left = None if timeout is None else start + timeout - time.monotonic()
-            if left is not None and left <= 0:
+            if left is not None and not left > 0:
                 break
             self.wait(left)
         return result

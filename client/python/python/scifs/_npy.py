@@ -6,7 +6,7 @@ import io
 import math
 import os
 import struct
-import tokenize
+from tokenize import TokenError
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,6 +16,7 @@ from ._file import PAGE, File
 
 # The header is a Python literal, and evaluating a huge one is not safe.
 _HEADER_MAX = 1 << 20
+_PARSE_ERRORS = (ValueError, TypeError, LookupError, SyntaxError, RecursionError, MemoryError, TokenError)
 
 
 class Header(NamedTuple):
@@ -63,7 +64,9 @@ def read(file: File) -> Header:
             text = text.decode().encode("ascii", "backslashreplace")
         stream = io.BytesIO(struct.pack("<I", len(text)) + text)
         shape, is_fortran, dtype = npy.read_array_header_2_0(stream, max_header_size=len(text))
-    except (ValueError, SyntaxError, tokenize.TokenError) as error:
+        if any(length < 0 for length in shape):
+            raise ValueError(f"the shape {shape} has a negative dimension")
+    except _PARSE_ERRORS as error:
         raise ValueError(f"{file.path} is not a .npy file ({error}); choose another path") from error
     check_dtype(dtype)
     header = Header(shape, dtype, is_fortran, start.tell() + length)
