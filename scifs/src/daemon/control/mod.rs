@@ -32,6 +32,10 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 const EXCHANGE_TIMEOUT_S: u64 = 10;
 /// The request that is answered only when the node exits.
 const WATCH_EXIT: &str = "watch-exit";
+/// The requests that monitors repeat. Each waits for any silent member, so they get their own threads.
+const MONITOR_PREFIXES: [&str; 2] = ["sample ", "browse "];
+const MONITOR_THREADS_MAX: usize = 16;
+const MONITOR_QUEUE_MAX: usize = 64;
 
 #[derive(Debug, Error)]
 pub enum ControlError {

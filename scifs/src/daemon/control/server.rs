@@ -1,5 +1,5 @@
 //! The server side of the control socket. A single thread handles one request at a time. Each cut and
-//! restore gets its own thread.
+//! restore gets its own thread, and the requests of monitors share a pool.
 
 use std::fs::{DirBuilder, remove_file};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,9 +14,13 @@ use std::time::Duration;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use parking_lot::Mutex;
+use scios::WorkerPool;
 use serde_json::{Value, json};
 
-use super::{ControlError, EXCHANGE_TIMEOUT_S, REQUEST_BYTES_MAX, WATCH_EXIT, cut, restore, socket_path};
+use super::{
+    ControlError, EXCHANGE_TIMEOUT_S, MONITOR_PREFIXES, MONITOR_QUEUE_MAX, MONITOR_THREADS_MAX,
+    REQUEST_BYTES_MAX, WATCH_EXIT, cut, restore, socket_path,
+};
 use crate::checkpoint::cut::{ClusterSource, Credentials};
 
 /// Maps a request of a user to its response, or to `None` if the request is unknown.
@@ -136,11 +140,12 @@ fn serve(
     watchers: &Mutex<Watchers>,
     cuts: &OnceLock<ClusterSource>,
 ) {
+    let monitors = WorkerPool::new("control-monitor", MONITOR_THREADS_MAX, MONITOR_QUEUE_MAX);
     for stream in listener.incoming() {
         if stopping.load(Ordering::Acquire) {
             return;
         }
-        let result = stream.and_then(|stream| exchange(stream, handler, watchers, cuts));
+        let result = stream.and_then(|stream| exchange(stream, handler, watchers, cuts, &monitors));
         if let Err(error) = result {
             tracing::debug!(%error, "control connection failed");
         }
@@ -152,6 +157,7 @@ fn exchange(
     handler: &Arc<Handler>,
     watchers: &Mutex<Watchers>,
     cuts: &OnceLock<ClusterSource>,
+    monitors: &WorkerPool,
 ) -> std::io::Result<()> {
     // The socket's mode depends on the umask, and an existing directory may be world-readable.
     let peer = getsockopt(&stream, PeerCredentials)?;
@@ -189,9 +195,26 @@ fn exchange(
         };
         return std::thread::Builder::new().name("restore".into()).spawn(serve).map(drop);
     }
-    let reply = handler(request, super::credentials(peer)?)
-        .unwrap_or_else(|| json!({ "error": format!("unknown request {request:?}") }));
-    (&stream).write_all(reply.to_string().as_bytes())
+    let user = super::credentials(peer)?;
+    if MONITOR_PREFIXES.iter().any(|prefix| request.starts_with(prefix)) {
+        let (handler, request) = (Arc::clone(handler), request.to_owned());
+        // A failure only means that the monitor has exited.
+        return monitors
+            .execute(move || _ = respond(&stream, &*handler, &request, user))
+            .map_err(std::io::Error::other);
+    }
+    respond(&stream, &**handler, request, user)
+}
+
+fn respond(
+    mut stream: &UnixStream,
+    handler: &Handler,
+    request: &str,
+    user: Credentials,
+) -> std::io::Result<()> {
+    let reply =
+        handler(request, user).unwrap_or_else(|| json!({ "error": format!("unknown request {request:?}") }));
+    stream.write_all(reply.to_string().as_bytes())
 }
 
 #[cfg(test)]
@@ -229,6 +252,24 @@ mod tests {
         drop(UnixListener::bind(&path).unwrap());
         assert!(Path::new(&path).exists(), "the socket file outlives its listener");
         Server::start(&path, echo()).unwrap();
+    }
+
+    #[test]
+    fn a_blocked_monitor_does_not_hold_up_other_requests() {
+        let ((_dir, path), barrier) = (temp_socket(), Arc::new(std::sync::Barrier::new(2)));
+        let sampling = Arc::clone(&barrier);
+        let handler = move |request: &str, _| {
+            (0..2).filter(|_| request != "status").for_each(|_| _ = sampling.wait());
+            Some(json!({}))
+        };
+        let _server = Server::start(&path, Arc::new(handler)).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| request(&path, "sample 1").unwrap());
+            barrier.wait();
+            let status = request(&path, "status");
+            barrier.wait();
+            status.unwrap();
+        });
     }
 
     #[test]
