@@ -263,3 +263,16 @@ fn a_node_that_is_restarted_under_another_name_replaces_its_failed_predecessor()
     wait_for("the recovery", || (top(&sandbox, &ant)["health"] == "ok").then_some(()));
     assert!(sandbox.ok(&["drain", &ant, "host"]).starts_with("host-0002 has handed over"));
 }
+
+#[test]
+fn a_file_below_too_many_directories_is_listed_without_its_path() {
+    let Pair { sandbox, ant, .. } = &Pair::new("top-deep");
+    let path = |depth: usize| format!("{}lock", "d/".repeat(depth - 1));
+    fs::create_dir_all(format!("{ant}/{}", "d/".repeat(64))).unwrap();
+    let _holders = [64, 65].map(|depth| hold_flock(&format!("{ant}/{}", path(depth))));
+    wait_for("both locks", || {
+        let locks = top(sandbox, ant)["locks"].take();
+        (locks[0]["path"] == path(64) && locks[1]["type"] == "flock" && locks[1]["path"].is_null())
+            .then_some(())
+    });
+}

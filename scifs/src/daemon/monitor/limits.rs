@@ -21,6 +21,8 @@ pub(super) const MAP_BUCKETS_MAX: usize = 128;
 pub(super) const LISTING_ENTRIES_MAX: u32 = 100;
 
 pub(super) const CACHED_PATHS_MAX: usize = 4096;
+/// Deeper files are not named, or any user could make the cache and each sample arbitrarily expensive.
+pub(super) const PATH_DEPTH_MAX: usize = 64;
 /// Longer paths lose their beginning.
 pub(super) const PATH_BYTES_MAX: usize = 4096;
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::limits::{CACHED_PATHS_MAX, PATH_BYTES_MAX};
+use super::limits::{CACHED_PATHS_MAX, PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use super::throttle::Throttle;
 use crate::checkpoint::cut::Credentials;
 use crate::namespace::{Attr, Entry, Inode, Kind, NamespaceClient, Query, QueryResult, ROOT};
@@ -63,7 +63,8 @@ impl Viewer<'_> {
                     if missing.remove(&inode) {
                         found.insert(inode, names[1..].iter().chain([&name]).cloned().collect());
                     }
-                    pending.extend((kind == Kind::Directory).then_some((depth + 1, name, inode)));
+                    let descends = kind == Kind::Directory && depth + 1 < PATH_DEPTH_MAX;
+                    pending.extend(descends.then_some((depth + 1, name, inode)));
                 }
             }
         }
@@ -105,7 +106,7 @@ impl Paths {
 
     /// Caches the path of an entry of a known directory, which saves a search if it is selected.
     pub(super) fn insert(&mut self, directory: Inode, entry: &Entry) {
-        if let Some(names) = self.cache.get(&directory) {
+        if let Some(names) = self.cache.get(&directory).filter(|names| names.len() < PATH_DEPTH_MAX) {
             self.cache.insert(entry.inode, names.iter().chain([&entry.name]).cloned().collect());
         }
     }
