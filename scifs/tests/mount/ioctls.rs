@@ -116,10 +116,9 @@ fn release_fails_if_the_stores_cannot_reach_their_home() {
     home.run("fill file 0 1 7");
     writer.open("file");
     writer.run("map file 1");
-    writer.run("store file 0 1");
+    // An earlier store could make the writer the page's only holder, which has nothing to publish.
+    writer.run("load file 0");
     writer.run("raw_ioctl file 0xF50D");
-    assert_eq!(home.run("pread file 0"), "1");
-    writer.run("store file 0 2");
     cluster.signal(0, Signal::STOP);
     writer.run("store file 0 3");
     assert_eq!(writer.try_run("raw_ioctl file 0xF50D"), EIO);
