@@ -11,6 +11,8 @@ TIMEOUT = 60
 
 
 def _main(pipe, function, arguments):
+    # A test run in the background of a shell script ignores SIGINT.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         pipe.send((True, function(*arguments)))
     except BaseException as error:
