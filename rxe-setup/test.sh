@@ -58,8 +58,11 @@ expect 2 "prefix length" "$here/up.sh" --address 10.5.0.1
 expect 6 "no network interface" "$here/up.sh" --netdev nope0
 ip link add test0 type dummy
 expect 6 "is down" "$here/up.sh" --netdev test0
-expect 3 "root" setpriv --reuid 65534 --clear-groups "$here/up.sh"
-expect 3 "root" setpriv --reuid 65534 --clear-groups "$here/down.sh"
+# Other users may be unable to enter the directories above the source tree.
+public=/run/rxe-setup-copy
+cp -r "$here" "$public" && chmod -R a+rX "$public"
+expect 3 "root" setpriv --reuid 65534 --clear-groups "$public/up.sh"
+expect 3 "root" setpriv --reuid 65534 --clear-groups "$public/down.sh"
 minimal_path=/run/rxe-setup-test
 mkdir -p "$minimal_path"
 for tool in dirname id ip; do ln -sf "$(command -v "$tool")" "$minimal_path/"; done
@@ -80,7 +83,7 @@ expect 0 "10.5.0.1 RoCE v2 lo" "$here/check.sh"
 expect 0 "soft-RoCE on lo" "$here/check.sh" --name rxe0
 expect 9 "no RDMA device rxe7" "$here/check.sh" --name rxe7
 expect 7 "lo already has" "$here/up.sh" --name rxe1 --netdev lo
-expect 13 "permission denied" sh -c "chmod 600 /dev/infiniband/uverbs0; setpriv --reuid 65534 --clear-groups '$here/check.sh'"
+expect 13 "permission denied" sh -c "chmod 600 /dev/infiniband/uverbs0; setpriv --reuid 65534 --clear-groups $public/check.sh"
 
 # Removing the first device, whose setup loaded the modules, must not affect a second device.
 ip link set test0 up
