@@ -8,8 +8,8 @@ use std::process::Command;
 use crate::error::{Context, Error};
 use crate::paths;
 
-/// Runs a command, then gives root's files in the user's directories to the user. The trap keeps the shell
-/// alive through Ctrl-C without making the command ignore it.
+/// Runs a command, then gives the files of root and apt in the user's directories to the user. The trap keeps
+/// the shell alive through Ctrl-C without making the command ignore it.
 const RUN_THEN_CHOWN: &str = r#"
     workspace=$1 target=$2
     shift 2
@@ -17,9 +17,10 @@ const RUN_THEN_CHOWN: &str = r#"
     "$@"
     status=$?
     trap "" HUP INT QUIT TERM
+    apt=$(id -u _apt 2> /dev/null || echo 0)
     for dir in "$workspace/" "$target/" "$CARGO_HOME/"; do
         if [ "$(stat --format=%u "$dir")" = "$SUDO_UID" ]; then
-            chown --recursive --from=0 "$SUDO_UID:$SUDO_GID" "$dir"
+            find "$dir" "(" -uid 0 -o -uid "$apt" ")" -exec chown -h "$SUDO_UID:$SUDO_GID" {} +
         fi
     done
     exit $status"#;
