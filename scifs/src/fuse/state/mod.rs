@@ -51,7 +51,7 @@ pub(super) struct MountState {
     pub(super) pools: Pools,
     pub(super) mtimes: Mtimes,
     pub(super) delegations: Arc<Delegations>,
-    /// Requests that wait for a release or for the lease. A signal ends them only while this node is isolated.
+    /// Requests that wait for a release or the lease. A signal ends them only while this node is isolated.
     pub(super) uninterruptible: PendingRequests,
     /// A release has lost stores, and no request has reported that yet.
     pub(super) has_lost_stores: AtomicBool,
