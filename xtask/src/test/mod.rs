@@ -30,7 +30,7 @@ pub(crate) struct Options {
     /// List the steps and exit
     #[arg(long)]
     list: bool,
-    /// Install the packages, tools and guest kernels that the steps need, and exit
+    /// Install the packages, tools and guest kernels that a quick run needs, and exit
     #[arg(long)]
     prepare: bool,
 }
@@ -198,7 +198,10 @@ fn run_steps<'a>(scope: &'a Scope<'a, '_>, chosen: &[&'static Step], options: &O
 
 fn choose(names: &[String], is_full: bool) -> Result<Vec<&'static Step>, Error> {
     if names.is_empty() {
-        return Ok(steps::ALL.iter().filter(|step| is_full || step.name != steps::FULL_ONLY).collect());
+        return Ok(steps::ALL
+            .iter()
+            .filter(|step| is_full || !steps::FULL_ONLY.contains(&step.name))
+            .collect());
     }
     let find = |name: &String| {
         steps::ALL.iter().find(|step| step.name == name).ok_or_else(|| {

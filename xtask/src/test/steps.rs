@@ -33,18 +33,18 @@ pub(super) const ALL: &[Step] = &[
     Step::on_source("rxe", Background, rxe, "the soft-RoCE scripts, in the guest"),
     Step::on_build("verbs", Background, verbs, "fabric conformance over real verbs, in the guest"),
     Step::on_build("verbs-vm", Background, guest_mounts, "mounts and Java on verbs, old kernels, in a guest"),
-    Step::on_build(FULL_ONLY, Exclusive, package, "the packages, installed in a new Debian root"),
+    Step::on_build("package", Exclusive, package, "the packages, installed in a new Debian root"),
 ];
 
-/// The step that a quick run includes only on request. It is last because it builds with other features.
-pub(super) const FULL_ONLY: &str = "package";
+/// The steps that a quick run includes only on request. A new machine takes minutes to compile cargo-deny for
+/// the first. The second comes last because it builds with other features.
+pub(super) const FULL_ONLY: [&str; 2] = ["licences", "package"];
 
 /// A Debian release whose kernel needs the writeback barrier.
 const BARRIER_SUITE: &str = "trixie";
 
-/// Installs what the steps would otherwise install on first use, in the order in which they need it.
+/// Installs what a quick run would otherwise install on first use, in the order in which it is needed.
 pub(super) fn prepare() -> Result<(), Error> {
-    DENY.ensure()?;
     NEXTEST.ensure()?;
     setup::ensure(Capability::value_variants())?;
     Venv::ensure()?;
