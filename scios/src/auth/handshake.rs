@@ -322,11 +322,13 @@ fn rejection(body: &[u8]) -> HandshakeError {
 }
 
 fn open_flag(records: &mut Option<(Sealer, Opener)>, message: Envelope<'_>) -> Result<bool, HandshakeError> {
-    let mut record = message.body.to_vec();
+    let mut buffer = [0; 32];
     let flag = match (records, message.mode) {
         (None, Mode::Plain) => message.body,
         (Some((_, opener)), Mode::Noise) => {
-            opener.open(&mut record, 0).map_err(|_| HandshakeError::Unconfirmed)?
+            let record = buffer.get_mut(..message.body.len()).ok_or(HandshakeError::Unconfirmed)?;
+            record.copy_from_slice(message.body);
+            opener.open(record, 0).map_err(|_| HandshakeError::Unconfirmed)?
         }
         _ => return Err(HandshakeError::Unconfirmed),
     };
