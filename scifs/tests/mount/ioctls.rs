@@ -112,13 +112,17 @@ fn pin_needs_read_access_and_pages_within_the_file() {
 fn release_fails_if_the_stores_cannot_reach_their_home() {
     let cluster = Cluster::with_options(2, "memory=128M,consistency=lazy,failure_timeout_ms=1000");
     let (mut home, mut writer) = (cluster.spawn(0), cluster.spawn(1));
-    home.open("file");
-    home.run("fill file 0 1 7");
-    writer.open("file");
-    writer.run("map file 1");
-    // An earlier store could make the writer the page's only holder, which has nothing to publish.
+    for name in ["earlier", "file"] {
+        home.open(name);
+        home.run(&format!("fill {name} 0 1 7"));
+        writer.open(name);
+        writer.run(&format!("map {name} 1"));
+    }
+    writer.run("store earlier 0 1");
+    writer.run("raw_ioctl earlier 0xF50D");
+    assert_eq!(home.run("pread earlier 0"), "1");
+    // A store could make the writer this page's only holder, which has nothing to publish.
     writer.run("load file 0");
-    writer.run("raw_ioctl file 0xF50D");
     cluster.signal(0, Signal::STOP);
     writer.run("store file 0 3");
     assert_eq!(writer.try_run("raw_ioctl file 0xF50D"), EIO);
