@@ -72,9 +72,9 @@ class SharedArray(_Base):
 
     @property
     def _file(self) -> File | None:
-        if self._memory is None:
+        if (memory := self._memory) is None:
             return None
-        file = self._memory.file
+        file = memory.file
         # NumPy also sets the base of a temporary copy that it will write back.
         return file if self.size == 0 or 0 <= self._offset(file) < file.mapping.length else None
 

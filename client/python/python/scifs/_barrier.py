@@ -240,6 +240,7 @@ class Barrier:
                 if state.round != arrival.round:
                     return state
             with self._locked() as state:
+                # The negation also ends a wait whose timeout is NaN.
                 if state.round == arrival.round and (
                     not time.monotonic() < deadline or self._file.remove_dead_parties()
                 ):

@@ -212,6 +212,7 @@ class Condition:
         start = time.monotonic()
         while not (result := predicate()):
             left = None if timeout is None else start + timeout - time.monotonic()
+            # The negation also ends a wait whose timeout is NaN.
             if left is not None and not left > 0:
                 break
             self.wait(left)
