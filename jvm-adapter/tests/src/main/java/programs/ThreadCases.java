@@ -180,6 +180,22 @@ public final class ThreadCases {
     }
   }
 
+  /** Each thread gives up its page for parking while others are still signalling it. */
+  public static void interruptExitingThreads() {
+    parallel(
+        4,
+        id -> {
+          for (int round = 0; round < 100; round++) {
+            Thread thread = new Thread(LockSupport::park);
+            thread.start();
+            while (thread.isAlive()) {
+              thread.interrupt();
+            }
+          }
+        });
+    print("survived");
+  }
+
   public static void interruptFlag() throws Exception {
     Thread thread =
         spawn(

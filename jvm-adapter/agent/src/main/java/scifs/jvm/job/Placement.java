@@ -28,8 +28,9 @@ final class Placement {
   /** Returns null for a thread that the JDK starts for its own purposes. It is not shared. */
   static Node choose(Thread thread) {
     ThreadContext context = ThreadContext.find(thread);
-    if (context != null && context.requestedNode >= 0) {
-      return Job.current().nodes[context.requestedNode];
+    int requested = context == null ? -1 : context.requestedNode;
+    if (requested >= 0) {
+      return Job.current().nodes[requested];
     }
     if (thread instanceof ServiceThread) {
       return null;

@@ -16,6 +16,7 @@ public final class ThreadContext {
   /** Set while the thread blocks in the adapter, where the JVM considers it runnable. */
   volatile Thread.State blockedState;
 
+  /** Changes only under this object's monitor. Zero before the first use and after the exit. */
   private volatile long page;
 
   /** The thread has ended, or will without running any more of the application's code. */
@@ -45,16 +46,19 @@ public final class ThreadContext {
 
   /** Returns the thread's page for {@link Parker}. */
   public long page() {
-    if (page == 0) {
-      long allocated = Parker.allocate();
-      synchronized (this) {
-        if (page == 0) {
-          return page = allocated;
-        }
-      }
-      Parker.release(allocated);
+    long known = page;
+    if (known != 0) {
+      return known;
     }
-    return page;
+    long allocated = Parker.allocate();
+    synchronized (this) {
+      if (page == 0) {
+        page = allocated;
+      } else {
+        Parker.release(allocated);
+      }
+      return page;
+    }
   }
 
   /** Returns the thread's state if it is blocked in the adapter, or null. */
@@ -77,8 +81,11 @@ public final class ThreadContext {
     blockedState = null;
   }
 
-  /** Ends any wait of the thread, whose interrupt status has been set. */
-  public void wake() {
+  /**
+   * Ends any wait of the thread, whose interrupt status has been set. The first signal may let the
+   * thread exit, so the lock keeps it from releasing its page to another thread before the second.
+   */
+  public synchronized void wake() {
     if (page != 0) {
       Parker.signal(page, Parker.PERMIT);
       Parker.signal(page, Parker.NOTIFICATION);
