@@ -12,6 +12,7 @@
 
 mod interpose;
 mod madvise;
+mod mlock;
 mod mman;
 mod pthread;
 mod shm;

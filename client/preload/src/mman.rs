@@ -18,7 +18,7 @@ use scifs_client::sys::{Request, without_cancellation};
 use scifs_client::{lazy, threads};
 
 use crate::interpose::interpose;
-use crate::{setting_errno, verbose};
+use crate::{mlock, setting_errno, verbose};
 
 /// Interposes mmap(2).
 ///
@@ -131,7 +131,10 @@ unsafe extern "C" fn mremap(
         // An old size of zero duplicates the mapping.
         let source_end = if old_size == 0 { end_of(old, 1) } else { old_end };
         let sources = recorded(old, source_end);
-        let start = if sources.is_empty() || old_size == 0 || flags & MREMAP_DONTUNMAP != 0 {
+        let growth = kept_end.saturating_sub(old_end);
+        let was_locked =
+            growth > 0 && !sources.is_empty() && mlock::unlock_for_growth(&(old..source_end), growth)?;
+        let remapped = if sources.is_empty() || old_size == 0 || flags & MREMAP_DONTUNMAP != 0 {
             check(remap(flags))
         } else if has_target {
             freeing(old, old_end, || remap(flags))
@@ -141,8 +144,15 @@ unsafe extern "C" fn mremap(
                 Err(Errno::NOMEM) if flags & MREMAP_MAYMOVE != 0 => freeing(old, old_end, || remap(flags)),
                 result => result,
             }
-        }?;
+        };
+        if was_locked && (old_size == 0 || remapped.is_err()) {
+            mlock::lock(&(old..source_end));
+        }
+        let start = remapped?;
         let end = end_of(start, new_size);
+        if was_locked {
+            mlock::lock(&(start..end));
+        }
         let is_replacing = start != old && ranges::overlapping(start, end).is_some();
         if is_replacing {
             ranges::remove(start, end)?;
@@ -186,7 +196,7 @@ fn end_of(start: usize, length: usize) -> usize {
     end.filter(|_| start.is_multiple_of(page)).unwrap_or(start)
 }
 
-fn check(result: c_long) -> Result<usize, Errno> {
+pub(crate) fn check(result: c_long) -> Result<usize, Errno> {
     usize::try_from(result).map_err(|_| Errno::from_raw_os_error(nix::errno::Errno::last_raw()))
 }
 

@@ -423,6 +423,31 @@ static const char *test_mremap(void) {
     return verdict(correct && all_equal(at, 29, BYTES) && munmap(at, BYTES) == 0);
 }
 
+static int is_locked(void *page) { return msync(page, PAGE, MS_INVALIDATE) < 0 && errno == EBUSY; }
+
+/* Remaps the first `old_size` bytes of a locked mapping of two pages to all of the case's pages. */
+static const char *remap_locked(size_t old_size, unsigned lock_flags) {
+    fill_remote(32);
+    unsigned char *source = mmap(NULL, 2 * PAGE, PROT_READ | PROT_WRITE, MAP_SHARED, file, case_offset);
+    if (source == MAP_FAILED || mlock2(source, 2 * PAGE, lock_flags) < 0) return "setup";
+    unsigned char *at = mremap(source, old_size, BYTES, MREMAP_MAYMOVE);
+    if (at == MAP_FAILED) return errno_name();
+    if (!is_locked(at) || !is_locked(at + BYTES - PAGE)) return "not locked";
+    if (old_size == 0) {
+        if (!is_locked(source)) return "source not locked";
+        /* This fails if the source has been split into parts with different locks. */
+        source = mremap(source, 2 * PAGE, BYTES, MREMAP_MAYMOVE);
+        if (source == MAP_FAILED || munmap(source, BYTES) < 0) return errno_name();
+    }
+    int correct = all_equal(at, 32, BYTES);
+    memset(at, 33, BYTES);
+    return verdict(correct && all_equal(remote_buf(), 33, BYTES) && munmap(at, BYTES) == 0);
+}
+
+static const char *duplicate_locked(void) { return remap_locked(0, 0); }
+static const char *duplicate_locked_on_fault(void) { return remap_locked(0, MLOCK_ONFAULT); }
+static const char *grow_locked(void) { return remap_locked(2 * PAGE, 0); }
+
 static const char *test_fork(void) {
     fill_remote(30);
     pid_t child = fork();
@@ -488,6 +513,9 @@ static const struct {
     {"mincore", test_mincore},
     {"mprotect", test_mprotect},
     {"mremap", test_mremap},
+    {"mremap of size 0 after mlock", duplicate_locked},
+    {"mremap of size 0 after MLOCK_ONFAULT", duplicate_locked_on_fault},
+    {"mremap to a larger size after mlock", grow_locked},
     {"fork", test_fork},
     {"vfork", test_vfork},
 };
