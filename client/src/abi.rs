@@ -15,7 +15,8 @@
 //!
 //! Mutexes and other objects in a mapping use the *control file* ([`CONTROL_NAME`]) and name the mapped file
 //! by its [`FileKey`]. The client thus needs no descriptor per mapped file, and never has to close one, which
-//! would release the application's POSIX locks on that file.
+//! would release the application's POSIX locks on that file. The `KEYED_` ioctls also work on any other
+//! file of the mount, for processes that cannot reach the control file.
 
 use std::os::fd::BorrowedFd;
 
@@ -47,9 +48,9 @@ pub const PREFETCH: u32 = request_code_write!(IOC_TYPE, 6, Prefetch::BYTES) as u
 /// Returns the [`FileKey`] of a regular file that is open for reading. The ioctl's result is 1 if the file is
 /// lazily consistent and 0 otherwise, and stays the same while the file is open or mapped on this node.
 pub const KEY: u32 = request_code_read!(IOC_TYPE, 7, FileKey::BYTES) as u32;
-/// Takes a [`KeyedWait`] and behaves like [`WAIT`]. Control file only.
+/// Takes a [`KeyedWait`] and behaves like [`WAIT`].
 pub const KEYED_WAIT: u32 = request_code_write!(IOC_TYPE, 8, KeyedWait::BYTES) as u32;
-/// Takes a [`KeyedNotify`] and behaves like [`NOTIFY`]. Control file only.
+/// Takes a [`KeyedNotify`] and behaves like [`NOTIFY`].
 pub const KEYED_NOTIFY: u32 = request_code_write!(IOC_TYPE, 9, KeyedNotify::BYTES) as u32;
 /// Takes a [`Claim`]; see [`claim`] for the results. Control file only.
 pub const CLAIM: u32 = request_code_write!(IOC_TYPE, 10, Claim::BYTES) as u32;
@@ -62,20 +63,20 @@ pub const CONNECT: u32 = request_code_write!(IOC_TYPE, 12, Connect::BYTES) as u3
 pub const RELEASE: u32 = request_code_none!(IOC_TYPE, 13) as u32;
 /// Takes a [`Pin`]. Regular files that are open for reading only.
 pub const PIN: u32 = request_code_write!(IOC_TYPE, 14, Pin::BYTES) as u32;
-/// Takes a [`KeyedPin`] and behaves like [`PIN`]. Control file only.
+/// Takes a [`KeyedPin`] and behaves like [`PIN`].
 pub const KEYED_PIN: u32 = request_code_write!(IOC_TYPE, 15, KeyedPin::BYTES) as u32;
 /// Takes a [`PrefetchVector`]. Regular files only.
 pub const PREFETCHV: u32 = request_code_write!(IOC_TYPE, 16, PrefetchVector::BYTES) as u32;
 
 /// Returns the [`FileKey`] that proves write access to a regular file.
 pub const WRITE_KEY: u32 = request_code_read!(IOC_TYPE, 17, FileKey::BYTES) as u32;
-/// Takes a [`KeyedBarrier`] and behaves like an anonymous [`BARRIER`]. Control file only.
+/// Takes a [`KeyedBarrier`] and behaves like an anonymous [`BARRIER`].
 pub const KEYED_BARRIER: u32 = request_code_write!(IOC_TYPE, 18, KeyedBarrier::BYTES) as u32;
 /// Takes a [`DiffUnit`]. Regular files that are open for writing only.
 pub const DIFF_UNIT: u32 = request_code_write!(IOC_TYPE, 19, DiffUnit::BYTES) as u32;
-/// Takes a [`FileKey`] and behaves like [`RELEASE`] on that file. Control file only.
+/// Takes a [`FileKey`] and behaves like [`RELEASE`] on that file.
 pub const KEYED_RELEASE: u32 = request_code_write!(IOC_TYPE, 20, FileKey::BYTES) as u32;
-/// Takes a [`FileKey`] and behaves like fsync(2) on that file. Control file only.
+/// Takes a [`FileKey`] and behaves like fsync(2) on that file.
 pub const KEYED_SYNC: u32 = request_code_write!(IOC_TYPE, 21, FileKey::BYTES) as u32;
 
 pub const ALL: [u32; 21] = [

@@ -5,11 +5,11 @@
 #![allow(unsafe_code)]
 
 use std::ffi::CStr;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, StatxFlags};
 use rustix::io::Errno;
 
 use crate::abi::{self, CONTROL_NAME};
@@ -34,6 +34,10 @@ pub(crate) struct Cache {
 static REQUESTS: Cache = Cache::new(OFlags::empty());
 /// Closing one of these descriptors performs a release.
 pub(crate) static RELEASING: Cache = Cache::new(OFlags::SYNC);
+/// Descriptors of bind-mounted files, which stand in for the control file of a mount that has no directory in
+/// this mount namespace. They are never closed, because that would release the application's POSIX locks on
+/// the file. The entries have the format of those in a [`Cache`].
+static SUBSTITUTES: [AtomicU64; CACHED_MAX] = [const { AtomicU64::new(0) }; CACHED_MAX];
 /// The control file's inode number, which is the same on all mounts.
 static INODE: AtomicU64 = AtomicU64::new(0);
 
@@ -120,12 +124,61 @@ fn validate(entry: u64) -> Option<BorrowedFd<'static>> {
     (identity(file) == Ok((entry >> 32, INODE.load(SeqCst)))).then_some(file)
 }
 
-/// Makes a request to the control file of a mount.
-pub(crate) fn call<T>(
-    device: u64,
-    request: impl FnOnce(BorrowedFd<'_>) -> Result<T, Errno>,
-) -> Result<T, Errno> {
-    REQUESTS.call(device, request)
+/// Makes a keyed request to the control file of a mount, or else to a bind-mounted file of it.
+pub(crate) fn call<T>(device: u64, request: impl Fn(BorrowedFd<'_>) -> Result<T, Errno>) -> Result<T, Errno> {
+    if let Some(file) = find_substitute(device) {
+        return request(file);
+    }
+    // The outer result is that of opening the control file.
+    match REQUESTS.call(device, |control| Ok(request(control))) {
+        Ok(result) => result,
+        Err(Errno::NOTDIR) => request(sys::without_cancellation(|| open_substitute(device))?),
+        Err(errno) => Err(errno),
+    }
+}
+
+fn find_substitute(device: u64) -> Option<BorrowedFd<'static>> {
+    for slot in &SUBSTITUTES {
+        let entry = slot.load(SeqCst);
+        if entry >> 32 != device {
+            continue;
+        }
+        // SAFETY: the number is not negative. If it was closed or reused, it is used only if it still refers
+        // to a file of this mount, all of which serve keyed requests alike.
+        let file = unsafe { BorrowedFd::borrow_raw(entry as i32) };
+        if identity(file).is_ok_and(|(found, _)| found == device) {
+            return Some(file);
+        }
+        let _ = slot.compare_exchange(entry, 0, SeqCst, SeqCst);
+    }
+    None
+}
+
+#[cold]
+fn open_substitute(device: u64) -> Result<BorrowedFd<'static>, Errno> {
+    // A descriptor that cannot be remembered would leak with every request.
+    if device >> 32 != 0 || SUBSTITUTES.iter().all(|slot| slot.load(SeqCst) != 0) {
+        return Err(Errno::MFILE);
+    }
+    let open = |found, path: &CStr| {
+        // Another file system may be mounted on top, and opening a FIFO or a device has side effects.
+        let stat = (found == device).then(|| rustix::fs::stat(path).ok())??;
+        if stat.st_dev != device || !FileType::from_raw_mode(stat.st_mode).is_file() {
+            return None;
+        }
+        rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()
+    };
+    // Moving the descriptor to a high number would close the original.
+    let number = find_mount(open).ok_or(Errno::NOTDIR)?.into_raw_fd();
+    remember(&SUBSTITUTES, device, number);
+    // SAFETY: this library never closes the descriptor.
+    Ok(unsafe { BorrowedFd::borrow_raw(number) })
+}
+
+/// Stores a descriptor in a free entry, and returns whether it could.
+fn remember(entries: &[AtomicU64], device: u64, file: RawFd) -> bool {
+    let entry = device << 32 | u64::from(file.unsigned_abs());
+    device >> 32 == 0 && entries.iter().any(|slot| slot.compare_exchange(0, entry, SeqCst, SeqCst).is_ok())
 }
 
 /// Closes the cached descriptors of mounts that are no longer in use, so that they can be unmounted.
@@ -165,10 +218,7 @@ impl Cache {
         request: impl FnOnce(BorrowedFd<'_>) -> Result<T, Errno>,
     ) -> Result<T, Errno> {
         let file = open_with(device, self.flags)?;
-        let entry = device << 32 | u64::from(file.as_raw_fd().unsigned_abs());
-        if device >> 32 != 0
-            || !self.entries.iter().any(|slot| slot.compare_exchange(0, entry, SeqCst, SeqCst).is_ok())
-        {
+        if !remember(&self.entries, device, file.as_raw_fd()) {
             return request(file.as_fd());
         }
         // SAFETY: the cache keeps the descriptor open while the process maps a file of this mount.

@@ -123,7 +123,7 @@ pub fn msync(start: usize, mut end: usize, flags: i32) -> Result<(), Errno> {
 /// Syncs the file that is mapped at `address`.
 fn sync(file: File, address: usize) -> Result<(), Errno> {
     match control::call(file.device, |control| sys::ioctl::keyed_sync(control, &file.key)) {
-        // The control file is out of reach if only the file itself is mounted, as in a container.
+        // No part of the mount is accessible, for example after chroot(2).
         Err(Errno::NODEV | Errno::NOTDIR) => {
             let mapping = registry().containing(address, 1).map_err(|_| Errno::IO)?;
             rustix::fs::fsync(mapping.file.get()?)

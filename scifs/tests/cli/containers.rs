@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::programs::{Driver, Linkage, PROT_READ_WRITE, Pair, assert_shared, command, compile, install};
 use super::support::{NODE_OPTIONS, Sandbox, assert_success};
-use crate::mount::process::Process;
+use crate::mount::process::{EAGAIN, Process};
 
 /// Binds an abstract name, and reports the first connection.
 const IMPOSTOR: &str = "
@@ -65,6 +65,34 @@ fn processes_in_containers_use_the_fast_path() {
                 assert_eq!(driver.call(&format!("backing {here}")), "rw-s fast");
                 assert_shared((&mut driver, here), (&mut remote, there));
             }
+        }
+    }
+}
+
+#[test]
+fn msync_and_munmap_work_on_a_bind_mounted_file_and_keep_its_locks() {
+    let pair = Pair::new("container-file");
+    let line = preloaded(&pair.sandbox);
+    let target = pair.sandbox.path("target");
+    std::fs::write(&target, "").unwrap();
+    for model in ["strict", "lazy"] {
+        let file = format!("{}/{model}", pair.ant);
+        pair.sandbox.ok(&["create", &file, "--size", "64K", "--consistency", model]);
+        let mut remote = Process::start(pair.bee.as_ref());
+        remote.open(model);
+        let mut driver = Driver::start(in_container(&file, &target, &line));
+        let here = driver.mmap_fast(&target);
+        assert_eq!(driver.call(&format!("lockf {target}")), "0");
+        let calls = [
+            format!("msync {here} 65536 {}", libc::MS_SYNC),
+            format!("msync {here} 65536 {}", libc::MS_ASYNC),
+            format!("munmap {here} 65536"),
+        ];
+        for (value, call) in (1..).zip(calls) {
+            driver.call(&format!("store {here} {value}"));
+            assert_eq!(driver.call(&call), "0", "{model}: {call}");
+            assert_eq!(remote.run(&format!("pread {model} 0")), value.to_string(), "{model}: {call}");
+            assert_eq!(remote.try_run(&format!("lock {model} posix try write 0 1")), EAGAIN);
         }
     }
 }

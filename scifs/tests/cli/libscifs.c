@@ -82,6 +82,10 @@ static void run_libc_command(void) {
     } else if (is_command("mremap")) { /* ADDRESS OLD-LENGTH NEW-LENGTH NEW-ADDRESS */
         void *at = mremap(address(1), number(2), number(3), MREMAP_MAYMOVE | MREMAP_FIXED, address(4));
         if (at == MAP_FAILED) print_error(); else printf("%#" PRIxPTR "\n", (uintptr_t)at);
+    } else if (is_command("msync")) {
+        print_result(msync(address(1), number(2), (int)number(3)));
+    } else if (is_command("lockf")) { /* Locks a whole file, and leaves it open. */
+        print_result(lockf(open(text(1), O_RDWR), F_TLOCK, 0));
     } else if (is_command("mprotect")) {
         print_result(mprotect(address(1), number(2), (int)number(3)));
     } else if (is_command("backing")) {

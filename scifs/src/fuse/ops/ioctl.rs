@@ -71,7 +71,7 @@ pub(crate) fn dispatch(
                 state.live_handle(fh).and_then(|handle| handle.writable.then_some(handle).ok_or(Errno::BADF));
             send_output(reply, handle.map(|handle| state.control_files.write_key(handle.inode).to_bytes()));
         }
-        (abi::KEYED_BARRIER, Target::Control(_)) => {
+        (abi::KEYED_BARRIER, _) => {
             with_input(abi::KeyedBarrier::from_bytes(input), reply, |barrier, reply| {
                 futex::keyed_barrier(state, caller, barrier, reply);
             });
@@ -84,24 +84,20 @@ pub(crate) fn dispatch(
         (abi::RELEASE, Target::File(fh)) => {
             lazy::release_file(state, state.open_files.get(fh).map(|handle| handle.token.clone()), reply);
         }
-        (abi::KEYED_SYNC, Target::Control(_)) => {
-            with_input(abi::FileKey::from_bytes(input), reply, |key, reply| {
-                match control::keyed_file(state, key) {
-                    Ok(token) => open::fsync(state, token, reply),
-                    Err(errno) => reply.error(errno),
-                }
-            })
-        }
-        (abi::KEYED_RELEASE, Target::Control(_)) => {
-            with_input(abi::FileKey::from_bytes(input), reply, |key, reply| {
-                lazy::release_file(state, control::keyed_file(state, key), reply)
-            })
-        }
+        (abi::KEYED_SYNC, _) => with_input(abi::FileKey::from_bytes(input), reply, |key, reply| {
+            match control::keyed_file(state, key) {
+                Ok(token) => open::fsync(state, token, reply),
+                Err(errno) => reply.error(errno),
+            }
+        }),
+        (abi::KEYED_RELEASE, _) => with_input(abi::FileKey::from_bytes(input), reply, |key, reply| {
+            lazy::release_file(state, control::keyed_file(state, key), reply)
+        }),
         (abi::RELEASE, _) => lazy::release_then(state, reply, |_, reply| reply.send(Ok(0))),
         (abi::PIN, Target::File(fh)) => with_input(abi::Pin::from_bytes(input), reply, |pin, reply| {
             lazy::pin(state, readable_file(state, fh), pin, reply);
         }),
-        (abi::KEYED_PIN, Target::Control(_)) => {
+        (abi::KEYED_PIN, _) => {
             with_input(abi::KeyedPin::from_bytes(input), reply, |keyed, reply| {
                 lazy::pin(state, control::keyed_file(state, keyed.key), keyed.pin, reply);
             });
@@ -114,12 +110,12 @@ pub(crate) fn dispatch(
                 futex::notify(state, state.live_handle(fh).map(|handle| handle.inode), notify, reply);
             })
         }
-        (abi::KEYED_WAIT, Target::Control(_)) => {
+        (abi::KEYED_WAIT, _) => {
             with_input(abi::KeyedWait::from_bytes(input), reply, |keyed, reply| {
                 futex::wait(state, caller, control::keyed_file(state, keyed.key), keyed.wait, reply);
             });
         }
-        (abi::KEYED_NOTIFY, Target::Control(_)) => {
+        (abi::KEYED_NOTIFY, _) => {
             with_input(abi::KeyedNotify::from_bytes(input), reply, |keyed, reply| {
                 let inode = control::keyed_file(state, keyed.key).map(|token| token.file.inode());
                 futex::notify(state, inode, keyed.notify, reply);
