@@ -32,7 +32,11 @@ pub(crate) struct Part {
 
 /// Maps the whole file at its cluster-wide address.
 pub(crate) fn map(path: &Path, protection: i32) -> Result<Arc<Mapping>, Error> {
-    let file = open(path, protection)?;
+    map_file(path, open(path, protection)?, protection)
+}
+
+/// Works like [`map`] on a file that is open already. `path` only names it in errors.
+pub(crate) fn map_file(path: &Path, file: OwnedFd, protection: i32) -> Result<Arc<Mapping>, Error> {
     let address = address_of(path, &file)?;
     let part = Part { address: Some(address), offset: 0, length: None };
     map_part(path, file, protection, part)

@@ -2,6 +2,7 @@
 
 #![allow(unsafe_code)]
 
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -51,6 +52,11 @@ impl Segment {
     /// Maps the whole file at its cluster-wide address.
     pub fn map(path: impl AsRef<Path>, access: Access) -> Result<Self, Error> {
         mapping::map(path.as_ref(), access.protection()).map(|mapping| Self { mapping })
+    }
+
+    /// Works like [`Self::map`] on a file that is open already. `path` only names it in errors.
+    pub fn map_file(path: impl AsRef<Path>, file: OwnedFd, access: Access) -> Result<Self, Error> {
+        mapping::map_file(path.as_ref(), file, access.protection()).map(|mapping| Self { mapping })
     }
 
     /// Maps the whole file at an address chosen by the kernel. Suitable for data without pointers.

@@ -27,6 +27,11 @@ pub enum Error {
          SciFS release that created it"
     )]
     Version { path: PathBuf, found: u64 },
+    #[error(
+        "another user may write the heap {path} (owner {owner}, mode {mode:03o}), and thereby run code in \
+         every process that uses it; use a heap that only you can write"
+    )]
+    OtherWriters { path: PathBuf, owner: u32, mode: u32 },
     #[error("{path} has {actual} bytes, but the heap in it has {expected}; it was truncated or damaged")]
     Truncated { path: PathBuf, expected: u64, actual: u64 },
     #[error(
@@ -82,6 +87,7 @@ impl Error {
         match self {
             Self::Client(error) => error.errno(),
             Self::Create { errno, .. } | Self::Thread(errno) => *errno,
+            Self::OtherWriters { .. } => Errno::PERM,
             Self::Version { .. } => Errno::PROTO,
             Self::Exhausted { .. } | Self::Limit { .. } => Errno::NOMEM,
             Self::Missing { .. } | Self::Unbound { .. } => Errno::NOENT,

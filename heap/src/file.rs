@@ -44,19 +44,44 @@ impl Platform for Mounted {
     }
 }
 
-/// Maps a heap. If the file is absent or empty and `size` is not zero, it creates one of that size.
-pub(crate) fn open(path: &Path, size: u64, is_lazy: bool) -> Result<Region, Error> {
-    let version = if is_lazy { VERSION } else { 1 };
+/// Who may be able to write a heap's file. A heap holds pointers, so its writers control its users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writers {
+    /// The file must belong to this process's user, and be writable by neither its group nor others.
+    OnlyThisUser,
+    /// The caller trusts everyone whom the file's permissions let write it.
+    Any,
+}
+
+/// How [`crate::Heap::open_with`] opens a heap.
+#[derive(Clone, Copy, Debug)]
+pub struct OpenOptions {
+    /// The size of a new heap. Zero only opens.
+    pub size_max: u64,
+    /// A new heap keeps its pointer-free arrays on lazily consistent pages.
+    pub is_lazy: bool,
+    pub writers: Writers,
+}
+
+/// Maps a heap. If the file is absent or empty and the size is not zero, it creates one of that size.
+pub(crate) fn open(path: &Path, options: OpenOptions) -> Result<Region, Error> {
+    let size = options.size_max;
+    let version = if options.is_lazy { VERSION } else { 1 };
     if size != 0 && !is_valid(size, version) && !path.exists() {
         return Err(Error::Size { size });
     }
-    let file = open_file(path, size != 0, is_lazy).map_err(explain)?;
+    // Everything below uses this descriptor, because another user may be able to replace the path.
+    let file = open_file(path, options).map_err(explain)?;
+    if options.writers == Writers::OnlyThisUser {
+        check_sole_writer(&file, path)?;
+    }
     let failed = |errno| Error::Create { path: path.into(), errno };
     rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockExclusive)).map_err(failed)?;
     let prepared = prepare(&file, path, size, version);
     // Closing is not enough, because a forked child may have inherited the descriptor.
     rustix::fs::flock(&file, FlockOperation::Unlock).map_err(failed)?;
-    let ((size, zones), segment) = (prepared?, Segment::map(path, Access::ReadWrite).map_err(explain)?);
+    let (size, zones) = prepared?;
+    let segment = Segment::map_file(path, file, Access::ReadWrite).map_err(explain)?;
     let bytes = zones * size;
     if segment.length() < bytes {
         return Err(Error::Truncated {
@@ -81,6 +106,19 @@ pub(crate) fn open(path: &Path, size: u64, is_lazy: bool) -> Result<Region, Erro
     Ok(region)
 }
 
+fn check_sole_writer(file: &OwnedFd, path: &Path) -> Result<(), Error> {
+    let failed = |errno| scifs_client::Error::Open { path: path.into(), errno };
+    let stat = rustix::fs::fstat(file).map_err(failed)?;
+    if stat.st_uid != rustix::process::geteuid().as_raw() || stat.st_mode & 0o022 != 0 {
+        return Err(Error::OtherWriters {
+            path: path.into(),
+            owner: stat.st_uid,
+            mode: stat.st_mode & 0o777,
+        });
+    }
+    Ok(())
+}
+
 fn zones_of(version: u64) -> u64 {
     if version == VERSION { LAZY_ZONES as u64 } else { 1 }
 }
@@ -98,13 +136,14 @@ fn explain(error: scifs_client::Error) -> Error {
     }
 }
 
-fn open_file(path: &Path, may_create: bool, is_lazy: bool) -> Result<OwnedFd, scifs_client::Error> {
+fn open_file(path: &Path, options: OpenOptions) -> Result<OwnedFd, scifs_client::Error> {
     use scifs_client::Error::{Folder, NotOurs, Open};
-    let open =
-        |path, flags| rustix::fs::open(path, flags | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::from(0o666));
+    // A permissive umask must not produce a file that the caller then refuses.
+    let mode = Mode::from(if options.writers == Writers::Any { 0o666 } else { 0o644 });
+    let open = |path, flags| rustix::fs::open(path, flags | OFlags::CLOEXEC | OFlags::NONBLOCK, mode);
     let is_ours = |file: &OwnedFd| scifs_client::is_on_mount(file.as_fd());
     let file = match open(path, OFlags::RDWR) {
-        Err(Errno::NOENT) if may_create => {
+        Err(Errno::NOENT) if options.size_max != 0 => {
             // Leave no file behind on another file system.
             let parent =
                 path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -112,7 +151,7 @@ fn open_file(path: &Path, may_create: bool, is_lazy: bool) -> Result<OwnedFd, sc
                 return Err(NotOurs { path: path.into() });
             }
             let file = open(path, OFlags::RDWR | OFlags::CREATE);
-            file.and_then(|file| if is_lazy { make_lazy(file) } else { Ok(file) })
+            file.and_then(|file| if options.is_lazy { make_lazy(file) } else { Ok(file) })
         }
         result => result,
     };

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use scifs_client::threads::fork_generation;
 
 use crate::allocator::Allocator;
+use crate::file::{OpenOptions, Writers};
 use crate::region::{Region, Space};
 use crate::table::{Kind, Table, check_name};
 use crate::types::{Layout, Type, Types};
@@ -62,12 +63,17 @@ impl Heap {
     /// Opens the heap in a file on a SciFS mount. If there is none, it creates one of `size_max` bytes, about
     /// 5% of which are metadata; zero only opens. Memory is allocated when it is first touched.
     pub fn open(path: impl AsRef<Path>, size_max: u64) -> Result<Self, Error> {
-        file::open(path.as_ref(), size_max, false).map(Self::new)
+        Self::open_with(path, OpenOptions { size_max, is_lazy: false, writers: Writers::Any })
     }
 
     /// Works like [`Self::open`], but a new heap keeps its pointer-free arrays on lazily consistent pages.
     pub fn open_lazy(path: impl AsRef<Path>, size_max: u64) -> Result<Self, Error> {
-        file::open(path.as_ref(), size_max, true).map(Self::new)
+        Self::open_with(path, OpenOptions { size_max, is_lazy: true, writers: Writers::Any })
+    }
+
+    /// Works like [`Self::open`], and can also refuse a heap that other users may write.
+    pub fn open_with(path: impl AsRef<Path>, options: OpenOptions) -> Result<Self, Error> {
+        file::open(path.as_ref(), options).map(Self::new)
     }
 
     pub(crate) fn new(region: Region) -> Self {

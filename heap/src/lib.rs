@@ -41,6 +41,7 @@ mod threading;
 mod types;
 
 pub use error::Error;
+pub use file::{OpenOptions, Writers};
 pub use heap::Heap;
 pub use inspect::{Check, Stat, Usage};
 pub use mutator::{Handle, Mutator, Runtime};

@@ -22,7 +22,7 @@ use scifs_client::Mode;
 use scifs_client::primitives::{self, Acquired, Host as _, Limit, Robustness, ThreadId};
 use scifs_client::threads::Context;
 use scifs_heap::gc::{Collector, Host, Local, Phase};
-use scifs_heap::{Elements, Error, Heap, Layout, Type};
+use scifs_heap::{Elements, Error, Heap, Layout, OpenOptions, Type, Writers};
 
 use failure::fail;
 
@@ -90,7 +90,7 @@ macro_rules! export {
 }
 
 export! {
-    fn open(path: JString, report: jint) -> jlong;
+    fn open(path: JString, trusts_writers: jboolean, report: jint) -> jlong;
     fn capacity() -> jlong;
     fn lazy_start() -> jlong;
     fn make_strict(address: jlong);
@@ -113,11 +113,24 @@ export! {
     fn futex_wake(word: jlong) -> jboolean;
 }
 
-fn open(env: &mut Env<'_>, _: JClass<'_>, path: JString<'_>, report: jint) -> Outcome<jlong> {
+fn open(
+    env: &mut Env<'_>,
+    _: JClass<'_>,
+    path: JString<'_>,
+    trusts_writers: jboolean,
+    report: jint,
+) -> Outcome<jlong> {
     failure::report_to(report);
     // Native methods get copies of shared arrays, so ordinary users can have the fast path too.
     scifs_client::sys::allow_user_mode_only();
-    let heap: &Heap = Box::leak(Box::new(or_fail(Heap::open(path.try_to_string(env)?, 0))));
+    let writers = if trusts_writers { Writers::Any } else { Writers::OnlyThisUser };
+    let options = OpenOptions { size_max: 0, is_lazy: false, writers };
+    let heap: &Heap = match Heap::open_with(path.try_to_string(env)?, options) {
+        Err(error @ Error::OtherWriters { .. }) => {
+            fail(format!("{error}, or pass --trust-heap-writers to every rank"))
+        }
+        result => Box::leak(Box::new(or_fail(result))),
+    };
     let objects = heap.object_addresses();
     failure::guard(heap.address()..objects.end);
     let (phase_sender, phases) = crossbeam_channel::unbounded();

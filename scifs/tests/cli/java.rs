@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
@@ -173,6 +174,7 @@ fn invalid_requests_get_a_clear_error() {
         ("scifs java --nodes 2 --heap lots Main", 1, "use a size such as"),
         ("scifs java --nodes 2 --consistency weak Main", 1, "use strict or lazy"),
         ("scifs java --nodes 2 -o fabrik=tcp Main", 1, "did you mean fabric?"),
+        ("scifs java --mount old --trust-heap-writers Main", 1, "--heap-file"),
         ("scifs java --mount old Main", 1, "old is not on a SciFS mount"),
         ("scifs java --mount old --rank 2 --size 2 Main", 1, "rank 2 is out of range"),
         ("JAVA_HOME=absent scifs java --nodes 2 Main", 1, "JAVA_HOME is absent, which has no bin/java"),
@@ -351,6 +353,44 @@ fn a_heap_file_keeps_the_consistency_that_it_was_created_with() {
         let length = rustix::fs::getxattr(path, "user.scifs.consistency", &mut value).unwrap();
         assert_eq!(&value[..length], file.as_bytes());
     }
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn a_heap_that_another_user_may_write_needs_an_option_on_every_rank() {
+    const TRUSTING: &str = "--heap-file heap --trust-heap-writers Job count";
+    let fixture = Fixture::new("java-trust");
+    fixture.mount(2, Duration::from_secs(10));
+    // A job accepts the files that it creates, whatever its umask.
+    let mut create = fixture.command("sh -c");
+    create
+        .arg("umask 0; exec $0 java --mount n0 --heap-file heap Job count")
+        .arg(env!("CARGO_BIN_EXE_scifs"));
+    assert_success(&create.output().unwrap(), "the first job");
+    let heap = fixture.0.path("n0/heap");
+    for (owner, mode) in [(65534, 0o666), (65534, 0o600), (0, 0o620), (0, 0o602)] {
+        chown(&heap, Some(owner), None).unwrap();
+        fs::set_permissions(&heap, fs::Permissions::from_mode(mode)).unwrap();
+        fixture.rank(0, 1, "--heap-file heap Job count").expect_error(1, "--trust-heap-writers");
+    }
+    // Rank 1 gets the path from rank 0, so only its JVM can refuse the file.
+    for mut rank in [fixture.rank(0, 2, TRUSTING), fixture.rank(1, 2, "Job count")] {
+        rank.expect_error(FAILED, "--trust-heap-writers");
+    }
+    let [mut first, mut second] = [0, 1].map(|rank| fixture.rank(rank, 2, TRUSTING));
+    first.expect_exit(0, "2 processes\n");
+    second.expect_exit(0, "");
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn a_rank_does_not_follow_the_file_of_another_user() {
+    let fixture = Fixture::new("java-forged");
+    fixture.mount(2, Duration::from_secs(10));
+    let _leader = fixture.rank(0, 2, "Job count");
+    let file = fixture.0.path("n0/.scifs-java-0-test/rank-0");
+    wait_for("the file of rank 0", || chown(&file, Some(65534), None).ok());
+    fixture.rank(1, 2, "Job count").expect_error(1, "rank-0 is owned or writable by another user");
 }
 
 #[test]

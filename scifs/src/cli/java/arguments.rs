@@ -31,9 +31,11 @@ pub(crate) fn separate(mut line: Vec<OsString>) -> Vec<OsString> {
         return line;
     }
     let command = super::Args::augment_args(clap::Command::new("java"));
-    let is_ours = |name: &str| {
-        name == "-o"
-            || command.get_arguments().any(|it| it.get_long().is_some_and(|it| name == format!("--{it}")))
+    let find_ours = |name: &str| {
+        command.get_arguments().find(|it| {
+            it.get_long().is_some_and(|long| name == format!("--{long}"))
+                || it.get_short().is_some_and(|short| name == format!("-{short}"))
+        })
     };
     let (mut rest, mut java) = (line.split_off(2).into_iter(), Vec::new());
     while let Some(argument) = rest.next() {
@@ -42,9 +44,11 @@ pub(crate) fn separate(mut line: Vec<OsString>) -> Vec<OsString> {
         match text.as_str() {
             "--" => break,
             "-h" | "--help" => line.push(argument),
-            _ if is_ours(name) => {
+            _ if let Some(option) = find_ours(name) => {
                 line.push(argument);
-                line.extend(rest.by_ref().take(usize::from(name == text)));
+                if name == text && option.get_action().takes_values() {
+                    line.extend(rest.next());
+                }
             }
             option if OPTIONS_WITH_VALUE.contains(&option) => {
                 java.push(argument);
@@ -79,6 +83,7 @@ mod tests {
                 "java --heap 1G -- --add-opens a/b=c --module=m --job",
             ),
             ("java --mount /dsm @file --rank 1 --", "java --mount /dsm -- @file --rank 1 --"),
+            ("java --trust-heap-writers Main --job", "java --trust-heap-writers -- Main --job"),
             ("java --nodes 1 -- --help", "java --nodes 1 -- --help"),
             ("exec java --nodes 2", "exec java --nodes 2"),
         ] {

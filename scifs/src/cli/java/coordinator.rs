@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use scifs_heap::{Heap, OpenOptions, Writers};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -238,9 +239,12 @@ pub(super) fn create_heap(mount: &Path, path: &Path, job: &Job) -> Result<(), Ja
             (cluster.f_blocks * cluster.f_frsize / 8 * 7).min(DEFAULT_HEAP_BYTES_MAX)
         }
     };
-    match job.consistency {
-        Consistency::Strict => scifs_heap::Heap::open(path, bytes)?,
-        Consistency::Lazy => scifs_heap::Heap::open_lazy(path, bytes)?,
-    };
-    Ok(())
+    let writers = if job.trusts_heap_writers { Writers::Any } else { Writers::OnlyThisUser };
+    let options = OpenOptions { size_max: bytes, is_lazy: job.consistency == Consistency::Lazy, writers };
+    // This only gives an early error. Each JVM checks the file that it opens itself.
+    match Heap::open_with(path, options) {
+        Ok(_) => Ok(()),
+        Err(error @ scifs_heap::Error::OtherWriters { .. }) => Err(JavaError::UntrustedHeap(error)),
+        Err(error) => Err(error.into()),
+    }
 }

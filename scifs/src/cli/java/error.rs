@@ -50,6 +50,8 @@ pub(super) enum JavaError {
          the same cluster, or raise --timeout"
     )]
     Absent { ranks: String, name: String, seconds: u64 },
+    #[error("{0}, or pass --trust-heap-writers to every rank")]
+    UntrustedHeap(scifs_heap::Error),
     #[error(transparent)]
     Heap(#[from] scifs_heap::Error),
     #[error("cannot {operation} {path}: {source}{}", hint(source))]

@@ -24,6 +24,7 @@ pub(super) struct Template<'a> {
     pub(super) image: PathBuf,
     pub(super) jar: PathBuf,
     pub(super) library: PathBuf,
+    pub(super) trusts_heap_writers: bool,
     pub(super) arguments: &'a [OsString],
 }
 
@@ -55,6 +56,7 @@ impl Jvm {
             .arg(option("-javaagent:", &template.jar))
             .arg(option("-Dscifs.library=", &template.library))
             .arg(option("-Dscifs.heap=", heap))
+            .arg(format!("-Dscifs.trustHeapWriters={}", template.trusts_heap_writers))
             .arg(format!("-Dscifs.job={}", start.id))
             .arg(format!("-Dscifs.rank={rank}"))
             .arg(format!("-Dscifs.size={}", start.size))

@@ -84,6 +84,10 @@ pub(super) struct Args {
     /// if absent
     #[arg(long, value_name = "PATH")]
     heap_file: Option<PathBuf>,
+    /// Accept a --heap-file that another user owns or may write. Every such user can then run code in this
+    /// JVM, as you. Each rank needs this option
+    #[arg(long, requires = "heap_file", conflicts_with = "nodes")]
+    trust_heap_writers: bool,
     /// Passed to java unchanged. The options above are recognized only before the class, -jar, -m or @file
     #[arg(required = true, value_name = "JAVA ARGUMENT", allow_hyphen_values = true)]
     arguments: Vec<OsString>,
@@ -119,8 +123,10 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     let jdk = jdk::Jdk::find()?;
     let (jar, library) = (find_jar()?, find_library()?);
     let image = image::ensure(&jdk, &jar)?;
-    let template = jvm::Template { java: jdk.java(), image, jar, library, arguments: &args.arguments };
-    let job = Job { id, heap_bytes: args.heap, consistency: args.consistency, cluster };
+    let trusts_heap_writers = args.trust_heap_writers;
+    let arguments = &args.arguments;
+    let template = jvm::Template { java: jdk.java(), image, jar, library, trusts_heap_writers, arguments };
+    let job = Job { id, heap_bytes: args.heap, consistency: args.consistency, trusts_heap_writers, cluster };
     let code = launcher::run(&job, &template)?;
     std::process::exit(code.into())
 }

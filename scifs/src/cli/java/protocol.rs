@@ -19,6 +19,8 @@ pub(super) struct Job {
     pub(super) id: String,
     pub(super) heap_bytes: Option<u64>,
     pub(super) consistency: Consistency,
+    /// The heap may belong to another user, or be writable by one.
+    pub(super) trusts_heap_writers: bool,
     pub(super) cluster: Cluster,
 }
 

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -148,11 +148,9 @@ impl Rank<'_> {
         let Some(metadata) = unless_gone(self.dir.symlink_metadata()).context("look up", &self.dir)? else {
             return Ok(None);
         };
-        if metadata.uid() != rustix::process::getuid().as_raw() || metadata.mode() & 0o022 != 0 {
-            return Err(JavaError::ForeignJob(self.dir.clone()));
-        }
+        check_private(&self.dir, &metadata)?;
         RankFile::remove_if_stale(path)?;
-        let file = match File::create_new(path) {
+        let file = match File::options().read(true).write(true).create_new(true).mode(0o600).open(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => None,
             result => unless_gone(result).context("create", path)?,
         };
@@ -281,8 +279,11 @@ struct RankFile {
 
 impl RankFile {
     fn open(path: &Path) -> Result<Option<Self>, JavaError> {
-        let file = unless_gone(File::open(path)).context("open", path)?;
-        Ok(file.map(|file| Self { file, path: path.into() }))
+        let Some(file) = unless_gone(File::open(path)).context("open", path)? else { return Ok(None) };
+        // Whoever can write the directory of `--mount` may have replaced the job's directory since it was
+        // checked, and a forged file would choose this rank's heap.
+        check_private(path, &file.metadata().context("look up", path)?)?;
+        Ok(Some(Self { file, path: path.into() }))
     }
 
     /// Opens the file of a running rank.
@@ -351,6 +352,14 @@ impl RankFile {
         let value = serde_json::to_vec(value).context("write", &self.path)?;
         rustix::fs::fsetxattr(&self.file, name, &value, XattrFlags::empty()).context("write", &self.path)
     }
+}
+
+/// Refuses a file or directory of the job that another user owns or can write.
+fn check_private(path: &Path, metadata: &fs::Metadata) -> Result<(), JavaError> {
+    if metadata.uid() != rustix::process::getuid().as_raw() || metadata.mode() & 0o022 != 0 {
+        return Err(JavaError::ForeignJob(path.into()));
+    }
+    Ok(())
 }
 
 /// Maps the errors that follow from a concurrent removal to `None`.

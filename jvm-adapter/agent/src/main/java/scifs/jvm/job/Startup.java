@@ -27,6 +27,7 @@ public final class Startup {
     Heap.open(
         take("scifs.library", null),
         take("scifs.heap", null),
+        Boolean.parseBoolean(take("scifs.trustHeapWriters", "false")),
         Integer.parseInt(take("scifs.report", "2")),
         name);
     try {

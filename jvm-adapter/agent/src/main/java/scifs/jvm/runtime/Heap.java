@@ -35,10 +35,11 @@ public final class Heap {
 
   private Heap() {}
 
-  public static void open(String library, String path, int reportDescriptor, String name) {
+  public static void open(
+      String library, String path, boolean trustsWriters, int reportDescriptor, String name) {
     System.load(library);
     jvmName = name;
-    lowestAddress = Native.open(path, reportDescriptor);
+    lowestAddress = Native.open(path, trustsWriters, reportDescriptor);
     bytes = Native.capacity();
     U.ensureClassInitialized(Pins.class);
     Jdk.initialize();

@@ -6,8 +6,11 @@ package scifs.jvm.runtime;
 final class Native {
   private Native() {}
 
-  /** Maps the heap and attaches to its collector. Returns the lowest address of an object. */
-  static native long open(String path, int reportDescriptor);
+  /**
+   * Maps the heap and attaches to its collector. Returns the lowest address of an object. Unless
+   * its writers are trusted, a heap that another user owns or may write ends the JVM.
+   */
+  static native long open(String path, boolean trustsWriters, int reportDescriptor);
 
   /** Returns the size of the range of addresses that objects can have. */
   static native long capacity();
