@@ -11,6 +11,8 @@ use crossbeam_channel::{Receiver, Sender};
 use scios::memory::MetadataCharge;
 
 use super::convert::PAGE;
+use super::inode_pool::InodePool;
+use super::limits::{DENTRY_INVALIDATIONS, PAGE_INVALIDATIONS};
 use super::ops::control;
 use super::size::publish;
 use super::state::{Backend, Completion, MountState, Pool, resize_lock_id};
@@ -99,11 +101,17 @@ impl Observer for NamespaceObserver {
 }
 
 pub(super) struct EventLoop {
-    pub(super) state: Arc<MountState>,
-    pub(super) cache_updates: Sender<CacheUpdate>,
+    state: Arc<MountState>,
+    cache_updates: Sender<CacheUpdate>,
+    dentry_invalidations: InodePool,
 }
 
 impl EventLoop {
+    pub(super) fn new(state: Arc<MountState>, cache_updates: Sender<CacheUpdate>) -> Self {
+        let dentry_invalidations = InodePool::new("fuse-dentry", DENTRY_INVALIDATIONS);
+        Self { state, cache_updates, dentry_invalidations }
+    }
+
     pub(super) fn run(self, messages: Receiver<Message>) {
         for message in messages {
             match message {
@@ -150,14 +158,23 @@ impl EventLoop {
             }
             Event::ReplicaRemoved { extent, member } => backend.replicator.on_replica_removed(extent, member),
             Event::Restored => self.resynchronize(backend),
-            Event::Moved { parent, name } => {
-                // Detached, because this may block on a local rename that is waiting for another node.
-                let cache = Arc::clone(&self.state.page_cache);
-                let invalidate = move || cache.invalidate_entry(parent, OsStr::from_bytes(&name));
-                if let Err(error) = std::thread::Builder::new().name("fuse-dentry".into()).spawn(invalidate) {
-                    tracing::warn!(%error, parent, "failed to spawn a thread to invalidate a dentry");
-                }
-            }
+            Event::Moved { parent, name } => self.invalidate_dentry(parent, name),
+        }
+    }
+
+    /// Drops the old dentry of a moved directory in the background. The kernel needs the lock of the parent,
+    /// which a local process may hold while it waits for another node or for a page fault.
+    fn invalidate_dentry(&self, parent: Inode, name: Vec<u8>) {
+        let cache = Arc::clone(&self.state.page_cache);
+        let invalidate = move || cache.invalidate_entry(parent, OsStr::from_bytes(&name));
+        if let Err(error) = self.dentry_invalidations.execute(parent, invalidate) {
+            // The kernel revalidates every dentry, so the old name does not resolve either way.
+            tracing::warn!(
+                %error,
+                parent,
+                "skipped invalidating the dentry of a moved directory; renaming it on this node may fail with \
+                 ESTALE until its new path has been looked up"
+            );
         }
     }
 
@@ -256,9 +273,10 @@ impl CacheUpdate {
 /// Applies page-cache updates until the event thread exits.
 ///
 /// An invalidation may block on a later local truncation, which in turn may wait for updates of other files.
-/// Each invalidation therefore gets its own thread. Their order is irrelevant: an update always sends the
-/// latest size, and a redundant invalidation only causes another fault.
+/// The invalidations of each file therefore get their own thread. They may be overtaken: an update always
+/// sends the latest size, and a redundant invalidation only causes another fault.
 pub(super) fn run_cache_updates(state: &Arc<MountState>, updates: Receiver<CacheUpdate>) {
+    let invalidations = InodePool::new("fuse-truncate", PAGE_INVALIDATIONS);
     for update in updates {
         if update.stale.is_empty() {
             update.apply(state);
@@ -268,8 +286,8 @@ pub(super) fn run_cache_updates(state: &Arc<MountState>, updates: Receiver<Cache
             let (state, update) = (Arc::clone(state), update.clone());
             move || update.apply(&state)
         };
-        if let Err(error) = std::thread::Builder::new().name("fuse-truncate".into()).spawn(job) {
-            tracing::warn!(%error, "failed to spawn an invalidation thread; invalidating inline");
+        if let Err(error) = invalidations.execute(update.file.inode(), job) {
+            tracing::warn!(%error, "failed to queue an invalidation; invalidating inline");
             update.apply(state);
         }
     }

@@ -22,10 +22,11 @@ use super::convert::{self, entry_attr, file_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
-use super::reply::{Reply, RequestMetrics, SendValue};
+use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
 use super::size::extend::{WriteReply, WriteRequest};
 use super::state::{Backend, MountState, Pool, mark_fuse_worker};
+use super::transfers::{Incoming, Transfer, Transfers};
 use super::workarounds::WritebackBarrier;
 use crate::namespace::{AttrChanges, NewInode, Query};
 use crate::sync::locks::{LockRequest, LockSpace};
@@ -36,6 +37,7 @@ const OFFSET_MAX: u64 = i64::MAX as u64;
 
 pub(super) struct SciFs {
     pub(super) state: Arc<MountState>,
+    pub(super) transfers: Arc<Transfers>,
     pub(super) metrics: RequestMetrics,
     pub(super) mountpoint: PathBuf,
     pub(super) fast_path_users: FastPathUsers,
@@ -58,6 +60,33 @@ impl SciFs {
         self.state.reply_from(Pool::Namespace, reply, |_, backend| operation(backend));
     }
 
+    /// Runs an operation on a copy of the request's data, once it is the caller's turn to use memory.
+    fn with_data<R: SendError>(
+        &self,
+        req: &Request,
+        data: &[u8],
+        reply: Reply<R>,
+        operation: impl FnOnce(&Arc<MountState>, Vec<u8>, Reply<R>) + Send + 'static,
+    ) {
+        let state = Arc::clone(&self.state);
+        self.transfers.admit_data(uid_of(req), data, move |admitted| match admitted {
+            Ok(Incoming { permit, data }) => operation(&state, data, reply.holding(permit)),
+            Err(errno) => reply.error(errno),
+        });
+    }
+
+    /// Serves read(2), once it is the caller's turn to use memory.
+    fn read_directly(&self, req: &Request, fh: FileHandle, offset: u64, size: u32, reply: Reply<ReplyData>) {
+        let state = Arc::clone(&self.state);
+        let transfer = Transfer { uid: uid_of(req), bytes: size as usize };
+        self.transfers.admit(transfer, move |permit| match permit {
+            Ok(permit) => state.with_handle(fh.0, reply.holding(permit), |backend, handle, reply| {
+                io::read(&state, backend, handle, offset, size, reply);
+            }),
+            Err(errno) => reply.error(errno),
+        });
+    }
+
     fn create_inode(&self, entry: Entry, kind: NewInode, mode: u32, owner: Owner, reply: Reply<ReplyEntry>) {
         self.state.reply_from(Pool::Namespace, reply, move |state, backend| {
             Ok(entry_attr(&dir::create(backend, entry, kind, mode, owner)?, &state.files))
@@ -78,6 +107,11 @@ impl SciFs {
         let name = name.as_bytes().to_vec();
         self.blocking(reply, |backend| operation(backend, name));
     }
+}
+
+fn uid_of(req: &Request) -> u32 {
+    // IDs are absent only on idmapped mounts, which are not enabled.
+    req.uid().unwrap_or(u32::MAX)
 }
 
 fn is_unsupported_xattr(ino: INodeNo, name: &OsStr) -> bool {
@@ -384,11 +418,11 @@ impl Filesystem for SciFs {
         if fh == WritebackBarrier::HANDLE {
             return reply.error(Errno::IO);
         }
+        // The kernel sends a lock owner with every direct read, and never with a page-cache fill.
+        if lock_owner.is_some() {
+            return self.read_directly(req, fh, offset, size, reply);
+        }
         self.state.with_handle(fh.0, reply, |backend, handle, reply| {
-            // The kernel sends a lock owner with every direct read, and never with a page-cache fill.
-            if lock_owner.is_some() {
-                return io::read(&self.state, backend, handle, offset, size, reply);
-            }
             if let Some(fast_path) = self.state.fast_path.get() {
                 fast_path.on_page_cache_fill(fh.0, reply.started());
             }
@@ -412,13 +446,15 @@ impl Filesystem for SciFs {
         if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
             return io::write_back(&self.state, fh.0, offset, data, reply);
         }
-        self.state.with_handle(fh.0, reply, |backend, handle, reply| {
-            let append = flags.0 & O_APPEND != 0;
-            let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-            let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
-            let reply = WriteReply { reply, sync: is_sync.then(|| (Arc::clone(&self.state), handle.inode)) };
-            let request = WriteRequest { handle, offset, append, clear_setid, reply };
-            io::write(&self.state, backend, request, data.to_vec());
+        self.with_data(req, data, reply, move |state, data, reply| {
+            state.with_handle(fh.0, reply, |backend, handle, reply| {
+                let append = flags.0 & O_APPEND != 0;
+                let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+                let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
+                let reply = WriteReply { reply, sync: is_sync.then(|| (Arc::clone(state), handle.inode)) };
+                let request = WriteRequest { handle, offset, append, clear_setid, reply };
+                io::write(state, backend, request, data);
+            });
         });
     }
 
@@ -466,7 +502,10 @@ impl Filesystem for SciFs {
         if is_unsupported_xattr(ino, name) {
             return reply.error(Errno::OPNOTSUPP);
         }
-        xattr::set(&self.state, inode_of(ino), name.as_bytes().to_vec(), value.to_vec(), flags, reply);
+        let name = name.as_bytes().to_vec();
+        self.with_data(req, value, reply, move |state, value, reply| {
+            xattr::set(state, inode_of(ino), name, value, flags, reply);
+        });
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
@@ -551,8 +590,7 @@ impl Filesystem for SciFs {
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
-        // IDs are absent only on idmapped mounts, which are not enabled.
-        let uid = req.uid().unwrap_or(u32::MAX);
+        let uid = uid_of(req);
         let caller = ioctl::Caller { uid, thread: req.pid(), may_attach: self.fast_path_users.contains(uid) };
         let target = match ino {
             control::INODE => Target::Control(fh.0),

@@ -13,10 +13,15 @@
 //! - `state`: the state shared by all requests.
 //! - `workarounds`: code that compensates for limitations of the kernel or of `fuser`.
 //! - `reply`, `convert`, `session`, `mount`: adapters for `fuser` and mount(2).
+//! - `inode_pool`: threads for kernel notifications that may block.
+//! - `transfers`: shares the memory for reads and writes among users.
+//! - `limits`: the bounds of those two.
 
 mod convert;
 mod events;
 mod filesystem;
+mod inode_pool;
+mod limits;
 mod mount;
 mod ops;
 mod reply;
@@ -24,6 +29,7 @@ mod service;
 mod session;
 mod size;
 mod state;
+mod transfers;
 mod vm_host;
 mod workarounds;
 

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use scios::Nanos;
 use scios::metrics::{Histogram, Registry};
 
+use super::transfers::Permit;
 use crate::pager::FencingToken;
 
 /// The kernel must not cache names or attributes, because another node may change them at any time.
@@ -45,6 +46,7 @@ impl RequestMetrics {
             timer: Timer { histogram: self.histogram(kind), started: Nanos::monotonic(), replied: false },
             raw,
             token: None,
+            permit: None,
         }
     }
 
@@ -80,6 +82,7 @@ pub(super) struct Reply<R> {
     timer: Timer,
     raw: R,
     token: Option<FencingToken>,
+    permit: Option<Permit>,
 }
 
 impl<R> Reply<R> {
@@ -95,6 +98,12 @@ impl<R> Reply<R> {
     /// Makes `send` and `data` fail with EIO if `token` is fenced by then.
     pub(super) fn guard(self, token: FencingToken) -> Self {
         Self { token: Some(token), ..self }
+    }
+
+    /// Keeps the permit of a transfer until the reply is sent.
+    pub(super) fn holding(mut self, permit: Permit) -> Self {
+        self.permit = Some(permit);
+        self
     }
 
     pub(super) fn is_fenced(&self) -> bool {

@@ -19,6 +19,7 @@ use super::reply::RequestMetrics;
 use super::session::Session;
 use super::size::publish;
 use super::state::{Backend, MountState, claimed_inode};
+use super::transfers::Transfers;
 use super::vm_host::VmHost;
 use crate::namespace::limits::RELEASE_ORPHANS_MAX;
 use crate::namespace::{Command, Consistency, Inode, Observer};
@@ -87,7 +88,7 @@ impl FuseService {
         let (cache_updates, update_rx) = unbounded();
         let (stop_flusher, stop_rx) = bounded(1);
         let threads = vec![
-            spawn("fuse-events", &state, |state| EventLoop { state, cache_updates }.run(event_rx))?,
+            spawn("fuse-events", &state, |state| EventLoop::new(state, cache_updates).run(event_rx))?,
             spawn("fuse-cache", &state, |state| run_cache_updates(&state, update_rx))?,
             spawn("fuse-flusher", &state, move |state| run_flusher(&state, &stop_rx))?,
         ];
@@ -102,7 +103,10 @@ impl FuseService {
         fast_path_users: FastPathUsers,
         registry: &Arc<Registry>,
     ) -> Result<Session, MountError> {
+        let transfers = Transfers::start(registry)
+            .map_err(|source| MountError::System { operation: "start the transfer threads", source })?;
         let filesystem = SciFs {
+            transfers,
             state: Arc::clone(&self.state),
             metrics: RequestMetrics::new(registry),
             mountpoint: mountpoint.into(),

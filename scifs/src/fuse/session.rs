@@ -6,12 +6,10 @@ use std::path::{Path, PathBuf};
 use fuser::{BackgroundSession, Filesystem, InitFlags, KernelConfig, SessionACL, Version};
 use parking_lot::Mutex;
 
+use super::limits::TRANSFER_BYTES_MAX;
 use super::mount::{self, KernelMountOptions, MountError};
 
 const PROTOCOL_MIN: Version = Version(7, 31);
-
-/// The largest READ or WRITE request.
-const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 
 /// Capabilities to enable if the kernel offers them.
 ///

@@ -1,13 +1,14 @@
-//! The daemon's resident memory and descriptors, compared with what `scifs status` reports.
+//! The daemon's resident memory, threads and descriptors, compared with what `scifs status` reports.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use scios::sample_size;
 
-use super::process::TIMEOUT;
+use super::process::{Reply, TIMEOUT};
 use super::support::Cluster;
 
 const MIB: u64 = 1 << 20;
@@ -18,10 +19,15 @@ const OVERHEAD_BYTES_MAX: u64 = 128 * MIB;
 /// Connections, pipes and the like, plus the memfds of idle files.
 const DESCRIPTORS_MAX: usize = 64 + 256;
 
-fn resident_bytes(cluster: &Cluster, node: usize) -> u64 {
+/// Returns a number from the daemon's `/proc/PID/status`.
+fn process_status(cluster: &Cluster, node: usize, key: &str) -> u64 {
     let status = fs::read_to_string(cluster.proc_dir(node).join("status")).unwrap();
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
-    kib.unwrap().trim().parse::<u64>().unwrap() << 10
+    let value = status.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().nth(1));
+    value.unwrap().parse().unwrap()
+}
+
+fn resident_bytes(cluster: &Cluster, node: usize) -> u64 {
+    process_status(cluster, node, "VmRSS") << 10
 }
 
 fn descriptors(cluster: &Cluster, node: usize) -> usize {
@@ -166,4 +172,74 @@ fn files_release_their_descriptor_after_leaving_the_fast_path() {
         process.run(&format!("share {number} 1"));
         assert_eq!(process.run(&format!("load {number} 0")), number.to_string());
     }
+}
+
+/// The transfers cannot finish while node 1, which has the pages, is stopped.
+#[test]
+fn blocked_transfers_of_one_user_exceed_no_bound_and_do_not_block_another_user() {
+    const THREADS: usize = 300;
+    const BLOCKS: u8 = 20;
+    let expected: Vec<u8> = (1..=BLOCKS).flat_map(|byte| vec![byte; MIB as usize]).collect();
+    for operation in ["write", "read"] {
+        let cluster = Cluster::with_options(2, "memory=64M,allow_other,failure_timeout_ms=120000");
+        let initial = if operation == "read" { expected.clone() } else { vec![0xff; expected.len()] };
+        fs::write(cluster.path(1, "crowded"), initial).unwrap();
+        let own = cluster.open(0, "own");
+        let block = vec![7; MIB as usize];
+        own.write_all_at(&block, 0).unwrap();
+        let mut nobody = cluster.spawn(0);
+        nobody.open("crowded");
+        nobody.run("size crowded");
+        nobody.run("become 65534");
+
+        cluster.signal(1, Signal::STOP);
+        nobody.run(&format!("crowd crowded {operation} {THREADS} {BLOCKS}"));
+        eventually("all threads are blocked", || nobody.blocked_threads() == THREADS);
+        let mut root = cluster.spawn(0);
+        root.open("own");
+        root.run("write_ones own 0 256");
+        assert_eq!(root.run(&format!("zeros own 0 {MIB}")), "0");
+        cluster.signal(1, Signal::CONT);
+
+        assert_eq!(nobody.run("join_crowd"), THREADS.to_string(), "{operation}");
+        assert!(fs::read(cluster.path(0, "crowded")).unwrap() == expected, "{operation}");
+        let peak = process_status(&cluster, 0, "VmHWM") << 10;
+        assert!(peak <= 64 * MIB + OVERHEAD_BYTES_MAX, "{operation}: {} MiB were resident", peak / MIB);
+    }
+}
+
+#[test]
+fn renames_on_another_node_add_no_threads_while_a_directory_is_locked() {
+    const RENAMES: u64 = 100;
+    let cluster = Cluster::new(2);
+    for number in 0..RENAMES {
+        fs::create_dir_all(cluster.path(1, &format!("locked/{number}"))).unwrap();
+    }
+    // The buffer of getdents(2) is on a mount whose daemon is stopped.
+    let stopped = Cluster::new(1);
+    let mut lister = stopped.spawn(0);
+    lister.open("buffer");
+    lister.run("truncate buffer 4096");
+    lister.run("map buffer 1");
+    let marker = cluster.open(0, "marker");
+    let before = process_status(&cluster, 0, "Threads");
+    stopped.signal(0, Signal::STOP);
+    lister.send(&format!("list_into {} buffer", cluster.path(0, "locked").display()));
+    // The metric appears with the first READDIR, which the kernel sends with the lock held.
+    eventually("the directory has been read", || {
+        cluster.status(0)["metrics"].to_string().contains("readdir")
+    });
+
+    for number in 0..RENAMES {
+        let from = cluster.path(1, &format!("locked/{number}"));
+        fs::rename(from, cluster.path(1, &number.to_string())).unwrap();
+    }
+    // Extending a file waits until the nodes that have it open have applied all earlier events.
+    cluster.open(1, "marker").set_len(1).unwrap();
+    let added = process_status(&cluster, 0, "Threads").saturating_sub(before);
+    assert_eq!(lister.recv(Duration::ZERO), Reply::Pending);
+    stopped.signal(0, Signal::CONT);
+    assert!(matches!(lister.recv(TIMEOUT), Reply::Ok(_)));
+    assert!(added < RENAMES / 4, "{RENAMES} renames added {added} threads");
+    drop(marker);
 }

@@ -12,6 +12,7 @@ import os
 import signal
 import struct
 import sys
+import threading
 import time
 
 PAGE = 4096
@@ -29,6 +30,7 @@ FLOCKS = {"shared": fcntl.LOCK_SH, "exclusive": fcntl.LOCK_EX, "none": fcntl.LOC
 files = {}
 maps = {}
 keys = {}
+crowd_results = []
 
 
 def interrupted(_number, _frame):
@@ -353,6 +355,34 @@ def raw_ioctl(name, number):
     return ioctl(name, int(number, 0), bytes(16))[0]
 
 
+def crowd(name, operation, threads, blocks):
+    """Starts threads that each read or write one of the first 1 MiB blocks. Block N has the byte N + 1."""
+    buffers = [bytes([block + 1]) * (1 << 20) for block in range(int(blocks))]
+
+    def transfer(block):
+        if operation == "write":
+            crowd_results.append(os.pwrite(files[name], buffers[block], block << 20) == 1 << 20)
+        else:
+            crowd_results.append(os.pread(files[name], 1 << 20, block << 20) == buffers[block])
+
+    for number in range(int(threads)):
+        threading.Thread(target=transfer, args=(number % len(buffers),)).start()
+
+
+def join_crowd():
+    """Waits for the threads of `crowd` and returns the number that succeeded."""
+    for thread in threading.enumerate():
+        if thread is not threading.current_thread():
+            thread.join()
+    return sum(crowd_results)
+
+
+def list_into(path, name):
+    """Reads a directory into a mapping. The kernel holds the directory's lock during the page fault."""
+    buffer = (ctypes.c_char * PAGE).from_buffer(maps[name])
+    return ctypes.CDLL(None).getdents64(os.open(path, os.O_RDONLY), buffer, ctypes.c_size_t(PAGE))
+
+
 def alarm(milliseconds):
     signal.setitimer(signal.ITIMER_REAL, int(milliseconds) / 1000)
 
@@ -366,6 +396,7 @@ COMMANDS = {
     "read_loop": read_loop, "follow_growth": follow_growth, "unlink": os.unlink, "pid": os.getpid,
     "key": key, "keyed_wait": keyed_wait, "claim": claim, "pin": pin, "prefetchv": prefetchv,
     "relay": relay, "sweep": sweep, "invert": invert,
+    "crowd": crowd, "join_crowd": join_crowd, "list_into": list_into,
     "pin_range": lambda name, *fields: ioctl(name, IOCTL["pin"], struct.pack("<QQ", *map(int, fields)))[0],
     "keyed_pin": lambda name, offset, length: keyed("keyed_pin", name, "<QQ", offset, length),
     "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),

@@ -133,6 +133,13 @@ impl Process {
         }
     }
 
+    /// Counts the threads that are blocked in a FUSE request.
+    pub(crate) fn blocked_threads(&self) -> usize {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap().flatten();
+        let wchans = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("wchan")).ok());
+        wchans.filter(|wchan| wchan.contains("request_wait")).count()
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }

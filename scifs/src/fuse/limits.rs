@@ -1,0 +1,42 @@
+//! Bounds on the memory and the threads that users of the mount can make the daemon spend.
+
+/// An amount of requests, and of the bytes that they read or write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Load {
+    pub(super) requests: usize,
+    pub(super) bytes: usize,
+}
+
+/// The largest READ or WRITE request.
+pub(super) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+
+/// The transfers of one user that run at once. Every queue further down is first come, first served, so this
+/// is also how many of them can be ahead of another user's request.
+pub(super) const USER_RUNNING_MAX: Load = Load { requests: 32, bytes: 12 << 20 };
+
+/// The transfers of all users that run at once. Their buffers are not charged to `memory=`.
+pub(super) const RUNNING_MAX: Load = Load { requests: 256, bytes: 24 << 20 };
+
+/// The transfers that wait for their turn. Further ones fail with ENOMEM.
+pub(super) const USER_WAITING_MAX: Load = Load { requests: 16_384, bytes: 2 << 30 };
+pub(super) const WAITING_MAX: Load = Load { requests: 32_768, bytes: 4 << 30 };
+
+/// The threads that start transfers whose turn has come.
+pub(super) const TRANSFER_THREADS: usize = 4;
+
+/// The bounds of a [`super::inode_pool::InodePool`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct InodePoolLimits {
+    pub(super) threads: usize,
+    pub(super) queued_per_inode: usize,
+    pub(super) queued: usize,
+}
+
+/// Invalidations of the dentries of moved directories. A thread waits for the lock of the old parent.
+pub(super) const DENTRY_INVALIDATIONS: InodePoolLimits =
+    InodePoolLimits { threads: 16, queued_per_inode: 1024, queued: 16_384 };
+
+/// Invalidations of truncated pages. A thread may wait for a local truncation, which may wait for the
+/// invalidation of another file until it times out, so there are many threads.
+pub(super) const PAGE_INVALIDATIONS: InodePoolLimits =
+    InodePoolLimits { threads: 256, queued_per_inode: 16_384, queued: 65_536 };
