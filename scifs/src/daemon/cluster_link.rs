@@ -30,6 +30,10 @@ impl ClusterLink {
         }
     }
 
+    pub(super) fn has_lease(&self) -> bool {
+        self.cluster.get().is_some_and(|cluster| cluster.has_lease())
+    }
+
     pub(super) fn disconnect(&self, number: MemberNo, reason: &str) {
         let Some(cluster) = self.cluster.get() else { return };
         let view = cluster.view();

@@ -150,13 +150,10 @@ impl DaemonHooks {
         let failed = self.incarnations.lock().pop_first().map(|(_, incarnation)| incarnation);
         let ended = self.ended.lock().take();
         if let Some(ended) = ended.or(failed) {
-            *self.retained.lock() = ended.pager().retire();
-            // Applying these writes later could overwrite those of a lock's next holder.
-            let unflushed = ended.pager().take_unflushed_files();
-            if let Some(service) = self.service().filter(|_| !unflushed.is_empty()) {
-                tracing::error!(inodes = ?unflushed, "discarded unreleased writes to lazy files; reopen them");
-                service.on_locks_lost(&unflushed);
+            if let Some(service) = self.service() {
+                service.discard_lazy_stores(ended.pager(), &ended.held_locks());
             }
+            *self.retained.lock() = ended.pager().retire();
             self.history.lock().save_sizes(files);
         }
     }
@@ -218,13 +215,13 @@ impl MembershipHooks for DaemonHooks {
     }
 
     fn on_view(&self, number: u64, view: &Arc<View>) {
-        if let Some(incarnation) = self.incarnation(number) {
+        if let (Some(incarnation), Some(service)) = (self.incarnation(number), self.service()) {
             self.expulsions.lock().on_view(view);
             if !self.history.lock().on_view(incarnation.id(), view) {
                 tracing::warn!("this cluster has no record of this node's membership; discarding its pages");
                 incarnation.pager().discard_adopted();
             }
-            incarnation.on_view(view);
+            incarnation.on_view(view, service);
         }
     }
 
@@ -246,9 +243,9 @@ impl MembershipHooks for DaemonHooks {
         }
         let mut incarnations = self.incarnations.lock();
         if let Some(incarnation) = incarnations.remove(&number) {
-            let locked = incarnation.shutdown();
+            incarnation.shutdown();
             if let Some(service) = self.service() {
-                service.on_locks_lost(&locked);
+                service.on_locks_lost(&incarnation.held_locks());
             }
             *self.ended.lock() = Some(incarnation);
         }

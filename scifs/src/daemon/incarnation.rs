@@ -3,8 +3,7 @@
 //! An incarnation lasts from joining the cluster until leaving or being expelled. A node that rejoins starts
 //! a new one, which takes over only its data (`rejoin.rs`).
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,14 +16,14 @@ use scios::rpc::Service;
 use super::cluster_link::{ClusterLink, EPOCH_FIRST};
 use super::transport::{FUTEX_KINDS, LOCK_KINDS, PeerTransport};
 use crate::coherence::MemberNo;
-use crate::fuse::Backend;
+use crate::fuse::{Backend, FuseService};
 use crate::namespace::{NamespaceClient, Observer, RootAttrs};
 use crate::pager::{
     FileTable, KernelCache, Membership, NodeMember, NodeView, Pager, PagerConfig, ProcessMappings,
 };
 use crate::replication::Replicator;
 use crate::sync::futex::Futexes;
-use crate::sync::locks::Locks;
+use crate::sync::locks::{LocalLock, Locks};
 
 /// The services of one incarnation. Created before its RPC endpoint starts.
 pub(super) struct IncarnationServices {
@@ -97,6 +96,7 @@ impl IncarnationServices {
             replicator: Arc::clone(&self.replicator),
             locks: OnceLock::new(),
             futexes: OnceLock::new(),
+            applied_view: AtomicU64::new(0),
             waits: Arc::default(),
             cluster: Arc::clone(cluster),
             memory: Arc::clone(&self.memory),
@@ -106,11 +106,12 @@ impl IncarnationServices {
 
     /// Applies a new membership view. The first view that includes this node starts the lock and futex
     /// services, which need its member number.
-    pub(super) fn on_view(&self, view: &View) {
+    pub(super) fn on_view(&self, view: &View, service: &FuseService) {
         for member in view.members() {
             self.pager.free_memory().add_member(member.number, member.memory);
         }
         let ready = view.member(self.me).is_some_and(|member| member.ready);
+        let epoch = view.epoch.0;
         let view = node_view(view);
         self.pager.apply_view(&view);
         self.replicator.request_repair();
@@ -118,7 +119,7 @@ impl IncarnationServices {
         let Some(backend) = self.backend.get() else { return };
         let me = MemberNo(me.number);
         match backend.locks.get() {
-            Some(locks) => locks.on_view(view.to_engine()),
+            Some(locks) => service.apply_lock_view(backend, locks, view.to_engine()),
             None => self.start_locks(backend, me, &view),
         }
         match backend.futexes.get() {
@@ -127,6 +128,7 @@ impl IncarnationServices {
         }
         self.lock_transport.deliver_deferred();
         self.futex_transport.deliver_deferred();
+        backend.applied_view.store(epoch, Ordering::Release);
         self.ready.store(ready, Ordering::Release);
     }
 
@@ -168,18 +170,24 @@ impl IncarnationServices {
         &self.pager
     }
 
-    /// Fails all pending operations. Returns the inodes on which local processes held locks.
-    pub(super) fn shutdown(&self) -> BTreeSet<u64> {
+    /// Lists the locks that local processes hold, or held when the incarnation ended.
+    pub(super) fn held_locks(&self) -> Vec<LocalLock> {
+        let locks = self.backend.get().and_then(|backend| backend.locks.get());
+        locks.map(|locks| locks.held()).unwrap_or_default()
+    }
+
+    /// Fails all pending operations.
+    pub(super) fn shutdown(&self) {
         self.ended.store(true, Ordering::Release);
         self.replicator.end();
         self.pager.end();
         self.namespace.end();
-        let locks = self.backend.get().and_then(|backend| backend.locks.get());
-        let locked = locks.map(|locks| locks.shutdown()).unwrap_or_default();
+        if let Some(locks) = self.backend.get().and_then(|backend| backend.locks.get()) {
+            locks.shutdown();
+        }
         if let Some(futexes) = self.backend.get().and_then(|backend| backend.futexes.get()) {
             futexes.shutdown();
         }
-        locked
     }
 }
 

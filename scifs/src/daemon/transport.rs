@@ -104,6 +104,14 @@ impl<P: Protocol> Transport<P::Message> for PeerTransport<P> {
     fn rejoin(&self) {
         self.link.rejoin(&format!("the {} service missed a membership view", P::NAME));
     }
+
+    fn has_lease(&self) -> bool {
+        self.link.has_lease()
+    }
+
+    fn wait_for_lease(&self, done: Box<dyn FnOnce() + Send>) {
+        self.pager.wait_for_lease(|_| done());
+    }
 }
 
 impl<P: Protocol> Service for PeerTransport<P> {

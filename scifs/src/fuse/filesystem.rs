@@ -21,6 +21,7 @@ use scifs_client::abi::CONTROL_NAME;
 use super::convert::{self, entry_attr, file_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
+use super::ops::open::OpenRequest;
 use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
@@ -202,13 +203,16 @@ impl Filesystem for SciFs {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let reply = self.begin("setattr", req, reply);
+        let mut reply = self.begin("setattr", req, reply);
         if ino == control::INODE {
             return reply.error(Errno::PERM);
         }
         let handle = fh.filter(|_| size.is_some()).and_then(|fh| self.state.open_files.get(fh.0).ok());
-        if handle.is_some_and(|handle| handle.token.is_fenced()) {
-            return reply.error(Errno::IO);
+        if let Some(handle) = handle {
+            reply = reply.counted(&handle.requests);
+            if handle.is_fenced() {
+                return reply.error(Errno::IO);
+            }
         }
         let changes = move || AttrChanges {
             mode: mode.map(|mode| mode & 0o7777),
@@ -346,7 +350,7 @@ impl Filesystem for SciFs {
         if self.state.page_cache.is_barrier_open(req.pid()) {
             return reply.finish().opened(WritebackBarrier::HANDLE, WritebackBarrier::OPEN_FLAGS);
         }
-        open::open(&self.state, ino, flags.0, reply);
+        open::open(&self.state, ino, OpenRequest { flags: flags.0, thread: req.pid() }, reply);
     }
 
     fn create(
@@ -362,7 +366,8 @@ impl Filesystem for SciFs {
         reply: ReplyCreate,
     ) {
         let reply = self.begin("create", req, reply);
-        open::create(&self.state, Entry::new(parent, name), mode, flags, owner, reply);
+        let request = OpenRequest { flags, thread: req.pid() };
+        open::create(&self.state, Entry::new(parent, name), mode, request, owner, reply);
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {

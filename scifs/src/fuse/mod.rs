@@ -8,6 +8,7 @@
 //!
 //! - `service`: startup, shutdown and changes of incarnation.
 //! - `filesystem`, `events`, `vm_host`: entry points for the kernel, the namespace and the fast path.
+//! - `revocation`: what processes lose together with a fenced file or a lock.
 //! - `ops`: the file system operations.
 //! - `size`: truncation and extension, serialized across the cluster.
 //! - `state`: the state shared by all requests.
@@ -25,6 +26,7 @@ mod limits;
 mod mount;
 mod ops;
 mod reply;
+mod revocation;
 mod service;
 mod session;
 mod size;

@@ -1,6 +1,7 @@
 //! Wraps the reply types of `fuser` to measure request latency and to send a `Result` uniformly.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use fuser::{
@@ -47,6 +48,7 @@ impl RequestMetrics {
             raw,
             token: None,
             permit: None,
+            _counted: None,
         }
     }
 
@@ -76,6 +78,24 @@ impl Drop for Timer {
     }
 }
 
+/// Counts the unanswered requests of an open file.
+#[derive(Default)]
+pub(crate) struct RequestCount(Arc<AtomicUsize>);
+
+impl RequestCount {
+    pub(super) fn is_zero(&self) -> bool {
+        self.0.load(Ordering::SeqCst) == 0
+    }
+}
+
+struct CountedRequest(Arc<AtomicUsize>);
+
+impl Drop for CountedRequest {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
 /// The pending reply to a request. Any thread may send it; dropping it sends EIO.
 pub(super) struct Reply<R> {
     id: u64,
@@ -83,6 +103,7 @@ pub(super) struct Reply<R> {
     raw: R,
     token: Option<FencingToken>,
     permit: Option<Permit>,
+    _counted: Option<CountedRequest>,
 }
 
 impl<R> Reply<R> {
@@ -106,8 +127,20 @@ impl<R> Reply<R> {
         self
     }
 
+    /// Includes the request in `count` until it is answered.
+    pub(super) fn counted(self, count: &RequestCount) -> Self {
+        count.0.fetch_add(1, Ordering::SeqCst);
+        Self { _counted: Some(CountedRequest(Arc::clone(&count.0))), ..self }
+    }
+
     pub(super) fn is_fenced(&self) -> bool {
         self.token.as_ref().is_some_and(FencingToken::is_fenced)
+    }
+
+    /// Returns a test like [`Self::is_fenced`] that does not borrow the reply.
+    pub(super) fn fence_test(&self) -> impl FnOnce() -> bool + use<R> {
+        let token = self.token.clone();
+        move || token.is_some_and(|token| token.is_fenced())
     }
 
     pub(super) fn raw_mut(&mut self) -> &mut R {

@@ -16,14 +16,17 @@ use super::events::{EventLoop, Message, NamespaceObserver, run_cache_updates};
 use super::filesystem::SciFs;
 use super::mount::{KernelMountOptions, MountError};
 use super::reply::RequestMetrics;
+use super::revocation;
 use super::session::Session;
 use super::size::publish;
-use super::state::{Backend, MountState, claimed_inode};
 use super::transfers::Transfers;
+use super::state::{Backend, MountState};
 use super::vm_host::VmHost;
+use crate::coherence::View;
 use crate::namespace::limits::RELEASE_ORPHANS_MAX;
 use crate::namespace::{Command, Consistency, Inode, Observer};
-use crate::pager::{FileTable, KernelCache};
+use crate::pager::{FileTable, KernelCache, Pager};
+use crate::sync::locks::{LocalLock, Locks};
 use crate::vm::{FastPath, FastPathUsers, Host};
 
 const FIRST_INCARNATION: u64 = 0;
@@ -168,14 +171,33 @@ impl FuseService {
         self.state.delegations.clear();
     }
 
-    /// Fails further I/O through the existing handles and mappings of files whose locks or claims were lost.
-    pub fn on_locks_lost(&self, lock_ids: &BTreeSet<u64>) {
-        let inodes: &BTreeSet<_> = &lock_ids.iter().copied().map(claimed_inode).collect();
-        self.state.open_files.on_locks_lost(inodes);
-        inodes
-            .iter()
-            .filter(|inode| self.state.open_files.is_open(**inode))
-            .for_each(|inode| self.state.fence(*inode));
+    /// Passes a view to the lock service, which revokes the locks of the processes that a rollback has
+    /// fenced.
+    pub fn apply_lock_view(&self, backend: &Arc<Backend>, locks: &Arc<Locks>, view: View) {
+        revocation::apply_view(&self.state, backend, locks, view);
+    }
+
+    /// Fences the files of the processes whose locks or claims have ended with an incarnation.
+    pub fn on_locks_lost(&self, locks: &[LocalLock]) {
+        revocation::on_locks_lost(&self.state, locks);
+    }
+
+    /// Discards the unreleased lazy stores of an incarnation that has ended, because they could overwrite
+    /// those of a lock's next holder. Fences their files, and poisons the mutexes that would return without
+    /// them. Blocks.
+    pub fn discard_lazy_stores(&self, pager: &Pager, locks: &[LocalLock]) {
+        let files = pager.abandon_lazy_writes();
+        if files.is_empty() {
+            return;
+        }
+        tracing::error!(inodes = ?files, "discarded unreleased writes to lazy files; reopen them");
+        for inode in revocation::files_with_mutexes(&self.state, &files, locks) {
+            // The replicas restore a mutex as of its last flush, which was a release.
+            if let Some(file) = self.state.files.get(inode).filter(|file| !file.is_replicated()) {
+                pager.poison_unreleased(&file);
+            }
+        }
+        revocation::on_stores_lost(&self.state, &files);
     }
 
     /// Returns the services of the active incarnation, or `None` while the node is rejoining.

@@ -715,9 +715,18 @@ impl Pager {
         self.lifecycle.retire(&self.files)
     }
 
-    /// Returns the files with lazy writes that `retire` had to discard.
-    pub fn take_unflushed_files(&self) -> BTreeSet<u64> {
+    /// Ends the membership, and returns the files with lazy writes that will never be published. Blocks.
+    pub fn abandon_lazy_writes(&self) -> BTreeSet<u64> {
+        self.lifecycle.end();
+        // Revoking a page compares it with its twin.
+        self.dispatcher.revoke_all();
         self.dispatcher.shards().releases().take_abandoned()
+    }
+
+    /// Poisons the strict pages of a file that no other node has seen since this node could write them. They
+    /// may hold the unlock of a mutex whose data was abandoned. Must precede `retire`.
+    pub fn poison_unreleased(&self, file: &File) {
+        self.dispatcher.with_each_shard(|shard| shard.poison_unreleased(file));
     }
 
     /// Takes over the pages of an earlier membership, before the first view.

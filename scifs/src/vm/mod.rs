@@ -19,5 +19,5 @@ mod service;
 mod uffd;
 
 pub use host::{AttachRequest, ConnectRequest, FastPath, FastPathUsers, Host, OpenGuard, SizeCallback};
-pub(crate) use process::process_of;
+pub(crate) use process::{Ancestry, process_of};
 pub use service::{Vm, VmError};

@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use rustix::fs::XattrFlags;
 use rustix::process::Signal;
 
 use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, TIMEOUT, value};
@@ -328,4 +329,100 @@ fn node_without_quorum_grants_no_locks_and_stops_waiting_after_the_timeout() {
     cluster.signal(0, Signal::CONT);
     wait_until_rejoined(&cluster, 1);
     start_processes(&cluster, 2)[1].run("lock file posix try write 0 0");
+}
+
+#[test]
+fn expelled_node_grants_no_queued_waiter_and_its_holders_cannot_write() {
+    let cluster = Cluster::with_options(3, OPTIONS);
+    let kinds = [
+        ["flock lock exclusive wait", "flock lock none try"],
+        ["lock lock posix wait write 0 1", "lock lock posix try none 0 1"],
+        ["lock lock ofd wait write 1 1", "lock lock ofd try none 1 1"],
+    ];
+    let start = |node| {
+        let mut process = cluster.spawn(node);
+        process.open("lock");
+        process
+    };
+    let mut holders = kinds.map(|_| start(2));
+    let mut waiters = kinds.map(|_| start(2));
+    let mut writer = start(2);
+    writer.open("data");
+    writer.run("lock lock posix try write 2 1");
+    for (index, [lock, _]) in kinds.iter().enumerate() {
+        holders[index].run(lock);
+        waiters[index].run_until_blocked(lock);
+    }
+    // The daemon reads requests in order, so it has queued the waiters by the time that it answers this.
+    writer.run("size lock");
+
+    cluster.signal(2, Signal::STOP);
+    let mut successor = start(0);
+    for (holder, [lock, unlock]) in holders.iter_mut().zip(kinds) {
+        successor.run(lock);
+        holder.run_until_blocked(unlock);
+    }
+    // With its peers stopped, the node cannot learn of its expulsion before it has handled the unlocks.
+    cluster.signal(0, Signal::STOP);
+    cluster.signal(1, Signal::STOP);
+    cluster.signal(2, Signal::CONT);
+    for holder in &mut holders {
+        assert_ne!(holder.recv(TIMEOUT), Reply::Pending);
+    }
+    cluster.signal(0, Signal::CONT);
+    cluster.signal(1, Signal::CONT);
+    assert_eq!(waiters.each_mut().map(|waiter| waiter.recv(TIMEOUT)), [EIO, EIO, EIO]);
+    wait_until_rejoined(&cluster, 2);
+    assert_eq!(writer.try_run("pwrite data 0 1"), EIO, "a file that the lock may have protected");
+}
+
+#[test]
+fn mutex_never_returns_without_the_lazy_stores_that_it_protected() {
+    let cluster = Cluster::with_options(3, OPTIONS);
+    for (name, model) in [("lazy", "lazy"), ("data", "lazy"), ("strict", "strict"), ("unrelated", "strict")] {
+        let path = cluster.path(0, name);
+        fs::write(&path, [0; 2 * PAGE]).unwrap();
+        let set =
+            || rustix::fs::setxattr(&path, "user.scifs.consistency", model.as_bytes(), XattrFlags::empty());
+        wait_for("the file to be closed", || set().ok());
+    }
+    let start = |node, (mutex, data): (&str, &str)| {
+        let mut process = Process::start_preloaded(cluster.mountpoint(node));
+        for name in [mutex, data] {
+            process.open(name);
+            process.run(&format!("map {name} 2"));
+        }
+        process
+    };
+    let update = |process: &mut Process, (mutex, data): (&str, &str), value: u64| {
+        process.run(&format!("mutex {mutex} 0 lock"));
+        process.run(&format!("store {data} 1 {value}"));
+        process.run(&format!("mutex {mutex} 0 unlock"));
+    };
+    // The file with the mutex, and the file with the data.
+    let layouts = [("lazy", "lazy"), ("strict", "data"), ("unrelated", "unrelated")];
+    let mut writers = layouts.map(|layout| start(2, layout));
+    // These copies make the writers' stores need a release.
+    let mut readers = layouts.map(|layout| start(0, layout));
+    for (index, layout) in layouts.into_iter().enumerate() {
+        update(&mut readers[index], layout, 1);
+        update(&mut writers[index], layout, 2);
+    }
+    cluster.signal(2, Signal::STOP);
+    // The pages are mapped, so this needs no daemon.
+    for (writer, layout) in writers.iter_mut().zip(layouts) {
+        update(writer, layout, 3);
+    }
+    wait_for("the expulsion", || (cluster.status(0)["members"].as_array()?.len() == 2).then_some(()));
+    cluster.signal(2, Signal::CONT);
+    wait_for("the rejoin", || (cluster.status(0)["members"].as_array()?.len() == 3).then_some(()));
+    wait_until_rejoined(&cluster, 2);
+
+    for layout @ (mutex, data) in layouts {
+        let mut locker = start(0, layout);
+        match locker.try_run(&format!("mutex {mutex} 0 lock")) {
+            Reply::Ok(_) => assert_eq!(locker.run(&format!("load {data} 1")), "3", "{mutex}"),
+            failure => assert!(failure == SIGBUS && mutex != "unrelated", "{mutex}: {failure:?}"),
+        }
+    }
 }

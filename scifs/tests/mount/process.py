@@ -207,6 +207,13 @@ def sqlite_write(path, journal):
         raise OSError(5, str(error))
 
 
+def sqlite_idle(path):
+    """Opens a database in WAL mode, and keeps the connection."""
+    import sqlite3
+    files[path] = sqlite3.connect(path)
+    files[path].executescript("pragma journal_mode = wal; select count(*) from sqlite_master")
+
+
 def sqlite_check(path):
     """Returns the result of the integrity check, the number of rows and the highest row number."""
     import sqlite3
@@ -351,6 +358,14 @@ def sweep(name, pages, word):
             maps[name][at:at + 8] = number.to_bytes(8, "little")
 
 
+def mutex(name, page, operation):
+    """Locks or unlocks the pthread mutex at the start of a mapped page. Needs `scifs exec`."""
+    word = ctypes.c_uint64.from_buffer(maps[name], int(page) * PAGE)
+    error = getattr(ctypes.CDLL(None), "pthread_mutex_" + operation)(ctypes.byref(word))
+    if error:
+        raise OSError(error, operation)
+
+
 def raw_ioctl(name, number):
     return ioctl(name, int(number, 0), bytes(16))[0]
 
@@ -395,15 +410,15 @@ COMMANDS = {
     "raw_ioctl": raw_ioctl, "alarm": alarm, "lock_loop": lock_loop, "replace_loop": replace_loop,
     "read_loop": read_loop, "follow_growth": follow_growth, "unlink": os.unlink, "pid": os.getpid,
     "key": key, "keyed_wait": keyed_wait, "claim": claim, "pin": pin, "prefetchv": prefetchv,
-    "relay": relay, "sweep": sweep, "invert": invert,
     "crowd": crowd, "join_crowd": join_crowd, "list_into": list_into,
+    "relay": relay, "sweep": sweep, "invert": invert, "mutex": mutex,
     "pin_range": lambda name, *fields: ioctl(name, IOCTL["pin"], struct.pack("<QQ", *map(int, fields)))[0],
     "keyed_pin": lambda name, offset, length: keyed("keyed_pin", name, "<QQ", offset, length),
     "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),
     "keyed_barrier": lambda name, offset, parties: keyed("keyed_barrier", name, "<QII", offset, parties, 0),
     "keyed_release": lambda name: keyed("keyed_release", name, ""),
     "keyed_sync": lambda name: keyed("keyed_sync", name, ""),
-    "sqlite_write": sqlite_write, "sqlite_check": sqlite_check,
+    "sqlite_write": sqlite_write, "sqlite_idle": sqlite_idle, "sqlite_check": sqlite_check,
     "flush": lambda name: maps[name].flush(),
     "inode": lambda name: os.fstat(files[name]).st_ino,
     "fsync": lambda name: os.fsync(files[name]),

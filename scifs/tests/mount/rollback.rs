@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use scifs_client::abi::CONTROL_NAME;
 
-use super::process::{EIO, Process, Reply, SIGBUS, TIMEOUT, value};
+use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, TIMEOUT, value};
 use super::support::{Cluster, PAGE};
 use crate::cli::support::wait_for;
 
@@ -207,9 +207,60 @@ fn msync_on_the_fast_path_survives_the_death_of_its_node() {
 }
 
 #[test]
+fn process_with_a_fenced_descriptor_loses_all_its_locks_and_files() {
+    let mut cluster = cluster(NO_BACKGROUND_FLUSH);
+    let mut writer = start_writer(&cluster);
+    let locks = ["lock file posix try write 0 1", "lock file ofd try write 1 1", "flock file exclusive try"];
+    let mut holders = [0, 1, 0].map(|node| start(&cluster, node, &[]));
+    for (holder, lock) in holders.iter_mut().zip(locks) {
+        holder.run(lock);
+    }
+    let mut claimant = start(&cluster, 1, &["key file"]);
+    claimant.open_as(CONTROL_NAME, "r");
+    claimant.run("claim file exclusive 7");
+    let mut waiter = start(&cluster, 1, &[]);
+    waiter.run_until_blocked("flock file exclusive wait");
+    // This process has no lock on the file that rolls back, and the next does not even have it open.
+    let mut indirect = start(&cluster, 0, &[]);
+    let mut neighbour = cluster.spawn(0);
+    let mut bystander = cluster.spawn(0);
+    for (process, name) in [(&mut indirect, "a"), (&mut neighbour, "b"), (&mut bystander, "c")] {
+        process.open(name);
+        process.run(&format!("flock {name} exclusive try"));
+    }
+    indirect.open("data");
+    neighbour.open("data");
+    indirect.open_as("c", "r");
+    writer.run("pwrite file 1 21");
+    kill_victim(&mut cluster);
+
+    assert_eq!(waiter.recv(TIMEOUT), EIO);
+    let mut new = start(&cluster, 1, &locks);
+    new.open_as(CONTROL_NAME, "r");
+    new.run("key file");
+    assert_eq!(new.run("claim file test 7"), "0");
+    assert_eq!(claimant.try_run("claim file exclusive 8"), EIO);
+    for (holder, lock) in holders.iter_mut().zip(locks) {
+        assert_eq!(holder.try_run(lock), EIO, "{lock}");
+    }
+    for (name, expected) in [("a", value(0)), ("b", value(0)), ("c", EAGAIN)] {
+        new.open(name);
+        assert_eq!(new.try_run(&format!("flock {name} exclusive try")), expected, "{name}");
+    }
+    assert_eq!([indirect.try_run("pwrite data 0 1"), indirect.try_run("pread c 0")], [EIO, EIO]);
+    assert_eq!(neighbour.try_run("pwrite b 0 1"), EIO);
+    bystander.run("pwrite c 0 1");
+}
+
+#[test]
 fn sqlite_keeps_every_acknowledged_commit_when_its_node_dies() {
-    for journal in ["delete", "wal"] {
-        let mut cluster = cluster("replicate_ms=50");
+    for (journal, is_open_elsewhere) in [("delete", false), ("wal", false), ("wal", true)] {
+        // An idle connection keeps the WAL index in use, which SQLite never syncs.
+        let mut cluster = cluster(if is_open_elsewhere { NO_BACKGROUND_FLUSH } else { "replicate_ms=50" });
+        let mut idle = cluster.spawn(1);
+        if is_open_elsewhere {
+            idle.run(&format!("sqlite_idle {}", cluster.path(1, "db").display()));
+        }
         let mut writer = cluster.spawn(VICTIM);
         writer.send(&format!("sqlite_write {} {journal}", cluster.path(VICTIM, "db").display()));
         (1..=30).for_each(|commit| assert_eq!(writer.recv(TIMEOUT), value(commit)));

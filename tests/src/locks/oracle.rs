@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scifs::coherence::Epoch;
+use scifs::coherence::{Epoch, MemberNo};
 use scifs::sync::locks::{Kind, LockSpace, Owner, Range, Ranges, Table, Waiter, WaiterId};
 
 use super::violation::Violation;
@@ -12,6 +12,8 @@ use super::violation::Violation;
 pub(super) struct Oracle {
     /// The locks that processes believe they hold.
     held: BTreeMap<(u64, Owner), Ranges>,
+    /// The revocations whose victims may still write, oldest first.
+    revoked: Vec<Revoked>,
     /// Downgrades in progress. Their owners can no longer rely on the stronger lock.
     downgrading: BTreeMap<(WaiterId, u64, Owner), (Range, Option<Kind>)>,
     /// The step at which each request was first seen in a queue.
@@ -24,6 +26,14 @@ pub(super) struct Oracle {
     last_queued: BTreeMap<WaiterId, usize>,
     /// The step at which each request was last seen in a wait-for cycle.
     last_in_cycle: BTreeMap<WaiterId, usize>,
+}
+
+/// The locks that one node has lost on a file.
+#[derive(Debug)]
+struct Revoked {
+    node: MemberNo,
+    inode: u64,
+    locks: Vec<(Owner, Ranges)>,
 }
 
 /// All lock tables by epoch, including those being transferred.
@@ -79,11 +89,27 @@ impl Oracle {
         }
     }
 
-    pub(super) fn on_crash(&mut self, node: scifs::coherence::MemberNo) {
+    pub(super) fn on_crash(&mut self, node: MemberNo) {
+        self.revoked.retain(|revoked| revoked.node != node);
         self.held.retain(|(_, owner), _| owner.node != node);
         self.downgrading.retain(|(_, _, owner), _| owner.node != node);
         self.last_queued.retain(|id, _| id.node != node);
         self.last_in_cycle.retain(|id, _| id.node != node);
+    }
+
+    pub(super) fn on_revoke(&mut self, node: MemberNo, inode: u64) {
+        let is_revoked = |(file, owner): &(u64, Owner)| *file == inode && owner.node == node;
+        let locks = self.guaranteed_locks().into_iter().filter(|(key, _)| is_revoked(key));
+        let locks = locks.map(|((_, owner), ranges)| (owner, ranges)).collect();
+        self.revoked.push(Revoked { node, inode, locks });
+        self.held.retain(|key, _| !is_revoked(key));
+    }
+
+    pub(super) fn on_resume(&mut self, node: MemberNo, inode: u64) {
+        if let Some(oldest) = self.revoked.iter().position(|other| other.node == node && other.inode == inode)
+        {
+            self.revoked.remove(oldest);
+        }
     }
 
     fn guaranteed_locks(&self) -> BTreeMap<(u64, Owner), Ranges> {
@@ -100,7 +126,10 @@ impl Oracle {
         let held = self.guaranteed_locks();
         for ((inode, owner), ranges) in &held {
             let later = held.range((*inode, *owner)..).skip(1).take_while(|((i, _), _)| i == inode);
-            for ((_, other), others) in later.filter(|((_, o), _)| o.local.space == owner.local.space) {
+            let later = later.map(|((_, other), others)| (other, others));
+            let revoked = self.revoked.iter().filter(|revoked| revoked.inode == *inode);
+            let revoked = revoked.flat_map(|revoked| &revoked.locks).map(|(other, others)| (other, others));
+            for (other, others) in later.chain(revoked).filter(|(o, _)| o.local.space == owner.local.space) {
                 let overlap = ranges.iter().find(|(range, kind)| others.conflict(*range, *kind).is_some());
                 if let Some((range, _)) = overlap {
                     return Err(Violation::Exclusion(*owner, *other, *inode, range));

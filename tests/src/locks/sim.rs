@@ -1,12 +1,12 @@
 //! The lock workload: threads that lock, unlock and get interrupted at random, checked by the oracle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scifs::coherence::{Epoch, MemberNo};
 use scifs::sync::common::{Effect, Envelope, Event};
 use scifs::sync::locks::{
-    Acquire, Body, Conflict, Input, Kind, LocalOwner, LockError, LockProtocol, LockSpace, Mutation, Owner,
-    Table, Token, Waiter, WaiterId,
+    Acquire, AwaitLease, Body, Conflict, Input, Kind, LocalOwner, LockError, LockProtocol, LockSpace,
+    Mutation, Owner, Table, Token, Waiter, WaiterId,
 };
 
 use super::oracle::{Oracle, Tables};
@@ -20,6 +20,8 @@ type Cluster = sync_sim::Cluster<LockProtocol, Action>;
 enum Action {
     NextCall { thread: usize },
     Interrupt(Token),
+    Lease { is_valid: bool },
+    Resume { inode: u64 },
 }
 
 struct Config {
@@ -31,6 +33,8 @@ struct Config {
     multithreaded: bool,
     interrupt_percent: u64,
     faults: u64,
+    /// Whether leases lapse, and epoch changes revoke locks.
+    loses_locks: bool,
 }
 
 struct LockWorkload {
@@ -38,6 +42,7 @@ struct LockWorkload {
     mutation: Option<Mutation>,
     threads: BTreeMap<MemberNo, Vec<Thread>>,
     oracle: Oracle,
+    without_lease: BTreeSet<MemberNo>,
 }
 
 /// Runs one seed to completion and checks all invariants.
@@ -52,9 +57,16 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> SimResult<Stats> {
         multithreaded: !undisturbed && random.percent(40),
         interrupt_percent: if undisturbed { 0 } else { *random.pick(&[0, 20]) },
         faults: if undisturbed { 0 } else { random.between(0, 4) },
+        loses_locks: !undisturbed && seed % 5 == 4,
     };
     let faults = Faults { count: config.faults, crash_weight: 1, loss_percent: 50, partial_loss: false };
-    let workload = LockWorkload { config, mutation, threads: BTreeMap::new(), oracle: Oracle::default() };
+    let workload = LockWorkload {
+        config,
+        mutation,
+        threads: BTreeMap::new(),
+        oracle: Oracle::default(),
+        without_lease: BTreeSet::new(),
+    };
     let mut sim = Sim::start(Cluster::new(random, faults), workload)?;
     sim.run()?;
     sim.check_idle(LockProtocol::requests, |node| {
@@ -149,10 +161,17 @@ impl Workload<LockProtocol> for LockWorkload {
         for thread in 0..count as usize {
             self.schedule_call(cluster, node, thread);
         }
+        if self.config.loses_locks {
+            let lapse = cluster.random.between(0, 1_000_000);
+            let renewal = lapse + cluster.random.between(1, 500_000);
+            cluster.schedule(lapse, node, Action::Lease { is_valid: false });
+            cluster.schedule(renewal, node, Action::Lease { is_valid: true });
+        }
     }
 
     fn on_crash(&mut self, node: MemberNo) {
         self.threads.remove(&node);
+        self.without_lease.remove(&node);
         self.oracle.on_crash(node);
     }
 
@@ -160,6 +179,18 @@ impl Workload<LockProtocol> for LockWorkload {
         match action {
             Action::NextCall { thread } => self.start_call(cluster, node, thread),
             Action::Interrupt(token) => Some(Input::Interrupt { token }),
+            Action::Lease { is_valid } => {
+                if is_valid {
+                    self.without_lease.remove(&node);
+                } else {
+                    self.without_lease.insert(node);
+                }
+                Some(Input::Lease { is_valid })
+            }
+            Action::Resume { inode } => {
+                self.oracle.on_resume(node, inode);
+                Some(Input::Resume { inode })
+            }
         }
     }
 
@@ -172,7 +203,21 @@ impl Workload<LockProtocol> for LockWorkload {
         if let Event::Message { message: Envelope { body: Body::Transfer { .. }, .. }, .. } = event {
             cluster.stats.add("transfers", 1);
         }
-        Ok(cluster.handle(node, event))
+        let mut effects = Vec::new();
+        if let Event::View(view) = &event
+            && self.config.loses_locks
+            && view.epoch != cluster.engine(node).epoch()
+            && cluster.random.percent(50)
+        {
+            let inode = cluster.random.between(1, self.config.files + 1);
+            cluster.stats.add("revocations", 1);
+            self.oracle.on_revoke(node, inode);
+            effects = cluster.handle(node, Event::Local(Input::Revoke { inode }));
+            let delay = cluster.random.between(100, 1_000_000);
+            cluster.schedule(delay, node, Action::Resume { inode });
+        }
+        effects.extend(cluster.handle(node, event));
+        Ok(effects)
     }
 
     fn on_complete(
@@ -187,6 +232,9 @@ impl Workload<LockProtocol> for LockWorkload {
             Some((index, thread.owner, call))
         });
         let (thread, local, call) = caller.ok_or(SimError::UnknownRequest(id))?;
+        if result.is_ok() && call.kind.is_some() && self.without_lease.contains(&id.node) {
+            return Err(Violation::NoLease(id).into());
+        }
         let new_kind = (result.is_ok() && !call.test).then_some(call.kind);
         self.oracle.on_complete(id, call.inode, Owner { node: id.node, local }, call.range, new_kind);
         let outcome = match result {
@@ -201,6 +249,10 @@ impl Workload<LockProtocol> for LockWorkload {
         cluster.stats.add(outcome, 1);
         self.schedule_call(cluster, id.node, thread);
         Ok(())
+    }
+
+    fn on_upcall(&mut self, cluster: &mut Cluster, _: WaiterId, _: AwaitLease) {
+        cluster.stats.add("withheld", 1);
     }
 
     fn after_step(&mut self, cluster: &Cluster) -> SimResult {

@@ -13,4 +13,6 @@ pub(super) enum Violation {
     FalseDeadlock(WaiterId),
     #[error("{0:?} got EDEADLK after the deadlock had been resolved")]
     StaleDeadlock(WaiterId),
+    #[error("{0:?} succeeded while its node had no lease")]
+    NoLease(WaiterId),
 }

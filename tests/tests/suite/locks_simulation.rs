@@ -8,7 +8,7 @@ use scifs_tests::sync_sim::{assert_mutations_caught, run_seeds};
 
 #[test]
 fn locks_are_exclusive_and_fair_and_all_requests_complete() {
-    run_seeds(|seed| run(seed, None), &["deadlocks", "interrupted"]);
+    run_seeds(|seed| run(seed, None), &["deadlocks", "interrupted", "withheld", "revocations"]);
 }
 
 #[test]

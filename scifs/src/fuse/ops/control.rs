@@ -111,7 +111,11 @@ pub(super) fn claim(
         (abi::claim::EXCLUSIVE | abi::claim::TEST, 0, ..CLAIM_NUMBER_END) => Some(Kind::Write),
         _ => return reply.error(Errno::INVAL),
     };
-    let locks = match keyed_file(state, key).and_then(|_| state.backends.current()?.locks().cloned()) {
+    let token = match keyed_file(state, key) {
+        Ok(token) => token,
+        Err(errno) => return reply.error(errno),
+    };
+    let locks = match state.backends.current().and_then(|backend| backend.locks().cloned()) {
         Ok(locks) => locks,
         Err(errno) => return reply.error(errno),
     };
@@ -126,7 +130,7 @@ pub(super) fn claim(
         });
     } else {
         state.control_files.add_claim(fh, key.inode);
-        lock::release_and_set(state, locks, lock_id, request, reply, |result, reply| {
+        lock::release_and_set(state, locks, lock_id, request, reply.guard(token), |result, reply| {
             reply.send(result.map(|()| 0))
         });
     }

@@ -32,13 +32,24 @@ fn lock_manager(state: &MountState, inode: Inode) -> Result<Arc<Locks>, Errno> {
     state.backends.current()?.locks().cloned()
 }
 
+/// Makes a request fail if its file is fenced before the reply. Returns `None` if it has failed already.
+fn admit<R: SendError>(state: &MountState, request: &LockRequest, reply: Reply<R>) -> Option<Reply<R>> {
+    // The control file has no handle here, and supports no locks.
+    let Ok(handle) = state.open_files.get(request.handle) else { return Some(reply) };
+    if handle.is_fenced() {
+        reply.error(Errno::IO);
+        return None;
+    }
+    handle.on_lock_request();
+    Some(reply.guard(handle.token.clone()))
+}
+
 /// Acquires, converts or releases a lock.
 pub(crate) fn set(state: &Arc<MountState>, inode: Inode, request: LockRequest, reply: Reply<ReplyEmpty>) {
     // Even an unlock fails, because success would imply that the lock had been held throughout.
-    if state.open_files.get(request.handle).is_ok_and(|handle| handle.has_lost_lock()) {
-        return reply.error(Errno::IO);
-    }
-    // The rest of the cluster may have expelled a node without a lease, and granted the lock to another.
+    let Some(reply) = admit(state, &request, reply) else { return };
+    // The lock service grants nothing without a lease. Waiting here instead leaves no lock behind on a
+    // timeout.
     match state.backends.current() {
         Ok(backend) if request.kind.is_some() && backend.pager.lacks_lease() => {
             let (id, shared) = (reply.id(), Arc::clone(state));
@@ -86,7 +97,10 @@ pub(super) fn release_and_set<R: SendError>(
 ) {
     // Releases complete in order, so this also keeps a request from overtaking an earlier close(2).
     let must_release = locks.may_unlock(lock_id, &request) || state.open_files.is_releasing(lock_id);
-    let set = move |reply: Reply<R>| locks.set(lock_id, request, reply.id(), |result| done(result, reply));
+    let set = move |reply: Reply<R>| {
+        let is_fenced = reply.fence_test();
+        locks.set_unless(is_fenced, lock_id, request, reply.id(), |result| done(result, reply));
+    };
     if must_release { lazy::release_then(state, reply, |_, reply| set(reply)) } else { set(reply) }
 }
 
@@ -111,11 +125,13 @@ fn retry_after_release(
 
 /// Reports a lock that conflicts with `request`, for F_GETLK.
 pub(crate) fn test(state: &MountState, inode: Inode, request: LockRequest, reply: Reply<ReplyLock>) {
+    let Some(reply) = admit(state, &request, reply) else { return };
     let locks = match lock_manager(state, inode) {
         Ok(locks) => locks,
         Err(errno) => return reply.error(errno),
     };
     locks.test(inode, &request, reply.id(), move |result| match result {
+        _ if reply.is_fenced() => reply.error(Errno::IO),
         Ok(None) => reply.finish().locked(request.start, request.end, F_UNLCK, request.pid),
         Ok(Some(conflict)) => {
             let lock_type = if conflict.kind == Kind::Read { F_RDLCK } else { F_WRLCK };

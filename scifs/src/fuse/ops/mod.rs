@@ -9,7 +9,7 @@ pub(super) mod dir;
 mod futex;
 pub(super) mod io;
 pub(super) mod ioctl;
-mod lazy;
+pub(super) mod lazy;
 pub(super) mod lock;
 pub(super) mod open;
 mod prefetch;

@@ -15,6 +15,14 @@ use crate::fuse::state::{Backend, Handle, MountState, Pool};
 use crate::namespace::{Attr, FileInfo, Inode};
 use crate::pager::{FencingToken, File};
 use crate::sync::locks::LockSpace;
+use crate::vm::Ancestry;
+
+#[derive(Clone, Copy)]
+pub(crate) struct OpenRequest {
+    pub(crate) flags: i32,
+    /// The TID of the caller.
+    pub(crate) thread: u32,
+}
 
 fn is_readable(flags: i32) -> bool {
     matches!(flags & O_ACCMODE, O_RDONLY | O_RDWR)
@@ -30,12 +38,12 @@ fn pool_for(flags: i32) -> Pool {
     if is_readable(flags) && is_writable(flags) { Pool::Invalidate } else { Pool::Namespace }
 }
 
-pub(crate) fn open(state: &Arc<MountState>, node: INodeNo, flags: i32, reply: Reply<ReplyOpen>) {
+pub(crate) fn open(state: &Arc<MountState>, node: INodeNo, request: OpenRequest, reply: Reply<ReplyOpen>) {
     let inode = inode_of(node);
     let is_fenced = state.files.get(inode).is_some_and(|file| file.fences().is_pending());
-    state.defer(if is_fenced { Pool::Invalidate } else { pool_for(flags) }, move |state| {
+    state.defer(if is_fenced { Pool::Invalidate } else { pool_for(request.flags) }, move |state| {
         let open =
-            |backend: Arc<Backend>| open_handle(state, &backend, node, flags, || backend.refresh(inode));
+            |backend: Arc<Backend>| open_handle(state, &backend, node, request, || backend.refresh(inode));
         reply.send(state.backends.current().and_then(open).map(|(_, fh)| fh));
     });
 }
@@ -44,11 +52,12 @@ pub(crate) fn create(
     state: &Arc<MountState>,
     entry: Entry,
     mode: u32,
-    flags: i32,
+    request: OpenRequest,
     owner: Owner,
     reply: Reply<ReplyCreate>,
 ) {
     let shared = Arc::clone(state);
+    let flags = request.flags;
     state.reply_from(pool_for(flags), reply, move |state, backend| {
         let delegate = is_writable(flags).then(|| backend.namespace.member()).flatten();
         let kind = state.new_file(delegate);
@@ -59,7 +68,8 @@ pub(crate) fn create(
             result => result?.inode,
         };
         // The local replica suffices: any change by another node is ordered after this open.
-        let opened = open_handle(&shared, backend, node_id(inode, 0), flags, || backend.refresh_local(inode));
+        let opened =
+            open_handle(&shared, backend, node_id(inode, 0), request, || backend.refresh_local(inode));
         if opened.is_ok() && delegate.is_some() {
             state.delegations.accept(inode, || backend.namespace.holds_delegation(inode));
         }
@@ -76,7 +86,7 @@ fn open_handle(
     state: &Arc<MountState>,
     backend: &Backend,
     node: INodeNo,
-    flags: i32,
+    OpenRequest { flags, thread }: OpenRequest,
     refresh: impl FnOnce() -> Result<(Arc<File>, FileInfo), Errno>,
 ) -> Result<(Attr, FileHandle), Errno> {
     let inode = inode_of(node);
@@ -89,11 +99,16 @@ fn open_handle(
         state.open_files.drop_ref(inode);
         return Err(Errno::STALE);
     }
+    if state.open_files.has_rolled_back(inode) {
+        // Until the view of the rollback, the caller would see the locks of processes that it has fenced.
+        backend.wait_for_view().inspect_err(|_| state.open_files.drop_ref(inode))?;
+    }
     if token.file.fences().enforced() < token.fences {
         state.enforce_fences(backend, &token.file);
     }
     state.open_files.model(inode)?.select(&backend.pager, &token.file, info.consistency);
-    let handle = Handle::new(token, is_readable(flags), is_writable(flags));
+    let opener = Ancestry::of_thread(thread).unwrap_or_default();
+    let handle = Handle::new(token, opener, is_readable(flags), is_writable(flags));
     if handle.allows_writable_mapping() {
         // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
         backend.pager.begin_writing(&handle.file);

@@ -1,8 +1,9 @@
 //! The cluster services behind the mount, and blocking wrappers for the pager's callbacks.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use crossbeam_channel::{Receiver, bounded};
@@ -23,6 +24,10 @@ use crate::replication::Replicator;
 use crate::sync::futex::Futexes;
 use crate::sync::locks::Locks;
 
+/// The services get a view right after the namespace, unless it ends this node's membership.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
+const VIEW_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
 /// The services of one incarnation. A request keeps the backend it started with, and fails if that
 /// incarnation ends.
 #[derive(Debug)]
@@ -33,6 +38,8 @@ pub struct Backend {
     /// Set when the first membership view arrives, like `futexes`.
     pub locks: OnceLock<Arc<Locks>>,
     pub futexes: OnceLock<Arc<Futexes>>,
+    /// The epoch of the last membership view that all services have applied.
+    pub applied_view: AtomicU64,
     pub waits: Arc<Waits>,
     pub cluster: Arc<AnyCluster>,
     pub memory: Arc<Memory>,
@@ -59,6 +66,19 @@ impl Backend {
 
     pub(crate) fn is_isolated(&self) -> bool {
         self.cluster.status().standing == Standing::Isolated
+    }
+
+    /// Blocks until all services have applied the view that the local replica of the namespace reflects.
+    pub(crate) fn wait_for_view(&self) -> Result<(), Errno> {
+        let epoch = self.cluster.with(|cluster| cluster.view().epoch.0);
+        let deadline = Instant::now() + VIEW_TIMEOUT;
+        while self.applied_view.load(Ordering::Acquire) < epoch {
+            if Instant::now() > deadline {
+                return Err(Errno::IO);
+            }
+            std::thread::sleep(VIEW_POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     /// Runs a linearizable namespace query.

@@ -31,6 +31,10 @@ pub(crate) fn resize_lock_id(inode: Inode) -> u64 {
     inode | INTERNAL
 }
 
+pub(crate) fn is_internal(lock_id: u64) -> bool {
+    lock_id & INTERNAL != 0
+}
+
 /// Holds an internal cluster-wide lock until it is dropped.
 pub struct ClusterLockGuard {
     locks: Arc<Locks>,

@@ -21,7 +21,7 @@ use rustix::io::Errno;
 pub use self::backend::Backend;
 pub(super) use self::backend::{Backends, PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
 pub use self::cluster_lock::ClusterLockGuard;
-pub(super) use self::cluster_lock::resize_lock_id;
+pub(super) use self::cluster_lock::{is_internal, resize_lock_id};
 use self::control_files::ControlFiles;
 pub(crate) use self::control_files::{claim_lock_id, claimed_inode};
 pub(super) use self::delegations::{DelegationPause, Delegations};
@@ -130,9 +130,11 @@ impl MountState {
         operation: impl FnOnce(Arc<Backend>, Arc<Handle>, Reply<R>),
     ) {
         match (self.backends.current(), self.live_handle(fh)) {
-            (_, Ok(handle)) if handle.token.is_fenced() => reply.error(Errno::IO),
             (Ok(backend), Ok(handle)) => {
-                let reply = reply.guard(handle.token.clone());
+                let reply = reply.guard(handle.token.clone()).counted(&handle.requests);
+                if handle.is_fenced() {
+                    return reply.error(Errno::IO);
+                }
                 operation(backend, handle, reply);
             }
             (Err(errno), _) | (_, Err(errno)) => reply.error(errno),

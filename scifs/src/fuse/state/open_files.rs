@@ -14,8 +14,10 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use rustix::io::Errno;
 
 use super::local_model::LocalModel;
+use crate::fuse::reply::RequestCount;
 use crate::namespace::Inode;
 use crate::pager::{FencingToken, File};
+use crate::vm::Ancestry;
 
 /// An open file description. Open directories have no state.
 pub(crate) struct Handle {
@@ -24,19 +26,27 @@ pub(crate) struct Handle {
     pub(crate) token: FencingToken,
     pub(crate) readable: bool,
     pub(crate) writable: bool,
+    pub(crate) opener: Ancestry,
+    /// A request must be counted before it tests the fence, so that a revocation can wait for all that
+    /// passed.
+    pub(crate) requests: RequestCount,
+    has_requested_lock: AtomicBool,
     has_lost_lock: AtomicBool,
     /// The number of writes through this handle that took the resize lock.
     extensions: AtomicU32,
 }
 
 impl Handle {
-    pub(crate) fn new(token: FencingToken, readable: bool, writable: bool) -> Self {
+    pub(crate) fn new(token: FencingToken, opener: Ancestry, readable: bool, writable: bool) -> Self {
         Self {
             inode: token.file.inode(),
             file: Arc::clone(&token.file),
             token,
             readable,
             writable,
+            opener,
+            requests: RequestCount::default(),
+            has_requested_lock: false.into(),
             has_lost_lock: false.into(),
             extensions: 0.into(),
         }
@@ -47,9 +57,25 @@ impl Handle {
         self.readable && self.writable
     }
 
-    /// Returns whether a lock on the file ended with an incarnation. The handle is then fenced too.
+    pub(crate) fn on_lock_request(&self) {
+        self.has_requested_lock.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn has_requested_lock(&self) -> bool {
+        self.has_requested_lock.load(Ordering::Acquire)
+    }
+
+    /// Fences this handle, because a lock that may have protected its accesses is gone.
+    pub(crate) fn on_lock_lost(&self) {
+        self.has_lost_lock.store(true, Ordering::Release);
+    }
+
     pub(crate) fn has_lost_lock(&self) -> bool {
         self.has_lost_lock.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.token.is_fenced() || self.has_lost_lock()
     }
 
     /// Counts an extension and decides whether to request the size delegation. The first is skipped because
@@ -112,6 +138,8 @@ struct InodeTable {
     released: FxHashSet<Inode>,
     /// The completions of page-cache updates in progress.
     cache_updates: FxHashMap<Inode, Vec<Completion>>,
+    /// The files that a rollback has fenced, and whose locks the next epoch change must revoke.
+    rolled_back: BTreeSet<Inode>,
 }
 
 impl InodeTable {
@@ -170,6 +198,7 @@ impl OpenFiles {
         let mut inodes = self.inodes.lock();
         let Some(entry) = inodes.by_inode.get_mut(&inode).filter(|entry| entry.refs > 0) else { return };
         if entry.rollbacks < Some(rollbacks) && entry.rollbacks.replace(rollbacks).is_some() {
+            inodes.rolled_back.insert(inode);
             fence();
         }
     }
@@ -316,11 +345,18 @@ impl OpenFiles {
         self.table.read().handles.get(&fh).map(Arc::clone).ok_or(Errno::BADF)
     }
 
-    pub(crate) fn on_locks_lost(&self, inodes: &BTreeSet<Inode>) {
-        let table = self.table.read();
-        for handle in table.handles.values().filter(|handle| inodes.contains(&handle.inode)) {
-            handle.has_lost_lock.store(true, Ordering::Release);
-        }
+    pub(crate) fn all(&self) -> Vec<Arc<Handle>> {
+        self.table.read().handles.values().cloned().collect()
+    }
+
+    /// Returns whether an open file has ever rolled back.
+    pub(crate) fn has_rolled_back(&self, inode: Inode) -> bool {
+        self.inodes.lock().by_inode.get(&inode).is_some_and(|entry| entry.rollbacks > Some(0))
+    }
+
+    /// Returns the files that a rollback has fenced since the previous call.
+    pub(crate) fn take_rolled_back(&self) -> BTreeSet<Inode> {
+        std::mem::take(&mut self.inodes.lock().rolled_back)
     }
 
     pub(crate) fn remove(&self, fh: u64) -> Option<Arc<Handle>> {

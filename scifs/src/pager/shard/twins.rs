@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use scios::limits::PAGE_BYTES;
 
 use super::ShardContext;
-use crate::coherence::{Consistency, Diff, Input, MapperId, Mode, PageId, Protection};
-use crate::pager::file::{File, Run, inode_of};
+use crate::coherence::{Consistency, Diff, Input, MapperId, Mode, PageId, PageState, Protection};
+use crate::pager::file::{File, Run, inode_of, pages_of, segments};
 use crate::pager::limits::{FLUSH_BATCH_PAGES, TWIN_IDLE_FLUSHES, TWIN_MEMORY_DIVISOR};
 use crate::pager::memory::watermarks;
 
@@ -163,6 +163,17 @@ impl ShardContext<'_> {
         let held: Vec<_> = engine.pages_in(pages).map(|view| view.page).collect();
         held.iter().for_each(|&page| self.input(Input::Protect { page, scope: Protection::Pin }));
         held.into_iter().any(|page| self.needs_twin(page) && self.is_writable(page))
+    }
+
+    /// Poisons the pages of a file that could leave this node only after a release.
+    pub(crate) fn poison_unreleased(&self, file: &File) {
+        let Some(engine) = self.engine() else { return };
+        for view in engine.pages_in(pages_of(&segments(file.inode()))) {
+            let is_lazy = file.is_lazy() && file.lazy_run(view.page.index, 1).0;
+            if view.state == PageState::Exclusive && !is_lazy {
+                file.poison(view.page);
+            }
+        }
     }
 
     /// Drops the twins and diffs of pages that no longer exist.

@@ -197,8 +197,7 @@ fn an_expelled_node_reports_the_writes_that_it_could_not_flush() {
     let blocked = a.kernel.block_invalidations();
     store(b, 0, 0, 1);
     let released = begin_release(b);
-    b.pager.retire();
+    assert_eq!(b.pager.abandon_lazy_writes(), [LAZY].into());
     assert_eq!(released.recv_timeout(TIMEOUT), Ok(Err(PagerError::MembershipEnded)));
-    assert_eq!(b.pager.take_unflushed_files(), [LAZY].into());
     drop(blocked);
 }

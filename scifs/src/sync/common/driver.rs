@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 use super::engine::{Effect, Engine, Event, Protocol, Violation};
 use super::message::Envelope;
-use crate::coherence::{MemberNo, Token, View};
+use crate::coherence::{Epoch, MemberNo, Token, View};
 
 /// The driver's interface to the network and the membership layer.
 pub trait Transport<M>: Send + Sync {
@@ -25,6 +25,10 @@ pub trait Transport<M>: Send + Sync {
     fn report_violation(&self, peer: MemberNo, reason: &dyn fmt::Display);
     /// Makes this node rejoin as a new member, because it missed a view.
     fn rejoin(&self);
+    /// Returns whether this node's lease is valid at this instant. Must not block or re-enter the driver.
+    fn has_lease(&self) -> bool;
+    /// Calls `done` on any thread once the lease is valid, or has been missing for too long.
+    fn wait_for_lease(&self, done: Box<dyn FnOnce() + Send>);
 }
 
 /// The protocol-specific part of the driver.
@@ -37,6 +41,12 @@ pub(crate) trait Frontend: Protocol {
     fn errno(error: Self::Error) -> Errno;
     /// Cleans up after the engine has completed a request. Called with the mutex held.
     fn on_complete(_extra: &mut Self::Extra, _token: Token, _data: &Self::RequestData) {}
+    /// Returns the input that brings the protocol's knowledge of the lease up to date, if it needs one.
+    /// Called before every event, because a daemon that was stopped gets no notice before its other threads
+    /// run.
+    fn lease_change(&self, _transport: &dyn Transport<Envelope<Self::Body>>) -> Option<Self::Input> {
+        None
+    }
     /// Performs an upcall. Called without the mutex.
     fn upcall(driver: &Arc<Driver<Self>>, token: Token, data: Self::RequestData, upcall: Self::Upcall);
 }
@@ -144,6 +154,20 @@ impl<P: Frontend> Driver<P> {
         });
     }
 
+    /// Tells the engine when the lease is renewed. Fails the request with `EIO` if that does not complete it.
+    pub(crate) fn await_lease(self: &Arc<Self>, token: Token)
+    where
+        Self: Send + Sync + 'static,
+    {
+        let driver = Arc::clone(self);
+        self.transport.wait_for_lease(Box::new(move || {
+            driver.with_lock(|locked| {
+                locked.check_lease();
+                locked.complete(token, Err(Errno::IO));
+            });
+        }));
+    }
+
     /// Stops the engine and fails all pending and future requests with `EIO`.
     pub(crate) fn shutdown(self: &Arc<Self>) {
         self.with_lock(|Locked { state, deferred, .. }| {
@@ -161,6 +185,10 @@ impl<P: Frontend> State<P> {
         &self.engine.protocol
     }
 
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.engine.epoch()
+    }
+
     pub(crate) fn is_shut_down(&self) -> bool {
         self.shut_down
     }
@@ -173,10 +201,10 @@ impl<P: Frontend> Locked<'_, P> {
         request: Request<P>,
         input: impl FnOnce(&mut P::Extra, Token) -> P::Input,
     ) {
-        let state = &mut *self.state;
-        if state.shut_down {
-            return self.deferred.push(Deferred::Complete(request, Err(Errno::IO)));
+        if self.state.shut_down {
+            return self.refuse(request);
         }
+        let state = &mut *self.state;
         state.last_token += 1;
         let token = Token(state.last_token);
         if let Some(unique) = request.unique {
@@ -187,7 +215,23 @@ impl<P: Frontend> Locked<'_, P> {
         self.handle(Event::Local(input));
     }
 
-    fn handle(&mut self, event: Event<P>) {
+    /// Fails a request with `EIO` instead of starting it.
+    pub(crate) fn refuse(&mut self, request: Request<P>) {
+        self.deferred.push(Deferred::Complete(request, Err(Errno::IO)));
+    }
+
+    pub(crate) fn handle(&mut self, event: Event<P>) {
+        self.check_lease();
+        self.step(event);
+    }
+
+    fn check_lease(&mut self) {
+        if let Some(input) = self.state.protocol().lease_change(self.transport) {
+            self.step(Event::Local(input));
+        }
+    }
+
+    fn step(&mut self, event: Event<P>) {
         if !self.state.shut_down {
             let effects = self.state.engine.handle(event);
             self.perform(effects);

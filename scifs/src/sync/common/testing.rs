@@ -25,11 +25,20 @@ pub(crate) type Slot<T> = Arc<Mutex<Option<Result<T, Errno>>>>;
 pub(crate) struct Network<N, M> {
     pub(crate) nodes: Vec<Arc<N>>,
     pub(crate) queue: Queue<M>,
+    lease: Arc<Mutex<Lease>>,
     receive: fn(&N, MemberNo, M),
+}
+
+/// The lease, which all nodes have or lack together.
+#[derive(Default)]
+struct Lease {
+    has_lapsed: bool,
+    waiting: Vec<Box<dyn FnOnce() + Send>>,
 }
 
 struct Endpoint<M> {
     me: MemberNo,
+    lease: Arc<Mutex<Lease>>,
     queue: Queue<M>,
 }
 
@@ -45,6 +54,14 @@ impl<M: Clone + Send> Transport<M> for Endpoint<M> {
     fn rejoin(&self) {
         panic!("views out of order");
     }
+
+    fn has_lease(&self) -> bool {
+        !self.lease.lock().has_lapsed
+    }
+
+    fn wait_for_lease(&self, done: Box<dyn FnOnce() + Send>) {
+        self.lease.lock().waiting.push(done);
+    }
 }
 
 impl<N, M: Clone + Send + 'static> Network<N, M> {
@@ -54,10 +71,21 @@ impl<N, M: Clone + Send + 'static> Network<N, M> {
         receive: fn(&N, MemberNo, M),
     ) -> Self {
         let queue = Queue::<M>::default();
-        let node = |me| create(me, view(1, count), Arc::new(Endpoint { me, queue: Arc::clone(&queue) }));
-        let network = Self { nodes: (0..count).map(MemberNo).map(node).collect(), queue, receive };
+        let lease = Arc::default();
+        let endpoint = |me| Endpoint { me, lease: Arc::clone(&lease), queue: Arc::clone(&queue) };
+        let node = |me| create(me, view(1, count), Arc::new(endpoint(me)));
+        let network = Self { nodes: (0..count).map(MemberNo).map(node).collect(), queue, lease, receive };
         network.deliver();
         network
+    }
+
+    /// Sets the state of the lease, and ends the waits for it. Without a lease, they have timed out.
+    pub(crate) fn set_lease(&self, is_valid: bool) {
+        let lease = Lease { has_lapsed: !is_valid, waiting: Vec::new() };
+        let previous = std::mem::replace(&mut *self.lease.lock(), lease);
+        for done in previous.waiting {
+            done();
+        }
     }
 
     /// Delivers messages until the queue is empty.

@@ -245,21 +245,26 @@ impl LockProtocol {
     }
 
     fn on_tested(&mut self, cx: &mut Context, token: Token, conflict: Option<Conflict>) {
-        self.remove_pending(cx, token);
-        cx.complete(token, Ok(conflict));
+        if let Some(request) = self.remove_pending(cx, token) {
+            self.succeed(cx, token, request, conflict);
+        }
     }
 
     pub(super) fn finish(&mut self, cx: &mut Context, token: Token, result: Result<(), LockError>) {
-        self.remove_pending(cx, token);
-        cx.complete(token, result.map(|()| None));
+        let Some(request) = self.remove_pending(cx, token) else { return };
+        match result {
+            Ok(()) => self.succeed(cx, token, request, None),
+            Err(error) => cx.complete(token, Err(error)),
+        }
     }
 
-    fn remove_pending(&mut self, cx: &mut Context, token: Token) {
-        let Some(Pending { owner, inode, aborted_by, .. }) = self.pending.remove(&token) else { return };
-        self.by_owner.remove(&(owner, inode, token));
-        if let Some(search) = aborted_by {
+    fn remove_pending(&mut self, cx: &mut Context, token: Token) -> Option<Pending> {
+        let request = self.pending.remove(&token)?;
+        self.by_owner.remove(&(request.owner, request.inode, token));
+        if let Some(search) = request.aborted_by {
             cx.send(cx.detector_node(), Body::Resolved { search });
         }
+        Some(request)
     }
 
     pub(super) fn on_query_waits(

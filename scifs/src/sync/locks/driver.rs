@@ -1,7 +1,5 @@
 //! The thread-safe lock API that the FUSE layer calls.
 
-use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -11,6 +9,7 @@ use super::handles::Handles;
 use super::ids::{Kind, LocalOwner, LockSpace, Range, Token};
 use super::input::{Conflict, Input, LockError, Request};
 use super::inspect::LocalLock;
+use super::lease::AwaitLease;
 use super::message::Message;
 use super::protocol::LockProtocol;
 use crate::coherence::{MemberNo, View};
@@ -60,18 +59,34 @@ impl Locks {
         unique: u64,
         done: impl FnOnce(Result<(), Errno>) + Send + 'static,
     ) {
+        self.set_unless(|| false, inode, request, unique, done);
+    }
+
+    /// Works like `set`, but fails with `EIO` if `is_fenced`. The test is atomic with respect to the
+    /// revocation in [`Self::on_view`], so a request cannot slip in after it.
+    pub fn set_unless(
+        &self,
+        is_fenced: impl FnOnce() -> bool,
+        inode: u64,
+        request: LockRequest,
+        unique: u64,
+        done: impl FnOnce(Result<(), Errno>) + Send + 'static,
+    ) {
         let handle = request.handle;
         let Some(request) = request.validate() else { return done(Err(Errno::INVAL)) };
-        self.start(
-            Some(unique),
-            move |result| done(result.map(|_| ())),
-            |handles, token| {
+        let done = Box::new(move |result: Result<_, _>| done(result.map(|_| ())));
+        let call = common::Request { done, unique: Some(unique), data: () };
+        self.driver.with_lock(|locked| {
+            if is_fenced() {
+                return locked.refuse(call);
+            }
+            locked.start(call, |handles, token| {
                 if request.space == LockSpace::Posix && request.kind.is_some() {
                     handles.insert(inode, request.owner, handle);
                 }
                 Input::Set { inode, request, token }
-            },
-        );
+            });
+        });
     }
 
     /// Returns whether `request` is an unlock, or may weaken a lock that its owner holds.
@@ -148,19 +163,37 @@ impl Locks {
         self.driver.handle(Event::Local(Input::Recall { inode }));
     }
 
-    pub fn on_view(&self, view: View) {
-        self.driver.handle(Event::View(view));
+    /// Applies a view. If it starts an epoch, `revoke` gets the locks of local processes, and returns the
+    /// inodes on which they lose them. No node can lock those until [`Self::resume`]. It must not re-enter
+    /// this service.
+    pub fn on_view(&self, view: View, revoke: impl FnOnce(&[LocalLock]) -> Vec<u64>) {
+        self.driver.with_lock(|locked| {
+            if view.epoch != locked.state.epoch() {
+                for inode in revoke(&locked.state.protocol().held()) {
+                    locked.handle(Event::Local(Input::Revoke { inode }));
+                }
+            }
+            locked.handle(Event::View(view));
+        });
+    }
+
+    /// Lets other processes have the locks that one view has revoked.
+    pub fn resume(&self, inode: u64) {
+        self.driver.handle(Event::Local(Input::Resume { inode }));
     }
 
     pub fn on_message(&self, from: MemberNo, message: Message) {
         self.driver.handle(Event::Message { from, message });
     }
 
-    /// Fails all pending and future requests with `EIO`. Returns the inodes on which local processes held
-    /// locks, which other nodes may now acquire.
-    pub fn shutdown(&self) -> BTreeSet<u64> {
+    /// Fails all pending and future requests with `EIO`.
+    pub fn shutdown(&self) {
         self.driver.shutdown();
-        self.driver.state().protocol().locked_files()
+    }
+
+    /// Lists the locks of local processes. After a shutdown, other nodes may have acquired them.
+    pub fn held(&self) -> Vec<LocalLock> {
+        self.driver.state().protocol().held()
     }
 
     fn start(
@@ -184,11 +217,17 @@ impl Frontend for LockProtocol {
             LockError::Deadlock => Errno::DEADLK,
             LockError::Interrupted => Errno::INTR,
             LockError::TooManyWaiters => Errno::NOLCK,
+            LockError::Revoked => Errno::IO,
         }
     }
 
-    fn upcall(_: &Arc<Driver<Self>>, _: Token, (): (), upcall: Infallible) {
-        match upcall {}
+    fn lease_change(&self, transport: &dyn Transport<Message>) -> Option<Input> {
+        let is_valid = transport.has_lease();
+        (is_valid == self.lease.has_lapsed).then_some(Input::Lease { is_valid })
+    }
+
+    fn upcall(driver: &Arc<Driver<Self>>, token: Token, (): (), AwaitLease: AwaitLease) {
+        driver.await_lease(token);
     }
 }
 

@@ -11,14 +11,21 @@ use crate::coherence::MemberNo;
 pub enum Input {
     /// Locks or unlocks a range.
     Set { inode: u64, request: Request, token: Token },
-    /// Looks for a lock that conflicts with `request` (`F_GETLK`). Never fails.
+    /// Looks for a lock that conflicts with `request` (`F_GETLK`).
     Test { inode: u64, request: Request, token: Token },
     /// Interrupts a blocking `Set`. It fails with `Interrupted` unless the grant wins the race.
     Interrupt { token: Token },
-    /// Releases all locks of `owner` on a file that was closed. Never fails.
+    /// Releases all locks of `owner` on a file that was closed.
     ReleaseOwner { inode: u64, owner: LocalOwner, token: Token },
     /// Returns a cached, empty lock table to the file's registrar.
     Recall { inode: u64 },
+    /// This node's lease has lapsed or been renewed. Must precede the first event for which that holds.
+    Lease { is_valid: bool },
+    /// Drops all local locks on a file, and fails its requests. Only other `Revoke` inputs may come between
+    /// this and the view of the next epoch. No node can use the file's locks until `Resume`.
+    Revoke { inode: u64 },
+    /// The processes that lost their locks to one `Revoke` can no longer change any data.
+    Resume { inode: u64 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -54,4 +61,6 @@ pub enum LockError {
     Interrupted,
     #[error("the file's lock queue is full; try again later")]
     TooManyWaiters,
+    #[error("the file was fenced; open it again")]
+    Revoked,
 }

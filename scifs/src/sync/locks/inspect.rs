@@ -1,6 +1,5 @@
 //! Read-only access to the protocol state, for the driver and the simulator.
 
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
@@ -47,18 +46,21 @@ impl LockProtocol {
         self.tables.iter().map(|(inode, managed)| (*inode, &managed.table))
     }
 
-    /// Returns the inodes on which local processes hold locks.
-    pub fn locked_files(&self) -> BTreeSet<u64> {
-        self.local_locks.report().map(|held| held.inode).collect()
+    /// Lists the locks that local processes hold.
+    pub(super) fn held(&self) -> Vec<LocalLock> {
+        self.local(&(0..=u64::MAX)).filter(|lock| !lock.waiting).collect()
     }
 
     /// Counts the pending local requests.
     pub fn requests(&self) -> usize {
-        self.pending.len()
+        self.pending.len() + self.lease.withheld.len()
     }
 
-    /// Returns whether no recovery or table transfer is outstanding.
+    /// Returns whether no recovery, suspension or table transfer is outstanding.
     pub fn is_quiescent(&self) -> bool {
-        self.recovery.is_none() && self.forwarding.is_empty() && self.early_ops.is_empty()
+        self.recovery.is_none()
+            && self.suspensions.is_empty()
+            && self.forwarding.is_empty()
+            && self.early_ops.is_empty()
     }
 }

@@ -56,6 +56,13 @@ impl LocalLocks {
         }
     }
 
+    pub(super) fn remove_file(&mut self, inode: u64) {
+        let locks = self.report_from(inode).take_while(|lock| lock.inode == inode);
+        for owner in locks.map(|lock| lock.owner).collect::<Vec<_>>() {
+            self.downgrade(inode, owner, Range::ALL, None);
+        }
+    }
+
     pub(super) fn report(&self) -> impl Iterator<Item = HeldReport> + '_ {
         self.report_from(0)
     }

@@ -20,11 +20,21 @@ impl MessageBody for Body {
 pub enum Body {
     // Routing.
     /// Requester to registrar.
-    Request { inode: u64, op: TableOp },
+    Request {
+        inode: u64,
+        op: TableOp,
+    },
     /// Registrar to manager, or previous manager to new manager.
-    Forward { inode: u64, requester: MemberNo, op: TableOp },
+    Forward {
+        inode: u64,
+        requester: MemberNo,
+        op: TableOp,
+    },
     /// Manager to requester.
-    Reply { token: Token, result: OpResult },
+    Reply {
+        token: Token,
+        result: OpResult,
+    },
 
     // Table migration.
     /// Manager to new manager. Also grants the receiver's requests listed in `granted`.
@@ -35,18 +45,30 @@ pub enum Body {
         granted: Vec<Token>,
     },
     /// Previous manager to registrar.
-    Transferred { inode: u64, to: MemberNo },
+    Transferred {
+        inode: u64,
+        to: MemberNo,
+    },
     /// Registrar to previous manager, which relays it to the new one. It is the last message on the old
     /// route.
-    TransferAck { inode: u64 },
+    TransferAck {
+        inode: u64,
+    },
 
     // Deadlock detection.
     /// To the detector: starts a search from a blocked request.
     DeadlockCheck(DeadlockCheck),
     /// Detector to an owner's node: queries the owner's blocked requests, or just the request `only`.
-    QueryWaits { search: u64, owner: LocalOwner, only: Option<Token> },
+    QueryWaits {
+        search: u64,
+        owner: LocalOwner,
+        only: Option<Token>,
+    },
     /// Replies to `QueryWaits` with the number of edge lists that the managers will send.
-    WaitCount { search: u64, requests: u32 },
+    WaitCount {
+        search: u64,
+        requests: u32,
+    },
     /// Manager to detector: the wait-for edges of one request, possibly split across messages.
     Edges {
         search: u64,
@@ -55,9 +77,14 @@ pub enum Body {
         last: bool,
     },
     /// Detector to requester: fails the request with `EDEADLK`.
-    Abort { search: u64, token: Token },
+    Abort {
+        search: u64,
+        token: Token,
+    },
     /// To the detector: an `Abort` or `Bypass` has taken effect.
-    Resolved { search: u64 },
+    Resolved {
+        search: u64,
+    },
 
     // Recovery.
     /// To each registrar after an epoch change: the locks that the sender's processes hold.
@@ -65,6 +92,13 @@ pub enum Body {
         #[serde(with = "Bounded::<LIST_ITEMS_MAX>")]
         held: Vec<HeldReport>,
         last: bool,
+    },
+    /// To the registrar, before the `Report`: defers all operations on a file until the sender's `Resume`.
+    Suspend {
+        inode: u64,
+    },
+    Resume {
+        inode: u64,
     },
 }
 

@@ -12,6 +12,7 @@ mod handles;
 mod ids;
 mod input;
 mod inspect;
+mod lease;
 pub mod limits;
 mod local_locks;
 mod manager;
@@ -22,6 +23,7 @@ mod pending;
 mod protocol;
 mod ranges;
 mod recovery;
+mod revocation;
 mod route;
 mod table;
 
@@ -29,6 +31,7 @@ pub use driver::{LockRequest, Locks};
 pub use ids::{Kind, LocalOwner, LockSpace, Owner, Range, Token, WaiterId};
 pub use input::{Conflict, Input, LockError, Request};
 pub use inspect::LocalLock;
+pub use lease::AwaitLease;
 pub use message::{
     Acquire, Body, DeadlockCheck, Edge, HeldEntry, HeldReport, Message, OpResult, TableOp, TableSnapshot,
     WaitReason, WaiterEntry,

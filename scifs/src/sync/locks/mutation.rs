@@ -40,10 +40,14 @@ pub enum Mutation {
     AbortAfterOnePass,
     /// Starts the next search before the aborted request has failed.
     DontWaitForVictim,
+    /// Tells a process of its grant although the node has no lease.
+    GrantWithoutLease,
+    /// Passes on a revoked lock while its former holder may still write.
+    DontSuspend,
 }
 
 impl Mutation {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 20] = [
         Self::AcceptOldEpoch,
         Self::TransferBeforeAck,
         Self::DontDefer,
@@ -62,5 +66,7 @@ impl Mutation {
         Self::SkipDeadlockCheck,
         Self::AbortAfterOnePass,
         Self::DontWaitForVictim,
+        Self::GrantWithoutLease,
+        Self::DontSuspend,
     ];
 }

@@ -1,16 +1,17 @@
 //! The per-node state of the lock protocol, and the dispatch of inputs and messages to its handlers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use super::detector::Detector;
 use super::ids::{LocalOwner, Token, hash};
 use super::input::{Conflict, Input, LockError};
+use super::lease::{AwaitLease, Lease};
 use super::local_locks::LocalLocks;
 use super::manager::{DeferredOp, ManagedTable};
 use super::message::Body;
 use super::pending::Pending;
 use super::recovery::Recovery;
+use super::revocation::{Revocations, Suspension};
 use crate::coherence::MemberNo;
 use crate::sync::common::{self, Protocol, mutant};
 
@@ -29,6 +30,8 @@ pub struct LockProtocol {
     pub(super) by_owner: BTreeSet<(LocalOwner, u64, Token)>,
     /// The number of operations in flight through the registrar.
     pub(super) routed: BTreeMap<u64, u32>,
+    pub(super) lease: Lease,
+    pub(super) revocations: Revocations,
 
     // Manager state.
     pub(super) tables: BTreeMap<u64, ManagedTable>,
@@ -45,6 +48,7 @@ pub struct LockProtocol {
     pub(super) managers: BTreeMap<u64, MemberNo>,
     /// Set from an epoch change until all members have reported.
     pub(super) recovery: Option<Box<Recovery>>,
+    pub(super) suspensions: BTreeMap<u64, Suspension>,
 
     pub(super) detector: Detector,
     #[cfg(feature = "mutations")]
@@ -57,7 +61,7 @@ impl Protocol for LockProtocol {
     /// The conflict found by [`Input::Test`]; `None` for all other requests.
     type Reply = Option<Conflict>;
     type Error = LockError;
-    type Upcall = Infallible;
+    type Upcall = AwaitLease;
 
     fn on_start(&mut self, cx: &mut Context) {
         self.send_reports(cx);
@@ -70,6 +74,9 @@ impl Protocol for LockProtocol {
             Input::Interrupt { token } => self.interrupt(cx, token),
             Input::ReleaseOwner { inode, owner, token } => self.release_owner(cx, inode, owner, token),
             Input::Recall { inode } => self.recall(cx, inode),
+            Input::Lease { is_valid } => self.on_lease(cx, is_valid),
+            Input::Revoke { inode } => self.revoke(cx, inode),
+            Input::Resume { inode } => self.resume(cx, inode),
         }
     }
 
@@ -90,6 +97,8 @@ impl Protocol for LockProtocol {
             Body::Abort { search, token } => self.on_abort(cx, search, token),
             Body::Resolved { search } => self.on_resolved(cx, search),
             Body::Report { held, last } => self.on_report(cx, from, held, last),
+            Body::Suspend { inode } => self.on_suspend(from, inode),
+            Body::Resume { inode } => self.on_resume(cx, from, inode),
         }
     }
 

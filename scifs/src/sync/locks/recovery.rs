@@ -26,6 +26,7 @@ impl LockProtocol {
         let awaiting = cx.members().collect();
         self.recovery =
             (!mutant!(self, ServeBeforeReports)).then(|| Box::new(Recovery { awaiting, ops: Vec::new() }));
+        self.send_suspensions(cx);
         self.send_reports(cx);
         self.resend_pending(cx);
     }
@@ -36,6 +37,7 @@ impl LockProtocol {
         self.forwarding.clear();
         self.early_ops.clear();
         self.managers.clear();
+        self.suspensions.clear();
         self.routed.clear();
         self.detector = Detector::default();
     }

@@ -23,6 +23,7 @@ impl LockProtocol {
         let rebuilt = self.recovery.is_none() || mutant!(self, UseHalfRebuilt);
         self.tables.contains_key(&inode)
             && rebuilt
+            && !self.suspensions.contains_key(&inode)
             && (!self.routed.contains_key(&inode) || mutant!(self, ReorderLocalOps))
     }
 
@@ -59,6 +60,9 @@ impl LockProtocol {
         }
         if let Some(recovery) = &mut self.recovery {
             return recovery.ops.push((from, inode, op));
+        }
+        if let Some(suspension) = self.suspensions.get_mut(&inode) {
+            return suspension.ops.push((from, op));
         }
         let manager = self.managers.get(&inode).copied().unwrap_or(cx.me());
         cx.send(manager, Body::Forward { inode, requester: from, op });

@@ -33,7 +33,7 @@ use crate::vm::host::OpenGuard;
 use fault_around::FaultAround;
 pub(super) use peer::Peer;
 pub(super) use pidfd::Pidfd;
-pub(crate) use pidfd::process_of;
+pub(crate) use pidfd::{Ancestry, process_of};
 use presence::Presence;
 pub(super) use ranges::FilePage;
 use ranges::Ranges;

@@ -7,9 +7,24 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pid
 
 /// Returns the PID of the process that contains a thread.
 pub(crate) fn process_of(thread: u32) -> Option<u32> {
-    // A thread may give itself a name that is not UTF-8.
-    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
-    String::from_utf8_lossy(&status).lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()
+    Ancestry::of_thread(thread).map(|ancestry| ancestry.process)
+}
+
+/// The PIDs of a process and its parent. Those outside the daemon's PID namespace are 0.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Ancestry {
+    pub(crate) process: u32,
+    pub(crate) parent: u32,
+}
+
+impl Ancestry {
+    pub(crate) fn of_thread(thread: u32) -> Option<Self> {
+        // A thread may give itself a name that is not UTF-8.
+        let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
+        let status = String::from_utf8_lossy(&status);
+        let field = |name| status.lines().find_map(|line| line.strip_prefix(name))?.trim().parse().ok();
+        Some(Self { process: field("Tgid:")?, parent: field("PPid:")? })
+    }
 }
 
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::sync::common::testing::{Network, Slot, completion};
+use crate::sync::common::testing::{Network, Slot, completion, view};
 
 type Cluster = Network<Locks, Message>;
 
@@ -138,4 +138,40 @@ fn getlk_reports_the_conflicting_lock() {
     }
     let backwards = cluster.set(0, 9, LockRequest { end: 4, ..posix(1, 5, None) });
     assert_eq!(*backwards.lock(), Some(Err(Errno::INVAL)));
+}
+
+#[test]
+fn queued_waiter_is_granted_its_lock_only_under_a_lease() {
+    for request in [flock, |owner, kind, _| posix(owner, 0, kind)] {
+        for (is_renewed, expected) in [(true, Ok(())), (false, Err(Errno::IO))] {
+            let cluster = Cluster::start(1);
+            cluster.set(0, 1, request(1, Some(Kind::Write), true));
+            let waiting = cluster.set(0, 2, request(2, Some(Kind::Write), true));
+            cluster.set_lease(false);
+            assert_eq!(*cluster.set(0, 3, request(1, None, false)).lock(), Some(Ok(())));
+            assert_eq!(*waiting.lock(), None);
+            cluster.set_lease(is_renewed);
+            assert_eq!(*waiting.lock(), Some(expected));
+        }
+    }
+}
+
+#[test]
+fn revoked_locks_pass_on_only_after_their_holders_are_fenced() {
+    let cluster = Cluster::start(3);
+    cluster.set(0, 1, posix(1, 0, Some(Kind::Write)));
+    cluster.deliver();
+    let fenced_waiter = cluster.set(0, 2, posix(2, 0, Some(Kind::Write)));
+    cluster.deliver();
+    cluster.nodes[1].on_view(view(2, 3), |_| Vec::new());
+    let (conflict, done) = completion();
+    cluster.nodes[1].test(5, &posix(1, 0, Some(Kind::Write)), 3, done);
+    cluster.nodes[0].on_view(view(2, 3), |held| held.iter().map(|lock| lock.inode).collect());
+    cluster.nodes[2].on_view(view(2, 3), |_| Vec::new());
+    cluster.deliver();
+    assert_eq!(*fenced_waiter.lock(), Some(Err(Errno::IO)));
+    assert_eq!(*conflict.lock(), None);
+    cluster.nodes[0].resume(5);
+    cluster.deliver();
+    assert_eq!(*conflict.lock(), Some(Ok(None)));
 }

@@ -72,6 +72,7 @@ fn examples() -> Vec<Body> {
     all.extend(ops.iter().map(|op| Body::Forward { inode: 1, requester: MemberNo(3), op: op.clone() }));
     all.extend(ops.into_iter().map(|op| Body::Request { inode: 1, op }));
     all.extend(results.into_iter().map(|result| Body::Reply { token: Token(9), result }));
+    all.extend([Body::Suspend { inode: 1 }, Body::Resume { inode: 1 }]);
     all
 }
 
@@ -88,7 +89,7 @@ fn wire_format_is_stable() {
         encode(Body::Forward { inode: 5, requester: MemberNo(3), op }),
         [11, 1, 5, 3, 1, 1, 7, 1, 2, 0, 9]
     );
-    assert_eq!(checksum(examples()), 0x66d4_d127_2b39_4ce2);
+    assert_eq!(checksum(examples()), 0xebc1_5001_ceed_cfdb);
 }
 
 #[test]
