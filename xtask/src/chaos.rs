@@ -25,6 +25,6 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
 
 /// Installs the packages that the test needs and prepares its command.
 pub(crate) fn command() -> Result<Command, Error> {
-    setup::ensure(&[Capability::Fuse, Capability::Languages, Capability::Namespaces])?;
+    setup::ensure(&[Capability::Fuse, Capability::Languages, Capability::Databases, Capability::Namespaces])?;
     Ok(Command::new(paths::debug().join("chaos")))
 }

@@ -21,6 +21,8 @@ pub(crate) enum Capability {
     Fuse,
     /// Build and run the example programs and the test applications
     Languages,
+    /// Run SQLite and LMDB in the chaos test
+    Databases,
     /// Build and run the JVM adapter
     Java,
     /// Build and test the Python package
@@ -59,6 +61,7 @@ impl Capability {
             Capability::Rdma => &["iproute2", "kmod", "libibverbs1", "ibverbs-providers", "librdmacm1"],
             Capability::Fuse => &["fuse3"],
             Capability::Languages => &["gcc", "g++", "libc6-dev", "liblmdb-dev", "pkgconf", "python3"],
+            Capability::Databases => &["python3", "python3-lmdb"],
             Capability::Java => &["default-jdk-headless", "maven"],
             Capability::Python => &["python3", "python3-venv"],
             // This package has the server too, and unlike redis-server it starts no service.

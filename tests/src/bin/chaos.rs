@@ -59,7 +59,7 @@ fn dispatch(cli: &Cli) -> Result<ExitCode> {
 }
 
 fn print(report: &Report) {
-    let Report { seed, faults, operations, failed_operations, seconds, .. } = report;
+    let Report { seed, faults, operations, failed_operations, commits, lock_takeovers, seconds, .. } = report;
     if let Some(logs) = &report.logs {
         println!("fault history:");
         report.history.iter().for_each(|event| println!("  {event}"));
@@ -68,7 +68,8 @@ fn print(report: &Report) {
     }
     println!(
         "seed {seed}: survived {faults} faults in {seconds} s; {operations} operations succeeded, \
-         {failed_operations} got EIO or SIGBUS during faults"
+         {failed_operations} got EIO or SIGBUS during faults; {commits} database commits and \
+         {lock_takeovers} lock takeovers were checked"
     );
     print_summary(*faults as usize, report.failure.as_slice());
 }

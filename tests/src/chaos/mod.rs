@@ -3,6 +3,9 @@
 //! it:
 //!
 //! - `run`: chooses the faults, injects and heals them.
+//! - `applications`: starts, stops and checks the next two.
+//! - `databases`, `exclusion`: SQLite and LMDB, and the checks of file locks.
+//! - `program`, `task`: their processes and threads.
 //! - `workload`: the files, and the threads that access them on every node.
 //! - `oracle`: decides which results a read may return.
 //! - `client`: the processes that perform the accesses.
@@ -10,11 +13,16 @@
 //! - `abort`: ends all waits after the first failure or a signal.
 
 mod abort;
+mod applications;
 pub mod client;
 mod cluster;
+mod databases;
+mod exclusion;
 mod network;
 mod oracle;
+mod program;
 pub mod run;
+mod task;
 mod workload;
 
 /// Every error ends the run and is only printed.

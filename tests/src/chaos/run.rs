@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::Result;
 use super::abort::{Abort, POLL_INTERVAL};
+use super::applications::Applications;
 use super::client::Access;
 use super::cluster::{Cluster, Paths};
 use super::network::{self, Host};
@@ -128,6 +129,10 @@ pub struct Report {
     pub operations: u64,
     /// Operations that ended with EIO or SIGBUS during a fault.
     pub failed_operations: u64,
+    /// The acknowledged commits of SQLite and LMDB.
+    pub commits: u64,
+    /// How often a lock passed to another node because its holder's node had failed.
+    pub lock_takeovers: u64,
     pub seconds: u64,
     pub failure: Option<String>,
     /// The directory of the daemons' logs, which is kept only after a failure.
@@ -174,6 +179,7 @@ struct Coordinator<'a> {
     /// Dropped before the workload, because clients cannot exit while their daemon is paused.
     cluster: Cluster,
     workload: Workload,
+    applications: Applications,
     /// Ordered by the time of their last fault.
     members: Vec<Host>,
     spares: Vec<Host>,
@@ -208,6 +214,7 @@ impl<'a> Coordinator<'a> {
             options.replicas > 1,
             rng.next_u64(),
         )?;
+        let applications = Applications::create(paths, abort, members[0])?;
         let spares = members.split_off(options.nodes.into());
         let style = ProgressStyle::with_template("{bar:30} {pos}/{len} faults, {eta} left: {wide_msg}")?;
         let progress = ProgressBar::new(options.faults).with_style(style);
@@ -217,6 +224,7 @@ impl<'a> Coordinator<'a> {
             report,
             cluster,
             workload,
+            applications,
             members,
             spares,
             deck: Vec::new(),
@@ -229,7 +237,9 @@ impl<'a> Coordinator<'a> {
         let timeout = Duration::from_millis(self.options.failure_timeout_ms);
         while self.report.faults < self.options.faults {
             self.members.iter().try_for_each(|host| self.workload.start(*host))?;
+            self.applications.start(&self.members)?;
             self.abort.sleep(WARM_UP)?;
+            self.applications.databases.allow_errors();
             let kind = self.next_kind();
             self.inject(kind)?;
             // The clients keep running while nodes rejoin.
@@ -248,8 +258,14 @@ impl<'a> Coordinator<'a> {
                 cluster.check(host)?;
                 cluster.wait_for_replicas()
             })?;
+            self.applications.verify(host)?;
+            self.report.commits = self.applications.databases.commits();
+            self.report.lock_takeovers = self.applications.exclusion.takeovers();
             self.report.faults += 1;
             self.progress.inc(1);
+        }
+        for host in &self.members {
+            self.applications.stop(*host)?;
         }
         self.workload.finish()
     }
@@ -334,6 +350,7 @@ impl<'a> Coordinator<'a> {
         for &victim in victims {
             // A running client would create files in the bare mountpoint.
             self.workload.stop(victim)?;
+            self.applications.stop(victim)?;
             self.cluster.remove(victim);
         }
         self.cluster.settle()?;
@@ -368,6 +385,7 @@ impl<'a> Coordinator<'a> {
     fn retire(&mut self, host: Host) -> Result {
         self.members.retain(|member| *member != host);
         self.spares.push(host);
+        self.applications.stop(host)?;
         self.workload.stop(host)
     }
 
