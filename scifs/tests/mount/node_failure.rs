@@ -413,7 +413,8 @@ fn mutex_never_returns_without_the_lazy_stores_that_it_protected() {
     for (writer, layout) in writers.iter_mut().zip(layouts) {
         update(writer, layout, 3);
     }
-    wait_for("the expulsion", || (cluster.status(0)["members"].as_array()?.len() == 2).then_some(()));
+    // `scifs status` would wait for the stopped node.
+    wait_for("the expulsion", || readers[0].run("info lazy").contains("nodes=2 ").then_some(()));
     cluster.signal(2, Signal::CONT);
     wait_for("the rejoin", || (cluster.status(0)["members"].as_array()?.len() == 3).then_some(()));
     wait_until_rejoined(&cluster, 2);
