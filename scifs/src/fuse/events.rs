@@ -4,6 +4,7 @@
 //! itself be waiting for an event to be applied. Kernel notifications, which can block, run on other threads.
 
 use std::ffi::OsStr;
+use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, Weak};
 
@@ -30,7 +31,7 @@ pub(super) enum Message {
     UntrackedLayout {
         incarnation: u64,
         inode: Inode,
-        layout: Layout,
+        dropped: Vec<RangeInclusive<u32>>,
     },
     /// Activates an incarnation once all earlier events are applied.
     Activate {
@@ -55,8 +56,8 @@ impl Observer for NamespaceObserver {
         let incarnation = self.incarnation;
         let status = match event {
             Event::Grown { inode, .. } if self.files.get(inode).is_none() => return EventStatus::Done,
-            Event::LayoutChanged { inode, layout, .. } if self.files.get(inode).is_none() => {
-                let _ = self.events.send(Message::UntrackedLayout { incarnation, inode, layout });
+            Event::LayoutChanged { inode, dropped, .. } if self.files.get(inode).is_none() => {
+                let _ = self.events.send(Message::UntrackedLayout { incarnation, inode, dropped });
                 return EventStatus::Done;
             }
             // The fence must be raised before the pager applies the view.
@@ -120,9 +121,9 @@ impl EventLoop {
                         self.apply(&backend, index, event);
                     }
                 }
-                Message::UntrackedLayout { incarnation, inode, layout } => {
+                Message::UntrackedLayout { incarnation, inode, dropped } => {
                     if let Some(backend) = self.state.backends.get(incarnation) {
-                        backend.pager.discard_stale_segments(inode, &(&layout).into());
+                        backend.pager.discard_generations(inode, &dropped);
                     }
                 }
                 Message::Activate { incarnation } => self.state.activate(incarnation),
@@ -146,7 +147,11 @@ impl EventLoop {
                     ack().run();
                 }
             }
-            Event::LayoutChanged { inode, size, layout } => {
+            Event::LayoutChanged { inode, size, layout, dropped } => {
+                // The pager may have dropped an idle file since the event was queued.
+                if self.state.files.get(inode).is_none() {
+                    backend.pager.discard_generations(inode, &dropped);
+                }
                 self.change_layout(backend, inode, index, size, &layout, ack())
             }
             Event::Orphaned { inode } => self.state.open_files.on_orphaned(inode),
@@ -190,7 +195,7 @@ impl EventLoop {
         done: Completion,
     ) {
         let Some(file) = self.state.files.get(inode) else { return done.run() };
-        backend.pager.apply_layout(&file, &layout.into(), (index, size));
+        backend.pager.apply_layout(&file, layout, (index, size));
         // This includes pages made stale by a refresh that overtook the event.
         let stale = file.take_stale_ranges();
         self.queue(CacheUpdate { file, stale, done });

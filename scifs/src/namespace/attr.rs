@@ -1,11 +1,11 @@
-//! Inode attributes and file layouts.
+//! Inode attributes.
 
 use scios::limits::PAGE_BYTES;
-use scios::rpc::codec::Bounded;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::fields;
-use super::limits::{FILE_BYTES_MAX, PIECES_MAX};
+use super::layout::Layout;
+use super::limits::FILE_BYTES_MAX;
 
 /// An inode number. Numbers are allocated sequentially and never reused.
 pub type Inode = u64;
@@ -97,42 +97,6 @@ impl Consistency {
             b"lazy" => Some(Self::Lazy),
             _ => None,
         }
-    }
-}
-
-/// A range of pages with the same generation. It extends to the start of the next piece.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Piece {
-    pub first_page: u32,
-    pub generation: u32,
-}
-
-/// Maps a file's pages to generations. Truncation and hole punching assign a new generation, whose pages
-/// initially read as zeros. The pieces are sorted, and the first starts at page 0.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Layout {
-    #[serde(serialize_with = "Bounded::<PIECES_MAX>::serialize", deserialize_with = "deserialize_pieces")]
-    pub pieces: Vec<Piece>,
-}
-
-fn deserialize_pieces<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Piece>, D::Error> {
-    fields::require(Bounded::<PIECES_MAX>::deserialize(from)?, |pieces: &Vec<Piece>| {
-        pieces.first().is_some_and(|piece| piece.first_page == 0)
-            && pieces.is_sorted_by(|a, b| a.first_page < b.first_page)
-    })
-}
-
-impl Default for Layout {
-    fn default() -> Self {
-        Self { pieces: vec![Piece { first_page: 0, generation: 0 }] }
-    }
-}
-
-impl Layout {
-    /// Returns the generation of a page.
-    pub fn generation(&self, page: u32) -> u32 {
-        let after = self.pieces.partition_point(|piece| piece.first_page <= page);
-        after.checked_sub(1).and_then(|at| self.pieces.get(at)).map_or(0, |piece| piece.generation)
     }
 }
 

@@ -146,27 +146,35 @@ impl NamespaceClient {
     pub fn query_with_index(&self, query: &Query) -> Result<(u64, QueryResult), NamespaceError> {
         const OPERATION: &str = "query namespace";
         query.check()?;
+        // A layout may exceed a message, so it comes from the local replica once that has caught up. The
+        // query for the attributes still recalls the size delegation.
+        let request = match query {
+            Query::File { inode } => &Query::GetAttr { inode: *inode },
+            _ => query,
+        };
         let started = Instant::now();
         let mut last_error = "there is no leader".to_owned();
         while started.elapsed() < self.timeout {
             self.outage_time_left(OPERATION)?;
             let cluster_id = self.cluster(OPERATION)?.view().cluster;
             let local_id = self.rpc.fabric().id();
-            let reply = match self.serve_query(local_id, query) {
+            let reply = match self.serve_query(local_id, request) {
                 QueryReply::NotLeader => {
                     let Some(leader) = self.cluster(OPERATION)?.leader().filter(|leader| *leader != local_id)
                     else {
                         thread::sleep(RETRY_DELAY);
                         continue;
                     };
-                    self.query_leader(leader, query).inspect_err(|error| self.reconnect(leader, error))
+                    self.query_leader(leader, request).inspect_err(|error| self.reconnect(leader, error))
                 }
                 reply => Ok(reply),
             };
             match reply {
-                Ok(QueryReply::Found { index, found: QueryResult::File(_) })
-                    if !self.wait_until_applied(cluster_id, index, started) =>
-                {
+                Ok(QueryReply::Found { index, .. }) if matches!(query, Query::File { .. }) => {
+                    if self.wait_until_applied(cluster_id, index, started) {
+                        let (index, found) = self.query_local_with_index(query)?;
+                        return Ok((index, self.shared.merge_result(index, found)));
+                    }
                     "the local replica is behind the leader".clone_into(&mut last_error);
                 }
                 Ok(QueryReply::Found { index, found }) => {

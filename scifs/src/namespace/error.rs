@@ -7,7 +7,7 @@ use thiserror::Error;
 use super::attr::Inode;
 use super::limits::{
     ADDRESS_END, ADDRESS_FIRST, ADDRESS_UNIT, FILE_BYTES_MAX, GENERATION_MAX, INODES_MAX, LINKS_MAX,
-    NAME_BYTES_MAX, PIECES_MAX, REPLICAS_MAX, STATE_BYTES_MAX, TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX,
+    NAME_BYTES_MAX, REPLICAS_MAX, STATE_BYTES_MAX, TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX,
     XATTR_VALUE_BYTES_MAX, XATTRS_BYTES_MAX,
 };
 
@@ -46,7 +46,7 @@ pub enum FsError {
     StateFull,
     #[error("file size exceeds {FILE_BYTES_MAX} bytes")]
     FileTooLarge,
-    #[error("file layout exceeds {PIECES_MAX} pieces or {GENERATION_MAX} generations; write zeros instead")]
+    #[error("the file was truncated or punched {GENERATION_MAX} times; replace it with a copy")]
     LayoutFull,
     #[error("no such extended attribute")]
     NoXattr,

@@ -1,6 +1,9 @@
 //! Change notifications that a node's replica emits as it applies the log.
 
-use super::attr::{Attr, Inode, Layout};
+use std::ops::RangeInclusive;
+
+use super::attr::{Attr, Inode};
+use super::layout::Layout;
 use super::replicas::FileExtent;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -8,7 +11,13 @@ pub enum Event {
     /// The file was extended.
     Grown { inode: Inode, size: u64 },
     /// The file was truncated or a hole was punched. Pages with a new generation now read as zeros.
-    LayoutChanged { inode: Inode, size: u64, layout: Layout },
+    LayoutChanged {
+        inode: Inode,
+        size: u64,
+        layout: Layout,
+        /// Generations that no page belongs to any more, including all that this change has emptied.
+        dropped: Vec<RangeInclusive<u32>>,
+    },
     /// A directory moved to another parent. Its old dentry must be invalidated, or later renames may fail.
     Moved { parent: Inode, name: Vec<u8> },
     /// The last link was removed. Each node must release the orphan as soon as it does not have it open.

@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::attr::{Attr, Inode, Layout};
+use super::attr::{Attr, Inode};
 use super::inode::{Body, InodeData};
+use super::layout::Layout;
 use super::state::Namespace;
 use super::xattrs::{XATTR_CONSISTENCY, XATTR_REPLICAS};
 

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::attr::{Attr, Consistency, Inode, Kind, Layout, Time};
+use super::attr::{Attr, Consistency, Inode, Kind, Time};
 use super::command::Special;
 use super::directory::Directory;
 use super::error::FsError;
 use super::fields;
+use super::layout::Layout;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct InodeData {
@@ -154,7 +155,7 @@ impl InodeData {
     pub(super) fn weight(&self) -> usize {
         let xattrs: usize = self.xattrs.iter().map(|(name, value)| xattr_weight(name, value)).sum();
         let body = match &self.body {
-            Body::File(file) => file.layout.pieces.len() * PIECE_WEIGHT,
+            Body::File(file) => file.layout.piece_count() * PIECE_WEIGHT,
             Body::Directory(_) | Body::Special { .. } => 0,
             Body::SymLink(target) => target.len(),
         };

@@ -37,8 +37,9 @@ pub const MEMORY_SHARE_DIVISOR: u64 = 2;
 /// Maximum file size: 16 TiB.
 pub const FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX;
 
-/// Maximum pieces in a layout. A truncate adds at most one, and a hole at most two.
-pub const PIECES_MAX: usize = 16_384;
+/// The pieces that a layout may have even if the namespace has used up its share of memory, because punching
+/// holes is a way to free memory. A truncate adds at most one piece, and a hole at most two.
+pub const GUARANTEED_PIECES: usize = 16_384;
 
 /// Maximum length of an xattr value, chosen so that the name and value fit in one command.
 pub const XATTR_VALUE_BYTES_MAX: usize = COMMAND_BYTES_MAX / 4 * 3;

@@ -22,9 +22,11 @@ mod event;
 mod export;
 mod fields;
 mod inode;
+mod layout;
 pub mod limits;
 mod lookup;
 mod orphans;
+mod persistent_set;
 mod query;
 mod rename;
 mod replica;
@@ -38,7 +40,7 @@ mod validate;
 mod wire;
 mod xattrs;
 
-pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, Layout, Piece, ROOT, Time, pages};
+pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, ROOT, Time, pages};
 pub use client::{MESSAGE_KINDS, NamespaceClient};
 pub use command::{
     Applied, AttrChanges, Command, CommandResult, NewInode, RenameMode, Special, WriteReport, XattrMode,
@@ -46,6 +48,7 @@ pub use command::{
 pub use error::{FsError, NamespaceError};
 pub use event::{Event, EventStatus, Observer};
 pub use export::{ExportedBody, ExportedInode};
+pub use layout::{Layout, Piece};
 pub use query::{Entry, Query, QueryResult, Totals};
 pub use state::{ApplyResult, Namespace, RootAttrs};
 pub(crate) use wire::rpc;

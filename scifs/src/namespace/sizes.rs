@@ -3,12 +3,14 @@
 //! Truncation and hole punching assign a new generation to the affected pages. Unwritten pages of a
 //! generation read as zeros, so no node has to overwrite any data.
 
-use super::attr::{Inode, Layout, Piece, Time, pages};
+use std::ops::RangeInclusive;
+
+use super::attr::{Inode, Time, pages};
 use super::command::CommandResult;
 use super::error::FsError;
 use super::event::Event;
-use super::inode::{File, PIECE_WEIGHT};
-use super::limits::{FILE_BYTES_MAX, GENERATION_MAX, PIECES_MAX};
+use super::inode::PIECE_WEIGHT;
+use super::limits::{FILE_BYTES_MAX, GENERATION_MAX};
 use super::state::Namespace;
 
 impl Namespace {
@@ -37,9 +39,10 @@ impl Namespace {
         if size == old {
             return Ok(());
         }
+        let mut dropped = Vec::new();
         if size < old && pages(size) < pages(old) {
             let first = u32::try_from(pages(size)).map_err(|_| FsError::FileTooLarge)?;
-            self.update_layout(inode, |file| file.truncate(first))?;
+            dropped = self.start_generation(inode, first..=u32::MAX)?;
             self.truncate_replicas(inode, size);
         }
         // Shrinking a range cannot fail, so an error here never follows a layout change.
@@ -52,7 +55,7 @@ impl Namespace {
         self.emit(if size > old {
             Event::Grown { inode, size }
         } else {
-            Event::LayoutChanged { inode, size, layout }
+            Event::LayoutChanged { inode, size, layout, dropped }
         });
         Ok(())
     }
@@ -67,12 +70,10 @@ impl Namespace {
         let end_page = u32::try_from(pages(self.node(inode)?.file()?.size)).unwrap_or(u32::MAX);
         if count == 0 {
             self.require_undelegated(inode)?;
+            self.discard(inode, first_page.max(end_page)..=u32::MAX)?;
+        } else {
+            self.discard(inode, first_page..=first_page.saturating_add(count - 1))?;
         }
-        self.update_layout(inode, |file| match count {
-            0 => file.truncate(first_page.max(end_page)),
-            count => file.punch(first_page, count),
-        })?;
-        self.emit_layout_changed(inode)?;
         self.node_mut(inode)?.mark_modified(now);
         self.attr(inode)
     }
@@ -81,64 +82,38 @@ impl Namespace {
     pub(super) fn discard_past_eof(&mut self, inode: Inode) -> Result<(), FsError> {
         let end_page =
             u32::try_from(pages(self.node(inode)?.file()?.size)).map_err(|_| FsError::FileTooLarge)?;
-        self.update_layout(inode, |file| file.truncate(end_page))?;
-        self.emit_layout_changed(inode)
+        self.discard(inode, end_page..=u32::MAX)
     }
 
-    fn emit_layout_changed(&mut self, inode: Inode) -> Result<(), FsError> {
+    /// Discards pages without changing the size.
+    fn discard(&mut self, inode: Inode, pages: RangeInclusive<u32>) -> Result<(), FsError> {
+        let dropped = self.start_generation(inode, pages)?;
         let file = self.node(inode)?.file()?;
-        let (size, layout) = (file.size, file.layout.clone());
-        self.emit(Event::LayoutChanged { inode, size, layout });
+        self.emit(Event::LayoutChanged { inode, size: file.size, layout: file.layout.clone(), dropped });
         Ok(())
     }
 
-    /// Replaces a file's layout, if the snapshot budget allows it.
-    fn update_layout(
+    /// Moves pages to a new generation, if the snapshot budget allows it. Returns the dropped generations.
+    fn start_generation(
         &mut self,
         inode: Inode,
-        change: impl FnOnce(&File) -> Result<(Layout, u32), FsError>,
-    ) -> Result<(), FsError> {
+        pages: RangeInclusive<u32>,
+    ) -> Result<Vec<RangeInclusive<u32>>, FsError> {
         let file = self.node(inode)?.file()?;
-        let before = file.layout.pieces.len() * PIECE_WEIGHT;
-        let (layout, generation) = change(file)?;
-        let after = layout.pieces.len() * PIECE_WEIGHT;
+        if file.generation >= GENERATION_MAX {
+            return Err(FsError::LayoutFull);
+        }
+        let generation = file.generation + 1;
+        let mut layout = file.layout.clone();
+        layout.assign(pages, generation);
+        let dropped = layout.dropped_since(&file.layout);
+        let before = file.layout.piece_count() * PIECE_WEIGHT;
+        let after = layout.piece_count() * PIECE_WEIGHT;
         self.check_budget(after.saturating_sub(before))?;
         self.weight = self.weight + after - before;
         let file = self.file_mut(inode)?;
-        (file.layout, file.generation) = (layout, generation);
-        Ok(())
+        file.layout = layout;
+        file.generation = generation;
+        Ok(dropped)
     }
-}
-
-impl File {
-    /// Returns the layout with a new generation for all pages from `first` on, and that generation.
-    fn truncate(&self, first: u32) -> Result<(Layout, u32), FsError> {
-        let generation = self.next_generation()?;
-        let mut pieces: Vec<Piece> =
-            self.layout.pieces.iter().copied().filter(|piece| piece.first_page < first).collect();
-        pieces.push(Piece { first_page: first, generation });
-        bounded(pieces, generation)
-    }
-
-    /// Returns the layout with a new generation for a range of pages, and that generation.
-    fn punch(&self, first: u32, pages: u32) -> Result<(Layout, u32), FsError> {
-        let generation = self.next_generation()?;
-        let end_page = first.checked_add(pages);
-        let old = &self.layout.pieces;
-        let mut pieces: Vec<Piece> = old.iter().copied().filter(|piece| piece.first_page < first).collect();
-        pieces.push(Piece { first_page: first, generation });
-        if let Some(end_page) = end_page {
-            pieces.push(Piece { first_page: end_page, generation: self.layout.generation(end_page) });
-            pieces.extend(old.iter().copied().filter(|piece| piece.first_page > end_page));
-        }
-        bounded(pieces, generation)
-    }
-
-    fn next_generation(&self) -> Result<u32, FsError> {
-        if self.generation < GENERATION_MAX { Ok(self.generation + 1) } else { Err(FsError::LayoutFull) }
-    }
-}
-
-fn bounded(pieces: Vec<Piece>, generation: u32) -> Result<(Layout, u32), FsError> {
-    if pieces.len() > PIECES_MAX { Err(FsError::LayoutFull) } else { Ok((Layout { pieces }, generation)) }
 }

@@ -211,7 +211,7 @@ impl<'a> InodeRecord<'a> {
             Body::File(file) => {
                 file.size <= FILE_BYTES_MAX
                     && file.generation <= GENERATION_MAX
-                    && file.layout.pieces.iter().all(|piece| piece.generation <= file.generation)
+                    && file.layout.newest() <= file.generation
             }
             _ => true,
         };

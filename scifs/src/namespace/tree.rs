@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::attr::{Inode, Layout, Time};
+use super::attr::{Inode, Time};
 use super::command::{CommandResult, NewInode};
 use super::directory::Directory;
 use super::error::FsError;
 use super::event::Event;
 use super::inode::{Body, File, INODE_WEIGHT, InodeData, MODE_BITS, SET_GID, entry_weight};
+use super::layout::Layout;
 use super::limits::{FILE_BYTES_MAX, INODE_MAX, LINKS_MAX};
 use super::state::Namespace;
 use super::xattrs::inherit_properties;

@@ -17,7 +17,7 @@ use scios::{Nanos, NodeId};
 
 use super::dispatch::{Admission, CacheRevoker, Dispatcher, ProcessRevoker};
 use super::error::PagerError;
-use super::file::{File, FileTable, Layout, inode_of, segments};
+use super::file::{File, FileTable, inode_of, segment, segments};
 use super::host::{KernelCache, Membership, NoProcesses, NodeView, ProcessMappings};
 use super::io::{self, PageIo, PrefetchExecutor, PrefetchRange, truncate};
 use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT, SHARDS};
@@ -37,7 +37,7 @@ use super::service::PagerService;
 use super::shard::{PageActivity, ShardContext, ShardEnv, Shards, shard_of};
 use super::snapshot::Snapshot;
 use crate::coherence::{Config, Input, MemberNo, Mode, NoReplicas, PageId, Replicas, Strict};
-use crate::namespace::FileInfo;
+use crate::namespace::{FileInfo, Layout};
 
 pub struct PagerConfig {
     pub rpc: Arc<Rpc>,
@@ -516,12 +516,15 @@ impl Pager {
     /// Works like `apply_layout` for all metadata that the pager needs.
     pub fn apply_info(&self, file: &Arc<File>, index: u64, info: &FileInfo) {
         file.set_replicated(index, info.replicas > 1);
-        self.apply_layout(file, &Layout::from(&info.layout), (index, info.attr.size));
+        self.apply_layout(file, &info.layout, (index, info.attr.size));
     }
 
-    /// Applies the layout of a file without local state. This node may still be its registrar or home.
-    pub fn discard_stale_segments(&self, inode: u64, layout: &Layout) {
-        truncate::discard(&self.dispatcher, &layout.dropped(inode), &[]);
+    /// Discards the past generations of a file without local state. This node may still be their registrar or
+    /// home.
+    pub fn discard_generations(&self, inode: u64, dropped: &[RangeInclusive<u32>]) {
+        let in_segments =
+            |gap: &RangeInclusive<u32>| segment(inode, *gap.start())..=segment(inode, *gap.end());
+        truncate::discard(&self.dispatcher, &dropped.iter().map(in_segments).collect::<Vec<_>>(), &[]);
     }
 
     /// Discards a deleted file. Only handles from an earlier membership may still be open.

@@ -73,7 +73,7 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a query is repeated because a member was not yet connected or was recovering.
 pub(super) const QUERY_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Page ranges in one directory query.
+/// Page ranges in one directory or residency query.
 pub(super) const SCAN_RANGES_MAX: usize = 4096;
 
 /// The pages and runs that a directory query collects in one pass over a shard, which occupies a receive

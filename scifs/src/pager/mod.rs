@@ -50,7 +50,7 @@ mod tests;
 
 pub use error::{PagerError, SnapshotError};
 pub use facade::{Pager, PagerConfig};
-pub use file::{Extent, Fences, FencingToken, File, FileTable, Layout, PageMask, Piece, Runs};
+pub use file::{Extent, Fences, FencingToken, File, FileTable, PageMask, Runs};
 pub(crate) use file::{MruList, inode_of};
 pub use host::{KernelCache, Membership, NodeMember, NodeView, PrefillPages, ProcessMappings};
 pub use io::{PrefetchExecutor, PrefetchRange};

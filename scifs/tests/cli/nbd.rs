@@ -248,7 +248,7 @@ fn trims_free_memory_and_never_allocate_it() {
 }
 
 #[test]
-fn trim_and_zero_succeed_when_the_layout_is_full() {
+fn trim_and_zero_succeed_when_the_namespace_has_no_room_for_more_holes() {
     let (sandbox, cluster) = (Sandbox::new("nbd-layout"), Cluster::with_options(1, "memory=64M"));
     let server = Server::of(&sandbox, &cluster, 0);
     create(&cluster, "disk", 64 << 30);

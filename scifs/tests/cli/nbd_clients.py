@@ -5,6 +5,7 @@ import socket
 import struct
 import sys
 from collections.abc import Callable
+from errno import ENOSPC
 from urllib.parse import urlparse
 
 import nbd
@@ -87,9 +88,22 @@ def trims(uri: str) -> None:
     pause()
 
 
+def fill_namespace(directory: str) -> None:
+    for index in range(1000):
+        ballast = f"{directory}/.ballast{index}"
+        try:
+            os.mkdir(ballast)
+            os.setxattr(ballast, "user.ballast", bytes(20_000))
+        except OSError as error:
+            assert error.errno == ENOSPC, error
+            return
+    raise AssertionError("the namespace did not fill up")
+
+
 def full_layout(uri: str, path: str) -> None:
-    """Trims until the layout is full. Zeroing must then work without allocating the holes."""
+    """Trims until the layout cannot grow. Zeroing must then work without allocating the holes."""
     client = connect(uri)
+    fill_namespace(os.path.dirname(path))
     for index in range(8200):
         client.trim(2 * MIB, (1 << 30) + index * 4 * MIB)
     for offset in [0, 3 * MIB, 500 * MIB]:

@@ -237,3 +237,24 @@ fn concurrent_truncates_of_two_files_do_not_deadlock() {
         }
     });
 }
+
+#[test]
+fn thousands_of_holes_reach_all_nodes_including_a_new_one() {
+    const HOLE: u64 = 2 << 20;
+    let holes = scios::sample_size(8300, 80_000) as u64;
+    let mut cluster = Cluster::new(2);
+    let file = cluster.open(1, "file");
+    file.set_len(2 * holes * HOLE).unwrap();
+    let last_hole = (2 * holes - 1) * HOLE;
+    file.write_all_at(b"keptgone", last_hole - 4).unwrap();
+    for hole in 0..holes {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        assert_eq!(fallocate(&file, flags, (2 * hole + 1) * HOLE, HOLE), Ok(()), "hole {hole}");
+    }
+    cluster.add();
+    for node in 0..3 {
+        let mut bytes = [1; 8];
+        cluster.open(node, "file").read_exact_at(&mut bytes, last_hole - 4).unwrap();
+        assert_eq!(&bytes, b"kept\0\0\0\0", "node {node}");
+    }
+}

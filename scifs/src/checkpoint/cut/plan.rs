@@ -7,7 +7,8 @@ use scios::limits::PAGE_BYTES;
 use super::access::find;
 use super::wire::Pages;
 use crate::checkpoint::source::{ExportedBody, ExportedInode, Inode};
-use crate::namespace::pages;
+use crate::coherence::limits::EXTENT_PAGES;
+use crate::namespace::{Layout, pages};
 use crate::pager::{Extent, Holding, PageMask};
 
 /// The sizes of the inodes of a cut, in ascending order of inodes.
@@ -75,17 +76,24 @@ impl<'a> Plan<'a> {
         else {
             return PageMask::default();
         };
-        let ends = layout.pieces.iter().skip(1).map(|piece| u64::from(piece.first_page)).chain([u64::MAX]);
-        let visible = (layout.pieces.iter().zip(ends))
-            .filter(|(piece, _)| piece.generation == extent.generation)
-            .map(|(piece, end)| {
-                PageMask::of_range(extent, piece.first_page.into()..end.min(pages(attr.size)))
-            })
-            .fold(PageMask::default(), |all, piece| all | piece);
+        let visible = current_pages(layout, extent) & PageMask::of_range(extent, 0..pages(attr.size));
         let Some(old_size) = self.base.map(|base| base.get(extent.inode)) else { return visible };
         // An append stores its data before it commits the size, so the base may have omitted unchanged bytes.
         let first_new = if attr.size > old_size { old_size / PAGE_BYTES as u64 } else { u64::MAX };
         let changed = self.changed.get(&extent).copied().unwrap_or_default();
         visible & (changed | PageMask::of_range(extent, first_new..u64::MAX))
     }
+}
+
+/// Returns the pages of an extent that have been neither truncated nor punched out.
+fn current_pages(layout: &Layout, extent: Extent) -> PageMask {
+    let first = extent.first_page();
+    let mut current = PageMask::default();
+    for (generation, run) in layout.runs(first..=first + (EXTENT_PAGES - 1)) {
+        if generation == extent.generation {
+            current =
+                current | PageMask::of_range(extent, u64::from(*run.start())..u64::from(*run.end()) + 1);
+        }
+    }
+    current
 }

@@ -15,11 +15,12 @@ use scios::node::AnyCluster;
 
 use super::waits::Waits;
 use crate::fuse::convert::{self, namespace_errno, pager_errno, unexpected_response};
-use crate::namespace::limits::MEMORY_SHARE_DIVISOR;
+use crate::namespace::limits::{GUARANTEED_PIECES, MEMORY_SHARE_DIVISOR};
 use crate::namespace::{
-    Applied, Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, NamespaceClient, Query, QueryResult,
+    Applied, Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, Layout, NamespaceClient, Query,
+    QueryResult,
 };
-use crate::pager::{File, Layout, Pager, PagerError, PendingWrite};
+use crate::pager::{File, Pager, PagerError, PendingWrite};
 use crate::replication::Replicator;
 use crate::sync::futex::Futexes;
 use crate::sync::locks::Locks;
@@ -94,15 +95,30 @@ impl Backend {
     /// Fails with ENOSPC if the command enlarges the namespace and some member cannot store that. While this
     /// node has room, a full member can move pages here.
     pub(crate) fn admit(&self, command: &Command) -> Result<(), Errno> {
-        if !matches!(command, Command::Create { .. } | Command::Link { .. } | Command::SetXattr { .. }) {
-            return Ok(());
+        match command {
+            Command::Create { .. } | Command::Link { .. } | Command::SetXattr { .. } => {
+                self.check_namespace_share()?;
+                self.pager.wait_for_metadata_room().map_err(pager_errno)
+            }
+            // A hole frees memory, so it must not wait for any.
+            Command::Punch { inode, pages: 1.., .. }
+                if self
+                    .local_layout(*inode)
+                    .is_some_and(|layout| layout.piece_count() >= GUARANTEED_PIECES) =>
+            {
+                self.check_namespace_share()
+            }
+            _ => Ok(()),
         }
+    }
+
+    fn check_namespace_share(&self) -> Result<(), Errno> {
         let smallest = self.cluster.view().members().map(|member| member.memory).min();
         if smallest.is_some_and(|memory| self.namespace.heap_bytes() as u64 >= memory / MEMORY_SHARE_DIVISOR)
         {
             return Err(Errno::NOSPC);
         }
-        self.pager.wait_for_metadata_room().map_err(pager_errno)
+        Ok(())
     }
 
     /// Commits a namespace command and returns its log index.
@@ -175,7 +191,7 @@ impl Backend {
     /// Returns a file's layout according to the local replica, or `None` if it has been deleted.
     pub(crate) fn local_layout(&self, inode: Inode) -> Option<Layout> {
         match self.namespace.query_local(&Query::File { inode }) {
-            Ok(QueryResult::File(info)) => Some(Layout::from(&info.layout)),
+            Ok(QueryResult::File(info)) => Some(info.layout),
             _ => None,
         }
     }

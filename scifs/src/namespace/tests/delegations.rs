@@ -85,7 +85,7 @@ fn expelled_holder_can_still_report_its_size() {
     log.run(&Command::ReportWrites { member: 2, files: vec![report(inode, 3 * PAGE, false)] }).unwrap();
     let info = log.info(inode);
     assert_eq!((info.attr.size, info.has_suspended_delegation), (3 * PAGE, false));
-    assert_eq!(info.layout.pieces, pieces(&[(0, 0), (3, 1)]));
+    assert_eq!(info.layout, layout_of(&[(0, 0), (3, 1)]));
 }
 
 #[test]
@@ -94,8 +94,8 @@ fn unreported_writes_of_an_expelled_holder_are_discarded_for_another_resize() {
     let inode = suspended_file(&mut log);
     let now = log.now();
     log.attr(&Command::Punch { inode, first_page: 0, pages: 0, now });
-    let layout = Layout { pieces: pieces(&[(0, 0), (2, 1)]) };
-    assert_eq!(log.events[0], Event::LayoutChanged { inode, size: PAGE + 1, layout });
+    let layout = layout_of(&[(0, 0), (2, 1)]);
+    assert_eq!(log.events[0], Event::LayoutChanged { inode, size: PAGE + 1, layout, dropped: vec![] });
     log.run(&Command::ReportWrites { member: 2, files: vec![report(inode, 3 * PAGE, false)] }).unwrap();
     assert_eq!(query_size(&log, inode, 1), Ok(PAGE + 1));
 }

@@ -12,14 +12,14 @@ fn truncate_starts_a_new_generation_past_eof() {
     log.resize(inode, 10 * PAGE).unwrap();
     assert_eq!(log.events, [Event::Grown { inode, size: 10 * PAGE }]);
     log.resize(inode, 3 * PAGE + 1).unwrap();
-    assert_eq!(log.info(inode).layout.pieces, pieces(&[(0, 0), (4, 1)]));
+    assert_eq!(log.info(inode).layout, layout_of(&[(0, 0), (4, 1)]));
     let layout = log.info(inode).layout;
-    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 3 * PAGE + 1, layout }]);
+    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 3 * PAGE + 1, layout, dropped: vec![] }]);
     log.resize(inode, 10 * PAGE).unwrap();
     log.resize(inode, PAGE).unwrap();
-    assert_eq!(log.info(inode).layout.pieces, pieces(&[(0, 0), (1, 2)]));
+    assert_eq!(log.info(inode).layout, layout_of(&[(0, 0), (1, 2)]));
     log.resize(inode, 0).unwrap();
-    assert_eq!(log.info(inode).layout.pieces, pieces(&[(0, 3)]));
+    assert_eq!(log.info(inode).layout, layout_of(&[(0, 3)]));
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn truncate_within_the_last_page_keeps_the_layout_but_emits_an_event() {
     log.resize(inode, 5000).unwrap();
     log.resize(inode, 4097).unwrap();
     let layout = Layout::default();
-    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 4097, layout }]);
+    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 4097, layout, dropped: vec![] }]);
 }
 
 #[test]
@@ -40,13 +40,13 @@ fn punch_changes_only_the_generation_of_the_hole() {
     let punch = |log: &mut Log, first_page, pages| {
         let now = log.now();
         log.attr(&Command::Punch { inode, first_page, pages, now });
-        log.info(inode).layout.pieces
+        log.info(inode).layout
     };
-    assert_eq!(punch(&mut log, 10, 20), pieces(&[(0, 0), (10, 1), (30, 0)]));
-    assert_eq!(punch(&mut log, 10, 20), pieces(&[(0, 0), (10, 2), (30, 0)]));
-    assert_eq!(punch(&mut log, 15, 5), pieces(&[(0, 0), (10, 2), (15, 3), (20, 2), (30, 0)]));
-    assert_eq!(punch(&mut log, 5, 12), pieces(&[(0, 0), (5, 4), (17, 3), (20, 2), (30, 0)]));
-    assert_eq!(punch(&mut log, 0, u32::MAX), pieces(&[(0, 5), (u32::MAX, 0)]));
+    assert_eq!(punch(&mut log, 10, 20), layout_of(&[(0, 0), (10, 1), (30, 0)]));
+    assert_eq!(punch(&mut log, 10, 20), layout_of(&[(0, 0), (10, 2), (30, 0)]));
+    assert_eq!(punch(&mut log, 15, 5), layout_of(&[(0, 0), (10, 2), (15, 3), (20, 2), (30, 0)]));
+    assert_eq!(punch(&mut log, 5, 12), layout_of(&[(0, 0), (5, 4), (17, 3), (20, 2), (30, 0)]));
+    assert_eq!(punch(&mut log, 0, u32::MAX), layout_of(&[(0, 5), (u32::MAX, 0)]));
     assert_eq!(log.info(inode).attr.size, 100 * PAGE, "punching must not change the size");
     assert_eq!(log.info(inode).layout.generation(u32::MAX - 1), 5);
 }
@@ -58,9 +58,9 @@ fn open_ended_punch_discards_only_pages_past_eof() {
     log.resize(inode, 10 * PAGE + 1).unwrap();
     let now = log.now();
     log.attr(&Command::Punch { inode, first_page: 4, pages: 0, now });
-    assert_eq!(log.info(inode).layout.pieces, pieces(&[(0, 0), (11, 1)]));
+    assert_eq!(log.info(inode).layout, layout_of(&[(0, 0), (11, 1)]));
     log.attr(&Command::Punch { inode, first_page: 20, pages: 0, now });
-    assert_eq!(log.info(inode).layout.pieces, pieces(&[(0, 0), (11, 1), (20, 2)]));
+    assert_eq!(log.info(inode).layout, layout_of(&[(0, 0), (11, 1), (20, 2)]));
     assert_eq!(log.info(inode).attr.size, 10 * PAGE + 1);
 }
 
@@ -97,26 +97,29 @@ fn layout_matches_a_per_page_model() {
             assert_eq!(kept, !fresh[page], "page {page}");
             assert!(new >= model[page] || kept, "generation reused");
             model[page] = new;
+            let is_listed = |(first, last): &(u32, u32)| (*first..=*last).contains(&(page as u32));
+            assert_eq!(layout.changes(&before).iter().any(is_listed), fresh[page], "page {page}");
         }
     }
 }
 
 #[test]
-fn layout_is_bounded_and_truncate_to_zero_resets_it() {
+fn a_file_has_any_number_of_holes_and_truncate_to_zero_resets_it() {
+    const HOLES: u32 = 100_000;
     let mut log = Log::new();
     let inode = log.file("f");
     log.resize(inode, FILE_BYTES_MAX).unwrap();
-    let full = (0..).find_map(|at| {
+    for hole in 0..HOLES {
         let now = log.now();
-        log.namespace
-            .apply(at, &Command::Punch { inode, first_page: at as u32 * 2, pages: 1, now })
-            .result
-            .err()
-    });
-    assert_eq!(full, Some(FsError::LayoutFull));
-    assert!(log.info(inode).layout.pieces.len() <= PIECES_MAX);
+        log.attr(&Command::Punch { inode, first_page: hole * 2 + 1, pages: 1, now });
+    }
+    let layout = log.info(inode).layout;
+    assert_eq!(layout.piece_count(), 2 * HOLES as usize + 1);
+    log.namespace = Namespace::from_snapshot(&log.namespace.snapshot()).unwrap();
+    assert!(log.info(inode).layout == layout);
     log.resize(inode, 0).unwrap();
-    assert_eq!(log.info(inode).layout.pieces.len(), 1);
+    let layout = layout_of(&[(0, HOLES + 1)]);
+    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 0, layout, dropped: vec![0..=HOLES] }]);
 }
 
 #[test]

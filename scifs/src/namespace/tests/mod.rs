@@ -96,8 +96,7 @@ fn empty_file() -> NewInode {
     NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: None, replicas: 1 }
 }
 
-fn pieces(list: &[(u32, u32)]) -> Vec<Piece> {
-    list.iter()
-        .map(|(first_page, generation)| Piece { first_page: *first_page, generation: *generation })
-        .collect()
+fn layout_of(pieces: &[(u32, u32)]) -> Layout {
+    let piece = |&(first_page, generation): &(u32, u32)| Piece { first_page, generation };
+    Layout::new(&pieces.iter().map(piece).collect::<Vec<_>>())
 }

@@ -160,7 +160,8 @@ fn inode_with_the_widest_varints_fits_its_weight() {
     (node.mode, node.uid, node.gid, node.links) = (0o7777, u32::MAX, u32::MAX, LINKS_MAX);
     let file = node.file_mut().unwrap();
     (file.size, file.address, file.generation) = (FILE_BYTES_MAX, Some(ADDRESS_FIRST), GENERATION_MAX);
-    file.layout.pieces = vec![Piece { first_page: u32::MAX, generation: GENERATION_MAX }; PIECES_MAX];
+    let widest = |number: u32| (u32::MAX - number, GENERATION_MAX);
+    file.layout = layout_of(&(0..20_000).map(widest).collect::<Vec<_>>());
     let weight = node.weight();
     log.namespace.inodes.insert(inode, node);
     assert!(log.namespace.snapshot().len() - without <= weight);
@@ -174,7 +175,7 @@ fn inode_that_exceeds_a_limit_is_rejected() {
         |node| node.xattrs = [(vec![b'n'], vec![0; XATTR_VALUE_BYTES_MAX + 1])].into(),
         |node| node.file_mut().unwrap().size = FILE_BYTES_MAX + 1,
         |node| node.file_mut().unwrap().generation = GENERATION_MAX + 1,
-        |node| node.file_mut().unwrap().layout.pieces = pieces(&[(0, 1)]),
+        |node| node.file_mut().unwrap().layout = layout_of(&[(0, 1)]),
     ];
     for (case, corrupt) in corruptions.into_iter().enumerate() {
         let mut log = Log::new();

@@ -123,8 +123,7 @@ fn commands() -> Vec<Command> {
 fn query_results() -> Vec<QueryResult> {
     let entry =
         Entry { cookie: u64::MAX, inode: INODE_MAX - 1, kind: Kind::Fifo, name: vec![b'n'; NAME_BYTES_MAX] };
-    let piece = |offset: u32| Piece { first_page: offset, generation: offset };
-    let layout = Layout { pieces: (0..PIECES_MAX as u32).map(piece).collect() };
+    let layout = super::layout_of(&[(0, 1), (7, GENERATION_MAX), (u32::MAX, 0)]);
     let info = FileInfo {
         attr: attr(),
         layout,
@@ -223,23 +222,8 @@ fn invalid_fields_are_rejected() {
     ] {
         assert!(Command::decode(&command.encode().unwrap()).is_err(), "{command:?}");
     }
-    let file = |pieces: &[_]| {
-        let layout = Layout { pieces: super::pieces(pieces) };
-        QueryResult::File(FileInfo {
-            attr: attr(),
-            layout,
-            consistency: Consistency::Strict,
-            address: None,
-            has_suspended_delegation: false,
-            replicas: 1,
-            rollbacks: 0,
-        })
-    };
-    let long_name = QueryResult::XattrNames(vec![vec![b'n'; XATTR_NAME_BYTES_MAX + 1]]);
-    for found in [file(&[]), file(&[(1, 0)]), file(&[(0, 0), (0, 1)]), long_name] {
-        let reply = QueryReply::Found { index: 1, found };
-        assert!(decode::<QueryReply>(&bytes_of(&reply)).is_err(), "{reply:?}");
-    }
+    let found = QueryResult::XattrNames(vec![vec![b'n'; XATTR_NAME_BYTES_MAX + 1]]);
+    assert!(decode::<QueryReply>(&bytes_of(&QueryReply::Found { index: 1, found })).is_err());
 }
 
 #[test]

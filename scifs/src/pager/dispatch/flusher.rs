@@ -76,7 +76,7 @@ impl Dispatcher {
     /// Blocks until no page in a range is written through a twin. The file must already report them as
     /// strict.
     pub(crate) fn pin(self: &Arc<Self>, file: &File, pages: &RangeInclusive<u32>) {
-        let mut generations: Vec<_> = file.layout().pieces().iter().map(|piece| piece.generation).collect();
+        let mut generations: Vec<_> = file.layout().pieces().map(|piece| piece.generation).collect();
         generations.sort_unstable();
         generations.dedup();
         for segment in generations.into_iter().map(|generation| segment(file.inode(), generation)) {

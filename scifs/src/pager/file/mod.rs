@@ -14,7 +14,6 @@ mod table;
 
 pub use fence::{Fences, FencingToken};
 pub(crate) use layout::inode_of;
-pub use layout::{Layout, Piece};
 pub(super) use layout::{generation_of, pages_of, segment, segments};
 pub(crate) use mru::MruList;
 pub(super) use page_set::PageSet;

@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use scios::memory::SpillBlock;
 
-use super::layout::{Layout, generation_of};
+use super::layout::generation_of;
 use crate::coherence::PageId;
+use crate::namespace::Layout;
 
 /// Blocks by page index and generation.
 type Blocks = BTreeMap<(u32, u32), Arc<SpillBlock>>;

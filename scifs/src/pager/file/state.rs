@@ -15,7 +15,7 @@ use scios::memory::{Memory, MemoryError, MetadataCharge, RegionSlice, SegmentMem
 use smallvec::SmallVec;
 
 use super::fence::Fences;
-use super::layout::{self, Layout, Piece, generation_of};
+use super::layout::{self, generation_of};
 use super::pins::Pins;
 use super::poison::PoisonedPages;
 use super::readahead::Readahead;
@@ -23,6 +23,7 @@ use super::spilled::SpilledPages;
 use crate::coherence::PageId;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::failpoint::{self, Step};
+use crate::namespace::Layout;
 use crate::pager::error::PagerError;
 use crate::pager::limits::{DIFF_UNIT_RANGES_MAX, FILE_HEAP_BYTES, INLINE_REVOCATION_TIMEOUT};
 
@@ -114,9 +115,9 @@ struct GenerationMap {
 }
 
 impl GenerationMap {
-    /// Estimates the heap memory. The nodes of `newer` are half full.
+    /// Estimates the heap memory. The nodes of `newer` are half full, and the namespace pays for the layout.
     fn heap_bytes(&self) -> usize {
-        size_of_val(self.layout.pieces()) + 2 * self.newer.len() * size_of::<(u32, u32)>()
+        2 * self.newer.len() * size_of::<(u32, u32)>()
     }
 
     fn generation(&self, page: u32) -> u32 {
@@ -431,10 +432,8 @@ impl File {
         self.generation.store(MIXED, Ordering::Release);
         let changed = change(&mut generations);
         self.charge.set(FILE_HEAP_BYTES + generations.heap_bytes());
-        if let ([Piece { generation, .. }], true) =
-            (generations.layout.pieces(), generations.newer.is_empty())
-        {
-            self.generation.store(*generation, Ordering::Release);
+        if generations.layout.piece_count() == 1 && generations.newer.is_empty() {
+            self.generation.store(generations.layout.newest(), Ordering::Release);
         }
         changed
     }

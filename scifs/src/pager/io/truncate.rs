@@ -4,13 +4,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use rustc_hash::FxHashSet;
 use scios::limits::PAGE_BYTES;
 
 use crate::coherence::{Mode, PageId, SegmentId};
+use crate::namespace::Layout;
 use crate::pager::dispatch::Dispatcher;
 use crate::pager::error::PagerError;
-use crate::pager::file::{File, FileTable, Layout, generation_of, page_range, segment, segments};
+use crate::pager::file::{File, FileTable, generation_of, page_range, segment, segments};
 use crate::pager::limits::SHARDS;
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
 
@@ -36,11 +36,10 @@ pub(crate) fn apply_layout(
         return;
     }
     let (mut dropped, mut truncated) = (Vec::new(), Vec::new());
-    let live: FxHashSet<u32> = layout.pieces().iter().map(|piece| piece.generation).collect();
     for (generation, pages) in changes.iter().flat_map(|(first, last)| before.runs(*first..=*last)) {
         let segment = segment(file.inode(), generation);
         let page = |index| PageId { segment, index };
-        if live.contains(&generation) {
+        if layout.has(generation) {
             truncated.push(page(*pages.start())..=page(*pages.end()));
         } else {
             dropped.push(segment..=segment);

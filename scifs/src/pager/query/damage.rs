@@ -63,11 +63,9 @@ pub(crate) fn damage(
 
 /// Returns the pages that make up a file's current contents.
 fn live_pages(info: &FileInfo) -> impl Iterator<Item = Pages> {
-    let pieces = &info.layout.pieces;
-    let ends = pieces.iter().skip(1).map(|piece| u64::from(piece.first_page)).chain([u64::MAX]);
-    pieces.iter().zip(ends).filter_map(|(piece, end)| {
-        let last = u32::try_from(end.min(pages(info.attr.size)).checked_sub(1)?).ok()?;
-        let page = |index| PageId { segment: segment(info.attr.inode, piece.generation), index };
-        (piece.first_page <= last).then(|| page(piece.first_page)..=page(last))
+    let last = pages(info.attr.size).checked_sub(1).and_then(|last| u32::try_from(last).ok());
+    last.into_iter().flat_map(|last| info.layout.runs(0..=last)).map(|(generation, run)| {
+        let page = |index| PageId { segment: segment(info.attr.inode, generation), index };
+        page(*run.start())..=page(*run.end())
     })
 }

@@ -243,12 +243,12 @@ fn decode_page(from: &mut Reader<'_>) -> Result<PageId, DecodeError> {
     Ok(PageId { segment: SegmentId(from.u64()?), index: from.u32()? })
 }
 
-fn encode_range(to: &mut Writer, range: &Pages) {
+pub(super) fn encode_range(to: &mut Writer, range: &Pages) {
     encode_page(to, *range.start());
     encode_page(to, *range.end());
 }
 
-fn decode_range(from: &mut Reader<'_>) -> Result<Pages, DecodeError> {
+pub(super) fn decode_range(from: &mut Reader<'_>) -> Result<Pages, DecodeError> {
     let range = decode_page(from)?..=decode_page(from)?;
     if range.is_empty() {
         return Err(DecodeError::Invalid { what: "end of page range", value: range.end().index.into() });

@@ -1,21 +1,23 @@
 //! Counts the pages of a file on each member, for `scifs stat` and the dashboard.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
+use std::ops::RangeInclusive;
 
 use scios::NodeId;
 use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
 
+use super::directory::{Pages, decode_range, encode_range};
 use crate::coherence::{Holders, PageId, PageState};
-use crate::namespace::limits::PIECES_MAX;
-use crate::pager::file::{File, Layout, Piece, segment};
+use crate::pager::file::{File, segment};
+use crate::pager::limits::{QUERY_TIMEOUT, SCAN_RANGES_MAX};
 use crate::pager::net::Peers;
 use crate::pager::shard::Shards;
 
-/// Asks a member for its page counts of a file.
+/// Asks a member for its page counts in some ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResidencyQuery {
-    inode: u64,
-    layout: Layout,
+    ranges: Vec<Pages>,
 }
 
 /// One member's page counts for a file.
@@ -33,6 +35,15 @@ impl FileStat {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            pages_exclusive: self.pages_exclusive.saturating_add(other.pages_exclusive),
+            pages_shared: self.pages_shared.saturating_add(other.pages_shared),
+            pages_moving: self.pages_moving.saturating_add(other.pages_moving),
+            pages_home: self.pages_home.saturating_add(other.pages_home),
+        }
+    }
 }
 
 impl Message for ResidencyQuery {
@@ -40,18 +51,11 @@ impl Message for ResidencyQuery {
     const FENCED: bool = false;
 
     fn encode(&self, to: &mut Writer) {
-        to.u64(self.inode);
-        to.list("pieces", self.layout.pieces(), PIECES_MAX, |to, piece| {
-            to.u32(piece.first_page);
-            to.u32(piece.generation);
-        });
+        to.list("page ranges", &self.ranges, SCAN_RANGES_MAX, encode_range);
     }
 
     fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let inode = from.u64()?;
-        let piece = |from: &mut Reader<'_>| Ok(Piece { first_page: from.u32()?, generation: from.u32()? });
-        let pieces = from.list("pieces", PIECES_MAX, piece)?;
-        Ok(Self { inode, layout: Layout::new(pieces) })
+        Ok(Self { ranges: from.list("page ranges", SCAN_RANGES_MAX, decode_range)? })
     }
 }
 
@@ -82,10 +86,26 @@ impl Request for ResidencyQuery {
 
 /// Collects the counts of all members. A member that does not reply in time yields `None`.
 pub(crate) fn residency(shards: &Shards, peers: &Peers, file: &File) -> Vec<(NodeId, Option<FileStat>)> {
-    let query = ResidencyQuery { inode: file.inode(), layout: file.layout() };
-    let mut stats = peers.query_all(&query);
-    stats.push((peers.local_id(), Some(query.evaluate(shards))));
-    stats
+    let in_segment = |(generation, run): (u32, RangeInclusive<u32>)| {
+        let page = |index| PageId { segment: segment(file.inode(), generation), index };
+        page(*run.start())..=page(*run.end())
+    };
+    let ranges: Vec<Pages> = file.layout().runs(0..=u32::MAX).map(in_segment).collect();
+    let mut totals = BTreeMap::new();
+    let mut silent = Vec::new();
+    for ranges in ranges.chunks(SCAN_RANGES_MAX) {
+        let query = ResidencyQuery { ranges: ranges.to_vec() };
+        let mut replies = peers.query(&query, &silent, QUERY_TIMEOUT);
+        replies.push((peers.local_id(), Some(query.evaluate(shards))));
+        for (node, reply) in replies {
+            if reply.is_none() {
+                silent.push(node);
+            }
+            let total = totals.entry(node).or_insert(Some(FileStat::default()));
+            *total = total.zip(reply).map(|(total, reply)| total.plus(reply));
+        }
+    }
+    totals.into_iter().collect()
 }
 
 /// Counts this node's frames in each of the first `buckets` parts of a file, except for the `spare` ones.
@@ -106,12 +126,7 @@ impl ResidencyQuery {
     pub(crate) fn evaluate(&self, shards: &Shards) -> FileStat {
         let mut stat = FileStat::default();
         shards.for_each_engine(|engine| {
-            for piece in self.layout.pieces() {
-                let page = |index| PageId { segment: segment(self.inode, piece.generation), index };
-                let range = page(piece.first_page)..=page(self.layout.piece_end(piece.first_page));
-                if range.is_empty() {
-                    continue;
-                }
+            for range in &self.ranges {
                 for page in engine.pages_in(range.clone()) {
                     match page.state {
                         PageState::Exclusive => stat.pages_exclusive += 1,
@@ -119,10 +134,26 @@ impl ResidencyQuery {
                         _ => stat.pages_moving += 1,
                     }
                 }
-                let touched = engine.homes_in(range).filter(|home| *home.holders != Holders::Untouched);
+                let touched =
+                    engine.homes_in(range.clone()).filter(|home| *home.holders != Holders::Untouched);
                 stat.pages_home += touched.count() as u64;
             }
         });
         stat
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use scios::rpc::codec::decode;
+
+    use super::*;
+    use crate::coherence::SegmentId;
+
+    #[test]
+    fn query_has_the_documented_format() {
+        let page = |index| PageId { segment: SegmentId(7), index };
+        let bytes = [1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
+        assert_eq!(decode(&bytes), Ok(ResidencyQuery { ranges: vec![page(2)..=page(3)] }));
     }
 }

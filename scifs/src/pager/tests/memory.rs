@@ -3,16 +3,17 @@
 use scios::limits::PAGE_BYTES;
 
 use super::cluster::{Cluster, ClusterOptions, eventually};
+use crate::namespace::{Layout, Piece};
+use crate::pager::PagerError;
 use crate::pager::memory::watermarks::is_already_charged;
 use crate::pager::shard::shard_of;
-use crate::pager::{Layout, PagerError, Piece};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
 fn layout(pieces: &[(u32, u32)]) -> Layout {
     let piece =
         |(first_page, generation): &(u32, u32)| Piece { first_page: *first_page, generation: *generation };
-    Layout::new(pieces.iter().map(piece).collect())
+    Layout::new(&pieces.iter().map(piece).collect::<Vec<_>>())
 }
 
 #[test]
@@ -306,7 +307,7 @@ fn registrar_forgets_stale_segments_of_unopened_files() {
     for generation in 1..100 {
         let layout = layout(&[(0, generation)]);
         a.pager.apply_layout(&a.file(7), &layout, (u64::from(generation), PAGE));
-        b.pager.discard_stale_segments(7, &layout);
+        b.pager.discard_generations(7, &[0..=generation - 1]);
         a.write(7, 0, b"anew").unwrap();
     }
     assert!(known() < before + 10, "{} instead of {before}", known());

@@ -11,7 +11,8 @@ use scios::limits::PAGE_BYTES;
 use super::cluster::{Cluster, ClusterOptions, Node, eventually};
 use super::kernel::TIMEOUT;
 use crate::coherence::{Input, MapperId, Mode, PageState};
-use crate::pager::file::{Layout, Piece, segments};
+use crate::namespace::{Layout, Piece};
+use crate::pager::file::segments;
 use crate::pager::shard::ShardContext;
 use crate::pager::{FaultRange, PagerError, ProcessMappings};
 
@@ -165,8 +166,7 @@ fn fault_around_at_the_end_of_a_hole_preserves_the_next_page() {
     let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
     let (node, next) = (&cluster.nodes[0], 4 * PAGE_BYTES as u64);
     node.write(7, next, b"kept").unwrap();
-    let hole =
-        Layout::new(vec![Piece { first_page: 0, generation: 1 }, Piece { first_page: 4, generation: 0 }]);
+    let hole = Layout::new(&[Piece { first_page: 0, generation: 1 }, Piece { first_page: 4, generation: 0 }]);
     node.pager.apply_layout(&node.file(7), &hole, (1, 2 * next));
     let (sender, receiver) = unbounded();
     let range = FaultRange { page: 3, pages_max: 8, shared_max: 8 };

@@ -8,7 +8,7 @@ use scios::limits::PAGE_BYTES;
 
 use super::cluster::{Cluster, ClusterOptions, Node, eventually};
 use super::oracle::CounterOracle;
-use crate::pager::{Layout, Piece};
+use crate::namespace::{Layout, Piece};
 
 /// A seeded xorshift generator, which makes each thread's operations reproducible.
 struct Random(u64);
@@ -258,13 +258,10 @@ fn truncated_data_never_reappears() {
             let from = generation % 3;
             let piece = Piece { first_page: from, generation };
             first = if from == 0 { piece } else { first };
-            let layout = Layout::new(if from == 0 { vec![piece] } else { vec![first, piece] });
+            let layout = if from == 0 { Layout::new(&[piece]) } else { Layout::new(&[first, piece]) };
             // Page 1 was truncated earlier and must not return to an older generation.
-            let layout = if from == 2 {
-                Layout::new(vec![first, Piece { first_page: 1, generation }])
-            } else {
-                layout
-            };
+            let layout =
+                if from == 2 { Layout::new(&[first, Piece { first_page: 1, generation }]) } else { layout };
             let _exclusive = gate.write();
             for node in &cluster.nodes {
                 node.pager.apply_layout(&node.file(INODE), &layout, (0, 0));
