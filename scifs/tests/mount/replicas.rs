@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
-use rustix::fs::{XattrFlags, setxattr};
+use rustix::fs::{FallocateFlags, XattrFlags, fallocate, setxattr};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
@@ -118,6 +118,18 @@ fn sync_fails_with_too_few_nodes_until_one_joins() {
     cluster.kill(0);
     wait_for_state(&cluster, 1, 2, 0);
     assert_contents(&cluster, 1, "file", &data);
+}
+
+#[test]
+fn allocation_fails_if_the_file_cannot_be_replicated() {
+    let mut cluster = start(3, "replicas=1");
+    write_synced(&cluster, 2, "file", &pattern(MIB, 1)).unwrap();
+    cluster.kill(2);
+    wait_for_state(&cluster, 0, 2, 0);
+    // The lost pages keep the file from getting its replicas.
+    set_replicas(&cluster, 0, "file", "2");
+    let allocated = fallocate(cluster.open(0, "file"), FallocateFlags::empty(), 4 * MIB as u64, MIB as u64);
+    assert_eq!(allocated, Err(Errno::IO));
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub(crate) fn fallocate(
     let pool = if handle.file.is_replicated() { Pool::Replicate } else { Pool::Invalidate };
     state.defer(pool, move |state| {
         let mut reached = 0;
-        let result = apply_mode(state, &backend, &handle, offset..end, mode, &mut reached);
+        let result = apply_mode(&backend, &handle, offset..end, mode, &mut reached);
         // As in ext4, the size covers what a failed call has allocated, so that a truncation frees it.
         match if result.is_ok() { end } else { reached } {
             size @ 1.. if mode & FALLOC_FL_KEEP_SIZE == 0 => {
@@ -51,7 +51,6 @@ pub(crate) fn fallocate(
 
 /// Sets `reached` to the end of the last page that may have been allocated.
 fn apply_mode(
-    state: &MountState,
     backend: &Backend,
     handle: &Handle,
     range: Range<u64>,
@@ -67,11 +66,10 @@ fn apply_mode(
         _ => return Err(Errno::OPNOTSUPP),
     }
     allocate(backend, handle, range, reached)?;
-    // Like a write, this succeeds while there are too few nodes for all replicas.
-    match handle.file.is_replicated().then(|| publish::sync_replicas(state, backend, handle.inode)) {
-        Some(Err(Errno::NOSPC)) => Err(Errno::NOSPC),
-        _ => Ok(()),
+    if handle.file.is_replicated() {
+        publish::sync_pages(backend, handle.inode)?;
     }
+    Ok(())
 }
 
 /// Gives the holes in a byte range memory. A range that clearly does not fit gets none.
