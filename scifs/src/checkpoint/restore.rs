@@ -10,10 +10,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
+use roaring::RoaringBitmap;
+use rustix::io::Errno;
 use scios::limits::PAGE_BYTES;
 use thiserror::Error;
 
 use super::image::{Catalog, Image, ImageError, Page, Progress};
+use super::source::PageRange;
 use crate::fuse::Backend;
 use crate::namespace::{
     Attr, AttrChanges, Command, CommandResult, Consistency, ExportedBody, ExportedInode, FsError, Inode,
@@ -81,6 +84,19 @@ pub struct Restore<'a> {
     is_cancelled: AtomicBool,
     /// Not all replicas fit, so files become replicated only once all data is restored.
     defers_replicas: AtomicBool,
+    /// The files whose reservations did not fit.
+    unreserved: OnceLock<Unreserved>,
+}
+
+/// The files that were restored without all the memory that they had reserved.
+#[derive(Clone, Debug, Error)]
+#[error(
+    "the cluster has no room for the reserved pages of {files} file(s), such as {first:?}, so writes to \
+     them may fail with ENOSPC; add memory and call fallocate again"
+)]
+pub struct Unreserved {
+    first: PathBuf,
+    files: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -112,7 +128,23 @@ impl<'a> Restore<'a> {
         }
         let inodes = vec![OnceLock::new(); catalog.tree.len()];
         let (done_pages, is_cancelled, defers_replicas) = Default::default();
-        Self { image, catalog, backend, timeout, levels, inodes, done_pages, is_cancelled, defers_replicas }
+        Self {
+            image,
+            catalog,
+            backend,
+            timeout,
+            levels,
+            inodes,
+            done_pages,
+            is_cancelled,
+            defers_replicas,
+            unreserved: OnceLock::new(),
+        }
+    }
+
+    /// Returns what a successful restore has had to leave out.
+    pub fn unreserved(&self) -> Option<&Unreserved> {
+        self.unreserved.get()
     }
 
     pub fn progress(&self) -> Progress {
@@ -174,10 +206,15 @@ impl<'a> Restore<'a> {
         {
             return Err(RestoreError::Exists(std::ffi::OsStr::from_bytes(entry.name).into()));
         }
-        match self.retry(|| self.check_memory(self.backend.cluster.view().len())) {
+        // Members that are still joining may bring the memory for the reservations and the replicas.
+        let members = || self.backend.cluster.view().len();
+        let all_pages = |position| self.data_pages(position) + self.reserved_pages(position);
+        match self.retry(|| self.check_memory(members(), all_pages)) {
             Err(RestoreError::NoMemory { .. }) => {
-                self.check_memory(1)?;
-                self.defers_replicas.store(true, Ordering::Relaxed);
+                let data_pages = |position| self.data_pages(position);
+                self.check_memory(1, data_pages)?;
+                let replicas_fit = self.check_memory(members(), data_pages).is_ok();
+                self.defers_replicas.store(!replicas_fit, Ordering::Relaxed);
             }
             checked => checked?,
         }
@@ -195,11 +232,20 @@ impl<'a> Restore<'a> {
         )
     }
 
-    fn check_memory(&self, copies_max: usize) -> Result<(), RestoreError> {
-        let files = self.catalog.tree.iter().zip(&self.catalog.pages);
-        let pages: usize =
-            files.map(|(node, pages)| pages.len() * copies_max.min(replicas(node).into())).sum();
-        let (needed_bytes, (_, free_bytes)) = ((pages * PAGE_BYTES) as u64, self.backend.cluster_memory());
+    fn data_pages(&self, position: usize) -> u64 {
+        self.catalog.pages[position].len() as u64
+    }
+
+    fn reserved_pages(&self, position: usize) -> u64 {
+        self.catalog.reserved_at(position).iter().map(PageRange::pages).sum()
+    }
+
+    /// Checks that the cluster has room for the `pages` of each position, with up to `copies_max` replicas.
+    fn check_memory(&self, copies_max: usize, pages: impl Fn(usize) -> u64) -> Result<(), RestoreError> {
+        let copies = |position| copies_max.min(replicas(self.node(position)).into()) as u64;
+        let pages: u64 = (0..self.inodes.len()).map(|position| pages(position) * copies(position)).sum();
+        let needed_bytes = pages.saturating_mul(PAGE_BYTES as u64);
+        let (_, free_bytes) = self.backend.cluster_memory();
         if needed_bytes > free_bytes {
             Err(RestoreError::NoMemory { needed_bytes, free_bytes })
         } else {
@@ -252,10 +298,48 @@ impl<'a> Restore<'a> {
             self.retry(|| self.write(*position, run))
         })?;
         let positions: Vec<_> = (TOP + 1..self.inodes.len()).collect();
+        for_each(&positions, COMMAND_THREADS, |position| match self.data_pages(*position) {
+            0 => Ok(()),
+            _ => self.retry(|| self.sync(*position)).map(drop),
+        })?;
+        // The data and its replicas have had the first claim on the memory.
+        self.reserve_all()?;
         for_each(&positions, COMMAND_THREADS, |position| {
-            self.retry(|| self.sync(*position))?;
             self.set_attributes(*position, self.inode(*position))
         })
+    }
+
+    /// Allocates the reserved pages. Failing for lack of memory would withhold intact data, so the files that
+    /// do not fit are only reported.
+    fn reserve_all(&self) -> Result<(), RestoreError> {
+        let mut unreserved = Vec::new();
+        for position in (0..self.inodes.len()).filter(|position| self.reserved_pages(*position) > 0) {
+            if !self.retry(|| self.reserve(position))? {
+                unreserved.push(position);
+            }
+        }
+        if let Some(first) = unreserved.first() {
+            let report = Unreserved { first: self.path(*first), files: unreserved.len() };
+            tracing::warn!("{report}");
+            self.unreserved.get_or_init(|| report);
+        }
+        Ok(())
+    }
+
+    /// Allocates the reserved pages of a file and their replicas. Returns whether they fit.
+    fn reserve(&self, position: usize) -> Result<bool, RestoreError> {
+        let (file, _) =
+            self.backend.refresh_local(self.inode(position)).map_err(|errno| self.failed(position, errno))?;
+        let mut holes = RoaringBitmap::new();
+        for range in self.catalog.reserved_at(position) {
+            holes.insert_range(range.first..=range.last);
+        }
+        let members = u8::try_from(self.backend.cluster.view().len()).unwrap_or(u8::MAX);
+        match self.backend.allocate(&file, holes, replicas(self.node(position)).min(members), |_| {}) {
+            Ok(()) => self.sync(position),
+            Err(Errno::NOSPC) => Ok(false),
+            Err(errno) => Err(self.failed(position, errno)),
+        }
     }
 
     fn create(&self, entry: &Entry<'_>) -> Result<(), RestoreError> {
@@ -309,13 +393,15 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Copies a file to as many of its replicas as the cluster can provide.
-    fn sync(&self, position: usize) -> Result<(), RestoreError> {
-        if replicas(self.node(position)) == 1 || self.catalog.pages[position].is_empty() {
-            return Ok(());
+    /// Copies a file to as many of its replicas as the cluster can provide. Returns whether its members had
+    /// room for them.
+    fn sync(&self, position: usize) -> Result<bool, RestoreError> {
+        if replicas(self.node(position)) == 1 {
+            return Ok(true);
         }
         match self.backend.replicator.sync(self.inode(position)) {
-            Ok(()) | Err(ReplicationError::TooFewNodes | ReplicationError::Full) => Ok(()),
+            Ok(()) | Err(ReplicationError::TooFewNodes) => Ok(true),
+            Err(ReplicationError::Full) => Ok(false),
             Err(error) => Err(self.failed(position, error)),
         }
     }

@@ -23,8 +23,24 @@ pub struct Cut {
     /// All linked inodes in ascending order, starting with the root. Inode numbers are never reused, but can
     /// be compared with those of the base only if the cut is incremental.
     pub tree: Vec<ExportedInode>,
+    /// All pages that have memory of their own, even in an incremental cut or past EOF, in ascending order.
+    pub allocated: Vec<PageRange>,
     /// About how many pages will be streamed.
     pub estimated_pages: u64,
+}
+
+/// A non-empty range of the pages of a regular file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageRange {
+    pub inode: Inode,
+    pub first: u32,
+    pub last: u32,
+}
+
+impl PageRange {
+    pub fn pages(&self) -> u64 {
+        u64::from(self.last - self.first) + 1
+    }
 }
 
 /// Consecutive whole pages of a regular file. Ignore the bytes past EOF in a file's last page.

@@ -122,8 +122,11 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let image = Image::open(&args.image)?;
     with_bar("verifying", |on_progress| image.verify(on_progress))?;
     if let Some(socket) = socket {
-        with_bar("restoring", |on_progress| control::restore(&socket, &image, on_progress))
+        let warning = with_bar("restoring", |on_progress| control::restore(&socket, &image, on_progress))
             .map_err(|reason| CheckpointError::Restore { image: args.image.clone(), reason })?;
+        if let Some(warning) = warning {
+            eprintln!("scifs: {warning}");
+        }
     }
     let (summary, seconds) = (image.summary(), start.elapsed().as_secs_f64());
     print(&if args.json {

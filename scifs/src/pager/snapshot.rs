@@ -30,6 +30,8 @@ pub struct Holding {
     pub held: PageMask,
     /// The pages that this node has written since the base.
     pub changed: PageMask,
+    /// The held pages that were only read, and so have no memory of their own.
+    pub holes: PageMask,
 }
 
 impl Snapshot {
@@ -123,9 +125,12 @@ impl Snapshot {
     pub fn inventory(&self) -> Result<Vec<(Extent, Holding)>, SnapshotError> {
         let mut all = BTreeMap::<_, Holding>::new();
         for index in 0..SHARDS {
-            let [held, changed] = self.dispatcher.with_shard(index, |shard| shard.snapshot_pages())?;
+            let [held, changed, holes] = self.dispatcher.with_shard(index, |shard| shard.snapshot_pages())?;
             held.extents().for_each(|(extent, pages)| all.entry(extent).or_default().held = pages);
             changed.extents().for_each(|(extent, pages)| all.entry(extent).or_default().changed = pages);
+            for (extent, pages) in holes.extents() {
+                all.entry(extent).or_default().holes = pages;
+            }
         }
         *self.unread_extents.lock() = all.keys().copied().collect();
         Ok(all.into_iter().collect())

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::fs::SeekFrom;
+use rustix::fs::{FallocateFlags, SeekFrom, fallocate};
 use rustix::process::Signal;
 use scifs::checkpoint::image::{self, WriteOptions};
 use scifs::daemon::control::RemoteSource;
@@ -181,6 +181,49 @@ fn a_tree_is_restored_exactly_on_a_cluster_of_another_size() {
     assert_eq!(describe(&other), before);
     sandbox.fails(&["restore", &image, &other], 32, "already exists");
     assert_eq!(describe(&target), before);
+}
+
+#[test]
+fn reservations_are_restored_and_hold_in_a_full_cluster() {
+    let sandbox = Sandbox::new("checkpoint-reserved");
+    let [first, second] = sandbox.cluster("old", "");
+    let image = sandbox.path("image");
+    let create = |name| File::create_new(format!("{second}/{name}")).unwrap();
+    let bytes = 4 * MIB as u64;
+    fallocate(create("past-eof"), FallocateFlags::KEEP_SIZE, 0, bytes).unwrap();
+    let reserved = create("reserved");
+    reserved.write_all_at(b"data", MIB as u64).unwrap();
+    sandbox.ok(&["checkpoint", &first, &image]);
+    fallocate(&reserved, FallocateFlags::empty(), 0, 2 * bytes).unwrap();
+    fallocate(&reserved, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, bytes, bytes).unwrap();
+    // Holes that were only read are not reserved.
+    create("sparse").set_len(bytes).unwrap();
+    fs::read(format!("{first}/sparse")).unwrap();
+    assert_eq!(sandbox.json(&["checkpoint", &first, &image])["incremental"], true);
+
+    let target = sandbox.mount("new", "memory=32M");
+    sandbox.ok(&["restore", &image, &target]);
+    let allocated = |name| fs::metadata(format!("{target}/{name}")).unwrap().blocks() as usize * 512 / PAGE;
+    assert_eq!(["reserved", "sparse"].map(allocated), [4 * MIB / PAGE, 0]);
+    fs::write(format!("{target}/filler"), pattern(1, 32 * MIB)).unwrap_err();
+    for name in ["reserved", "past-eof"] {
+        let file = File::options().write(true).open(format!("{target}/{name}")).unwrap();
+        file.write_all_at(&pattern(2, 4 * MIB), 0).unwrap();
+    }
+}
+
+#[test]
+fn reservations_that_do_not_fit_are_reported_and_the_data_is_restored() {
+    let sandbox = Sandbox::new("checkpoint-unreserved");
+    let source = sandbox.mount("old", "");
+    let image = sandbox.path("image");
+    let file = File::create_new(format!("{source}/file")).unwrap();
+    file.write_all_at(b"data", 0).unwrap();
+    fallocate(&file, FallocateFlags::KEEP_SIZE, 0, 32 * MIB as u64).unwrap();
+    sandbox.ok(&["checkpoint", &source, &image]);
+    let target = sandbox.mount("new", "memory=16M");
+    sandbox.fails(&["restore", &image, &target], 0, r#"reserved pages of 1 file(s), such as "file""#);
+    assert_eq!(fs::read(format!("{target}/file")).unwrap(), b"data");
 }
 
 #[test]

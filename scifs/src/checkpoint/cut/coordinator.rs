@@ -13,7 +13,7 @@ use super::limits::{
     BASES_MAX, EXTENTS_MAX, FREEZE_TIMEOUTS, PROTECT_PAGES_TARGET, PROTECT_ROUNDS_MAX, RECOVERY_TIMEOUT,
 };
 use super::members::{Failure, Members};
-use super::plan::{Plan, Sizes};
+use super::plan::{Plan, Sizes, allocated_pages};
 use super::service::CutService;
 use super::stream::Stream;
 use super::wire::{Outcome, Step};
@@ -70,11 +70,13 @@ impl ClusterSource {
         let (tree, has_base) = freeze_and_export(&members, freeze_timeout, &arm, epoch)?;
         self.reader.iter().try_for_each(|reader| reader.check(&tree))?;
         let base_sizes = base_sizes.filter(|_| has_base);
-        let pages = assign_pages(&members, &tree, base_sizes.as_deref())?;
+        let inventories = list_inventories(&members)?;
+        let allocated = allocated_pages(&tree, inventories.iter().flat_map(|(_, inventory)| inventory));
+        let pages = assign_pages(&members, inventories, &tree, base_sizes.as_deref())?;
         self.bases.lock().push(Base { id, parent: base, sizes: Arc::new(Sizes::of(&tree)) });
 
         let estimated_pages = pages.iter().map(|(_, count)| count).sum();
-        let cut = Cut { id, is_incremental: base_sizes.is_some(), tree, estimated_pages };
+        let cut = Cut { id, is_incremental: base_sizes.is_some(), tree, allocated, estimated_pages };
         Ok((cut, Stream::new(members, pages)))
     }
 
@@ -175,10 +177,10 @@ fn freeze_and_export(
 /// Returns the number of pages to read from each member, and lets the members forget their other pages.
 fn assign_pages(
     members: &Members,
+    mut inventories: Vec<(usize, Inventory)>,
     tree: &[ExportedInode],
     base: Option<&Sizes>,
 ) -> Result<Vec<(usize, u64)>, Failure> {
-    let mut inventories = list_inventories(members)?;
     // Local pages are the cheapest to read.
     inventories.sort_by_key(|(member, _)| !members.is_local(*member));
     let mut plan = Plan::new(tree, base, inventories.iter().flat_map(|(_, inventory)| inventory));

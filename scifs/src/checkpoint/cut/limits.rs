@@ -29,8 +29,8 @@ pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const THREADS: usize = 4;
 pub(super) const QUEUED_STEPS_MAX: usize = 64;
 
-/// Extents in one message, which takes at most 180 bytes for each.
-pub(super) const EXTENTS_MAX: usize = 4096;
+/// Extents in one message, which takes at most 260 bytes for each.
+pub(super) const EXTENTS_MAX: usize = 2048;
 
 /// The size and number of concurrent reads. Together they fill half of a send queue, which page faults share.
 pub(super) const READ_PAGES_MAX: u8 = 128;

@@ -6,7 +6,7 @@ use scios::limits::PAGE_BYTES;
 
 use super::access::find;
 use super::wire::Pages;
-use crate::checkpoint::source::{ExportedBody, ExportedInode, Inode};
+use crate::checkpoint::source::{ExportedBody, ExportedInode, Inode, PageRange};
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::namespace::{Layout, pages};
 use crate::pager::{Extent, Holding, PageMask};
@@ -83,6 +83,35 @@ impl<'a> Plan<'a> {
         let changed = self.changed.get(&extent).copied().unwrap_or_default();
         visible & (changed | PageMask::of_range(extent, first_new..u64::MAX))
     }
+}
+
+/// Returns the pages of a tree that some member has to retain, in ascending order.
+pub(super) fn allocated_pages<'a>(
+    tree: &[ExportedInode],
+    holdings: impl Iterator<Item = &'a (Extent, Holding)>,
+) -> Vec<PageRange> {
+    // The masks by inode and first page, which merges the members and the generations.
+    let mut masks = BTreeMap::<_, PageMask>::new();
+    for (extent, holding) in holdings {
+        if let Some(ExportedInode { body: ExportedBody::File { layout, .. }, .. }) = find(tree, extent.inode)
+        {
+            let mask = masks.entry((extent.inode, extent.first_page())).or_default();
+            *mask = *mask | (holding.held & !holding.holes & current_pages(layout, *extent));
+        }
+    }
+    let mut ranges = Vec::<PageRange>::new();
+    for ((inode, start), mask) in masks {
+        for run in mask.runs() {
+            let range = PageRange { inode, first: start + run.start, last: start + (run.end - 1) };
+            match ranges.last_mut() {
+                Some(previous) if previous.inode == inode && previous.last + 1 == range.first => {
+                    previous.last = range.last;
+                }
+                _ => ranges.push(range),
+            }
+        }
+    }
+    ranges
 }
 
 /// Returns the pages of an extent that have been neither truncated nor punched out.

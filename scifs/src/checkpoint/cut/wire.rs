@@ -114,6 +114,11 @@ mod tests {
         let bytes = [9, 7, 1, 7, 1, 2, 6, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(decode(&bytes), Ok(StepRequest { cut: CutId(9), step }));
         assert_eq!(decode(&[0, 0, 5]), Ok(StepReply { result: Ok(Outcome::Done), data: vec![5] }));
+        let [held, changed, holes] = [1, 2, 3].map(|pages| PageMask::of_range(extent, 1024..1024 + pages));
+        let result = Ok(Outcome::Inventory(vec![(extent, Holding { held, changed, holes })]));
+        let masks = [1, 3, 7].map(|word| [word, 0, 0, 0, 0, 0, 0, 0]).concat();
+        let bytes = [&[0, 3, 1, 7, 1, 2], &masks[..]].concat();
+        assert_eq!(decode(&bytes), Ok(StepReply { result, data: Vec::new() }));
         assert_eq!(decode(&[1, 3]), Ok(StepReply { result: Err(StepError::Thawed), data: Vec::new() }));
         // An unknown step, and too many bases.
         for bytes in [&[9, 11][..], &[9, 3, 0, 5, 1, 2, 3, 4, 5]] {

@@ -4,6 +4,7 @@ use scios::limits::PAGE_BYTES;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
+use crate::checkpoint::source::PageRange;
 use crate::namespace::{Attr, ExportedBody, ExportedInode, Inode, ROOT, pages};
 
 pub(super) const BLOCK_BYTES: u64 = PAGE_BYTES as u64;
@@ -79,9 +80,37 @@ pub struct Catalog {
     pub tree: Vec<ExportedInode>,
     /// The pages of each inode of `tree`, in ascending order.
     pub pages: Vec<Vec<Page>>,
+    /// The pages that have memory although they are zeros or past EOF, in ascending order.
+    #[serde(skip)]
+    pub reserved: Vec<PageRange>,
 }
 
 impl Catalog {
+    /// Encodes the catalog. The reservations come last and are omitted if there are none, so that images
+    /// without them need no other format version.
+    pub(super) fn encode(&self) -> postcard::Result<Vec<u8>> {
+        let mut bytes = postcard::to_stdvec(self)?;
+        if !self.reserved.is_empty() {
+            bytes.extend(postcard::to_stdvec(&self.reserved)?);
+        }
+        Ok(bytes)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> postcard::Result<Self> {
+        let (mut catalog, rest) = postcard::take_from_bytes::<Self>(bytes)?;
+        if !rest.is_empty() {
+            catalog.reserved = postcard::from_bytes(rest)?;
+        }
+        Ok(catalog)
+    }
+
+    /// Returns the reservations of the inode at a position.
+    pub fn reserved_at(&self, position: usize) -> &[PageRange] {
+        let inode = self.tree[position].attr.inode;
+        let rest = &self.reserved[self.reserved.partition_point(|range| range.inode < inode)..];
+        &rest[..rest.partition_point(|range| range.inode == inode)]
+    }
+
     /// Returns the position of an inode in `tree`.
     pub fn position(&self, inode: Inode) -> Option<usize> {
         self.tree.binary_search_by_key(&inode, |node| node.attr.inode).ok()
@@ -124,6 +153,14 @@ impl Catalog {
         };
         if self.pages.len() != self.tree.len() || !self.tree.iter().zip(&self.pages).all(fits) {
             return Err("a page is repeated or outside its file");
+        }
+        let is_file = |position: usize| matches!(self.tree[position].body, ExportedBody::File { .. });
+        let is_valid =
+            |range: &PageRange| range.first <= range.last && self.position(range.inode).is_some_and(is_file);
+        if !self.reserved.iter().all(is_valid)
+            || !self.reserved.is_sorted_by(|a, b| (a.inode, a.last) < (b.inode, b.first))
+        {
+            return Err("a reservation is repeated or has no file");
         }
         let (mut is_linked, mut pending) = (vec![false; self.tree.len()], vec![ROOT]);
         while let Some(inode) = pending.pop() {

@@ -75,8 +75,7 @@ impl LockedFile {
         if checksum(&bytes) != header.catalog_checksum {
             return Err(self.corrupt("its catalog has a wrong checksum"));
         }
-        let catalog: Catalog =
-            postcard::from_bytes(&bytes).map_err(|_| self.corrupt("its catalog is malformed"))?;
+        let catalog = Catalog::decode(&bytes).map_err(|_| self.corrupt("its catalog is malformed"))?;
         catalog.check().map_err(|what| self.corrupt(what))?;
         self.require_length(
             catalog.blocks().max().unwrap_or(0).saturating_add(1).saturating_mul(BLOCK_BYTES),

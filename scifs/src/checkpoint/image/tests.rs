@@ -8,7 +8,7 @@ use scios::limits::PAGE_BYTES;
 
 use super::format::{HEADER_BYTES, Header, checksum};
 use super::*;
-use crate::checkpoint::source::{Batch, Cut, CutId, PageStream, Source};
+use crate::checkpoint::source::{Batch, Cut, CutId, PageRange, PageStream, Source};
 use crate::namespace::{
     AttrChanges, Command, Consistency, Inode, Namespace, NewInode, ROOT, RootAttrs, Time,
 };
@@ -53,8 +53,11 @@ impl Source for Model {
         let runs = pages.chunk_by(|a, b| a.0 + 1 == *b.0).flat_map(|run| run.chunks(7));
         let batches =
             runs.map(|run| (*run[0].0, run.iter().flat_map(|(_, value)| fill(**value)).collect())).collect();
-        let cut =
-            Cut { id: CutId(last + 1), is_incremental, tree: self.namespace.export(), estimated_pages: 0 };
+        let indices: Vec<u32> = self.pages.keys().copied().collect();
+        let range = |run: &[u32]| PageRange { inode: FILE, first: run[0], last: run[run.len() - 1] };
+        let allocated = indices.chunk_by(|a, b| a + 1 == *b).map(range).collect();
+        let tree = self.namespace.export();
+        let cut = Cut { id: CutId(last + 1), is_incremental, tree, allocated, estimated_pages: 0 };
         Ok((cut, Box::new(Stream { batches, current: Vec::new(), failure: self.failure.lock().take() })))
     }
 }
@@ -149,6 +152,25 @@ fn holes_and_zero_pages_take_no_space() {
     model.assert_matches(&path);
     assert_eq!(allocated_pages(&path), 2 + 11 + 1);
     assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn allocated_pages_without_data_are_recorded_as_reserved() {
+    let (_dir, path) = temp_image();
+    let mut model = Model::new(1 << 44, 10);
+    let reserved = |model: &Model| {
+        model.write(&path).unwrap();
+        let image = Image::open(&path).unwrap();
+        Vec::from_iter(image.catalog().reserved_at(1).iter().map(|range| range.first..=range.last))
+    };
+    for page in [0, 4, 5, 9, 10, 20, u32::MAX] {
+        model.set(page, 0);
+    }
+    assert_eq!(reserved(&model), [0..=0, 4..=5, 9..=10, 20..=20, u32::MAX..=u32::MAX]);
+    model.set(4, 7);
+    model.set(8, 0);
+    model.resize(15);
+    assert_eq!(reserved(&model), [0..=0, 5..=5, 8..=10]);
 }
 
 #[test]
@@ -252,7 +274,8 @@ fn no_corruption_or_truncation_yields_wrong_data() {
 
 #[test]
 fn a_malformed_catalog_with_a_valid_checksum_does_not_panic() {
-    let ((_dir, path), model) = (temp_image(), Model::new(2 * PAGE, 2));
+    let ((_dir, path), mut model) = (temp_image(), Model::new(3 * PAGE, 2));
+    model.set(2, 0);
     model.write(&path).unwrap();
     let good = std::fs::read(&path).unwrap();
     let mut header = Header::decode(good.first_chunk().unwrap()).unwrap();
@@ -337,11 +360,16 @@ fn the_format_is_stable() {
     };
     let body = ExportedBody::File { address: Some(9), layout: Layout::default() };
     let tree = vec![ExportedInode { attr, xattrs: vec![(b"n".into(), b"v".into())], body }];
-    let catalog = Catalog { tree, pages: vec![vec![Page { index: 1, block: 2, checksum: 3 }]] };
+    let pages = vec![vec![Page { index: 1, block: 2, checksum: 3 }]];
+    let mut catalog = Catalog { tree, pages, reserved: Vec::new() };
     let attr = [2, 0, 3, 4, 5, 6, 7, 8, 2, 1, 2, 2, 2, 3, 2, 4, 2, 5];
     let (xattrs, body, pages) =
         ([1, 1, b'n', 1, b'v'], [0, 1, 9, 1, 0, 0], [1, 1, 1, 2, 3, 0, 0, 0, 0, 0, 0, 0]);
-    assert_eq!(postcard::to_stdvec(&catalog).unwrap(), [&[1][..], &attr, &xattrs, &body, &pages].concat());
+    let bytes = [&[1][..], &attr, &xattrs, &body, &pages].concat();
+    assert_eq!(catalog.encode().unwrap(), bytes);
+    assert_eq!(Catalog::decode(&bytes).unwrap(), catalog);
+    catalog.reserved.push(PageRange { inode: 2, first: 3, last: 4 });
+    assert_eq!(catalog.encode().unwrap(), [&bytes[..], &[1, 2, 3, 4]].concat());
     let bodies = [
         ExportedBody::Directory(vec![(b"d".into(), 2)]),
         ExportedBody::SymLink(b"t".into()),

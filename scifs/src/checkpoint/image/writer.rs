@@ -15,7 +15,7 @@ use super::format::{BLOCK_BYTES, Catalog, HEADER_COPIES, Header, Page, checksum}
 use super::reader::LockedFile;
 use super::space::FreeSpace;
 use super::{ImageError, Progress};
-use crate::checkpoint::source::{Batch, Cut, CutId, PageStream, Source};
+use crate::checkpoint::source::{Batch, Cut, CutId, PageRange, PageStream, Source};
 use crate::namespace::{ExportedBody, ExportedInode, pages};
 
 /// Writeback starts after this many bytes, so that the disk works while more pages arrive.
@@ -174,7 +174,7 @@ impl Base {
 /// A checkpoint that is being written.
 struct Update<'a> {
     base: &'a Base,
-    /// Lists only the streamed pages until `finish`.
+    /// Until `finish`, it lists only the streamed pages, and all allocated pages as reserved.
     catalog: Catalog,
     space: FreeSpace,
     /// The blocks of the base by checksum, for a full cut, whose inode numbers may differ from the base's.
@@ -192,7 +192,11 @@ impl<'a> Update<'a> {
             space: FreeSpace::new(&base.header, &base.catalog),
             by_checksum: known.map(|page| (page.checksum, page.block)).collect(),
             summary: Summary { time, inodes, incremental: cut.is_incremental, ..Summary::default() },
-            catalog: Catalog { pages: vec![Vec::new(); cut.tree.len()], tree: cut.tree },
+            catalog: Catalog {
+                pages: vec![Vec::new(); cut.tree.len()],
+                tree: cut.tree,
+                reserved: cut.allocated,
+            },
         }
     }
 
@@ -293,12 +297,12 @@ impl<'a> Update<'a> {
             }
         }
         catalog.check().map_err(ImageError::InvalidCut)?;
+        catalog.reserved = reserved_without_data(&catalog);
         summary.data_bytes = catalog.data_bytes();
         let sequence = base.header.sequence.saturating_add(1);
         let mut header = Header { sequence, cut: cut.0, time: summary.time, ..base.header };
         if catalog != base.catalog {
-            let bytes =
-                postcard::to_stdvec(&catalog).map_err(|_| ImageError::InvalidCut("it exceeds a limit"))?;
+            let bytes = catalog.encode().map_err(|_| ImageError::InvalidCut("it exceeds a limit"))?;
             (header.catalog_bytes, header.catalog_checksum) = (bytes.len() as u64, checksum(&bytes));
             header.catalog_block = space.allocate(header.catalog_bytes.div_ceil(BLOCK_BYTES));
             base.write(header.catalog_block, &bytes)?;
@@ -318,6 +322,28 @@ fn surviving_pages(base: &Catalog, position: usize, now: &ExportedInode) -> impl
         }
         _ => false,
     })
+}
+
+/// Returns the reserved pages for which the catalog has no contents. Restoring the others allocates them.
+fn reserved_without_data(catalog: &Catalog) -> Vec<PageRange> {
+    let mut reserved = Vec::new();
+    for (position, stored) in catalog.pages.iter().enumerate() {
+        for range in catalog.reserved_at(position) {
+            let from = stored.partition_point(|page| page.index < range.first);
+            let to = stored.partition_point(|page| page.index <= range.last);
+            let mut next = Some(range.first);
+            for page in &stored[from..to] {
+                if let Some(first) = next.filter(|first| *first < page.index) {
+                    reserved.push(PageRange { first, last: page.index - 1, ..*range });
+                }
+                next = page.index.checked_add(1);
+            }
+            if let Some(first) = next.filter(|first| *first <= range.last) {
+                reserved.push(PageRange { first, ..*range });
+            }
+        }
+    }
+    reserved
 }
 
 /// Overlays the streamed pages on the old ones, and drops those that have become zeros.

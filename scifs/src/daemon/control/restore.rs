@@ -33,7 +33,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(120);
 enum Reply {
     SendImage,
     Progress(Progress),
-    Ended(Result<(), String>),
+    /// A successful restore may come with a warning.
+    Ended(Result<Option<String>, String>),
 }
 
 fn send(mut socket: &UnixStream, reply: &Reply) -> io::Result<()> {
@@ -61,7 +62,7 @@ pub(super) fn serve(backend: Option<&Backend>, uid: u32, socket: &UnixStream) ->
             }
         };
         std::thread::Builder::new().name("restore-report".into()).spawn_scoped(scope, report)?;
-        let result = restore.run(uid);
+        let result = restore.run(uid).map(|()| restore.unreserved().map(ToString::to_string));
         drop(running);
         io::Result::Ok(result)
     })?;
@@ -81,8 +82,13 @@ fn receive_file(socket: &UnixStream) -> io::Result<File> {
     file.ok_or(io::ErrorKind::InvalidInput.into())
 }
 
-/// Asks the node with this control socket to restore an image, and waits for the result.
-pub fn restore(socket: &Path, image: &Image, mut on_progress: impl FnMut(Progress)) -> Result<(), String> {
+/// Asks the node with this control socket to restore an image, and waits for the result. Returns a warning
+/// if the files lack some of their reservations.
+pub fn restore(
+    socket: &Path,
+    image: &Image,
+    mut on_progress: impl FnMut(Progress),
+) -> Result<Option<String>, String> {
     let mut exchange = || {
         let mut socket = &UnixStream::connect(socket)?;
         socket.set_read_timeout(Some(READ_TIMEOUT))?;

@@ -17,9 +17,6 @@ use crate::namespace::limits::FILE_BYTES_MAX;
 /// Holes below 2 MiB are zeroed page by page. Larger ones change the layout, which frees their memory.
 const ZEROED_PAGES_MAX: u64 = 511;
 
-/// The pages that are allocated in one request.
-const ALLOCATED_PAGES_MAX: u32 = 256;
-
 pub(crate) fn fallocate(
     state: &Arc<MountState>,
     backend: Arc<Backend>,
@@ -72,27 +69,17 @@ fn apply_mode(
     Ok(())
 }
 
-/// Gives the holes in a byte range memory. A range that clearly does not fit gets none.
+/// Gives the holes in a byte range memory.
 fn allocate(backend: &Backend, handle: &Handle, range: Range<u64>, reached: &mut u64) -> Result<(), Errno> {
-    let (pager, file) = (&backend.pager, &handle.file);
     let page_of = |at: u64| u32::try_from(at / PAGE).map_err(|_| Errno::FBIG);
     // A truncation on another node must not leave the new pages in a discarded segment.
     backend.refresh(handle.inode)?;
     let pages = page_of(range.start)?..=page_of(range.end.saturating_sub(1))?;
-    let mut holes = pager.unallocated_pages(file, pages).map_err(pager_errno)?;
-    let replicas = backend.namespace.read(|namespace| namespace.wanted_replicas(handle.inode)).max(1);
-    let bytes = holes.len() * PAGE * u64::from(replicas);
-    if bytes > 0 && pager.shortage(backend.memory.budget_bytes(), bytes) > 0 {
-        return Err(Errno::NOSPC);
-    }
-    while let Some(first) = holes.min() {
-        let run = holes.iter().zip(first..=first.saturating_add(ALLOCATED_PAGES_MAX - 1));
-        let last = run.take_while(|(page, next)| page == next).last().map_or(first, |(page, _)| page);
+    let holes = backend.pager.unallocated_pages(&handle.file, pages).map_err(pager_errno)?;
+    let replicas = backend.namespace.read(|namespace| namespace.wanted_replicas(handle.inode));
+    backend.allocate(&handle.file, holes, replicas.max(1), |last| {
         *reached = range.end.min((u64::from(last) + 1) * PAGE);
-        block_on(|done| pager.allocate(file, first..=last, done))?;
-        holes.remove_range(first..=last);
-    }
-    Ok(())
+    })
 }
 
 /// Zeroes a byte range and frees the pages that it covers completely.

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 use crossbeam_channel::{Receiver, bounded};
 use parking_lot::RwLock;
+use roaring::RoaringBitmap;
 use rustix::io::Errno;
 use scios::cluster::Standing;
 use scios::memory::Memory;
 use scios::node::AnyCluster;
 
 use super::waits::Waits;
-use crate::fuse::convert::{self, namespace_errno, pager_errno, unexpected_response};
+use crate::fuse::convert::{self, PAGE, namespace_errno, pager_errno, unexpected_response};
 use crate::namespace::limits::{GUARANTEED_PIECES, MEMORY_SHARE_DIVISOR};
 use crate::namespace::{
     Applied, Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, Layout, NamespaceClient, Query,
@@ -28,6 +29,8 @@ use crate::sync::locks::Locks;
 /// The services get a view right after the namespace, unless it ends this node's membership.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
 const VIEW_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The pages that are allocated in one request.
+const ALLOCATED_PAGES_MAX: u32 = 256;
 
 /// The services of one incarnation. A request keeps the backend it started with, and fails if that
 /// incarnation ends.
@@ -202,6 +205,29 @@ impl Backend {
         let index = self.commit(&Command::Punch { inode, first_page, pages, now: convert::now() })?;
         self.refresh_local(inode)?;
         Ok(index)
+    }
+
+    /// Gives holes memory in ascending order, unless it is clear that so many `copies` of them do not fit.
+    /// Passes the last page of each request to `on_request` before submitting it. Blocks.
+    pub(crate) fn allocate(
+        &self,
+        file: &Arc<File>,
+        mut holes: RoaringBitmap,
+        copies: u8,
+        mut on_request: impl FnMut(u32),
+    ) -> Result<(), Errno> {
+        let bytes = holes.len() * PAGE * u64::from(copies);
+        if bytes > 0 && self.pager.shortage(self.memory.budget_bytes(), bytes) > 0 {
+            return Err(Errno::NOSPC);
+        }
+        while let Some(first) = holes.min() {
+            let run = holes.iter().zip(first..=first.saturating_add(ALLOCATED_PAGES_MAX - 1));
+            let last = run.take_while(|(page, next)| page == next).last().map_or(first, |(page, _)| page);
+            on_request(last);
+            block_on(|done| self.pager.allocate(file, first..=last, done))?;
+            holes.remove_range(first..=last);
+        }
+        Ok(())
     }
 
     /// Returns the total and the free bytes of the cluster's memory and spill files, as last announced.

@@ -12,7 +12,7 @@ use scios::memory::SpillBlock;
 use smallvec::SmallVec;
 
 use super::ShardContext;
-use crate::coherence::{Effect, Engine, Mode, PageId, SegmentId};
+use crate::coherence::{Effect, Engine, Mode, PageId, PageView, SegmentId};
 use crate::pager::error::SnapshotError;
 use crate::pager::file::{Extent, PageMask, PageSet, inode_of, segments};
 use crate::pager::limits::SNAPSHOT_BASES_MAX;
@@ -100,6 +100,8 @@ struct Contents {
     unread: PageSet,
     /// The pages that this node has written between the base and the snapshot.
     changed: PageSet,
+    /// The pages of the snapshot that never had a writer. They are holes that this node has merely read.
+    holes: PageSet,
     copies: BTreeMap<PageId, Result<Box<[u8]>, SnapshotError>>,
     /// Keeping the block of a spilled page takes the place of a copy.
     blocks: BTreeMap<PageId, Arc<SpillBlock>>,
@@ -110,6 +112,7 @@ impl Tracking {
         let contents = |contents: &Contents| {
             contents.unread.heap_bytes()
                 + contents.changed.heap_bytes()
+                + contents.holes.heap_bytes()
                 + contents.copies.len() * PAGE_BYTES
                 + 2 * contents.blocks.len() * size_of::<(PageId, Arc<SpillBlock>)>()
         };
@@ -145,7 +148,14 @@ impl ShardContext<'_> {
             let held = engine.into_iter().flat_map(Engine::pages);
             let current = held.filter(|view| view.state.has_frame() && !view.state.is_in_transfer());
             let contents = tracking.contents.as_mut()?;
-            (contents.unread, contents.changed) = (current.map(|view| view.page).collect(), changed);
+            let holes = &mut contents.holes;
+            let note_hole = |view: &PageView<'_>| {
+                if view.was_written() == Some(false) {
+                    holes.insert(view.page);
+                }
+            };
+            contents.unread = current.inspect(note_hole).map(|view| view.page).collect();
+            contents.changed = changed;
             contents.is_scanned = true;
         }
         tracking.contents.as_mut()
@@ -180,8 +190,11 @@ impl ShardContext<'_> {
             return;
         };
         for page in pages.iter().filter(|_| !contents.is_sealed) {
-            if engine.page(*page).is_some_and(|view| view.state.has_frame()) {
+            if let Some(view) = engine.page(*page).filter(|view| view.state.has_frame()) {
                 contents.unread.insert(*page);
+                if view.was_written() == Some(false) {
+                    contents.holes.insert(*page);
+                }
             }
         }
     }
@@ -290,10 +303,14 @@ impl ShardContext<'_> {
         self.contents().ok_or(SnapshotError::MembershipEnded)
     }
 
-    /// Returns the unread pages and the changed ones.
-    pub(crate) fn snapshot_pages(&mut self) -> Result<[PageSet; 2], SnapshotError> {
+    /// Returns the unread pages, the changed ones and the holes.
+    pub(crate) fn snapshot_pages(&mut self) -> Result<[PageSet; 3], SnapshotError> {
         let contents = self.valid_contents()?;
-        Ok([contents.unread.clone(), std::mem::take(&mut contents.changed)])
+        Ok([
+            contents.unread.clone(),
+            std::mem::take(&mut contents.changed),
+            std::mem::take(&mut contents.holes),
+        ])
     }
 
     pub(crate) fn skip_snapshot_pages(&mut self, extent: Extent, pages: PageMask) {
