@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use crate::mapping::Mapping;
 
 /// The unit in which memory is freed. The daemon implements a smaller hole by writing zeros. Aligning holes
-/// also bounds the pieces of the file's layout, however scattered the requests are.
+/// also limits the pieces of the file's layout, however scattered the requests are.
 const HOLE_BYTES: u64 = 2 << 20;
 
 pub(crate) struct Export {

@@ -73,8 +73,8 @@ pub enum CutError {
     #[error("permission denied to read {0}; take the checkpoint as root")]
     Denied(String),
     #[error(
-        "{0} has pages that were lost with a node or damaged on a spill disk; find them with `scifs check` \
-         or in the nodes' logs, and delete or overwrite them"
+        "{0} has pages that were lost with a node or damaged on a spill disk; find them with `scifs check`, \
+         and delete or overwrite them"
     )]
     Unavailable(String),
     #[error("cannot get a checkpoint from the node: {0}")]

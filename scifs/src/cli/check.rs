@@ -3,20 +3,21 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
 
 use super::report::{self, count};
 use super::{CliError, CommandError, print};
-use crate::daemon::DamageReport;
+use crate::daemon::{DamageReport, MemberScrub};
 use crate::exit::Exit;
 use crate::namespace::{Inode, pages};
 
 /// List the files that cannot be read completely because pages are unavailable
 ///
-/// Checks the whole file system without reading or moving any data. Exits with status 32 if a file is damaged
-/// or a member did not answer.
+/// Checks the whole file system. Nodes with spill= read their spill files, and repair damaged pages from
+/// intact copies. Exits with status 32 if a file is damaged or a member did not answer.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// A SciFS mountpoint, or any path below it
@@ -29,11 +30,13 @@ pub(super) struct Args {
 /// The number of byte ranges per file in the text output.
 const RANGES_SHOWN_MAX: usize = 8;
 
+const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
     #[error(
         "some data is unavailable; if a node is paused or disconnected, let it rejoin without restarting it; \
-         if it has crashed, restore the listed files from a copy or delete them"
+         otherwise restore the listed files from a copy or delete them"
     )]
     Damaged,
     #[error("the check is incomplete: no answer from {0}; see scifs status, and retry when it has settled")]
@@ -72,8 +75,38 @@ pub(super) fn unavailable_pages(path: &Path) -> u64 {
     ranges.map(|(_, offset, end)| pages(end - offset)).sum()
 }
 
+/// Has all members scrub their spill files, and waits for them. Gives up as soon as some do not answer,
+/// because the repairs of the others would wait for those, and returns their names.
+fn scrub(path: &Path) -> Result<Vec<String>, CliError> {
+    let request = |name| report::request::<Vec<MemberScrub>>(path, name).map(|(_, members)| members);
+    let mut members = request("scrub")?;
+    let ticket = |member: &MemberScrub| Some((member.id.clone(), member.progress?.requested));
+    let tickets: BTreeMap<String, u64> = members.iter().filter_map(ticket).collect();
+    loop {
+        let mut silent = Vec::new();
+        let mut is_running = false;
+        for member in members {
+            let ticket = tickets.get(&member.id).copied().unwrap_or(0);
+            // A member that has rejoined counts from zero, and has forgotten the request.
+            match member.progress.filter(|progress| progress.requested >= ticket) {
+                Some(progress) => is_running |= progress.completed < ticket,
+                None => silent.push(member.name),
+            }
+        }
+        if !is_running || !silent.is_empty() {
+            return Ok(silent);
+        }
+        std::thread::sleep(SCRUB_POLL_INTERVAL);
+        members = request("scrub-progress")?;
+    }
+}
+
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
-    let (root, report) = request_report(&args.mountpoint)?;
+    let unscrubbed = scrub(&args.mountpoint)?;
+    let (root, mut report) = request_report(&args.mountpoint)?;
+    report.silent.extend(unscrubbed);
+    report.silent.sort_unstable();
+    report.silent.dedup();
     let mountpoint = root.to_string_lossy();
     let paths = report::find_paths(&root, report.ranges.iter().map(|(inode, ..)| *inode).collect());
     let mut files = BTreeMap::new();

@@ -10,7 +10,7 @@ use super::{CliError, help};
 use crate::checkpoint::cut::ClusterSource;
 use crate::daemon::monitor::Monitor;
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport, ResizeError};
+use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport, MemberScrub, ResizeError};
 use crate::namespace::replicas::ReplicationTotals;
 use crate::options::Options;
 use scios::node::Node;
@@ -39,6 +39,10 @@ impl RunningNode for Donor {
 
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         Donor::damage(self, detail)
+    }
+
+    fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
+        Donor::scrub(self, start)
     }
 
     fn hot(&self, reset: bool) -> Option<HotReport> {

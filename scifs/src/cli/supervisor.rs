@@ -18,7 +18,9 @@ use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::control::{self, Server};
 use crate::daemon::http::HttpServer;
 use crate::daemon::monitor::Monitor;
-use crate::daemon::{DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome, ResizeError};
+use crate::daemon::{
+    DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome, MemberScrub, ResizeError,
+};
 use crate::exit::Exit;
 use crate::namespace::replicas::ReplicationTotals;
 use crate::options::{HostPort, Options, Size};
@@ -31,6 +33,7 @@ use scios::node::{Node, NodeConfig};
 pub(super) trait RunningNode: Send + Sync {
     fn node(&self) -> &Node;
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport>;
+    fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>>;
     fn hot(&self, reset: bool) -> Option<HotReport>;
     fn monitor(&self) -> &Monitor;
     fn replication(&self) -> Option<ReplicationTotals>;
@@ -160,6 +163,7 @@ fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::
             "status" => status_json(&*running),
             "unavailable" => report_json(running.damage(DamageDetail::Count)),
             "check" => report_json(running.damage(DamageDetail::Ranges)),
+            "scrub" | "scrub-progress" => report_json(running.scrub(request == "scrub")),
             "hot" | "hot-reset" => report_json(running.hot(request == "hot-reset")),
             "recover" | "recover-dry-run" => match running.node().recover(request == "recover") {
                 Ok(()) => json!({}),

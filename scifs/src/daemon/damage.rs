@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use scios::NodeId;
+use scios::cluster::View;
 use serde::{Deserialize, Serialize};
 
 use crate::fuse::Backend;
 use crate::namespace::{Inode, Query, QueryResult};
+use crate::pager::ScrubProgress;
 
 /// Keeps a report within the size limit of a control response.
 const RANGES_MAX: usize = 1 << 18;
@@ -42,8 +45,7 @@ impl DamageReport {
         };
         let view = backend.cluster.view();
         let damage = backend.pager.damage(None, timeout, linked_file);
-        let name_of = |node| view.member(node).map_or_else(|| node.to_string(), |member| member.name.clone());
-        let mut silent: Vec<_> = damage.silent.iter().copied().map(name_of).collect();
+        let mut silent: Vec<_> = damage.silent.iter().map(|node| name_of(&view, *node)).collect();
         silent.sort_unstable();
         Self {
             unavailable_pages: damage.pages(),
@@ -52,4 +54,31 @@ impl DamageReport {
             ranges: damage.ranges.into_iter().take(ranges_max).collect(),
         }
     }
+}
+
+/// How far a member has read its spill file in search of damaged pages.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MemberScrub {
+    /// Unlike the name, this is unique.
+    pub id: String,
+    pub name: String,
+    /// `None` if the member did not reply in time.
+    pub progress: Option<ScrubProgress>,
+}
+
+impl MemberScrub {
+    /// Queries all members. With `start`, requests another scrub from each first.
+    pub(super) fn collect(backend: &Backend, start: bool) -> Vec<Self> {
+        let view = backend.cluster.view();
+        let member = |(node, progress): (NodeId, _)| Self {
+            id: node.to_string(),
+            name: name_of(&view, node),
+            progress,
+        };
+        backend.pager.scrub(start).into_iter().map(member).collect()
+    }
+}
+
+fn name_of(view: &View, node: NodeId) -> String {
+    view.member(node).map_or_else(|| node.to_string(), |member| member.name.clone())
 }

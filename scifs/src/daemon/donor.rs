@@ -7,7 +7,7 @@ use std::sync::Arc;
 use scios::node::{Node, NodeConfig};
 
 use super::checkpointer::Checkpointer;
-use super::damage::{DamageDetail, DamageReport};
+use super::damage::{DamageDetail, DamageReport, MemberScrub};
 use super::hooks::DaemonHooks;
 use super::hot::HotReport;
 use super::monitor::Monitor;
@@ -122,6 +122,11 @@ impl Donor {
     /// Asks all members for their unavailable pages. Returns `None` while this node is rejoining.
     pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         Some(DamageReport::collect(&*self.hooks.service()?.backend()?, detail))
+    }
+
+    /// Asks all members about their scrubs, or to `start` one. Returns `None` while this node is rejoining.
+    pub fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
+        Some(MemberScrub::collect(&*self.hooks.service()?.backend()?, start))
     }
 
     /// Asks all members for their most contended pages. Returns `None` while this node is rejoining.

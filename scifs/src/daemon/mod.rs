@@ -37,7 +37,7 @@ use crate::namespace::replicas::ReplicationTotals;
 use crate::vm::FastPathUsers;
 
 pub use checkpointer::StateStatus;
-pub use damage::{DamageDetail, DamageReport};
+pub use damage::{DamageDetail, DamageReport, MemberScrub};
 pub use departure::{Blocker, Departure, LeaveOutcome, LeaveProgress, StopReason};
 pub use donor::Donor;
 pub use drain::{DrainState, DrainStep};
@@ -118,6 +118,10 @@ impl Mount {
 
     pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         self.donor.damage(detail)
+    }
+
+    pub fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
+        self.donor.scrub(start)
     }
 
     pub fn resize(&self, bytes: u64) -> Result<(), ResizeError> {

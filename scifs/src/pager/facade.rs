@@ -25,6 +25,7 @@ use super::membership::{Gate, Handover, Lifecycle, RetainedPages, StallWatchdog}
 use super::memory::watermarks::read_reserve;
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::{Metrics, PageCounts};
+use super::net::repair::{ScrubProgress, ScrubQuery};
 use super::net::{Peers, wire};
 use super::query::{
     self, Capacity, CapacityQuery, CapacityReporter, Damage, DirectoryScan, FileStat, Seeker, Usage,
@@ -551,6 +552,15 @@ impl Pager {
         file_info: impl Fn(u64) -> Option<FileInfo>,
     ) -> Damage {
         query::damage(DirectoryScan::new(self.dispatcher.shards(), &self.peers, timeout), only, file_info)
+    }
+
+    /// Returns how far each member has scrubbed its spill file, or `None` if it did not reply in time. With
+    /// `start`, requests another scrub from each first. Blocks, but not for the scrubs.
+    pub fn scrub(&self, start: bool) -> Vec<(NodeId, Option<ScrubProgress>)> {
+        let query = ScrubQuery { start };
+        let mut replies = self.peers.query_all(&query);
+        replies.push((self.peers.local_id(), Some(self.dispatcher.scrub(query))));
+        replies
     }
 
     /// Returns the pages that move most between members. With `reset`, clears all counters first. Blocks.

@@ -57,6 +57,7 @@ pub use io::{PrefetchExecutor, PrefetchRange};
 pub use membership::RetainedPages;
 pub use memory::FreeMemory;
 pub use metrics::PageCounts;
+pub use net::repair::ScrubProgress;
 pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Usage};
 pub use request::{FaultRange, MapGrant, PendingWrite, ReceivedPage, WriteGate};
 pub use shard::{ByteMask, PageActivity};

@@ -11,6 +11,7 @@ use super::dispatch::Dispatcher;
 use super::host::Membership;
 use super::membership::{Lifecycle, StallWatchdog};
 use super::net::Peers;
+use super::net::repair::{CopyQuery, ScrubQuery};
 use super::net::wire::{self, FlushAcks};
 use super::query::{CapacityQuery, CapacityReporter, DirectoryQuery, HotQuery, ResidencyQuery};
 use super::reclaim::Reclaimer;
@@ -77,6 +78,13 @@ impl Service for PagerService {
             ResidencyQuery::KIND => {
                 respond(&message, responder, |query: &ResidencyQuery| query.evaluate(shards))
             }
+            CopyQuery::KIND => match message.decode() {
+                Ok(query) => self.dispatcher.find_copies(&query, move |copies| reply(responder, &copies)),
+                Err(error) => responder.malformed(&error.to_string()),
+            },
+            ScrubQuery::KIND => {
+                respond(&message, responder, |query: &ScrubQuery| self.dispatcher.scrub(*query))
+            }
             HotQuery::KIND => respond(&message, responder, |query: &HotQuery| query.evaluate(shards)),
             _ => respond(&message, responder, |query: &DirectoryQuery| query.evaluate(shards)),
         }
@@ -121,12 +129,15 @@ impl Listener for PagerService {
     }
 }
 
-fn respond<R: Request>(message: &Incoming<'_>, responder: Responder, reply: impl FnOnce(&R) -> R::Reply) {
-    let sent = match message.decode::<R>() {
-        Ok(query) => responder.reply(&reply(&query), &[]),
-        Err(error) => return responder.malformed(&error.to_string()),
-    };
-    if let Err(error) = sent {
+fn respond<R: Request>(message: &Incoming<'_>, responder: Responder, evaluate: impl FnOnce(&R) -> R::Reply) {
+    match message.decode::<R>() {
+        Ok(query) => reply(responder, &evaluate(&query)),
+        Err(error) => responder.malformed(&error.to_string()),
+    }
+}
+
+fn reply(responder: Responder, message: &impl scios::rpc::codec::Message) {
+    if let Err(error) = responder.reply(message, &[]) {
         tracing::debug!(%error, "failed to reply to a page query");
     }
 }

@@ -161,7 +161,7 @@ impl Snapshot {
                 extents.pop_front();
             }
         }
-        batch.finish()
+        batch.finish(|damaged| self.dispatcher.repair(damaged))
     }
 }
 

@@ -7,6 +7,7 @@ use std::process::Stdio;
 
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate};
 use rustix::process::Signal;
+use serde_json::Value;
 
 use super::node_failure::wait_until_rejoined;
 use super::out_of_memory::fill_with_retry;
@@ -55,6 +56,30 @@ fn pages_read(cluster: &Cluster, node: usize) -> u64 {
 fn spill_file(cluster: &Cluster, node: usize, dir: &str) -> PathBuf {
     let mut files = fs::read_dir(cluster.proc_dir(node).join("fd")).unwrap().map(|file| file.unwrap().path());
     files.find(|file| file.read_link().is_ok_and(|target| target.starts_with(dir))).unwrap()
+}
+
+/// Corrupts every block in the spill file of a node.
+fn corrupt_spill_file(cluster: &Cluster, node: usize, dir: &str) {
+    let spill = File::options().write(true).open(spill_file(cluster, node, dir)).unwrap();
+    for block in (0..spill.metadata().unwrap().len()).step_by(PAGE) {
+        spill.write_all_at(b"wrong", block + 77).unwrap();
+    }
+    spill.sync_all().unwrap();
+}
+
+/// Returns the exit code of `scifs check`, and the damaged files.
+fn damaged_files(cluster: &Cluster, node: usize) -> (Option<i32>, Vec<Value>) {
+    let output = cluster.command("check", node, &["--json"]);
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    (output.status.code(), report["damaged_files"].as_array().unwrap().clone())
+}
+
+/// Starts two nodes with a synced file that exceeds their memory, and corrupts the spill file of the first.
+fn replicas_with_a_corrupt_disk(dir: &str, pages: usize) -> Cluster {
+    let cluster = start(2, dir, "replicas=2");
+    create(&cluster, 0, "file", pages).run("fsync file");
+    corrupt_spill_file(&cluster, 0, dir);
+    cluster
 }
 
 fn sort(sandbox: &Sandbox, mountpoint: &str, mib: usize) {
@@ -192,8 +217,75 @@ fn damaged_blocks_give_errors_until_their_pages_are_overwritten() {
         }
     }
     assert_eq!(process.try_run("check file 8 2000 1"), value(2000));
+    // Both nodes now have poisoned copies of the first pages, which must be listed once.
+    let (code, files) = damaged_files(&cluster, 1);
+    assert_eq!((code, files.len()), (Some(32), 1));
+    assert_eq!(files[0]["ranges"][0], serde_json::json!({ "offset": 0, "length": 8 * PAGE }));
     assert_eq!(process.try_run(&format!("fill file 0 {pages} 2")), value(pages));
     check(&cluster, 1, "file", pages, 2);
+    assert_eq!(damaged_files(&cluster, 0), (Some(0), Vec::new()));
+}
+
+#[test]
+fn check_lists_damaged_blocks_that_no_program_has_read() {
+    let sandbox = Sandbox::new("spill-scrub");
+    let dir = sandbox.mkdir("spill");
+    let mut cluster = start(1, &dir, "");
+    drop(create(&cluster, 0, "file", 2 * NODE_PAGES));
+    assert_eq!(damaged_files(&cluster, 0), (Some(0), Vec::new()));
+    // The first page was the coldest.
+    File::options()
+        .write(true)
+        .open(spill_file(&cluster, 0, &dir))
+        .unwrap()
+        .write_all_at(b"wrong", 77)
+        .unwrap();
+    cluster.add();
+    let (code, files) = damaged_files(&cluster, 1);
+    assert_eq!((code, files.len()), (Some(32), 1));
+    assert_eq!(files[0]["unavailable_pages"], 1);
+    let page = files[0]["ranges"][0]["offset"].as_u64().unwrap() as usize / PAGE;
+    assert_eq!(open(&cluster, 1, "file").try_run(&format!("pread file {page}")), EIO);
+}
+
+#[test]
+fn damaged_blocks_are_repaired_from_a_replica_when_they_are_used() {
+    let sandbox = Sandbox::new("spill-repair");
+    let pages = 2 * NODE_PAGES;
+    let cluster = replicas_with_a_corrupt_disk(&sandbox.mkdir("spill"), pages);
+    // A write turns the replica into a backup before it needs the damaged block.
+    let mut process = open(&cluster, 0, "file");
+    process.run("share file 256");
+    for _ in 0..2 {
+        assert_eq!(process.try_run("invert file 256 0"), value(256));
+    }
+    check(&cluster, 0, "file", pages, 1);
+    assert!(cluster.counter(0, "scifs_spill_pages_repaired_total") > NODE_PAGES as u64);
+}
+
+#[test]
+fn check_repairs_damaged_blocks_from_a_replica() {
+    let sandbox = Sandbox::new("spill-repair-check");
+    let pages = 2 * NODE_PAGES;
+    let dir = sandbox.mkdir("spill");
+    let cluster = replicas_with_a_corrupt_disk(&dir, pages);
+    assert_eq!(damaged_files(&cluster, 1), (Some(0), Vec::new()));
+    // Only the repaired blocks can supply these pages now.
+    corrupt_spill_file(&cluster, 1, &dir);
+    check(&cluster, 1, "file", pages, 1);
+}
+
+#[test]
+fn a_checkpoint_repairs_damaged_blocks_from_a_replica() {
+    let sandbox = Sandbox::new("spill-repair-cut");
+    let pages = 2 * NODE_PAGES;
+    let cluster = replicas_with_a_corrupt_disk(&sandbox.mkdir("spill"), pages);
+    let image = sandbox.path("image");
+    let output = cluster.command("checkpoint", 0, &[&image]);
+    assert!(output.status.success(), "{output:?}");
+    let restored = sandbox.mount("restored", "");
+    sandbox.ok(&["restore", &image, &restored]);
+    assert!(fs::read(format!("{restored}/file")).unwrap() == fs::read(cluster.path(1, "file")).unwrap());
 }
 
 #[test]

@@ -50,6 +50,7 @@ pub struct SpillFile {
     pages_read: Counter,
     write_errors: Counter,
     read_errors: Counter,
+    pages_repaired: Counter,
 }
 
 #[derive(Default)]
@@ -72,7 +73,7 @@ struct Slots {
 pub struct SpillBlock {
     file: Arc<SpillFile>,
     slot: u32,
-    checksum: u32,
+    checksum: u64,
 }
 
 /// Zeroed pages that are aligned for `O_DIRECT`.
@@ -107,6 +108,10 @@ impl SpillFile {
             read_errors: counter(
                 "scifs_spill_read_errors_total",
                 "Spilled pages found unreadable or corrupt.",
+            ),
+            pages_repaired: counter(
+                "scifs_spill_pages_repaired_total",
+                "Damaged pages that had an intact copy.",
             ),
         });
         let gauge = |name, help, part: fn(SpillStatus) -> u64| {
@@ -147,7 +152,11 @@ impl SpillFile {
             }
             self.slots.lock().is_failing = false;
             blocks.extend(run.zip(pages).map(|(slot, page)| {
-                Arc::new(SpillBlock { file: Arc::clone(self), slot: slot as u32, checksum: checksum(page) })
+                Arc::new(SpillBlock {
+                    file: Arc::clone(self),
+                    slot: slot as u32,
+                    checksum: SpillBlock::checksum_of(page),
+                })
             }));
             rest = later;
         }
@@ -256,7 +265,7 @@ impl SpillBlock {
                     if is_read { Ok(()) } else { read(block, page) }.and_then(|()| block.verify(page));
                 if let Err(error) = &result {
                     spill.read_errors.increment();
-                    tracing::error!(%error, slot = block.slot, "lost a spilled page; check the disk");
+                    tracing::error!(%error, slot = block.slot, "a spilled page is damaged; check the disk");
                 }
                 intact.push(result.is_ok());
             }
@@ -266,8 +275,32 @@ impl SpillBlock {
         (buffer, intact)
     }
 
+    /// Returns the checksum of the page as it was written. It identifies an intact copy.
+    pub fn checksum(&self) -> u64 {
+        self.checksum
+    }
+
+    pub fn checksum_of(page: &[u8]) -> u64 {
+        XxHash3_64::oneshot(page)
+    }
+
+    /// Overwrites a damaged block with a copy that has its checksum. Blocks.
+    pub fn repair(&self, page: &[u8; PAGE_BYTES]) {
+        self.file.pages_repaired.increment();
+        let mut buffer = SpillBuffer::new(1);
+        buffer.pages()[0] = *page;
+        if let Err(error) = self.file.write_run(self.slot.into(), &buffer.pages()[0]) {
+            self.file.write_errors.increment();
+            tracing::error!(%error, slot = self.slot, "failed to rewrite a damaged page; replace the disk");
+        }
+    }
+
     fn verify(&self, page: &[u8]) -> io::Result<()> {
-        if checksum(page) == self.checksum { Ok(()) } else { Err(io::Error::other("checksum mismatch")) }
+        if Self::checksum_of(page) == self.checksum {
+            Ok(())
+        } else {
+            Err(io::Error::other("checksum mismatch"))
+        }
     }
 }
 
@@ -290,8 +323,4 @@ fn take_run(set: &mut ResidentSet, pages: u64) -> Option<Range<u64>> {
     let run = set.next_run(0..SLOTS_MAX).map(|run| run.start..run.end.min(run.start + pages))?;
     set.remove(run.clone());
     Some(run)
-}
-
-fn checksum(page: &[u8]) -> u32 {
-    XxHash3_64::oneshot(page) as u32
 }

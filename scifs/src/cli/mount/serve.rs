@@ -12,7 +12,7 @@ use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::monitor::Monitor;
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, Mount, ResizeError};
+use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, MemberScrub, Mount, ResizeError};
 use crate::namespace::replicas::ReplicationTotals;
 use scios::node::Node;
 
@@ -26,6 +26,10 @@ impl RunningNode for Mount {
 
     fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
         Mount::damage(self, detail)
+    }
+
+    fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
+        Mount::scrub(self, start)
     }
 
     fn hot(&self, reset: bool) -> Option<HotReport> {

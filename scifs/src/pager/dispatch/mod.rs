@@ -6,6 +6,8 @@ mod cache_revoker;
 mod flusher;
 mod process_revoker;
 mod protect;
+mod repair;
+mod scrub;
 mod spill;
 mod timers;
 
@@ -20,6 +22,7 @@ pub(super) use self::admission::Admission;
 pub(super) use self::background::BackgroundThread;
 pub(super) use self::cache_revoker::CacheRevoker;
 pub(super) use self::process_revoker::ProcessRevoker;
+use self::scrub::Scrubs;
 use self::timers::Timers;
 use crate::coherence::{Input, MapperId, Mode, PageId, SegmentId};
 use crate::pager::file::{File, Run, coalesce, inode_of, pages_of, segments};
@@ -49,6 +52,9 @@ pub(super) struct Dispatcher {
     flush_thread: BackgroundThread,
     /// Reads spilled pages.
     load_thread: BackgroundThread,
+    /// Scrubs the spill file, and waits for other members to supply copies of damaged pages.
+    repair_thread: BackgroundThread,
+    scrubs: Scrubs,
 }
 
 impl Dispatcher {
@@ -81,6 +87,8 @@ impl Dispatcher {
                 recovery_thread: BackgroundThread::start("recovery"),
                 flush_thread: BackgroundThread::start("flusher"),
                 load_thread: BackgroundThread::start("spill-reads"),
+                repair_thread: BackgroundThread::start("spill-repairs"),
+                scrubs: Scrubs::default(),
             }
         })
     }
@@ -284,6 +292,7 @@ impl Dispatcher {
         self.recovery_thread.stop();
         self.flush_thread.stop();
         self.load_thread.stop();
+        self.repair_thread.stop();
     }
 }
 

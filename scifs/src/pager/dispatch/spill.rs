@@ -47,9 +47,30 @@ impl Dispatcher {
         self.admission.wait_until_not_overdrawn();
         let blocks: Vec<&SpillBlock> = pages.iter().map(|(_, block)| &**block).collect();
         let (mut buffer, intact) = SpillBlock::read_all(&blocks);
+        let mut damaged = Vec::new();
         self.with_shard(shard_of(pages[0].0), |shard| {
             for (((page, block), bytes), is_intact) in pages.iter().zip(buffer.pages()).zip(intact) {
-                shard.finish_load(*page, block, is_intact.then_some(bytes.as_slice()));
+                if is_intact {
+                    shard.finish_load(*page, block, Some(bytes));
+                } else {
+                    damaged.push((*page, Arc::clone(block)));
+                }
+            }
+            shard.apply_follow_ups();
+        });
+        if !damaged.is_empty() {
+            let this = Arc::clone(self);
+            self.repair_thread.execute(move || this.load_damaged(&damaged));
+        }
+    }
+
+    fn load_damaged(self: &Arc<Self>, pages: &[(PageId, Arc<SpillBlock>)]) {
+        // If the membership has ended, the pages stay on the disk, and the next one tries again.
+        let Some(copies) = self.repair(pages) else { return };
+        self.admission.wait_until_not_overdrawn();
+        self.with_shard(shard_of(pages[0].0), |shard| {
+            for ((page, block), copy) in pages.iter().zip(&copies) {
+                shard.finish_load(*page, block, copy.as_ref().map(|copy| copy.as_slice()));
             }
             shard.apply_follow_ups();
         });

@@ -4,6 +4,7 @@
 //! Accesses fail with EIO or SIGBUS until the page is completely overwritten or truncated away.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -24,6 +25,10 @@ impl PoisonedPages {
 
     pub(super) fn contains(&self, page: PageId) -> bool {
         !self.is_empty() && self.pages.lock().contains(&page)
+    }
+
+    pub(super) fn first_in(&self, range: RangeInclusive<PageId>) -> Option<PageId> {
+        self.pages.lock().range(range).next().copied()
     }
 
     pub(super) fn insert(&self, page: PageId) {

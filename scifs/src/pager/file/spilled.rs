@@ -3,13 +3,14 @@
 //! A frame of such a page, which a request may have reserved, does not have its contents.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use scios::memory::SpillBlock;
 
-use super::layout::generation_of;
+use super::layout::{generation_of, segment};
 use crate::coherence::PageId;
 use crate::namespace::Layout;
 
@@ -24,12 +25,26 @@ pub(in crate::pager) struct SpilledPages {
 }
 
 impl SpilledPages {
-    pub(super) fn count(&self) -> usize {
+    pub(in crate::pager) fn count(&self) -> usize {
         self.count.load(Ordering::Acquire)
     }
 
     pub(in crate::pager) fn get(&self, page: PageId) -> Option<Arc<SpillBlock>> {
         (self.count() > 0).then(|| self.blocks.lock().get(&key(page)).cloned()).flatten()
+    }
+
+    /// Returns up to `count` pages that follow `previous`, or the first ones. `inode` is that of this file.
+    pub(in crate::pager) fn after(
+        &self,
+        inode: u64,
+        previous: Option<PageId>,
+        count: usize,
+    ) -> Vec<(PageId, Arc<SpillBlock>)> {
+        let start = previous.map_or(Bound::Unbounded, |page| Bound::Excluded(key(page)));
+        let entry = |(&(index, generation), block)| {
+            (PageId { segment: segment(inode, generation), index }, Arc::clone(block))
+        };
+        self.blocks.lock().range((start, Bound::Unbounded)).take(count).map(entry).collect()
     }
 
     pub(in crate::pager) fn insert(&self, page: PageId, block: Arc<SpillBlock>) {

@@ -470,6 +470,11 @@ impl File {
         !self.poisoned.is_empty()
     }
 
+    /// Returns the first poisoned page in a non-empty range. It may have left this node since.
+    pub(in crate::pager) fn first_poisoned_in(&self, range: RangeInclusive<PageId>) -> Option<PageId> {
+        self.poisoned.first_in(range)
+    }
+
     /// Makes accesses to a page fail, unless it is stale.
     pub(in crate::pager) fn poison(&self, page: PageId) {
         if self.is_current(page) {

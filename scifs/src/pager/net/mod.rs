@@ -2,6 +2,7 @@
 
 mod link;
 mod peers;
+pub(super) mod repair;
 pub(super) mod wire;
 
 pub(super) use link::OutgoingMessage;

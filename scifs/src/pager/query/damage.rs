@@ -1,4 +1,4 @@
-//! Finds the parts of files that cannot be read because no member has their pages.
+//! Finds the parts of files that cannot be read because their pages are lost or poisoned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,11 +52,12 @@ pub(crate) fn damage(
     let mut ranges: Vec<_> = scan.all(Filter::Unavailable, &live).into_iter().filter_map(in_bytes).collect();
     ranges.sort_unstable();
     ranges.dedup_by(|(inode, start, end), (previous_inode, _, previous_end)| {
-        let adjacent = inode == previous_inode && start == previous_end;
-        if adjacent {
-            *previous_end = *end;
+        // Several members may have poisoned copies of a page.
+        let touches = inode == previous_inode && start <= previous_end;
+        if touches {
+            *previous_end = (*previous_end).max(*end);
         }
-        adjacent
+        touches
     });
     Damage { ranges, silent: scan.silent().to_vec() }
 }

@@ -2,19 +2,21 @@
 
 use std::iter::successors;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use scios::NodeId;
 use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
 
 use crate::coherence::{Engine, Holders, PageId, SegmentId};
+use crate::pager::file::{File, inode_of};
 use crate::pager::limits::{QUERY_RETRY_DELAY, SCAN_PAGES_MAX, SCAN_RANGES_MAX, SCAN_RUNS_MAX, SHARDS};
 use crate::pager::net::Peers;
 use crate::pager::shard::{Shards, shard_of};
 
 pub(super) type Pages = RangeInclusive<PageId>;
 
-/// `Filter::Data` makes two passes over each shard.
+/// A filter makes at most two passes over each shard.
 const REPLY_RUNS_MAX: usize = 2 * SHARDS * SCAN_RUNS_MAX;
 
 const LAST_PAGE: PageId = PageId { segment: SegmentId(u64::MAX), index: u32::MAX };
@@ -24,6 +26,7 @@ const LAST_PAGE: PageId = PageId { segment: SegmentId(u64::MAX), index: u32::MAX
 pub(super) enum Filter {
     /// Pages that are not known to be holes, which includes the unavailable ones.
     Data = 0,
+    /// Pages that are lost, or of which the member holds a poisoned copy.
     Unavailable = 1,
     /// At least one unavailable page of each segment that has any.
     DamagedSegments = 2,
@@ -31,7 +34,7 @@ pub(super) enum Filter {
     Written = 3,
 }
 
-/// Asks a member for the matching pages whose home it is.
+/// Asks a member for the matching pages whose home it is, or which it has poisoned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DirectoryQuery {
     filter: Filter,
@@ -136,8 +139,30 @@ impl DirectoryQuery {
             };
             shards.inspect(index, scan).flatten().is_some()
         });
+        if matches!(self.filter, Filter::Unavailable | Filter::DamagedSegments) {
+            let mut files = shards.files().all();
+            files.retain(|file| file.has_poisoned_pages());
+            files.sort_unstable_by_key(|file| file.inode());
+            reply.add(self.ranges.iter().flat_map(|range| poisoned_copies(shards, &files, range)));
+        }
         reply
     }
+}
+
+/// Iterates over the poisoned pages of which this node has a valid copy. `files` must be in ascending order.
+fn poisoned_copies(shards: &Shards, files: &[Arc<File>], range: &Pages) -> impl Iterator<Item = PageId> {
+    let last = *range.end();
+    let from = files.partition_point(|file| file.inode() < inode_of(*range.start()));
+    let files = files[from..].iter().take_while(move |file| file.inode() <= inode_of(last));
+    let poisoned = files.flat_map(move |file| {
+        successors(file.first_poisoned_in(range.clone()), move |page| {
+            file.first_poisoned_in(next_page(*page).filter(|next| *next <= last)?..=last)
+        })
+    });
+    poisoned.filter(|page| {
+        let is_valid = |engine: &Engine| engine.page(*page).is_some_and(|view| view.state.has_frame());
+        shards.inspect(shard_of(*page), is_valid) == Some(true)
+    })
 }
 
 impl DirectoryReply {

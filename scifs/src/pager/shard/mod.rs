@@ -239,6 +239,10 @@ impl Shards {
         }
     }
 
+    pub(super) fn files(&self) -> &FileTable {
+        &self.env.files
+    }
+
     pub(super) fn releases(&self) -> &Releases {
         &self.env.releases
     }

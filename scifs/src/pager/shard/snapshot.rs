@@ -17,6 +17,7 @@ use crate::pager::error::SnapshotError;
 use crate::pager::file::{Extent, PageMask, PageSet, inode_of, segments};
 use crate::pager::limits::SNAPSHOT_BASES_MAX;
 use crate::pager::memory::watermarks;
+use crate::pager::net::repair::PageBytes;
 
 /// Identifies a snapshot, by the member that requested it and a number of that member's choice.
 pub(crate) type SnapshotId = (NodeId, u64);
@@ -63,16 +64,29 @@ impl<'a> Batch<'a> {
         self.spilled.push((page, block, into));
     }
 
-    /// Reads the spilled pages, and returns all pages. The caller must hold no shard lock.
-    pub(crate) fn finish(self) -> Result<Vec<(Extent, PageMask)>, SnapshotError> {
+    /// Reads the spilled pages, and returns all pages. `repair` supplies the contents of damaged blocks. The
+    /// caller must hold no shard lock.
+    pub(crate) fn finish(
+        self,
+        repair: impl FnOnce(&[(PageId, Arc<SpillBlock>)]) -> Option<Vec<Option<PageBytes>>>,
+    ) -> Result<Vec<(Extent, PageMask)>, SnapshotError> {
         let blocks: Vec<&SpillBlock> = self.spilled.iter().map(|(_, block, _)| &**block).collect();
         let (mut buffer, intact) = SpillBlock::read_all(&blocks);
-        for (((page, _, into), bytes), is_intact) in self.spilled.into_iter().zip(buffer.pages()).zip(intact)
+        let mut damaged = Vec::new();
+        let mut gaps = Vec::new();
+        for (((page, block, into), bytes), is_intact) in
+            self.spilled.into_iter().zip(buffer.pages()).zip(intact)
         {
-            if !is_intact {
-                return Err(SnapshotError::Poisoned(inode_of(page)));
+            if is_intact {
+                into.copy_from_slice(bytes);
+            } else {
+                damaged.push((page, block));
+                gaps.push(into);
             }
-            into.copy_from_slice(bytes);
+        }
+        let copies = repair(&damaged).ok_or(SnapshotError::MembershipEnded)?;
+        for (((page, _), into), copy) in damaged.iter().zip(gaps).zip(copies) {
+            into.copy_from_slice(&*copy.ok_or(SnapshotError::Poisoned(inode_of(*page)))?);
         }
         Ok(self.pages)
     }

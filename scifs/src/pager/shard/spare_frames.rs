@@ -26,6 +26,10 @@ impl SpareFrames {
         self.latest.keys().copied()
     }
 
+    pub(super) fn contains(&self, page: PageId) -> bool {
+        self.latest.contains_key(&page)
+    }
+
     pub(super) fn push(&mut self, page: PageId) {
         self.sequence += 1;
         self.queue.push_back((self.sequence, page));

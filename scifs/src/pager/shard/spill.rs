@@ -14,7 +14,7 @@ use crate::pager::file::{File, Run, coalesce};
 
 impl ShardContext<'_> {
     /// Returns the block that has the page's contents, if its frame does not.
-    fn block(&mut self, page: PageId) -> Option<Arc<SpillBlock>> {
+    pub(crate) fn block(&mut self, page: PageId) -> Option<Arc<SpillBlock>> {
         self.existing_file(page)?.spilled().get(page)
     }
 
@@ -107,6 +107,32 @@ impl ShardContext<'_> {
             None => {}
         }
         self.queue_release(page, MapperId::DISK, None);
+    }
+
+    /// Poisons a page whose block cannot be repaired, unless the page has left that block meanwhile.
+    pub(crate) fn poison_spilled(&mut self, page: PageId, block: &Arc<SpillBlock>) {
+        if self.block(page).is_some_and(|current| Arc::ptr_eq(&current, block))
+            && let Some(file) = self.existing_file(page)
+        {
+            file.poison(page);
+        }
+    }
+
+    /// Copies whatever this node has in memory of a page, without any permission. The bytes may be outdated
+    /// or torn, so only a checksum can tell what they are worth. Returns false if there are none.
+    pub(crate) fn peek(&mut self, page: PageId, into: &mut [u8; PAGE_BYTES]) -> bool {
+        if let Some(staged) = self.shard.staging.get(page) {
+            return staged.read_to(into).is_ok();
+        }
+        // The write that finds a block damaged may already have invalidated this copy.
+        let view = self.engine().and_then(|engine| engine.page(page));
+        let has_frame = view.is_some_and(|view| view.state.has_frame() || view.is_retained)
+            || self.shard.spare.contains(page);
+        has_frame
+            && self.existing_file(page).is_some_and(|file| {
+                file.memory().is_resident(page.index.into())
+                    && file.with_frame(page, |frame| frame.read_to(into)).is_some()
+            })
     }
 
     /// Prepares for the effects that change a retained copy, for which the engine revokes no mapper.
