@@ -241,6 +241,10 @@ pub const FAILURE_TIMEOUT_MS_MAX: u64 = 600_000;
 
 /// Maximum number of `join=` addresses.
 pub const JOIN_ADDRESSES_MAX: usize = 64;
+/// Maximum number of nodes that a starting node asks for their cluster: listed, dead and remembered ones.
+pub const SEEDS_MAX: usize = 2 * JOIN_ADDRESSES_MAX + MEMBERS_MAX;
+/// Maximum number of socket addresses by which nodes recognize one host name.
+pub const RESOLVED_ADDRESSES_MAX: usize = 16;
 
 /// Maximum size of a configuration file.
 pub const CONFIG_BYTES_MAX: u64 = 1 << 20;

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use scios::limits::PAGE_BYTES;
 use thiserror::Error;
 
-use super::image::{Catalog, Image, ImageError, Page, Progress};
+use super::image::{Catalog, Image, ImageError, Page, Progress, XATTR_ANCESTRY};
 use super::source::PageRange;
 use crate::fuse::Backend;
 use crate::namespace::{
@@ -62,9 +62,6 @@ pub enum RestoreError {
     #[error("it was cancelled")]
     Cancelled,
 }
-
-/// An attribute of the root directory that describes the running cluster, and so is not restored.
-pub const XATTR_ORIGIN: &[u8] = b"trusted.scifs.origin";
 
 /// Restores an image, while other threads observe or cancel it.
 #[derive(Debug)]
@@ -421,7 +418,8 @@ impl<'a> Restore<'a> {
         let is_set = |name: &[u8]| {
             attr.kind == Kind::File && (name == XATTR_CONSISTENCY || name == XATTR_REPLICAS && !is_deferred)
         };
-        for (name, value) in xattrs.iter().filter(|(name, _)| !is_set(name) && name != XATTR_ORIGIN).cloned()
+        for (name, value) in
+            xattrs.iter().filter(|(name, _)| !is_set(name) && name != XATTR_ANCESTRY).cloned()
         {
             self.commit(
                 position,

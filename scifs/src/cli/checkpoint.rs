@@ -94,7 +94,7 @@ pub(super) fn checkpoint(args: &CheckpointArgs) -> Result<(), CliError> {
     if directory.is_some_and(|directory| matches!(mounts::containing(&directory), Ok(Some(_)))) {
         return Err(CheckpointError::Volatile(args.image.clone()).into());
     }
-    let options = WriteOptions { full: args.full, keep_foreign: false };
+    let options = WriteOptions { full: args.full, keep_unrelated: false };
     let summary =
         with_bar("writing", |on_progress| image::write(&source, &args.image, options, on_progress))?;
     let seconds = start.elapsed().as_secs_f64();

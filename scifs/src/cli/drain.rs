@@ -103,7 +103,7 @@ impl Drain {
         let reply = query::request_socket(&self.socket, &format!("drain {}", json!((self.number, step))));
         if let Some(outcome) = self.exit.as_ref().and_then(|exit| exit.wait(POLL_INTERVAL)) {
             return Ok(match serde_json::from_value(outcome) {
-                Ok(LeaveOutcome::Graceful | LeaveOutcome::TimedOut) => DrainState::Left,
+                Ok(LeaveOutcome::Graceful | LeaveOutcome::Ended | LeaveOutcome::TimedOut) => DrainState::Left,
                 _ => DrainState::Failed,
             });
         }

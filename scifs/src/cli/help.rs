@@ -60,8 +60,11 @@ Node options (-o):
   name=NAME             node name (default: the host name plus four hex digits)
   listen=HOST:PORT      listen address (default: port 7000 on the address that routes to the
                         join= members, or on 127.0.0.1)
-  join=HOST:PORT        member to join; may be repeated. All nodes can share one list: the
-                        first node in it creates the cluster if no other responds
+  join=HOST:PORT        member to join; may be repeated. All nodes can share one list: they
+                        create the cluster once all of them have answered that they are in none
+  found_without=HOST:PORT
+                        create the cluster without an answer from this dead machine; may be
+                        repeated. If it is only unreachable, there may be two clusters
   fabric=tcp|verbs      transport (default: tcp); verbs needs rdma-core and an RDMA NIC or
                         soft-RoCE; verbs-send is verbs without one-sided RDMA
   memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)

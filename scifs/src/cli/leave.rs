@@ -91,13 +91,14 @@ impl LocalNode {
         force: bool,
         trigger: impl FnOnce() -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        self.start_and_follow(force, || {
+        let outcome = self.start_and_follow(force, || {
             if force {
                 // In this order, a failed unmount does not affect a later departure.
                 return trigger().and_then(|()| self.request("leave-force").map(drop));
             }
             self.check().and_then(|()| trigger())
-        })
+        });
+        outcome.map(drop)
     }
 
     /// Starts the node's departure with `start` and waits for the result.
@@ -105,7 +106,7 @@ impl LocalNode {
         &self,
         force: bool,
         start: impl FnOnce() -> Result<(), CliError>,
-    ) -> Result<(), CliError> {
+    ) -> Result<LeaveOutcome, CliError> {
         // Requests also fail if the node has left in the meantime.
         if let Err(error) = start() {
             return self.exit.wait(POLL_INTERVAL).map_or(Err(error), |outcome| self.on_exit(outcome));
@@ -131,7 +132,7 @@ impl LocalNode {
     }
 
     /// Shows the progress until the node exits or, unless `force` is set, needs the operator's help.
-    pub(super) fn follow(&self, force: bool) -> Result<(), CliError> {
+    pub(super) fn follow(&self, force: bool) -> Result<LeaveOutcome, CliError> {
         let (mut last_active, node) = (Instant::now(), self.label.clone());
         loop {
             let reply = self.request("leave-progress");
@@ -153,13 +154,15 @@ impl LocalNode {
         }
     }
 
-    fn on_exit(&self, outcome: Value) -> Result<(), CliError> {
+    fn on_exit(&self, outcome: Value) -> Result<LeaveOutcome, CliError> {
         self.bar.finish_and_clear();
         if let Some(process) = self.process {
             process.wait(IDLE_TIMEOUT);
         }
-        match serde_json::from_value(outcome).map_err(|_| LeaveError::Died { node: self.label.clone() })? {
-            LeaveOutcome::Graceful => {}
+        let outcome =
+            serde_json::from_value(outcome).map_err(|_| LeaveError::Died { node: self.label.clone() })?;
+        match outcome {
+            LeaveOutcome::Graceful | LeaveOutcome::Ended => {}
             LeaveOutcome::TimedOut => return Err(CliError::LeaveTimeout),
             LeaveOutcome::Forced { lost_bytes } => {
                 eprintln!(
@@ -169,7 +172,7 @@ impl LocalNode {
                 );
             }
         }
-        Ok(())
+        Ok(outcome)
     }
 }
 

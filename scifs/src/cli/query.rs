@@ -85,10 +85,11 @@ pub(super) fn resolve_socket(node: &str) -> Result<PathBuf, CliError> {
     }
 }
 
-/// Finds the socket of a node that was unmounted from `mountpoint` and has not left yet.
+/// Finds the socket of a node that has not mounted `mountpoint` yet, or was unmounted and has not left yet.
 pub(super) fn unmounted_node(mountpoint: &Path) -> Option<PathBuf> {
     mounts::sockets_for(mountpoint).into_iter().find(|socket| {
-        request_socket(&socket.to_string_lossy(), "leave-progress").is_ok_and(|progress| !progress.is_null())
+        // A starting node answers every request with an error.
+        control::request(&socket.to_string_lossy(), "leave-progress").is_ok_and(|reply| !reply.is_null())
     })
 }
 

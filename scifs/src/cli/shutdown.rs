@@ -10,14 +10,14 @@ use super::leave::LocalNode;
 use super::process::Process;
 use super::report::count;
 use super::{CliError, CommandError, print, query};
-use crate::daemon::{Blocker, ShutdownReport, ShutdownStep, checkpoint_members, control};
+use crate::daemon::{Blocker, LeaveOutcome, ShutdownReport, ShutdownStep, checkpoint_members, control};
 use crate::exit::Exit;
 
 /// Stop all nodes of a cluster, after saving its files on the nodes with state=
 ///
 /// Every node with state=DIR first writes a checkpoint. If that fails or a member does not respond, the
 /// cluster keeps running. Otherwise all nodes unmount, the checkpoints are brought up to date, and the nodes
-/// exit. Programs that still have files open after five seconds get errors.
+/// exit. The command returns when all have stopped, and no node can join meanwhile. Programs that still have files open after five seconds get errors.
 ///
 /// If no node has state=, ALL FILES ARE DISCARDED; save them first with scifs checkpoint.
 ///
@@ -40,6 +40,11 @@ enum ShutdownError {
     Refused(Blocker),
     #[error("process {0} of the cluster is still running; see: scifs status")]
     StillRunning(u32),
+    #[error(
+        "the local node has left, but the cluster continues, because a node joined before the shutdown could \
+         complete; repeat scifs shutdown on that node"
+    )]
+    Continues,
 }
 
 impl CommandError for ShutdownError {
@@ -62,7 +67,10 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     };
     let report = with_bar("writing a checkpoint", |on_progress| checkpoint_members(run, on_progress));
     let (report, processes) = (report?, local_processes(node.request("status")?["cluster"].as_str()));
-    node.start_and_follow(false, || run(ShutdownStep::Stop(report.newest)).map(drop))?;
+    let outcome = node.start_and_follow(false, || run(ShutdownStep::Stop(report.newest)).map(drop))?;
+    if outcome != LeaveOutcome::Ended {
+        return Err(ShutdownError::Continues.into());
+    }
     if let Some(process) = processes.into_iter().find(|process| !process.wait(EXIT_TIMEOUT)) {
         return Err(ShutdownError::StillRunning(process.pid()).into());
     }

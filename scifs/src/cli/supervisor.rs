@@ -19,7 +19,7 @@ use crate::daemon::control::{self, Server};
 use crate::daemon::http::HttpServer;
 use crate::daemon::monitor::Monitor;
 use crate::daemon::{
-    DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome, MemberScrub, ResizeError,
+    DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome, MemberScrub, ResizeError, Startup,
 };
 use crate::exit::Exit;
 use crate::namespace::replicas::ReplicationTotals;
@@ -27,7 +27,7 @@ use crate::options::{HostPort, Options, Size};
 use scios::auth::Secret;
 use scios::limits::PAGE_BYTES;
 use scios::memory::MachineMemory;
-use scios::node::{Node, NodeConfig};
+use scios::node::{FoundingConfig, Node, NodeConfig};
 
 /// A running node, with or without a mount.
 pub(super) trait RunningNode: Send + Sync {
@@ -60,11 +60,11 @@ pub(super) struct Supervisor {
 impl Supervisor {
     /// Installs signal handlers and binds the control socket, which reserves the node name on this host. Call
     /// this before starting the node.
-    pub(super) fn start(name: &str) -> Result<Self, CliError> {
+    pub(super) fn start(name: &str, startup: &Arc<Startup>) -> Result<Self, CliError> {
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP]).map_err(CliError::Signals)?;
         let (stop, stopped) = unbounded();
         let running = NodeSlot::default();
-        let request_handler = request_handler(Arc::clone(&running), stop.clone());
+        let request_handler = request_handler(Arc::clone(&running), Arc::clone(startup), stop.clone());
         let server = Server::start(name, request_handler)?;
         let handle = signals.handle();
         let (slot, sender, path) = (Arc::clone(&running), stop.clone(), server.path().to_path_buf());
@@ -153,10 +153,16 @@ fn handle_signals(mut signals: Signals, running: &NodeSlot, stop: &Sender<StopRe
     }
 }
 
-fn request_handler(running: NodeSlot, stop: Sender<StopReason>) -> Arc<control::Handler> {
+fn request_handler(
+    running: NodeSlot,
+    startup: Arc<Startup>,
+    stop: Sender<StopReason>,
+) -> Arc<control::Handler> {
     Arc::new(move |request, user| {
         let Some(running) = running.get() else {
-            return Some(json!({ "error": "still starting; try again shortly" }));
+            let reason = startup.message().unwrap_or_else(|| "try again shortly".into());
+            let starting = json!({ "address": startup.address() });
+            return Some(json!({ "error": format!("still starting; {reason}"), "starting": starting }));
         };
         let running = running.upgrade()?;
         Some(match request {
@@ -249,6 +255,10 @@ pub(super) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
         name: options.name.clone().unwrap_or_else(default_name),
         listen: options.listen.as_ref().map(ToString::to_string),
         join: options.join.iter().map(ToString::to_string).collect(),
+        founding: FoundingConfig {
+            dead: options.found_without.iter().map(ToString::to_string).collect(),
+            ..FoundingConfig::default()
+        },
         fabric: options.fabric,
         memory_bytes: options.memory_bytes,
         secret: Some(secret),

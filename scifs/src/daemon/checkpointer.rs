@@ -7,8 +7,10 @@ use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
 use super::state_dir::{StateDir, StateError};
-use crate::checkpoint::image::{self, ImageError, Progress, Summary, WriteOptions};
-use crate::checkpoint::source::Source;
+use crate::checkpoint::cut::ClusterSource;
+use crate::checkpoint::image::{self, Ancestry, ImageError, Progress, Summary, WriteOptions};
+use crate::checkpoint::source::{Cut, CutError, CutId, PageStream, Source};
+use crate::namespace::Command;
 
 /// How often a checkpoint is attempted while another process uses the image.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,6 +36,25 @@ struct State {
     is_stopped: bool,
 }
 
+/// Adds its place in the cluster's history to each cut.
+struct StampingSource(ClusterSource);
+
+impl Source for StampingSource {
+    fn open(&self, base: Option<CutId>) -> Result<(Cut, Box<dyn PageStream>), CutError> {
+        let (mut cut, stream) = self.0.open(base)?;
+        let backend = self.0.backend().ok_or(CutError::Interrupted("this node is rejoining".into()))?;
+        // No other cut can begin until the stream ends, so the index of a command that is committed now orders
+        // the cuts. The index of the tree does not, because stores to mappings leave no trace in the log.
+        let nothing = Command::ReportWrites { member: 0, files: Vec::new() };
+        let applied =
+            backend.namespace.run(&nothing).map_err(|error| CutError::Interrupted(error.to_string()))?;
+        if let Some(root) = cut.tree.first_mut() {
+            Ancestry::stamp(root, &backend.cluster.view(), applied.index);
+        }
+        Ok((cut, stream))
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Checkpointer {
     dir: StateDir,
@@ -45,8 +66,9 @@ impl Checkpointer {
     pub(super) fn start(
         dir: StateDir,
         last: Option<Summary>,
-        source: impl Source + 'static,
+        source: ClusterSource,
     ) -> Result<Arc<Self>, StateError> {
+        let source = StampingSource(source);
         let path = dir.image_path();
         let status = StateStatus { image: path.display().to_string(), last, ..StateStatus::default() };
         let state = Mutex::new(State { status, ..State::default() });
@@ -97,7 +119,7 @@ impl Checkpointer {
     }
 
     fn checkpoint(&self, source: &dyn Source) {
-        let (path, options) = (self.dir.image_path(), WriteOptions { full: false, keep_foreign: true });
+        let (path, options) = (self.dir.image_path(), WriteOptions { full: false, keep_unrelated: true });
         let (start, mut on_progress) =
             (Instant::now(), |progress| self.state.lock().status.progress = Some(progress));
         let result = loop {

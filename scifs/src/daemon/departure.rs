@@ -5,8 +5,10 @@
 //! Nothing moves until everything fits, so a waiting node does not use up the memory of the others.
 //!
 //! Once every member is stopping, the first to get the lock has the final checkpoints written
-//! (`shutdown.rs`). Only then do the members leave without a handover.
+//! (`shutdown.rs`), and closes the cluster to new members for good. Only then do the members leave without a
+//! handover.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -14,7 +16,7 @@ use crossbeam_channel::Sender;
 use indicatif::HumanBytes;
 use parking_lot::{Condvar, Mutex};
 use scios::NodeId;
-use scios::cluster::{Quorum, Standing};
+use scios::cluster::{ClusterPhase, Quorum, Standing, View};
 use scios::node::Node;
 use serde::{Deserialize, Serialize};
 
@@ -108,13 +110,14 @@ pub struct LeaveProgress {
 /// How a node left its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaveOutcome {
+    /// The cluster continues, and has the node's pages.
     Graceful,
+    /// The cluster has ended.
+    Ended,
     /// The pages are safe, but the cluster did not confirm the removal in time.
     TimedOut,
     /// The operator forced the node out before the handover was complete.
-    Forced {
-        lost_bytes: u64,
-    },
+    Forced { lost_bytes: u64 },
 }
 
 #[derive(Debug, Default)]
@@ -129,6 +132,8 @@ struct State {
     /// The members up to this number are shutting down, and so must not receive pages.
     shutdown: Option<u32>,
     shutdown_began: Option<Instant>,
+    /// The members on which `scifs shutdown` is running. They outlast the others, to report their end.
+    coordinators: BTreeSet<NodeId>,
     /// Local requests fail, so no write can be missing from a later checkpoint.
     is_sealed: bool,
     /// The checkpoint that precedes a handover has been attempted.
@@ -142,8 +147,10 @@ struct State {
 /// Where the pages of this node will go.
 enum Plan {
     HandOver(Vec<(NodeId, Capacity)>),
-    /// Every member is stopping, so the data ends with the cluster.
-    EndCluster,
+    /// Every member up to this number is stopping, so the data ends with the cluster unless another has joined.
+    EndCluster {
+        newest: u32,
+    },
 }
 
 /// A node's departure. One thread runs it, while others observe or force it.
@@ -182,7 +189,7 @@ impl Departure {
         match self.backend() {
             Ok(backend) if progress.blocker.is_none() => {
                 progress.total_bytes = backend.pager.usage().handover_bytes;
-                if matches!(self.plan(&backend, requested_at), Ok(Plan::EndCluster)) {
+                if matches!(self.plan(&backend, requested_at), Ok(Plan::EndCluster { .. })) {
                     progress.blocker = Some(Blocker::LastNode);
                 }
             }
@@ -204,14 +211,17 @@ impl Departure {
     }
 
     /// Stops this node as part of a shutdown of the members up to `newest`. Fails while it is starting.
-    pub(super) fn start_shutdown(&self, newest: u32) -> Option<()> {
+    pub(super) fn start_shutdown(&self, newest: u32, coordinator: NodeId) -> Option<()> {
         let (mut state, stop) = (self.state.lock(), self.stop.get()?);
         (state.shutdown, state.is_drain, state.failed_checkpoint) = (Some(newest), false, None);
         state.shutdown_began = Some(Instant::now());
+        state.coordinators.insert(coordinator);
         match &mut state.progress {
             Some(progress) => progress.blocker = None,
             None => stop.send(StopReason::Requested).ok()?,
         }
+        drop(state);
+        self.node.incarnation().cluster().set_phase(ClusterPhase::Stopping, newest);
         Some(())
     }
 
@@ -301,11 +311,11 @@ impl Departure {
                         return Ok(self.finish());
                     }
                 }
-                Plan::EndCluster if self.write_final_checkpoints(&backend)? => {
+                Plan::EndCluster { newest } if self.end_cluster(&backend, newest)? => {
                     tracing::info!("every member is stopping, which ends the cluster");
                     return Ok(self.finish());
                 }
-                Plan::EndCluster => {}
+                Plan::EndCluster { .. } => std::thread::sleep(REMOVAL_POLL_INTERVAL),
             }
         }
     }
@@ -333,43 +343,57 @@ impl Departure {
         true
     }
 
-    /// Saves the files on the members with `state=`. Returns false if a node has joined meanwhile.
-    fn write_final_checkpoints(&self, backend: &Backend) -> Result<bool, Blocker> {
-        if !self.state.lock().is_ending {
-            if let Some((blocker, _)) =
-                self.state.lock().failed_checkpoint.clone().filter(|(_, until)| Instant::now() < *until)
-            {
-                return Err(blocker);
-            }
-            let before = self.run_on_all(ShutdownStep::Status).require_replies()?;
-            if before.states.is_empty() {
-                if let Some(member) = self.hooks.expelled_with_state() {
-                    return Err(Blocker::Unsaved { member });
-                }
-                // A member that has only just joined may not have announced `state=` yet.
-                let began = self.state.lock().shutdown_began;
-                let members = began.map(|began| self.hooks.expelled_since(began)).unwrap_or_default();
-                return if members.is_empty() { Ok(true) } else { Err(Blocker::Unreachable { members }) };
-            }
-            self.seal(backend);
-            let on_progress = |checkpoint| self.update(|progress| progress.checkpoint = Some(checkpoint));
-            let saved = checkpoint_members::<Blocker>(|step| Ok(self.run_on_all(step)), on_progress);
-            self.update(|progress| progress.checkpoint = None);
-            let retry_at = Instant::now() + CHECKPOINT_RETRY_INTERVAL;
-            self.state.lock().failed_checkpoint = saved.clone().err().map(|blocker| (blocker, retry_at));
-            if saved?.newest != before.newest {
+    /// Saves the files and ends the cluster. Returns false if a node has joined after member `newest`.
+    fn end_cluster(&self, backend: &Backend, newest: u32) -> Result<bool, Blocker> {
+        if !self.is_ending() {
+            self.write_final_checkpoints(backend)?;
+        }
+        // The log decides between the end and a join. Nobody discards a page before that.
+        while !self.is_ending() {
+            if backend.cluster.view().newest() > newest {
                 return Ok(false);
             }
+            if !has_quorum(backend) {
+                return Err(Blocker::NoQuorum);
+            }
+            backend.cluster.set_phase(ClusterPhase::Ended, newest);
+            std::thread::sleep(REMOVAL_POLL_INTERVAL);
         }
         self.run_on_all(ShutdownStep::End).require_replies().map(|_| true)
+    }
+
+    /// Saves the files on the members with `state=`.
+    fn write_final_checkpoints(&self, backend: &Backend) -> Result<(), Blocker> {
+        if let Some((blocker, until)) = self.state.lock().failed_checkpoint.clone()
+            && Instant::now() < until
+        {
+            return Err(blocker);
+        }
+        if self.run_on_all(ShutdownStep::Status).require_replies()?.states.is_empty() {
+            if let Some(member) = self.hooks.expelled_with_state() {
+                return Err(Blocker::Unsaved { member });
+            }
+            // A member that has only just joined may not have announced `state=` yet.
+            let began = self.state.lock().shutdown_began;
+            let members = began.map(|began| self.hooks.expelled_since(began)).unwrap_or_default();
+            return if members.is_empty() { Ok(()) } else { Err(Blocker::Unreachable { members }) };
+        }
+        self.seal(backend);
+        let on_progress = |checkpoint| self.update(|progress| progress.checkpoint = Some(checkpoint));
+        let saved = checkpoint_members::<Blocker>(|step| Ok(self.run_on_all(step)), on_progress);
+        self.update(|progress| progress.checkpoint = None);
+        let retry_at = Instant::now() + CHECKPOINT_RETRY_INTERVAL;
+        self.state.lock().failed_checkpoint = saved.clone().err().map(|blocker| (blocker, retry_at));
+        saved.map(drop)
     }
 
     fn plan(&self, backend: &Backend, requested_at: Instant) -> Result<Plan, Blocker> {
         if !has_quorum(backend) {
             return Err(Blocker::NoQuorum);
         }
-        if self.state.lock().is_ending {
-            return Ok(Plan::EndCluster);
+        let view = backend.cluster.view();
+        if self.is_ending() {
+            return Ok(Plan::EndCluster { newest: view.newest() });
         }
         let (mut recipients, mut unreachable) = (Vec::new(), Vec::new());
         for (id, reply) in backend.pager.query_capacity(false) {
@@ -386,7 +410,12 @@ impl Departure {
                 return match self.hooks.expelled_with_state().filter(|_| is_alone) {
                     _ if self.is_drain() => Err(Blocker::LastNode),
                     Some(member) => Err(Blocker::Unsaved { member }),
-                    None => Ok(Plan::EndCluster),
+                    None => {
+                        // The view may already have a member that the pager did not ask.
+                        let asked = recipients.iter().filter_map(|(id, _)| Some(view.member(*id)?.number));
+                        let newest = asked.chain(backend.namespace.member()).max().unwrap_or(0);
+                        Ok(Plan::EndCluster { newest })
+                    }
                 };
             }
         }
@@ -494,7 +523,45 @@ impl Departure {
     }
 
     fn finish(&self) -> LeaveOutcome {
-        if self.node.leave() { LeaveOutcome::Graceful } else { LeaveOutcome::TimedOut }
+        let incarnation = self.node.incarnation();
+        let view = incarnation.cluster().view();
+        let mut have_stopped = true;
+        let is_confirmed = self.node.leave_and_then(|| {
+            self.hooks.roster.save();
+            if self.is_ending() && self.state.lock().coordinators.contains(&incarnation.id()) {
+                have_stopped = self.wait_until_stopped(&view);
+            }
+        });
+        if !is_confirmed || !have_stopped {
+            LeaveOutcome::TimedOut
+        } else if self.is_ending() {
+            LeaveOutcome::Ended
+        } else {
+            LeaveOutcome::Graceful
+        }
+    }
+
+    /// Waits until the members of an ended cluster have closed their connections, which is the last thing that
+    /// they do. Returns false if they make no progress.
+    fn wait_until_stopped(&self, view: &View) -> bool {
+        let coordinators = self.state.lock().coordinators.clone();
+        let mut running: Vec<_> = view.members().filter(|m| !coordinators.contains(&m.id)).collect();
+        let mut last_progress = Instant::now();
+        while !running.is_empty() {
+            if last_progress.elapsed() > self.failover_time() * 2 {
+                let names: Vec<_> = running.iter().map(|member| member.name.as_str()).collect();
+                tracing::error!("the cluster has ended, but {} did not stop", names.join(", "));
+                return false;
+            }
+            std::thread::sleep(REMOVAL_POLL_INTERVAL);
+            let before = running.len();
+            let incarnation = self.node.incarnation();
+            running.retain(|member| incarnation.cluster().with(|cluster| cluster.is_connected(member.id)));
+            if running.len() < before {
+                last_progress = Instant::now();
+            }
+        }
+        true
     }
 
     fn discard_pages(&self) -> LeaveOutcome {
@@ -518,6 +585,12 @@ impl Departure {
     fn wait(&self, blocker: Blocker) {
         if let Ok(backend) = self.backend() {
             backend.pager.suspend_handover();
+            // A shutdown that is stuck may need a new node to take over the files.
+            let is_stuck =
+                self.state.lock().shutdown.is_some() && !matches!(blocker, Blocker::Mounted { .. });
+            if is_stuck && backend.cluster.view().phase == ClusterPhase::Stopping {
+                backend.cluster.set_phase(ClusterPhase::Running, 0);
+            }
         }
         let previous = self.progress().and_then(|progress| progress.blocker);
         if previous.as_ref().map(std::mem::discriminant) != Some(std::mem::discriminant(&blocker)) {
@@ -547,6 +620,12 @@ impl Departure {
     fn is_unused(&self) -> bool {
         self.node.memory().stored_bytes() == 0
             && !self.backend().is_ok_and(|backend| backend.pager.knows_extents())
+    }
+
+    /// Returns whether the final checkpoints are complete. The announcement may overtake the view.
+    fn is_ending(&self) -> bool {
+        let is_announced = self.state.lock().is_ending;
+        is_announced || self.node.incarnation().cluster().view().phase == ClusterPhase::Ended
     }
 
     fn is_forced(&self) -> bool {

@@ -10,12 +10,14 @@ use super::checkpointer::Checkpointer;
 use super::damage::{DamageDetail, DamageReport, MemberScrub};
 use super::hooks::DaemonHooks;
 use super::hot::HotReport;
+use super::incarnation::FOUNDER;
 use super::monitor::Monitor;
 use super::resize::{ResizeError, resize};
+use super::startup::Startup;
 use super::state_dir::{StateConfig, StateDir, StateError, unrestored_root, wait_for_restore};
 use super::{Departure, StartError, spill_dir};
 use crate::checkpoint::cut::ClusterSource;
-use crate::checkpoint::image::ImageError;
+use crate::checkpoint::image::{Image, ImageError};
 use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, Session};
 use crate::namespace::replicas::ReplicationTotals;
 use crate::namespace::{Namespace, RootAttrs, Time};
@@ -42,32 +44,44 @@ impl Donor {
         config: NodeConfig,
         state: Option<StateConfig>,
         spill_dir: Option<&Path>,
+        startup: &Arc<Startup>,
     ) -> Result<Self, StartError> {
-        Self::start_with(config, state, spill_dir, FuseConfig::default())
+        Self::start_with(config, state, spill_dir, FuseConfig::default(), startup)
     }
 
     /// Starts a node that will serve a mount.
     pub(super) fn start_with(
-        config: NodeConfig,
+        mut config: NodeConfig,
         state: Option<StateConfig>,
         spill_dir: Option<&Path>,
         fuse_config: FuseConfig,
+        startup: &Arc<Startup>,
     ) -> Result<Self, StartError> {
         let spill = spill_dir.map(spill_dir::create_file).transpose()?;
         let dir = state.map(|state| StateDir::open(state, config.join.is_empty())).transpose()?;
         let image = dir.as_ref().map(StateDir::latest).transpose()?.flatten();
-        let donor = Self::join(config, image.as_ref().map_or_else(empty_root, unrestored_root), fuse_config)?;
+        if let Some(dir) = &dir {
+            config.founding.remembered = dir.remembered()?;
+            config.founding.data = image.as_ref().map(Image::version).unwrap_or_default();
+        }
+        let root_attrs = image.as_ref().map_or_else(empty_root, unrestored_root);
+        let donor = Self::join(config, root_attrs, fuse_config, startup)?;
+        startup.on_joined(donor.node.incarnation().address());
+        donor.warn_if_founded_alone(startup);
         spill.into_iter().for_each(|file| donor.node.memory().set_spill(file, donor.node.registry()));
         let (service, timeout) = (donor.service()?, donor.node.config().failure_timeout);
         let resumed = dir.as_ref().map_or(Ok(()), |dir| {
             let backend = service.backend().ok_or(StateError::NotServing)?;
             dir.resume(image.as_ref(), &backend, timeout)
         });
-        if let Err(StateError::Image(ImageError::Foreign(_)) | StateError::Newer(_)) = resumed {
+        if let Err(StateError::Image(ImageError::Foreign(_) | ImageError::Diverged(_))) = resumed {
             donor.hooks.shutdown.connect(&donor.departure, None);
             donor.departure.run(|| {});
         }
         resumed?;
+        if let Some(dir) = &dir {
+            donor.hooks.roster.keep_in(&dir.config.dir).map_err(|error| dir.failed(error))?;
+        }
         let last = image.map(|image| image.summary());
         wait_for_restore(service, timeout)?;
         let checkpointer = dir.map(|dir| Checkpointer::start(dir, last, donor.cut_source())).transpose()?;
@@ -75,9 +89,27 @@ impl Donor {
         Ok(donor)
     }
 
-    fn join(config: NodeConfig, root_attrs: RootAttrs, fuse_config: FuseConfig) -> Result<Self, StartError> {
-        let hooks =
-            DaemonHooks::new(root_attrs, config.failure_timeout * REQUEST_TIMEOUT_FACTOR, fuse_config);
+    /// Warns a founder without `join=` that its former members, which it did not wait for, may have newer data.
+    fn warn_if_founded_alone(&self, startup: &Startup) {
+        let config = self.node.config();
+        let former = &config.founding.remembered;
+        if config.join.is_empty() && !former.is_empty() && self.node.status().number == Some(FOUNDER) {
+            startup.report(&format!(
+                "starting from this node's checkpoint, although its cluster last also ran on {}, which may \
+                 have a newer one; list all nodes in join= to start from the newest",
+                former.join(", ")
+            ));
+        }
+    }
+
+    fn join(
+        config: NodeConfig,
+        root_attrs: RootAttrs,
+        fuse_config: FuseConfig,
+        startup: &Arc<Startup>,
+    ) -> Result<Self, StartError> {
+        let timeout = config.failure_timeout * REQUEST_TIMEOUT_FACTOR;
+        let hooks = DaemonHooks::new(root_attrs, timeout, fuse_config, startup);
         let node_hooks = Arc::clone(&hooks);
         let node = Arc::new(Node::start(config, node_hooks)?);
         hooks.wait_until_ready(node.config().failure_timeout);

@@ -16,7 +16,9 @@ use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
 use super::monitor::Monitor;
 use super::rejoin::{History, POLL_INTERVAL};
+use super::roster::Roster;
 use super::shutdown::{SHUTDOWN_KINDS, ShutdownService};
+use super::startup::Startup;
 use crate::checkpoint::cut::CutService;
 use crate::fuse::{FuseConfig, FuseService};
 use crate::namespace::RootAttrs;
@@ -46,13 +48,20 @@ pub(super) struct DaemonHooks {
     /// The error from the last failed attempt to start an incarnation's services.
     startup_error: Mutex<Option<String>>,
     expulsions: Mutex<Expulsions>,
+    startup: Arc<Startup>,
+    pub(super) roster: Arc<Roster>,
     pub(super) drain: Arc<DrainService>,
     pub(super) monitor: Arc<Monitor>,
     pub(super) shutdown: Arc<ShutdownService>,
 }
 
 impl DaemonHooks {
-    pub(super) fn new(root_attrs: RootAttrs, timeout: Duration, config: FuseConfig) -> Arc<Self> {
+    pub(super) fn new(
+        root_attrs: RootAttrs,
+        timeout: Duration,
+        config: FuseConfig,
+        startup: &Arc<Startup>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             root_attrs,
             timeout,
@@ -64,6 +73,8 @@ impl DaemonHooks {
             history: Arc::default(),
             startup_error: Mutex::default(),
             expulsions: Mutex::default(),
+            startup: Arc::clone(startup),
+            roster: Arc::default(),
             drain: DrainService::new(),
             monitor: Monitor::new(),
             shutdown: Arc::default(),
@@ -214,9 +225,14 @@ impl MembershipHooks for DaemonHooks {
         service.add_incarnation(number, incarnation.set_cluster(cluster));
     }
 
+    fn on_waiting(&self, reason: &str) {
+        self.startup.report(reason);
+    }
+
     fn on_view(&self, number: u64, view: &Arc<View>) {
         if let (Some(incarnation), Some(service)) = (self.incarnation(number), self.service()) {
             self.expulsions.lock().on_view(view);
+            self.roster.on_view(incarnation.id(), view);
             if !self.history.lock().on_view(incarnation.id(), view) {
                 tracing::warn!("this cluster has no record of this node's membership; discarding its pages");
                 incarnation.pager().discard_adopted();

@@ -17,8 +17,10 @@ pub mod monitor;
 pub mod notify;
 mod rejoin;
 mod resize;
+mod roster;
 mod shutdown;
 mod spill_dir;
+mod startup;
 mod state_dir;
 mod transport;
 
@@ -45,6 +47,7 @@ pub use hot::{ByteRange, ByteRanges, HotNode, HotReport, HotRow, Sharing};
 pub use resize::ResizeError;
 pub use shutdown::{ShutdownReport, ShutdownStep, checkpoint_members};
 pub use spill_dir::SpillError;
+pub use startup::Startup;
 pub use state_dir::{StateConfig, StateError};
 
 /// The configuration of a mounted node.
@@ -101,13 +104,14 @@ pub struct Mount {
 
 impl Mount {
     /// Joins or creates the cluster and mounts. The file system is ready when this returns.
-    pub fn start(config: MountConfig) -> Result<Self, StartError> {
+    pub fn start(config: MountConfig, startup: &Arc<Startup>) -> Result<Self, StartError> {
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
         let MountConfig { consistency, replicas, replicate_interval, .. } = config;
         let fuse_config =
             FuseConfig { consistency, replicas, replicate_interval, workers, ..FuseConfig::default() };
         config.state.iter().try_for_each(|state| state.check_outside(&config.mountpoint))?;
-        let donor = Donor::start_with(config.node, config.state, config.spill_dir.as_deref(), fuse_config)?;
+        let donor =
+            Donor::start_with(config.node, config.state, config.spill_dir.as_deref(), fuse_config, startup)?;
         let session = donor.mount(&config.mountpoint, &config.kernel_options, config.fast_path_users)?;
         Ok(Self { mountpoint: config.mountpoint, session, donor })
     }

@@ -94,12 +94,12 @@ impl ShutdownService {
     }
 
     /// Returns `None` while the node is starting.
-    fn run(&self, step: ShutdownStep) -> Option<ShutdownReply> {
+    fn run(&self, step: ShutdownStep, from: NodeId) -> Option<ShutdownReply> {
         let (departure, checkpointer) = (self.parts.get()?.0.upgrade()?, self.checkpointer());
         match step {
             ShutdownStep::Status => {}
             ShutdownStep::Checkpoint => checkpointer.into_iter().for_each(Checkpointer::request),
-            ShutdownStep::Stop(newest) => departure.start_shutdown(newest)?,
+            ShutdownStep::Stop(newest) => departure.start_shutdown(newest, from)?,
             ShutdownStep::End => {
                 checkpointer.into_iter().for_each(Checkpointer::stop);
                 departure.set_ending();
@@ -135,7 +135,7 @@ impl ShutdownService {
                 }
             }
         }
-        replies.extend(self.run(step).map(|reply| (incarnation.id(), reply)));
+        replies.extend(self.run(step, incarnation.id()).map(|reply| (incarnation.id(), reply)));
         let mut report = ShutdownReport::default();
         for member in view.members() {
             report.members.push(member.name.clone());
@@ -153,7 +153,7 @@ impl ShutdownService {
 
 impl Service for ShutdownService {
     fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
-        let reply = match message.decode().map(|step| self.run(step)) {
+        let reply = match message.decode().map(|step| self.run(step, peer)) {
             Ok(Some(reply)) => reply,
             Ok(None) => return responder.fail("it is still starting"),
             Err(error) => return responder.malformed(&error.to_string()),

@@ -1,7 +1,7 @@
 //! The directory of `state=`, from whose image a new cluster starts.
 //!
 //! While the founder restores it, the root directory has no owner. Members that join wait for that to change.
-//! The founder also records there how recent its image was, so that no member overwrites a newer one.
+//! The founder also records the ancestry of its image there, with which they compare their own.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -18,8 +18,9 @@ use thiserror::Error;
 
 use super::control::mounts;
 use super::incarnation::FOUNDER;
-use crate::checkpoint::image::{Image, ImageError};
-use crate::checkpoint::restore::{Restore, RestoreError, XATTR_ORIGIN};
+use super::roster::Roster;
+use crate::checkpoint::image::{Ancestry, Image, ImageError, XATTR_ANCESTRY};
+use crate::checkpoint::restore::{Restore, RestoreError};
 use crate::fuse::{Backend, FuseService};
 use crate::namespace::{Attr, Command, Query, QueryResult, ROOT, RootAttrs, Time, XattrMode};
 
@@ -72,11 +73,6 @@ pub enum StateError {
     Image(#[from] ImageError),
     #[error("cannot restore {path}, which is unchanged: {source}")]
     Restore { path: PathBuf, source: RestoreError },
-    #[error(
-        "{0} is newer than the checkpoint from which this cluster started; shut the cluster down and start it on \
-         this node, or move the file away"
-    )]
-    Newer(PathBuf),
     #[error("the founder of the cluster failed before it had restored its checkpoint; restart all nodes")]
     FounderFailed,
     #[error("lost contact with the cluster before it could be compared with state=; try again")]
@@ -86,13 +82,14 @@ pub enum StateError {
 #[derive(Debug)]
 pub(super) struct StateDir {
     pub(super) config: StateConfig,
-    /// Each member that uses the directory holds a shared lock on this file in it.
-    _lock: File,
+    /// Each member that uses the directory holds a shared lock on this file in it. A node that is waiting for
+    /// others holds none, because any of those that share the directory may become the founder.
+    lock: File,
     was_unused: bool,
 }
 
 impl StateDir {
-    /// Creates and locks the directory. `must_found` says that there is no member to join.
+    /// Creates the directory. `must_found` says that there is no `join=`, so that it must be unused.
     pub(super) fn open(config: StateConfig, must_found: bool) -> Result<Self, StateError> {
         let dir = config.dir.as_path();
         let failed = |source| StateError::Io { dir: dir.into(), source };
@@ -109,24 +106,30 @@ impl StateDir {
             .mode(0o600)
             .custom_flags(O_NOFOLLOW)
             .open(dir.join(LOCK_NAME));
-        let (lock, start) = (lock.map_err(failed)?, Instant::now());
-        let was_unused = loop {
-            match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-                Ok(()) => break true,
-                Err(Errno::WOULDBLOCK) if !must_found => break false,
-                Err(Errno::WOULDBLOCK) if start.elapsed() < EXIT_TIMEOUT => std::thread::sleep(POLL_INTERVAL),
-                Err(Errno::WOULDBLOCK) => return Err(StateError::InUse(dir.into())),
-                Err(errno) => return Err(failed(errno.into())),
-            }
-        };
-        lock.lock_shared().map_err(failed)?;
+        let lock = lock.map_err(failed)?;
+        let was_unused =
+            try_lock(&lock, if must_found { EXIT_TIMEOUT } else { Duration::ZERO }).map_err(failed)?;
+        match (must_found, was_unused) {
+            (true, true) => lock.lock_shared().map_err(failed)?,
+            (true, false) => return Err(StateError::InUse(dir.into())),
+            (false, _) => lock.unlock().map_err(failed)?,
+        }
         // A checkpoint must not be lost with the name of a new directory.
         let created = dir.ancestors().take_while(|path| *path != existing);
         created
             .filter_map(Path::parent)
             .try_for_each(|parent| File::open(parent)?.sync_all())
             .map_err(failed)?;
-        Ok(Self { config, _lock: lock, was_unused })
+        Ok(Self { config, lock, was_unused })
+    }
+
+    pub(super) fn failed(&self, source: io::Error) -> StateError {
+        StateError::Io { dir: self.config.dir.clone(), source }
+    }
+
+    /// Returns the addresses of the other members when this node stopped, unless their cluster ended then.
+    pub(super) fn remembered(&self) -> Result<Vec<String>, StateError> {
+        Roster::read(&self.config.dir).map_err(|error| self.failed(error))
     }
 
     pub(super) fn image_path(&self) -> PathBuf {
@@ -164,53 +167,62 @@ impl StateDir {
         failure_timeout: Duration,
     ) -> Result<(), StateError> {
         let is_founder = backend.namespace.member() == Some(FOUNDER);
-        if is_founder && !self.was_unused {
+        if is_founder
+            && !self.was_unused
+            && !try_lock(&self.lock, EXIT_TIMEOUT).map_err(|e| self.failed(e))?
+        {
             return Err(StateError::InUse(self.config.dir.clone()));
         }
+        self.lock.lock_shared().map_err(|error| self.failed(error))?;
         let Some(image) = image else { return Ok(()) };
         if is_founder {
             tracing::info!("restoring {}", image.path().display());
-            // The time of day tells this cluster from others that started from the same image.
-            let now = Time::now();
-            let value = serde_json::json!((last_change(image), now)).to_string().into_bytes();
             let record = Command::SetXattr {
                 inode: ROOT,
-                name: XATTR_ORIGIN.into(),
-                value,
+                name: XATTR_ANCESTRY.into(),
+                value: Ancestry::inherited_from(image.catalog()).encode(),
                 mode: XattrMode::Either,
-                now,
+                now: Time::now(),
             };
             backend.namespace.run(&record).map_err(|_| StateError::NotServing)?;
             let restored = Restore::new(image, backend, failure_timeout * MEMORY_TIMEOUTS).run(0);
             restored.map_err(|source| StateError::Restore { path: image.path().into(), source })
         } else if root(backend).is_some_and(|root| root.birth != image.catalog().root().birth) {
             Err(ImageError::Foreign(image.path().into()).into())
-        } else if is_newer(image, backend, failure_timeout) {
-            Err(StateError::Newer(image.path().into()))
+        } else if !ancestry(backend, failure_timeout)?.includes(image.catalog()) {
+            Err(ImageError::Diverged(image.path().into()).into())
         } else {
             Ok(())
         }
     }
 }
 
-fn last_change(image: &Image) -> Time {
-    image.catalog().tree.iter().map(|node| node.attr.ctime).max().unwrap_or_default()
+/// Takes an exclusive lock. Returns false if the file stays locked for `timeout`.
+fn try_lock(file: &File, timeout: Duration) -> io::Result<bool> {
+    let start = Instant::now();
+    loop {
+        match flock(file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => return Ok(true),
+            Err(Errno::WOULDBLOCK) if start.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
+            Err(Errno::WOULDBLOCK) => return Ok(false),
+            Err(errno) => return Err(errno.into()),
+        }
+    }
 }
 
-/// Returns whether an earlier cluster wrote `image`, with changes that the current one lacks.
-fn is_newer(image: &Image, backend: &Backend, timeout: Duration) -> bool {
+/// Returns the history of the cluster so far. Waits until a founder with an image has recorded its ancestry.
+fn ancestry(backend: &Backend, timeout: Duration) -> Result<Ancestry, StateError> {
     let start = Instant::now();
-    let origin = loop {
+    let inherited = loop {
         let is_restoring = root(backend).is_some_and(|root| root.uid == NO_OWNER);
-        match backend.namespace.query_local(&Query::GetXattr { inode: ROOT, name: XATTR_ORIGIN.into() }) {
-            Ok(QueryResult::Value(origin)) => break origin,
-            _ if is_restoring && start.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
-            _ => return false,
+        match backend.namespace.query_local(&Query::GetXattr { inode: ROOT, name: XATTR_ANCESTRY.into() }) {
+            Ok(QueryResult::Value(value)) => break Ancestry::decode(&value),
+            _ if !is_restoring => break Ancestry::default(),
+            _ if start.elapsed() > timeout => return Err(StateError::FounderFailed),
+            _ => std::thread::sleep(POLL_INTERVAL),
         }
     };
-    let mut xattrs = image.catalog().tree.iter().take(1).flat_map(|root| &root.xattrs);
-    !xattrs.any(|(name, value)| name == XATTR_ORIGIN && *value == origin)
-        && serde_json::from_slice::<(Time, Time)>(&origin).is_ok_and(|(start, _)| last_change(image) > start)
+    Ok(inherited.up_to(&backend.cluster.view(), u64::MAX))
 }
 
 /// Returns the root directory of a cluster that starts from `image`. Its birth time identifies the file

@@ -49,7 +49,7 @@ pub(super) fn entries(table: Table) -> Result<Vec<Entry>, OptionsError> {
             _ if name == "config" => return Err(OptionsError::ConfigNested),
             Value::Boolean(true) => entries.push(Entry { name, value: None }),
             Value::Boolean(false) => super::table::lookup(&name).map(|_| ())?,
-            Value::Array(items) if name == "join" => {
+            Value::Array(items) if name == "join" || name == "found_without" => {
                 for item in items {
                     entries.push(Entry { value: Some(text(&name, item)?), name: name.clone() });
                 }

@@ -37,7 +37,9 @@ pub enum OptionsError {
          for example: mount -t fuse scifs /mnt -o join=n1:7000"
     )]
     Source(AddressError),
-    #[error("more than {max} join= options; list only a few members, the rest are discovered")]
+    #[error(
+        "more than {max} join= or found_without= options; list only a few members, the rest are discovered"
+    )]
     TooManyJoins { max: usize },
     #[error("checkpoint_s= needs state=DIR, the directory for the checkpoints")]
     CheckpointWithoutState,

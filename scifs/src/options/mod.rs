@@ -41,6 +41,8 @@ pub struct Options {
     pub listen: Option<HostPort>,
     /// Members to join, in order. If empty, the node creates a new cluster.
     pub join: Vec<HostPort>,
+    /// Dead machines, for which the node does not wait before it creates a cluster.
+    pub found_without: Vec<HostPort>,
     pub fabric: FabricKind,
     /// The frame budget, validated against the host's memory.
     pub memory_bytes: u64,
@@ -153,6 +155,7 @@ impl OptionsBuilder {
             name: None,
             listen: None,
             join: Vec::new(),
+            found_without: Vec::new(),
             fabric: FabricKind::Tcp,
             memory_bytes: 0,
             spill_dir: None,
@@ -178,7 +181,7 @@ impl OptionsBuilder {
 
     fn apply(&mut self, entry: &Entry) -> Result<(), OptionsError> {
         table::apply(self, entry)?;
-        if self.options.join.len() > JOIN_ADDRESSES_MAX {
+        if self.options.join.len().max(self.options.found_without.len()) > JOIN_ADDRESSES_MAX {
             return Err(OptionsError::TooManyJoins { max: JOIN_ADDRESSES_MAX });
         }
         Ok(())

@@ -60,6 +60,10 @@ const OPTIONS: &[OptionSpec] = &[
         builder.options.join.push(address("join", text, HostPort::parse_join)?);
         Ok(())
     }),
+    value("found_without", "found_without=n3:7000", |builder, text| {
+        builder.options.found_without.push(address("found_without", text, HostPort::parse_join)?);
+        Ok(())
+    }),
     value("fabric", "fabric=tcp", |builder, text| {
         builder.options.fabric = choice(
             "fabric",

@@ -10,6 +10,7 @@ mod dev;
 mod doctor;
 mod exec;
 mod files;
+mod founding;
 mod heap;
 mod hot;
 mod java;

@@ -203,15 +203,51 @@ fn a_node_with_a_newer_image_than_the_founders_does_not_join() {
 }
 
 #[test]
+fn an_image_that_has_diverged_is_kept_although_the_other_has_later_times() {
+    let sandbox = Sandbox::new("restart-diverged");
+    let first = sandbox.mount("a", &sandbox.state("state-a"));
+    let second = sandbox.join("b", "a", &sandbox.state("state-b"));
+    sandbox.ok(&["umount", &first]);
+    fs::write(format!("{second}/file"), "only on b").unwrap();
+    sandbox.ok(&["umount", &second]);
+    let alone =
+        sandbox.scifs(&[&first, "-o", &format!("name=a,{NODE_OPTIONS},{}", sandbox.state("state-a"))]);
+    assert!(
+        alone.status.success() && String::from_utf8_lossy(&alone.stderr).contains("may have a newer one")
+    );
+    fs::write(format!("{first}/touched"), "later").unwrap();
+    sandbox.ok(&["umount", &first]);
+
+    sandbox.mount("a", &sandbox.state("state-a"));
+    let options = format!("{},join={}", sandbox.state("state-b"), sandbox.address("a"));
+    sandbox.mount_fails(&options, 32, "has changes that this cluster lacks");
+    sandbox.ok(&["restore", &sandbox.path("state-b/checkpoint.img"), &first]);
+    assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "only on b");
+}
+
+#[test]
+fn a_restarted_founder_without_join_finds_the_members_that_it_remembers() {
+    let sandbox = Sandbox::new("restart-remembered");
+    let first = sandbox.mount("a", &sandbox.state("state"));
+    let second = sandbox.join("b", "a", "");
+    sandbox.ok(&["umount", &first]);
+    fs::write(format!("{second}/file"), "not in the image").unwrap();
+    sandbox.mount("a", &sandbox.state("state"));
+    assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "not in the image");
+}
+
+#[test]
 fn a_development_cluster_with_a_state_directory_keeps_its_files() {
     let sandbox = Sandbox::new("restart-dev");
     let (dir, state) = (sandbox.mkdir("cluster"), sandbox.state("state"));
-    let up = ["dev", "up", "--nodes", "2", &dir, "-o", &state];
+    let up = ["dev", "up", "--nodes", "2", &dir, "-o", &state, "-o", "memory=64M"];
+    // No node can hold this alone.
+    let data = pattern(1, 70 * MIB);
     sandbox.ok(&up);
-    fs::write(format!("{dir}/n2/file"), "kept").unwrap();
+    fs::write(format!("{dir}/n2/file"), &data).unwrap();
     sandbox.ok(&["dev", "down", &dir]);
     sandbox.ok(&up);
-    assert_eq!(fs::read_to_string(format!("{dir}/n1/file")).unwrap(), "kept");
+    assert!(fs::read(format!("{dir}/n1/file")).unwrap() == data);
     sandbox.ok(&["dev", "down", &dir]);
 }
 

@@ -40,27 +40,6 @@ fn notifies_systemd_of_readiness_and_shutdown() {
     }
 }
 
-/// When all nodes share one join list, a restarted first node must rejoin instead of creating a new cluster.
-#[test]
-fn first_listed_node_creates_the_cluster_only_once() {
-    let sandbox = Sandbox::new("founding");
-    let addresses = [free_port(), free_port().replace("127.0.0.1", "127.0.0.2")];
-    let start = |name: &str, at: usize| {
-        let join = addresses.each_ref().map(|address| format!("join={address}")).join(",");
-        let mountpoint = sandbox.mkdir(name);
-        let options =
-            format!("name={name},memory=64M,listen={},{join},failure_timeout_ms=2000", addresses[at]);
-        sandbox.ok(&[&mountpoint, "-o", &options]);
-        mountpoint
-    };
-    let ant = start("ant", 0);
-    start("bee", 1);
-    let cluster = sandbox.status("bee")["cluster"].clone();
-    sandbox.ok(&["umount", &ant]);
-    start("ant", 0);
-    assert_eq!((sandbox.members("ant"), &sandbox.status("ant")["cluster"]), (2, &cluster));
-}
-
 #[test]
 fn serves_metrics_on_the_configured_address() {
     let sandbox = Sandbox::new("metrics");

@@ -81,6 +81,7 @@ impl Member {
             failure_timeout: FAILURE_TIMEOUT,
             voters_max: 3,
             is_persistent: false,
+            founding: Default::default(),
         };
         let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn MembershipHooks>).expect("start node");
         let namespace = hooks.client.lock().clone().expect("node has joined");

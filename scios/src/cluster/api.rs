@@ -6,8 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::discovery::{Address, Discovery};
 use super::message::ClusterMessage;
-use super::state::{Outcome, Rejection, View};
+use super::state::{ClusterPhase, Outcome, Rejection, View};
 use super::timing::Timing;
 use crate::memory::SpillStatus;
 use crate::verbs::ConnectError;
@@ -20,13 +21,11 @@ pub struct Config {
     pub id: NodeId,
     pub name: String,
     /// The address at which peers reach the node.
-    pub address: String,
+    pub address: Address,
     /// Donated memory in bytes.
     pub memory: u64,
-    /// Seed addresses of the cluster to join. If empty, the node bootstraps a new cluster.
-    pub join: Vec<String>,
-    /// Bootstrap a new cluster if no seed turns out to be a member of one.
-    pub may_bootstrap: bool,
+    /// Where to look for the cluster. With the default, the node founds one at once.
+    pub discovery: Discovery,
     /// Maximum number of voters: 1, 3 or 5. The first node's value applies to the whole cluster.
     pub voters_max: u8,
     pub timing: Timing,
@@ -42,10 +41,9 @@ impl Config {
         Self {
             id,
             name: name.into(),
-            address: address.into(),
+            address: Address::new(address),
             memory: 0,
-            join: Vec::new(),
-            may_bootstrap: false,
+            discovery: Discovery::default(),
             voters_max: 3,
             timing,
             join_timeout: timing.failure * 5,
@@ -108,6 +106,11 @@ pub enum Input {
     Describe {
         memory: u64,
         is_persistent: bool,
+    },
+    /// Proposes a change of `View::phase`. See `ClusterNode::set_phase`.
+    SetPhase {
+        phase: ClusterPhase,
+        newest: u32,
     },
     /// Keeps a connection to this member open for the upper layers.
     KeepConnected {
@@ -206,8 +209,6 @@ pub enum Standing {
 pub enum JoinError {
     #[error("the cluster rejected this node: {0}")]
     Rejected(#[from] Rejection),
-    #[error("this node already belongs to another cluster; restart it to join this one")]
-    OtherCluster,
     #[error("cannot join: {0}")]
     Connect(ConnectError),
     #[error("did not become a member within {waited_ms} ms: {why}")]

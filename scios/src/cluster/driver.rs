@@ -15,7 +15,7 @@ use parking_lot::{Mutex, RwLock};
 use super::api::{Config, Effect, Input, ProposeError, Standing, Termination};
 use super::engine::Cluster;
 use super::message::ClusterMessage;
-use super::state::{Outcome, StateMachine, View};
+use super::state::{ClusterPhase, Outcome, StateMachine, View};
 use super::status::Status;
 use crate::memory::SpillStatus;
 use crate::rpc::codec::Message;
@@ -194,6 +194,14 @@ impl<M: StateMachine> ClusterNode<M> {
     /// Proposes new values for these fields of this node's `Member`. Repeat this until the view shows them.
     pub fn describe(&self, memory: u64, is_persistent: bool) {
         self.feed(Input::Describe { memory, is_persistent });
+    }
+
+    /// Proposes a change of the cluster's phase. Repeat this until the view shows it.
+    ///
+    /// The cluster stops or ends only if it has no member with a higher number than `newest`, which would know
+    /// nothing of that. An ended cluster stays ended.
+    pub fn set_phase(&self, phase: ClusterPhase, newest: u32) {
+        self.feed(Input::SetPhase { phase, newest });
     }
 
     /// Keeps a connection to `member` open while both nodes are members. By default, members connect only to

@@ -14,17 +14,18 @@
 //! | `driver` | [`ClusterNode`]: runs the engine on an RPC endpoint |
 //! | `engine` | [`Cluster`]: dispatches inputs to the components below and orders their work |
 //! | `status` | Status reports and quorum monitoring |
-//! | `membership` | Joining and leaving, voter selection, forced recovery, connection management |
+//! | `membership` | Founding (`FOUNDING.md`), joining and leaving, voter selection, recovery, connections |
 //! | `replication` | Forwarding proposals and applying the log |
 //! | `lease` | Member, leader and read leases; failure detection (`LEASES.md`) |
 //! | `context`, `api`, `message` | Handler environment; inputs and effects; peer messages (`WIRE.md`) |
 //! | `raft` | The raft-rs wrapper, log storage and snapshot transfer |
 //! | `state` | The replicated state and its commands |
-//! | `timing`, `codec` | Timeouts; serialization helpers |
+//! | `discovery`, `timing`, `codec` | The terms of founding; timeouts; serialization helpers |
 
 mod api;
 mod codec;
 mod context;
+mod discovery;
 mod driver;
 mod engine;
 mod lease;
@@ -37,9 +38,12 @@ mod status;
 mod timing;
 
 pub use self::api::{Config, Effect, Input, JoinError, ProposeError, RecoveryState, Standing, Termination};
+pub use self::discovery::{Address, DataVersion, Discovery};
 pub use self::driver::{ClusterNode, Decision, Watcher};
 pub use self::engine::Cluster;
 pub use self::message::{Announcement, ClusterMessage};
-pub use self::state::{Absent, Member, NullStateMachine, Outcome, Rejection, StateMachine, View};
+pub use self::state::{
+    Absent, ClusterPhase, Member, NullStateMachine, Outcome, Predecessor, Rejection, StateMachine, View,
+};
 pub use self::status::{Quorum, Status};
 pub use self::timing::{CLOCK_DRIFT_MAX_PERCENT, Timing};

@@ -1,6 +1,9 @@
-//! Chooses the default listen address and compares addresses.
+//! Chooses the default listen address and resolves addresses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+
+use crate::cluster::Address;
+use crate::limits::RESOLVED_ADDRESSES_MAX;
 
 const DEFAULT_PORT: u16 = 7000;
 
@@ -17,10 +20,15 @@ pub(super) fn default_listen_address(join: &[String]) -> SocketAddr {
     own.unwrap_or(SocketAddr::new(from, DEFAULT_PORT))
 }
 
-/// Returns whether two addresses resolve to a common socket address.
-pub(super) fn is_same(one: &str, other: &str) -> bool {
-    let other = resolve(other);
-    resolve(one).iter().any(|address| other.contains(address))
+/// Resolves an address, so that it can be compared with other spellings. May block on DNS.
+///
+/// Debian maps each machine's own name to the same loopback address, which thus identifies a node only if
+/// `is_local` says that the whole cluster is on this machine.
+pub(super) fn identify(text: &str, is_local: bool) -> Address {
+    let mut resolved = resolve(text);
+    resolved.retain(|socket| is_local || !socket.ip().is_loopback());
+    resolved.truncate(RESOLVED_ADDRESSES_MAX);
+    Address { text: text.into(), resolved }
 }
 
 fn resolve(address: &str) -> Vec<SocketAddr> {
@@ -46,6 +54,11 @@ mod tests {
         let default = "127.0.0.1:7000".parse().unwrap();
         assert_eq!(default_listen_address(&[]), default);
         assert_eq!(default_listen_address(&["127.0.0.1:7001".into(), "[::1]:7000".into()]), default);
-        assert!(is_same("127.0.0.1:7", "localhost:7") && !is_same("127.0.0.1:7", "127.0.0.2:7"));
+    }
+
+    #[test]
+    fn loopback_addresses_identify_only_the_nodes_of_a_local_cluster() {
+        assert!(identify("localhost:7", true).resolved.contains(&"127.0.0.1:7".parse().unwrap()));
+        assert_eq!(identify("localhost:7", false).resolved, []);
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{NodeError, address};
 use crate::NodeId;
 use crate::auth::Secret;
+use crate::cluster::{Address, DataVersion, Discovery};
 use crate::limits::NODE_NAME_BYTES_MAX;
 use crate::metrics::Registry;
 use crate::verbs::rdma::RdmaFabric;
@@ -39,9 +40,9 @@ pub struct NodeConfig {
     /// The listen address. `None` picks a local address that the seeds can reach, and falls back to an
     /// ephemeral port if the default is in use.
     pub listen: Option<String>,
-    /// Seed addresses. If empty, the node bootstraps a new cluster. It also does so if it is itself the first
-    /// of several seeds and finds no existing cluster.
+    /// The members to join. `cluster/FOUNDING.md` says when the node founds a cluster instead.
     pub join: Vec<String>,
+    pub founding: FoundingConfig,
     pub fabric: FabricKind,
     pub memory_bytes: u64,
     pub secret: Option<Secret>,
@@ -52,6 +53,14 @@ pub struct NodeConfig {
     pub voters_max: u8,
     /// See `Member::is_persistent`.
     pub is_persistent: bool,
+}
+
+/// What decides, beside `join`, whether a node founds a cluster. See the fields of [`Discovery`].
+#[derive(Clone, Debug, Default)]
+pub struct FoundingConfig {
+    pub remembered: Vec<String>,
+    pub dead: Vec<String>,
+    pub data: DataVersion,
 }
 
 impl NodeConfig {
@@ -83,9 +92,17 @@ impl NodeConfig {
         })
     }
 
-    /// Returns whether a node at `address` should bootstrap a cluster if it finds none.
-    pub(super) fn may_bootstrap(&self, address: &str) -> bool {
-        self.join.len() > 1 && self.join.first().is_some_and(|first| address::is_same(first, address))
+    /// Returns where the first incarnation, which listens on `own`, looks for its cluster.
+    pub(super) fn discovery(&self, own: &Address) -> Discovery {
+        let identify =
+            |texts: &[String]| texts.iter().map(|text| address::identify(text, own.is_loopback())).collect();
+        Discovery {
+            listed: identify(&self.join),
+            remembered: identify(&self.founding.remembered),
+            dead: identify(&self.founding.dead),
+            data: self.founding.data,
+            former_cluster: None,
+        }
     }
 
     fn open_at(&self, id: NodeId, registry: &Registry, listen: &str) -> Result<Arc<dyn Fabric>, FabricError> {

@@ -43,6 +43,9 @@ pub trait MembershipHooks: Send + Sync + 'static {
     /// Provides the incarnation's cluster handle, before any message can arrive.
     fn on_cluster(&self, number: u64, cluster: &Arc<AnyCluster>);
 
+    /// Reports, again and again, why [`Node::start`](super::Node::start) has not returned yet.
+    fn on_waiting(&self, _reason: &str) {}
+
     /// Reports a new view. Views arrive in order and without gaps, except after a snapshot.
     fn on_view(&self, number: u64, view: &Arc<View>);
 

@@ -10,14 +10,17 @@ use parking_lot::{Condvar, Mutex};
 use super::config::NodeConfig;
 use super::hooks::{AnyCluster, IncarnationContext, MembershipHooks};
 use super::ping::Pinger;
-use super::{NodeError, SupervisorEvent};
+use super::{NodeError, SupervisorEvent, address};
 use crate::Nanos;
 use crate::NodeId;
-use crate::cluster::{ClusterNode, Config, Standing, Termination, Timing, View, Watcher};
+use crate::cluster::{Cluster, ClusterNode, Config, Discovery, Standing, Termination, Timing, View, Watcher};
 use crate::memory::Memory;
 use crate::metrics::{Gauge, Registry};
 use crate::rpc::{Listener, Rpc};
 use crate::verbs::Fabric;
+
+/// How often a starting node says what it is waiting for. Most joins take less than this.
+const WAITING_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Everything that belongs to one [`NodeId`]. A node that rejoins the cluster gets a new incarnation.
 pub struct Incarnation {
@@ -43,11 +46,13 @@ impl fmt::Debug for Resources {
 }
 
 impl Incarnation {
-    /// Opens the fabric and starts joining. Use `wait_until_member` to get the result.
+    /// Opens the fabric and starts joining. Use `wait_until_member` to get the result. `rejoin` replaces the
+    /// configured search for a cluster.
     pub(super) fn launch(
         config: &NodeConfig,
         resources: &Resources,
         number: u64,
+        rejoin: Option<Discovery>,
         to_supervisor: Sender<SupervisorEvent>,
     ) -> Result<Arc<Self>, NodeError> {
         let Resources { memory, registry, hooks } = resources;
@@ -57,11 +62,11 @@ impl Incarnation {
         let rpc = Rpc::with_metrics(Arc::clone(&fabric), registry);
         let observer = Observer::new(number, to_supervisor, resources);
         let timing = Timing::new(config.failure_timeout);
+        let address = address::identify(&fabric.address(), true);
         let membership = Config {
             memory: memory.target_bytes(),
-            join: config.join.clone(),
-            // Never bootstrap when rejoining: the cluster exists, even if it is unreachable.
-            may_bootstrap: number == 0 && config.may_bootstrap(&fabric.address()),
+            discovery: rejoin.unwrap_or_else(|| config.discovery(&address)),
+            address,
             voters_max: config.voters_max,
             join_timeout: timing.failure * 5,
             leave_timeout: timing.failure * 3,
@@ -142,9 +147,20 @@ impl Incarnation {
         state.ended.is_none() && state.standing != Standing::Serving
     }
 
-    /// Blocks until the node holds a lease or joining has failed. The join timeout bounds the wait.
+    /// Says what the node is waiting for, if it has not been admitted yet.
+    pub(super) fn waiting_for(&self) -> Option<String> {
+        self.cluster.with(Cluster::waiting_for)
+    }
+
+    /// Blocks until the node holds a lease or joining has failed, and meanwhile tells the hooks why.
     pub(super) fn wait_until_member(&self) -> Result<(), NodeError> {
-        match self.observer.wait(|state| state.ended.is_some() || state.standing == Standing::Serving) {
+        let is_done = |state: &State| state.ended.is_some() || state.standing == Standing::Serving;
+        while !self.observer.wait_for(WAITING_REPORT_INTERVAL, is_done) {
+            if let Some(reason) = self.waiting_for() {
+                self.observer.hooks.on_waiting(&reason);
+            }
+        }
+        match self.observer.wait(is_done) {
             None => Ok(()),
             Some(Termination::JoinFailed(error)) => Err(error.into()),
             Some(Termination::Left { .. }) => Err(NodeError::Ended("it left".into())),
@@ -210,6 +226,13 @@ impl Observer {
         let mut state = self.state.lock();
         self.changed.wait_while(&mut state, |state| !done(state));
         state.ended.clone()
+    }
+
+    /// Returns whether `done` holds within `timeout`.
+    fn wait_for(&self, timeout: Duration, done: impl Fn(&State) -> bool) -> bool {
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, |state| !done(state), timeout);
+        done(&state)
     }
 }
 

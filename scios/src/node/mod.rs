@@ -19,7 +19,7 @@ use parking_lot::{Mutex, RwLock};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
-pub use config::{FabricKind, NodeConfig};
+pub use config::{FabricKind, FoundingConfig, NodeConfig};
 pub use hooks::{AnyCluster, IncarnationContext, MembershipHooks, NoHooks};
 pub use incarnation::Incarnation;
 pub use ping::{PING_KINDS, RoundTrips};
@@ -27,7 +27,7 @@ pub use status::{MemberStatus, NodeStatus};
 
 use incarnation::Resources;
 
-use crate::cluster::{Cluster, JoinError, Termination};
+use crate::cluster::{Address, Cluster, Discovery, JoinError, Termination};
 use crate::limits::{DESCRIPTORS_MAX, FLAP_BACKOFF_MAX_MS, FLAP_TIMEOUTS, REJOIN_PAUSE_MAX_MS, TICK_MS};
 use crate::memory::{MachineMemory, Memory, MemoryError};
 use crate::metrics::Registry;
@@ -86,7 +86,7 @@ impl Node {
         memory.register_metrics(&registry);
         let (to_supervisor, events) = unbounded();
         let resources = Resources { memory, registry, hooks };
-        let incarnation = Incarnation::launch(&config, &resources, 0, to_supervisor.clone())?;
+        let incarnation = Incarnation::launch(&config, &resources, 0, None, to_supervisor.clone())?;
         if let Err(error) = incarnation.wait_until_member() {
             incarnation.end();
             return Err(error);
@@ -131,7 +131,13 @@ impl Node {
     ///
     /// A node with data must first report its handover with [`AnyCluster::leave`] and wait for its removal.
     pub fn leave(&self) -> bool {
+        self.leave_and_then(|| {})
+    }
+
+    /// Works like [`Self::leave`], but calls `removed` before the node closes its connections.
+    pub fn leave_and_then(&self, removed: impl FnOnce()) -> bool {
         let orderly = self.incarnation().leave_and_wait();
+        removed();
         self.stop();
         orderly
     }
@@ -224,12 +230,23 @@ fn pause(events: &Receiver<SupervisorEvent>, ms: u64) -> bool {
 
 /// Retries joining with exponential backoff. Returns false if the node is stopped first.
 fn rejoin(shared: &Shared, ended: &Incarnation, events: &Receiver<SupervisorEvent>) -> bool {
-    let mut config = shared.config.clone();
-    config.join = ended.cluster().with(Cluster::rejoin_addresses);
-    config.join.extend(shared.config.join.iter().cloned());
+    let unresolved = |texts: &[String]| texts.iter().map(|text| Address::new(text)).collect();
+    let discovery = Discovery {
+        listed: unresolved(&shared.config.join),
+        remembered: unresolved(&ended.cluster().with(Cluster::rejoin_addresses)),
+        former_cluster: Some(ended.cluster().view().cluster),
+        ..Discovery::default()
+    };
     let mut pause_ms = REJOIN_PAUSE_MAX_MS / 16;
     for number in ended.number() + 1.. {
-        let started = Incarnation::launch(&config, &shared.resources, number, shared.to_supervisor.clone());
+        let to_supervisor = shared.to_supervisor.clone();
+        let started = Incarnation::launch(
+            &shared.config,
+            &shared.resources,
+            number,
+            Some(discovery.clone()),
+            to_supervisor,
+        );
         while let Ok(incarnation) = &started
             && incarnation.is_joining()
         {

@@ -41,7 +41,7 @@ use poll_hook::PollHookSlot;
 
 /// Wire protocol version. The handshake rejects a peer with a different version and reports both versions.
 /// Increment this with every change to a `WIRE.md`.
-pub const PROTOCOL_VERSION: u16 = 14;
+pub const PROTOCOL_VERSION: u16 = 15;
 
 /// A node's transport endpoint.
 pub trait Fabric: Send + Sync + 'static {
@@ -149,6 +149,9 @@ impl fmt::Display for DownReason {
 pub enum ConnectError {
     #[error("cannot connect to {address}: {what}; is a node listening there?")]
     Unreachable { address: String, what: String },
+    /// The machine has answered that nothing listens on the port.
+    #[error("cannot connect to {address}: Connection refused; is a node listening there?")]
+    Refused { address: String },
     #[error(
         "{address} closed the connection during the handshake ({what}); is a SciFS node listening there?"
     )]

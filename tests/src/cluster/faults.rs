@@ -60,7 +60,7 @@ impl World {
         self.check(&Event::End)
     }
 
-    fn failed(&self, invariant: &'static str, what: &str) -> Failure {
+    pub(super) fn failed(&self, invariant: &'static str, what: &str) -> Failure {
         Failure { invariant, at: self.net.now(), what: format!("{what}:\n{}", self.describe()) }
     }
 
@@ -97,7 +97,7 @@ impl World {
     }
 
     /// Partitions the nodes into two random groups.
-    fn partition(&mut self) {
+    pub(super) fn partition(&mut self) {
         let sides = self.rng.next_u64();
         let ids = |side: u64| -> Vec<NodeId> {
             let here = self.nodes.iter().enumerate().filter(|(i, _)| (sides >> (i % 64)) & 1 == side);
@@ -108,14 +108,14 @@ impl World {
         self.net.partition(&some, &others);
     }
 
-    fn partition_one_way(&mut self) {
+    pub(super) fn partition_one_way(&mut self) {
         let (from, to) = (self.pick(), self.pick());
         let (from, to) = (self.nodes[from].id, self.nodes[to].id);
         self.trace(|| format!("one-way partition from {from} to {to}"));
         self.net.partition_one_way(&[from], &[to]);
     }
 
-    fn pick(&mut self) -> usize {
+    pub(super) fn pick(&mut self) -> usize {
         self.rng.between(0, self.nodes.len() as u64) as usize
     }
 

@@ -4,13 +4,15 @@
 mod faults;
 mod machine;
 mod node;
+mod restarts;
 mod seeds;
 mod world;
 
 pub use faults::FaultPlan;
 pub use machine::{CommandList, Histories};
 pub use node::{Call, InstalledView, Journal, Setup, SimNode};
-pub use seeds::{Scenario, first_failure, requested_seed, run_seeds};
+pub use restarts::Restarts;
+pub use seeds::{Scenario, first_failure, requested_seed, run_seeds, run_simulations};
 pub use world::{Failure, World};
 
 /// A seeded SplitMix64 generator.

@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use scios::NodeId;
-use scios::cluster::{ClusterNode, Config, Outcome, ProposeError, Termination, Timing, View, Watcher};
+use scios::cluster::{
+    ClusterNode, Config, Discovery, Outcome, ProposeError, Termination, Timing, View, Watcher,
+};
 use scios::rpc::Rpc;
 use scios::verbs::sim::SimFabric;
 use scios::verbs::{Fabric, FabricConfig};
@@ -98,7 +100,7 @@ impl SimNode {
     pub fn start(
         fabric: Arc<SimFabric>,
         name: String,
-        join: Vec<String>,
+        discovery: Discovery,
         setup: &Setup,
         journal: &Journal,
         random: u64,
@@ -107,7 +109,7 @@ impl SimNode {
         let rpc = Rpc::new(Arc::clone(&fabric) as Arc<dyn Fabric>);
         let config = Config {
             memory: 1 << 30,
-            join,
+            discovery,
             voters_max: setup.voters_max,
             timing: setup.timing,
             join_timeout: setup.timeout,

@@ -55,11 +55,18 @@ pub fn requested_seed() -> Option<u64> {
     std::env::var("SCIFS_SEED").ok().map(|seed| seed.parse().expect("SCIFS_SEED must be a number"))
 }
 
+/// Runs one seed.
+type Simulation<'a> = &'a (dyn Fn(u64) -> Result<(), Failure> + Sync);
+
+pub fn run_seeds(test: &str, scenario: &Scenario, count: u64) {
+    run_simulations(test, count, &|seed| scenario.simulate(seed));
+}
+
 /// Runs seeds `1..=count` and panics on the first failure, naming `test` in the reproduction command.
 /// `SCIFS_SEEDS` overrides the count, and `SCIFS_SEED` selects a single seed.
-pub fn run_seeds(test: &str, scenario: &Scenario, count: u64) {
+pub fn run_simulations(test: &str, count: u64, simulate: Simulation<'_>) {
     if let Some(seed) = requested_seed() {
-        if let Err(failure) = scenario.simulate(seed) {
+        if let Err(failure) = simulate(seed) {
             panic!("seed {seed}: {failure}");
         }
         return;
@@ -68,17 +75,17 @@ pub fn run_seeds(test: &str, scenario: &Scenario, count: u64) {
         std::env::var("SCIFS_SEEDS").ok().map(|n| n.parse().expect("SCIFS_SEEDS must be a number"));
     let count = requested.unwrap_or(count);
     let started = Instant::now();
-    if let Some((seed, failure)) = first_failure(scenario, 1..=count) {
+    if let Some((seed, failure)) = first_failure(1..=count, simulate) {
         panic!(
             "seed {seed}: {failure}\nto reproduce: SCIFS_SEED={seed} SCIFS_VERBOSE=1 \
              cargo test -p scifs-tests {test} -- --nocapture"
         );
     }
-    println!("{count} seeds of {} nodes in {:.1} s", scenario.nodes, started.elapsed().as_secs_f64());
+    println!("{count} seeds in {:.1} s", started.elapsed().as_secs_f64());
 }
 
 /// Runs seeds on all CPUs until one fails.
-pub fn first_failure(scenario: &Scenario, seeds: RangeInclusive<u64>) -> Option<(u64, Failure)> {
+pub fn first_failure(seeds: RangeInclusive<u64>, simulate: Simulation<'_>) -> Option<(u64, Failure)> {
     let (next, failed) = (AtomicU64::new(*seeds.start()), Mutex::new(None));
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     std::thread::scope(|scope| {
@@ -89,7 +96,7 @@ pub fn first_failure(scenario: &Scenario, seeds: RangeInclusive<u64>) -> Option<
                     if seed > *seeds.end() || lock(&failed).is_some() {
                         return;
                     }
-                    if let Err(failure) = scenario.simulate(seed) {
+                    if let Err(failure) = simulate(seed) {
                         lock(&failed).get_or_insert((seed, failure));
                     }
                 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use scios::cluster::Standing;
+use scios::cluster::{Address, Discovery, Standing};
 use scios::verbs::Fabric;
 use scios::verbs::sim::{SimConfig, SimNet};
 use scios::{Nanos, NodeId};
@@ -38,7 +38,7 @@ pub struct World {
     pub diverged: Vec<SimNode>,
     pub next_command: u64,
     pub last_crash: Option<Nanos>,
-    invariants: Vec<Box<dyn Invariant>>,
+    pub invariants: Vec<Box<dyn Invariant>>,
     verbose: bool,
 }
 
@@ -77,7 +77,7 @@ impl World {
         let fabric = self.net.add_node(SimNode::fabric_config(id, &self.setup));
         let name = name.to_owned();
         let random = self.rng.next_u64();
-        let node = SimNode::start(fabric, name, join, &self.setup, &self.journal, random);
+        let node = SimNode::start(fabric, name, listing(&join), &self.setup, &self.journal, random);
         self.trace(|| format!("{id} starts as {}", node.name));
         self.nodes.push(node);
         id
@@ -85,14 +85,17 @@ impl World {
 
     /// Restarts the node on a host, with a new ID but the same name and address.
     pub fn restart(&mut self, host: usize) {
+        self.restart_with(host, listing(&self.addresses_except(Some(host))));
+    }
+
+    pub fn restart_with(&mut self, host: usize, discovery: Discovery) {
         let id = self.fresh_id();
         let (old, name) = (self.nodes[host].id, self.nodes[host].name.clone());
         self.nodes[host].stop();
         let fabric = self.net.restart(old, SimNode::fabric_config(id, &self.setup));
-        let join = self.addresses_except(Some(host));
         let random = self.rng.next_u64();
         self.trace(|| format!("{old} ({name}) restarts as {id}"));
-        self.nodes[host] = SimNode::start(fabric, name, join, &self.setup, &self.journal, random);
+        self.nodes[host] = SimNode::start(fabric, name, discovery, &self.setup, &self.journal, random);
     }
 
     fn addresses_except(&self, host: Option<usize>) -> Vec<String> {
@@ -217,6 +220,10 @@ impl World {
         };
         self.nodes.iter().map(line).collect()
     }
+}
+
+fn listing(join: &[String]) -> Discovery {
+    Discovery { listed: join.iter().map(|address| Address::new(address)).collect(), ..Discovery::default() }
 }
 
 impl Drop for World {

@@ -7,6 +7,7 @@ mod linearizable;
 mod no_livelock;
 mod no_split_brain;
 mod numbers_unique;
+mod one_cluster;
 mod one_leader_per_term;
 mod one_view_per_epoch;
 mod reads_are_fresh;
@@ -38,7 +39,16 @@ pub trait Invariant: Debug {
     fn check(&mut self, world: &World, event: &Event<'_>) -> Result<(), String>;
 }
 
-/// Creates a fresh checker for each invariant.
+/// Creates the checkers for a run in which one cluster follows another.
+pub fn across_clusters() -> Vec<Box<dyn Invariant>> {
+    vec![
+        Box::new(one_cluster::OneCluster::default()),
+        Box::new(one_view_per_epoch::OneViewPerEpoch::default()),
+        Box::new(no_split_brain::NoSplitBrain),
+    ]
+}
+
+/// Creates the checkers for a run with one cluster.
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(one_view_per_epoch::OneViewPerEpoch::default()),

@@ -9,7 +9,8 @@ use scios::cluster::Timing;
 fn caught(nodes: usize, mutate: impl FnOnce(&mut Timing)) -> &'static str {
     let mut scenario = Scenario::with_nodes(nodes);
     mutate(&mut scenario.timing);
-    let (_, failure) = first_failure(&scenario, 1..=600).expect("the mutation survived 600 seeds");
+    let (_, failure) =
+        first_failure(1..=600, &|seed| scenario.simulate(seed)).expect("the mutation survived 600 seeds");
     failure.invariant
 }
 

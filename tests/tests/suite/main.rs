@@ -1,6 +1,7 @@
 //! The model checker, simulations and cross-crate tests, in one binary to save link time.
 
 mod chaos;
+mod cluster_founding;
 mod cluster_membership;
 mod cluster_mutants;
 mod cluster_recovery;

@@ -2,6 +2,7 @@
 //!
 //! A writer never modifies a block that the committed checkpoint uses, and commits by replacing the header.
 
+mod ancestry;
 mod format;
 mod reader;
 mod space;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::source::CutError;
+pub use ancestry::{Ancestry, XATTR_ANCESTRY};
 pub use format::{Catalog, Page};
 pub use reader::Image;
 pub use writer::{Summary, WriteOptions, write};
@@ -48,6 +50,13 @@ pub enum ImageError {
          move it away"
     )]
     Foreign(PathBuf),
+    #[error(
+        "{0} has changes that this cluster lacks: it is newer than the checkpoint from which the cluster \
+         started, or has diverged from it, and is left as it is; to continue from it, shut the cluster down \
+         and move the other nodes' images away; to continue without it, move it away (scifs restore can \
+         still read it)"
+    )]
+    Diverged(PathBuf),
     #[error("the node sent an invalid checkpoint ({0}); check that it runs this version of scifs")]
     InvalidCut(&'static str),
     #[error(transparent)]

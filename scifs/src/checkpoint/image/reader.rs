@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
+use scios::cluster::DataVersion;
 use scios::limits::PAGE_BYTES;
 
 use super::format::{BLOCK_BYTES, BadHeader, Catalog, HEADER_BYTES, HEADER_COPIES, Header, Page, checksum};
-use super::{ImageError, Progress, Summary};
+use super::{Ancestry, ImageError, Progress, Summary};
 
 /// The pages that one read verifies.
 const VERIFY_PAGES: usize = 256;
@@ -137,6 +138,11 @@ impl Image {
     pub fn summary(&self) -> Summary {
         let (inodes, data_bytes) = (self.catalog.tree.len() as u64, self.catalog.data_bytes());
         Summary { time: self.time, inodes, data_bytes, ..Summary::default() }
+    }
+
+    /// Ranks the image among those of other nodes, of which the greatest starts the cluster.
+    pub fn version(&self) -> DataVersion {
+        Ancestry::of(&self.catalog.tree[0]).version(self.time)
     }
 
     pub fn catalog(&self) -> &Catalog {

@@ -302,7 +302,7 @@ fn a_full_checkpoint_repairs_corrupt_pages() {
     bytes[3 * PAGE_BYTES] ^= 1;
     std::fs::write(&path, bytes).unwrap();
     read(&path).unwrap_err();
-    write(&model, &path, WriteOptions { full: true, keep_foreign: true }, &mut |_| {}).unwrap();
+    write(&model, &path, WriteOptions { full: true, keep_unrelated: true }, &mut |_| {}).unwrap();
     model.assert_matches(&path);
 }
 

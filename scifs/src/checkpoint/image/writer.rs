@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::format::{BLOCK_BYTES, Catalog, HEADER_COPIES, Header, Page, checksum};
 use super::reader::LockedFile;
 use super::space::FreeSpace;
-use super::{ImageError, Progress};
+use super::{Ancestry, ImageError, Progress};
 use crate::checkpoint::source::{Batch, Cut, CutId, PageRange, PageStream, Source};
 use crate::namespace::{ExportedBody, ExportedInode, pages};
 
@@ -34,8 +34,8 @@ const ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 pub struct WriteOptions {
     /// Reads all pages of the cluster, and so repairs any that are corrupt in the image.
     pub full: bool,
-    /// Refuses to replace the checkpoint of a file system whose root has another birth time.
-    pub keep_foreign: bool,
+    /// Refuses to replace a checkpoint from which the new one does not descend.
+    pub keep_unrelated: bool,
 }
 
 /// Describes a checkpoint. Field names are part of `scifs checkpoint --json` and `scifs status --json`.
@@ -147,6 +147,18 @@ impl Base {
         }
     }
 
+    /// Fails unless the cut with this root directory descends from the checkpoint in the image.
+    fn check_descent(&self, root: &ExportedInode) -> Result<(), ImageError> {
+        if root.attr.birth != self.catalog.root().birth {
+            return Err(ImageError::Foreign(self.image.path.clone()));
+        }
+        // A node checks its image when it joins, so one without a stamp is an ancestor or was written since.
+        if Ancestry::of(&self.catalog.tree[0]).is_stamped() && !Ancestry::of(root).includes(&self.catalog) {
+            return Err(ImageError::Diverged(self.image.path.clone()));
+        }
+        Ok(())
+    }
+
     /// Takes a cut and makes everything but its header durable.
     fn write_cut(
         &self,
@@ -160,9 +172,11 @@ impl Base {
         if cut.is_incremental && base_cut.is_none() {
             return Err(ImageError::InvalidCut("it is incremental, but has no base"));
         }
-        let is_foreign = |root: &ExportedInode| root.attr.birth != self.catalog.root().birth;
-        if options.keep_foreign && has_checkpoint && cut.tree.first().is_some_and(is_foreign) {
-            return Err(ImageError::Foreign(self.image.path.clone()));
+        if let Some(root) = cut.tree.first()
+            && options.keep_unrelated
+            && has_checkpoint
+        {
+            self.check_descent(root)?;
         }
         let (id, total) = (cut.id, cut.estimated_pages.saturating_mul(BLOCK_BYTES));
         let mut update = Update::new(self, cut);

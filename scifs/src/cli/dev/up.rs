@@ -125,16 +125,21 @@ impl<'a> Launcher<'a> {
         };
         let mut check_interrupted =
             || signals.pending().next().map_or(Ok(()), |_| Err(DevError::Interrupted));
-        PendingNode::spawn(self, first, None)?.finish()?;
-        let socket = first.socket(&self.state.runtime);
-        let join = address(first, &socket)?;
-        check_interrupted()?;
-        let starting: Vec<_> =
-            others.iter().map(|node| PendingNode::spawn(self, node, Some(&join))).collect();
+        let mut founder = PendingNode::spawn(self, first, None)?;
+        // The founder is not ready until it has restored `state=`, for which it may need the others' memory.
+        let join = founder.wait_for_address(&self.state.runtime);
+        let mut starting = vec![Ok(founder)];
+        if let Some(join) = &join {
+            starting.extend(others.iter().map(|node| PendingNode::spawn(self, node, Some(join))));
+        }
         // Wait for every node even if one fails, so that rollback cannot race with a starting node.
         let results: Vec<_> =
             starting.into_iter().map(|starting| starting.and_then(PendingNode::finish)).collect();
         results.into_iter().collect::<Result<(), _>>()?;
+        if join.is_none() {
+            let message = "it does not answer on its control socket".into();
+            return Err(DevError::Node { name: first.name.clone(), message, exit: Exit::Failed });
+        }
         check_interrupted()?;
         for node in &mut self.state.nodes {
             let socket = node.socket(&self.state.runtime);
@@ -212,6 +217,20 @@ impl<'n> PendingNode<'n> {
         Ok(Self { node, child })
     }
 
+    /// Returns the address through which other nodes can join, or `None` if the node has failed to start.
+    fn wait_for_address(&mut self, runtime: &Path) -> Option<String> {
+        let socket = self.node.socket(runtime);
+        loop {
+            let has_finished = !matches!(self.child.try_wait(), Ok(None));
+            let status = control::request(&socket.to_string_lossy(), "status").unwrap_or_default();
+            let address = status["address"].as_str().or(status["starting"]["address"].as_str());
+            if address.is_some() || has_finished {
+                return address.map(String::from);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
     fn finish(mut self) -> Result<(), DevError> {
         let mut message = String::new();
         if let Some(mut stderr) = self.child.stderr.take() {
@@ -233,16 +252,5 @@ impl<'n> PendingNode<'n> {
             message: last.to_owned(),
             exit: code.and_then(Exit::from_code).unwrap_or(Exit::Internal),
         })
-    }
-}
-
-/// Queries a node's listen address.
-fn address(node: &Node, socket: &Path) -> Result<String, DevError> {
-    let failed = |message: String| DevError::Node { name: node.name.clone(), message, exit: Exit::Failed };
-    let status =
-        control::request(&socket.to_string_lossy(), "status").map_err(|error| failed(error.to_string()))?;
-    match status["address"].as_str() {
-        Some(address) => Ok(address.to_owned()),
-        None => Err(failed(format!("status response has no address: {status}"))),
     }
 }

@@ -1,12 +1,12 @@
 //! Runs a mount in the background. The daemon is a fresh exec of this binary rather than a bare fork, so it
 //! inherits no thread state or open devices.
 //!
-//! The daemon reports to its parent on stdout: either `ready`, or an exit code followed by an error message.
-//! It then detaches from the standard streams. It logs to syslog or, failing that, to a file next to its
-//! control socket.
+//! The daemon reports to its parent on stdout: any number of notes, and then either `ready`, or an exit code
+//! followed by an error message. It then detaches from the standard streams. It logs to syslog or, failing
+//! that, to a file next to its control socket.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixDatagram;
@@ -15,14 +15,17 @@ use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::{Plan, executable_path, serve};
 use crate::cli::CliError;
-use crate::daemon::control;
+use crate::daemon::{Startup, control};
 use crate::exit::Exit;
 use scios::node::NodeConfig;
 
 const READY: &str = "ready";
+/// Starts a line that tells the user what the daemon is waiting for.
+const NOTE: &str = "note: ";
 /// The socket of syslog or the systemd journal.
 const SYSLOG: &str = "/dev/log";
 /// A log file larger than this is rotated to `NAME.log.old` at startup.
@@ -58,20 +61,27 @@ pub(super) fn start(mountpoint: &Path) -> Result<(), CliError> {
     }
 }
 
-/// Reads the startup report until the daemon closes the pipe.
+/// Prints the daemon's notes, and reads its startup report until it closes the pipe.
 fn read_report(output: ChildStdout, mountpoint: &Path) -> String {
-    if io::stderr().is_terminal() {
-        show_progress(&output, mountpoint);
-    }
-    let mut report = Vec::new();
+    let start_time = Instant::now();
+    let mut output = BufReader::new(output);
     // On a read error, use the partial report.
+    let mut report = Vec::new();
+    loop {
+        if io::stderr().is_terminal() && output.buffer().is_empty() {
+            show_progress(output.get_ref(), mountpoint, start_time);
+        }
+        let _ = output.read_until(b'\n', &mut report);
+        let Some(note) = report.strip_prefix(NOTE.as_bytes()) else { break };
+        eprint!("scifs: {}", String::from_utf8_lossy(note));
+        report.clear();
+    }
     let _ = output.take(REPORT_BYTES_MAX).read_to_end(&mut report);
     String::from_utf8_lossy(&report).into_owned()
 }
 
 /// Prints progress messages until `output` becomes readable.
-fn show_progress(output: &ChildStdout, mountpoint: &Path) {
-    let start_time = Instant::now();
+fn show_progress(output: &ChildStdout, mountpoint: &Path, start_time: Instant) {
     let pause = Timespec { tv_sec: PROGRESS_INTERVAL.as_secs() as i64, tv_nsec: 0 };
     loop {
         match poll(&mut [PollFd::new(output, PollFlags::IN)], Some(&pause)) {
@@ -93,8 +103,12 @@ pub(super) fn run(plan: impl FnOnce() -> Result<Plan, CliError>) -> Result<(), C
         // `setsid` fails only for a process group leader, which a newly spawned child is not.
         let _ = rustix::process::setsid();
         std::env::set_current_dir("/").map_err(CliError::Detach)?;
-        serve::run(plan, |line| {
+        // A node may wait for its cluster indefinitely, which must end when the user cancels the command.
+        set_parent_process_death_signal(Some(Signal::TERM))
+            .map_err(|errno| CliError::Detach(errno.into()))?;
+        serve::run(plan, &Startup::new(send_note), |line| {
             tracing::info!("{line}");
+            set_parent_process_death_signal(None).map_err(|errno| CliError::Detach(errno.into()))?;
             ready = true;
             detach(READY)
         })
@@ -115,6 +129,11 @@ pub(super) fn run(plan: impl FnOnce() -> Result<Plan, CliError>) -> Result<(), C
         }
         Ok(()) => Ok(()),
     }
+}
+
+fn send_note(note: &str) {
+    // This fails only if the parent has exited, which ends the daemon too.
+    let _ = writeln!(io::stdout(), "{NOTE}{note}");
 }
 
 /// Sends the startup report and redirects output to `/dev/null`. Fails if the parent has exited.

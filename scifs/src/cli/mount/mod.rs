@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::supervisor::node_config;
 use super::{CliError, command_names};
-use crate::daemon::MountConfig;
+use crate::daemon::{MountConfig, Startup};
 use crate::fuse::KernelMountOptions;
 use crate::options::{Access, HostPort, Options};
 use crate::tools::SELF_EXE;
@@ -64,7 +64,7 @@ pub(super) fn run(args: Args) -> Result<(), CliError> {
     warn_about_ignored_flags(&args.options, &plan.mount.kernel_options);
     if args.foreground || args.debug {
         scios::logging::init(args.debug)?;
-        return serve::run(plan, |line| {
+        return serve::run(plan, &Startup::new(|_| {}), |line| {
             super::print(&format!("scifs: {line}"));
             Ok(())
         });

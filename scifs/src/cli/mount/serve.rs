@@ -12,7 +12,7 @@ use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::monitor::Monitor;
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, MemberScrub, Mount, ResizeError};
+use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, MemberScrub, Mount, ResizeError, Startup};
 use crate::namespace::replicas::ReplicationTotals;
 use scios::node::Node;
 
@@ -62,15 +62,20 @@ impl RunningNode for Mount {
 }
 
 /// Mounts and calls `ready`, then blocks until the node has unmounted and left the cluster.
-pub(super) fn run(plan: Plan, ready: impl FnOnce(&str) -> Result<(), CliError>) -> Result<(), CliError> {
+pub(super) fn run(
+    plan: Plan,
+    startup: &Arc<Startup>,
+    ready: impl FnOnce(&str) -> Result<(), CliError>,
+) -> Result<(), CliError> {
     let name = plan.mount.node.name.clone();
-    let mut supervisor = Supervisor::start(&name)?;
+    let mut supervisor = Supervisor::start(&name, startup)?;
     let guard = Guard::start(plan.auto_unmount.then_some(&plan.mount.mountpoint))?;
     let failure_timeout = plan.mount.node.failure_timeout;
-    let mount = Arc::new(Mount::start(plan.mount)?);
+    // Written first, so that `scifs status MOUNTPOINT` can tell what a starting node is waiting for.
+    let mountpoint_record = MountRecord::write_mountpoint(&plan.mount.mountpoint, supervisor.socket());
+    let mount = Arc::new(Mount::start(plan.mount, startup)?);
     guard.watch(&mount, failure_timeout);
     let record = MountRecord::write(mount.mountpoint(), supervisor.socket());
-    let mountpoint_record = MountRecord::write_mountpoint(mount.mountpoint(), supervisor.socket());
     if let Err(error) = record.as_ref().and(mountpoint_record.as_ref()) {
         tracing::warn!(%error, "cannot record the mountpoint; refer to this node by name in commands");
     }

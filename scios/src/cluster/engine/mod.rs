@@ -8,6 +8,7 @@ use std::sync::Arc;
 use self::ticker::Ticker;
 use super::api::{Config, Effect, Input, RecoveryState, Standing, Termination};
 use super::context::Context;
+use super::discovery::{Answer, Inquiry};
 use super::lease::{
     Announcements, FailureDetector, GrantHandler, LeaderLease, MemberLease, ReadLease, ReadLeaseTable,
     VotePromise,
@@ -52,9 +53,9 @@ impl<M: StateMachine> Cluster<M> {
     pub fn new(config: Config, machine: M) -> Self {
         Self {
             lease: MemberLease::new(&config),
+            lifecycle: Lifecycle::new(&config),
             cx: Context::new(config),
             ticker: Ticker::default(),
-            lifecycle: Lifecycle::new(),
             dialer: Dialer::default(),
             recovery: Recovery::default(),
             raft: None,
@@ -74,8 +75,8 @@ impl<M: StateMachine> Cluster<M> {
     /// Processes one input and returns the effects to perform, in order.
     pub fn handle(&mut self, now: Nanos, input: Input) -> Vec<Effect> {
         self.cx.set_now(now);
-        // After the end, proposals still need their error reply.
-        if self.lifecycle.has_ended() && !matches!(input, Input::Propose { .. }) {
+        // After the end, proposals still need their error reply, and the node may wait for its peers to stop.
+        if self.lifecycle.has_ended() && !matches!(input, Input::Propose { .. } | Input::Down { .. }) {
             return Vec::new();
         }
         // Any input may be the first after a stall, and any input can lead to a member being declared dead.
@@ -96,12 +97,11 @@ impl<M: StateMachine> Cluster<M> {
         match input {
             Input::Start { cluster } => {
                 self.ticker.start(cx);
-                if cx.config().join.is_empty() {
-                    return Ok(Some(Transition::Bootstrap { cluster }));
+                let next = lifecycle.start_joining(cx, cluster);
+                if let Some(joiner) = lifecycle.joiner() {
+                    dialer.dial_seeds(cx, joiner);
                 }
-                if lifecycle.start_joining(cx, cluster) {
-                    dialer.dial(cx, None, replica.view(), lease);
-                }
+                return Ok(next);
             }
             Input::Tick => return self.on_tick(),
             Input::Message { from, message } => return self.on_message(from, message),
@@ -110,11 +110,14 @@ impl<M: StateMachine> Cluster<M> {
                 self.recovery.announce(cx, peer);
                 lease.on_connected(cx.now());
                 if let Some(joiner) = lifecycle.joiner() {
-                    joiner.send_request(cx, peer);
+                    joiner.on_connected(cx, peer);
                 }
             }
             Input::Down { peer } => {
                 cx.on_disconnected(peer);
+                if let Some(joiner) = lifecycle.joiner() {
+                    joiner.on_disconnected(cx, peer);
+                }
                 if let Some(raft) = raft {
                     replica.on_unreachable(raft, peer)?;
                 }
@@ -145,9 +148,14 @@ impl<M: StateMachine> Cluster<M> {
             Input::Describe { memory, is_persistent } => {
                 proposals.submit_once(cx, Origin::Describe, Command::Describe { memory, is_persistent })
             }
+            Input::SetPhase { phase, newest } => {
+                proposals.submit_once(cx, Origin::Phase(phase), Command::SetPhase { phase, newest });
+            }
             Input::KeepConnected { peer } => {
-                if dialer.pin(replica.view(), peer) {
-                    dialer.dial(cx, raft.as_ref(), replica.view(), lease);
+                if let Some(raft) = raft
+                    && dialer.pin(replica.view(), peer)
+                {
+                    dialer.dial_members(cx, raft, replica.view(), lease);
                 }
             }
             Input::Leave { handed_over_at } => {
@@ -176,8 +184,14 @@ impl<M: StateMachine> Cluster<M> {
         });
         self.proposals.retry_message_loss(cx, view);
         self.lease.set_unreachable(cx.now(), self.dialer.unreachable(cx, view));
-        self.dialer.tick(cx, raft, view, &self.lease);
-        let next = self.lifecycle.tick(cx, &mut self.dialer, &self.lease);
+        if self.dialer.poll_round(cx) {
+            if let Some(raft) = raft {
+                self.dialer.dial_members(cx, raft, view, &self.lease);
+            } else if let Some(joiner) = self.lifecycle.joiner() {
+                self.dialer.dial_seeds(cx, joiner);
+            }
+        }
+        let next = self.lifecycle.tick(cx, &self.lease);
         Ok(next.or_else(|| self.recovery.tick(cx, raft?, view, &self.lease)))
     }
 
@@ -190,12 +204,16 @@ impl<M: StateMachine> Cluster<M> {
         let ClusterMessage { cluster, payload } = message;
         let (cx, raft, state) = (&mut self.cx, self.raft.as_ref(), self.replica.state());
         match payload {
+            Payload::Inquiry(inquiry) => self.answer(from, &inquiry),
+            Payload::Answer(answer) => {
+                return Ok(self.lifecycle.joiner().and_then(|joiner| joiner.on_answer(cx, from, answer)));
+            }
             Payload::Join(request) => {
                 membership::on_join_request(cx, raft, state, &mut self.proposals, from, cluster, request);
             }
             Payload::JoinReply(reply) => {
                 let joiner = self.lifecycle.joiner();
-                return Ok(joiner.and_then(|joiner| joiner.on_reply(cx, from, cluster, reply)));
+                return Ok(joiner.and_then(|joiner| joiner.on_reply(cx, cluster, reply)));
             }
             _ if raft.is_none() => {}
             Payload::Renew(_) if cluster != cx.cluster() => self.recovery.announce(cx, from),
@@ -217,6 +235,20 @@ impl<M: StateMachine> Cluster<M> {
             payload => self.on_member_message(from, payload)?,
         }
         Ok(None)
+    }
+
+    /// Tells a starting node whether this one is in a cluster.
+    fn answer(&mut self, to: NodeId, inquiry: &Inquiry) {
+        let affiliation = match self.lifecycle.joiner() {
+            Some(joiner) => joiner.on_inquiry(inquiry),
+            None => {
+                let view = self.replica.view();
+                let quorum = self.monitor.quorum(self.cx.now(), &self.cx, self.raft.as_ref(), view);
+                membership::member_affiliation(&self.cx, view, &quorum, to, inquiry)
+            }
+        };
+        let address = self.cx.config().address.clone();
+        self.cx.send(to, Payload::Answer(Answer { round: inquiry.round, address, affiliation }));
     }
 
     fn on_member_message(&mut self, from: NodeId, payload: Payload) -> Result<(), FatalError> {
@@ -265,7 +297,12 @@ impl<M: StateMachine> Cluster<M> {
             }
             Payload::ReadLeaseRevoke => self.read_lease.on_revoke(cx, from),
             Payload::ReadLeaseRevokeAck => readers.on_revoke_ack(from),
-            Payload::Join(_) | Payload::JoinReply(_) | Payload::Expelled { .. } | Payload::Recovery(_) => {}
+            Payload::Inquiry(_)
+            | Payload::Answer(_)
+            | Payload::Join(_)
+            | Payload::JoinReply(_)
+            | Payload::Expelled { .. }
+            | Payload::Recovery(_) => {}
         }
         Ok(())
     }
@@ -402,6 +439,11 @@ impl<M: StateMachine> Cluster<M> {
 
     pub fn standing(&self, now: Nanos) -> Standing {
         self.lifecycle.standing(now, &self.lease)
+    }
+
+    /// Says what the node is waiting for, if it has not been admitted yet.
+    pub fn waiting_for(&self) -> Option<String> {
+        self.lifecycle.waiting_for(&self.cx)
     }
 
     pub fn recovery(&self) -> RecoveryState {

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::cluster::api::ProposeError;
-use crate::cluster::message::{Cursor, JoinReply, JoinRequest, RenewRequest};
+use crate::cluster::discovery::{Address, Affiliation, Discovery};
+use crate::cluster::message::{Cursor, JoinReply, JoinRequest, RenewRequest, RetryReason};
 use crate::cluster::state::{Entry, NullStateMachine, Rejection};
 use crate::cluster::timing::Timing;
 
@@ -51,7 +52,7 @@ fn request_join(
 fn node_with_a_different_failure_timeout_is_rejected() {
     let (mut cluster, now) = leader();
     cluster.handle(now, Input::Up { peer: id(2) });
-    let sent = sent_payloads(request_join(&mut cluster, now, 2, 0, Timing::new(Duration::from_secs(60))));
+    let sent = sent_payloads(request_join(&mut cluster, now, 2, 77, Timing::new(Duration::from_secs(60))));
     let rejected = Rejection::TimeoutMismatch { cluster_ms: 2_000, own_ms: 60_000 };
     assert_eq!(sent, [Payload::JoinReply(JoinReply::Rejected(rejected))]);
     assert_eq!(cluster.view().len(), 1);
@@ -66,10 +67,10 @@ fn sent_payloads(effects: Vec<Effect>) -> Vec<Payload> {
 }
 
 #[test]
-fn member_of_another_cluster_is_rejected() {
+fn request_to_join_another_cluster_is_not_granted() {
     let (mut cluster, now) = leader();
     let sent = sent_payloads(join(&mut cluster, now, 2, 78));
-    assert_eq!(sent, [Payload::JoinReply(JoinReply::OtherCluster)]);
+    assert_eq!(sent, [Payload::JoinReply(JoinReply::Retry(RetryReason::NotMember))]);
     assert_eq!(cluster.view().len(), 1);
 }
 
@@ -77,7 +78,7 @@ fn member_of_another_cluster_is_rejected() {
 fn joining_is_idempotent() {
     let (mut cluster, now) = leader();
     for _ in 0..3 {
-        let sent = sent_payloads(join(&mut cluster, now, 2, 0));
+        let sent = sent_payloads(join(&mut cluster, now, 2, 77));
         let accepted = |t: &Payload| matches!(t, Payload::JoinReply(JoinReply::Accepted { number: 2, .. }));
         assert!(sent.iter().any(accepted), "{sent:?}");
     }
@@ -87,7 +88,8 @@ fn joining_is_idempotent() {
 /// The endpoint runs before `Start`. Accepting a second admission would reset a log that was already acked.
 #[test]
 fn node_admitted_before_start_joins_only_once() {
-    let config = Config { join: vec!["h:1".into()], ..Config::new(id(2), "second", "h:2") };
+    let discovery = Discovery { listed: vec![Address::new("h:1")], ..Discovery::default() };
+    let config = Config { discovery, ..Config::new(id(2), "second", "h:2") };
     let mut cluster = Cluster::new(config, NullStateMachine);
     let payload = Payload::JoinReply(JoinReply::Accepted { number: 2, contacts: Vec::new() });
     let accepted = |at| {
@@ -95,8 +97,17 @@ fn node_admitted_before_start_joins_only_once() {
         (Nanos(at), Input::Message { from: id(1), message })
     };
     let begin = (Nanos(4), Input::Start { cluster: 5 });
-    let inputs =
-        [(Nanos(1), Input::Tick), (Nanos(2), Input::Up { peer: id(1) }), accepted(3), begin, accepted(5)];
+    let answer =
+        Answer { round: 0, address: Address::new("h:1"), affiliation: Affiliation::Open { cluster: 77 } };
+    let message = ClusterMessage { cluster: 77, payload: Payload::Answer(answer) };
+    let inputs = [
+        (Nanos(1), Input::Tick),
+        (Nanos(2), Input::Up { peer: id(1) }),
+        (Nanos(2), Input::Message { from: id(1), message }),
+        accepted(3),
+        begin,
+        accepted(5),
+    ];
     let effects: Vec<Effect> =
         inputs.into_iter().flat_map(|(now, input)| cluster.handle(now, input)).collect();
     let joined = effects.iter().filter(|effect| matches!(effect, Effect::Joined { .. }));
@@ -106,7 +117,7 @@ fn node_admitted_before_start_joins_only_once() {
 #[test]
 fn foreign_messages_and_forged_proposals_are_ignored() {
     let (mut cluster, now) = leader();
-    join(&mut cluster, now, 2, 0);
+    join(&mut cluster, now, 2, 77);
     let forged = Entry {
         proposer: id(1),
         sequence: 1,
@@ -128,10 +139,10 @@ fn full_cluster_rejects_joins_and_renews_every_lease() {
     let (mut cluster, mut now) = leader();
     let members = crate::limits::MEMBERS_MAX as u64;
     for n in 2..=members {
-        join(&mut cluster, now, n, 0);
+        join(&mut cluster, now, n, 77);
     }
     assert_eq!(cluster.view().len(), crate::limits::MEMBERS_MAX);
-    let sent = sent_payloads(join(&mut cluster, now, members + 1, 0));
+    let sent = sent_payloads(join(&mut cluster, now, members + 1, 77));
     let full = Payload::JoinReply(JoinReply::Rejected(Rejection::ClusterFull { max: members }));
     assert!(sent.contains(&full), "{sent:?}");
 
@@ -172,13 +183,13 @@ fn log_stays_bounded() {
 #[test]
 fn duplicate_and_stale_message_loss_reports_count_once() {
     let (mut cluster, now) = leader();
-    join(&mut cluster, now, 2, 0);
+    join(&mut cluster, now, 2, 77);
     let epoch = cluster.view().epoch;
     for _ in 0..3 {
         cluster.handle(now, Input::MessageLoss { departures_seen: 0 });
     }
     assert_eq!((cluster.view().departures, cluster.view().epoch.0), (1, epoch.0 + 1));
-    join(&mut cluster, now, 3, 0);
+    join(&mut cluster, now, 3, 77);
     let joined: Vec<u64> = cluster.view().members().map(|m| m.joined).collect();
     assert_eq!(joined, [0, 0, 1]);
     let effects = cluster.handle(now, Input::MessageLoss { departures_seen: 1 });
@@ -200,7 +211,7 @@ fn local_reads_require_a_leader_lease() {
 #[test]
 fn abandoning_the_membership_ends_it_immediately_and_permanently() {
     let (mut cluster, now) = leader();
-    join(&mut cluster, now, 2, 0);
+    join(&mut cluster, now, 2, 77);
     let effects = cluster.handle(now, Input::Abandon { why: "a view was skipped".into() });
     let expected = |e: &Effect| match e {
         Effect::Ended(Termination::Expelled { why }) => why.contains("a view was skipped"),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::join::Joiner;
 use crate::cluster::api::Effect;
 use crate::cluster::context::Context;
 use crate::cluster::lease::MemberLease;
@@ -50,47 +51,50 @@ impl Dialer {
         self.contacts.retain(|contact| !state.was_removed(contact.id));
     }
 
-    /// Picks the next connected peer in round-robin order.
-    pub(super) fn next_peer(&mut self, cx: &Context) -> Option<NodeId> {
-        self.rotation = self.rotation.wrapping_add(1);
-        cx.nth_connected(self.rotation)
-    }
-
-    pub(crate) fn tick(
-        &mut self,
-        cx: &mut Context,
-        raft: Option<&RaftNode>,
-        view: &View,
-        lease: &MemberLease,
-    ) {
-        if cx.now() >= self.next_round {
+    /// Returns whether the next periodic round of connection attempts is due.
+    pub(crate) fn poll_round(&mut self, cx: &Context) -> bool {
+        let is_due = cx.now() >= self.next_round;
+        if is_due {
             self.next_round = cx.now() + cx.timing().retry() / 2;
-            self.dial(cx, raft, view, lease);
         }
+        is_due
     }
 
-    /// Starts a bounded number of connection attempts. `raft` is `None` until the node is admitted.
-    pub(crate) fn dial(
+    /// Starts connection attempts for a node that has not been admitted.
+    pub(crate) fn dial_seeds(&mut self, cx: &mut Context, joiner: &Joiner) {
+        let mut addresses = joiner.addresses_to_dial(cx);
+        // Each gets its turn, however many are unreachable.
+        addresses.sort_by_key(|address| self.last_attempt.get(address).copied());
+        self.dial(cx, addresses);
+    }
+
+    /// Starts connection attempts for a member.
+    pub(crate) fn dial_members(
         &mut self,
         cx: &mut Context,
-        raft: Option<&RaftNode>,
+        raft: &RaftNode,
         view: &View,
         lease: &MemberLease,
     ) {
+        let has_lease = lease.is_valid(cx.now());
+        let mut addresses = self.missing_members(cx, raft, view, has_lease);
+        if !has_lease {
+            // All members that the node knows may have left while it was isolated.
+            let discovery = &cx.config().discovery;
+            let seeds = discovery.listed.iter().chain(&discovery.remembered);
+            addresses.extend(seeds.map(|address| address.text.clone()));
+        }
+        self.dial(cx, addresses);
+    }
+
+    fn dial(&mut self, cx: &mut Context, addresses: Vec<String>) {
         if self.last_attempt.len() > 2 * MEMBERS_MAX {
             self.last_attempt.clear();
-        }
-        let has_lease = lease.is_valid(cx.now());
-        let mut addresses =
-            raft.map_or_else(Vec::new, |raft| self.missing_members(cx, raft, view, has_lease));
-        if !has_lease {
-            // Either the node is joining, or all members it knows may have left while it was isolated.
-            addresses.extend_from_slice(&cx.config().join);
         }
         let mut budget = DIALS_PER_TICK_MAX;
         for address in addresses {
             let due = self.last_attempt.get(&address).is_none_or(|at| cx.now() >= *at + cx.timing().retry());
-            if due && budget > 0 && address != cx.config().address {
+            if due && budget > 0 && address != cx.config().address.text {
                 budget -= 1;
                 self.last_attempt.insert(address.clone(), cx.now());
                 cx.emit(Effect::Connect { address });

@@ -1,20 +1,19 @@
-//! Both sides of the join protocol: the joining node, and the member that proposes its admission.
+//! Both sides of the join protocol: the joining node, and the member that proposes its admission. See
+//! `FOUNDING.md`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::dialer::Dialer;
-use crate::cluster::api::{JoinError, Termination};
+use super::census::{Census, Verdict};
+use crate::cluster::api::{Config, JoinError, Termination};
 use crate::cluster::context::Context;
+use crate::cluster::discovery::{Address, Affiliation, Answer, Inquiry, Obstacle};
 use crate::cluster::message::{Contact, JoinReply, JoinRequest, Payload, RecoveryPlan, RetryReason};
 use crate::cluster::raft::RaftNode;
 use crate::cluster::replication::{Origin, Proposals};
-use crate::cluster::state::{Command, Rejection, State};
+use crate::cluster::state::{ClusterPhase, Command, Rejection, State, View};
+use crate::cluster::status::Quorum;
 use crate::verbs::ConnectError;
 use crate::{Nanos, NodeId};
-
-/// Bounds how long the first seed looks for an existing cluster before it creates one.
-const BOOTSTRAP_DELAY_MAX: Duration = Duration::from_secs(4);
 
 /// How long a node looks for a member, unless the failure timeout is longer. Once a member has answered, the
 /// join timeout applies, which allows for an election and the removal of a previous incarnation.
@@ -36,111 +35,273 @@ impl From<JoinError> for Transition {
 }
 
 /// The state of a node that has not been admitted yet.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Joiner {
-    next_request: Nanos,
-    /// Shown to the user if joining times out.
-    last_error: Option<String>,
-    /// Seed addresses that failed permanently, for example because of a wrong secret or version.
-    failed_seeds: BTreeSet<String>,
-    /// When to bootstrap, and with which cluster ID. Cancelled by any evidence of an existing cluster.
-    bootstrap: Option<(Nanos, u64)>,
-    /// When the search for a member began. Cleared by any evidence of an existing cluster.
-    searching_since: Option<Nanos>,
+    census: Census,
+    /// The ID of the cluster that this node would found. Present once the node has started.
+    new_cluster: Option<u64>,
+    /// The only cluster that this node asks for admission, so that it cannot become a member of two.
+    target: Option<u64>,
+    /// Why that cluster has not admitted the node yet.
+    last_retry: Option<RetryReason>,
+    next_poll: Nanos,
+    /// The round of the census in the last poll.
+    polled_round: u64,
+    /// Counts the join requests, which go to the members in turn.
+    requests: usize,
+    /// When the node started, or last had a reason to keep looking for a member.
+    searching_since: Nanos,
 }
 
 impl Joiner {
-    pub(super) fn start(&mut self, cx: &Context, cluster: u64) {
-        self.searching_since = Some(cx.now());
-        let delay = BOOTSTRAP_DELAY_MAX.min(cx.timing().failure * 2);
-        self.bootstrap = cx.config().may_bootstrap.then_some((cx.now() + delay, cluster));
-    }
-
-    pub(crate) fn send_request(&self, cx: &mut Context, to: NodeId) {
-        let config = cx.config();
-        let (name, address) = (config.name.clone(), config.address.clone());
-        let request = JoinRequest { name, address, memory: config.memory, failure_ms: failure_ms(cx) };
-        cx.send(to, Payload::Join(request));
-    }
-
-    /// Bootstraps, retries or times out, whichever is due.
-    pub(super) fn tick(
-        &mut self,
-        cx: &mut Context,
-        dialer: &mut Dialer,
-        deadline: Nanos,
-    ) -> Option<Transition> {
-        if let Some((at, cluster)) = self.bootstrap
-            && cx.now() >= at
-        {
-            return Some(Transition::Bootstrap { cluster });
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            census: Census::new(config),
+            new_cluster: None,
+            target: None,
+            last_retry: None,
+            next_poll: Nanos::ZERO,
+            polled_round: 0,
+            requests: 0,
+            searching_since: Nanos::ZERO,
         }
-        if cx.now() >= self.next_request {
-            self.next_request = cx.now() + cx.timing().renew;
-            if let Some(peer) = dialer.next_peer(cx) {
-                self.send_request(cx, peer);
+    }
+
+    /// Starts the search. A node that has nobody to ask founds `cluster` at once.
+    pub(super) fn start(&mut self, cx: &Context, cluster: u64) -> Option<Transition> {
+        self.new_cluster = Some(cluster);
+        self.searching_since = cx.now();
+        self.found_if_due(cx)
+    }
+
+    /// Returns the addresses of the nodes that this node needs a connection to.
+    pub(super) fn addresses_to_dial(&self, cx: &Context) -> Vec<String> {
+        let mut addresses: Vec<_> = self.census.unanswered().iter().map(|s| s.address.text.clone()).collect();
+        // A name that resolves to several machines may also stand for others than this one.
+        let aliases = listed(cx).iter().filter(|address| address.is_same(&cx.config().address));
+        addresses.extend(aliases.filter(|_| !self.census.is_candidate()).map(|address| address.text.clone()));
+        addresses
+    }
+
+    pub(crate) fn on_connected(&self, cx: &mut Context, peer: NodeId) {
+        cx.send(peer, Payload::Inquiry(self.census.inquiry(cx)));
+    }
+
+    pub(crate) fn on_disconnected(&mut self, cx: &mut Context, peer: NodeId) {
+        self.census.on_disconnected(peer);
+        self.choose_target(cx);
+    }
+
+    pub(crate) fn on_inquiry(&mut self, inquiry: &Inquiry) -> Affiliation {
+        let free = self.census.on_inquiry(inquiry);
+        if self.target.is_some() { Affiliation::Closed(Obstacle::Joining) } else { free }
+    }
+
+    pub(crate) fn on_answer(&mut self, cx: &mut Context, from: NodeId, answer: Answer) -> Option<Transition> {
+        if let Affiliation::Open { cluster } = answer.affiliation
+            && self.census.open_members().any(|(peer, other)| peer != from && other != cluster)
+        {
+            tracing::warn!(
+                "{} is in another cluster than a node that answered earlier; unless scifs recover is \
+                 running, two clusters exist, and one of them must be shut down",
+                answer.address
+            );
+        }
+        self.census.on_answer(from, answer);
+        self.choose_target(cx);
+        self.found_if_due(cx)
+    }
+
+    /// Keeps to the chosen cluster while any of its members is open, and otherwise chooses again.
+    fn choose_target(&mut self, cx: &mut Context) {
+        if !self.census.open_members().any(|(_, cluster)| Some(cluster) == self.target) {
+            self.target = self.census.open_members().next().map(|(_, cluster)| cluster);
+            self.last_retry = None;
+            self.request_admission(cx);
+        }
+    }
+
+    fn request_admission(&mut self, cx: &mut Context) {
+        let Some(target) = self.target else { return };
+        let members: Vec<_> = self.census.open_members().filter(|(_, cluster)| *cluster == target).collect();
+        let (member, _) = members[self.requests % members.len()];
+        self.requests += 1;
+        let config = cx.config();
+        let request = JoinRequest {
+            name: config.name.clone(),
+            address: config.address.text.clone(),
+            memory: config.memory,
+            failure_ms: failure_ms(cx),
+        };
+        cx.send_as(target, member, Payload::Join(request));
+    }
+
+    fn found_if_due(&self, cx: &Context) -> Option<Transition> {
+        let cluster = self.new_cluster?;
+        if !self.census.is_confirmed(cx) || self.census.verdict() != Verdict::Found {
+            return None;
+        }
+        for seed in self.census.unanswered() {
+            tracing::warn!("creating a cluster without an answer from {}", seed.address);
+        }
+        Some(Transition::Bootstrap { cluster })
+    }
+
+    /// Founds a cluster, repeats the requests or times out, whichever is due.
+    pub(super) fn tick(&mut self, cx: &mut Context, deadline: &mut Nanos) -> Option<Transition> {
+        self.new_cluster?;
+        if let Some(found) = self.found_if_due(cx) {
+            return Some(found);
+        }
+        let is_due = cx.now() >= self.next_poll;
+        if is_due {
+            self.next_poll = cx.now() + cx.timing().renew;
+            self.request_admission(cx);
+        }
+        if is_due || self.polled_round != self.census.round() {
+            self.polled_round = self.census.round();
+            for peer in cx.connected().clone() {
+                self.on_connected(cx, peer);
             }
         }
-        let no_response = || format!("no response from {}", cx.config().join.join(", "));
+        let is_patient = self.target.is_none() && self.is_patient(cx);
+        if is_patient {
+            *deadline = cx.now() + cx.config().join_timeout;
+        }
+        if is_patient || matches!(self.census.verdict(), Verdict::Closed { .. }) {
+            self.searching_since = cx.now();
+        }
         let search_timeout = SEARCH_TIMEOUT.max(cx.timing().failure);
-        let not_found = self.searching_since.is_some_and(|start| cx.now() >= start + search_timeout);
-        let waited = if not_found { search_timeout } else { cx.config().join_timeout };
-        (not_found || cx.now() >= deadline)
-            .then(|| timed_out(waited, self.last_error.take().unwrap_or_else(no_response)))
+        if cx.now() >= self.searching_since + search_timeout {
+            Some(timed_out(search_timeout, self.describe(cx)))
+        } else if cx.now() >= *deadline {
+            Some(timed_out(cx.config().join_timeout, self.describe(cx)))
+        } else {
+            None
+        }
     }
 
-    /// Records a connection error. Joining fails once every seed has failed permanently.
+    /// Returns whether the node waits for as long as it takes. It does if a cluster is going to be founded,
+    /// because machines may boot at any time. A node that merely names a member may have a wrong address.
+    fn is_patient(&self, cx: &Context) -> bool {
+        let is_listed = listed(cx).iter().any(|address| address.is_same(&cx.config().address));
+        self.census.knows_candidate() || (self.census.is_candidate() && (is_listed || listed(cx).is_empty()))
+    }
+
+    /// Says what the node is waiting for, and what the operator can do.
+    pub(crate) fn describe(&self, cx: &Context) -> String {
+        if self.target.is_some() {
+            return self.last_retry.map_or("waiting to be admitted".into(), |reason| reason.to_string());
+        }
+        match self.census.verdict() {
+            Verdict::Closed { member, obstacle } => format!("{member} {obstacle}"),
+            Verdict::Silent(addresses) => self.describe_silence(cx, &addresses),
+            Verdict::Found => "creating the cluster".into(),
+            Verdict::Outranked(founder) => format!("waiting for {founder} to create the cluster"),
+            Verdict::NoCandidate => RetryReason::NotMember.to_string(),
+        }
+    }
+
+    fn describe_silence(&self, cx: &Context, addresses: &[&Address]) -> String {
+        let names: Vec<_> = addresses.iter().map(|address| address.text.as_str()).collect();
+        let failures = addresses.iter().filter_map(|address| self.census.failure(address));
+        let failure = failures.min_by_key(|failure| is_transient(failure));
+        if self.is_patient(cx) {
+            let cause = failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
+            format!(
+                "waiting for {}, where the cluster may still be running{cause}; start or reconnect each, or \
+                 restart this node with found_without={} if that machine is dead",
+                names.join(", "),
+                names[0]
+            )
+        } else if listed(cx).iter().all(|listed| !addresses.iter().any(|address| address.is_same(listed))) {
+            format!("{}, or wait for {}", RetryReason::NotMember, names.join(", "))
+        } else {
+            failure.map_or_else(|| format!("no response from {}", names.join(", ")), ToString::to_string)
+        }
+    }
+
+    /// Records a connection error. Joining fails once every known member has failed permanently.
     pub(crate) fn on_connect_failed(
         &mut self,
         cx: &Context,
         address: String,
         error: ConnectError,
     ) -> Option<Transition> {
-        self.last_error = Some(error.to_string());
-        let transient = matches!(
-            error,
-            ConnectError::Unreachable { .. } | ConnectError::HungUp { .. } | ConnectError::Timeout { .. }
-        );
-        if !transient {
-            self.failed_seeds.insert(address);
+        self.census.on_connect_failed(address, error);
+        if listed(cx).is_empty() {
+            return None;
         }
-        let all_failed = cx.config().join.iter().all(|seed| self.failed_seeds.contains(seed));
-        all_failed.then(|| JoinError::Connect(error).into())
+        let is_patient = self.is_patient(cx);
+        // While machines boot, their names may not resolve yet.
+        let is_permanent = |failure: &&ConnectError| {
+            !is_transient(failure) && !(is_patient && matches!(failure, ConnectError::Fabric { .. }))
+        };
+        let mut first = None;
+        for address in listed(cx).iter().chain(&cx.config().discovery.remembered) {
+            if !(self.census.is_candidate() && address.is_same(&cx.config().address)) {
+                first.get_or_insert(self.census.failure(address).filter(is_permanent)?);
+            }
+        }
+        Some(JoinError::Connect(first?.clone()).into())
     }
 
-    pub(crate) fn on_reply(
-        &mut self,
-        cx: &Context,
-        from: NodeId,
-        cluster: u64,
-        reply: JoinReply,
-    ) -> Option<Transition> {
-        match reply {
-            JoinReply::Accepted { .. } if cluster == 0 => {
-                tracing::warn!(peer = %from, "ignored a join reply without a cluster ID");
-                None
+    pub(crate) fn on_reply(&mut self, cx: &Context, cluster: u64, reply: JoinReply) -> Option<Transition> {
+        if self.target != Some(cluster) {
+            return None;
+        }
+        self.last_retry = Some(match reply {
+            JoinReply::Accepted { number, contacts } => {
+                return Some(Transition::Join { cluster, number, contacts });
             }
-            JoinReply::Accepted { number, contacts } => Some(Transition::Join { cluster, number, contacts }),
             // The name's holder listened on this node's address, so it is dead and will be removed.
-            JoinReply::Rejected(Rejection::NameTaken { address, .. }) if address == cx.config().address => {
-                self.retry_later(RetryReason::PreviousIncarnation);
-                None
+            JoinReply::Rejected(Rejection::NameTaken { address, .. })
+                if address == cx.config().address.text =>
+            {
+                RetryReason::PreviousIncarnation
             }
-            JoinReply::Retry(reason) => {
-                self.retry_later(reason);
-                None
-            }
-            JoinReply::Rejected(reason) => Some(JoinError::Rejected(reason).into()),
-            JoinReply::OtherCluster => Some(JoinError::OtherCluster.into()),
-        }
+            JoinReply::Rejected(Rejection::Stopping) => RetryReason::Stopping,
+            JoinReply::Rejected(reason) => return Some(JoinError::Rejected(reason).into()),
+            JoinReply::Retry(reason) => reason,
+        });
+        None
     }
+}
 
-    fn retry_later(&mut self, reason: RetryReason) {
-        self.last_error = Some(reason.to_string());
-        if reason != RetryReason::NotMember {
-            (self.bootstrap, self.searching_since) = (None, None);
-        }
-    }
+fn listed(cx: &Context) -> &[Address] {
+    &cx.config().discovery.listed
+}
+
+fn is_transient(error: &ConnectError) -> bool {
+    matches!(
+        error,
+        ConnectError::Refused { .. }
+            | ConnectError::Unreachable { .. }
+            | ConnectError::HungUp { .. }
+            | ConnectError::Timeout { .. }
+    )
+}
+
+/// Returns what a node that has been admitted answers to an inquiry.
+pub(crate) fn member_affiliation(
+    cx: &Context,
+    view: &View,
+    quorum: &Quorum,
+    from: NodeId,
+    inquiry: &Inquiry,
+) -> Affiliation {
+    let obstacle = if !view.contains(cx.id()) || view.cluster != cx.cluster() {
+        Obstacle::Joining
+    } else if inquiry.former_cluster.is_some_and(|former| !view.continues(former)) {
+        Obstacle::OtherCluster
+    } else if view.phase != ClusterPhase::Running && !view.contains(from) {
+        Obstacle::Stopping
+    } else if *quorum != Quorum::Reached {
+        Obstacle::NoQuorum
+    } else {
+        return Affiliation::Open { cluster: view.cluster };
+    };
+    Affiliation::Closed(obstacle)
 }
 
 pub(super) fn timed_out(waited: Duration, why: String) -> Transition {
@@ -158,12 +319,10 @@ pub(crate) fn on_join_request(
     request: JoinRequest,
 ) {
     let view = state.view();
-    let Some(raft) = raft.filter(|_| view.contains(cx.id())) else {
+    let Some(raft) = raft.filter(|_| view.contains(cx.id()) && cluster == view.cluster) else {
         return cx.send(from, Payload::JoinReply(JoinReply::Retry(RetryReason::NotMember)));
     };
-    let reply = if cluster != 0 && cluster != view.cluster {
-        JoinReply::OtherCluster
-    } else if let Some(member) = view.member(from) {
+    let reply = if let Some(member) = view.member(from) {
         JoinReply::accepted(member.number, raft, view)
     } else if state.was_removed(from) {
         JoinReply::Rejected(Rejection::NotMember)
@@ -171,7 +330,6 @@ pub(crate) fn on_join_request(
         let (cluster_ms, own_ms) = (failure_ms(cx), request.failure_ms);
         JoinReply::Rejected(Rejection::TimeoutMismatch { cluster_ms, own_ms })
     } else if proposals.is_pending(Origin::Join(from)) {
-        // Without an answer, the node could conclude that there is no cluster and create another.
         JoinReply::Retry(RetryReason::NoQuorum)
     } else {
         let JoinRequest { name, address, memory, .. } = request;

@@ -6,10 +6,9 @@
 //!    └──rejected, timeout─────────────────────────────────────────────────┘
 //! ```
 
-use super::dialer::Dialer;
 use super::join::{self, Joiner, Transition};
 use crate::Nanos;
-use crate::cluster::api::{Effect, Standing, Termination};
+use crate::cluster::api::{Config, Effect, Standing, Termination};
 use crate::cluster::context::Context;
 use crate::cluster::lease::MemberLease;
 use crate::cluster::replication::{Origin, Proposals};
@@ -17,7 +16,7 @@ use crate::cluster::state::{Command, View};
 
 #[derive(Debug)]
 enum Phase {
-    Joining(Joiner),
+    Joining(Box<Joiner>),
     Member,
     /// `may_exit` is false while the cluster has not recorded a valid handover that this node needs.
     Leaving {
@@ -38,9 +37,9 @@ pub(crate) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         Self {
-            phase: Phase::Joining(Joiner::default()),
+            phase: Phase::Joining(Box::new(Joiner::new(config))),
             join_deadline: Nanos::MAX,
             released_lease_end: Nanos::ZERO,
             reported: None,
@@ -50,6 +49,11 @@ impl Lifecycle {
     /// Returns the join protocol's state if the node has not been admitted yet.
     pub(crate) fn joiner(&mut self) -> Option<&mut Joiner> {
         if let Phase::Joining(joiner) = &mut self.phase { Some(joiner) } else { None }
+    }
+
+    /// Says what the node is waiting for, if it has not been admitted yet.
+    pub(crate) fn waiting_for(&self, cx: &Context) -> Option<String> {
+        if let Phase::Joining(joiner) = &self.phase { Some(joiner.describe(cx)) } else { None }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -74,13 +78,11 @@ impl Lifecycle {
         }
     }
 
-    /// Starts the join timers. Returns false if the node is already admitted, which is possible because the
-    /// endpoint delivers messages before `Input::Start`.
-    pub(crate) fn start_joining(&mut self, cx: &Context, fallback_cluster: u64) -> bool {
+    /// Starts the join timers. The node may already be admitted, because the endpoint delivers messages before
+    /// `Input::Start`.
+    pub(crate) fn start_joining(&mut self, cx: &Context, new_cluster: u64) -> Option<Transition> {
         self.join_deadline = cx.now() + cx.config().join_timeout;
-        let Some(joiner) = self.joiner() else { return false };
-        joiner.start(cx, fallback_cluster);
-        true
+        self.joiner()?.start(cx, new_cluster)
     }
 
     /// Restarts the join timeout, so that a slow snapshot transfer can take as long as it makes progress.
@@ -92,14 +94,9 @@ impl Lifecycle {
         self.phase = Phase::Member;
     }
 
-    pub(crate) fn tick(
-        &mut self,
-        cx: &mut Context,
-        dialer: &mut Dialer,
-        lease: &MemberLease,
-    ) -> Option<Transition> {
+    pub(crate) fn tick(&mut self, cx: &mut Context, lease: &MemberLease) -> Option<Transition> {
         match &mut self.phase {
-            Phase::Joining(joiner) => joiner.tick(cx, dialer, self.join_deadline),
+            Phase::Joining(joiner) => joiner.tick(cx, &mut self.join_deadline),
             Phase::Member if !lease.was_granted() && cx.now() >= self.join_deadline => Some(join::timed_out(
                 cx.config().join_timeout,
                 "this node was admitted, but the leader stopped responding".into(),

@@ -195,7 +195,7 @@ impl Recovery {
 }
 
 fn reply(cx: &Context, raft: &RaftNode, lease: &MemberLease) -> RecoveryMessage {
-    let address = cx.config().address.clone();
+    let address = cx.config().address.text.clone();
     RecoveryMessage::ProbeReply { position: raft.position(), has_lease: lease.is_valid(cx.now()), address }
 }
 

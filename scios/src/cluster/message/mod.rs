@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::codec::BoundedBytes;
+use super::discovery::{Affiliation, Answer, Inquiry};
 use super::raft::{LogPosition, Outgoing, RaftNode};
 use super::state::{ENTRY_BYTES_MAX, Member, Rejection, View};
 use crate::limits::{
@@ -18,7 +19,7 @@ const CONTACTS_MAX: usize = 2 * VOTERS_MAX;
 /// A one-way message between members, or between a member and a joining node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterMessage {
-    /// The sender's cluster ID, or zero if it has not joined one.
+    /// The sender's cluster ID, or zero if it has not joined one. In a join request, the cluster to join.
     pub(super) cluster: u64,
     pub(super) payload: Payload,
 }
@@ -34,13 +35,9 @@ impl Message for ClusterMessage {
 
     fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let message: Self = from.deserialize()?;
-        if let Payload::Join(request) = &message.payload {
-            // Control characters could forge lines in logs and tables.
-            for (what, text) in [("node name", &request.name), ("address", &request.address)] {
-                if text.chars().any(char::is_control) {
-                    return Err(DecodeError::Text { what });
-                }
-            }
+        // Control characters could forge lines in logs and tables.
+        if message.payload.texts().iter().any(|text| text.chars().any(char::is_control)) {
+            return Err(DecodeError::Text { what: "node name or address" });
         }
         Ok(message)
     }
@@ -99,6 +96,26 @@ pub(super) enum Payload {
     ReadLeaseRevoke,
     ReadLeaseRevokeAck,
     Recovery(RecoveryMessage),
+    Inquiry(Inquiry),
+    Answer(Answer),
+}
+
+impl Payload {
+    /// Returns the names and addresses with which a node that may not be a member describes itself or others.
+    fn texts(&self) -> Vec<&str> {
+        match self {
+            Self::Join(request) => vec![&request.name, &request.address],
+            Self::Inquiry(Inquiry { candidate: Some(address), .. }) => vec![&address.text],
+            Self::Answer(answer) => {
+                let mut texts = vec![answer.address.text.as_str()];
+                if let Affiliation::Free { seeds, .. } = &answer.affiliation {
+                    texts.extend(seeds.iter().map(|seed| seed.address.text.as_str()));
+                }
+                texts
+            }
+            _ => Vec::new(),
+        }
+    }
 }
 
 /// The messages of a forced recovery. All carry the ID of the cluster that is being replaced.
@@ -163,8 +180,6 @@ pub(super) enum JoinReply {
     },
     Retry(RetryReason),
     Rejected(Rejection),
-    /// The requester already belongs to a different cluster.
-    OtherCluster,
 }
 
 impl JoinReply {
@@ -185,6 +200,8 @@ pub(super) enum RetryReason {
     Busy,
     #[error("a previous incarnation of this node remains a member until its lease expires")]
     PreviousIncarnation,
+    #[error("the cluster is shutting down")]
+    Stopping,
 }
 
 /// A member's lease renewal, with piggybacked load and connectivity reports.

@@ -4,8 +4,9 @@ use raft::eraftpb::{self, MessageType};
 
 use super::*;
 use crate::cluster::codec::to_bytes;
+use crate::cluster::discovery::{Address, DataVersion, Obstacle, Rank, Seed, SeedKind};
 use crate::cluster::raft::Change;
-use crate::cluster::state::{Cause, Command, Entry, NullStateMachine, State};
+use crate::cluster::state::{Cause, ClusterPhase, Command, Entry, NullStateMachine, State};
 use crate::rpc::codec::decode;
 
 fn id(raw: u64) -> NodeId {
@@ -52,12 +53,20 @@ fn examples() -> Vec<(Payload, &'static [u8])> {
     let plan = RecoveryPlan { cluster: 2, position, survivors: vec![contact.clone()] };
     let probe_reply = RecoveryMessage::ProbeReply { position, has_lease: true, address: "h".into() };
     let renew = RenewRequest { sent_at, free: 6, load: 7, spill, cursor, unreachable: vec![id(8)] };
+    let inquiry = Inquiry { round: 2, candidate: Some(Address::new("h")), former_cluster: Some(3) };
+    let answer = |affiliation| Payload::Answer(Answer { round: 2, address: Address::new("h"), affiliation });
+    let rank = Some(Rank { data: DataVersion { generation: 3, index: 4 }, is_first: true });
+    let address = Address { text: "i".into(), resolved: vec!["10.0.0.1:7".parse().unwrap()] };
+    let free = Affiliation::Free { rank, seeds: vec![Seed { address, kind: SeedKind::Dead }] };
     vec![
+        (Payload::Inquiry(inquiry), &[17, 2, 1, 1, b'h', 0, 1, 3]),
+        (answer(free), &[18, 2, 1, b'h', 0, 0, 1, 3, 4, 1, 1, 1, b'i', 1, 0, 10, 0, 0, 1, 7, 2]),
+        (answer(Affiliation::Open { cluster: 9 }), &[18, 2, 1, b'h', 0, 1, 9]),
+        (answer(Affiliation::Closed(Obstacle::Stopping)), &[18, 2, 1, b'h', 0, 2, 2]),
         (join("a", "h"), &[0, 1, b'a', 1, b'h', 4, 0xac, 2]),
         (Payload::JoinReply(accepted), &[1, 0, 2, 1, 5, 1, b'h']),
         (Payload::JoinReply(JoinReply::Retry(RetryReason::Busy)), &[1, 1, 2]),
         (Payload::JoinReply(JoinReply::Rejected(Rejection::Stale)), &[1, 2, 4]),
-        (Payload::JoinReply(JoinReply::OtherCluster), &[1, 3]),
         (Payload::Propose { entry: vec![1, 2] }, &[2, 2, 1, 2]),
         (Payload::Renew(renew), &[3, 5, 6, 7, 3, 4, 1, 2, 1, 8]),
         (Payload::Granted(LeaseGrant { sent_at, cursor, announcements }), &[4, 5, 1, 2, 1, 5, 6, 7, 3, 4]),
@@ -137,6 +146,7 @@ fn log_entries_match_their_golden_bytes() {
         (Command::Recover { cluster: 6 }, &[5, 6]),
         (Command::Ready { first: 7 }, &[6, 7]),
         (Command::Describe { memory: 8, is_persistent: true }, &[7, 8, 1]),
+        (Command::SetPhase { phase: ClusterPhase::Ended, newest: 3 }, &[8, 2, 3]),
     ] {
         let entry = Entry { proposer: id(1), sequence: 3, low_watermark: 2, command };
         let bytes = entry.encode().unwrap();
@@ -154,7 +164,9 @@ fn snapshots_round_trip_and_inconsistent_ones_are_rejected() {
     let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0, 1, 0];
     let absent = [1, 8, 1, 1, b'b', 1, b'i', 1];
     let (removed, sessions, machine) = ([1, 8], [1, 5, 1, 1, 1, 2], [0]);
-    let golden = [&header[..], &members, &absent, &removed, &sessions, &machine].concat();
+    let predecessors_and_phase = [1, 7, 6, 1];
+    let golden =
+        [&header[..], &members, &absent, &removed, &sessions, &predecessors_and_phase, &machine].concat();
     let (state, _) = State::decode(&golden).unwrap();
     assert!(state.view().contains(id(5)) && state.was_removed(id(8)) && state.outcome(id(5), 1).is_some());
     assert_eq!(state.snapshot(&NullStateMachine).unwrap(), golden);

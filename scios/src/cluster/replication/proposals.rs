@@ -8,7 +8,7 @@ use crate::cluster::context::Context;
 use crate::cluster::lease::ReadLeaseTable;
 use crate::cluster::message::{JoinReply, Payload, RetryReason};
 use crate::cluster::raft::{FatalError, RaftNode};
-use crate::cluster::state::{Command, Entry, Outcome, State, View};
+use crate::cluster::state::{ClusterPhase, Command, Entry, Outcome, State, View};
 use crate::limits::{COMMAND_BYTES_MAX, PROPOSALS_IN_FLIGHT_MAX};
 use crate::{Nanos, NodeId};
 
@@ -23,6 +23,7 @@ pub(crate) enum Origin {
     MessageLoss,
     Ready,
     Describe,
+    Phase(ClusterPhase),
 }
 
 impl Origin {
@@ -37,7 +38,7 @@ impl Origin {
                 };
                 cx.send(peer, Payload::JoinReply(JoinReply::Retry(reason)));
             }
-            Self::Leave | Self::MessageLoss | Self::Ready | Self::Describe => {}
+            Self::Leave | Self::MessageLoss | Self::Ready | Self::Describe | Self::Phase(_) => {}
         }
     }
 }

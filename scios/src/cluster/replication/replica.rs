@@ -57,7 +57,7 @@ impl<M: StateMachine> Replica<M> {
             id: config.id,
             number: 1,
             name: config.name.clone(),
-            address: config.address.clone(),
+            address: config.address.text.clone(),
             memory: config.memory,
             leaving: false,
             handed_over_at: None,

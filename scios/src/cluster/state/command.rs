@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::view::ClusterPhase;
 use crate::NodeId;
 use crate::cluster::codec::{self, BoundedBytes};
 use crate::limits::{ADDRESS_BYTES_MAX, COMMAND_BYTES_MAX, NODE_NAME_BYTES_MAX, RESULT_BYTES_MAX};
@@ -58,6 +59,8 @@ pub(crate) enum Command {
     Ready { first: u32 },
     /// Updates the fields of the same names in the proposer's `Member`.
     Describe { memory: u64, is_persistent: bool },
+    /// Changes `View::phase`. See `ClusterNode::set_phase`.
+    SetPhase { phase: ClusterPhase, newest: u32 },
 }
 
 /// Why a member is removed.
@@ -102,4 +105,6 @@ pub enum Rejection {
     Stale,
     #[error("a result of {bytes} bytes exceeds the limit of {max}")]
     ResultTooLong { bytes: u64, max: u64 },
+    #[error("the cluster is shutting down")]
+    Stopping,
 }

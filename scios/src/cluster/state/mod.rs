@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(super) use self::command::{Cause, Command, ENTRY_BYTES_MAX, Entry};
 pub use self::command::{Outcome, Rejection};
 pub use self::machine::{NullStateMachine, StateMachine};
-pub use self::view::{Absent, Member, View};
+pub use self::view::{Absent, ClusterPhase, Member, Predecessor, View};
 use crate::limits::{MEMBERS_MAX, PROPOSALS_IN_FLIGHT_MAX, REMOVED_REMEMBERED_MAX, RESULT_BYTES_MAX};
 use crate::{Epoch, NodeId};
 
@@ -146,12 +146,16 @@ impl State {
                 view.departures += 1;
                 if !handover_valid {
                     view.record_absence(member);
+                    // The member must be able to return with its data, and may have been the one to stop.
+                    if view.phase == ClusterPhase::Stopping {
+                        view.phase = ClusterPhase::Running;
+                    }
                 }
                 self.forget(id);
                 Outcome::Changed
             }
             Command::Recover { cluster } => {
-                Arc::make_mut(&mut self.view).cluster = cluster;
+                Arc::make_mut(&mut self.view).recover(cluster, index);
                 machine.recovered();
                 Outcome::Changed
             }
@@ -171,6 +175,14 @@ impl State {
                     }
                     _ => return Outcome::Changed,
                 }
+                Outcome::Changed
+            }
+            Command::SetPhase { phase, newest } => {
+                let overlooks_member = phase != ClusterPhase::Running && self.view.newest() > newest;
+                if self.view.phase == phase || self.view.phase == ClusterPhase::Ended || overlooks_member {
+                    return Outcome::Changed;
+                }
+                Arc::make_mut(&mut self.view).phase = phase;
                 Outcome::Changed
             }
             Command::MessageLoss { departures_seen } => {
@@ -196,6 +208,9 @@ impl State {
         }
         if self.was_removed(id) {
             return Err(Outcome::Rejected(Rejection::NotMember));
+        }
+        if self.view.phase != ClusterPhase::Running {
+            return Err(Outcome::Rejected(Rejection::Stopping));
         }
         if let Some(other) = self.view.member_by_name(&name) {
             let address = other.address.clone();

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Absent, Member, Outcome, Session, State, StateMachine, View};
+use super::{Absent, ClusterPhase, Member, Outcome, Predecessor, Session, State, StateMachine, View};
 use crate::cluster::codec::{self, BoundedBytes};
 use crate::limits::{
-    ABSENT_MAX, MEMBERS_MAX, PROPOSALS_IN_FLIGHT_MAX, REMOVED_REMEMBERED_MAX, SNAPSHOT_BYTES_MAX, VOTERS_MAX,
+    ABSENT_MAX, MEMBERS_MAX, PROPOSALS_IN_FLIGHT_MAX, RECOVERIES_REMEMBERED_MAX, REMOVED_REMEMBERED_MAX,
+    SNAPSHOT_BYTES_MAX, VOTERS_MAX,
 };
 use crate::rpc::codec::{Bounded, DecodeError, EncodeError};
 use crate::{Epoch, NodeId};
@@ -28,6 +29,9 @@ struct Snapshot<'a> {
     removed: Vec<NodeId>,
     #[serde(with = "Bounded::<MEMBERS_MAX>")]
     sessions: Vec<SessionRecord>,
+    #[serde(with = "Bounded::<RECOVERIES_REMEMBERED_MAX>")]
+    predecessors: Vec<Predecessor>,
+    phase: ClusterPhase,
     #[serde(with = "BoundedBytes::<SNAPSHOT_BYTES_MAX>")]
     machine: &'a [u8],
 }
@@ -59,6 +63,8 @@ impl State {
             absent: self.view.absent.clone(),
             removed: self.removed.clone().into(),
             sessions: sessions.collect(),
+            predecessors: self.view.predecessors.clone(),
+            phase: self.view.phase,
             machine: &machine.snapshot(),
         })
     }
@@ -73,6 +79,8 @@ impl State {
         let mut view = View::new(cluster, voters_max);
         (view.epoch, view.departures, view.handed_over) = (epoch, departures, handed_over);
         view.absent = snapshot.absent;
+        view.predecessors = snapshot.predecessors;
+        view.phase = snapshot.phase;
         for member in snapshot.members {
             if member.number >= next_number {
                 return Err(DecodeError::Invalid { what: "member number", value: u64::from(member.number) });

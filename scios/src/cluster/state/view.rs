@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{ABSENT_MAX, ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX};
+use crate::limits::{ABSENT_MAX, ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, RECOVERIES_REMEMBERED_MAX};
 use crate::rpc::codec::Bounded;
 use crate::{Epoch, NodeId};
 
@@ -48,11 +48,32 @@ pub struct Absent {
     pub since: u64,
 }
 
+/// Where a cluster is in its life. Only a running cluster admits nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClusterPhase {
+    Running,
+    /// The members are preparing to stop. The cluster runs again if that fails.
+    Stopping,
+    /// The members may discard their data. This is final.
+    Ended,
+}
+
+/// A cluster that a forced recovery has replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    pub cluster: u64,
+    /// The log index of the recovery. What the old cluster did from there on is lost.
+    pub index: u64,
+}
+
 /// The members of one epoch. All nodes agree on the view of a given epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// The cluster ID, chosen at random by the first node. A forced recovery replaces it.
     pub cluster: u64,
+    /// The IDs that the cluster had before, oldest first.
+    pub predecessors: Vec<Predecessor>,
+    pub phase: ClusterPhase,
     pub epoch: Epoch,
     /// Counts the events after which members resynchronize: removals, reported message losses and members
     /// becoming ready. A member observes every value since it joined, unless it has to catch up from a
@@ -72,6 +93,8 @@ impl View {
     pub(super) fn new(cluster: u64, voters_max: u8) -> Self {
         Self {
             cluster,
+            predecessors: Vec::new(),
+            phase: ClusterPhase::Running,
             epoch: Epoch(0),
             departures: 0,
             handed_over: None,
@@ -111,6 +134,16 @@ impl View {
         self.members().find(|m| m.name == name)
     }
 
+    /// Returns the highest member number.
+    pub fn newest(&self) -> u32 {
+        self.members.keys().next_back().copied().unwrap_or(0)
+    }
+
+    /// Returns whether this is the cluster with the ID `cluster`, or was recovered from it.
+    pub fn continues(&self, cluster: u64) -> bool {
+        self.cluster == cluster || self.predecessors.iter().any(|old| old.cluster == cluster)
+    }
+
     /// Returns the distinct names of the absent members, sorted.
     pub fn absent_names(&self) -> Vec<String> {
         self.absent.iter().map(|old| old.name.clone()).collect::<BTreeSet<_>>().into_iter().collect()
@@ -128,6 +161,15 @@ impl View {
 
     pub(super) fn remove(&mut self, id: NodeId) -> Option<Member> {
         self.members.remove(&self.numbers.remove(&id)?)
+    }
+
+    /// Gives the cluster a new ID in the forced recovery at the log index `index`.
+    pub(super) fn recover(&mut self, cluster: u64, index: u64) {
+        if self.predecessors.len() == RECOVERIES_REMEMBERED_MAX {
+            self.predecessors.remove(0);
+        }
+        self.predecessors.push(Predecessor { cluster: self.cluster, index });
+        self.cluster = cluster;
     }
 
     /// Records that a member was just removed without a valid handover.

@@ -233,7 +233,7 @@ impl Net {
 }
 
 fn refused(address: String) -> ConnectError {
-    ConnectError::Unreachable { address, what: "connection refused".into() }
+    ConnectError::Refused { address }
 }
 
 /// Checks that two nodes are compatible. A version mismatch takes precedence over a secret mismatch.

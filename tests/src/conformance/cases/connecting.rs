@@ -73,7 +73,7 @@ pub(super) fn a_node_does_not_connect_to_itself(harness: &Harness<'_>) {
 pub(super) fn a_closed_port_is_unreachable(harness: &Harness<'_>) {
     let (node, closed_port) = (harness.node(), harness.closed_port());
     let reason = connect_error(harness, &node, &closed_port.address);
-    assert!(matches!(&reason, ConnectError::Unreachable { .. }), "{reason:?}");
+    assert!(matches!(&reason, ConnectError::Refused { .. }), "{reason:?}");
     assert!(reason.to_string().contains(&closed_port.address), "{reason}");
 }
 

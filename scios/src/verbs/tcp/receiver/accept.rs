@@ -155,8 +155,15 @@ impl Receiver {
                 Err(refused) => error = refused,
             }
         }
-        let what = std::io::Error::from(error).to_string();
-        self.connect_failed(&address, ConnectError::Unreachable { address: address.clone(), what });
+        let reason = if error == Errno::CONNREFUSED {
+            ConnectError::Refused { address: address.clone() }
+        } else {
+            ConnectError::Unreachable {
+                address: address.clone(),
+                what: std::io::Error::from(error).to_string(),
+            }
+        };
+        self.connect_failed(&address, reason);
     }
 
     /// Handles the completion of a non-blocking `connect`.

@@ -192,7 +192,7 @@ fn connecting_to_a_closed_port_or_to_self_reports_the_address() {
     node.fabric.connect(&gone).unwrap();
     let failed = node.next();
     assert!(
-        matches!(&failed, Recorded::ConnectFailed(ConnectError::Unreachable { address, .. }) if *address == gone),
+        matches!(&failed, Recorded::ConnectFailed(ConnectError::Refused { address }) if *address == gone),
         "{failed:?}"
     );
     let address = node.fabric.address();

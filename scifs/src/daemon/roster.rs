@@ -1,0 +1,110 @@
+//! Keeps the addresses of the other members in `state=`. After a restart, the node asks them whether the
+//! cluster is still running before it creates another from its image.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use crossbeam_channel::{Sender, bounded};
+use parking_lot::Mutex;
+use scios::NodeId;
+use scios::cluster::{ClusterPhase, View};
+
+const FILE_NAME: &str = "members";
+
+#[derive(Debug, Default)]
+pub(super) struct Roster {
+    /// One address per line, according to the latest view.
+    current: Mutex<String>,
+    /// Absent without `state=`, and while the node starts. The lock is held while the file is written.
+    file: Mutex<Option<RosterFile>>,
+    /// Wakes the thread that saves the addresses, because views arrive on threads that must not block.
+    changed: OnceLock<Sender<()>>,
+}
+
+#[derive(Debug)]
+struct RosterFile {
+    dir: PathBuf,
+    /// What the file is known to hold.
+    saved: Option<String>,
+}
+
+impl Roster {
+    /// Returns the addresses that were saved in `dir`.
+    pub(super) fn read(dir: &Path) -> io::Result<Vec<String>> {
+        match fs::read_to_string(dir.join(FILE_NAME)) {
+            Ok(text) => Ok(text.split_whitespace().map(String::from).collect()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Saves the addresses in `dir`, now and whenever they change.
+    pub(super) fn keep_in(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
+        let (changed, changes) = bounded(1);
+        let weak = Arc::downgrade(self);
+        let save_changes = move || {
+            while changes.recv().is_ok()
+                && let Some(roster) = weak.upgrade()
+            {
+                roster.save();
+            }
+        };
+        std::thread::Builder::new().name("roster".into()).spawn(save_changes)?;
+        self.changed.get_or_init(|| changed);
+        *self.file.lock() = Some(RosterFile { dir: dir.into(), saved: None });
+        self.save();
+        Ok(())
+    }
+
+    pub(super) fn on_view(&self, own: NodeId, view: &View) {
+        let mut lines = String::new();
+        // A cluster that has ended cannot be running anywhere.
+        if view.phase != ClusterPhase::Ended {
+            for member in view.members().filter(|member| member.id != own) {
+                lines += &member.address;
+                lines.push('\n');
+            }
+        }
+        *self.current.lock() = lines;
+        if let Some(changed) = self.changed.get() {
+            // A wakeup that is already queued covers this change too.
+            let _ = changed.try_send(());
+        }
+    }
+
+    /// Brings the file up to date. Blocks.
+    pub(super) fn save(&self) {
+        let Some(file) = &mut *self.file.lock() else { return };
+        let current = self.current.lock().clone();
+        if file.saved.as_ref() == Some(&current) {
+            return;
+        }
+        match file.replace(&current) {
+            Ok(()) => file.saved = Some(current),
+            Err(error) => tracing::error!(
+                "cannot record the members in {}: {error}; repair the disk, or this node may create a second \
+                 cluster after a restart",
+                file.dir.display()
+            ),
+        }
+    }
+}
+
+impl RosterFile {
+    fn replace(&self, lines: &str) -> io::Result<()> {
+        // The nodes of a development cluster share the directory.
+        let temporary = self.dir.join(format!("{FILE_NAME}.{}", std::process::id()));
+        // A crash may have left this name behind.
+        let _ = fs::remove_file(&temporary);
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let written = file.write_all(lines.as_bytes()).and_then(|()| file.sync_all());
+        if let Err(error) = written.and_then(|()| fs::rename(&temporary, self.dir.join(FILE_NAME))) {
+            let _ = fs::remove_file(&temporary);
+            return Err(error);
+        }
+        File::open(&self.dir)?.sync_all()
+    }
+}
