@@ -10,7 +10,9 @@ use super::{CliError, help};
 use crate::checkpoint::cut::ClusterSource;
 use crate::daemon::monitor::Monitor;
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Departure, Donor, HotReport, MemberScrub, ResizeError, Startup};
+use crate::daemon::{
+    DamageDetail, DamageReport, Departure, Donor, HotReport, MemberScrub, ResizeError, Startup,
+};
 use crate::namespace::replicas::ReplicationTotals;
 use crate::options::Options;
 use scios::node::Node;

@@ -19,7 +19,8 @@ use crate::daemon::control::{self, Server};
 use crate::daemon::http::HttpServer;
 use crate::daemon::monitor::Monitor;
 use crate::daemon::{
-    DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome, MemberScrub, ResizeError, Startup,
+    DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome, MemberScrub, ResizeError,
+    Startup,
 };
 use crate::exit::Exit;
 use crate::namespace::replicas::ReplicationTotals;

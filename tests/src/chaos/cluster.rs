@@ -1,6 +1,6 @@
 //! The daemons under test. Dropping the cluster kills them and removes everything except their logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -66,13 +66,13 @@ impl Cluster {
         File::options().write(true).create_new(true).mode(0o600).open(&secret)?.write_all(&[b'x'; 32])?;
         let options = format!(
             "memory=128M,spin_us=0,voters=5,failure_timeout_ms={failure_timeout_ms},secret={},\
-             replicas={replicas},replicate_ms=200",
+             replicas={replicas},replicate_ms=200,checkpoint_s=0",
             secret.display()
         );
         Ok(Self { paths: paths.clone(), options, abort: abort.clone(), daemons: BTreeMap::new() })
     }
 
-    /// Starts a daemon that joins through `members`, without waiting for it.
+    /// Starts a daemon with `members` in `join=`, without waiting for it.
     pub(super) fn start(&mut self, host: Host, members: &[Host]) -> Result {
         let mountpoint = self.paths.mountpoint(host);
         fs::create_dir(&mountpoint)?;
@@ -81,6 +81,7 @@ impl Cluster {
         command.arg(host.nsenter_option()).args(["setpriv", "--pdeathsig=KILL"]);
         command.arg(&self.paths.scifs).arg(&mountpoint).args(["-f", "-o", &self.options]);
         command.arg(format!("-oname={host},listen={}:7000", host.address()));
+        command.arg(format!("-ostate={}/state-{host}", self.paths.runtime().display()));
         command.args(members.iter().map(|member| format!("-ojoin={}:7000", member.address())));
         command.env("SCIFS_LOG", std::env::var_os("SCIFS_LOG").unwrap_or_else(|| "info".into()));
         let process = command.stdout(log.try_clone()?).stderr(log).spawn()?;
@@ -90,14 +91,33 @@ impl Cluster {
 
     /// Unmounts a node gracefully while `meanwhile` runs.
     pub(super) fn leave(&mut self, host: Host, meanwhile: impl FnOnce(&Self) -> Result) -> Result {
-        let mut daemon = self.daemons.remove(&host).ok_or("no such daemon")?;
+        self.stop_with("umount", host, meanwhile)?;
+        self.reap(host)
+    }
+
+    /// Ends the cluster through one of its nodes.
+    pub(super) fn shut_down(&mut self, host: Host) -> Result {
+        self.stop_with("shutdown", host, |_| Ok(()))?;
+        for host in self.daemons.keys().copied().collect::<Vec<_>>() {
+            self.reap(host)?;
+        }
+        Ok(())
+    }
+
+    fn stop_with(&self, subcommand: &str, host: Host, meanwhile: impl FnOnce(&Self) -> Result) -> Result {
         let mut command = self.command(&self.paths.scifs);
-        command.arg("umount").arg(&daemon.mountpoint);
-        let umount = std::thread::spawn(move || run(&mut command));
+        command.arg(subcommand).arg(self.paths.mountpoint(host));
+        let thread = std::thread::spawn(move || run(&mut command));
         meanwhile(self)?;
-        self.abort
-            .retry(|| umount.is_finished().then_some(()).ok_or("scifs umount is still running".into()))?;
-        umount.join().map_err(|_| "the unmounting thread panicked")??;
+        let is_running = || format!("scifs {subcommand} is still running").into();
+        self.abort.retry(|| thread.is_finished().then_some(()).ok_or_else(is_running))?;
+        thread.join().map_err(|_| format!("the thread of scifs {subcommand} panicked"))??;
+        Ok(())
+    }
+
+    /// Waits for a daemon that has left.
+    fn reap(&mut self, host: Host) -> Result {
+        let mut daemon = self.daemons.remove(&host).ok_or("no such daemon")?;
         let status =
             self.abort.retry(|| daemon.process.try_wait()?.ok_or("the daemon has not left".into()))?;
         if status.success() { Ok(()) } else { Err(format!("{host} left with {status}").into()) }
@@ -130,6 +150,7 @@ impl Cluster {
                     self.abort.fail(format!("the daemon of {host} exited unexpectedly with {status}"));
                 }
             }
+            self.check_one_cluster();
             let states = self.daemons.keys().map(|host| Ok((self.epoch(*host)?, self.unavailable(*host)?)));
             let mut states = states.collect::<Result<Vec<_>>>()?;
             states.dedup();
@@ -141,6 +162,16 @@ impl Cluster {
                 }
             }
         })
+    }
+
+    /// Fails the run if the daemons that have started belong to different clusters.
+    pub(super) fn check_one_cluster(&self) {
+        let statuses = self.daemons.keys().filter_map(|host| self.request(*host, "status").ok());
+        let clusters: BTreeSet<_> =
+            statuses.filter_map(|status| status["cluster"].as_str().map(String::from)).collect();
+        if clusters.len() > 1 {
+            self.abort.fail(format!("there are several clusters: {clusters:?}"));
+        }
     }
 
     /// Waits until `scifs status` shows nothing as under-replicated.

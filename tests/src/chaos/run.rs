@@ -43,7 +43,7 @@ pub struct Options {
     /// Replicas of each file; a kill ends one node fewer, but at least one
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=3))]
     replicas: u8,
-    /// Kinds of fault to inject [default: kill with replicas, and otherwise all others]
+    /// Kinds of fault to inject [default: kills and restarts with replicas, and otherwise all but kills]
     #[arg(long, value_delimiter = ',')]
     kinds: Vec<Kind>,
     /// The clients on each node
@@ -74,6 +74,10 @@ enum Kind {
     /// Add a node while another is paused or disconnected
     JoinWhileAway,
     LeaveWhileAway,
+    /// Restart the first node of a shared join= list while it is disconnected
+    FounderRestart,
+    /// Stop all nodes, and start them in random order
+    ClusterRestart,
     /// Kill daemons and restart them. Without replicas this loses data, so the run must fail
     Kill,
 }
@@ -276,13 +280,19 @@ impl<'a> Coordinator<'a> {
             self.deck.clone_from(&self.options.kinds);
         }
         if self.deck.is_empty() {
-            let is_default = |kind: &&Kind| (**kind == Kind::Kill) == (self.options.replicas > 1);
+            let is_default = |kind: &&Kind| match kind {
+                Kind::FounderRestart | Kind::ClusterRestart => true,
+                Kind::Kill => self.options.replicas > 1,
+                _ => self.options.replicas == 1,
+            };
             self.deck.extend(Kind::value_variants().iter().filter(is_default));
         }
         let index = within(&mut self.rng, 0..self.deck.len());
         match self.deck[index] {
             Kind::Join | Kind::JoinWhileAway if self.spares.is_empty() => Kind::Leave,
-            Kind::Leave | Kind::LeaveWhileAway | Kind::TwoAway | Kind::Kill if self.spares.len() > 1 => {
+            Kind::Leave | Kind::LeaveWhileAway | Kind::TwoAway | Kind::Kill | Kind::FounderRestart
+                if self.spares.len() > 1 =>
+            {
                 Kind::Join
             }
             _ => self.deck.swap_remove(index),
@@ -333,6 +343,8 @@ impl<'a> Coordinator<'a> {
                     |cluster: &Cluster| self.abort.sleep(long / 2).and_then(|()| away.set(cluster, false));
                 self.cluster.leave(second, heal)
             }
+            Kind::FounderRestart => self.restart_founder(victim, 2 * long),
+            Kind::ClusterRestart => self.restart_cluster(),
             Kind::Kill if self.options.replicas > 2 => self.kill(&[victim, second], short / 4),
             Kind::Kill => self.kill(&[victim], Duration::ZERO),
         }
@@ -340,6 +352,15 @@ impl<'a> Coordinator<'a> {
 
     /// Kills daemons under their running clients, and restarts them once the others have noticed.
     fn kill(&mut self, victims: &[Host], interval: Duration) -> Result {
+        self.crash(victims, interval)?;
+        for &victim in victims {
+            self.cluster.start(victim, &self.members)?;
+            self.members.push(victim);
+        }
+        Ok(())
+    }
+
+    fn crash(&mut self, victims: &[Host], interval: Duration) -> Result {
         for &victim in victims {
             self.record(format!("kill {victim}"));
             self.workload.prepare_kill(victim);
@@ -353,12 +374,58 @@ impl<'a> Coordinator<'a> {
             self.applications.stop(victim)?;
             self.cluster.remove(victim);
         }
-        self.cluster.settle()?;
-        for &victim in victims {
-            self.cluster.start(victim, &self.members)?;
-            self.members.push(victim);
+        self.cluster.settle().map(drop)
+    }
+
+    /// Restarts a node that would create the cluster if there were none, while no other can answer it.
+    fn restart_founder(&mut self, host: Host, duration: Duration) -> Result {
+        if self.options.replicas > 1 {
+            self.crash(&[host], Duration::ZERO)?;
+        } else {
+            self.stop_programs(host)?;
+            self.members.retain(|member| *member != host);
+            self.record(format!("{host} leaves"));
+            self.cluster.leave(host, |_| Ok(()))?;
         }
-        Ok(())
+        self.record(format!("{host} starts, disconnected for {} ms", duration.as_millis()));
+        host.set_connected(false)?;
+        self.cluster.start(host, &[&[host], &self.members[..]].concat())?;
+        self.members.push(host);
+        self.abort.sleep(duration)?;
+        self.cluster.check_one_cluster();
+        host.set_connected(true)
+    }
+
+    /// Stops the nodes together or one by one, and starts them with one list. The files must be those of the
+    /// newest image.
+    fn restart_cluster(&mut self) -> Result {
+        for host in self.members.clone() {
+            self.stop_programs(host)?;
+        }
+        if self.rng.one_in(2) {
+            self.record(format!("shut down through {}", self.members[0]));
+            self.cluster.shut_down(self.members[0])?;
+        } else {
+            for host in self.shuffled_members() {
+                self.record(format!("{host} leaves"));
+                self.cluster.leave(host, |_| Ok(()))?;
+            }
+        }
+        for host in self.shuffled_members() {
+            self.record(format!("{host} starts"));
+            self.cluster.start(host, &self.members)?;
+            let delay = self.percent_of_timeout(0, 50);
+            self.abort.sleep(delay)?;
+        }
+        self.cluster.settle()?;
+        // The verification needs clients.
+        self.workload.start(self.members[0])
+    }
+
+    fn shuffled_members(&mut self) -> Vec<Host> {
+        let mut hosts = self.members.clone();
+        hosts.sort_by_cached_key(|_| self.rng.next_u64());
+        hosts
     }
 
     fn outage(&mut self, outage: Outage, duration: Duration) -> Result {
@@ -385,6 +452,10 @@ impl<'a> Coordinator<'a> {
     fn retire(&mut self, host: Host) -> Result {
         self.members.retain(|member| *member != host);
         self.spares.push(host);
+        self.stop_programs(host)
+    }
+
+    fn stop_programs(&mut self, host: Host) -> Result {
         self.applications.stop(host)?;
         self.workload.stop(host)
     }

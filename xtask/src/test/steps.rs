@@ -124,9 +124,9 @@ fn hostile(scale: Scale) -> Result<Tally, Error> {
 /// The quick run injects each kind of fault about once. A kill without replicas then shows that the test
 /// detects data loss.
 fn chaos(scale: Scale) -> Result<Tally, Error> {
-    let arguments = scale.pick(&["--faults=13", "--seed=1"][..], &["--faults=200"]);
+    let arguments = scale.pick(&["--faults=15", "--seed=1"][..], &["--faults=200"]);
     let mut tally = count(crate::chaos::command()?.args(arguments))?;
-    for (replicas, quick) in [("--replicas=2", "--faults=5"), ("--replicas=3", "--faults=3")] {
+    for (replicas, quick) in [("--replicas=2", "--faults=6"), ("--replicas=3", "--faults=3")] {
         tally += count(crate::chaos::command()?.args([replicas, scale.pick(quick, "--faults=200")]))?;
     }
     tally += nextest(scale, &["--run-ignored=only", "-E", "test(/^chaos::/)"])?;

@@ -12,7 +12,9 @@ use crate::cli::supervisor::{RunningNode, StopReason, Supervisor};
 use crate::daemon::control::mounts::MountRecord;
 use crate::daemon::monitor::Monitor;
 use crate::daemon::notify;
-use crate::daemon::{DamageDetail, DamageReport, Departure, HotReport, MemberScrub, Mount, ResizeError, Startup};
+use crate::daemon::{
+    DamageDetail, DamageReport, Departure, HotReport, MemberScrub, Mount, ResizeError, Startup,
+};
 use crate::namespace::replicas::ReplicationTotals;
 use scios::node::Node;
 
