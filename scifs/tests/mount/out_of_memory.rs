@@ -327,9 +327,9 @@ fn overwriting_whole_pages_does_not_fetch_them() {
 }
 
 #[test]
-fn allocation_includes_the_replicas_and_fails_with_too_few_nodes() {
+fn allocation_includes_the_replicas_that_the_cluster_has_nodes_for() {
     let mut cluster = Cluster::with_options(1, "memory=16M,replicas=2");
-    assert_eq!(allocate(&cluster, 0, "file", FallocateFlags::empty(), 1000), Err(Errno::HOSTDOWN));
+    allocate(&cluster, 0, "alone", FallocateFlags::empty(), 1).unwrap();
     cluster.add();
     allocate(&cluster, 0, "file", FallocateFlags::empty(), 1000).unwrap();
     assert!(cluster.status(1)["memory"]["segments_bytes"].as_u64() >= Some(1000 * PAGE as u64));

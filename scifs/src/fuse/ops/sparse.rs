@@ -13,6 +13,7 @@ use crate::fuse::size::{extend, publish};
 use crate::fuse::state::{Backend, Handle, MountState, Pool, block_on};
 use crate::namespace::Inode;
 use crate::namespace::limits::FILE_BYTES_MAX;
+use crate::replication::ReplicationError;
 
 /// Holes below 2 MiB are zeroed page by page. Larger ones change the layout, which frees their memory.
 const ZEROED_PAGES_MAX: u64 = 511;
@@ -63,10 +64,14 @@ fn apply_mode(
         _ => return Err(Errno::OPNOTSUPP),
     }
     allocate(backend, handle, range, reached)?;
-    if handle.file.is_replicated() {
-        publish::sync_pages(backend, handle.inode)?;
+    if !handle.file.is_replicated() {
+        return Ok(());
     }
-    Ok(())
+    match backend.replicator.sync(handle.inode) {
+        // Like a write, this succeeds while nodes are missing. `scifs status` lists the file, and a sync fails.
+        Ok(()) | Err(ReplicationError::TooFewNodes) => Ok(()),
+        Err(error) => Err(publish::replication_errno(handle.inode, error)),
+    }
 }
 
 /// Gives the holes in a byte range memory.

@@ -10,10 +10,6 @@ use crate::namespace::{Command, Inode, Query, QueryResult, WriteReport};
 use crate::pager::File;
 use crate::replication::ReplicationError;
 
-/// The error of fallocate(2) if the cluster has fewer nodes than a file has replicas. A sync reports EIO
-/// instead, which is what programs expect for data that is not durable.
-const TOO_FEW_NODES: Errno = Errno::HOSTDOWN;
-
 /// Returns whether the file has an unpublished size or modification time.
 pub(crate) fn is_dirty(state: &MountState, inode: Inode) -> bool {
     state.mtimes.is_dirty(inode) || is_size_dirty(state, inode)
@@ -23,22 +19,16 @@ pub(crate) fn is_size_dirty(state: &MountState, inode: Inode) -> bool {
     state.files.get(inode).is_some_and(|file| file.uncommitted_size().is_some())
 }
 
-/// Blocks until the data of a replicated file is on all replicas.
-pub(crate) fn sync_pages(backend: &Backend, inode: Inode) -> Result<(), Errno> {
-    backend.replicator.sync(inode).map_err(|error| {
-        tracing::warn!(inode, "failed to sync a replicated file: {error}");
-        match error {
-            ReplicationError::Full => Errno::NOSPC,
-            ReplicationError::TooFewNodes => TOO_FEW_NODES,
-            ReplicationError::Lost | ReplicationError::Leaving | ReplicationError::Unreachable => Errno::IO,
-        }
-    })
+/// Logs a failure to replicate a file, and returns the error for the caller.
+pub(crate) fn replication_errno(inode: Inode, error: ReplicationError) -> Errno {
+    tracing::warn!(inode, "failed to sync a replicated file: {error}");
+    if error == ReplicationError::Full { Errno::NOSPC } else { Errno::IO }
 }
 
 /// Blocks until the size of a replicated file is committed and its data is on all replicas.
 pub(crate) fn sync_replicas(state: &MountState, backend: &Backend, inode: Inode) -> Result<(), Errno> {
     // The data comes first, so that a crash in between does not leave zeros at the end of the file.
-    sync_pages(backend, inode).map_err(|errno| if errno == TOO_FEW_NODES { Errno::IO } else { errno })?;
+    backend.replicator.sync(inode).map_err(|error| replication_errno(inode, error))?;
     if is_dirty(state, inode) {
         flush(state, backend, &[inode]);
     }
