@@ -17,7 +17,8 @@ use crate::exit::Exit;
 ///
 /// Every node with state=DIR first writes a checkpoint. If that fails or a member does not respond, the
 /// cluster keeps running. Otherwise all nodes unmount, the checkpoints are brought up to date, and the nodes
-/// exit. The command returns when all have stopped, and no node can join meanwhile. Programs that still have files open after five seconds get errors.
+/// exit. The command returns when all have stopped, and no node can join meanwhile. Programs that still have
+/// files open after five seconds get errors.
 ///
 /// If no node has state=, ALL FILES ARE DISCARDED; save them first with scifs checkpoint.
 ///

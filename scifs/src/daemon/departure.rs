@@ -147,7 +147,8 @@ struct State {
 /// Where the pages of this node will go.
 enum Plan {
     HandOver(Vec<(NodeId, Capacity)>),
-    /// Every member up to this number is stopping, so the data ends with the cluster unless another has joined.
+    /// Every member up to this number is stopping, so the data ends with the cluster unless another has
+    /// joined.
     EndCluster {
         newest: u32,
     },
@@ -541,8 +542,8 @@ impl Departure {
         }
     }
 
-    /// Waits until the members of an ended cluster have closed their connections, which is the last thing that
-    /// they do. Returns false if they make no progress.
+    /// Waits until the members of an ended cluster have closed their connections, which is the last thing
+    /// that they do. Returns false if they make no progress.
     fn wait_until_stopped(&self, view: &View) -> bool {
         let coordinators = self.state.lock().coordinators.clone();
         let mut running: Vec<_> = view.members().filter(|m| !coordinators.contains(&m.id)).collect();

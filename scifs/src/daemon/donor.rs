@@ -89,7 +89,8 @@ impl Donor {
         Ok(donor)
     }
 
-    /// Warns a founder without `join=` that its former members, which it did not wait for, may have newer data.
+    /// Warns a founder without `join=` that its former members, which it did not wait for, may have newer
+    /// data.
     fn warn_if_founded_alone(&self, startup: &Startup) {
         let config = self.node.config();
         let former = &config.founding.remembered;

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate};
 use rustix::process::Signal;
@@ -11,11 +12,11 @@ use serde_json::Value;
 
 use super::node_failure::wait_until_rejoined;
 use super::out_of_memory::fill_with_retry;
-use super::process::{EIO, Process, SIGBUS, value};
+use super::process::{EIO, Process, Reply, SIGBUS, value};
 use super::support::{Cluster, PAGE};
 use crate::cli::checkpoint::{MIB, pattern};
 use crate::cli::programs::{compile_program, libraries};
-use crate::cli::support::{ChildGuard, NODE_OPTIONS, Sandbox, wait_for};
+use crate::cli::support::{ChildGuard, NODE_OPTIONS, Sandbox, TIMEOUT, wait_for};
 
 const NODE_PAGES: usize = 16 * MIB / PAGE;
 
@@ -261,6 +262,20 @@ fn damaged_blocks_are_repaired_from_a_replica_when_they_are_used() {
     }
     check(&cluster, 0, "file", pages, 1);
     assert!(cluster.counter(0, "scifs_spill_pages_repaired_total") > NODE_PAGES as u64);
+}
+
+#[test]
+fn a_repair_waits_for_a_paused_replica() {
+    let sandbox = Sandbox::new("spill-repair-paused");
+    let pages = 2 * NODE_PAGES;
+    let cluster = replicas_with_a_corrupt_disk(&sandbox.mkdir("spill"), pages);
+    let mut process = open(&cluster, 0, "file");
+    cluster.signal(1, Signal::STOP);
+    process.send(&format!("check file 0 {pages} 1"));
+    // This outlasts one query for a copy.
+    assert_eq!(process.recv(Duration::from_secs(3)), Reply::Pending);
+    cluster.signal(1, Signal::CONT);
+    assert_eq!(process.recv(TIMEOUT), value(pages));
 }
 
 #[test]

@@ -25,7 +25,8 @@ pub struct Discovery {
     pub former_cluster: Option<u64>,
 }
 
-/// Orders the saved data of different nodes. A descendant is greater than its ancestors, and no data is least.
+/// Orders the saved data of different nodes. A descendant is greater than its ancestors, and no data is
+/// least.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataVersion {
     /// The number of clusters through which the data has passed.

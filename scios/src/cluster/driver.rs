@@ -198,8 +198,8 @@ impl<M: StateMachine> ClusterNode<M> {
 
     /// Proposes a change of the cluster's phase. Repeat this until the view shows it.
     ///
-    /// The cluster stops or ends only if it has no member with a higher number than `newest`, which would know
-    /// nothing of that. An ended cluster stays ended.
+    /// The cluster stops or ends only if it has no member with a higher number than `newest`, which would
+    /// know nothing of that. An ended cluster stays ended.
     pub fn set_phase(&self, phase: ClusterPhase, newest: u32) {
         self.feed(Input::SetPhase { phase, newest });
     }

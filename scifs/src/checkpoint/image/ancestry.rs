@@ -4,6 +4,8 @@
 //! A cluster keeps the ancestry of the image that it started from in an attribute of its root directory. Each
 //! checkpoint of `state=` adds its own place in that cluster's history.
 
+use std::hash::Hasher;
+
 use scios::cluster::{DataVersion, View};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
@@ -125,7 +127,9 @@ fn digest(catalog: &Catalog) -> u64 {
         let pages: Vec<_> = pages.iter().map(|page| (page.index, page.checksum)).collect();
         let bytes =
             postcard::to_stdvec(&(node, pages)).expect("the catalog was decoded within the same limits");
-        std::hash::Hasher::write(&mut hasher, &bytes);
+        hasher.write(&bytes);
     }
-    std::hash::Hasher::finish(&hasher)
+    let reserved = postcard::to_stdvec(&catalog.reserved).expect("ranges have no limits");
+    hasher.write(&reserved);
+    hasher.finish()
 }

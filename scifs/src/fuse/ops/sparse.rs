@@ -68,7 +68,8 @@ fn apply_mode(
         return Ok(());
     }
     match backend.replicator.sync(handle.inode) {
-        // Like a write, this succeeds while nodes are missing. `scifs status` lists the file, and a sync fails.
+        // Like a write, this succeeds while nodes are missing. `scifs status` lists the file, and a sync
+        // fails.
         Ok(()) | Err(ReplicationError::TooFewNodes) => Ok(()),
         Err(error) => Err(publish::replication_errno(handle.inode, error)),
     }

@@ -188,8 +188,17 @@ impl Joiner {
         self.census.knows_candidate() || (self.census.is_candidate() && (is_listed || listed(cx).is_empty()))
     }
 
+    /// Describes a wait that may be long. The others end soon, with the admission or an error.
+    pub(super) fn waiting_for(&self, cx: &Context) -> Option<String> {
+        let may_be_long = match self.target {
+            Some(_) => self.last_retry.is_some(),
+            None => self.is_patient(cx) || matches!(self.census.verdict(), Verdict::Closed { .. }),
+        };
+        may_be_long.then(|| self.describe(cx))
+    }
+
     /// Says what the node is waiting for, and what the operator can do.
-    pub(crate) fn describe(&self, cx: &Context) -> String {
+    fn describe(&self, cx: &Context) -> String {
         if self.target.is_some() {
             return self.last_retry.map_or("waiting to be admitted".into(), |reason| reason.to_string());
         }
@@ -234,8 +243,9 @@ impl Joiner {
         }
         let is_patient = self.is_patient(cx);
         // While machines boot, their names may not resolve yet.
-        let is_permanent = |failure: &&ConnectError| {
-            !is_transient(failure) && !(is_patient && matches!(failure, ConnectError::Fabric { .. }))
+        let is_permanent = |failure: &&ConnectError| match failure {
+            ConnectError::Fabric { .. } => !is_patient,
+            other => !is_transient(other),
         };
         let mut first = None;
         for address in listed(cx).iter().chain(&cx.config().discovery.remembered) {

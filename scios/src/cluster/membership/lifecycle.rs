@@ -53,7 +53,7 @@ impl Lifecycle {
 
     /// Says what the node is waiting for, if it has not been admitted yet.
     pub(crate) fn waiting_for(&self, cx: &Context) -> Option<String> {
-        if let Phase::Joining(joiner) = &self.phase { Some(joiner.describe(cx)) } else { None }
+        if let Phase::Joining(joiner) = &self.phase { joiner.waiting_for(cx) } else { None }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -78,8 +78,8 @@ impl Lifecycle {
         }
     }
 
-    /// Starts the join timers. The node may already be admitted, because the endpoint delivers messages before
-    /// `Input::Start`.
+    /// Starts the join timers. The node may already be admitted, because the endpoint delivers messages
+    /// before `Input::Start`.
     pub(crate) fn start_joining(&mut self, cx: &Context, new_cluster: u64) -> Option<Transition> {
         self.join_deadline = cx.now() + cx.config().join_timeout;
         self.joiner()?.start(cx, new_cluster)
