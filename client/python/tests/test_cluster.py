@@ -17,6 +17,7 @@ from support import hold, processes_with, until
 
 import scifs
 
+CLONE_NEWNS = 0x20000
 PR_SET_DUMPABLE = 4
 BINARY = shutil.which(os.environ.get("SCIFS_BINARY", "scifs"))
 
@@ -67,9 +68,18 @@ def test_a_cluster_that_cannot_start_says_why(monkeypatch, tmp_path):
     assert not os.listdir(tmp_path)
 
 
+def open_fuse_to_all(home):
+    """Lets any user open /dev/fuse, as udev does, in a private mount namespace."""
+    assert ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0
+    script = """mount --make-rprivate /; mkdir dev; mount -t tmpfs none dev
+        mknod -m 666 dev/fuse c 10 229; mount --bind dev/fuse /dev/fuse"""
+    subprocess.run(["sh", "-ec", script], cwd=home, check=True)
+
+
 def test_an_ordinary_user_can_run_a_cluster(start):
     def run(home):
         if os.geteuid() == 0:
+            open_fuse_to_all(home)
             os.setgroups([])
             os.setgid(65534)
             os.setuid(65534)
