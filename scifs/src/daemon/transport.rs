@@ -106,7 +106,7 @@ impl<P: Protocol> Transport<P::Message> for PeerTransport<P> {
     }
 
     fn has_lease(&self) -> bool {
-        self.link.has_lease()
+        self.link.may_grant_locks()
     }
 
     fn wait_for_lease(&self, done: Box<dyn FnOnce() + Send>) {
