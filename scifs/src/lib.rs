@@ -6,6 +6,7 @@
 //! - [`daemon`]: assembles the modules below into a running node.
 //! - [`checkpoint`]: consistent cuts of the file system, and their images on disk.
 //! - [`fuse`]: serves file system requests from the kernel.
+//! - [`services`]: what every node runs, with or without a mount.
 //! - [`vm`]: the fast path, which serves page faults through userfaultfd.
 //! - [`sync`]: cluster-wide file locks, futexes and barriers.
 //! - [`replication`]: keeps the data of replicated files on several nodes.
@@ -24,6 +25,7 @@ pub mod namespace;
 pub mod options;
 pub mod pager;
 pub mod replication;
+pub mod services;
 pub mod sync;
 pub mod tools;
 pub mod vm;

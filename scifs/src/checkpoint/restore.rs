@@ -17,7 +17,6 @@ use thiserror::Error;
 
 use super::image::{Catalog, Image, ImageError, Page, Progress, XATTR_ANCESTRY};
 use super::source::PageRange;
-use crate::fuse::Backend;
 use crate::namespace::{
     Attr, AttrChanges, Command, CommandResult, Consistency, ExportedBody, ExportedInode, FsError, Inode,
     Kind, NamespaceError, NewInode, Query, QueryResult, ROOT, RenameMode, Special, Time, XATTR_CONSISTENCY,
@@ -25,6 +24,7 @@ use crate::namespace::{
 };
 use crate::pager::PagerError;
 use crate::replication::ReplicationError;
+use crate::services::Services;
 
 /// Concurrent namespace commands, which Raft commits in batches.
 const COMMAND_THREADS: usize = 16;
@@ -68,7 +68,7 @@ pub enum RestoreError {
 pub struct Restore<'a> {
     image: &'a Image,
     catalog: &'a Catalog,
-    backend: &'a Backend,
+    services: &'a Services,
     /// How long to wait for memory or addresses to become free.
     timeout: Duration,
     /// The directory entries by depth.
@@ -106,7 +106,7 @@ struct Entry<'a> {
 }
 
 impl<'a> Restore<'a> {
-    pub fn new(image: &'a Image, backend: &'a Backend, timeout: Duration) -> Self {
+    pub fn new(image: &'a Image, services: &'a Services, timeout: Duration) -> Self {
         let catalog = image.catalog();
         let (mut levels, mut parents, mut is_named) =
             (Vec::new(), vec![TOP], vec![false; catalog.tree.len()]);
@@ -128,7 +128,7 @@ impl<'a> Restore<'a> {
         Self {
             image,
             catalog,
-            backend,
+            services,
             timeout,
             levels,
             inodes,
@@ -195,8 +195,8 @@ impl<'a> Restore<'a> {
         {
             return Err(RestoreError::Owner(self.path(entry.position)));
         }
-        self.backend.namespace.catch_up().map_err(|error| self.failed(TOP, error))?;
-        let query = |query| self.backend.namespace.query_local(&query);
+        self.services.namespace.catch_up().map_err(|error| self.failed(TOP, error))?;
+        let query = |query| self.services.namespace.query_local(&query);
         if let Some(entry) = self.levels[0]
             .iter()
             .find(|entry| query(Query::Lookup { parent: ROOT, name: entry.name.into() }).is_ok())
@@ -204,7 +204,7 @@ impl<'a> Restore<'a> {
             return Err(RestoreError::Exists(std::ffi::OsStr::from_bytes(entry.name).into()));
         }
         // Members that are still joining may bring the memory for the reservations and the replicas.
-        let members = || self.backend.cluster.view().len();
+        let members = || self.services.cluster.view().len();
         let all_pages = |position| self.data_pages(position) + self.reserved_pages(position);
         match self.retry(|| self.check_memory(members(), all_pages)) {
             Err(RestoreError::NoMemory { .. }) => {
@@ -242,7 +242,7 @@ impl<'a> Restore<'a> {
         let copies = |position| copies_max.min(replicas(self.node(position)).into()) as u64;
         let pages: u64 = (0..self.inodes.len()).map(|position| pages(position) * copies(position)).sum();
         let needed_bytes = pages.saturating_mul(PAGE_BYTES as u64);
-        let (_, free_bytes) = self.backend.cluster_memory();
+        let free_bytes = self.services.capacity.cluster_memory().free_bytes;
         if needed_bytes > free_bytes {
             Err(RestoreError::NoMemory { needed_bytes, free_bytes })
         } else {
@@ -271,7 +271,7 @@ impl<'a> Restore<'a> {
     fn build(&self, staging: Inode) -> Result<(), RestoreError> {
         // Directories get their properties last, so that no file inherits one.
         for name in [XATTR_CONSISTENCY, XATTR_REPLICAS] {
-            match self.backend.namespace.run(&Command::RemoveXattr {
+            match self.services.namespace.run(&Command::RemoveXattr {
                 inode: staging,
                 name: name.into(),
                 now: Time::now(),
@@ -325,14 +325,22 @@ impl<'a> Restore<'a> {
 
     /// Allocates the reserved pages of a file and their replicas. Returns whether they fit.
     fn reserve(&self, position: usize) -> Result<bool, RestoreError> {
-        let (file, _) =
-            self.backend.refresh_local(self.inode(position)).map_err(|errno| self.failed(position, errno))?;
+        let (file, _) = self
+            .services
+            .metadata
+            .refresh_local(self.inode(position))
+            .map_err(|errno| self.failed(position, errno))?;
         let mut holes = RoaringBitmap::new();
         for range in self.catalog.reserved_at(position) {
             holes.insert_range(range.first..=range.last);
         }
-        let members = u8::try_from(self.backend.cluster.view().len()).unwrap_or(u8::MAX);
-        match self.backend.allocate(&file, holes, replicas(self.node(position)).min(members), |_| {}) {
+        let members = u8::try_from(self.services.cluster.view().len()).unwrap_or(u8::MAX);
+        match self.services.capacity.allocate(
+            &file,
+            holes,
+            replicas(self.node(position)).min(members),
+            |_| {},
+        ) {
             Ok(()) => self.sync(position),
             Err(Errno::NOSPC) => Ok(false),
             Err(errno) => Err(self.failed(position, errno)),
@@ -378,10 +386,13 @@ impl<'a> Restore<'a> {
         self.image.read(pages, &mut data)?;
         let offset = u64::from(pages[0].index) * PAGE_BYTES as u64;
         data.truncate((self.node(position).attr.size - offset).try_into().unwrap_or(usize::MAX));
-        let (file, _) =
-            self.backend.refresh_local(self.inode(position)).map_err(|errno| self.failed(position, errno))?;
+        let (file, _) = self
+            .services
+            .metadata
+            .refresh_local(self.inode(position))
+            .map_err(|errno| self.failed(position, errno))?;
         let (sender, receiver) = crossbeam_channel::bounded(1);
-        self.backend.pager.write(&file, offset, data, move |result| _ = sender.send(result));
+        self.services.pager.write(&file, offset, data, move |result| _ = sender.send(result));
         match receiver.recv().unwrap_or(Err(PagerError::MembershipEnded)) {
             Ok(()) => self.done_pages.fetch_add(pages.len() as u64, Ordering::Relaxed),
             Err(PagerError::Full) => return Err(self.no_memory()),
@@ -396,7 +407,7 @@ impl<'a> Restore<'a> {
         if replicas(self.node(position)) == 1 {
             return Ok(true);
         }
-        match self.backend.replicator.sync(self.inode(position)) {
+        match self.services.replicator.sync(self.inode(position)) {
             Ok(()) | Err(ReplicationError::TooFewNodes) => Ok(true),
             Err(ReplicationError::Full) => Ok(false),
             Err(error) => Err(self.failed(position, error)),
@@ -464,7 +475,7 @@ impl<'a> Restore<'a> {
                 ExportedBody::Directory(_) => Command::RmDir { parent, name, now },
                 _ => Command::Unlink { parent, name, now },
             };
-            match self.backend.namespace.run(&command) {
+            match self.services.namespace.run(&command) {
                 Ok(_) | Err(NamespaceError::Fs(FsError::NotFound)) => Ok(()),
                 Err(error) => Err(self.failed(entry.position, error)),
             }
@@ -473,8 +484,11 @@ impl<'a> Restore<'a> {
     }
 
     fn commit(&self, position: usize, command: &Command) -> Result<CommandResult, RestoreError> {
-        self.backend.admit(command).map_err(|_| RestoreError::NoMetadataMemory(self.inodes.len()))?;
-        match (self.backend.namespace.run(command), &self.node(position).body) {
+        self.services
+            .metadata
+            .admit(command)
+            .map_err(|_| RestoreError::NoMetadataMemory(self.inodes.len()))?;
+        match (self.services.namespace.run(command), &self.node(position).body) {
             (Ok(applied), _) => Ok(applied.result),
             (
                 Err(NamespaceError::Fs(FsError::Overlaps { inode, .. })),

@@ -42,15 +42,15 @@ struct StampingSource(ClusterSource);
 impl Source for StampingSource {
     fn open(&self, base: Option<CutId>) -> Result<(Cut, Box<dyn PageStream>), CutError> {
         let (mut cut, stream) = self.0.open(base)?;
-        let backend = self.0.backend().ok_or(CutError::Interrupted("this node is rejoining".into()))?;
+        let services = self.0.services().ok_or(CutError::Interrupted("this node is rejoining".into()))?;
         // No other cut can begin until the stream ends, so the index of a command that is committed now
         // orders the cuts. The index of the tree does not, because stores to mappings leave no trace in the
         // log.
         let nothing = Command::ReportWrites { member: 0, files: Vec::new() };
         let applied =
-            backend.namespace.run(&nothing).map_err(|error| CutError::Interrupted(error.to_string()))?;
+            services.namespace.run(&nothing).map_err(|error| CutError::Interrupted(error.to_string()))?;
         if let Some(root) = cut.tree.first_mut() {
-            Ancestry::stamp(root, &backend.cluster.view(), applied.index);
+            Ancestry::stamp(root, &services.cluster.view(), applied.index);
         }
         Ok((cut, stream))
     }

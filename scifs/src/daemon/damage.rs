@@ -6,9 +6,9 @@ use scios::NodeId;
 use scios::cluster::View;
 use serde::{Deserialize, Serialize};
 
-use crate::fuse::Backend;
 use crate::namespace::{Inode, Query, QueryResult};
 use crate::pager::ScrubProgress;
+use crate::services::Services;
 
 /// Keeps a report within the size limit of a control response.
 const RANGES_MAX: usize = 1 << 18;
@@ -34,17 +34,17 @@ pub struct DamageReport {
 
 impl DamageReport {
     /// Queries all members. Reads file sizes from the local replica, so it also works without a quorum.
-    pub(super) fn collect(backend: &Backend, detail: DamageDetail) -> Self {
+    pub(super) fn collect(services: &Services, detail: DamageDetail) -> Self {
         let (timeout, ranges_max) = match detail {
             DamageDetail::Count => (Duration::from_millis(500), 0),
             DamageDetail::Ranges => (Duration::from_secs(2), RANGES_MAX),
         };
-        let linked_file = |inode| match backend.namespace.query_local(&Query::File { inode }) {
+        let linked_file = |inode| match services.namespace.query_local(&Query::File { inode }) {
             Ok(QueryResult::File(info)) if info.attr.links > 0 => Some(info),
             _ => None,
         };
-        let view = backend.cluster.view();
-        let damage = backend.pager.damage(None, timeout, linked_file);
+        let view = services.cluster.view();
+        let damage = services.pager.damage(None, timeout, linked_file);
         let mut silent: Vec<_> = damage.silent.iter().map(|node| name_of(&view, *node)).collect();
         silent.sort_unstable();
         Self {
@@ -68,14 +68,14 @@ pub struct MemberScrub {
 
 impl MemberScrub {
     /// Queries all members. With `start`, requests another scrub from each first.
-    pub(super) fn collect(backend: &Backend, start: bool) -> Vec<Self> {
-        let view = backend.cluster.view();
+    pub(super) fn collect(services: &Services, start: bool) -> Vec<Self> {
+        let view = services.cluster.view();
         let member = |(node, progress): (NodeId, _)| Self {
             id: node.to_string(),
             name: name_of(&view, node),
             progress,
         };
-        backend.pager.scrub(start).into_iter().map(member).collect()
+        services.pager.scrub(start).into_iter().map(member).collect()
     }
 }
 

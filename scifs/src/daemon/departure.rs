@@ -26,8 +26,9 @@ use super::hooks::DaemonHooks;
 use super::notify;
 use super::shutdown::{ShutdownReport, ShutdownStep, checkpoint_members};
 use crate::checkpoint::image::Progress;
-use crate::fuse::{Backend, FuseService};
+use crate::fuse::FuseService;
 use crate::pager::Capacity;
+use crate::services::Services;
 
 /// The interval between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -179,7 +180,7 @@ impl Departure {
     /// Reports what would block a departure that the operator requested at `requested_at`.
     pub fn check(&self, requested_at: Instant) -> LeaveProgress {
         self.state.lock().shortage = None;
-        let plan = self.backend().and_then(|backend| self.plan(&backend, requested_at));
+        let plan = self.services().and_then(|services| self.plan(&services, requested_at));
         let blocker = plan.err().filter(|_| !self.is_unused());
         LeaveProgress { grace_ms: self.grace_ms(blocker.as_ref()), blocker, ..LeaveProgress::default() }
     }
@@ -187,10 +188,10 @@ impl Departure {
     /// Reports what would block a drain, and how much it would move.
     pub(super) fn check_drain(&self, requested_at: Instant) -> LeaveProgress {
         let mut progress = self.check(requested_at);
-        match self.backend() {
-            Ok(backend) if progress.blocker.is_none() => {
-                progress.total_bytes = backend.pager.usage().handover_bytes;
-                if matches!(self.plan(&backend, requested_at), Ok(Plan::EndCluster { .. })) {
+        match self.services() {
+            Ok(services) if progress.blocker.is_none() => {
+                progress.total_bytes = services.pager.usage().handover_bytes;
+                if matches!(self.plan(&services, requested_at), Ok(Plan::EndCluster { .. })) {
                     progress.blocker = Some(Blocker::LastNode);
                 }
             }
@@ -284,14 +285,14 @@ impl Departure {
     }
 
     fn attempt(&self, requested_at: Instant) -> Result<LeaveOutcome, Blocker> {
-        let backend = self.backend()?;
+        let services = self.services()?;
         if self.state.lock().shutdown.is_some() {
-            self.seal(&backend);
+            self.seal(&services);
         }
         if !self.is_drain() {
-            backend.pager.announce_stopping();
+            services.pager.announce_stopping();
         }
-        self.plan(&backend, requested_at)?;
+        self.plan(&services, requested_at)?;
         self.update(|progress| {
             // These are over only when pages move again or the node leaves.
             progress.blocker.take_if(|blocker| {
@@ -301,18 +302,18 @@ impl Departure {
                 )
             });
         });
-        let _lock = backend.acquire_leave_lock(|| has_quorum(&backend)).ok_or(Blocker::NoQuorum)?;
+        let _lock = services.acquire_leave_lock(|| has_quorum(&services)).ok_or(Blocker::NoQuorum)?;
         // Any epoch change before the removal invalidates the handover.
         loop {
-            match self.plan(&backend, requested_at)? {
+            match self.plan(&services, requested_at)? {
                 Plan::HandOver(_) if self.checkpoint_before_handover() => {}
                 Plan::HandOver(recipients) => {
-                    let departures = self.hand_over(&backend, &recipients)?;
-                    if self.request_removal(&backend, departures) {
+                    let departures = self.hand_over(&services, &recipients)?;
+                    if self.request_removal(&services, departures) {
                         return Ok(self.finish());
                     }
                 }
-                Plan::EndCluster { newest } if self.end_cluster(&backend, newest)? => {
+                Plan::EndCluster { newest } if self.end_cluster(&services, newest)? => {
                     tracing::info!("every member is stopping, which ends the cluster");
                     return Ok(self.finish());
                 }
@@ -322,9 +323,9 @@ impl Departure {
     }
 
     /// Fails all further local requests.
-    fn seal(&self, backend: &Backend) {
+    fn seal(&self, services: &Services) {
         if !std::mem::replace(&mut self.state.lock().is_sealed, true) {
-            backend.pager.stop_requests();
+            services.pager.stop_requests();
         }
     }
 
@@ -345,26 +346,26 @@ impl Departure {
     }
 
     /// Saves the files and ends the cluster. Returns false if a node has joined after member `newest`.
-    fn end_cluster(&self, backend: &Backend, newest: u32) -> Result<bool, Blocker> {
+    fn end_cluster(&self, services: &Services, newest: u32) -> Result<bool, Blocker> {
         if !self.is_ending() {
-            self.write_final_checkpoints(backend)?;
+            self.write_final_checkpoints(services)?;
         }
         // The log decides between the end and a join. Nobody discards a page before that.
         while !self.is_ending() {
-            if backend.cluster.view().newest() > newest {
+            if services.cluster.view().newest() > newest {
                 return Ok(false);
             }
-            if !has_quorum(backend) {
+            if !has_quorum(services) {
                 return Err(Blocker::NoQuorum);
             }
-            backend.cluster.set_phase(ClusterPhase::Ended, newest);
+            services.cluster.set_phase(ClusterPhase::Ended, newest);
             std::thread::sleep(REMOVAL_POLL_INTERVAL);
         }
         self.run_on_all(ShutdownStep::End).require_replies().map(|_| true)
     }
 
     /// Saves the files on the members with `state=`.
-    fn write_final_checkpoints(&self, backend: &Backend) -> Result<(), Blocker> {
+    fn write_final_checkpoints(&self, services: &Services) -> Result<(), Blocker> {
         if let Some((blocker, until)) = self.state.lock().failed_checkpoint.clone()
             && Instant::now() < until
         {
@@ -379,7 +380,7 @@ impl Departure {
             let members = began.map(|began| self.hooks.expelled_since(began)).unwrap_or_default();
             return if members.is_empty() { Ok(()) } else { Err(Blocker::Unreachable { members }) };
         }
-        self.seal(backend);
+        self.seal(services);
         let on_progress = |checkpoint| self.update(|progress| progress.checkpoint = Some(checkpoint));
         let saved = checkpoint_members::<Blocker>(|step| Ok(self.run_on_all(step)), on_progress);
         self.update(|progress| progress.checkpoint = None);
@@ -388,19 +389,19 @@ impl Departure {
         saved.map(drop)
     }
 
-    fn plan(&self, backend: &Backend, requested_at: Instant) -> Result<Plan, Blocker> {
-        if !has_quorum(backend) {
+    fn plan(&self, services: &Services, requested_at: Instant) -> Result<Plan, Blocker> {
+        if !has_quorum(services) {
             return Err(Blocker::NoQuorum);
         }
-        let view = backend.cluster.view();
+        let view = services.cluster.view();
         if self.is_ending() {
             return Ok(Plan::EndCluster { newest: view.newest() });
         }
         let (mut recipients, mut unreachable) = (Vec::new(), Vec::new());
-        for (id, reply) in backend.pager.query_capacity(false) {
+        for (id, reply) in services.pager.query_capacity(false) {
             match reply {
                 Some(capacity) => recipients.push((id, capacity)),
-                None => unreachable.extend(backend.cluster.view().member(id).map(|m| m.name.clone())),
+                None => unreachable.extend(services.cluster.view().member(id).map(|m| m.name.clone())),
             }
         }
         if unreachable.is_empty() && recipients.iter().all(|(_, capacity)| capacity.stopping) {
@@ -414,7 +415,7 @@ impl Departure {
                     None => {
                         // The view may already have a member that the pager did not ask.
                         let asked = recipients.iter().filter_map(|(id, _)| Some(view.member(*id)?.number));
-                        let newest = asked.chain(backend.namespace.member()).max().unwrap_or(0);
+                        let newest = asked.chain(services.namespace.member()).max().unwrap_or(0);
                         Ok(Plan::EndCluster { newest })
                     }
                 };
@@ -424,20 +425,20 @@ impl Departure {
             return Err(Blocker::Unreachable { members: unreachable });
         }
         if !self.is_forced() {
-            self.check_shutdown(backend, &recipients)?;
-            let members = backend.cluster.view().absent_names();
-            if !members.is_empty() && backend.pager.has_undecided_pages() {
+            self.check_shutdown(services, &recipients)?;
+            let members = services.cluster.view().absent_names();
+            if !members.is_empty() && services.pager.has_undecided_pages() {
                 return Err(Blocker::Undecided { members });
             }
-            self.check_memory(backend, &mut recipients)?;
+            self.check_memory(services, &mut recipients)?;
         }
         Ok(Plan::HandOver(recipients))
     }
 
     /// Fails while members that are part of a shutdown are still mounted.
-    fn check_shutdown(&self, backend: &Backend, others: &[(NodeId, Capacity)]) -> Result<(), Blocker> {
+    fn check_shutdown(&self, services: &Services, others: &[(NodeId, Capacity)]) -> Result<(), Blocker> {
         let Some(newest) = self.state.lock().shutdown else { return Ok(()) };
-        let view = backend.cluster.view();
+        let view = services.cluster.view();
         let mounted =
             others.iter().filter(|(_, capacity)| !capacity.stopping).filter_map(|(id, _)| view.member(*id));
         let members: Vec<_> =
@@ -446,11 +447,15 @@ impl Departure {
     }
 
     /// Checks that this node's pages fit. Counts pages, here and then on the recipients, only if necessary.
-    fn check_memory(&self, backend: &Backend, recipients: &mut [(NodeId, Capacity)]) -> Result<(), Blocker> {
+    fn check_memory(
+        &self,
+        services: &Services,
+        recipients: &mut [(NodeId, Capacity)],
+    ) -> Result<(), Blocker> {
         let missing = |needed: u64, recipients: &[(NodeId, Capacity)]| {
             recipients.iter().fold(needed, |rest, (_, capacity)| rest.saturating_sub(capacity.bytes))
         };
-        if missing(backend.memory.stored_bytes(), recipients) == 0 {
+        if missing(services.memory.stored_bytes(), recipients) == 0 {
             return Ok(());
         }
         let start = Instant::now();
@@ -458,9 +463,9 @@ impl Departure {
             return Err(blocker);
         }
         let needed_bytes =
-            backend.pager.usage().retained_bytes.saturating_sub(backend.replicator.bytes_on_all_members());
+            services.pager.usage().retained_bytes.saturating_sub(services.replicator.bytes_on_all_members());
         if missing(needed_bytes, recipients) > 0 {
-            for (id, reply) in backend.pager.query_capacity(true) {
+            for (id, reply) in services.pager.query_capacity(true) {
                 if let Some((_, capacity)) = recipients.iter_mut().find(|(member, _)| *member == id) {
                     *capacity = reply.unwrap_or(*capacity);
                 }
@@ -477,18 +482,18 @@ impl Departure {
     }
 
     /// Moves all pages and returns the cluster's departure count at completion.
-    fn hand_over(&self, backend: &Backend, recipients: &[(NodeId, Capacity)]) -> Result<u64, Blocker> {
-        let remaining = backend.pager.usage().handover_bytes;
+    fn hand_over(&self, services: &Services, recipients: &[(NodeId, Capacity)]) -> Result<u64, Blocker> {
+        let remaining = services.pager.usage().handover_bytes;
         self.update(|progress| progress.total_bytes = progress.moved_bytes + remaining);
-        let stalled = || Blocker::Stalled { remaining_bytes: backend.pager.usage().handover_bytes };
-        if let Err(error) = backend.replicator.evacuate() {
+        let stalled = || Blocker::Stalled { remaining_bytes: services.pager.usage().handover_bytes };
+        if let Err(error) = services.replicator.evacuate() {
             tracing::debug!(%error, "failed to move this node's replicas");
             if !self.is_forced() {
-                return Err(if has_quorum(backend) { stalled() } else { Blocker::NoQuorum });
+                return Err(if has_quorum(services) { stalled() } else { Blocker::NoQuorum });
             }
         }
         let mut last_progress = Instant::now();
-        let epoch = backend.pager.hand_over(recipients, &mut |bytes| {
+        let epoch = services.pager.hand_over(recipients, &mut |bytes| {
             if bytes > 0 {
                 last_progress = Instant::now();
                 self.update(|progress| {
@@ -497,9 +502,9 @@ impl Departure {
                 });
             }
             let gives_up = self.is_forced() && last_progress.elapsed() > self.failover_time();
-            !gives_up && has_quorum(backend) && backend.cluster.view().len() > 1
+            !gives_up && has_quorum(services) && services.cluster.view().len() > 1
         });
-        if !has_quorum(backend) {
+        if !has_quorum(services) {
             return Err(Blocker::NoQuorum);
         }
         // No write can succeed any more, so these sizes are final.
@@ -510,11 +515,11 @@ impl Departure {
     }
 
     /// Returns whether the node was removed while its handover was valid.
-    fn request_removal(&self, backend: &Backend, departures: u64) -> bool {
-        backend.cluster.leave(Some(departures));
+    fn request_removal(&self, services: &Services, departures: u64) -> bool {
+        services.cluster.leave(Some(departures));
         let deadline = Instant::now() + self.failover_time() + RETRY_INTERVAL;
         loop {
-            let status = backend.cluster.status();
+            let status = services.cluster.status();
             let is_pending = status.standing == Standing::Leaving && status.view.departures == departures;
             if !is_pending || Instant::now() > deadline {
                 return status.standing == Standing::Left;
@@ -566,8 +571,8 @@ impl Departure {
     }
 
     fn discard_pages(&self) -> LeaveOutcome {
-        let lost_bytes = match self.backend() {
-            Ok(backend) => backend.pager.usage().retained_bytes,
+        let lost_bytes = match self.services() {
+            Ok(services) => services.pager.usage().retained_bytes,
             Err(_) => self.node.memory().stored_bytes(),
         };
         tracing::error!(lost_bytes, "forced to leave; data held only by this node is lost");
@@ -577,20 +582,20 @@ impl Departure {
 
     /// Saves the other members from waiting for the failure timeout.
     fn leave_if_reachable(&self) {
-        if self.backend().is_ok_and(|backend| has_quorum(&backend)) {
+        if self.services().is_ok_and(|services| has_quorum(&services)) {
             self.node.leave();
         }
     }
 
     /// Publishes the blocker and sleeps until the next attempt.
     fn wait(&self, blocker: Blocker) {
-        if let Ok(backend) = self.backend() {
-            backend.pager.suspend_handover();
+        if let Ok(services) = self.services() {
+            services.pager.suspend_handover();
             // A shutdown that is stuck may need a new node to take over the files.
             let is_stuck =
                 self.state.lock().shutdown.is_some() && !matches!(blocker, Blocker::Mounted { .. });
-            if is_stuck && backend.cluster.view().phase == ClusterPhase::Stopping {
-                backend.cluster.set_phase(ClusterPhase::Running, 0);
+            if is_stuck && services.cluster.view().phase == ClusterPhase::Stopping {
+                services.cluster.set_phase(ClusterPhase::Running, 0);
             }
         }
         let previous = self.progress().and_then(|progress| progress.blocker);
@@ -611,16 +616,16 @@ impl Departure {
     }
 
     /// Returns the services of the current incarnation. Fails while the node is rejoining.
-    fn backend(&self) -> Result<Arc<Backend>, Blocker> {
+    fn services(&self) -> Result<Arc<Services>, Blocker> {
         let incarnation = self.node.incarnation();
-        let is_current = |backend: &Arc<Backend>| Arc::ptr_eq(&backend.cluster, incarnation.cluster());
-        self.hooks.service().and_then(FuseService::backend).filter(is_current).ok_or(Blocker::NoQuorum)
+        let is_current = |services: &Arc<Services>| Arc::ptr_eq(&services.cluster, incarnation.cluster());
+        self.hooks.service().and_then(FuseService::current).filter(is_current).ok_or(Blocker::NoQuorum)
     }
 
     /// Returns whether this node neither stores a page nor knows where any is.
     fn is_unused(&self) -> bool {
         self.node.memory().stored_bytes() == 0
-            && !self.backend().is_ok_and(|backend| backend.pager.knows_extents())
+            && !self.services().is_ok_and(|services| services.pager.knows_extents())
     }
 
     /// Returns whether the final checkpoints are complete. The announcement may overtake the view.
@@ -658,9 +663,9 @@ impl Departure {
 }
 
 /// Returns whether the cluster can act for this node, which gives up its lease when it asks to be removed.
-fn has_quorum(backend: &Backend) -> bool {
-    backend.cluster.has_lease() || {
-        let status = backend.cluster.status();
+fn has_quorum(services: &Services) -> bool {
+    services.cluster.has_lease() || {
+        let status = services.cluster.status();
         status.standing == Standing::Leaving && status.quorum == Quorum::Reached
     }
 }

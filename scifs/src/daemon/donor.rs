@@ -71,8 +71,8 @@ impl Donor {
         spill.into_iter().for_each(|file| donor.node.memory().set_spill(file, donor.node.registry()));
         let (service, timeout) = (donor.service()?, donor.node.config().failure_timeout);
         let resumed = dir.as_ref().map_or(Ok(()), |dir| {
-            let backend = service.backend().ok_or(StateError::NotServing)?;
-            dir.resume(image.as_ref(), &backend, timeout)
+            let services = service.current().ok_or(StateError::NotServing)?;
+            dir.resume(image.as_ref(), &services, timeout)
         });
         if let Err(StateError::Image(ImageError::Foreign(_) | ImageError::Diverged(_))) = resumed {
             donor.hooks.shutdown.connect(&donor.departure, None);
@@ -154,23 +154,23 @@ impl Donor {
 
     /// Asks all members for their unavailable pages. Returns `None` while this node is rejoining.
     pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
-        Some(DamageReport::collect(&*self.hooks.service()?.backend()?, detail))
+        Some(DamageReport::collect(&*self.hooks.service()?.current()?, detail))
     }
 
     /// Asks all members about their scrubs, or to `start` one. Returns `None` while this node is rejoining.
     pub fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
-        Some(MemberScrub::collect(&*self.hooks.service()?.backend()?, start))
+        Some(MemberScrub::collect(&*self.hooks.service()?.current()?, start))
     }
 
     /// Asks all members for their most contended pages. Returns `None` while this node is rejoining.
     pub fn hot(&self, reset: bool) -> Option<HotReport> {
-        Some(HotReport::collect(&*self.hooks.service()?.backend()?, reset))
+        Some(HotReport::collect(&*self.hooks.service()?.current()?, reset))
     }
 
     /// Starts to change the memory that this node donates.
     pub fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
-        let backend = self.hooks.service().and_then(FuseService::backend);
-        resize(&*backend.ok_or(ResizeError::Rejoining)?, bytes)
+        let services = self.hooks.service().and_then(FuseService::current);
+        resize(&*services.ok_or(ResizeError::Rejoining)?, bytes)
     }
 
     pub fn monitor(&self) -> &Monitor {
@@ -180,13 +180,13 @@ impl Donor {
     /// Returns what is under-replicated, according to the local namespace replica, unless the node is
     /// rejoining.
     pub fn replication(&self) -> Option<ReplicationTotals> {
-        Some(self.hooks.service()?.backend()?.namespace.read(Namespace::replication))
+        Some(self.hooks.service()?.current()?.namespace.read(Namespace::replication))
     }
 
     pub(super) fn lease_until(&self) -> scios::Nanos {
         self.hooks
             .service()
-            .and_then(|service| Some(service.backend()?.cluster.lease_until()))
+            .and_then(|service| Some(service.current()?.cluster.lease_until()))
             .unwrap_or_default()
     }
 

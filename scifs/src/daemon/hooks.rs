@@ -171,9 +171,9 @@ impl DaemonHooks {
 
     /// Completes a join in the background. After a rejoin, local requests resume only then.
     fn complete_join(&self, number: u64, incarnation: Arc<IncarnationServices>) {
-        let (Some(backend), Some(shared)) = (incarnation.on_lease(), self.shared.get()) else { return };
+        let (Some(services), Some(shared)) = (incarnation.on_lease(), self.shared.get()) else { return };
         let (history, service) = (Arc::clone(&self.history), Arc::clone(&shared.service));
-        let (member, saved) = (backend.namespace.member(), history.lock().clone());
+        let (member, saved) = (services.namespace.member(), history.lock().clone());
         let activate = move || {
             history.lock().on_activated(member);
             service.activate_incarnation(number);
@@ -184,9 +184,9 @@ impl DaemonHooks {
         } else {
             Some(activate)
         };
-        let cluster = Arc::clone(&backend.cluster);
+        let cluster = Arc::clone(&services.cluster);
         let complete = move || {
-            saved.complete_join(&backend, || incarnation.is_ready() || incarnation.has_ended());
+            saved.complete_join(&services, || incarnation.is_ready() || incarnation.has_ended());
             activate_later.filter(|_| !incarnation.has_ended()).into_iter().for_each(|activate| activate());
         };
         if let Err(error) = std::thread::Builder::new().name("join".into()).spawn(complete) {

@@ -8,9 +8,9 @@ use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 use serde::{Deserialize, Serialize};
 
-use crate::fuse::Backend;
 use crate::namespace::{Consistency, Inode, Query, QueryResult};
 use crate::pager::{ByteMask, HotPage, PageActivity};
+use crate::services::Services;
 
 /// These keep a report within the size limit of a control response.
 const ROWS_MAX: usize = 1024;
@@ -198,10 +198,12 @@ fn rows(mut pages: Vec<Classified>, name_of: impl Fn(NodeId) -> String) -> Vec<H
 
 impl HotReport {
     /// Queries all members. With `reset`, they clear their counters first.
-    pub(super) fn collect(backend: &Backend, reset: bool) -> Self {
-        let view = backend.cluster.view();
+    pub(super) fn collect(services: &Services, reset: bool) -> Self {
+        let view = services.cluster.view();
         let name_of = |node| view.member(node).map_or_else(|| node.to_string(), |member| member.name.clone());
-        let classify = |page: HotPage| match backend.namespace.query_local(&Query::File { inode: page.inode })
+        let classify = |page: HotPage| match services
+            .namespace
+            .query_local(&Query::File { inode: page.inode })
         {
             // The page was truncated away.
             Ok(QueryResult::File(info)) if info.layout.generation(page.index) > page.generation => None,
@@ -212,7 +214,7 @@ impl HotReport {
                 Some(Classified::new(page, lazy))
             }
         };
-        let hot = backend.pager.hot_pages(reset);
+        let hot = services.pager.hot_pages(reset);
         let mut silent: Vec<_> = hot.silent.into_iter().map(name_of).collect();
         silent.sort_unstable();
         Self { rows: rows(hot.pages.into_iter().filter_map(classify).collect(), name_of), silent }

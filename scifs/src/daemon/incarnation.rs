@@ -3,7 +3,7 @@
 //! An incarnation lasts from joining the cluster until leaving or being expelled. A node that rejoins starts
 //! a new one, which takes over only its data (`rejoin.rs`).
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,12 +16,13 @@ use scios::rpc::Service;
 use super::cluster_link::{ClusterLink, EPOCH_FIRST};
 use super::transport::{FUTEX_KINDS, LOCK_KINDS, PeerTransport};
 use crate::coherence::MemberNo;
-use crate::fuse::{Backend, FuseService};
+use crate::fuse::FuseService;
 use crate::namespace::{NamespaceClient, Observer, RootAttrs};
 use crate::pager::{
     FileTable, KernelCache, Membership, NodeMember, NodeView, Pager, PagerConfig, ProcessMappings,
 };
 use crate::replication::Replicator;
+use crate::services::Services;
 use crate::sync::futex::Futexes;
 use crate::sync::locks::{LocalLock, Locks};
 
@@ -36,7 +37,7 @@ pub(super) struct IncarnationServices {
     futex_transport: Arc<PeerTransport<Futexes>>,
     registry: Arc<Registry>,
     me: scios::NodeId,
-    backend: OnceLock<Arc<Backend>>,
+    services: OnceLock<Arc<Services>>,
     /// Set when the first lease starts the last step of the join.
     has_served: AtomicBool,
     /// Set once all services have applied a view in which this member is ready.
@@ -75,7 +76,7 @@ impl IncarnationServices {
             futex_transport,
             registry: Arc::clone(context.registry),
             me: context.id,
-            backend: OnceLock::new(),
+            services: OnceLock::new(),
             has_served: AtomicBool::new(false),
             ready: AtomicBool::new(false),
             ended: AtomicBool::new(false),
@@ -86,22 +87,12 @@ impl IncarnationServices {
         self.namespace.machine()
     }
 
-    /// Connects the services to the cluster and returns the handles that the FUSE layer uses.
-    pub(super) fn set_cluster(&self, cluster: &Arc<AnyCluster>) -> Arc<Backend> {
+    /// Connects the services to the cluster and returns them.
+    pub(super) fn set_cluster(&self, cluster: &Arc<AnyCluster>) -> Arc<Services> {
         self.namespace.set_cluster(cluster);
         self.link.set_cluster(cluster);
-        let backend = || Backend {
-            namespace: Arc::clone(&self.namespace),
-            pager: Arc::clone(&self.pager),
-            replicator: Arc::clone(&self.replicator),
-            locks: OnceLock::new(),
-            futexes: OnceLock::new(),
-            applied_view: AtomicU64::new(0),
-            waits: Arc::default(),
-            cluster: Arc::clone(cluster),
-            memory: Arc::clone(&self.memory),
-        };
-        Arc::clone(self.backend.get_or_init(|| Arc::new(backend())))
+        let services = Services::new(cluster, &self.memory, &self.namespace, &self.pager, &self.replicator);
+        Arc::clone(self.services.get_or_init(|| Arc::new(services)))
     }
 
     /// Applies a new membership view. The first view that includes this node starts the lock and futex
@@ -116,32 +107,32 @@ impl IncarnationServices {
         self.pager.apply_view(&view);
         self.replicator.request_repair();
         let Some(me) = view.members.iter().find(|member| member.node == self.me) else { return };
-        let Some(backend) = self.backend.get() else { return };
+        let Some(services) = self.services.get() else { return };
         let me = MemberNo(me.number);
-        match backend.locks.get() {
-            Some(locks) => service.apply_lock_view(backend, locks, view.to_engine()),
-            None => self.start_locks(backend, me, &view),
+        match services.locks.get() {
+            Some(locks) => service.apply_lock_view(services, locks, view.to_engine()),
+            None => self.start_locks(services, me, &view),
         }
-        match backend.futexes.get() {
+        match services.futexes.get() {
             Some(futexes) => futexes.on_view(view.to_engine()),
-            None => self.start_futexes(backend, me, &view),
+            None => self.start_futexes(services, me, &view),
         }
         self.lock_transport.deliver_deferred();
         self.futex_transport.deliver_deferred();
-        backend.applied_view.store(epoch, Ordering::Release);
+        services.applied_view.store(epoch, Ordering::Release);
         self.ready.store(ready, Ordering::Release);
     }
 
-    fn start_locks(&self, backend: &Backend, me: MemberNo, view: &NodeView) {
+    fn start_locks(&self, services: &Services, me: MemberNo, view: &NodeView) {
         let transport = Arc::clone(&self.lock_transport);
-        let locks = backend.locks.get_or_init(|| Locks::new(me, view.to_engine(), transport));
+        let locks = services.locks.get_or_init(|| Locks::new(me, view.to_engine(), transport));
         self.lock_transport.set(locks);
     }
 
-    fn start_futexes(&self, backend: &Backend, me: MemberNo, view: &NodeView) {
+    fn start_futexes(&self, services: &Services, me: MemberNo, view: &NodeView) {
         let transport = Arc::clone(&self.futex_transport);
         let futexes =
-            backend.futexes.get_or_init(|| Futexes::new(me, view.to_engine(), transport, &self.registry));
+            services.futexes.get_or_init(|| Futexes::new(me, view.to_engine(), transport, &self.registry));
         self.futex_transport.set(futexes);
     }
 
@@ -149,9 +140,9 @@ impl IncarnationServices {
         self.me
     }
 
-    /// Returns the backend when the incarnation gets its first lease, and `None` for later ones.
-    pub(super) fn on_lease(&self) -> Option<Arc<Backend>> {
-        self.backend.get().filter(|_| !self.has_served.swap(true, Ordering::AcqRel)).cloned()
+    /// Returns the services when the incarnation gets its first lease, and `None` for later ones.
+    pub(super) fn on_lease(&self) -> Option<Arc<Services>> {
+        self.services.get().filter(|_| !self.has_served.swap(true, Ordering::AcqRel)).cloned()
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -172,7 +163,7 @@ impl IncarnationServices {
 
     /// Lists the locks that local processes hold, or held when the incarnation ended.
     pub(super) fn held_locks(&self) -> Vec<LocalLock> {
-        let locks = self.backend.get().and_then(|backend| backend.locks.get());
+        let locks = self.services.get().and_then(|services| services.locks.get());
         locks.map(|locks| locks.held()).unwrap_or_default()
     }
 
@@ -182,10 +173,10 @@ impl IncarnationServices {
         self.replicator.end();
         self.pager.end();
         self.namespace.end();
-        if let Some(locks) = self.backend.get().and_then(|backend| backend.locks.get()) {
+        if let Some(locks) = self.services.get().and_then(|services| services.locks.get()) {
             locks.shutdown();
         }
-        if let Some(futexes) = self.backend.get().and_then(|backend| backend.futexes.get()) {
+        if let Some(futexes) = self.services.get().and_then(|services| services.futexes.get()) {
             futexes.shutdown();
         }
     }

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use scios::NodeId;
 use scios::cluster::View;
 
-use crate::fuse::Backend;
 use crate::namespace::limits::WRITE_REPORTS_MAX;
 use crate::namespace::{Command, Inode, WriteReport};
 use crate::pager::FileTable;
+use crate::services::Services;
 
 /// How often a joining node checks its progress and repeats its requests.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -69,38 +69,38 @@ impl History {
     }
 
     /// Returns the saved data to the cluster and makes the incarnation ready. Blocks until `is_done`.
-    pub(super) fn complete_join(&self, backend: &Backend, is_done: impl Fn() -> bool) {
+    pub(super) fn complete_join(&self, services: &Services, is_done: impl Fn() -> bool) {
         let retry = |step: &dyn Fn() -> bool| {
             while !is_done() && !step() {
                 std::thread::sleep(POLL_INTERVAL);
             }
         };
-        retry(&|| self.publish_sizes(backend));
+        retry(&|| self.publish_sizes(services));
         // A lookup for a deleted file gets no reply, and the event of its deletion can be skipped.
         let pruned_at = Cell::new(None::<Instant>);
         retry(&|| {
             if pruned_at.get().is_none_or(|at| at.elapsed() > PRUNE_INTERVAL) {
-                backend.pager.prune_adopted(|inode| backend.local_layout(inode));
+                services.pager.prune_adopted(|inode| services.metadata.local_layout(inode));
                 pruned_at.set(Some(Instant::now()));
             }
-            backend.pager.locate_adopted()
+            services.pager.locate_adopted()
         });
         retry(&|| {
-            self.lineage.iter().for_each(|lineage| backend.cluster.announce_ready(lineage.first));
+            self.lineage.iter().for_each(|lineage| services.cluster.announce_ready(lineage.first));
             false
         });
     }
 
     /// Ends the suspended size delegations. Returns whether that succeeded.
-    fn publish_sizes(&self, backend: &Backend) -> bool {
+    fn publish_sizes(&self, services: &Services) -> bool {
         let Some(member) = self.delegate else { return true };
         let report = |&inode: &Inode| {
-            let (index, size) = self.sizes.get(&inode).copied().unwrap_or((backend.cluster.applied(), 0));
+            let (index, size) = self.sizes.get(&inode).copied().unwrap_or((services.cluster.applied(), 0));
             WriteReport { inode, written: None, size, index, keep_delegation: false }
         };
-        backend.namespace.delegated_to(member).chunks(WRITE_REPORTS_MAX).all(|inodes| {
+        services.namespace.delegated_to(member).chunks(WRITE_REPORTS_MAX).all(|inodes| {
             let files = inodes.iter().map(report).collect();
-            backend.namespace.run(&Command::ReportWrites { member, files }).is_ok()
+            services.namespace.run(&Command::ReportWrites { member, files }).is_ok()
         })
     }
 }

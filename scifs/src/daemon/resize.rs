@@ -2,8 +2,8 @@
 
 use indicatif::HumanBytes;
 
-use crate::fuse::Backend;
 use crate::namespace::limits::MEMORY_SHARE_DIVISOR;
+use crate::services::Services;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ResizeError {
@@ -19,17 +19,17 @@ pub enum ResizeError {
 }
 
 /// Sets the target for the node's budget, unless the data would not fit any more.
-pub(super) fn resize(backend: &Backend, bytes: u64) -> Result<(), ResizeError> {
-    if bytes < backend.memory.budget_bytes() {
-        let minimum = backend.namespace.heap_bytes() as u64 * MEMORY_SHARE_DIVISOR;
+pub(super) fn resize(services: &Services, bytes: u64) -> Result<(), ResizeError> {
+    if bytes < services.memory.budget_bytes() {
+        let minimum = services.namespace.heap_bytes() as u64 * MEMORY_SHARE_DIVISOR;
         if bytes < minimum {
             return Err(ResizeError::Metadata(minimum));
         }
-        if let missing @ 1.. = backend.pager.shortage(bytes, 0) {
+        if let missing @ 1.. = services.pager.shortage(bytes, 0) {
             return Err(ResizeError::Data(missing));
         }
     }
     tracing::info!(bytes, "resizing the memory budget");
-    backend.memory.resize(bytes);
+    services.memory.resize(bytes);
     Ok(())
 }

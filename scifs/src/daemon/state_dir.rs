@@ -21,8 +21,9 @@ use super::incarnation::FOUNDER;
 use super::roster::Roster;
 use crate::checkpoint::image::{Ancestry, Image, ImageError, XATTR_ANCESTRY};
 use crate::checkpoint::restore::{Restore, RestoreError};
-use crate::fuse::{Backend, FuseService};
+use crate::fuse::FuseService;
 use crate::namespace::{Attr, Command, Query, QueryResult, ROOT, RootAttrs, Time, XattrMode};
+use crate::services::Services;
 
 const IMAGE_NAME: &str = "checkpoint.img";
 const LOCK_NAME: &str = "lock";
@@ -163,10 +164,10 @@ impl StateDir {
     pub(super) fn resume(
         &self,
         image: Option<&Image>,
-        backend: &Backend,
+        services: &Services,
         failure_timeout: Duration,
     ) -> Result<(), StateError> {
-        let is_founder = backend.namespace.member() == Some(FOUNDER);
+        let is_founder = services.namespace.member() == Some(FOUNDER);
         if is_founder
             && !self.was_unused
             && !try_lock(&self.lock, EXIT_TIMEOUT).map_err(|e| self.failed(e))?
@@ -184,12 +185,12 @@ impl StateDir {
                 mode: XattrMode::Either,
                 now: Time::now(),
             };
-            backend.namespace.run(&record).map_err(|_| StateError::NotServing)?;
-            let restored = Restore::new(image, backend, failure_timeout * MEMORY_TIMEOUTS).run(0);
+            services.namespace.run(&record).map_err(|_| StateError::NotServing)?;
+            let restored = Restore::new(image, services, failure_timeout * MEMORY_TIMEOUTS).run(0);
             restored.map_err(|source| StateError::Restore { path: image.path().into(), source })
-        } else if root(backend).is_some_and(|root| root.birth != image.catalog().root().birth) {
+        } else if root(services).is_some_and(|root| root.birth != image.catalog().root().birth) {
             Err(ImageError::Foreign(image.path().into()).into())
-        } else if !ancestry(backend, failure_timeout)?.includes(image.catalog()) {
+        } else if !ancestry(services, failure_timeout)?.includes(image.catalog()) {
             Err(ImageError::Diverged(image.path().into()).into())
         } else {
             Ok(())
@@ -211,18 +212,18 @@ fn try_lock(file: &File, timeout: Duration) -> io::Result<bool> {
 }
 
 /// Returns the history of the cluster so far. Waits until a founder with an image has recorded its ancestry.
-fn ancestry(backend: &Backend, timeout: Duration) -> Result<Ancestry, StateError> {
+fn ancestry(services: &Services, timeout: Duration) -> Result<Ancestry, StateError> {
     let start = Instant::now();
     let inherited = loop {
-        let is_restoring = root(backend).is_some_and(|root| root.uid == NO_OWNER);
-        match backend.namespace.query_local(&Query::GetXattr { inode: ROOT, name: XATTR_ANCESTRY.into() }) {
+        let is_restoring = root(services).is_some_and(|root| root.uid == NO_OWNER);
+        match services.namespace.query_local(&Query::GetXattr { inode: ROOT, name: XATTR_ANCESTRY.into() }) {
             Ok(QueryResult::Value(value)) => break Ancestry::decode(&value),
             _ if !is_restoring => break Ancestry::default(),
             _ if start.elapsed() > timeout => return Err(StateError::FounderFailed),
             _ => std::thread::sleep(POLL_INTERVAL),
         }
     };
-    Ok(inherited.up_to(&backend.cluster.view(), u64::MAX))
+    Ok(inherited.up_to(&services.cluster.view(), u64::MAX))
 }
 
 /// Returns the root directory of a cluster that starts from `image`. Its birth time identifies the file
@@ -231,8 +232,8 @@ pub(super) fn unrestored_root(image: &Image) -> RootAttrs {
     RootAttrs { uid: NO_OWNER, gid: 0, mode: 0, now: image.catalog().root().birth }
 }
 
-fn root(backend: &Backend) -> Option<Attr> {
-    match backend.namespace.query_local(&Query::GetAttr { inode: ROOT }) {
+fn root(services: &Services) -> Option<Attr> {
+    match services.namespace.query_local(&Query::GetAttr { inode: ROOT }) {
         Ok(QueryResult::Attr(attr)) => Some(attr),
         _ => None,
     }
@@ -242,12 +243,12 @@ fn root(backend: &Backend) -> Option<Attr> {
 pub(super) fn wait_for_restore(service: &FuseService, failure_timeout: Duration) -> Result<(), StateError> {
     let mut last_serving = None;
     loop {
-        match service.backend() {
-            Some(backend) if root(&backend).is_none_or(|root| root.uid != NO_OWNER) => return Ok(()),
-            Some(backend) if backend.cluster.view().member_by_number(FOUNDER).is_none() => {
+        match service.current() {
+            Some(services) if root(&services).is_none_or(|root| root.uid != NO_OWNER) => return Ok(()),
+            Some(services) if services.cluster.view().member_by_number(FOUNDER).is_none() => {
                 return Err(StateError::FounderFailed);
             }
-            Some(backend) if backend.cluster.status().standing == Standing::Serving => {
+            Some(services) if services.cluster.status().standing == Standing::Serving => {
                 last_serving = Some(Instant::now())
             }
             None if last_serving.is_none() => return Ok(()),

@@ -3,12 +3,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, INodeNo, TimeOrNow};
-use rustix::io::Errno;
 use scifs_client::abi::INODE_BITS;
 use scios::limits::PAGE_BYTES;
 
-use crate::namespace::{Attr, Inode, Kind, NamespaceError, QueryResult, Time};
-use crate::pager::{FileTable, PagerError};
+use crate::namespace::{Attr, Inode, Kind, Time};
+use crate::pager::FileTable;
 
 /// The page size, for arithmetic on file offsets.
 pub(super) const PAGE: u64 = PAGE_BYTES as u64;
@@ -17,10 +16,6 @@ pub(super) const PAGE: u64 = PAGE_BYTES as u64;
 const PREFERRED_IO_BYTES: u32 = 128 << 10;
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
-
-pub(super) fn now() -> Time {
-    time(TimeOrNow::Now)
-}
 
 pub(super) fn time(time: TimeOrNow) -> Time {
     let time = match time {
@@ -104,40 +99,6 @@ fn blocks(attr: &Attr, files: &FileTable) -> u64 {
     }
     let stored = files.get(attr.inode).map_or(0, |file| file.stored_pages());
     (stored * (PAGE / 512)).clamp(total.min(1), total)
-}
-
-/// Extracts the attributes from the result of a lookup or getattr query.
-pub(super) fn queried_attr(result: Result<QueryResult, NamespaceError>) -> Result<Attr, Errno> {
-    match result.map_err(namespace_errno)? {
-        QueryResult::Attr(attr) => Ok(attr),
-        _ => Err(unexpected_response("getattr")),
-    }
-}
-
-/// Maps a namespace error to an errno, and logs it unless it is an ordinary POSIX error.
-pub(super) fn namespace_errno(error: NamespaceError) -> Errno {
-    if !matches!(error, NamespaceError::Fs(_)) {
-        tracing::warn!(%error, "namespace request failed");
-    }
-    error.errno()
-}
-
-/// Logs a namespace response of the wrong type and returns EIO.
-pub(super) fn unexpected_response(request: &'static str) -> Errno {
-    tracing::error!(request, "unexpected response type from the namespace");
-    Errno::IO
-}
-
-pub(super) fn pager_errno(error: PagerError) -> Errno {
-    tracing::debug!(%error, "page request failed");
-    match error {
-        PagerError::Full => Errno::NOSPC,
-        PagerError::Deleted => Errno::STALE,
-        PagerError::Range => Errno::FBIG,
-        PagerError::Busy => Errno::AGAIN,
-        PagerError::NoMemfd => Errno::NFILE,
-        PagerError::Lost | PagerError::BadFrame | PagerError::MembershipEnded => Errno::IO,
-    }
 }
 
 #[cfg(test)]

@@ -16,9 +16,11 @@ use super::inode_pool::InodePool;
 use super::limits::{DENTRY_INVALIDATIONS, PAGE_INVALIDATIONS};
 use super::ops::control;
 use super::size::publish;
-use super::state::{Backend, Completion, MountState, Pool, resize_lock_id};
+use super::state::{Completion, MountState, Pool};
 use crate::namespace::{Attr, Event, EventStatus, Inode, Layout, Observer, Query, QueryResult};
 use crate::pager::{File, FileTable, KernelCache};
+use crate::services::Services;
+use crate::services::lock_id::resize_lock_id;
 
 /// An input of the event thread.
 pub(super) enum Message {
@@ -75,10 +77,10 @@ impl Observer for NamespaceObserver {
 
     fn recall_size(&self, inode: Inode, done: Box<dyn FnOnce() + Send>) {
         let Some(state) = self.state.upgrade() else { return done() };
-        let Some(backend) = state.backends.get(self.incarnation) else { return done() };
+        let Some(services) = state.incarnations.get(self.incarnation) else { return done() };
         // If the pool is full, the requester repeats the recall.
         state.defer(Pool::Publish, move |state| {
-            publish::return_delegations(state, &backend, &[inode]);
+            publish::return_delegations(state, &services, &[inode]);
             done();
         });
     }
@@ -117,13 +119,13 @@ impl EventLoop {
         for message in messages {
             match message {
                 Message::Event { incarnation, index, event } => {
-                    if let Some(backend) = self.state.backends.get(incarnation) {
-                        self.apply(&backend, index, event);
+                    if let Some(services) = self.state.incarnations.get(incarnation) {
+                        self.apply(&services, index, event);
                     }
                 }
                 Message::UntrackedLayout { incarnation, inode, dropped } => {
-                    if let Some(backend) = self.state.backends.get(incarnation) {
-                        backend.pager.discard_generations(inode, &dropped);
+                    if let Some(services) = self.state.incarnations.get(incarnation) {
+                        services.pager.discard_generations(inode, &dropped);
                     }
                 }
                 Message::Activate { incarnation } => self.state.activate(incarnation),
@@ -132,9 +134,9 @@ impl EventLoop {
         }
     }
 
-    fn apply(&self, backend: &Arc<Backend>, index: u64, event: Event) {
+    fn apply(&self, services: &Arc<Services>, index: u64, event: Event) {
         let ack = || {
-            let namespace = Arc::clone(&backend.namespace);
+            let namespace = Arc::clone(&services.namespace);
             Completion::new(move || namespace.complete_event(index))
         };
         match event {
@@ -150,19 +152,21 @@ impl EventLoop {
             Event::LayoutChanged { inode, size, layout, dropped } => {
                 // The pager may have dropped an idle file since the event was queued.
                 if self.state.files.get(inode).is_none() {
-                    backend.pager.discard_generations(inode, &dropped);
+                    services.pager.discard_generations(inode, &dropped);
                 }
-                self.change_layout(backend, inode, index, size, &layout, ack())
+                self.change_layout(services, inode, index, size, &layout, ack())
             }
             Event::Orphaned { inode } => self.state.open_files.on_orphaned(inode),
-            Event::Deleted { inode } => self.delete(backend, inode),
+            Event::Deleted { inode } => self.delete(services, inode),
             Event::RolledBack { .. } => {}
             Event::ReplicasWanted { inode } => {
                 let done = ack();
-                backend.replicator.on_replicas_wanted(inode, move || done.run());
+                services.replicator.on_replicas_wanted(inode, move || done.run());
             }
-            Event::ReplicaRemoved { extent, member } => backend.replicator.on_replica_removed(extent, member),
-            Event::Restored => self.resynchronize(backend),
+            Event::ReplicaRemoved { extent, member } => {
+                services.replicator.on_replica_removed(extent, member)
+            }
+            Event::Restored => self.resynchronize(services),
             Event::Moved { parent, name } => self.invalidate_dentry(parent, name),
         }
     }
@@ -187,7 +191,7 @@ impl EventLoop {
     /// already sees the new layout.
     fn change_layout(
         &self,
-        backend: &Backend,
+        services: &Services,
         inode: Inode,
         index: u64,
         size: u64,
@@ -195,7 +199,7 @@ impl EventLoop {
         done: Completion,
     ) {
         let Some(file) = self.state.files.get(inode) else { return done.run() };
-        backend.pager.apply_layout(&file, layout, (index, size));
+        services.pager.apply_layout(&file, layout, (index, size));
         // This includes pages made stale by a refresh that overtook the event.
         let stale = file.take_stale_ranges();
         self.queue(CacheUpdate { file, stale, done });
@@ -208,11 +212,11 @@ impl EventLoop {
         }
     }
 
-    fn delete(&self, backend: &Backend, inode: Inode) {
+    fn delete(&self, services: &Services, inode: Inode) {
         self.state.open_files.forget_released(inode);
         self.state.mtimes.forget(inode);
-        backend.pager.delete_file(inode);
-        if let Ok(locks) = backend.locks() {
+        services.pager.delete_file(inode);
+        if let Ok(locks) = services.locks() {
             locks.forget(inode);
             locks.forget(resize_lock_id(inode));
             control::forget_claims(&self.state, locks, inode);
@@ -220,34 +224,34 @@ impl EventLoop {
     }
 
     /// Reconciles all known files with a replica that was restored from a snapshot and so skipped events.
-    fn resynchronize(&self, backend: &Arc<Backend>) {
+    fn resynchronize(&self, services: &Arc<Services>) {
         self.state.open_files.forget_all_released();
         // Recall size delegations that were granted without knowing that the files are open here.
-        let (open, job_backend) = (self.state.open_files.inodes(), Arc::clone(backend));
+        let (open, job_services) = (self.state.open_files.inodes(), Arc::clone(services));
         self.state.pools.execute(Pool::Namespace, move || {
             for inode in open {
-                if let Err(errno) = job_backend.refresh(inode) {
+                if let Err(errno) = job_services.metadata.refresh(inode) {
                     tracing::debug!(inode, %errno, "failed to refresh an open file after a snapshot");
                 }
             }
         });
         for file in self.state.files.all() {
             let inode = file.inode();
-            match backend.namespace.query_local_with_index(&Query::File { inode }) {
+            match services.namespace.query_local_with_index(&Query::File { inode }) {
                 Ok((index, QueryResult::File(info))) => {
                     let done = Completion::new(|| ());
-                    self.change_layout(backend, inode, index, info.attr.size, &info.layout, done);
+                    self.change_layout(services, inode, index, info.attr.size, &info.layout, done);
                     if file.is_replicated() != (info.replicas > 1) {
-                        backend.replicator.on_replicas_wanted(inode, || ());
+                        services.replicator.on_replicas_wanted(inode, || ());
                     }
                 }
                 Ok(_) => {}
-                Err(_) => self.delete(backend, inode),
+                Err(_) => self.delete(services, inode),
             }
         }
-        backend.replicator.unkeep_removed();
+        services.replicator.unkeep_removed();
         // Every member must release an orphan, even one that it has never seen.
-        for inode in backend.namespace.orphans() {
+        for inode in services.namespace.orphans() {
             self.state.open_files.on_orphaned(inode);
         }
     }

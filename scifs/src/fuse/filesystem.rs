@@ -26,10 +26,11 @@ use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
 use super::size::extend::{WriteReply, WriteRequest};
-use super::state::{Backend, MountState, Pool, mark_fuse_worker};
+use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
 use super::workarounds::WritebackBarrier;
 use crate::namespace::{AttrChanges, NewInode, Query};
+use crate::services::Services;
 use crate::sync::locks::{LockRequest, LockSpace};
 use crate::vm::FastPathUsers;
 
@@ -56,9 +57,9 @@ impl SciFs {
     fn blocking<R: SendValue>(
         &self,
         reply: Reply<R>,
-        operation: impl FnOnce(&Backend) -> Result<R::Value, Errno> + Send + 'static,
+        operation: impl FnOnce(&Services) -> Result<R::Value, Errno> + Send + 'static,
     ) {
-        self.state.reply_from(Pool::Namespace, reply, |_, backend| operation(backend));
+        self.state.reply_from(Pool::Namespace, reply, |_, services| operation(services));
     }
 
     /// Runs an operation on a copy of the request's data, once it is the caller's turn to use memory.
@@ -81,16 +82,16 @@ impl SciFs {
         let state = Arc::clone(&self.state);
         let transfer = Transfer { uid: uid_of(req), bytes: size as usize };
         self.transfers.admit(transfer, move |permit| match permit {
-            Ok(permit) => state.with_handle(fh.0, reply.holding(permit), |backend, handle, reply| {
-                io::read(&state, backend, handle, offset, size, reply);
+            Ok(permit) => state.with_handle(fh.0, reply.holding(permit), |services, handle, reply| {
+                io::read(&state, services, handle, offset, size, reply);
             }),
             Err(errno) => reply.error(errno),
         });
     }
 
     fn create_inode(&self, entry: Entry, kind: NewInode, mode: u32, owner: Owner, reply: Reply<ReplyEntry>) {
-        self.state.reply_from(Pool::Namespace, reply, move |state, backend| {
-            Ok(entry_attr(&dir::create(backend, entry, kind, mode, owner)?, &state.files))
+        self.state.reply_from(Pool::Namespace, reply, move |state, services| {
+            Ok(entry_attr(&dir::create(services, entry, kind, mode, owner)?, &state.files))
         });
     }
 
@@ -100,13 +101,13 @@ impl SciFs {
         ino: INodeNo,
         name: &OsStr,
         reply: Reply<R>,
-        operation: impl FnOnce(&Backend, Vec<u8>) -> Result<R::Value, Errno> + Send + 'static,
+        operation: impl FnOnce(&Services, Vec<u8>) -> Result<R::Value, Errno> + Send + 'static,
     ) {
         if is_unsupported_xattr(ino, name) {
             return reply.error(Errno::OPNOTSUPP);
         }
         let name = name.as_bytes().to_vec();
-        self.blocking(reply, |backend| operation(backend, name));
+        self.blocking(reply, |services| operation(services, name));
     }
 }
 
@@ -144,10 +145,10 @@ impl Filesystem for SciFs {
     /// Cancels a lock, futex, barrier or prefetch wait. All other requests complete in bounded time.
     fn interrupt(&self, _: &Request, RequestId(id): RequestId) -> Result<(), fuser::Errno> {
         self.state.prefetches.complete(id, Err(Errno::INTR));
-        if let Ok(backend) = self.state.backends.current() {
-            backend.interrupt(id);
+        if let Ok(services) = self.state.incarnations.current() {
+            services.interrupt(id);
             // Applications do not repeat an unlock or a close after EINTR, so a release normally continues.
-            if backend.is_isolated() {
+            if services.is_isolated() {
                 self.state.uninterruptible.complete(id, Err(Errno::IO));
             }
         }
@@ -236,8 +237,8 @@ impl Filesystem for SciFs {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        self.blocking(self.begin("readlink", req, reply), move |backend| {
-            dir::readlink(backend, inode_of(ino))
+        self.blocking(self.begin("readlink", req, reply), move |services| {
+            dir::readlink(services, inode_of(ino))
         });
     }
 
@@ -288,19 +289,19 @@ impl Filesystem for SciFs {
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let entry = Entry::new(parent, name);
-        self.state.reply_from(Pool::Namespace, self.begin("link", req, reply), move |state, backend| {
-            Ok(entry_attr(&dir::link(backend, inode_of(ino), entry)?, &state.files))
+        self.state.reply_from(Pool::Namespace, self.begin("link", req, reply), move |state, services| {
+            Ok(entry_attr(&dir::link(services, inode_of(ino), entry)?, &state.files))
         });
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let entry = Entry::new(parent, name);
-        self.blocking(self.begin("unlink", req, reply), |backend| dir::unlink(backend, entry));
+        self.blocking(self.begin("unlink", req, reply), |services| dir::unlink(services, entry));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let entry = Entry::new(parent, name);
-        self.blocking(self.begin("rmdir", req, reply), |backend| dir::rmdir(backend, entry));
+        self.blocking(self.begin("rmdir", req, reply), |services| dir::rmdir(services, entry));
     }
 
     fn rename(
@@ -316,7 +317,7 @@ impl Filesystem for SciFs {
     ) {
         let reply = self.begin(if flags.is_empty() { "rename" } else { "rename2" }, req, reply);
         let (from, to) = (Entry::new(parent, name), Entry::new(new_parent, new_name));
-        self.blocking(reply, move |backend| dir::rename(backend, from, to, flags));
+        self.blocking(reply, move |services| dir::rename(services, from, to, flags));
     }
 
     fn opendir(&self, req: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -326,9 +327,9 @@ impl Filesystem for SciFs {
     fn readdir(&self, req: &Request, ino: INodeNo, _: FileHandle, offset: u64, reply: ReplyDirectory) {
         let mut reply = self.begin("readdir", req, reply);
         self.state.defer(Pool::Namespace, move |state| {
-            let backend = state.backends.current();
+            let services = state.incarnations.current();
             let result =
-                backend.and_then(|backend| dir::readdir(&backend, inode_of(ino), offset, reply.raw_mut()));
+                services.and_then(|services| dir::readdir(&services, inode_of(ino), offset, reply.raw_mut()));
             reply.send(result);
         });
     }
@@ -427,11 +428,11 @@ impl Filesystem for SciFs {
         if lock_owner.is_some() {
             return self.read_directly(req, fh, offset, size, reply);
         }
-        self.state.with_handle(fh.0, reply, |backend, handle, reply| {
+        self.state.with_handle(fh.0, reply, |services, handle, reply| {
             if let Some(fast_path) = self.state.fast_path.get() {
                 fast_path.on_page_cache_fill(fh.0, reply.started());
             }
-            io::fill(&self.state, backend, handle, offset, size, reply);
+            io::fill(&self.state, services, handle, offset, size, reply);
         });
     }
 
@@ -452,13 +453,13 @@ impl Filesystem for SciFs {
             return io::write_back(&self.state, fh.0, offset, data, reply);
         }
         self.with_data(req, data, reply, move |state, data, reply| {
-            state.with_handle(fh.0, reply, |backend, handle, reply| {
+            state.with_handle(fh.0, reply, |services, handle, reply| {
                 let append = flags.0 & O_APPEND != 0;
                 let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
                 let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
                 let reply = WriteReply { reply, sync: is_sync.then(|| (Arc::clone(state), handle.inode)) };
                 let request = WriteRequest { handle, offset, append, clear_setid, reply };
-                io::write(state, backend, request, data);
+                io::write(state, services, request, data);
             });
         });
     }
@@ -473,23 +474,23 @@ impl Filesystem for SciFs {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        self.state.with_handle(fh.0, self.begin("fallocate", req, reply), |backend, handle, reply| {
-            sparse::fallocate(&self.state, backend, handle, offset, length, mode, reply);
+        self.state.with_handle(fh.0, self.begin("fallocate", req, reply), |services, handle, reply| {
+            sparse::fallocate(&self.state, services, handle, offset, length, mode, reply);
         });
     }
 
     fn lseek(&self, req: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
         self.state.with_handle(fh.0, self.begin("lseek", req, reply), |_, handle, reply| {
-            self.blocking(reply, move |backend| {
-                sparse::seek(backend, &handle, offset.cast_unsigned(), whence)
+            self.blocking(reply, move |services| {
+                sparse::seek(services, &handle, offset.cast_unsigned(), whence)
             });
         });
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let reply = self.begin("getxattr", req, reply);
-        self.with_xattr(ino, name, reply, move |backend, name| {
-            Ok((xattr::get(backend, inode_of(ino), name)?, size))
+        self.with_xattr(ino, name, reply, move |services, name| {
+            Ok((xattr::get(services, inode_of(ino), name)?, size))
         });
     }
 
@@ -518,12 +519,12 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return reply.send(Ok((Vec::new(), size)));
         }
-        self.blocking(reply, move |backend| Ok((xattr::list(backend, inode_of(ino), is_root)?, size)));
+        self.blocking(reply, move |services| Ok((xattr::list(services, inode_of(ino), is_root)?, size)));
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin("removexattr", req, reply);
-        self.with_xattr(ino, name, reply, move |backend, name| xattr::remove(backend, inode_of(ino), name));
+        self.with_xattr(ino, name, reply, move |services, name| xattr::remove(services, inode_of(ino), name));
     }
 
     fn getlk(

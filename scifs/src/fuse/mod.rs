@@ -38,5 +38,3 @@ mod workarounds;
 pub use mount::{KernelMountOptions, MountError};
 pub use service::{FuseConfig, FuseService, FuseStatus};
 pub use session::{Session, negotiate};
-pub use state::{Backend, ClusterLockGuard, Wait, WaitTarget, Waits};
-pub(crate) use state::{claim_lock_id, claimed_inode};

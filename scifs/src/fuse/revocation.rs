@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ops::lazy;
-use super::state::{Backend, Handle, MountState, Pool, claim_lock_id, claimed_inode, is_internal};
+use super::state::{Handle, MountState, Pool};
 use crate::coherence::View;
 use crate::namespace::Inode;
+use crate::services::Services;
+use crate::services::lock_id::{claim_lock_id, claimed_inode, is_internal};
 use crate::sync::locks::{Kind, LocalLock, Locks};
 
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -163,7 +165,7 @@ pub(super) fn files_with_mutexes(
 }
 
 /// Passes a view to the lock service, and revokes the locks that the rollbacks in it affect.
-pub(super) fn apply_view(state: &Arc<MountState>, backend: &Arc<Backend>, locks: &Arc<Locks>, view: View) {
+pub(super) fn apply_view(state: &Arc<MountState>, services: &Arc<Services>, locks: &Arc<Locks>, view: View) {
     let mut files = BTreeSet::new();
     locks.on_view(view, |held| {
         let rolled_back = state.open_files.take_rolled_back();
@@ -175,7 +177,8 @@ pub(super) fn apply_view(state: &Arc<MountState>, backend: &Arc<Backend>, locks:
     if !files.is_empty() {
         let mut handles = state.open_files.all();
         handles.retain(|handle| files.contains(&handle.inode) && handle.is_fenced());
-        Revocation { backend: Arc::clone(backend), locks: Arc::clone(locks), files, handles }.complete(state);
+        Revocation { services: Arc::clone(services), locks: Arc::clone(locks), files, handles }
+            .complete(state);
     }
 }
 
@@ -185,7 +188,7 @@ fn lock_ids(files: &BTreeSet<Inode>) -> impl Iterator<Item = u64> {
 
 /// Keeps the revoked locks of some files from other processes until it is dropped.
 struct Revocation {
-    backend: Arc<Backend>,
+    services: Arc<Services>,
     locks: Arc<Locks>,
     files: BTreeSet<Inode>,
     /// The fenced handles that may have requests in progress.
@@ -203,7 +206,7 @@ impl Revocation {
                 return self.complete(state);
             }
             for file in self.files.iter().filter_map(|inode| state.files.get(*inode)) {
-                state.enforce_fences(&self.backend, &file);
+                state.enforce_fences(&self.services, &file);
             }
             lazy::release_in_background(state, move |_| drop(self));
         });

@@ -19,13 +19,14 @@ use super::reply::RequestMetrics;
 use super::revocation;
 use super::session::Session;
 use super::size::publish;
-use super::state::{Backend, MountState};
+use super::state::MountState;
 use super::transfers::Transfers;
 use super::vm_host::VmHost;
 use crate::coherence::View;
 use crate::namespace::limits::RELEASE_ORPHANS_MAX;
 use crate::namespace::{Command, Consistency, Inode, Observer};
 use crate::pager::{FileTable, KernelCache, Pager};
+use crate::services::Services;
 use crate::sync::locks::{LocalLock, Locks};
 use crate::vm::{FastPath, FastPathUsers, Host};
 
@@ -146,8 +147,8 @@ impl FuseService {
     }
 
     /// Starts applying the namespace events of a new incarnation.
-    pub fn add_incarnation(&self, incarnation: u64, backend: Arc<Backend>) {
-        self.state.backends.insert(incarnation, backend);
+    pub fn add_incarnation(&self, incarnation: u64, services: Arc<Services>) {
+        self.state.incarnations.insert(incarnation, services);
     }
 
     /// Routes requests to an incarnation that has obtained its lease. After a rejoin, this takes effect only
@@ -162,9 +163,9 @@ impl FuseService {
 
     /// Removes an incarnation. Requests fail with EIO until the next one is activated.
     pub fn remove_incarnation(&self, incarnation: u64) {
-        let backend = self.state.backends.get(incarnation);
-        self.state.backends.remove(incarnation);
-        let futexes = backend.as_ref().and_then(|backend| backend.futexes.get());
+        let services = self.state.incarnations.get(incarnation);
+        self.state.incarnations.remove(incarnation);
+        let futexes = services.as_ref().and_then(|services| services.futexes.get());
         for (fh, name) in futexes.into_iter().flat_map(|futexes| futexes.shutdown()) {
             self.state.control_files.add_lost_barrier(fh, name);
         }
@@ -173,8 +174,8 @@ impl FuseService {
 
     /// Passes a view to the lock service, which revokes the locks of the processes that a rollback has
     /// fenced.
-    pub fn apply_lock_view(&self, backend: &Arc<Backend>, locks: &Arc<Locks>, view: View) {
-        revocation::apply_view(&self.state, backend, locks, view);
+    pub fn apply_lock_view(&self, services: &Arc<Services>, locks: &Arc<Locks>, view: View) {
+        revocation::apply_view(&self.state, services, locks, view);
     }
 
     /// Fences the files of the processes whose locks or claims have ended with an incarnation.
@@ -201,12 +202,13 @@ impl FuseService {
     }
 
     /// Returns the services of the active incarnation, or `None` while the node is rejoining.
-    pub fn backend(&self) -> Option<Arc<Backend>> {
-        self.state.backends.current().ok()
+    pub fn current(&self) -> Option<Arc<Services>> {
+        self.state.incarnations.current().ok()
     }
 
     pub fn status(&self) -> FuseStatus {
-        let waiting = self.state.backends.current().and_then(|backend| Ok(backend.futexes()?.waiting()));
+        let waiting =
+            self.state.incarnations.current().and_then(|services| Ok(services.futexes()?.waiting()));
         FuseStatus {
             open_handles: self.state.open_files.handle_count() as u64,
             open_files: self.state.open_files.inodes().len() as u64,
@@ -226,7 +228,7 @@ impl FuseService {
         let candidates = self.state.mtimes.dirty().into_iter().chain(self.state.delegations.inodes());
         let dirty: BTreeSet<_> = candidates.filter(|inode| publish::is_dirty(&self.state, *inode)).collect();
         let dirty = Vec::from_iter(dirty);
-        self.backend().inspect(|backend| publish::flush(&self.state, backend, &dirty));
+        self.current().inspect(|services| publish::flush(&self.state, services, &dirty));
         !dirty.iter().any(|inode| publish::is_size_dirty(&self.state, *inode))
     }
 
@@ -274,22 +276,22 @@ fn run_flusher(state: &MountState, stop: &Receiver<()>) {
 
 /// Returns unused delegations, publishes dirty metadata and releases unused orphans.
 fn flush(state: &MountState, is_shutdown: bool) {
-    let Ok(backend) = state.backends.current() else { return };
+    let Ok(services) = state.incarnations.current() else { return };
     let is_used = |inode: &Inode| !is_shutdown && state.open_files.is_open(*inode);
     let (used, unused): (Vec<_>, Vec<_>) = state.delegations.inodes().into_iter().partition(is_used);
-    publish::return_delegations(state, &backend, &unused);
+    publish::return_delegations(state, &services, &unused);
     let candidates = state.mtimes.dirty().into_iter().chain(used);
     let dirty: BTreeSet<Inode> = candidates.filter(|inode| publish::is_dirty(state, *inode)).collect();
-    publish::flush(state, &backend, &Vec::from_iter(dirty));
-    release_orphans(state, &backend, if is_shutdown { Duration::ZERO } else { ORPHAN_GRACE_PERIOD });
-    backend.update_free_memory();
+    publish::flush(state, &services, &Vec::from_iter(dirty));
+    release_orphans(state, &services, if is_shutdown { Duration::ZERO } else { ORPHAN_GRACE_PERIOD });
+    services.capacity.update_free_memory();
 }
 
-fn release_orphans(state: &MountState, backend: &Backend, grace_period: Duration) {
-    let Some(member) = backend.namespace.member() else { return };
+fn release_orphans(state: &MountState, services: &Services, grace_period: Duration) {
+    let Some(member) = services.namespace.member() else { return };
     for inodes in state.open_files.release_orphans(grace_period).chunks(RELEASE_ORPHANS_MAX) {
         if let Err(error) =
-            backend.namespace.run(&Command::ReleaseOrphans { member, inodes: inodes.to_vec() })
+            services.namespace.run(&Command::ReleaseOrphans { member, inodes: inodes.to_vec() })
         {
             tracing::debug!(%error, "failed to release orphans; will retry");
             for &inode in inodes {

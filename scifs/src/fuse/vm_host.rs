@@ -12,8 +12,8 @@ pub(super) struct VmHost(pub(super) Weak<MountState>);
 
 impl Host for VmHost {
     fn pager(&self) -> Option<Arc<Pager>> {
-        let backend = self.0.upgrade()?.backends.current().ok()?;
-        Some(Arc::clone(&backend.pager))
+        let services = self.0.upgrade()?.incarnations.current().ok()?;
+        Some(Arc::clone(&services.pager))
     }
 
     fn query_size(&self, file: &Arc<File>, done: SizeCallback) -> bool {
@@ -30,6 +30,6 @@ impl Host for VmHost {
 }
 
 fn current_size(state: &MountState, file: &File) -> Result<u64, Errno> {
-    let backend = state.backends.current()?;
-    if file.is_deleted() { Ok(0) } else { backend.current_size(file.inode()) }
+    let services = state.incarnations.current()?;
+    if file.is_deleted() { Ok(0) } else { services.metadata.current_size(file.inode()) }
 }

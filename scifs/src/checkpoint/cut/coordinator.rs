@@ -18,9 +18,9 @@ use super::service::CutService;
 use super::stream::Stream;
 use super::wire::{Outcome, Step};
 use crate::checkpoint::source::{Cut, CutError, CutId, ExportedInode, PageStream, Source};
-use crate::fuse::Backend;
 use crate::namespace::{Namespace, Query, QueryResult};
 use crate::pager::{Extent, Holding};
+use crate::services::Services;
 
 /// Takes cuts with this node as the coordinator.
 #[derive(Clone)]
@@ -49,18 +49,18 @@ impl ClusterSource {
     }
 
     /// Returns the services of this node, unless it is rejoining.
-    pub fn backend(&self) -> Option<Arc<Backend>> {
+    pub fn services(&self) -> Option<Arc<Services>> {
         Some(self.service.incarnation()?.0)
     }
 
     fn attempt(&self, base: Option<CutId>, freeze_timeout: Duration) -> Result<(Cut, Stream), Failure> {
         let id = CutId(RandomState::new().hash_one(Instant::now()));
         let members = Members::new(&self.service, id)?;
-        let namespace = &members.backend.namespace;
+        let namespace = &members.services.namespace;
         namespace.catch_up().map_err(|error| CutError::Interrupted(error.to_string()))?;
         // A user who will be refused must not pause the writers.
         self.reader.iter().try_for_each(|reader| reader.check(&namespace.read(Namespace::export)))?;
-        let epoch = members.backend.pager.epoch();
+        let epoch = members.services.pager.epoch();
         check_availability(&members)?;
         members.begin()?;
         let (base_sizes, keep) = self.select_base(base);
@@ -113,11 +113,11 @@ impl Source for ClusterSource {
 /// Waits until all members have recovered, and fails if a file has lost pages. No more are lost in this
 /// epoch.
 fn check_availability(members: &Members) -> Result<(), CutError> {
-    let linked_file = |inode| match members.backend.namespace.query_local(&Query::File { inode }) {
+    let linked_file = |inode| match members.services.namespace.query_local(&Query::File { inode }) {
         Ok(QueryResult::File(info)) if info.attr.links > 0 => Some(info),
         _ => None,
     };
-    let damage = members.backend.pager.damage(None, RECOVERY_TIMEOUT, linked_file);
+    let damage = members.services.pager.damage(None, RECOVERY_TIMEOUT, linked_file);
     match damage.ranges.first() {
         Some((inode, ..)) => Err(members.unavailable(*inode)),
         None if damage.silent.is_empty() => Ok(()),
@@ -146,7 +146,7 @@ fn freeze_and_export(
     epoch: u64,
 ) -> Result<(Vec<ExportedInode>, bool), Failure> {
     let interrupted = |reason: &dyn fmt::Display| CutError::Interrupted(reason.to_string());
-    let (namespace, started) = (&members.backend.namespace, Instant::now());
+    let (namespace, started) = (&members.services.namespace, Instant::now());
     members.round(&Step::Freeze { timeout_ms: timeout.as_millis() as u32 })?;
     let has_base = members.round(arm)?.iter().all(|outcome| *outcome == Outcome::Armed { has_base: true });
     namespace.catch_up().map_err(|error| interrupted(&error))?;

@@ -12,9 +12,9 @@ use super::limits::{BEGIN_TIMEOUT, END_TIMEOUT, RETRY_DELAY, STEP_TIMEOUT};
 use super::service::CutService;
 use super::wire::{Outcome, Step, StepError, StepReply, StepRequest};
 use crate::checkpoint::source::{CutError, CutId, Inode};
-use crate::fuse::Backend;
 use crate::namespace::Namespace;
 use crate::pager::SnapshotError;
+use crate::services::Services;
 
 /// A failed attempt to take a cut.
 pub(super) struct Failure {
@@ -39,7 +39,7 @@ pub(super) enum Call {
 pub(super) struct Members {
     cut: CutId,
     service: Arc<CutService>,
-    pub(super) backend: Arc<Backend>,
+    pub(super) services: Arc<Services>,
     rpc: Arc<Rpc>,
     nodes: Vec<(NodeId, String)>,
 }
@@ -47,9 +47,10 @@ pub(super) struct Members {
 impl Members {
     pub(super) fn new(service: &Arc<CutService>, cut: CutId) -> Result<Self, CutError> {
         let rejoining = || CutError::Interrupted("this node is rejoining its cluster".into());
-        let (backend, rpc) = service.incarnation().ok_or_else(rejoining)?;
-        let nodes = backend.cluster.view().members().map(|member| (member.id, member.name.clone())).collect();
-        Ok(Self { cut, service: Arc::clone(service), backend, rpc, nodes })
+        let (services, rpc) = service.incarnation().ok_or_else(rejoining)?;
+        let nodes =
+            services.cluster.view().members().map(|member| (member.id, member.name.clone())).collect();
+        Ok(Self { cut, service: Arc::clone(service), services, rpc, nodes })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -62,14 +63,19 @@ impl Members {
 
     /// Returns whether no node has joined or left.
     pub(super) fn are_current(&self) -> bool {
-        self.backend.cluster.view().members().map(|member| member.id).eq(self.nodes.iter().map(|node| node.0))
+        self.services
+            .cluster
+            .view()
+            .members()
+            .map(|member| member.id)
+            .eq(self.nodes.iter().map(|node| node.0))
     }
 
     /// Reserves the members in order, so that one of several competing coordinators gets them all.
     pub(super) fn begin(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + BEGIN_TIMEOUT;
         let remote = || (0..self.count()).filter(|member| !self.is_local(*member));
-        while remote().filter(|member| !self.backend.cluster.keep_connected(self.nodes[*member].0)).count()
+        while remote().filter(|member| !self.services.cluster.keep_connected(self.nodes[*member].0)).count()
             > 0
             && Instant::now() < deadline
         {
@@ -155,7 +161,7 @@ impl Members {
     }
 
     pub(super) fn unavailable(&self, inode: Inode) -> CutError {
-        let path = find_path(&self.backend.namespace.read(Namespace::export), |attr| attr.inode == inode);
+        let path = find_path(&self.services.namespace.read(Namespace::export), |attr| attr.inode == inode);
         CutError::Unavailable(path.unwrap_or_else(|| format!("inode {inode}")))
     }
 }

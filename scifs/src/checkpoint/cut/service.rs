@@ -14,8 +14,9 @@ use super::limits::{
 };
 use super::wire::{KINDS, Outcome, Step, StepError, StepReply, StepRequest};
 use crate::checkpoint::source::CutId;
-use crate::fuse::{Backend, FuseService};
+use crate::fuse::FuseService;
 use crate::pager::{Extent, Holding, Snapshot};
+use crate::services::Services;
 
 /// Lets a node take part in cuts.
 pub struct CutService {
@@ -31,7 +32,7 @@ pub struct CutService {
 struct Session {
     cut: CutId,
     coordinator: NodeId,
-    backend: Arc<Backend>,
+    services: Arc<Services>,
     snapshot: Snapshot,
     phase: Mutex<Phase>,
     last_request: Mutex<Instant>,
@@ -66,8 +67,8 @@ impl CutService {
     }
 
     /// Returns the services of the current incarnation, unless the node is rejoining.
-    pub(super) fn incarnation(&self) -> Option<(Arc<Backend>, Arc<Rpc>)> {
-        Some((self.files.upgrade()?.backend()?, self.rpc.lock().upgrade()?))
+    pub(super) fn incarnation(&self) -> Option<(Arc<Services>, Arc<Rpc>)> {
+        Some((self.files.upgrade()?.current()?, self.rpc.lock().upgrade()?))
     }
 
     /// Performs a step. A `Read` leaves its pages in `data`. Blocks.
@@ -93,11 +94,18 @@ impl CutService {
     }
 
     fn begin(&self, cut: CutId, coordinator: NodeId) -> Result<(), StepError> {
-        let (backend, _) = self.incarnation().ok_or(StepError::NotServing)?;
-        let snapshot = backend.pager.snapshot().ok_or(StepError::Busy)?;
+        let (services, _) = self.incarnation().ok_or(StepError::NotServing)?;
+        let snapshot = services.pager.snapshot().ok_or(StepError::Busy)?;
         let (phase, last_request) = (Mutex::new(Phase::Preparing), Mutex::new(Instant::now()));
-        let session =
-            Session { cut, coordinator, backend, snapshot, phase, last_request, inventory: Mutex::default() };
+        let session = Session {
+            cut,
+            coordinator,
+            services,
+            snapshot,
+            phase,
+            last_request,
+            inventory: Mutex::default(),
+        };
         *self.session.lock() = Some(Arc::new(session));
         Ok(())
     }
@@ -139,7 +147,7 @@ impl Session {
             Step::Thaw { epoch } => {
                 let was_quiescent = self.snapshot.end_protection();
                 require(self.thaw() && was_quiescent, StepError::Thawed)?;
-                require(self.backend.pager.epoch() == *epoch, StepError::EpochChanged)
+                require(self.services.pager.epoch() == *epoch, StepError::EpochChanged)
             }
             Step::Inventory => {
                 let mut inventory = self.inventory.lock();
@@ -165,7 +173,7 @@ impl Session {
         let mut phase = self.phase.lock();
         if matches!(*phase, Phase::Preparing) {
             *phase = Phase::Frozen { until: Instant::now() + timeout };
-            self.backend.pager.writes().freeze();
+            self.services.pager.writes().freeze();
         }
     }
 
@@ -178,13 +186,13 @@ impl Session {
         let was_frozen =
             matches!(std::mem::replace(&mut *self.phase.lock(), Phase::Thawed), Phase::Frozen { .. });
         if was_frozen {
-            self.backend.pager.writes().thaw();
+            self.services.pager.writes().thaw();
         }
         was_frozen
     }
 
     fn is_abandoned(&self) -> bool {
-        self.last_request.lock().elapsed() > IDLE_TIMEOUT || !self.backend.pager.is_member(self.coordinator)
+        self.last_request.lock().elapsed() > IDLE_TIMEOUT || !self.services.pager.is_member(self.coordinator)
     }
 }
 

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::checkpoint::image::{Image, Progress};
 use crate::checkpoint::restore::Restore;
 use crate::daemon::departure::DELETION_DELAY_MAX;
-use crate::fuse::Backend;
+use crate::services::Services;
 
 pub(super) const REQUEST: &str = "restore";
 
@@ -41,9 +41,9 @@ fn send(mut socket: &UnixStream, reply: &Reply) -> io::Result<()> {
     socket.write_all(format!("{}\n", serde_json::json!(reply)).as_bytes())
 }
 
-/// Restores an image for the user `uid`. Blocks. There is no backend while the node is starting or rejoining.
-pub(super) fn serve(backend: Option<&Backend>, uid: u32, socket: &UnixStream) -> io::Result<()> {
-    let Some(backend) = backend else {
+/// Restores an image for the user `uid`. Blocks. A node that is starting or rejoining has no services.
+pub(super) fn serve(services: Option<&Services>, uid: u32, socket: &UnixStream) -> io::Result<()> {
+    let Some(services) = services else {
         return send(socket, &Reply::Ended(Err("the node is joining its cluster; try again shortly".into())));
     };
     send(socket, &Reply::SendImage)?;
@@ -51,7 +51,7 @@ pub(super) fn serve(backend: Option<&Backend>, uid: u32, socket: &UnixStream) ->
         Ok(image) => image,
         Err(error) => return send(socket, &Reply::Ended(Err(error.to_string()))),
     };
-    let restore = &Restore::new(&image, backend, DELETION_DELAY_MAX);
+    let restore = &Restore::new(&image, services, DELETION_DELAY_MAX);
     let result = std::thread::scope(|scope| {
         let (running, ended) = crossbeam_channel::bounded::<()>(0);
         let report = move || {

@@ -187,9 +187,9 @@ fn exchange(
         return std::thread::Builder::new().name("cut-client".into()).spawn(serve).map(drop);
     }
     if request == restore::REQUEST {
-        let backend = cuts.get().and_then(ClusterSource::backend);
+        let services = cuts.get().and_then(ClusterSource::services);
         let serve = move || {
-            if let Err(error) = restore::serve(backend.as_deref(), peer.uid(), &stream) {
+            if let Err(error) = restore::serve(services.as_deref(), peer.uid(), &stream) {
                 tracing::info!(%error, "the client of a restore has gone");
             }
         };

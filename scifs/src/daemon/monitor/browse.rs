@@ -8,8 +8,8 @@ use super::limits::{LISTING_ENTRIES_MAX, MAP_BUCKETS_MAX};
 use super::member::{Bucket, MapQuery};
 use super::paths::{Paths, Viewer, is_child};
 use super::{name_order, query_all};
-use crate::fuse::Backend;
 use crate::namespace::{Consistency, Inode, Kind, Query, QueryResult, ROOT, pages};
+use crate::services::Services;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Selection {
@@ -57,10 +57,15 @@ pub struct PageMap {
 }
 
 impl Files {
-    pub(super) fn collect(backend: &Backend, viewer: &Viewer<'_>, paths: &mut Paths, at: Selection) -> Self {
+    pub(super) fn collect(
+        services: &Services,
+        viewer: &Viewer<'_>,
+        paths: &mut Paths,
+        at: Selection,
+    ) -> Self {
         let listing = list(viewer, paths, at.directory.unwrap_or(ROOT), at.after);
         let first = || Some(listing.as_ref()?.entries.iter().find(|entry| entry.size.is_some())?.inode);
-        let map = at.file.or_else(first).and_then(|inode| map(backend, viewer, paths, inode));
+        let map = at.file.or_else(first).and_then(|inode| map(services, viewer, paths, inode));
         Self { listing, map }
     }
 }
@@ -80,8 +85,8 @@ fn list(viewer: &Viewer<'_>, paths: &mut Paths, directory: Inode, after: u64) ->
     Some(Listing { path, parent: (directory != ROOT).then_some(parent), entries: entries.collect(), next })
 }
 
-fn map(backend: &Backend, viewer: &Viewer<'_>, paths: &mut Paths, inode: Inode) -> Option<PageMap> {
-    let Ok(QueryResult::File(info)) = backend.namespace.query_local(&Query::File { inode }) else {
+fn map(services: &Services, viewer: &Viewer<'_>, paths: &mut Paths, inode: Inode) -> Option<PageMap> {
+    let Ok(QueryResult::File(info)) = services.namespace.query_local(&Query::File { inode }) else {
         return None;
     };
     let path = paths.find(viewer, BTreeSet::from([inode])).remove(&inode);
@@ -92,7 +97,7 @@ fn map(backend: &Backend, viewer: &Viewer<'_>, paths: &mut Paths, inode: Inode) 
     let bucket_pages = u32::try_from(pages(size).div_ceil(MAP_BUCKETS_MAX as u64).max(1)).ok()?;
     let buckets = pages(size).div_ceil(bucket_pages.into()) as u16;
     let query = MapQuery { inode, bucket_pages: bucket_pages.try_into().ok()?, buckets };
-    let members = query_all(backend, &query).into_iter();
+    let members = query_all(services, &query).into_iter();
     let mut members: Vec<_> = members.map(|(member, map)| (member.name, map.map(|map| map.0))).collect();
     members.sort_by_cached_key(|(name, _)| name_order(name));
     let (consistency, replicas) = (info.consistency, info.replicas);

@@ -10,8 +10,8 @@ use scifs_client::primitives::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::member::MemberSample;
-use crate::fuse::{Wait, WaitTarget};
 use crate::namespace::Inode;
+use crate::services::{Wait, WaitTarget};
 use crate::sync::futex::FutexWord;
 use crate::sync::locks::{Kind, LocalLock, LockSpace};
 

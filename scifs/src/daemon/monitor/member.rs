@@ -8,10 +8,11 @@ use scios::rpc::codec::{Bounded, Request};
 use serde::{Deserialize, Serialize};
 
 use super::limits::{HOT_FILES_MAX, HOT_IDLE_MAX, MAP_BUCKETS_MAX, MEMBER_LOCKS_MAX};
-use crate::fuse::{Backend, Wait, claim_lock_id, claimed_inode};
 use crate::namespace::limits::INODE_MAX;
 use crate::namespace::{Inode, rpc};
 use crate::pager::PageActivity;
+use crate::services::lock_id::{claim_lock_id, claimed_inode};
+use crate::services::{Services, Wait};
 use crate::sync::locks::LocalLock;
 
 rpc!(SampleQuery = 432, MemberSample = 433);
@@ -19,7 +20,7 @@ rpc!(MapQuery = 434, MemberMap = 435);
 
 /// A request that a member answers from its own state, without waiting.
 pub(super) trait MemberQuery: Request<Reply: Send + 'static> + Send + 'static {
-    fn evaluate(&self, backend: &Backend) -> Self::Reply;
+    fn evaluate(&self, services: &Services) -> Self::Reply;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -102,8 +103,8 @@ impl Contention {
 }
 
 impl MemberQuery for SampleQuery {
-    fn evaluate(&self, backend: &Backend) -> MemberSample {
-        let (pager, memory) = (&backend.pager, backend.memory.status());
+    fn evaluate(&self, services: &Services) -> MemberSample {
+        let (pager, memory) = (&services.pager, services.memory.status());
         let counters = Counters {
             clock_ns: Nanos::monotonic().0,
             used_bytes: memory.used_bytes(),
@@ -114,7 +115,7 @@ impl MemberQuery for SampleQuery {
         };
         let hot = pager.local_hot_pages().into_iter().map(|(inode, _, page)| (inode, Contention::of(&page)));
         let locks =
-            |ids| backend.locks().map(|locks| locks.local(&ids, MEMBER_LOCKS_MAX)).unwrap_or_default();
+            |ids| services.locks().map(|locks| locks.local(&ids, MEMBER_LOCKS_MAX)).unwrap_or_default();
         let claims = locks(claim_lock_id(0)..=claim_lock_id(INODE_MAX)).into_iter().map(|lock| Claim {
             inode: claimed_inode(lock.inode),
             number: lock.range.start,
@@ -124,7 +125,7 @@ impl MemberQuery for SampleQuery {
             counters,
             hot: Contention::by_file(hot, u64::saturating_add),
             locks: locks(0..=INODE_MAX),
-            waits: backend.waits.list(MEMBER_LOCKS_MAX),
+            waits: services.waits.list(MEMBER_LOCKS_MAX),
             claims: claims.collect(),
         }
     }
@@ -150,11 +151,11 @@ pub struct Bucket {
 }
 
 impl MemberQuery for MapQuery {
-    fn evaluate(&self, backend: &Backend) -> MemberMap {
+    fn evaluate(&self, services: &Services) -> MemberMap {
         let count = usize::from(self.buckets).min(MAP_BUCKETS_MAX);
-        let pages = backend.pager.page_map(self.inode, self.bucket_pages, count);
+        let pages = services.pager.page_map(self.inode, self.bucket_pages, count);
         let mut buckets: Vec<_> = pages.into_iter().map(|pages| Bucket { pages, moves: 0 }).collect();
-        for (_, index, page) in backend.pager.local_hot_pages().iter().filter(|hot| hot.0 == self.inode) {
+        for (_, index, page) in services.pager.local_hot_pages().iter().filter(|hot| hot.0 == self.inode) {
             if let Some(bucket) = buckets.get_mut((*index / self.bucket_pages) as usize) {
                 bucket.moves += Contention::of(page).moves;
             }
@@ -168,7 +169,7 @@ mod tests {
     use scios::rpc::codec::decode;
 
     use super::*;
-    use crate::fuse::WaitTarget;
+    use crate::services::WaitTarget;
     use crate::sync::locks::{Kind, LockSpace, Range};
 
     #[test]

@@ -35,9 +35,10 @@ use self::paths::{Paths, Viewer};
 use self::throttle::Throttle;
 use super::damage::{DamageDetail, DamageReport};
 use crate::checkpoint::cut::Credentials;
-use crate::fuse::{Backend, FuseService};
+use crate::fuse::FuseService;
 use crate::namespace::replicas::ReplicationTotals;
 use crate::namespace::{Inode, Namespace};
+use crate::services::Services;
 
 const MONITOR_KINDS: RangeInclusive<u16> = 432..=447;
 
@@ -144,20 +145,20 @@ impl Monitor {
 
     /// Samples all members. Returns `None` while this node is rejoining.
     pub fn sample(&self, node: &Node, user: Credentials, access: Access) -> Option<Sample> {
-        let backend = self.backend()?;
-        let (replies, status) = (query_all(&backend, &SampleQuery), node.status());
+        let services = self.services()?;
+        let (replies, status) = (query_all(&services, &SampleQuery), node.status());
         let answers = replies.iter().filter_map(|(member, reply)| Some((&*member.name, reply.as_ref()?)));
         let answers: Vec<_> = answers.collect();
-        let files = self.file_activity(&viewer(&backend, user, access), &answers);
-        let view = backend.cluster.view();
+        let files = self.file_activity(&viewer(&services, user, access), &answers);
+        let view = services.cluster.view();
 
         let (throttle, replication) = &mut *self.replication.lock();
-        throttle.run(|| *replication = backend.namespace.read(Namespace::replication));
+        throttle.run(|| *replication = services.namespace.read(Namespace::replication));
         let (throttle, unavailable_pages) = &mut *self.unavailable_pages.lock();
         if view.absent.is_empty() {
             *unavailable_pages = 0;
         } else if answers.len() == replies.len() {
-            let count = || DamageReport::collect(&backend, DamageDetail::Count).unavailable_pages;
+            let count = || DamageReport::collect(&services, DamageDetail::Count).unavailable_pages;
             throttle.run(|| *unavailable_pages = count());
         }
 
@@ -197,8 +198,8 @@ impl Monitor {
 
     /// Lists a directory and maps a file. Returns `None` while this node is rejoining.
     pub fn browse(&self, user: Credentials, access: Access, selection: Selection) -> Option<Files> {
-        let backend = self.backend()?;
-        Some(Files::collect(&backend, &viewer(&backend, user, access), &mut self.paths.lock(), selection))
+        let services = self.services()?;
+        Some(Files::collect(&services, &viewer(&services, user, access), &mut self.paths.lock(), selection))
     }
 
     fn file_activity(&self, viewer: &Viewer<'_>, members: &[(&str, &MemberSample)]) -> FileActivity {
@@ -226,8 +227,8 @@ impl Monitor {
         FileActivity { rows_hidden: rows - hot_files.len() - locks.len(), hot_files, locks, locks_truncated }
     }
 
-    fn backend(&self) -> Option<Arc<Backend>> {
-        self.service.get()?.upgrade()?.backend()
+    fn services(&self) -> Option<Arc<Services>> {
+        self.service.get()?.upgrade()?.current()
     }
 
     fn respond<Q: MemberQuery>(&self, message: &Incoming<'_>, responder: Responder) {
@@ -235,9 +236,9 @@ impl Monitor {
             Ok(query) => query,
             Err(error) => return responder.malformed(&error.to_string()),
         };
-        let Some(backend) = self.backend() else { return responder.fail("it is still joining") };
+        let Some(services) = self.services() else { return responder.fail("it is still joining") };
         let reply = move || {
-            if let Err(error) = responder.reply(&query.evaluate(&backend), &[]) {
+            if let Err(error) = responder.reply(&query.evaluate(&services), &[]) {
                 tracing::debug!(%error, "failed to reply to a monitoring query");
             }
         };
@@ -260,9 +261,9 @@ impl Service for Monitor {
     }
 }
 
-fn viewer(backend: &Backend, user: Credentials, access: Access) -> Viewer<'_> {
+fn viewer(services: &Services, user: Credentials, access: Access) -> Viewer<'_> {
     let reads_all = user.uid == 0 && access == Access::All;
-    Viewer { namespace: &backend.namespace, user: (!reads_all).then_some(user) }
+    Viewer { namespace: &services.namespace, user: (!reads_all).then_some(user) }
 }
 
 /// Returns a key that sorts n2 before n10.
@@ -271,9 +272,9 @@ fn name_order(name: &str) -> (String, usize, String) {
 }
 
 /// Returns all members, each with its reply if that came in time.
-fn query_all<Q: MemberQuery>(backend: &Backend, query: &Q) -> Vec<(Member, Option<Q::Reply>)> {
-    let view = backend.cluster.view();
-    let mut replies = BTreeMap::from([(backend.cluster.status().id, Some(query.evaluate(backend)))]);
-    replies.extend(backend.pager.query_members(query, REPLY_TIMEOUT));
+fn query_all<Q: MemberQuery>(services: &Services, query: &Q) -> Vec<(Member, Option<Q::Reply>)> {
+    let view = services.cluster.view();
+    let mut replies = BTreeMap::from([(services.cluster.status().id, Some(query.evaluate(services)))]);
+    replies.extend(services.pager.query_members(query, REPLY_TIMEOUT));
     view.members().map(|member| (member.clone(), replies.remove(&member.id).flatten())).collect()
 }

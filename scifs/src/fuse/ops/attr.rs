@@ -5,13 +5,14 @@ use std::sync::Arc;
 use fuser::{FileAttr, INodeNo, ReplyAttr, ReplyStatfs};
 use rustix::io::Errno;
 
-use crate::fuse::convert::{PAGE, file_attr, inode_of, queried_attr, unexpected_response};
+use crate::fuse::convert::{PAGE, file_attr, inode_of};
 use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::size::truncate::truncate;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::limits::NAME_BYTES_MAX;
 use crate::namespace::{Attr, AttrChanges, Inode, Query, QueryResult};
 use crate::pager::FileTable;
+use crate::services::errno::{queried_attr, unexpected_response};
 
 /// Replies with the attributes that `query` finds. Uses a pool thread only if the asynchronous query fails.
 pub(crate) fn query<R: SendValue<Value = FileAttr>>(
@@ -20,17 +21,17 @@ pub(crate) fn query<R: SendValue<Value = FileAttr>>(
     convert: fn(&Attr, &FileTable) -> FileAttr,
     reply: Reply<R>,
 ) {
-    let backend = match state.backends.current() {
-        Ok(backend) => backend,
+    let services = match state.incarnations.current() {
+        Ok(services) => services,
         Err(errno) => return reply.error(errno),
     };
     let (state, retry) = (Arc::downgrade(state), query.clone());
-    backend.namespace.query_async(&query, move |result| {
+    services.namespace.query_async(&query, move |result| {
         let Some(state) = state.upgrade() else { return reply.error(Errno::IO) };
         match result {
             Some(result) => reply.send(queried_attr(result).map(|attr| convert(&attr, &state.files))),
-            None => state.reply_from(Pool::Namespace, reply, move |state, backend| {
-                Ok(convert(&queried_attr(backend.namespace.query(&retry))?, &state.files))
+            None => state.reply_from(Pool::Namespace, reply, move |state, services| {
+                Ok(convert(&queried_attr(services.namespace.query(&retry))?, &state.files))
             }),
         }
     });
@@ -41,7 +42,7 @@ pub(crate) fn query<R: SendValue<Value = FileAttr>>(
 /// values, because they may be stale and applying a size can block on the page too.
 pub(crate) fn for_barrier(state: &MountState, node: INodeNo) -> Result<FileAttr, Errno> {
     let inode = inode_of(node);
-    let attr = queried_attr(state.backends.current()?.namespace.query_local(&Query::GetAttr { inode }))?;
+    let attr = queried_attr(state.incarnations.current()?.namespace.query_local(&Query::GetAttr { inode }))?;
     state.page_cache.invalidate_attributes(node).map_err(|_| Errno::IO)?;
     Ok(FileAttr { ino: node, ..file_attr(&attr, &state.files) })
 }
@@ -59,15 +60,15 @@ pub(crate) fn set(
         return truncate(state, inode, changes, reply);
     }
     let pool = if mtime.is_some() { Pool::Invalidate } else { Pool::Namespace };
-    state.reply_from(pool, reply, move |state, backend| {
+    state.reply_from(pool, reply, move |state, services| {
         // Write back dirty mapped pages now, or their later writeback would overwrite the new mtime.
         if mtime.is_some()
             && let Some(file) = state.files.get(inode).filter(|file| file.has_writers())
         {
-            backend.pager.flush_page_cache(&file);
+            services.pager.flush_page_cache(&file);
         }
         let superseded = mtime.and(state.mtimes.get(inode));
-        let (attr, _) = backend.set_attr(inode, changes())?;
+        let (attr, _) = services.metadata.set_attr(inode, changes())?;
         if let Some(superseded) = superseded {
             state.mtimes.mark_published(inode, superseded);
         }
@@ -78,15 +79,17 @@ pub(crate) fn set(
 /// Reports the combined memory of all members as the capacity of the file system.
 pub(crate) fn statfs(state: &Arc<MountState>, reply: Reply<ReplyStatfs>) {
     state.defer(Pool::Namespace, |state| {
-        let usage = state.backends.current().and_then(|backend| match backend.query(&Query::StatFs)? {
-            QueryResult::Totals(totals) => Ok((totals, backend.cluster_memory())),
-            _ => Err(unexpected_response("statfs")),
+        let usage = state.incarnations.current().and_then(|services| {
+            match services.metadata.query(&Query::StatFs)? {
+                QueryResult::Totals(totals) => Ok((totals, services.capacity.cluster_memory())),
+                _ => Err(unexpected_response("statfs")),
+            }
         });
         match usage {
-            Ok((totals, (bytes, free))) => reply.finish().statfs(
-                bytes / PAGE,
-                free / PAGE,
-                free / PAGE,
+            Ok((totals, memory)) => reply.finish().statfs(
+                memory.total_bytes / PAGE,
+                memory.free_bytes / PAGE,
+                memory.free_bytes / PAGE,
                 totals.inodes_max,
                 totals.inodes_max.saturating_sub(totals.inodes),
                 PAGE as u32,

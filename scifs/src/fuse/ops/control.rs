@@ -15,10 +15,11 @@ use super::ioctl::Caller;
 use super::{lazy, lock};
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{MountState, claim_lock_id};
+use crate::fuse::state::MountState;
 use crate::namespace::Inode;
 use crate::namespace::limits::INODE_MAX;
 use crate::pager::FencingToken;
+use crate::services::lock_id::claim_lock_id;
 use crate::sync::locks::{Kind, LockRequest, LockSpace, Locks};
 use crate::vm::process_of;
 
@@ -70,11 +71,11 @@ pub(crate) fn release(state: &Arc<MountState>, fh: u64) {
 
 fn finish_release(state: &MountState, fh: u64) {
     let claimed = state.control_files.remove(fh);
-    let Ok(backend) = state.backends.current() else { return };
-    if let Ok(futexes) = backend.futexes() {
+    let Ok(services) = state.incarnations.current() else { return };
+    if let Ok(futexes) = services.futexes() {
         futexes.on_process_died(fh);
     }
-    if let Ok(locks) = backend.locks() {
+    if let Ok(locks) = services.locks() {
         claimed.into_iter().for_each(|inode| release_claims(locks, inode, fh));
     }
 }
@@ -115,7 +116,7 @@ pub(super) fn claim(
         Ok(token) => token,
         Err(errno) => return reply.error(errno),
     };
-    let locks = match state.backends.current().and_then(|backend| backend.locks().cloned()) {
+    let locks = match state.incarnations.current().and_then(|services| services.locks().cloned()) {
         Ok(locks) => locks,
         Err(errno) => return reply.error(errno),
     };

@@ -9,11 +9,12 @@ use rustix::io::Errno;
 use scifs_client::abi::CONTROL_NAME;
 
 use super::control;
-use crate::fuse::convert::{file_type, namespace_errno, now, unexpected_response};
-use crate::fuse::state::Backend;
+use crate::fuse::convert::file_type;
 use crate::namespace::{
-    Attr, Command, FsError, Inode, NamespaceError, NewInode, Query, QueryResult, RenameMode, Special,
+    Attr, Command, FsError, Inode, NamespaceError, NewInode, Query, QueryResult, RenameMode, Special, Time,
 };
+use crate::services::Services;
+use crate::services::errno::{namespace_errno, unexpected_response};
 
 /// Entries per namespace query; roughly what fits in one READDIR reply.
 const READDIR_BATCH: u32 = 128;
@@ -38,15 +39,15 @@ impl Entry {
 
 /// Creates an inode of any type.
 pub(crate) fn create(
-    backend: &Backend,
+    services: &Services,
     entry: Entry,
     kind: NewInode,
     mode: u32,
     owner: Owner,
 ) -> Result<Attr, Errno> {
     let ((parent, name), Owner { uid, gid }) = (entry.into_parts()?, owner);
-    let command = Command::Create { parent, name, kind, mode: mode & 0o7777, uid, gid, now: now() };
-    Ok(backend.commit_inode(&command)?.0)
+    let command = Command::Create { parent, name, kind, mode: mode & 0o7777, uid, gid, now: Time::now() };
+    Ok(services.metadata.commit_inode(&command)?.0)
 }
 
 /// Decodes the file type in the `mode` of mknod(2).
@@ -64,24 +65,24 @@ pub(crate) fn mknod_kind(mode: u32, device: u32, file: NewInode) -> Result<NewIn
     }
 }
 
-pub(crate) fn link(backend: &Backend, inode: Inode, entry: Entry) -> Result<Attr, Errno> {
+pub(crate) fn link(services: &Services, inode: Inode, entry: Entry) -> Result<Attr, Errno> {
     if inode == control::INODE.0 {
         return Err(Errno::PERM);
     }
     let (parent, name) = entry.into_parts()?;
-    Ok(backend.commit_inode(&Command::Link { inode, parent, name, now: now() })?.0)
+    Ok(services.metadata.commit_inode(&Command::Link { inode, parent, name, now: Time::now() })?.0)
 }
 
-pub(crate) fn unlink(backend: &Backend, entry: Entry) -> Result<(), Errno> {
+pub(crate) fn unlink(services: &Services, entry: Entry) -> Result<(), Errno> {
     let (parent, name) = entry.into_parts()?;
-    backend.commit(&Command::Unlink { parent, name, now: now() }).map(drop)
+    services.metadata.commit(&Command::Unlink { parent, name, now: Time::now() }).map(drop)
 }
 
-pub(crate) fn rmdir(backend: &Backend, Entry { parent, name }: Entry) -> Result<(), Errno> {
-    backend.commit(&Command::RmDir { parent, name, now: now() }).map(drop)
+pub(crate) fn rmdir(services: &Services, Entry { parent, name }: Entry) -> Result<(), Errno> {
+    services.metadata.commit(&Command::RmDir { parent, name, now: Time::now() }).map(drop)
 }
 
-pub(crate) fn rename(backend: &Backend, from: Entry, to: Entry, flags: RenameFlags) -> Result<(), Errno> {
+pub(crate) fn rename(services: &Services, from: Entry, to: Entry, flags: RenameFlags) -> Result<(), Errno> {
     let mode = match flags {
         RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
         RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
@@ -89,11 +90,14 @@ pub(crate) fn rename(backend: &Backend, from: Entry, to: Entry, flags: RenameFla
         _ => return Err(Errno::INVAL),
     };
     let ((parent, name), (new_parent, new_name)) = (from.into_parts()?, to.into_parts()?);
-    backend.commit(&Command::Rename { parent, name, new_parent, new_name, mode, now: now() }).map(drop)
+    services
+        .metadata
+        .commit(&Command::Rename { parent, name, new_parent, new_name, mode, now: Time::now() })
+        .map(drop)
 }
 
-pub(crate) fn readlink(backend: &Backend, inode: Inode) -> Result<Vec<u8>, Errno> {
-    match backend.query(&Query::ReadLink { inode })? {
+pub(crate) fn readlink(services: &Services, inode: Inode) -> Result<Vec<u8>, Errno> {
+    match services.metadata.query(&Query::ReadLink { inode })? {
         QueryResult::Target(target) => Ok(target),
         _ => Err(unexpected_response("readlink")),
     }
@@ -101,13 +105,13 @@ pub(crate) fn readlink(backend: &Backend, inode: Inode) -> Result<Vec<u8>, Errno
 
 /// Fills `buffer` with the entries that follow the cookie `after`.
 pub(crate) fn readdir(
-    backend: &Backend,
+    services: &Services,
     inode: Inode,
     mut after: u64,
     buffer: &mut ReplyDirectory,
 ) -> Result<(), Errno> {
     loop {
-        let entries = match backend.namespace.query(&Query::ReadDir { inode, after, max: READDIR_BATCH }) {
+        let entries = match services.namespace.query(&Query::ReadDir { inode, after, max: READDIR_BATCH }) {
             Ok(QueryResult::Entries(entries)) if entries.is_empty() => return Ok(()),
             Ok(QueryResult::Entries(entries)) => entries,
             Ok(_) => return Err(unexpected_response("readdir")),

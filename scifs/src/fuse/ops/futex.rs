@@ -10,9 +10,10 @@ use scifs_client::abi;
 use super::ioctl::Caller;
 use super::lazy;
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Backend, MountState, Pool, WaitTarget};
+use crate::fuse::state::{MountState, Pool};
 use crate::namespace::Inode;
 use crate::pager::FencingToken;
+use crate::services::{Services, WaitTarget};
 use crate::sync::futex::{BarrierName, CheckResult, FutexWord, Futexes, ValueChecker};
 
 /// Owns the names of the barriers in files. No user has this ID.
@@ -26,18 +27,18 @@ pub(super) fn wait(
     wait: abi::Wait,
     reply: Reply<ReplyIoctl>,
 ) {
-    let (backend, token) = match (state.backends.current(), token) {
+    let (services, token) = match (state.incarnations.current(), token) {
         _ if !is_valid(&wait) => return reply.error(Errno::INVAL),
-        (Ok(backend), Ok(token)) => (backend, token),
+        (Ok(services), Ok(token)) => (services, token),
         (Err(errno), _) | (_, Err(errno)) => return reply.error(errno),
     };
     // This overlaps the flush with the wait, and leaves less for the next release.
     lazy::release_in_background(state, |_| ());
     if is_in_bounds(&wait, token.file.size()) {
-        return start_wait(&backend, caller, token, wait, reply);
+        return start_wait(&services, caller, token, wait, reply);
     }
-    state.defer(Pool::Namespace, move |_| match backend.current_size(token.file.inode()) {
-        Ok(size) if is_in_bounds(&wait, size) => start_wait(&backend, caller, token, wait, reply),
+    state.defer(Pool::Namespace, move |_| match services.metadata.current_size(token.file.inode()) {
+        Ok(size) if is_in_bounds(&wait, size) => start_wait(&services, caller, token, wait, reply),
         Ok(_) => reply.error(Errno::INVAL),
         Err(errno) => reply.error(errno),
     });
@@ -114,7 +115,7 @@ fn list_arrival(
     reply: Reply<ReplyIoctl>,
 ) -> impl FnOnce(Result<u32, Errno>) + Send + use<> {
     let listed =
-        state.backends.current().map(|backend| backend.waits.insert(reply.id(), caller.thread, target));
+        state.incarnations.current().map(|services| services.waits.insert(reply.id(), caller.thread, target));
     move |result| {
         reply.send(result);
         drop(listed);
@@ -131,7 +132,7 @@ pub(super) fn leave(state: &Arc<MountState>, control: u64, reply: Reply<ReplyIoc
 }
 
 fn futexes(state: &MountState) -> Result<Arc<Futexes>, Errno> {
-    state.backends.current()?.futexes().cloned()
+    state.incarnations.current()?.futexes().cloned()
 }
 
 fn is_valid(wait: &abi::Wait) -> bool {
@@ -147,20 +148,20 @@ fn timeout(nanos: u64) -> Option<Duration> {
 }
 
 fn start_wait(
-    backend: &Backend,
+    services: &Services,
     caller: Caller,
     token: FencingToken,
     wait: abi::Wait,
     reply: Reply<ReplyIoctl>,
 ) {
-    let futexes = match backend.futexes() {
+    let futexes = match services.futexes() {
         Ok(futexes) => futexes,
         Err(errno) => return reply.error(errno),
     };
     let word = FutexWord { inode: token.file.inode(), offset: wait.offset };
-    let pager = Arc::clone(&backend.pager);
+    let pager = Arc::clone(&services.pager);
     let reply = reply.guard(token.clone());
-    let (unique, waits) = (reply.id(), Arc::clone(&backend.waits));
+    let (unique, waits) = (reply.id(), Arc::clone(&services.waits));
     let listed = waits.insert(unique, caller.thread, WaitTarget::Word(word));
     let compare: Arc<ValueChecker> = Arc::new(move |done| {
         // A later fence interrupts the wait.

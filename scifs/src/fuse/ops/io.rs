@@ -5,18 +5,20 @@ use std::sync::Arc;
 use fuser::{ReplyData, ReplyWrite};
 use rustix::io::Errno;
 
-use crate::fuse::convert::{PAGE, pager_errno};
+use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::extend::{self, WriteRequest};
-use crate::fuse::state::{Backend, Handle, MountState, Pool};
+use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::pager::File;
+use crate::services::Services;
+use crate::services::errno::pager_errno;
 
 /// Serves read(2). A read that crosses the cached EOF refreshes the size, unless it is delegated to this
 /// node.
 pub(crate) fn read(
     state: &Arc<MountState>,
-    backend: Arc<Backend>,
+    services: Arc<Services>,
     handle: Arc<Handle>,
     offset: u64,
     bytes: u32,
@@ -24,22 +26,22 @@ pub(crate) fn read(
 ) {
     let available = move |size: u64| size.saturating_sub(offset).min(bytes.into()) as usize;
     let size = handle.file.size();
-    let is_delegated = || state.delegations.is_held(handle.inode) && backend.cluster.has_lease();
+    let is_delegated = || state.delegations.is_held(handle.inode) && services.cluster.has_lease();
     if available(size) == bytes as usize || is_delegated() {
-        return read_range(&backend, &handle, offset, available(size), reply);
+        return read_range(&services, &handle, offset, available(size), reply);
     }
-    state.defer(Pool::Namespace, move |_| match backend.current_size(handle.inode) {
-        Ok(size) => read_range(&backend, &handle, offset, available(size), reply),
+    state.defer(Pool::Namespace, move |_| match services.metadata.current_size(handle.inode) {
+        Ok(size) => read_range(&services, &handle, offset, available(size), reply),
         Err(errno) => reply.error(errno),
     });
 }
 
-fn read_range(backend: &Backend, handle: &Handle, offset: u64, bytes: usize, reply: Reply<ReplyData>) {
+fn read_range(services: &Services, handle: &Handle, offset: u64, bytes: usize, reply: Reply<ReplyData>) {
     if bytes == 0 {
         return reply.data(&[]);
     }
-    let pager = Arc::clone(&backend.pager);
-    backend.pager.read(&handle.file, offset, bytes, move |result| match result {
+    let pager = Arc::clone(&services.pager);
+    services.pager.read(&handle.file, offset, bytes, move |result| match result {
         Ok(data) => {
             reply.data(&data);
             pager.recycle_buffer(data);
@@ -51,7 +53,7 @@ fn read_range(backend: &Backend, handle: &Handle, offset: u64, bytes: usize, rep
 /// Serves a page fault on a mapping. The kernel holds the page lock until it has the reply.
 pub(crate) fn fill(
     state: &Arc<MountState>,
-    backend: Arc<Backend>,
+    services: Arc<Services>,
     handle: Arc<Handle>,
     offset: u64,
     bytes: u32,
@@ -64,20 +66,26 @@ pub(crate) fn fill(
         _ => return reply.error(Errno::AGAIN),
     };
     if offset < handle.file.size() {
-        return fill_page(state, backend, &handle, page, reply);
+        return fill_page(state, services, &handle, page, reply);
     }
-    state.defer(Pool::Namespace, move |state| match backend.current_size(handle.inode) {
-        Ok(size) if offset < size => fill_page(state, backend, &handle, page, reply),
+    state.defer(Pool::Namespace, move |state| match services.metadata.current_size(handle.inode) {
+        Ok(size) if offset < size => fill_page(state, services, &handle, page, reply),
         // The process gets SIGBUS, as for any access beyond EOF.
         Ok(_) => reply.error(Errno::IO),
         Err(errno) => reply.error(errno),
     });
 }
 
-fn fill_page(state: &MountState, backend: Arc<Backend>, handle: &Handle, page: u32, reply: Reply<ReplyData>) {
+fn fill_page(
+    state: &MountState,
+    services: Arc<Services>,
+    handle: &Handle,
+    page: u32,
+    reply: Reply<ReplyData>,
+) {
     let file = Arc::clone(&handle.file);
     state.page_cache.prepare_fill(&handle.file, move |prepared| match prepared {
-        Ok(()) => fetch_page(&backend, &file, page, reply),
+        Ok(()) => fetch_page(&services, &file, page, reply),
         Err(error) => {
             tracing::error!(
                 %error,
@@ -91,8 +99,8 @@ fn fill_page(state: &MountState, backend: Arc<Backend>, handle: &Handle, page: u
     });
 }
 
-fn fetch_page(backend: &Backend, file: &Arc<File>, page: u32, reply: Reply<ReplyData>) {
-    backend.pager.cache_fault(file, page, reply.started(), move |result| match result {
+fn fetch_page(services: &Services, file: &Arc<File>, page: u32, reply: Reply<ReplyData>) {
+    services.pager.cache_fault(file, page, reply.started(), move |result| match result {
         Ok(data) => reply.data(data),
         Err(error) => {
             tracing::warn!(%error, page, "failed to fetch a mapped page");
@@ -106,7 +114,7 @@ fn fetch_page(backend: &Backend, file: &Arc<File>, page: u32, reply: Reply<Reply
 /// The kernel picks any writable handle for writeback, so a fence on `fh` does not fail the request.
 pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], reply: Reply<ReplyWrite>) {
     reply.send(state.live_handle(fh).and_then(|handle| {
-        state.backends.latest()?.pager.write_back(&handle.file, offset, data).map_err(pager_errno)?;
+        state.incarnations.latest()?.pager.write_back(&handle.file, offset, data).map_err(pager_errno)?;
         state.mtimes.touch(handle.inode);
         Ok(data.len())
     }));
@@ -115,7 +123,7 @@ pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], 
 /// Serves write(2).
 pub(crate) fn write(
     state: &Arc<MountState>,
-    backend: Arc<Backend>,
+    services: Arc<Services>,
     request: WriteRequest,
     mut data: Vec<u8>,
 ) {
@@ -129,20 +137,20 @@ pub(crate) fn write(
     }
     data.truncate(usize::try_from(capacity).unwrap_or(usize::MAX));
     let end = offset + data.len() as u64;
-    let changes_mode = request.clear_setid && backend.is_setid(file.inode());
+    let changes_mode = request.clear_setid && services.metadata.is_setid(file.inode());
     // Sample the layout before the size, so that a truncation in between is detected below.
     let layout = file.runs(offset, data.len());
     if request.append || end > file.size() || changes_mode {
-        return extend::write(state, backend, request, data);
+        return extend::write(state, services, request, data);
     }
     state.mtimes.touch(file.inode());
-    let (state, pager) = (Arc::clone(state), Arc::clone(&backend.pager));
+    let (state, pager) = (Arc::clone(state), Arc::clone(&services.pager));
     pager.write_returning_buffer(&file, offset, data, move |result, data| {
         let file = &request.handle.file;
         // A concurrent truncation may have discarded part of the data, so repeat the write after it.
         // Repeating it in any other case could overwrite newer data.
         if result.is_ok() && (end > file.size() || file.runs(offset, data.len()) != layout) {
-            return extend::write(&state, backend, request, data);
+            return extend::write(&state, services, request, data);
         }
         request.reply.send(result.map(|()| data.len()).map_err(pager_errno));
     });

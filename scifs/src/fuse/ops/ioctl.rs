@@ -7,11 +7,12 @@ use rustix::io::Errno;
 use scifs_client::abi;
 
 use super::{control, futex, lazy, open, prefetch};
-use crate::fuse::convert::{namespace_errno, pager_errno};
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Backend, Handle, MountState, Pool};
+use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::Inode;
 use crate::pager::FencingToken;
+use crate::services::Services;
+use crate::services::errno::{namespace_errno, pager_errno};
 use crate::vm::{AttachRequest, ConnectRequest};
 
 /// The user that issued an ioctl.
@@ -45,9 +46,9 @@ pub(crate) fn dispatch(
         (abi::BARRIER, Target::Control(fh)) => futex::barrier(state, caller, Some(fh), input, reply),
         (abi::BARRIER, _) => futex::barrier(state, caller, None, input, reply),
         (abi::LEAVE, Target::Control(fh)) => futex::leave(state, fh, reply),
-        (abi::ATTACH, Target::File(fh)) => state.with_handle(fh, reply, |backend, handle, reply| {
+        (abi::ATTACH, Target::File(fh)) => state.with_handle(fh, reply, |services, handle, reply| {
             state.defer(Pool::Namespace, move |state| {
-                let ticket = attach(state, &backend, caller, fh, &handle);
+                let ticket = attach(state, &services, caller, fh, &handle);
                 send_output(reply, ticket.map(|ticket| ticket.to_bytes()));
             });
         }),
@@ -161,14 +162,14 @@ fn send_output(reply: Reply<ReplyIoctl>, output: Result<impl AsRef<[u8]>, Errno>
 }
 
 fn info(state: &MountState) -> Result<abi::Info, Errno> {
-    let backend = state.backends.current()?;
-    let counts = backend.pager.counts();
-    let memory = backend.memory.status();
+    let services = state.incarnations.current()?;
+    let counts = services.pager.counts();
+    let memory = services.memory.status();
     let saturate = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     Ok(abi::Info {
         version: abi::VERSION,
-        node: backend.namespace.member().ok_or(Errno::IO)?,
-        nodes: saturate(backend.cluster.view().len()),
+        node: services.namespace.member().ok_or(Errno::IO)?,
+        nodes: saturate(services.cluster.view().len()),
         attached: state.fast_path.get().map_or(0, |fast_path| saturate(fast_path.process_count())),
         faults: counts.faults,
         faults_remote: counts.remote_faults,
@@ -198,7 +199,7 @@ impl Drop for InodeRef {
 /// Issues a ticket with which the caller can map the file through the fast path.
 fn attach(
     state: &Arc<MountState>,
-    backend: &Backend,
+    services: &Services,
     caller: Caller,
     fh: u64,
     handle: &Handle,
@@ -206,8 +207,8 @@ fn attach(
     let fast_path = state.fast_path.get().ok_or(Errno::NOTTY)?;
     state.open_files.add_ref(handle.inode)?;
     let open = Arc::new(InodeRef { state: Arc::downgrade(state), inode: handle.inode });
-    let address = backend.namespace.address(handle.inode).map_err(namespace_errno)?;
-    let attr = backend.attr(handle.inode)?;
+    let address = services.namespace.address(handle.inode).map_err(namespace_errno)?;
+    let attr = services.metadata.attr(handle.inode)?;
     if handle.allows_writable_mapping() && caller.may_attach {
         state.files.open_memfd(&handle.file).map_err(pager_errno)?;
     }

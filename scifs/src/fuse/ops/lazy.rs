@@ -11,11 +11,13 @@ use fuser::{ReplyEmpty, ReplyIoctl};
 use rustix::io::Errno;
 use scifs_client::abi;
 
-use crate::fuse::convert::{PAGE, namespace_errno, pager_errno};
+use crate::fuse::convert::PAGE;
 use crate::fuse::reply::{Reply, SendError};
-use crate::fuse::state::{Backend, MountState, Pool};
+use crate::fuse::state::{MountState, Pool};
 use crate::namespace::{Command, Consistency, Inode, pages};
 use crate::pager::{FencingToken, PagerError};
+use crate::services::Services;
+use crate::services::errno::{namespace_errno, pager_errno};
 
 /// How long a change of model waits for a file to be closed. The daemon learns of the last close(2) or
 /// munmap(2) only after the call has returned.
@@ -24,8 +26,8 @@ const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 fn release(state: &MountState, done: impl FnOnce(Result<(), PagerError>) + Send + 'static) {
     // During a rejoin, the previous incarnation knows whether any stores are unpublished.
-    let Ok(backend) = state.backends.latest() else { return done(Ok(())) };
-    backend.pager.release(|result| {
+    let Ok(services) = state.incarnations.latest() else { return done(Ok(())) };
+    services.pager.release(|result| {
         done(result.inspect_err(|error| tracing::warn!(%error, "failed to publish lazy stores")));
     });
 }
@@ -92,14 +94,14 @@ pub(super) fn pin(
     pin: abi::Pin,
     reply: Reply<ReplyIoctl>,
 ) {
-    state.reply_from(Pool::Invalidate, reply, move |_, backend| {
+    state.reply_from(Pool::Invalidate, reply, move |_, services| {
         let end = pin.offset.checked_add(pin.bytes).filter(|_| pin.bytes > 0).ok_or(Errno::INVAL)?;
         let (file, end) = (token?.file, pages(end));
-        if end > pages(file.size()) && end > pages(backend.current_size(file.inode())?) {
+        if end > pages(file.size()) && end > pages(services.metadata.current_size(file.inode())?) {
             return Err(Errno::INVAL);
         }
         // The page numbers of a file fit in 32 bits.
-        backend.pager.pin(&file, (pin.offset / PAGE) as u32..=(end - 1) as u32).map_err(pager_errno)?;
+        services.pager.pin(&file, (pin.offset / PAGE) as u32..=(end - 1) as u32).map_err(pager_errno)?;
         Ok(0)
     });
 }
@@ -130,7 +132,7 @@ impl ModelChange {
     /// Commits the change, or fails with EBUSY if the file stays in use.
     pub(super) fn submit(self, state: &Arc<MountState>, reply: Reply<ReplyEmpty>) {
         state.defer(Pool::Invalidate, move |state| {
-            match state.backends.current().and_then(|backend| self.attempt(state, &backend)) {
+            match state.incarnations.current().and_then(|services| self.attempt(state, &services)) {
                 // Requeue after each poll, so that other jobs in the pool can run.
                 Err(Errno::BUSY) if self.started.elapsed() < CLOSE_TIMEOUT => {
                     std::thread::sleep(CLOSE_POLL_INTERVAL);
@@ -142,22 +144,22 @@ impl ModelChange {
     }
 
     /// An open that races with the change may keep the old model, which the protocol tolerates.
-    fn attempt(&self, state: &MountState, backend: &Backend) -> Result<(), Errno> {
-        let (file, info) = match backend.refresh(self.inode) {
+    fn attempt(&self, state: &MountState, services: &Services) -> Result<(), Errno> {
+        let (file, info) = match services.metadata.refresh(self.inode) {
             Ok((file, info)) if info.consistency != self.consistency => (file, info),
-            Ok(_) | Err(Errno::ISDIR) => return backend.commit(&self.command).map(drop),
+            Ok(_) | Err(Errno::ISDIR) => return services.metadata.commit(&self.command).map(drop),
             Err(errno) => return Err(errno),
         };
         // SETXATTR carries no handle. The only descriptor of an empty file is presumably its creator's.
         let is_new = info.attr.size == 0 && state.open_files.is_open_once(self.inode);
         if state.open_files.model(self.inode).is_ok_and(|model| !is_new || model.is_reported())
-            || backend.namespace.is_open_elsewhere(self.inode).map_err(namespace_errno)?
+            || services.namespace.is_open_elsewhere(self.inode).map_err(namespace_errno)?
         {
             return Err(Errno::BUSY);
         }
-        backend.commit(&self.command)?;
+        services.metadata.commit(&self.command)?;
         if let Some(model) = state.open_files.model(self.inode).ok().filter(|_| is_new) {
-            model.change(&backend.pager, &file, self.consistency);
+            model.change(&services.pager, &file, self.consistency);
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ fn lock_manager(state: &MountState, inode: Inode) -> Result<Arc<Locks>, Errno> {
     if inode == control::INODE.0 {
         return Err(Errno::NOLCK);
     }
-    state.backends.current()?.locks().cloned()
+    state.incarnations.current()?.locks().cloned()
 }
 
 /// Makes a request fail if its file is fenced before the reply. Returns `None` if it has failed already.
@@ -50,15 +50,15 @@ pub(crate) fn set(state: &Arc<MountState>, inode: Inode, request: LockRequest, r
     let Some(reply) = admit(state, &request, reply) else { return };
     // The lock service grants nothing without a lease. Waiting here instead leaves no lock behind on a
     // timeout.
-    match state.backends.current() {
-        Ok(backend) if request.kind.is_some() && backend.pager.lacks_lease() => {
+    match state.incarnations.current() {
+        Ok(services) if request.kind.is_some() && services.pager.lacks_lease() => {
             let (id, shared) = (reply.id(), Arc::clone(state));
             state.uninterruptible.insert(id, move |result| match result {
                 Ok(()) => set(&shared, inode, request, reply),
                 Err(errno) => reply.error(errno),
             });
             let shared = Arc::clone(state);
-            backend.pager.wait_for_lease(move |has_lease| {
+            services.pager.wait_for_lease(move |has_lease| {
                 shared.uninterruptible.complete(id, if has_lease { Ok(()) } else { Err(Errno::IO) });
             });
         }

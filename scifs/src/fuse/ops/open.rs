@@ -11,9 +11,10 @@ use super::lazy;
 use crate::fuse::convert::{entry_attr, inode_of, node_id};
 use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::size::publish;
-use crate::fuse::state::{Backend, Handle, MountState, Pool};
+use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::{Attr, FileInfo, Inode};
 use crate::pager::{FencingToken, File};
+use crate::services::Services;
 use crate::sync::locks::LockSpace;
 use crate::vm::Ancestry;
 
@@ -42,9 +43,10 @@ pub(crate) fn open(state: &Arc<MountState>, node: INodeNo, request: OpenRequest,
     let inode = inode_of(node);
     let is_fenced = state.files.get(inode).is_some_and(|file| file.fences().is_pending());
     state.defer(if is_fenced { Pool::Invalidate } else { pool_for(request.flags) }, move |state| {
-        let open =
-            |backend: Arc<Backend>| open_handle(state, &backend, node, request, || backend.refresh(inode));
-        reply.send(state.backends.current().and_then(open).map(|(_, fh)| fh));
+        let open = |services: Arc<Services>| {
+            open_handle(state, &services, node, request, || services.metadata.refresh(inode))
+        };
+        reply.send(state.incarnations.current().and_then(open).map(|(_, fh)| fh));
     });
 }
 
@@ -58,23 +60,24 @@ pub(crate) fn create(
 ) {
     let shared = Arc::clone(state);
     let flags = request.flags;
-    state.reply_from(pool_for(flags), reply, move |state, backend| {
-        let delegate = is_writable(flags).then(|| backend.namespace.member()).flatten();
+    state.reply_from(pool_for(flags), reply, move |state, services| {
+        let delegate = is_writable(flags).then(|| services.namespace.member()).flatten();
         let kind = state.new_file(delegate);
-        let inode = match dir::create(backend, entry.clone(), kind, mode, owner) {
+        let inode = match dir::create(services, entry.clone(), kind, mode, owner) {
             // Another node created the file first. Opening it here would bypass the permission check, which
             // the kernel skips after CREATE. ESTALE makes the kernel repeat the lookup.
             Err(Errno::EXIST) if flags & O_EXCL == 0 => return Err(Errno::STALE),
             result => result?.inode,
         };
         // The local replica suffices: any change by another node is ordered after this open.
-        let opened =
-            open_handle(&shared, backend, node_id(inode, 0), request, || backend.refresh_local(inode));
+        let opened = open_handle(&shared, services, node_id(inode, 0), request, || {
+            services.metadata.refresh_local(inode)
+        });
         if opened.is_ok() && delegate.is_some() {
-            state.delegations.accept(inode, || backend.namespace.holds_delegation(inode));
+            state.delegations.accept(inode, || services.namespace.holds_delegation(inode));
         }
         if let Err(errno) = opened
-            && let Err(error) = dir::unlink(backend, entry)
+            && let Err(error) = dir::unlink(services, entry)
         {
             tracing::warn!(inode, %errno, %error, "failed to remove a new file that could not be opened");
         }
@@ -84,7 +87,7 @@ pub(crate) fn create(
 
 fn open_handle(
     state: &Arc<MountState>,
-    backend: &Backend,
+    services: &Services,
     node: INodeNo,
     OpenRequest { flags, thread }: OpenRequest,
     refresh: impl FnOnce() -> Result<(Arc<File>, FileInfo), Errno>,
@@ -101,17 +104,17 @@ fn open_handle(
     }
     if state.open_files.has_rolled_back(inode) {
         // Until the view of the rollback, the caller would see the locks of processes that it has fenced.
-        backend.wait_for_view().inspect_err(|_| state.open_files.drop_ref(inode))?;
+        services.wait_for_view().inspect_err(|_| state.open_files.drop_ref(inode))?;
     }
     if token.file.fences().enforced() < token.fences {
-        state.enforce_fences(backend, &token.file);
+        state.enforce_fences(services, &token.file);
     }
-    state.open_files.model(inode)?.select(&backend.pager, &token.file, info.consistency);
+    state.open_files.model(inode)?.select(&services.pager, &token.file, info.consistency);
     let opener = Ancestry::of_thread(thread).unwrap_or_default();
     let handle = Handle::new(token, opener, is_readable(flags), is_writable(flags));
     if handle.allows_writable_mapping() {
         // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
-        backend.pager.begin_writing(&handle.file);
+        services.pager.begin_writing(&handle.file);
     }
     Ok((info.attr, FileHandle(state.open_files.insert(handle))))
 }
@@ -128,14 +131,14 @@ pub(crate) fn flush(
     let shared = Arc::clone(state);
     lazy::release_for(state, reply.id(), move |released| {
         shared.open_files.begin_close(inode, fh);
-        let backend = shared.backends.current().ok();
+        let services = shared.incarnations.current().ok();
         let sync = move || match released {
             Ok(()) if has_lost_writes(&shared, fh) => reply.error(Errno::IO),
             Ok(()) => sync_metadata(&shared, inode, true, reply),
             Err(errno) => reply.error(errno),
         };
         // The descriptor is closed even after an error, so its locks must not remain.
-        match backend.as_ref().and_then(|backend| backend.locks.get()) {
+        match services.as_ref().and_then(|services| services.locks.get()) {
             Some(locks) => locks.release_owner(inode, LockSpace::Posix, lock_owner, sync),
             None => sync(),
         }
@@ -161,8 +164,8 @@ pub(crate) fn fsync<R: SendValue<Value: Default>>(
         if !state.files.get(inode).is_some_and(|file| file.is_replicated()) {
             return sync_metadata(state, inode, false, reply);
         }
-        state.reply_from(Pool::Replicate, reply, move |state, backend| {
-            publish::sync_replicas(state, backend, inode).map(|()| R::Value::default())
+        state.reply_from(Pool::Replicate, reply, move |state, services| {
+            publish::sync_replicas(state, services, inode).map(|()| R::Value::default())
         });
     });
 }
@@ -177,12 +180,12 @@ fn sync_metadata<R: SendValue<Value: Default>>(
     if !publish::is_dirty(state, inode) {
         return reply.send(Ok(R::Value::default()));
     }
-    state.reply_from(Pool::Publish, reply, move |state, backend| {
+    state.reply_from(Pool::Publish, reply, move |state, services| {
         // Further appends are unlikely after a close of the only open file.
         if is_closing && state.open_files.is_open_once(inode) {
-            publish::return_delegations(state, backend, &[inode]);
+            publish::return_delegations(state, services, &[inode]);
         } else {
-            publish::flush(state, backend, &[inode]);
+            publish::flush(state, services, &[inode]);
         }
         // Without the size, other nodes cannot see the appended data.
         if publish::is_size_dirty(state, inode) { Err(Errno::IO) } else { Ok(R::Value::default()) }
@@ -204,8 +207,8 @@ pub(crate) fn release(state: &Arc<MountState>, inode: Inode, fh: u64, may_hold_f
 }
 
 fn finish_release(state: &MountState, inode: Inode, fh: u64, may_hold_flock: bool) {
-    if let Ok(backend) = state.backends.current()
-        && let Ok(locks) = backend.locks()
+    if let Ok(services) = state.incarnations.current()
+        && let Ok(locks) = services.locks()
     {
         if may_hold_flock {
             locks.release_owner(inode, LockSpace::Flock, fh, || {});

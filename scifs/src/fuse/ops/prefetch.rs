@@ -7,10 +7,10 @@ use rustix::io::Errno;
 use scifs_client::abi;
 
 use crate::coherence::Mode;
-use crate::fuse::convert::pager_errno;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool};
 use crate::pager::{PrefetchExecutor, PrefetchRange};
+use crate::services::errno::pager_errno;
 
 const READ: u32 = 0;
 const WRITE: u32 = 1;
@@ -38,25 +38,25 @@ pub(super) fn start(
     let Some(ranges) = ranges.iter().map(decode).collect::<Option<Vec<_>>>() else {
         return reply.error(Errno::INVAL);
     };
-    state.with_handle(fh, reply, |backend, handle, reply| {
+    state.with_handle(fh, reply, |services, handle, reply| {
         if !handle.writable && ranges.iter().any(|range| range.mode == Mode::Write) {
             return reply.error(Errno::BADF);
         }
         // Requesting many pages would occupy a FUSE worker for too long.
         state.defer(Pool::Namespace, move |state| {
             if ranges.iter().any(|range| range.offset.saturating_add(range.bytes) > handle.file.size())
-                && let Err(errno) = backend.refresh(handle.inode)
+                && let Err(errno) = services.metadata.refresh(handle.inode)
             {
                 return reply.error(errno);
             }
             let executor = executor(state);
             if !wait {
-                backend.pager.prefetch(&handle.file, &ranges, &executor, |_| ());
+                services.pager.prefetch(&handle.file, &ranges, &executor, |_| ());
                 return reply.send(Ok(0));
             }
             let (state, id) = (Arc::clone(state), reply.id());
             state.prefetches.insert(id, |result| reply.send(result.map(|()| 0)));
-            backend.pager.prefetch(&handle.file, &ranges, &executor, move |result| {
+            services.pager.prefetch(&handle.file, &ranges, &executor, move |result| {
                 state.prefetches.complete(id, result.map_err(pager_errno));
             });
         });

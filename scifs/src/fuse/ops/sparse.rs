@@ -7,20 +7,23 @@ use fuser::ReplyEmpty;
 use nix::libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE, SEEK_DATA, SEEK_HOLE};
 use rustix::io::Errno;
 
-use crate::fuse::convert::{PAGE, namespace_errno, pager_errno};
+use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::{extend, publish};
-use crate::fuse::state::{Backend, Handle, MountState, Pool, block_on};
+use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::Inode;
 use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::replication::ReplicationError;
+use crate::services::Services;
+use crate::services::blocking::block_on;
+use crate::services::errno::{namespace_errno, pager_errno};
 
 /// Holes below 2 MiB are zeroed page by page. Larger ones change the layout, which frees their memory.
 const ZEROED_PAGES_MAX: u64 = 511;
 
 pub(crate) fn fallocate(
     state: &Arc<MountState>,
-    backend: Arc<Backend>,
+    services: Arc<Services>,
     handle: Arc<Handle>,
     offset: u64,
     bytes: u64,
@@ -34,11 +37,11 @@ pub(crate) fn fallocate(
     let pool = if handle.file.is_replicated() { Pool::Replicate } else { Pool::Invalidate };
     state.defer(pool, move |state| {
         let mut reached = 0;
-        let result = apply_mode(&backend, &handle, offset..end, mode, &mut reached);
+        let result = apply_mode(&services, &handle, offset..end, mode, &mut reached);
         // As in ext4, the size covers what a failed call has allocated, so that a truncation frees it.
         match if result.is_ok() { end } else { reached } {
             size @ 1.. if mode & FALLOC_FL_KEEP_SIZE == 0 => {
-                extend::to_size(state, backend, handle.inode, size, reply.id(), move |done| {
+                extend::to_size(state, services, handle.inode, size, reply.id(), move |done| {
                     reply.send(result.and(done))
                 })
             }
@@ -49,13 +52,14 @@ pub(crate) fn fallocate(
 
 /// Sets `reached` to the end of the last page that may have been allocated.
 fn apply_mode(
-    backend: &Backend,
+    services: &Services,
     handle: &Handle,
     range: Range<u64>,
     mode: i32,
     reached: &mut u64,
 ) -> Result<(), Errno> {
-    let zero = || zero(backend, handle, range.start, range.end.min(backend.attr(handle.inode)?.size));
+    let zero =
+        || zero(services, handle, range.start, range.end.min(services.metadata.attr(handle.inode)?.size));
     match mode & !FALLOC_FL_KEEP_SIZE {
         0 => {}
         // PUNCH_HOLE is valid only together with KEEP_SIZE.
@@ -63,11 +67,11 @@ fn apply_mode(
         FALLOC_FL_ZERO_RANGE => zero()?,
         _ => return Err(Errno::OPNOTSUPP),
     }
-    allocate(backend, handle, range, reached)?;
+    allocate(services, handle, range, reached)?;
     if !handle.file.is_replicated() {
         return Ok(());
     }
-    match backend.replicator.sync(handle.inode) {
+    match services.replicator.sync(handle.inode) {
         // Like a write, this succeeds while nodes are missing. `scifs status` lists the file, and a sync
         // fails.
         Ok(()) | Err(ReplicationError::TooFewNodes) => Ok(()),
@@ -76,64 +80,64 @@ fn apply_mode(
 }
 
 /// Gives the holes in a byte range memory.
-fn allocate(backend: &Backend, handle: &Handle, range: Range<u64>, reached: &mut u64) -> Result<(), Errno> {
+fn allocate(services: &Services, handle: &Handle, range: Range<u64>, reached: &mut u64) -> Result<(), Errno> {
     let page_of = |at: u64| u32::try_from(at / PAGE).map_err(|_| Errno::FBIG);
     // A truncation on another node must not leave the new pages in a discarded segment.
-    backend.refresh(handle.inode)?;
+    services.metadata.refresh(handle.inode)?;
     let pages = page_of(range.start)?..=page_of(range.end.saturating_sub(1))?;
-    let holes = backend.pager.unallocated_pages(&handle.file, pages).map_err(pager_errno)?;
-    let replicas = backend.namespace.read(|namespace| namespace.wanted_replicas(handle.inode));
-    backend.allocate(&handle.file, holes, replicas.max(1), |last| {
+    let holes = services.pager.unallocated_pages(&handle.file, pages).map_err(pager_errno)?;
+    let replicas = services.namespace.read(|namespace| namespace.wanted_replicas(handle.inode));
+    services.capacity.allocate(&handle.file, holes, replicas.max(1), |last| {
         *reached = range.end.min((u64::from(last) + 1) * PAGE);
     })
 }
 
 /// Zeroes a byte range and frees the pages that it covers completely.
-fn zero(backend: &Backend, handle: &Handle, offset: u64, end: u64) -> Result<(), Errno> {
+fn zero(services: &Services, handle: &Handle, offset: u64, end: u64) -> Result<(), Errno> {
     if offset >= end {
         return Ok(());
     }
     let (first, last) = (offset.next_multiple_of(PAGE), end / PAGE * PAGE);
     if first > last {
         // The range lies within one page.
-        return write_zeros(backend, handle, offset, end);
+        return write_zeros(services, handle, offset, end);
     }
-    write_zeros(backend, handle, offset, first)?;
+    write_zeros(services, handle, offset, first)?;
     // Never round up, even at EOF: another process may be appending to the same page.
-    write_zeros(backend, handle, last, end)?;
+    write_zeros(services, handle, last, end)?;
     let count = (last - first) / PAGE;
     let (Ok(first_page), Ok(count_32)) = (u32::try_from(first / PAGE), u32::try_from(count)) else {
         return Err(Errno::FBIG);
     };
     if count > ZEROED_PAGES_MAX {
-        return punch(backend, handle.inode, first_page, count_32);
+        return punch(services, handle.inode, first_page, count_32);
     }
     if count == 0 {
         return Ok(());
     }
-    match block_on(|done| backend.pager.zero(&handle.file, first_page..first_page + count_32, done)) {
+    match block_on(|done| services.pager.zero(&handle.file, first_page..first_page + count_32, done)) {
         // Zeroing needs memory, whereas a layout change does not.
-        Err(Errno::NOSPC) => punch(backend, handle.inode, first_page, count_32),
+        Err(Errno::NOSPC) => punch(services, handle.inode, first_page, count_32),
         zeroed => zeroed,
     }
 }
 
 /// Discards pages through a layout change and waits until every node has applied it.
-fn punch(backend: &Backend, inode: Inode, first_page: u32, pages: u32) -> Result<(), Errno> {
-    let index = backend.discard_pages(inode, first_page, pages)?;
-    backend.namespace.barrier(index).map_err(namespace_errno)
+fn punch(services: &Services, inode: Inode, first_page: u32, pages: u32) -> Result<(), Errno> {
+    let index = services.metadata.discard_pages(inode, first_page, pages)?;
+    services.namespace.barrier(index).map_err(namespace_errno)
 }
 
 /// Zeroes part of one page. This works even when memory is full, since punching holes is a way to free it.
-fn write_zeros(backend: &Backend, handle: &Handle, from: u64, to: u64) -> Result<(), Errno> {
+fn write_zeros(services: &Services, handle: &Handle, from: u64, to: u64) -> Result<(), Errno> {
     if from >= to {
         return Ok(());
     }
-    block_on(|done| backend.pager.zero_past_eof(&handle.file, from, (to - from) as usize, done))
+    block_on(|done| services.pager.zero_past_eof(&handle.file, from, (to - from) as usize, done))
 }
 
-pub(crate) fn seek(backend: &Backend, handle: &Handle, offset: u64, whence: i32) -> Result<u64, Errno> {
-    let size = backend.attr(handle.inode)?.size;
+pub(crate) fn seek(services: &Services, handle: &Handle, offset: u64, whence: i32) -> Result<u64, Errno> {
+    let size = services.metadata.attr(handle.inode)?.size;
     if offset >= size {
         return Err(Errno::NXIO);
     }
@@ -142,13 +146,13 @@ pub(crate) fn seek(backend: &Backend, handle: &Handle, offset: u64, whence: i32)
     // The result is never before the starting offset.
     let position = |page: u64| offset.max(page * PAGE);
     match whence {
-        SEEK_DATA => match backend.pager.next_data(&handle.file, page, last).map_err(pager_errno)? {
+        SEEK_DATA => match services.pager.next_data(&handle.file, page, last).map_err(pager_errno)? {
             Some(page) => Ok(position(u64::from(page))),
             None => Err(Errno::NXIO),
         },
         // Every file has an implicit hole at EOF.
         SEEK_HOLE => {
-            let hole = backend.pager.next_hole(&handle.file, page, last).map_err(pager_errno)?;
+            let hole = services.pager.next_hole(&handle.file, page, last).map_err(pager_errno)?;
             Ok(position(hole).min(size))
         }
         _ => Err(Errno::INVAL),

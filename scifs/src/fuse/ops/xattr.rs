@@ -10,13 +10,14 @@ use rustix::io::Errno;
 use serde_json::{Value, json};
 
 use super::lazy::ModelChange;
-use crate::fuse::convert::{self, namespace_errno, unexpected_response};
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Backend, MountState, Pool};
+use crate::fuse::state::{MountState, Pool};
 use crate::namespace::{
-    Command, Consistency, Inode, Query, QueryResult, XATTR_REPLICAS, XattrMode, address_text,
+    Command, Consistency, Inode, Query, QueryResult, Time, XATTR_REPLICAS, XattrMode, address_text,
 };
 use crate::pager::FileStat;
+use crate::services::Services;
+use crate::services::errno::{namespace_errno, unexpected_response};
 
 const RESERVED_PREFIX: &[u8] = b"user.scifs.";
 const ADDRESS: &[u8] = b"user.scifs.address";
@@ -30,16 +31,16 @@ pub(crate) fn is_unsupported(name: &[u8]) -> bool {
     !(name.starts_with(b"user.") || name.starts_with(b"trusted."))
 }
 
-pub(crate) fn get(backend: &Backend, inode: Inode, name: Vec<u8>) -> Result<Vec<u8>, Errno> {
+pub(crate) fn get(services: &Services, inode: Inode, name: Vec<u8>) -> Result<Vec<u8>, Errno> {
     match name.as_slice() {
-        ADDRESS => Ok(address_text(backend.namespace.address(inode).map_err(namespace_errno)?).into_bytes()),
-        HOME | STATS => stats(backend, inode, &name),
+        ADDRESS => Ok(address_text(services.namespace.address(inode).map_err(namespace_errno)?).into_bytes()),
+        HOME | STATS => stats(services, inode, &name),
         reserved
             if reserved.starts_with(RESERVED_PREFIX) && !matches!(reserved, CONSISTENCY | XATTR_REPLICAS) =>
         {
             Err(Errno::INVAL)
         }
-        _ => match backend.query(&Query::GetXattr { inode, name })? {
+        _ => match services.metadata.query(&Query::GetXattr { inode, name })? {
             QueryResult::Value(value) => Ok(value),
             _ => Err(unexpected_response("getxattr")),
         },
@@ -53,17 +54,17 @@ const NODES_SHOWN_MAX: usize = 128;
 const DAMAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Collects residency statistics from all members.
-fn stats(backend: &Backend, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errno> {
+fn stats(services: &Services, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errno> {
     // This also checks that the inode is a regular file.
-    let (file, info) = backend.refresh(inode)?;
-    let view = backend.cluster.view();
+    let (file, info) = services.metadata.refresh(inode)?;
+    let view = services.cluster.view();
     let name_of = |node| view.member(node).map_or_else(|| "?".into(), |member| member.name.clone());
-    let by_node = backend.pager.stat(&file).into_iter().map(|(node, stat)| (name_of(node), stat));
+    let by_node = services.pager.stat(&file).into_iter().map(|(node, stat)| (name_of(node), stat));
     let mut by_node: BTreeMap<String, Option<FileStat>> = by_node.collect();
     if name == HOME {
         return Ok(homes(&by_node).to_string().into());
     }
-    let damage = backend.pager.damage(Some(inode), DAMAGE_TIMEOUT, |_| Some(info.clone()));
+    let damage = services.pager.damage(Some(inode), DAMAGE_TIMEOUT, |_| Some(info.clone()));
     by_node.extend(damage.silent.iter().map(|node| (name_of(*node), None)));
     let mut value = pages(&by_node);
     value["unavailable_pages"] = damage.pages().into();
@@ -122,29 +123,29 @@ pub(crate) fn set(
         _ => return reply.error(Errno::INVAL),
     };
     let is_replicas = name == XATTR_REPLICAS;
-    let command = Command::SetXattr { inode, name, value, mode, now: convert::now() };
+    let command = Command::SetXattr { inode, name, value, mode, now: Time::now() };
     match consistency {
         Some(consistency) => {
             ModelChange { inode, consistency, command, started: Instant::now() }.submit(state, reply)
         }
         // After the call, a sync on any node must know that the file is replicated.
-        None if is_replicas => state.reply_from(Pool::Replicate, reply, move |state, backend| {
-            let index = backend.commit(&command)?;
+        None if is_replicas => state.reply_from(Pool::Replicate, reply, move |state, services| {
+            let index = services.metadata.commit(&command)?;
             if state.files.get(inode).is_some() {
-                backend.refresh_local(inode)?;
+                services.metadata.refresh_local(inode)?;
             }
-            backend.namespace.barrier(index).map_err(namespace_errno)
+            services.namespace.barrier(index).map_err(namespace_errno)
         }),
-        None => {
-            state.reply_from(Pool::Namespace, reply, move |_, backend| backend.commit(&command).map(drop))
-        }
+        None => state.reply_from(Pool::Namespace, reply, move |_, services| {
+            services.metadata.commit(&command).map(drop)
+        }),
     }
 }
 
 /// Returns the NUL-terminated names. As on other file systems, only root sees `trusted.` attributes.
 /// Those of SciFS itself are not listed, so that no program copies them.
-pub(crate) fn list(backend: &Backend, inode: Inode, is_root: bool) -> Result<Vec<u8>, Errno> {
-    match backend.query(&Query::ListXattr { inode })? {
+pub(crate) fn list(services: &Services, inode: Inode, is_root: bool) -> Result<Vec<u8>, Errno> {
+    match services.metadata.query(&Query::ListXattr { inode })? {
         QueryResult::XattrNames(names) => {
             let hidden: &[u8] = if is_root { b"trusted.scifs." } else { b"trusted." };
             let visible = names.iter().filter(|name| !name.starts_with(hidden));
@@ -154,7 +155,7 @@ pub(crate) fn list(backend: &Backend, inode: Inode, is_root: bool) -> Result<Vec
     }
 }
 
-pub(crate) fn remove(backend: &Backend, inode: Inode, name: Vec<u8>) -> Result<(), Errno> {
-    let command = Command::RemoveXattr { inode, name, now: convert::now() };
-    backend.commit(&command).map(drop)
+pub(crate) fn remove(services: &Services, inode: Inode, name: Vec<u8>) -> Result<(), Errno> {
+    let command = Command::RemoveXattr { inode, name, now: Time::now() };
+    services.metadata.commit(&command).map(drop)
 }

@@ -13,20 +13,21 @@ use rustix::io::Errno;
 use super::resize::AttemptError;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::fuse::convert::PAGE;
-use crate::fuse::state::{Backend, PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
 use crate::namespace::{FileInfo, Inode};
 use crate::pager::{File, PagerError, PendingWrite};
+use crate::services::Services;
+use crate::services::blocking::{PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
 
 const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * PAGE;
 
 /// Refreshes a file that is about to be written or extended over the range that `range_for` computes from its
 /// size. If that lies beyond EOF, first discards what an expelled member may have appended.
 pub(super) fn refresh_for_extension(
-    backend: &Backend,
+    services: &Services,
     inode: Inode,
     range_for: impl Fn(u64) -> Range<u64>,
 ) -> Result<(Arc<File>, FileInfo), Errno> {
-    let (file, info) = backend.refresh(inode)?;
+    let (file, info) = services.metadata.refresh(inode)?;
     let (eof, range) = (info.attr.size, range_for(info.attr.size));
     if !info.has_suspended_delegation || range.end <= eof {
         return Ok((file, info));
@@ -34,22 +35,22 @@ pub(super) fn refresh_for_extension(
     // The member probably has the last page too. An extension that must fail shall not discard its data.
     let last_page = eof / PAGE * PAGE..eof.next_multiple_of(PAGE);
     if !last_page.is_empty() && (range.start > last_page.start || range.end < last_page.end) {
-        block_on(|done| backend.pager.read(&file, last_page.start, 1, done))?;
+        block_on(|done| services.pager.read(&file, last_page.start, 1, done))?;
     }
-    backend.discard_pages(inode, 0, 0)?;
-    backend.refresh(inode)
+    services.metadata.discard_pages(inode, 0, 0)?;
+    services.metadata.refresh(inode)
 }
 
 /// Prepares the range after `eof` to become a hole in the file.
 pub(super) fn prepare_hole(
-    backend: &Backend,
+    services: &Services,
     file: &Arc<File>,
     eof: u64,
     timeout: Duration,
 ) -> Result<(), AttemptError> {
     let bytes = (eof.next_multiple_of(PAGE) - eof) as usize;
-    zero_tail(eof, timeout, |done| backend.pager.zero_past_eof(file, eof, bytes, done))?;
-    Ok(reset_lost_pages(backend, file, eof)?)
+    zero_tail(eof, timeout, |done| services.pager.zero_past_eof(file, eof, bytes, done))?;
+    Ok(reset_lost_pages(services, file, eof)?)
 }
 
 /// Runs `zero` if `eof` lies within a page, and cancels it on timeout.
@@ -66,38 +67,38 @@ pub(super) fn zero_tail(
 
 /// Replaces pages beyond `eof` that were marked lost when their home failed, although they held no data. Only
 /// the extent that contains `eof` can be affected: later ones have no home in this generation.
-pub(super) fn reset_lost_pages(backend: &Backend, file: &Arc<File>, eof: u64) -> Result<(), Errno> {
+pub(super) fn reset_lost_pages(services: &Services, file: &Arc<File>, eof: u64) -> Result<(), Errno> {
     let boundary = eof.next_multiple_of(PAGE);
-    if boundary.is_multiple_of(EXTENT_BYTES) || backend.cluster.view().absent.is_empty() {
+    if boundary.is_multiple_of(EXTENT_BYTES) || services.cluster.view().absent.is_empty() {
         return Ok(());
     }
-    match start(|done| backend.pager.read(file, boundary, 1, done)).recv_timeout(PAGER_TIMEOUT) {
-        Ok(Err(PagerError::Lost)) => discard_from(backend, file, boundary),
+    match start(|done| services.pager.read(file, boundary, 1, done)).recv_timeout(PAGER_TIMEOUT) {
+        Ok(Err(PagerError::Lost)) => discard_from(services, file, boundary),
         _ => Ok(()),
     }
 }
 
 /// Discards all pages from `boundary` on, which must be page-aligned and at or beyond EOF.
-pub(super) fn discard_from(backend: &Backend, file: &File, boundary: u64) -> Result<(), Errno> {
+pub(super) fn discard_from(services: &Services, file: &File, boundary: u64) -> Result<(), Errno> {
     let first = u32::try_from(boundary / PAGE).map_err(|_| Errno::FBIG)?;
-    backend.discard_pages(file.inode(), first, 0).map(drop)
+    services.metadata.discard_pages(file.inode(), first, 0).map(drop)
 }
 
 /// Removes the data that a failed write left beyond `eof`. Whole pages are discarded rather than zeroed,
 /// because the write may have failed for lack of memory.
 pub(super) fn roll_back(
-    backend: &Backend,
+    services: &Services,
     file: &Arc<File>,
     eof: u64,
     written: Range<u64>,
 ) -> Result<(), Errno> {
     let boundary = eof.next_multiple_of(PAGE);
     if written.end > boundary {
-        discard_from(backend, file, boundary)?;
+        discard_from(services, file, boundary)?;
     }
     let tail = written.start.max(eof)..written.end.min(boundary);
     if tail.is_empty() {
         return Ok(());
     }
-    block_on(|done| backend.pager.zero_past_eof(file, tail.start, (tail.end - tail.start) as usize, done))
+    block_on(|done| services.pager.zero_past_eof(file, tail.start, (tail.end - tail.start) as usize, done))
 }

@@ -8,12 +8,15 @@ use rustix::io::Errno;
 
 use super::resize::{AttemptError, AttemptResult, Resize};
 use super::{eof, publish};
-use crate::fuse::convert::{self, PAGE, pager_errno};
+use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Backend, Handle, MountState, Pool, block_on, block_on_or_cancel, start};
+use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::limits::FILE_BYTES_MAX;
-use crate::namespace::{AttrChanges, Command, Inode};
+use crate::namespace::{AttrChanges, Command, Inode, Time};
 use crate::pager::File;
+use crate::services::Services;
+use crate::services::blocking::{block_on, block_on_or_cancel, start};
+use crate::services::errno::pager_errno;
 
 /// A write is repeated if a hole punch changes the layout under it. After this many attempts, the punch is
 /// treated as the later operation.
@@ -40,8 +43,8 @@ impl WriteReply {
     pub(crate) fn send(self, result: Result<usize, Errno>) {
         match (result, self.sync) {
             (Ok(bytes), Some((state, inode))) => {
-                state.reply_from(Pool::Replicate, self.reply, move |state, backend| {
-                    publish::sync_replicas(state, backend, inode).map(|()| bytes)
+                state.reply_from(Pool::Replicate, self.reply, move |state, services| {
+                    publish::sync_replicas(state, services, inode).map(|()| bytes)
                 })
             }
             _ => self.reply.send(result),
@@ -50,23 +53,23 @@ impl WriteReply {
 }
 
 /// Performs a write that may change the size or mode, under a size delegation if possible.
-pub(crate) fn write(state: &Arc<MountState>, backend: Arc<Backend>, request: WriteRequest, data: Vec<u8>) {
+pub(crate) fn write(state: &Arc<MountState>, services: Arc<Services>, request: WriteRequest, data: Vec<u8>) {
     let (inode, file) = (request.handle.inode, Arc::clone(&request.handle.file));
-    if request.clear_setid && backend.is_setid(inode) {
-        return write_with_lock(state, backend, request, data);
+    if request.clear_setid && services.metadata.is_setid(inode) {
+        return write_with_lock(state, services, request, data);
     }
     let Some(guard) = state.delegations.begin_append(inode) else {
-        return write_with_lock(state, backend, request, data);
+        return write_with_lock(state, services, request, data);
     };
     let size = file.size();
     let offset = if request.append { size } else { request.offset };
     let end = offset.saturating_add(data.len() as u64);
     if offset > size || end > FILE_BYTES_MAX {
         drop(guard);
-        return write_with_lock(state, backend, request, data);
+        return write_with_lock(state, services, request, data);
     }
     let layout = file.runs(offset, data.len());
-    let (state, pager) = (Arc::clone(state), Arc::clone(&backend.pager));
+    let (state, pager) = (Arc::clone(state), Arc::clone(&services.pager));
     pager.write_returning_buffer(&file, offset, data, move |result, data| {
         let file = &request.handle.file;
         if result.is_ok() && file.runs(offset, data.len()) == layout {
@@ -77,78 +80,80 @@ pub(crate) fn write(state: &Arc<MountState>, backend: Arc<Backend>, request: Wri
         }
         drop(guard);
         // The locked path either completes the write or rolls it back.
-        write_with_lock(&state, backend, request, data);
+        write_with_lock(&state, services, request, data);
     });
 }
 
 /// Extends a file with zeros to at least `size` bytes.
 pub(crate) fn to_size(
     state: &Arc<MountState>,
-    backend: Arc<Backend>,
+    services: Arc<Services>,
     inode: Inode,
     size: u64,
     request: u64,
     done: impl FnOnce(Result<(), Errno>) + Send + 'static,
 ) {
-    let attempt = move |_: &MountState, backend: &Backend, timeout| {
-        let (file, info) = eof::refresh_for_extension(backend, inode, |eof| eof..size)?;
+    let attempt = move |_: &MountState, services: &Services, timeout| {
+        let (file, info) = eof::refresh_for_extension(services, inode, |eof| eof..size)?;
         if size > info.attr.size {
-            eof::prepare_hole(backend, &file, info.attr.size, timeout)?;
+            eof::prepare_hole(services, &file, info.attr.size, timeout)?;
         }
-        Ok(((), commit_size(backend, &file, info.attr.size, size, None)?))
+        Ok(((), commit_size(services, &file, info.attr.size, size, None)?))
     };
-    Resize::new(inode, request, attempt, |_, result| done(result)).submit(state, backend);
+    Resize::new(inode, request, attempt, |_, result| done(result)).submit(state, services);
 }
 
-fn write_with_lock(state: &Arc<MountState>, backend: Arc<Backend>, request: WriteRequest, data: Vec<u8>) {
+fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: WriteRequest, data: Vec<u8>) {
     let WriteRequest { handle, offset, append, clear_setid, reply } = request;
     let inode = handle.inode;
-    let attempt = move |state: &MountState, backend: &Backend, timeout| {
+    let attempt = move |state: &MountState, services: &Services, timeout| {
         // The resize lock may have been held by the member whose failure rolled the file back.
         if handle.token.is_fenced() {
             return Err(Errno::IO.into());
         }
-        if clear_setid && backend.is_setid(inode) {
-            backend.set_attr(inode, AttrChanges { drop_privileges: true, ..AttrChanges::default() })?;
+        if clear_setid && services.metadata.is_setid(inode) {
+            services
+                .metadata
+                .set_attr(inode, AttrChanges { drop_privileges: true, ..AttrChanges::default() })?;
         }
-        let result = attempt_write(backend, &handle, (!append).then_some(offset), &data, timeout);
+        let result = attempt_write(services, &handle, (!append).then_some(offset), &data, timeout);
         state.mtimes.touch(inode);
         result
     };
-    Resize::new(inode, reply.reply.id(), attempt, |_, result| reply.send(result)).submit(state, backend);
+    Resize::new(inode, reply.reply.id(), attempt, |_, result| reply.send(result)).submit(state, services);
 }
 
 /// Writes at `offset`, or at EOF if it is `None`, and then commits the new size.
 fn attempt_write(
-    backend: &Backend,
+    services: &Services,
     handle: &Handle,
     offset: Option<u64>,
     data: &[u8],
     timeout: Duration,
 ) -> AttemptResult<usize> {
     let range_for = |eof| offset.unwrap_or(eof)..offset.unwrap_or(eof).saturating_add(data.len() as u64);
-    let (file, info) = eof::refresh_for_extension(backend, handle.inode, range_for)?;
+    let (file, info) = eof::refresh_for_extension(services, handle.inode, range_for)?;
     let size = info.attr.size;
     let offset = offset.unwrap_or(size);
     let end =
         offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_BYTES_MAX).ok_or(Errno::FBIG)?;
     if offset > size {
-        eof::prepare_hole(backend, &file, size, timeout)?;
+        eof::prepare_hole(services, &file, size, timeout)?;
     }
-    let mut written = write_data(backend, &file, size, offset, data, timeout);
+    let mut written = write_data(services, &file, size, offset, data, timeout);
     let boundary = size.next_multiple_of(PAGE);
     if matches!(written, Err(AttemptError::Failed(Errno::IO))) && end > boundary {
         // Pages beyond EOF are marked lost when their home fails. They held no data, so replace them.
-        eof::discard_from(backend, &file, boundary)?;
-        written = write_data(backend, &file, size, offset, data, timeout);
+        eof::discard_from(services, &file, boundary)?;
+        written = write_data(services, &file, size, offset, data, timeout);
     }
     // A write within one page is atomic.
     let may_have_written = written.is_ok() || offset / PAGE != end.saturating_sub(1) / PAGE;
-    let delegate = handle.should_request_delegation().then(|| backend.namespace.member()).flatten();
-    let committed = written.and_then(|()| Ok(commit_size(backend, &file, size, end, delegate)?));
+    let delegate = handle.should_request_delegation().then(|| services.namespace.member()).flatten();
+    let committed = written.and_then(|()| Ok(commit_size(services, &file, size, end, delegate)?));
     if let Err(AttemptError::Failed(_)) = &committed
         && may_have_written
-        && let Err(errno) = eof::roll_back(backend, &file, size, offset..end)
+        && let Err(errno) = eof::roll_back(services, &file, size, offset..end)
     {
         tracing::warn!(inode = handle.inode, %errno, "failed to roll back a partial write beyond EOF");
     }
@@ -156,7 +161,7 @@ fn attempt_write(
 }
 
 fn write_data(
-    backend: &Backend,
+    services: &Services,
     file: &Arc<File>,
     size: u64,
     offset: u64,
@@ -166,7 +171,7 @@ fn write_data(
     let write = if offset < size { write_across_eof } else { write_beyond_eof };
     for _ in 0..REWRITES_MAX {
         let layout = file.runs(offset, data.len());
-        write(backend, file, offset, data, timeout)?;
+        write(services, file, offset, data, timeout)?;
         if file.runs(offset, data.len()) == layout {
             break;
         }
@@ -176,13 +181,13 @@ fn write_data(
 
 /// Writes data that starts within the file. Its position is fixed, so it may safely complete after a timeout.
 fn write_across_eof(
-    backend: &Backend,
+    services: &Services,
     file: &Arc<File>,
     offset: u64,
     data: &[u8],
     timeout: Duration,
 ) -> Result<(), AttemptError> {
-    let in_flight = start(|done| backend.pager.write(file, offset, data.to_vec(), done));
+    let in_flight = start(|done| services.pager.write(file, offset, data.to_vec(), done));
     match in_flight.recv_timeout(timeout) {
         Ok(result) => Ok(result.map_err(pager_errno)?),
         Err(_) => Err(AttemptError::Stalled(Some(in_flight))),
@@ -192,7 +197,7 @@ fn write_across_eof(
 /// Writes data that starts at or beyond EOF. The leading partial page is cancelled on timeout, because EOF
 /// may move before the retry. Later pages cannot stall, since no page cache holds them.
 fn write_beyond_eof(
-    backend: &Backend,
+    services: &Services,
     file: &Arc<File>,
     offset: u64,
     data: &[u8],
@@ -201,11 +206,11 @@ fn write_beyond_eof(
     let boundary = offset.next_multiple_of(PAGE);
     let (head, rest) = data.split_at_checked((boundary - offset) as usize).unwrap_or((data, &[]));
     if !head.is_empty() {
-        let write = |done| backend.pager.begin_write(file, offset, head.to_vec(), done);
+        let write = |done| services.pager.begin_write(file, offset, head.to_vec(), done);
         block_on_or_cancel(timeout, write).ok_or(AttemptError::Stalled(None))??;
     }
     if !rest.is_empty() {
-        block_on(|done| backend.pager.write(file, boundary, rest.to_vec(), done))?;
+        block_on(|done| services.pager.write(file, boundary, rest.to_vec(), done))?;
     }
     Ok(())
 }
@@ -213,7 +218,7 @@ fn write_beyond_eof(
 /// Commits `size` if it exceeds `old_size`, and returns the log index. `delegate` is this node's member
 /// number if it requests the size delegation.
 fn commit_size(
-    backend: &Backend,
+    services: &Services,
     file: &File,
     old_size: u64,
     size: u64,
@@ -222,8 +227,8 @@ fn commit_size(
     if size <= old_size {
         return Ok(None);
     }
-    let command = Command::Grow { inode: file.inode(), size, delegate, now: convert::now() };
-    let (attr, index) = backend.commit_inode(&command)?;
+    let command = Command::Grow { inode: file.inode(), size, delegate, now: Time::now() };
+    let (attr, index) = services.metadata.commit_inode(&command)?;
     file.update_size(index, attr.size);
     Ok(Some(index))
 }

@@ -14,10 +14,13 @@ use crossbeam_channel::Receiver;
 use rustix::io::Errno;
 
 use super::publish;
-use crate::fuse::convert::namespace_errno;
-use crate::fuse::state::{Backend, ClusterLockGuard, MountState, PAGER_TIMEOUT, Pool, resize_lock_id};
+use crate::fuse::state::{MountState, Pool};
 use crate::namespace::Inode;
 use crate::pager::PagerError;
+use crate::services::blocking::PAGER_TIMEOUT;
+use crate::services::errno::namespace_errno;
+use crate::services::lock_id::resize_lock_id;
+use crate::services::{ClusterLockGuard, Services};
 
 /// How long the first attempt waits for a page; well above the normal transfer time.
 const PAGE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
@@ -44,7 +47,7 @@ impl From<Errno> for AttemptError {
 /// The value to reply with and, if the size changed, the log index that all nodes must apply first.
 pub(super) type AttemptResult<T> = Result<(T, Option<u64>), AttemptError>;
 
-type Attempt<T> = Box<dyn Fn(&MountState, &Backend, Duration) -> AttemptResult<T> + Send>;
+type Attempt<T> = Box<dyn Fn(&MountState, &Services, Duration) -> AttemptResult<T> + Send>;
 type Complete<T> = Box<dyn FnOnce(&MountState, Result<T, Errno>) + Send>;
 
 /// A size change in progress.
@@ -63,7 +66,7 @@ impl<T: Send + 'static> Resize<T> {
     pub(super) fn new(
         inode: Inode,
         request_id: u64,
-        attempt: impl Fn(&MountState, &Backend, Duration) -> AttemptResult<T> + Send + 'static,
+        attempt: impl Fn(&MountState, &Services, Duration) -> AttemptResult<T> + Send + 'static,
         complete: impl FnOnce(&MountState, Result<T, Errno>) + Send + 'static,
     ) -> Self {
         Self {
@@ -77,12 +80,16 @@ impl<T: Send + 'static> Resize<T> {
     }
 
     /// Queues for the resize lock. Does not block.
-    pub(super) fn submit(self, state: &Arc<MountState>, backend: Arc<Backend>) {
+    pub(super) fn submit(self, state: &Arc<MountState>, services: Arc<Services>) {
         let state = Arc::clone(state);
-        Arc::clone(&backend).acquire(resize_lock_id(self.inode), self.request_id, move |guard| match guard {
-            Ok(guard) => state.defer(Pool::Resize, |state| self.run(state, backend, guard)),
-            Err(errno) => self.fail(&state, errno),
-        });
+        Arc::clone(&services).acquire(
+            resize_lock_id(self.inode),
+            self.request_id,
+            move |guard| match guard {
+                Ok(guard) => state.defer(Pool::Resize, |state| self.run(state, services, guard)),
+                Err(errno) => self.fail(&state, errno),
+            },
+        );
     }
 
     /// Fails the resize from a pool thread, because its completion may block in the kernel.
@@ -94,17 +101,17 @@ impl<T: Send + 'static> Resize<T> {
         (self.complete)(state, result);
     }
 
-    fn run(mut self, state: &Arc<MountState>, backend: Arc<Backend>, guard: ClusterLockGuard) {
-        let result = self.attempt_exclusively(state, &backend);
+    fn run(mut self, state: &Arc<MountState>, services: Arc<Services>, guard: ClusterLockGuard) {
+        let result = self.attempt_exclusively(state, &services);
         drop(guard);
         self.page_timeout = PAGE_TIMEOUT_MAX.min(self.page_timeout * BACKOFF_FACTOR);
         match result {
             Ok((value, None)) => self.finish(state, Ok(value)),
             Ok((value, Some(index))) => state.defer(Pool::Invalidate, move |state| {
                 // Wait until every node has dropped the truncated pages and extended its mappings.
-                let applied = backend.namespace.barrier_for_file(index, self.inode).map_err(namespace_errno);
+                let applied = services.namespace.barrier_for_file(index, self.inode).map_err(namespace_errno);
                 if let Ok(is_open_elsewhere) = applied {
-                    publish::accept_delegation(state, &backend, self.inode, is_open_elsewhere);
+                    publish::accept_delegation(state, &services, self.inode, is_open_elsewhere);
                 }
                 self.finish(state, applied.map(|_| value));
             }),
@@ -112,24 +119,24 @@ impl<T: Send + 'static> Resize<T> {
             Err(AttemptError::Stalled(_)) if self.started.elapsed() > RESIZE_TIMEOUT => {
                 self.finish(state, Err(Errno::IO));
             }
-            Err(AttemptError::Stalled(None)) => self.submit(state, backend),
+            Err(AttemptError::Stalled(None)) => self.submit(state, services),
             Err(AttemptError::Stalled(Some(in_flight))) => state.defer(Pool::Invalidate, move |state| {
                 // The next attempt repeats the write and reports any error.
                 let _ = in_flight.recv_timeout(PAGER_TIMEOUT);
-                self.submit(state, backend);
+                self.submit(state, services);
             }),
         }
     }
 
     /// Runs one attempt with delegated appends paused and their size published.
-    fn attempt_exclusively(&self, state: &MountState, backend: &Backend) -> AttemptResult<T> {
+    fn attempt_exclusively(&self, state: &MountState, services: &Services) -> AttemptResult<T> {
         let _pause = state.delegations.pause(self.inode).ok_or(Errno::IO)?;
         if publish::is_size_dirty(state, self.inode) {
-            publish::flush(state, backend, &[self.inode]);
+            publish::flush(state, services, &[self.inode]);
         }
         if publish::is_size_dirty(state, self.inode) {
             return Err(Errno::IO.into());
         }
-        (self.attempt)(state, backend, self.page_timeout)
+        (self.attempt)(state, services, self.page_timeout)
     }
 }

@@ -13,10 +13,11 @@ use super::eof;
 use super::resize::{AttemptError, AttemptResult, Resize};
 use crate::fuse::convert::file_attr;
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Backend, MountState, Pool};
+use crate::fuse::state::{MountState, Pool};
 use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::namespace::{Attr, AttrChanges, Inode};
 use crate::pager::File;
+use crate::services::Services;
 
 /// Exceeds the duration of an invalidation that is not blocked.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_millis(20);
@@ -32,7 +33,7 @@ pub(crate) fn truncate(
     let resize = Resize::new(
         inode,
         reply.id(),
-        move |state, backend, timeout| attempt(state, backend, inode, changes(), timeout),
+        move |state, services, timeout| attempt(state, services, inode, changes(), timeout),
         move |state, result| complete(state, inode, result, reply),
     );
     // This check also stops new inline invalidations of the file, so it comes as early as possible.
@@ -61,25 +62,25 @@ fn wait_for_inline_invalidations(file: &File) -> Result<(), Errno> {
 }
 
 fn submit(state: &Arc<MountState>, resize: Resize<Attr>) {
-    match state.backends.current() {
-        Ok(backend) => resize.submit(state, backend),
+    match state.incarnations.current() {
+        Ok(services) => resize.submit(state, services),
         Err(errno) => resize.fail(state, errno),
     }
 }
 
 fn attempt(
     state: &MountState,
-    backend: &Backend,
+    services: &Services,
     inode: Inode,
     changes: AttrChanges,
     timeout: Duration,
 ) -> AttemptResult<Attr> {
-    let (file, info) = eof::refresh_for_extension(backend, inode, |eof| eof..changes.size.unwrap_or(eof))?;
+    let (file, info) = eof::refresh_for_extension(services, inode, |eof| eof..changes.size.unwrap_or(eof))?;
     let (old, new) = (info.attr.size, changes.size.unwrap_or(info.attr.size));
     if new != old {
         // The page cannot be revoked from the local page cache now, so only the daemon's frame is zeroed.
         let tail = old.min(new);
-        match eof::zero_tail(tail, timeout, |done| backend.pager.truncate_tail(&file, tail, done)) {
+        match eof::zero_tail(tail, timeout, |done| services.pager.truncate_tail(&file, tail, done)) {
             Err(AttemptError::Stalled(_)) if new < old => {
                 tracing::debug!(inode, "deferred zeroing the last page until the file is extended");
             }
@@ -87,7 +88,7 @@ fn attempt(
         }
     }
     if new > old {
-        eof::reset_lost_pages(backend, &file, old)?;
+        eof::reset_lost_pages(services, &file, old)?;
     }
     // Raise `i_size` to the maximum until the reply. A process that learns the new size early can then access
     // all of the file. The reply is also sure to change `i_size`, which makes the kernel drop its stale copy
@@ -95,8 +96,8 @@ fn attempt(
     state.page_cache.extend(inode, FILE_BYTES_MAX);
     // The command sets the modification time, superseding that of earlier writes.
     state.mtimes.forget(inode);
-    let (attr, index) = backend.set_attr(inode, changes)?;
-    backend.refresh_local(inode)?;
+    let (attr, index) = services.metadata.set_attr(inode, changes)?;
+    services.metadata.refresh_local(inode)?;
     Ok((attr, Some(index)))
 }
 

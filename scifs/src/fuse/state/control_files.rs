@@ -14,20 +14,6 @@ use crate::sync::futex::BarrierName;
 /// Distinguishes control handles from those of regular files.
 const CONTROL_HANDLE: u64 = 1 << 63;
 
-/// Distinguishes the lock IDs of claims from inode numbers and from the IDs in `cluster_lock.rs`.
-const CLAIMS: u64 = 1 << 61;
-
-/// Returns the ID under which a file's claims are record locks. A separate lock table hides them from
-/// fcntl(2), and lets the table of the file's other locks migrate.
-pub(crate) fn claim_lock_id(inode: Inode) -> u64 {
-    inode | CLAIMS
-}
-
-/// Returns the inode that a claim's lock ID refers to. Other IDs are returned unchanged.
-pub(crate) fn claimed_inode(lock_id: u64) -> Inode {
-    lock_id & !CLAIMS
-}
-
 #[derive(Default)]
 pub(crate) struct ControlFiles {
     /// SipHash with a random key.

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex};
 use rustc_hash::FxHashMap;
 
-use super::backend::PAGER_TIMEOUT;
 use crate::namespace::Inode;
+use crate::services::blocking::PAGER_TIMEOUT;
 
 #[derive(Debug, Default)]
 struct Delegation {

@@ -9,9 +9,10 @@
 
 use std::sync::Arc;
 
-use super::{Backend, MountState, Pool};
+use super::{MountState, Pool};
 use crate::namespace::Inode;
 use crate::pager::File;
+use crate::services::Services;
 
 impl MountState {
     /// Fences a file if it was opened before its `rollbacks` reached this count. Does not block.
@@ -27,18 +28,18 @@ impl MountState {
         let Some(file) = self.files.get(inode) else { return };
         file.fences().raise();
         self.defer(Pool::Invalidate, move |state| {
-            if let Ok(backend) = state.backends.latest() {
-                state.enforce_fences(&backend, &file);
+            if let Ok(services) = state.incarnations.latest() {
+                state.enforce_fences(&services, &file);
             }
         });
     }
 
     /// Blocks until the fenced mappings of a file have no pages, and no fenced process sleeps on a futex.
-    pub(crate) fn enforce_fences(&self, backend: &Backend, file: &File) {
+    pub(crate) fn enforce_fences(&self, services: &Services, file: &File) {
         file.fences().enforce(|| {
-            backend.pager.revoke_file(file);
+            services.pager.revoke_file(file);
             self.page_cache.retire_node(file);
-            backend.futexes.get().into_iter().for_each(|futexes| futexes.interrupt_file(file.inode()));
+            services.futexes.get().into_iter().for_each(|futexes| futexes.interrupt_file(file.inode()));
         });
     }
 }

@@ -1,7 +1,5 @@
 //! The state shared by all requests. Like the mount, it outlives the node's incarnations.
 
-mod backend;
-mod cluster_lock;
 mod control_files;
 mod delegations;
 mod fencing;
@@ -11,19 +9,13 @@ mod open_files;
 mod page_cache;
 mod pending;
 mod pools;
-mod waits;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
 
-pub use self::backend::Backend;
-pub(super) use self::backend::{Backends, PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
-pub use self::cluster_lock::ClusterLockGuard;
-pub(super) use self::cluster_lock::{is_internal, resize_lock_id};
 use self::control_files::ControlFiles;
-pub(crate) use self::control_files::{claim_lock_id, claimed_inode};
 pub(super) use self::delegations::{DelegationPause, Delegations};
 use self::mtimes::Mtimes;
 use self::open_files::OpenFiles;
@@ -32,10 +24,10 @@ pub(super) use self::page_cache::{PageCache, mark_fuse_worker};
 use self::pending::PendingRequests;
 pub(super) use self::pools::Pool;
 use self::pools::Pools;
-pub use self::waits::{Wait, WaitTarget, Waits};
 use super::reply::{Reply, SendError, SendValue};
 use crate::namespace::{Consistency, NewInode};
 use crate::pager::{File, FileTable};
+use crate::services::{Incarnations, Services};
 use crate::vm::FastPath;
 
 pub(super) struct MountState {
@@ -44,7 +36,7 @@ pub(super) struct MountState {
     /// Their number of replicas.
     replicas: u8,
     pub(super) files: Arc<FileTable>,
-    pub(super) backends: Backends,
+    pub(super) incarnations: Incarnations,
     pub(super) open_files: OpenFiles,
     pub(super) control_files: ControlFiles,
     pub(super) page_cache: Arc<PageCache>,
@@ -70,7 +62,7 @@ impl MountState {
         Self {
             consistency,
             replicas,
-            backends: Backends::default(),
+            incarnations: Incarnations::default(),
             open_files: OpenFiles::default(),
             control_files: ControlFiles::default(),
             page_cache: Arc::new(PageCache::new(fuse_workers, &files)),
@@ -100,7 +92,7 @@ impl MountState {
     pub(super) fn activate(&self, incarnation: u64) {
         // A request of the previous incarnation may have accepted a delegation after it ended.
         self.delegations.clear();
-        self.backends.activate(incarnation);
+        self.incarnations.activate(incarnation);
     }
 
     /// Continues on a thread pool. If the pool is full, `job` is dropped and any reply it owns sends EIO.
@@ -114,28 +106,28 @@ impl MountState {
         self: &Arc<Self>,
         pool: Pool,
         reply: Reply<R>,
-        operation: impl FnOnce(&Self, &Backend) -> Result<R::Value, Errno> + Send + 'static,
+        operation: impl FnOnce(&Self, &Services) -> Result<R::Value, Errno> + Send + 'static,
     ) {
         self.defer(pool, |state| {
-            reply.send(state.backends.current().and_then(|backend| operation(state, &backend)));
+            reply.send(state.incarnations.current().and_then(|services| operation(state, &services)));
         });
     }
 
-    /// Passes the current backend and the open file `fh` to `operation`, or fails the request. The reply
+    /// Passes the current services and the open file `fh` to `operation`, or fails the request. The reply
     /// fails too if the file is fenced in the meantime.
     pub(super) fn with_handle<R: SendError>(
         &self,
         fh: u64,
         reply: Reply<R>,
-        operation: impl FnOnce(Arc<Backend>, Arc<Handle>, Reply<R>),
+        operation: impl FnOnce(Arc<Services>, Arc<Handle>, Reply<R>),
     ) {
-        match (self.backends.current(), self.live_handle(fh)) {
-            (Ok(backend), Ok(handle)) => {
+        match (self.incarnations.current(), self.live_handle(fh)) {
+            (Ok(services), Ok(handle)) => {
                 let reply = reply.guard(handle.token.clone()).counted(&handle.requests);
                 if handle.is_fenced() {
                     return reply.error(Errno::IO);
                 }
-                operation(backend, handle, reply);
+                operation(services, handle, reply);
             }
             (Err(errno), _) | (_, Err(errno)) => reply.error(errno),
         }

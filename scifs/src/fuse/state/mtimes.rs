@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-use crate::fuse::convert;
 use crate::namespace::{Inode, Time};
 
 /// How long a published time is kept, to correct query results that were already in flight.
@@ -24,7 +23,7 @@ pub(crate) struct Mtimes {
 
 impl Mtimes {
     pub(crate) fn touch(&self, inode: Inode) {
-        self.by_inode.lock().insert(inode, LastWrite { mtime: convert::now(), published: None });
+        self.by_inode.lock().insert(inode, LastWrite { mtime: Time::now(), published: None });
     }
 
     pub(crate) fn is_dirty(&self, inode: Inode) -> bool {

@@ -11,29 +11,15 @@ use std::time::Duration;
 use crossbeam_channel::{RecvTimeoutError, bounded};
 use rustix::io::Errno;
 
-use super::backend::Backend;
-use crate::namespace::Inode;
+use super::incarnation::Services;
+use super::lock_id::LEAVE_LOCK_ID;
 use crate::sync::locks::{Kind, LockRequest, LockSpace, Locks, Range};
-
-/// Distinguishes internal lock IDs from inode numbers.
-const INTERNAL: u64 = 1 << 62;
-
-/// No file has inode 0, so this is not a resize lock.
-const LEAVE_LOCK_ID: u64 = INTERNAL;
 
 /// The next owner ID for the leave lock. It is unique, so that a late grant for an abandoned attempt cannot
 /// release the lock of a later one.
 static NEXT_LEAVE_OWNER: AtomicU64 = AtomicU64::new(u64::MAX);
 
 const LEAVE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-pub(crate) fn resize_lock_id(inode: Inode) -> u64 {
-    inode | INTERNAL
-}
-
-pub(crate) fn is_internal(lock_id: u64) -> bool {
-    lock_id & INTERNAL != 0
-}
 
 /// Holds an internal cluster-wide lock until it is dropped.
 pub struct ClusterLockGuard {
@@ -54,7 +40,7 @@ impl Drop for ClusterLockGuard {
     }
 }
 
-impl Backend {
+impl Services {
     /// Acquires an internal lock for a FUSE request and passes the guard to `done`. Does not block.
     pub(crate) fn acquire(
         &self,

@@ -1,0 +1,101 @@
+//! The services of one incarnation.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+use scios::cluster::Standing;
+use scios::memory::Memory;
+use scios::node::AnyCluster;
+
+use super::capacity::Capacity;
+use super::metadata::Metadata;
+use super::waits::Waits;
+use crate::namespace::NamespaceClient;
+use crate::pager::Pager;
+use crate::replication::Replicator;
+use crate::sync::futex::Futexes;
+use crate::sync::locks::Locks;
+
+/// The services get a view right after the namespace, unless it ends this node's membership.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
+const VIEW_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The services of one incarnation. A request keeps those that it started with, and fails if their
+/// incarnation ends.
+#[derive(Debug)]
+pub struct Services {
+    pub cluster: Arc<AnyCluster>,
+    pub memory: Arc<Memory>,
+    pub namespace: Arc<NamespaceClient>,
+    pub pager: Arc<Pager>,
+    pub replicator: Arc<Replicator>,
+    pub metadata: Metadata,
+    pub capacity: Capacity,
+    /// Set when the first membership view arrives, like `futexes`.
+    pub locks: OnceLock<Arc<Locks>>,
+    pub futexes: OnceLock<Arc<Futexes>>,
+    pub waits: Arc<Waits>,
+    /// The epoch of the last membership view that all services have applied.
+    pub applied_view: AtomicU64,
+}
+
+impl Services {
+    pub fn new(
+        cluster: &Arc<AnyCluster>,
+        memory: &Arc<Memory>,
+        namespace: &Arc<NamespaceClient>,
+        pager: &Arc<Pager>,
+        replicator: &Arc<Replicator>,
+    ) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            memory: Arc::clone(memory),
+            namespace: Arc::clone(namespace),
+            pager: Arc::clone(pager),
+            replicator: Arc::clone(replicator),
+            metadata: Metadata::new(cluster, namespace, pager),
+            capacity: Capacity::new(cluster, memory, pager),
+            locks: OnceLock::new(),
+            futexes: OnceLock::new(),
+            waits: Arc::default(),
+            applied_view: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn locks(&self) -> Result<&Arc<Locks>, Errno> {
+        self.locks.get().ok_or(Errno::IO)
+    }
+
+    pub(crate) fn futexes(&self) -> Result<&Arc<Futexes>, Errno> {
+        self.futexes.get().ok_or(Errno::IO)
+    }
+
+    /// Cancels a lock or futex request. That takes a reply, which an isolated node may never get. The request
+    /// then fails at once, because not even SIGKILL ends a process that waits for it.
+    pub(crate) fn interrupt(&self, unique: u64) {
+        let (Ok(locks), Ok(futexes)) = (self.locks(), self.futexes()) else { return };
+        if (locks.interrupt(unique) || futexes.interrupt(unique)) && self.is_isolated() {
+            locks.abandon(unique);
+            futexes.abandon(unique);
+        }
+    }
+
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.cluster.status().standing == Standing::Isolated
+    }
+
+    /// Blocks until all services have applied the view that the local replica of the namespace reflects.
+    pub(crate) fn wait_for_view(&self) -> Result<(), Errno> {
+        let epoch = self.cluster.with(|cluster| cluster.view().epoch.0);
+        let deadline = Instant::now() + VIEW_TIMEOUT;
+        while self.applied_view.load(Ordering::Acquire) < epoch {
+            if Instant::now() > deadline {
+                return Err(Errno::IO);
+            }
+            std::thread::sleep(VIEW_POLL_INTERVAL);
+        }
+        Ok(())
+    }
+}
