@@ -13,6 +13,7 @@
 //! - [`pager`]: stores pages and performs the effects of the coherence engine.
 //! - [`namespace`]: directories and inodes, as a replicated state machine.
 //! - [`coherence`]: the page coherence protocol, as a pure state machine.
+//! - [`peers`]: member numbers and views, and the ordered links to the other members.
 
 pub mod checkpoint;
 pub mod cli;
@@ -24,6 +25,7 @@ pub mod fuse;
 pub mod namespace;
 pub mod options;
 pub mod pager;
+pub mod peers;
 pub mod replication;
 pub mod services;
 pub mod sync;

@@ -2,19 +2,9 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
-
 use super::limits::EXTENT_PAGES;
-
-/// A member number, assigned by the membership service and mapped to a `NodeId` by the driver. A number can
-/// be reused, but only after the epoch change that removed its previous holder.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct MemberNo(pub u32);
-
-/// The membership epoch. It increases when a member leaves, when a broken connection may have lost
-/// messages, and when a new member takes up its duties. The join itself does not change it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-pub struct Epoch(pub u64);
+use crate::peers::mix;
+pub use crate::peers::{Epoch, MemberNo};
 
 /// Identifies a segment: the pages of one generation of one file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,7 +30,7 @@ pub struct ExtentId {
 pub struct MapperId(pub u32);
 
 /// The driver's identifier for a request. Opaque to the engine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
 /// An access mode. `Write` includes `Read`.
@@ -77,21 +67,6 @@ impl ExtentId {
     }
 }
 
-/// Scrambles the bits of a key.
-pub(super) fn mix(mut key: u64) -> u64 {
-    for shift in [30, 27, 31] {
-        key ^= key >> shift;
-        key = key.wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    }
-    key ^ (key >> 29)
-}
-
-impl Epoch {
-    pub fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
-}
-
 impl MapperId {
     /// The page cache of the FUSE mount. It holds a private copy of the frame.
     pub const FILE: Self = Self(0);
@@ -112,12 +87,6 @@ impl MapperId {
     /// Returns whether this mapper works on a private copy instead of the shared frame.
     pub fn has_private_copy(self) -> bool {
         self == Self::FILE
-    }
-}
-
-impl fmt::Debug for MemberNo {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "m{}", self.0)
     }
 }
 

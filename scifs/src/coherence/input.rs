@@ -5,6 +5,7 @@ use super::ids::{Epoch, MapperId, MemberNo, Mode, PageId, Token};
 use super::local_page::Consistency;
 use super::message::Message;
 use super::page_state::IllegalTransition;
+pub use crate::peers::{Member, View};
 use scios::Nanos;
 use thiserror::Error;
 
@@ -79,40 +80,6 @@ pub enum Protection {
     /// Like `Twinned`, and the page becomes strict.
     Pin,
     All,
-}
-
-/// The cluster membership. Views arrive in log order without skipping an epoch. A join produces a new view
-/// with the same epoch.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct View {
-    pub epoch: Epoch,
-    /// Sorted by member number.
-    pub members: Vec<Member>,
-    /// The member whose graceful leave started this epoch, if any. `Engine::has_handed_over` was true for all
-    /// its shards in the previous epoch.
-    pub handed_over: Option<MemberNo>,
-    /// The latest epoch that began with the failure of a member that has not returned with its pages.
-    pub last_absent: Option<Epoch>,
-}
-
-impl View {
-    /// Creates the view of a cluster that no member has left.
-    pub fn new(epoch: Epoch, members: Vec<Member>) -> Self {
-        Self { epoch, members, handed_over: None, last_absent: None }
-    }
-
-    /// Returns whether every member that failed at or after the start of `epoch` has returned.
-    pub(super) fn all_returned_since(&self, epoch: Epoch) -> bool {
-        self.last_absent.is_none_or(|absent| absent < epoch)
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Member {
-    pub no: MemberNo,
-    /// The epoch in which the member joined. Distinguishes it from earlier holders of its number, and lets
-    /// all nodes agree on an epoch's registrars regardless of when they learn of a join.
-    pub joined: Epoch,
 }
 
 /// An action for the driver. Effects must be performed in order, before the shard's next input.

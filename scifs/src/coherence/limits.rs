@@ -18,9 +18,6 @@ pub const DIFF_HEADER_BYTES: usize = 16;
 /// Maximum extents in one report message, bounded by `MESSAGE_BYTES_MAX`.
 pub const REPORT_ITEMS_MAX: usize = 1024;
 
-/// Maximum members that record every extent: a majority of the largest voter set.
-pub const ANCHORS_MAX: usize = scios::limits::VOTERS_MAX / 2 + 1;
-
 /// Maximum extents that a shard rebuilds in the background at once. Bounds the work queued before any
 /// message.
 pub const REBUILDS_MAX: usize = 1;

@@ -60,7 +60,6 @@ pub use message::{
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use page_state::{IllegalTransition, PageEvent, PageState};
-pub(crate) use placement::Registrars;
 pub use placement::{FirstTouch, Placement, Spread};
 pub use protocol::{GetRequest, Holders, Plan, Protocol, Revocation, Source};
 pub use rejoin::Retained;

@@ -6,9 +6,8 @@
 
 use std::fmt;
 
-use super::ids::{ExtentId, MemberNo, mix};
-use super::input::{Member, View};
-use super::limits::ANCHORS_MAX;
+use super::ids::{ExtentId, MemberNo};
+pub(super) use crate::peers::Registrars;
 
 /// Chooses the home of an extent on first touch.
 pub trait Placement: fmt::Debug + Send + Sync {
@@ -35,36 +34,9 @@ impl Placement for Spread {
     }
 }
 
-/// Maps extents to their registrars by rendezvous hashing, so that a membership change moves only the extents
-/// of the member concerned. Only members that joined before the current epoch are candidates, because all
-/// nodes agree on that set.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Registrars {
-    /// Oldest first.
-    members: Vec<Member>,
-}
-
 impl Registrars {
-    pub(crate) fn new(view: &View) -> Self {
-        let mut members: Vec<_> = view.members.iter().filter(|m| m.joined < view.epoch).copied().collect();
-        members.sort_by_key(|m| (m.joined, m.no));
-        Self { members }
-    }
-
     pub(super) fn registrar(&self, extent: ExtentId) -> MemberNo {
         self.of_hash(extent.hash())
-    }
-
-    /// Returns the registrar for an arbitrary key hash.
-    pub(crate) fn of_hash(&self, hash: u64) -> MemberNo {
-        let score = |no: &MemberNo| mix(hash ^ u64::from(no.0).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        self.members.iter().map(|m| m.no).max_by_key(score).unwrap_or(MemberNo(0))
-    }
-
-    /// Iterates over the members that record every extent. The oldest members vote, so these are a majority
-    /// of the voters, and one of them survives any failures that leave a quorum.
-    pub(super) fn anchors(&self) -> impl Iterator<Item = MemberNo> {
-        self.members.iter().take(ANCHORS_MAX.min(self.members.len() / 2 + 1)).map(|m| m.no)
     }
 
     /// Iterates over the members that record an extent's home. One may occur twice.
@@ -77,6 +49,7 @@ impl Registrars {
 mod tests {
     use super::super::ids::{Epoch, SegmentId};
     use super::*;
+    use crate::peers::{Member, View};
 
     fn view(epoch: u64, members: &[u32]) -> View {
         let member = |no: &u32| Member { no: MemberNo(*no), joined: Epoch(0) };

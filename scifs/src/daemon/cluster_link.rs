@@ -6,8 +6,7 @@ use scios::Nanos;
 use scios::node::AnyCluster;
 use scios::rpc::Rpc;
 
-use crate::coherence::MemberNo;
-use crate::pager::Membership;
+use crate::peers::{MemberNo, Membership};
 
 /// The first coherence epoch. Registrars must have joined before the current epoch, so epoch 0 is reserved
 /// for the founder's join.

@@ -11,16 +11,13 @@ use scios::cluster::{StateMachine, View};
 use scios::memory::{Memory, MemoryError};
 use scios::metrics::Registry;
 use scios::node::{AnyCluster, IncarnationContext};
-use scios::rpc::Service;
 
 use super::cluster_link::{ClusterLink, EPOCH_FIRST};
-use super::transport::{FUTEX_KINDS, LOCK_KINDS, PeerTransport};
-use crate::coherence::MemberNo;
+use super::transport::PeerTransport;
 use crate::fuse::FuseService;
 use crate::namespace::{NamespaceClient, Observer, RootAttrs};
-use crate::pager::{
-    FileTable, KernelCache, Membership, NodeMember, NodeView, Pager, PagerConfig, ProcessMappings,
-};
+use crate::pager::{FileTable, KernelCache, Pager, PagerConfig, ProcessMappings};
+use crate::peers::{Inbox, MemberNo, NodeMember, NodeView, Peers, Recipient};
 use crate::replication::Replicator;
 use crate::services::Services;
 use crate::sync::futex::Futexes;
@@ -33,8 +30,9 @@ pub(super) struct IncarnationServices {
     replicator: Arc<Replicator>,
     memory: Arc<Memory>,
     link: Arc<ClusterLink>,
-    lock_transport: Arc<PeerTransport<Locks>>,
-    futex_transport: Arc<PeerTransport<Futexes>>,
+    peers: Arc<Peers>,
+    lock_inbox: Arc<Inbox<Locks>>,
+    futex_inbox: Arc<Inbox<Futexes>>,
     registry: Arc<Registry>,
     me: scios::NodeId,
     services: OnceLock<Arc<Services>>,
@@ -55,25 +53,22 @@ impl IncarnationServices {
         (root_attrs, timeout): (&RootAttrs, Duration),
     ) -> Result<Self, MemoryError> {
         let link = Arc::new(ClusterLink::new(context.rpc));
-        let membership = Arc::clone(&link) as Arc<dyn Membership>;
-        let config = PagerConfig::new(context.rpc, files, cache, membership);
+        let peers = Peers::new(context.rpc, Arc::clone(&link) as _);
+        let config = PagerConfig::new(&peers, files, cache);
         let namespace = NamespaceClient::new(context.rpc, root_attrs, timeout, observer);
         let replicas = Arc::clone(&namespace) as _;
         let pager = Pager::new(PagerConfig { processes, replicas, isolation_timeout: timeout, ..config })?;
         pager.register_metrics(context.registry);
         let replicator = Replicator::new(&pager, &namespace, context.registry);
-        let (lock_transport, futex_transport) =
-            (PeerTransport::new(&pager, &link), PeerTransport::new(&pager, &link));
-        context.rpc.serve(LOCK_KINDS, Arc::clone(&lock_transport) as Arc<dyn Service>);
-        context.rpc.serve(FUTEX_KINDS, Arc::clone(&futex_transport) as Arc<dyn Service>);
         Ok(Self {
             namespace,
             pager,
             replicator,
             memory: Arc::clone(context.memory),
             link,
-            lock_transport,
-            futex_transport,
+            lock_inbox: Inbox::new(&peers),
+            futex_inbox: Inbox::new(&peers),
+            peers,
             registry: Arc::clone(context.registry),
             me: context.id,
             services: OnceLock::new(),
@@ -91,7 +86,8 @@ impl IncarnationServices {
     pub(super) fn set_cluster(&self, cluster: &Arc<AnyCluster>) -> Arc<Services> {
         self.namespace.set_cluster(cluster);
         self.link.set_cluster(cluster);
-        let services = Services::new(cluster, &self.memory, &self.namespace, &self.pager, &self.replicator);
+        let services =
+            Services::new(cluster, &self.memory, &self.peers, &self.namespace, &self.pager, &self.replicator);
         Arc::clone(self.services.get_or_init(|| Arc::new(services)))
     }
 
@@ -117,23 +113,32 @@ impl IncarnationServices {
             Some(futexes) => futexes.on_view(view.to_engine()),
             None => self.start_futexes(services, me, &view),
         }
-        self.lock_transport.deliver_deferred();
-        self.futex_transport.deliver_deferred();
+        self.lock_inbox.deliver_early();
+        self.futex_inbox.deliver_early();
         services.applied_view.store(epoch, Ordering::Release);
         self.ready.store(ready, Ordering::Release);
     }
 
     fn start_locks(&self, services: &Services, me: MemberNo, view: &NodeView) {
-        let transport = Arc::clone(&self.lock_transport);
+        let transport = self.transport(Locks::NAME);
         let locks = services.locks.get_or_init(|| Locks::new(me, view.to_engine(), transport));
-        self.lock_transport.set(locks);
+        self.lock_inbox.attach(locks);
     }
 
     fn start_futexes(&self, services: &Services, me: MemberNo, view: &NodeView) {
-        let transport = Arc::clone(&self.futex_transport);
+        let transport = self.transport(Futexes::NAME);
         let futexes =
             services.futexes.get_or_init(|| Futexes::new(me, view.to_engine(), transport, &self.registry));
-        self.futex_transport.set(futexes);
+        self.futex_inbox.attach(futexes);
+    }
+
+    fn transport(&self, service: &'static str) -> Arc<PeerTransport> {
+        Arc::new(PeerTransport {
+            service,
+            peers: Arc::clone(&self.peers),
+            link: Arc::clone(&self.link),
+            pager: Arc::clone(&self.pager),
+        })
     }
 
     pub(super) fn id(&self) -> scios::NodeId {

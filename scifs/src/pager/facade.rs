@@ -11,22 +11,20 @@ use roaring::RoaringBitmap;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{Memory, MemoryError, Region};
 use scios::metrics::Registry;
-use scios::rpc::Rpc;
-use scios::rpc::codec::{Message, Request};
 use scios::{Nanos, NodeId};
 
 use super::dispatch::{Admission, CacheRevoker, Dispatcher, ProcessRevoker};
 use super::error::PagerError;
 use super::file::{File, FileTable, inode_of, segment, segments};
-use super::host::{KernelCache, Membership, NoProcesses, NodeView, ProcessMappings};
+use super::host::{KernelCache, NoProcesses, ProcessMappings};
 use super::io::{self, PageIo, PrefetchExecutor, PrefetchRange, truncate};
-use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT, SHARDS};
+use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT, QUERY_TIMEOUT, SHARDS};
 use super::membership::{Gate, Handover, Lifecycle, RetainedPages, StallWatchdog};
 use super::memory::watermarks::read_reserve;
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::{Metrics, PageCounts};
 use super::net::repair::{ScrubProgress, ScrubQuery};
-use super::net::{Peers, wire};
+use super::net::wire;
 use super::query::{
     self, Capacity, CapacityQuery, CapacityReporter, Damage, DirectoryScan, FileStat, Seeker, Usage,
 };
@@ -37,18 +35,18 @@ use super::request::{
 use super::service::PagerService;
 use super::shard::{PageActivity, ShardContext, ShardEnv, Shards, shard_of};
 use super::snapshot::Snapshot;
-use crate::coherence::{Config, Input, MemberNo, Mode, NoReplicas, PageId, Replicas, Strict};
+use crate::coherence::{Config, Input, Mode, NoReplicas, PageId, Replicas, Strict};
 use crate::namespace::{FileInfo, Layout};
+use crate::peers::{NodeView, Peers};
 
 pub struct PagerConfig {
-    pub rpc: Arc<Rpc>,
+    pub peers: Arc<Peers>,
     pub files: Arc<FileTable>,
     pub cache: Arc<dyn KernelCache>,
     /// The processes on the fast path. There are none by default.
     pub processes: Arc<dyn ProcessMappings>,
     /// Knows which extents can be restored from replicas. By default none can.
     pub replicas: Arc<dyn Replicas>,
-    pub membership: Arc<dyn Membership>,
     /// The minimum time that this node holds a contended page.
     pub hold_min: Duration,
     /// How long requests wait while this node has no lease.
@@ -62,20 +60,13 @@ impl fmt::Debug for PagerConfig {
 }
 
 impl PagerConfig {
-    pub fn new(
-        rpc: &Arc<Rpc>,
-        files: &Arc<FileTable>,
-        cache: Arc<dyn KernelCache>,
-        membership: Arc<dyn Membership>,
-    ) -> Self {
-        let (rpc, files) = (Arc::clone(rpc), Arc::clone(files));
+    pub fn new(peers: &Arc<Peers>, files: &Arc<FileTable>, cache: Arc<dyn KernelCache>) -> Self {
         Self {
-            rpc,
-            files,
+            peers: Arc::clone(peers),
+            files: Arc::clone(files),
             cache,
             processes: Arc::new(NoProcesses),
             replicas: Arc::new(NoReplicas),
-            membership,
             hold_min: HOLD_MIN,
             isolation_timeout: ISOLATION_TIMEOUT,
         }
@@ -101,10 +92,11 @@ pub struct Pager {
 impl Pager {
     /// Creates a pager and registers it with the RPC endpoint, which must not have been started yet.
     pub fn new(config: PagerConfig) -> Result<Arc<Self>, MemoryError> {
-        let PagerConfig { rpc, files, cache, membership, hold_min, .. } = config;
+        let PagerConfig { peers, files, cache, hold_min, .. } = config;
+        let rpc = Arc::clone(peers.rpc());
+        let membership = Arc::clone(peers.membership());
         let (processes, isolation_timeout) = (config.processes, config.isolation_timeout);
         let (clock, memory) = (rpc.fabric(), files.memory());
-        let peers = Arc::new(Peers::new(&rpc));
         let free = Arc::new(FreeMemory::default());
         let queue = Arc::new(ReclaimQueue::default());
         let metrics = Arc::new(Metrics::default());
@@ -558,7 +550,7 @@ impl Pager {
     /// `start`, requests another scrub from each first. Blocks, but not for the scrubs.
     pub fn scrub(&self, start: bool) -> Vec<(NodeId, Option<ScrubProgress>)> {
         let query = ScrubQuery { start };
-        let mut replies = self.peers.query_all(&query);
+        let mut replies = self.peers.query(&query, &[], QUERY_TIMEOUT);
         replies.push((self.peers.local_id(), Some(self.dispatcher.scrub(query))));
         replies
     }
@@ -586,11 +578,6 @@ impl Pager {
         self.metrics.remote_latency()
     }
 
-    /// Returns the bytes that this node has received, by member number.
-    pub fn received_bytes(&self) -> Vec<(u32, u64)> {
-        self.peers.received_bytes()
-    }
-
     /// Returns the inode and index of each page for which this node contends.
     pub fn local_hot_pages(&self) -> Vec<(u64, u32, PageActivity)> {
         query::local_hot_pages(self.dispatcher.shards())
@@ -602,17 +589,9 @@ impl Pager {
         let spare = self.dispatcher.with_each_shard(|shard| shard.spare_frames_of(&file)).concat();
         query::page_map(&file, &spare, bucket_pages, buckets)
     }
-
-    /// Sends a request of another subsystem to all other members. Blocks for at most `timeout`.
-    pub fn query_members<R>(&self, request: &R, timeout: Duration) -> Vec<(NodeId, Option<R::Reply>)>
-    where
-        R: Request<Reply: Send + 'static>,
-    {
-        self.peers.query(request, &[], timeout)
-    }
 }
 
-/// Membership and messaging.
+/// Membership.
 impl Pager {
     /// Applies a membership view. Every view must be applied, in log order.
     pub fn apply_view(&self, view: &NodeView) {
@@ -659,7 +638,7 @@ impl Pager {
     /// Returns the capacity of each other member, or `None` if it did not reply in time. `reclaimable` adds
     /// the memory of redundant copies, which is expensive to count. Blocks.
     pub fn query_capacity(&self, reclaimable: bool) -> Vec<(NodeId, Option<Capacity>)> {
-        self.peers.query_all(&CapacityQuery { reclaimable })
+        self.peers.query(&CapacityQuery { reclaimable }, &[], QUERY_TIMEOUT)
     }
 
     /// Returns how many bytes of pages the other members can take over. Counts their redundant copies only if
@@ -771,23 +750,6 @@ impl Pager {
             found |= engine.retained_pages().any(|page| engine.page(page).is_none_or(|view| !view.is_kept));
         });
         found
-    }
-
-    /// Sends an unfenced message of another subsystem over the pager's links, without blocking. It arrives
-    /// exactly once and in order, or the epoch changes. Returns false if `to` is not a known member.
-    pub fn send_message(&self, to: MemberNo, epoch: u64, message: &impl Message) -> bool {
-        self.peers.send_to(to, epoch, message)
-    }
-
-    /// Returns whether `node` is in the newest view.
-    pub fn is_member(&self, node: NodeId) -> bool {
-        self.peers.roster().number(node).is_some()
-    }
-
-    /// Checks a message sent with `send_message` and returns its sender. Returns `None` if it must not be
-    /// processed, because the sender is not a known member or earlier messages may have been lost.
-    pub fn accept_message(&self, from: NodeId, epoch: u64) -> Option<MemberNo> {
-        self.peers.accept(from, epoch)
     }
 }
 

@@ -37,12 +37,6 @@ pub(super) const ACK_BATCH_MAX: usize = 16;
 /// Writebacks that may queue for a locked shard. Further ones block.
 pub(super) const QUEUED_WRITEBACKS_MAX: usize = 65_536;
 
-/// Bytes queued for a disconnected or congested member. On overflow, the messages count as lost.
-pub(super) const LINK_QUEUE_BYTES_MAX: usize = 32 << 20;
-
-/// The interval between connection attempts to a member, and between reports of lost messages.
-pub(super) const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
-
 /// The default time for which requests wait while this node has no lease.
 pub(super) const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -13,7 +13,7 @@
 //! Each module depends only on those listed after it:
 //!
 //! - `facade`: `Pager`, which assembles the components and forwards calls to them.
-//! - `service`: handles RPC messages, connection events and the periodic tick.
+//! - `service`: handles RPC messages and the periodic tick.
 //! - `snapshot`: this node's part of a consistent cut.
 //! - `io`: reads, writes, page faults, readahead and truncation.
 //! - `membership`: view changes, lease loss and the handover before leaving.
@@ -22,7 +22,7 @@
 //! - `dispatch`: runs deferred actions, such as revocations, retries, completions and timers.
 //! - `shard`: the engine shards and everything that runs under a shard lock.
 //! - `memory`: watermarks, home placement and the requests that wait for memory.
-//! - `net`: ordered links to the other members, and the codec (see `WIRE.md`).
+//! - `net`: the codec (see `WIRE.md`).
 //! - `request`: the state of in-flight requests.
 //! - `host`: the traits through which the pager calls the rest of the daemon.
 //! - `file`: per-file frames, layout and size.
@@ -52,7 +52,7 @@ pub use error::{PagerError, SnapshotError};
 pub use facade::{Pager, PagerConfig};
 pub use file::{Extent, Fences, FencingToken, File, FileTable, PageMask, Runs};
 pub(crate) use file::{MruList, inode_of};
-pub use host::{KernelCache, Membership, NodeMember, NodeView, PrefillPages, ProcessMappings};
+pub use host::{KernelCache, PrefillPages, ProcessMappings};
 pub use io::{PrefetchExecutor, PrefetchRange};
 pub use membership::RetainedPages;
 pub use memory::FreeMemory;

@@ -1,22 +1,20 @@
-//! Connects the pager to the RPC layer: incoming messages, connection events and the periodic tick.
+//! Connects the pager to the RPC layer: incoming messages and the periodic tick.
 
 use std::sync::Arc;
 
 use scios::rpc::codec::{DecodeError, Message as _, Request};
 use scios::rpc::{Incoming, Listener, Responder, Service};
-use scios::verbs::DownReason;
 use scios::{Nanos, NodeId};
 
 use super::dispatch::Dispatcher;
-use super::host::Membership;
 use super::membership::{Lifecycle, StallWatchdog};
-use super::net::Peers;
 use super::net::repair::{CopyQuery, ScrubQuery};
 use super::net::wire::{self, FlushAcks};
 use super::query::{CapacityQuery, CapacityReporter, DirectoryQuery, HotQuery, ResidencyQuery};
 use super::reclaim::Reclaimer;
 use super::shard::shard_of;
 use crate::coherence::Message;
+use crate::peers::{Membership, Peers};
 
 pub(super) struct PagerService {
     dispatcher: Arc<Dispatcher>,
@@ -99,24 +97,7 @@ impl Service for PagerService {
 }
 
 impl Listener for PagerService {
-    fn up(&self, peer: NodeId, _: &str) {
-        self.peers.on_connected(peer);
-    }
-
-    fn down(&self, peer: NodeId, _: &DownReason) {
-        self.peers.on_disconnected(peer);
-    }
-
-    fn writable(&self, peer: NodeId) {
-        self.peers.on_writable(peer);
-    }
-
     fn tick(&self, now: Nanos) {
-        let (lossy_epoch, unreachable) = self.peers.tick(now);
-        if let Some(epoch) = lossy_epoch {
-            self.membership.report_message_loss(epoch);
-        }
-        unreachable.into_iter().for_each(|node| self.membership.report_unreachable(node));
         let shards = self.dispatcher.shards();
         self.dispatcher.run(|deferred| shards.process_queued_acks(deferred));
         self.lifecycle.tick(now);

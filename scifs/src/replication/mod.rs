@@ -20,9 +20,10 @@ mod wire;
 pub use service::Replicator;
 pub use wire::ReplicationError;
 
-use crate::coherence::{ExtentId, Replicas, View};
+use crate::coherence::{ExtentId, Replicas};
 use crate::namespace::NamespaceClient;
 use crate::pager::inode_of;
+use crate::peers::View;
 
 /// The namespace applies a change of members before the pager does, so it already reflects `view`.
 impl Replicas for NamespaceClient {

@@ -14,6 +14,7 @@ use super::metadata::Metadata;
 use super::waits::Waits;
 use crate::namespace::NamespaceClient;
 use crate::pager::Pager;
+use crate::peers::Peers;
 use crate::replication::Replicator;
 use crate::sync::futex::Futexes;
 use crate::sync::locks::Locks;
@@ -29,6 +30,7 @@ pub struct Services {
     pub cluster: Arc<AnyCluster>,
     pub memory: Arc<Memory>,
     pub namespace: Arc<NamespaceClient>,
+    pub peers: Arc<Peers>,
     pub pager: Arc<Pager>,
     pub replicator: Arc<Replicator>,
     pub metadata: Metadata,
@@ -45,6 +47,7 @@ impl Services {
     pub fn new(
         cluster: &Arc<AnyCluster>,
         memory: &Arc<Memory>,
+        peers: &Arc<Peers>,
         namespace: &Arc<NamespaceClient>,
         pager: &Arc<Pager>,
         replicator: &Arc<Replicator>,
@@ -53,6 +56,7 @@ impl Services {
             cluster: Arc::clone(cluster),
             memory: Arc::clone(memory),
             namespace: Arc::clone(namespace),
+            peers: Arc::clone(peers),
             pager: Arc::clone(pager),
             replicator: Arc::clone(replicator),
             metadata: Metadata::new(cluster, namespace, pager),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use scifs::coherence::MemberNo;
+use scifs::peers::MemberNo;
 use scifs::sync::common::{Effect, Event};
 use scifs::sync::futex::{
     BarrierName, FutexProtocol, Input, Mutation, Token, WaitError, WaitResult, WaiterId,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use scifs::coherence::{Epoch, MemberNo};
+use scifs::peers::{Epoch, MemberNo};
 use scifs::sync::common::{Effect, Event};
 use scifs::sync::futex::{
     Body, CheckResult, FutexProtocol, FutexWord, Input, Key, Message, Mutation, Party, QueueOp, Round, Token,

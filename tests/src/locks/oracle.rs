@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scifs::coherence::{Epoch, MemberNo};
+use scifs::peers::{Epoch, MemberNo};
 use scifs::sync::locks::{Kind, LockSpace, Owner, Range, Ranges, Table, Waiter, WaiterId};
 
 use super::violation::Violation;

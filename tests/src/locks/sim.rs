@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scifs::coherence::{Epoch, MemberNo};
+use scifs::peers::{Epoch, MemberNo};
 use scifs::sync::common::{Effect, Envelope, Event};
 use scifs::sync::locks::{
     Acquire, AwaitLease, Body, Conflict, Input, Kind, LocalOwner, LockError, LockProtocol, LockSpace,

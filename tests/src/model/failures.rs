@@ -3,8 +3,8 @@
 
 use std::cmp::Reverse;
 
-use scifs::coherence::limits::ANCHORS_MAX;
 use scifs::coherence::{Epoch, MemberNo};
+use scifs::peers::limits::ANCHORS_MAX;
 
 use super::membership::Removal;
 use super::sim::{Action, Node, Sim};

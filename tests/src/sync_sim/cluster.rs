@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use scifs::coherence::{Epoch, Member, MemberNo, Token, View};
+use scifs::peers::{Epoch, Member, MemberNo, View};
+use scifs::sync::common::Token;
 use scifs::sync::common::{Effect, Engine, Envelope, Event, Protocol, WaiterId};
 use scios::rpc::Writer;
 use scios::rpc::codec::{Message as _, decode};

@@ -9,7 +9,7 @@ mod runner;
 
 use std::collections::BTreeMap;
 
-use scifs::coherence::MemberNo;
+use scifs::peers::MemberNo;
 use scifs::sync::common::{self, Effect, Event, Protocol, WaiterId};
 use thiserror::Error;
 

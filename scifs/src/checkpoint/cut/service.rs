@@ -192,7 +192,7 @@ impl Session {
     }
 
     fn is_abandoned(&self) -> bool {
-        self.last_request.lock().elapsed() > IDLE_TIMEOUT || !self.services.pager.is_member(self.coordinator)
+        self.last_request.lock().elapsed() > IDLE_TIMEOUT || !self.services.peers.is_member(self.coordinator)
     }
 }
 

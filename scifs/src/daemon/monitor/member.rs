@@ -111,7 +111,7 @@ impl MemberQuery for SampleQuery {
             budget_bytes: memory.budget_bytes,
             faults: pager.counts().faults,
             remote_faults: pager.remote_fault_latency().into_iter().collect(),
-            received_bytes: pager.received_bytes().into_iter().collect(),
+            received_bytes: services.peers.received_bytes().into_iter().collect(),
         };
         let hot = pager.local_hot_pages().into_iter().map(|(inode, _, page)| (inode, Contention::of(&page)));
         let locks =

@@ -275,6 +275,6 @@ fn name_order(name: &str) -> (String, usize, String) {
 fn query_all<Q: MemberQuery>(services: &Services, query: &Q) -> Vec<(Member, Option<Q::Reply>)> {
     let view = services.cluster.view();
     let mut replies = BTreeMap::from([(services.cluster.status().id, Some(query.evaluate(services)))]);
-    replies.extend(services.pager.query_members(query, REPLY_TIMEOUT));
+    replies.extend(services.peers.query(query, &[], REPLY_TIMEOUT));
     view.members().map(|member| (member.clone(), replies.remove(&member.id).flatten())).collect()
 }

@@ -26,11 +26,10 @@ use self::scrub::Scrubs;
 use self::timers::Timers;
 use crate::coherence::{Input, MapperId, Mode, PageId, SegmentId};
 use crate::pager::file::{File, Run, coalesce, inode_of, pages_of, segments};
-use crate::pager::host::Membership;
 use crate::pager::limits::{SHARDS, SPIN_MAX};
-use crate::pager::net::Peers;
 use crate::pager::request::{Access, CacheFault};
 use crate::pager::shard::{DeferredActions, ShardContext, Shards, UnmapTo};
+use crate::peers::{Membership, Peers};
 
 /// Executes [`DeferredActions`], on the calling thread wherever that is safe.
 pub(super) struct Dispatcher {

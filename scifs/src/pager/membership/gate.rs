@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use scios::Nanos;
 use scios::verbs::Fabric;
 
-use crate::pager::host::Membership;
+use crate::peers::Membership;
 
 /// Called with true if the request may proceed, or with false if it timed out.
 type HeldRequest = Box<dyn FnOnce(bool) + Send>;

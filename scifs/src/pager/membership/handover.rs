@@ -17,9 +17,9 @@ use crate::pager::file::{Run, message_runs};
 use crate::pager::limits::{
     HANDOVER_PAGES_MAX, HANDOVER_POLL_INTERVAL, HANDOVER_RETRY_AFTER, HANDOVER_STALL_TIMEOUT, SHARDS,
 };
-use crate::pager::net::Peers;
 use crate::pager::query::{Capacity, PageScan};
 use crate::pager::shard::{ShardContext, shard_of};
+use crate::peers::Peers;
 
 /// A page that was offered and has not left yet.
 #[derive(Clone, Copy)]

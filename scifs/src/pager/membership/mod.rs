@@ -17,10 +17,10 @@ use crate::coherence::{Config, Engine, Input, MemberNo, PageId, Retained};
 use crate::namespace::Layout;
 use crate::pager::dispatch::{BackgroundThread, Dispatcher};
 use crate::pager::file::{FILE_PAGES, FileTable, generation_of, inode_of};
-use crate::pager::host::{KernelCache, NodeView};
+use crate::pager::host::KernelCache;
 use crate::pager::limits::{FLUSH_INTERVAL, SHARDS};
 use crate::pager::memory::ReclaimQueue;
-use crate::pager::net::Peers;
+use crate::peers::{NodeView, Peers};
 
 /// Applies membership events to the gate, the links and the shards, in the required order.
 pub(super) struct Lifecycle {

@@ -11,6 +11,7 @@ use crate::coherence::{
     Body, Confirm, Data, Diff, DiffMessage, Doubt, Epoch, ExtentId, ExtentReport, ForwardKind,
     ForwardedRequest, Grant, HeldAs, MemberNo, Message, Mode, PageId, PageReport, Report, SegmentId,
 };
+use crate::peers::MessageKind;
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,7 @@ mod tests;
 pub(crate) const KINDS: std::ops::RangeInclusive<u16> = 256..=271;
 
 impl Wire for Message {
-    const KIND: u16 = 256;
+    const KIND: u16 = MessageKind::Coherence as u16;
     /// The engine checks its own epoch.
     const FENCED: bool = false;
     const BODY_BYTES_MAX: usize = CARRIED_PAGES_MAX as usize * (PAGE_BYTES + 1);
@@ -50,7 +51,7 @@ pub(crate) struct FlushAcks {
 }
 
 impl Wire for FlushAcks {
-    const KIND: u16 = 261;
+    const KIND: u16 = MessageKind::FlushAcks as u16;
     /// This hint is harmless in any epoch.
     const FENCED: bool = false;
 

@@ -11,8 +11,8 @@ use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
 use crate::coherence::{Engine, Holders, PageId, SegmentId};
 use crate::pager::file::{File, inode_of};
 use crate::pager::limits::{QUERY_RETRY_DELAY, SCAN_PAGES_MAX, SCAN_RANGES_MAX, SCAN_RUNS_MAX, SHARDS};
-use crate::pager::net::Peers;
 use crate::pager::shard::{Shards, shard_of};
+use crate::peers::Peers;
 
 pub(super) type Pages = RangeInclusive<PageId>;
 

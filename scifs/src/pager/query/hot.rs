@@ -9,9 +9,9 @@ use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
 
 use crate::coherence::{PageId, SegmentId};
 use crate::pager::file::{generation_of, inode_of};
-use crate::pager::limits::{HOT_EVENTS_MIN, HOT_QUERY_PAGES_MAX, HOT_REPLY_PAGES_MAX};
-use crate::pager::net::Peers;
+use crate::pager::limits::{HOT_EVENTS_MIN, HOT_QUERY_PAGES_MAX, HOT_REPLY_PAGES_MAX, QUERY_TIMEOUT};
 use crate::pager::shard::{PageActivity, Shards};
+use crate::peers::Peers;
 
 /// Asks a member for its hottest pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) fn hot_pages(shards: &Shards, peers: &Peers, reset: bool) -> HotPages
         HotQuery { pages_max: (HOT_QUERY_PAGES_MAX / members).min(HOT_REPLY_PAGES_MAX) as u16, reset };
     let local = (peers.local_id(), Some(query.evaluate(shards)));
     let (mut by_page, mut silent) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-    for (node, reply) in peers.query_all(&query).into_iter().chain([local]) {
+    for (node, reply) in peers.query(&query, &[], QUERY_TIMEOUT).into_iter().chain([local]) {
         silent.extend(reply.is_none().then_some(node));
         for (page, activity) in reply.into_iter().flat_map(|reply| reply.0) {
             by_page.entry(page).or_default().push((node, activity));

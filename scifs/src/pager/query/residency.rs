@@ -11,8 +11,8 @@ use super::directory::{Pages, decode_range, encode_range};
 use crate::coherence::{Holders, PageId, PageState};
 use crate::pager::file::{File, segment};
 use crate::pager::limits::{QUERY_TIMEOUT, SCAN_RANGES_MAX};
-use crate::pager::net::Peers;
 use crate::pager::shard::Shards;
+use crate::peers::Peers;
 
 /// Asks a member for its page counts in some ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use crate::coherence::PageId;
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, inode_of, segment};
 use crate::pager::limits::QUERY_TIMEOUT;
-use crate::pager::net::Peers;
 use crate::pager::shard::Shards;
+use crate::peers::Peers;
 
 /// The target is usually near and each member scans the whole queried range, so the search window starts
 /// small and grows geometrically.

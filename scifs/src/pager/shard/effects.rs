@@ -15,8 +15,8 @@ use crate::coherence::{
 };
 use crate::pager::error::PagerError;
 use crate::pager::file::{Run, inode_of, pages_of};
-use crate::pager::net::Roster;
 use crate::pager::request::{Access, PageRequest};
+use crate::peers::Roster;
 
 impl ShardContext<'_> {
     pub(crate) fn engine(&self) -> Option<&Engine> {

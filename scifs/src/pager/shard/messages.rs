@@ -8,8 +8,8 @@ use crate::coherence::{Body, Input, MemberNo, Message, PageId};
 use crate::pager::file::{Frames, Run, generation_of, inode_of};
 use crate::pager::limits::EARLY_MESSAGES_MAX;
 use crate::pager::memory::watermarks;
-use crate::pager::net::OutgoingMessage;
 use crate::pager::net::wire::FlushAcks;
+use crate::peers::OutgoingMessage;
 
 /// Returns whether a message concerns a whole shard. Its page index then holds the shard index.
 pub(super) fn is_shard_wide(message: &Message) -> bool {

@@ -54,8 +54,8 @@ use crate::pager::host::ProcessMappings;
 use crate::pager::limits::{FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::metrics::Metrics;
-use crate::pager::net::{Peers, Roster};
 use crate::pager::request::{PageRequest, ProcessFault, Releases, WriteGate, part_of};
+use crate::peers::{Peers, Roster};
 
 /// The state behind one shard lock.
 #[derive(Default)]

@@ -16,7 +16,8 @@ use super::kernel::{Kernel, TIMEOUT};
 use crate::coherence::PageId;
 use crate::pager::host::NoProcesses;
 use crate::pager::shard::{DeferredActions, ShardContext, Shards, shard_of};
-use crate::pager::{File, FileTable, Membership, NodeMember, NodeView, Pager, PagerConfig, ProcessMappings};
+use crate::pager::{File, FileTable, Pager, PagerConfig, ProcessMappings};
+use crate::peers::{Membership, NodeMember, NodeView, Peers};
 
 pub(super) struct Node {
     pub id: NodeId,
@@ -129,7 +130,7 @@ impl Cluster {
             hold_min: options.hold_min,
             processes: Arc::clone(&options.processes),
             isolation_timeout: options.isolation_timeout,
-            ..PagerConfig::new(&rpc, &files, cache, membership)
+            ..PagerConfig::new(&Peers::new(&rpc, membership), &files, cache)
         };
         let pager = Pager::new(config).unwrap();
         kernel.mount(&pager);

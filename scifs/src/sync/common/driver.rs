@@ -11,8 +11,8 @@ use rustc_hash::FxHashMap;
 use rustix::io::Errno;
 
 use super::engine::{Effect, Engine, Event, Protocol, Violation};
-use super::message::Envelope;
-use crate::coherence::{Epoch, MemberNo, Token, View};
+use super::message::{Envelope, Token};
+use crate::peers::{Epoch, MemberNo, View};
 
 /// The driver's interface to the network and the membership layer.
 pub trait Transport<M>: Send + Sync {

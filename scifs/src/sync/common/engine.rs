@@ -17,8 +17,8 @@ use std::fmt::Debug;
 
 use thiserror::Error;
 
-use super::message::{Envelope, MessageBody};
-use crate::coherence::{Epoch, MemberNo, Registrars, Token, View};
+use super::message::{Envelope, MessageBody, Token};
+use crate::peers::{Epoch, MemberNo, Registrars, View};
 
 /// Maximum number of buffered messages from future epochs, across all peers.
 pub const EARLY_MESSAGES_MAX: usize = 1 << 18;

@@ -6,7 +6,7 @@ use scios::rpc::{DecodeError, Message, Reader, Writer};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::coherence::{Epoch, MemberNo, Token};
+use crate::peers::{Epoch, MemberNo};
 
 /// A message body stamped with the sender's epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +34,10 @@ impl<B: MessageBody> Message for Envelope<B> {
         reader.deserialize()
     }
 }
+
+/// Identifies a request on one node. The driver assigns it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Token(pub u64);
 
 /// Identifies a request within the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

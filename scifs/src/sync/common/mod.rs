@@ -14,4 +14,4 @@ pub use driver::Transport;
 pub(super) use driver::{Driver, Frontend, Request};
 pub use engine::{Context, EARLY_MESSAGES_MAX, Effect, Engine, Event, Protocol, Violation};
 pub(super) use engine::{mix, mutant};
-pub use message::{Envelope, MessageBody, WaiterId};
+pub use message::{Envelope, MessageBody, Token, WaiterId};

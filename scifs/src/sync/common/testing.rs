@@ -10,7 +10,7 @@ use scios::rpc::codec::decode;
 use scios::rpc::{Message, Writer};
 
 use super::{Engine, Envelope, Event, MessageBody, Protocol, Transport};
-use crate::coherence::{Epoch, Member, MemberNo, View};
+use crate::peers::{Epoch, Member, MemberNo, View};
 
 /// The epoch of the messages in wire format tests.
 const EPOCH: Epoch = Epoch(11);

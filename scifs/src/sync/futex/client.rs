@@ -8,7 +8,7 @@ use super::limits::PARTIES_MAX;
 use super::message::{Body, QueueOp, WakeCause};
 use super::pending::{Pending, Phase};
 use super::protocol::{Context, FutexProtocol};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::{Violation, mutant};
 
 impl FutexProtocol {

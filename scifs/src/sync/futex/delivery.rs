@@ -11,7 +11,7 @@ use super::ids::{Key, Party, Round, Token, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, WakeCause};
 use super::protocol::{Context, FutexProtocol};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::Violation;
 
 /// A released barrier round.

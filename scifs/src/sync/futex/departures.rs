@@ -5,7 +5,7 @@ use super::ids::{Key, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, WaiterReport};
 use super::protocol::{Context, FutexProtocol};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::mutant;
 
 /// A barrier whose break has not been acknowledged by all nodes. New arrivals are deferred meanwhile, so that

@@ -14,7 +14,7 @@ use super::limits::LEAVE_TIMEOUT;
 use super::message::Message;
 use super::metrics::Metrics;
 use super::protocol::FutexProtocol;
-use crate::coherence::{MemberNo, View};
+use crate::peers::{Epoch, MemberNo, Recipient, View};
 use crate::sync::common::{Driver, Event, Frontend, Request, Transport};
 
 /// Reads a futex word coherently, compares it with the expected value and passes the result to the callback,
@@ -203,6 +203,19 @@ fn run_timers(driver: &Arc<Driver<FutexProtocol>>, wakeup: &Condvar) {
             }
             Err(None) => wakeup.wait(&mut state),
         }
+    }
+}
+
+impl Recipient for Futexes {
+    type Message = Message;
+    const NAME: &'static str = "futex";
+
+    fn epoch(message: &Message) -> Epoch {
+        message.epoch
+    }
+
+    fn receive(&self, from: MemberNo, message: Message) {
+        self.on_message(from, message);
     }
 }
 

@@ -7,10 +7,10 @@ use scios::rpc::codec::Bounded;
 use serde::{Deserialize, Serialize};
 
 use super::limits::NAME_BYTES_MAX;
-use crate::coherence::{Epoch, MemberNo};
+use crate::peers::{Epoch, MemberNo};
 use crate::sync::common::mix;
 
-pub use crate::coherence::Token;
+pub use crate::sync::common::Token;
 pub use crate::sync::common::WaiterId;
 
 /// Identifies a wait queue.

@@ -6,12 +6,13 @@ use serde::{Deserialize, Serialize};
 use super::ids::{Key, Participant, Party, Round, Ticket, Token, WaiterId};
 use super::input::WaitError;
 use super::limits::LIST_ITEMS_MAX;
+use crate::peers::MessageKind;
 use crate::sync::common::{Envelope, MessageBody};
 
 pub type Message = Envelope<Body>;
 
 impl MessageBody for Body {
-    const KIND: u16 = 304;
+    const KIND: u16 = MessageKind::Futex as u16;
 }
 
 /// `Request`, `Ack` and `Report` go from a client to the queue owner; all others go the opposite way.

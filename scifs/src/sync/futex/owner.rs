@@ -7,7 +7,7 @@ use super::limits::WAITERS_MAX;
 use super::message::{Body, QueueOp, WaiterReport, WakeCause};
 use super::protocol::{Context, FutexProtocol};
 use super::queue::{SleepOutcome, WaiterState};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::{Violation, mutant};
 
 impl FutexProtocol {

@@ -12,7 +12,7 @@ use super::limits::BARRIERS_PER_PROCESS_MAX;
 use super::message::QueueOp;
 use super::pending::Phase;
 use super::protocol::{Context, FutexProtocol};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::mutant;
 
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use super::participants::Participants;
 use super::pending::{Pending, Phase};
 use super::queue::Queue;
 use super::recovery::Recovery;
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::{self, Protocol, Violation, mutant};
 
 pub(super) type Context = common::Context<FutexProtocol>;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::ids::{Participant, Party, Round, Ticket, Token, WaiterId};
 use super::limits::CHECKS_MAX;
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Queue {
@@ -140,7 +140,7 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coherence::Epoch;
+    use crate::peers::Epoch;
 
     fn id(token: u64) -> WaiterId {
         WaiterId { node: MemberNo(1), token: Token(token) }

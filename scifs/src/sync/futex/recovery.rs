@@ -9,7 +9,7 @@ use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, QueueOp, ReleaseReport, WaiterReport};
 use super::pending::Phase;
 use super::protocol::{Context, FutexProtocol};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::{Violation, mutant};
 
 #[derive(Debug, Default)]

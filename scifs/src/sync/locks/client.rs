@@ -6,7 +6,7 @@ use super::input::{Conflict, LockError, Request};
 use super::message::{Acquire, Body, DeadlockCheck, OpResult, TableOp};
 use super::pending::{Pending, Phase};
 use super::protocol::{Context, LockProtocol};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::{Violation, mutant};
 
 impl LockProtocol {

@@ -12,7 +12,7 @@ use super::inspect::LocalLock;
 use super::lease::AwaitLease;
 use super::message::Message;
 use super::protocol::LockProtocol;
-use crate::coherence::{MemberNo, View};
+use crate::peers::{Epoch, MemberNo, Recipient, View};
 use crate::sync::common::{self, Driver, Event, Frontend, Transport};
 
 /// An unvalidated lock request from the kernel.
@@ -204,6 +204,19 @@ impl Locks {
     ) {
         let request = common::Request { done: Box::new(done), unique, data: () };
         self.driver.with_lock(|locked| locked.start(request, input));
+    }
+}
+
+impl Recipient for Locks {
+    type Message = Message;
+    const NAME: &'static str = "locks";
+
+    fn epoch(message: &Message) -> Epoch {
+        message.epoch
+    }
+
+    fn receive(&self, from: MemberNo, message: Message) {
+        self.on_message(from, message);
     }
 }
 

@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::mix;
 
-pub use crate::coherence::Token;
+pub use crate::sync::common::Token;
 pub use crate::sync::common::WaiterId;
 
 /// The lock space, one per locking API. As on Linux, locks in different spaces never conflict.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::ids::{Kind, LocalOwner, LockSpace, Range, Token};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 
 /// An input from this node. `Set`, `Test` and `ReleaseOwner` each complete exactly once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -8,7 +8,7 @@ use super::limits::{IDLE_TABLES_MAX, LIST_ITEMS_MAX};
 use super::message::{Body, DeadlockCheck, OpResult, TableOp, TableSnapshot};
 use super::protocol::{Context, LockProtocol};
 use super::table::{Outcome, Table};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::{EARLY_MESSAGES_MAX, Violation, mutant};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -7,13 +7,13 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::ids::{Kind, LocalOwner, Owner, Range, Token, WaiterId};
 use super::input::{Conflict, LockError};
 use super::limits::{CLOCK_MAX, LIST_ITEMS_MAX, TRANSFER_ITEMS_MAX};
-use crate::coherence::{Epoch, MemberNo};
+use crate::peers::{Epoch, MemberNo, MessageKind};
 use crate::sync::common::{Envelope, MessageBody};
 
 pub type Message = Envelope<Body>;
 
 impl MessageBody for Body {
-    const KIND: u16 = 288;
+    const KIND: u16 = MessageKind::Lock as u16;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -16,7 +16,7 @@
 //! the downgrade, and then resends the acquire.
 
 use super::ids::{Kind, LocalOwner, Range};
-use crate::coherence::Epoch;
+use crate::peers::Epoch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pending {

@@ -12,7 +12,7 @@ use super::message::Body;
 use super::pending::Pending;
 use super::recovery::Recovery;
 use super::revocation::{Revocations, Suspension};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::{self, Protocol, mutant};
 
 pub(super) type Context = common::Context<LockProtocol>;

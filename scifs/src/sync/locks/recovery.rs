@@ -11,7 +11,7 @@ use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, HeldReport, TableOp};
 use super::pending::{Pending, Phase};
 use super::protocol::{Context, LockProtocol};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::{Violation, mutant};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

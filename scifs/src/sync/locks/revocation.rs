@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::input::LockError;
 use super::message::{Body, TableOp};
 use super::protocol::{Context, LockProtocol};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::mutant;
 
 /// The number of `Revoke` inputs for each file that no `Resume` has matched yet.

@@ -6,7 +6,7 @@
 use super::ids::Token;
 use super::message::{Body, TableOp};
 use super::protocol::{Context, LockProtocol};
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 use crate::sync::common::{Violation, mutant};
 
 impl LockProtocol {

@@ -12,7 +12,7 @@ use super::input::{Conflict, LockError};
 use super::limits::{TRANSFER_ITEMS_MAX, WAITERS_MAX};
 use super::message::{Acquire, Edge, HeldEntry, TableSnapshot, WaitReason, WaiterEntry};
 use super::ranges::Ranges;
-use crate::coherence::MemberNo;
+use crate::peers::MemberNo;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Table {

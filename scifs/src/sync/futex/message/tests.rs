@@ -3,7 +3,7 @@
 use scios::rpc::codec::decode;
 
 use super::*;
-use crate::coherence::{Epoch, MemberNo};
+use crate::peers::{Epoch, MemberNo};
 use crate::sync::common::testing::{
     assert_round_trips, assert_survives_corruption, checksum, encode, rejects,
 };

@@ -18,7 +18,7 @@ use scios::rpc::codec::{Message, Writer};
 use scios::rpc::{CallError, Rpc, SendOrder};
 use scios::{Nanos, NodeId};
 
-use crate::pager::limits::LINK_QUEUE_BYTES_MAX;
+use super::limits::LINK_QUEUE_BYTES_MAX;
 
 pub(crate) struct Link {
     pub(crate) node: NodeId,

@@ -1,8 +1,8 @@
-//! The pager's interface to cluster membership.
+//! The services' interface to cluster membership.
 
 use scios::{Nanos, NodeId};
 
-use crate::coherence;
+use super::view::{Epoch, Member, MemberNo, View};
 
 /// One version of the member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct NodeMember {
     pub joined: u64,
 }
 
-/// The lease check and the failure reports that the pager needs from the cluster layer.
+/// The lease check and the failure reports that the services need from the cluster layer.
 pub trait Membership: Send + Sync + 'static {
     /// Returns whether this node holds a valid lease at `now`, on the fabric's clock.
     fn may_act(&self, now: Nanos) -> bool;
@@ -39,19 +39,22 @@ pub trait Membership: Send + Sync + 'static {
 }
 
 impl NodeView {
-    pub(in crate::pager) fn number_of(&self, node: NodeId) -> Option<u32> {
+    pub(crate) fn number_of(&self, node: NodeId) -> Option<u32> {
         self.members.iter().find(|member| member.node == node).map(|member| member.number)
     }
 
-    pub fn to_engine(&self) -> coherence::View {
-        let member = |m: &NodeMember| coherence::Member {
-            no: coherence::MemberNo(m.number),
-            joined: coherence::Epoch(m.joined),
-        };
-        let mut members: Vec<_> = self.members.iter().map(member).collect();
+    /// Returns the view without node IDs and addresses, which the engines do not need.
+    pub fn to_engine(&self) -> View {
+        let mut members = Vec::new();
+        for member in &self.members {
+            members.push(Member { no: MemberNo(member.number), joined: Epoch(member.joined) });
+        }
         members.sort_by_key(|member| member.no);
-        let handed_over = self.handed_over.map(coherence::MemberNo);
-        let last_absent = self.last_absent.map(coherence::Epoch);
-        coherence::View { epoch: coherence::Epoch(self.departures), members, handed_over, last_absent }
+        View {
+            epoch: Epoch(self.departures),
+            members,
+            handed_over: self.handed_over.map(MemberNo),
+            last_absent: self.last_absent.map(Epoch),
+        }
     }
 }

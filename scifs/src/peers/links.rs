@@ -1,6 +1,6 @@
 //! The links to all other members.
 //!
-//! The engine requires that messages between two members arrive exactly once and in order (except as
+//! The engines require that messages between two members arrive exactly once and in order (except as
 //! `Message::may_overtake` allows), or else that the epoch changes. Messages for a disconnected member are
 //! therefore queued. After a possible loss, the link drops the rest of that epoch in both directions and the
 //! node requests a new epoch.
@@ -13,16 +13,19 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use scios::rpc::codec::{Message, Request};
-use scios::rpc::{CallError, Rpc, SendOrder};
+use scios::rpc::{CallError, Listener, Rpc, SendOrder};
+use scios::verbs::DownReason;
 use scios::{Nanos, NodeId};
 
+use super::limits::{QUERY_RETRY_DELAY, REDIAL_INTERVAL};
 use super::link::{Link, OutgoingMessage};
-use crate::coherence::MemberNo;
-use crate::pager::host::NodeView;
-use crate::pager::limits::{QUERY_RETRY_DELAY, QUERY_TIMEOUT, REDIAL_INTERVAL};
+use super::membership::{Membership, NodeView};
+use super::view::MemberNo;
 
-pub(crate) struct Peers {
+/// The links of one incarnation.
+pub struct Peers {
     rpc: Arc<Rpc>,
+    membership: Arc<dyn Membership>,
     links: RwLock<FxHashMap<NodeId, Arc<Link>>>,
     /// The newest epoch known to this node.
     epoch: AtomicU64,
@@ -59,16 +62,34 @@ impl Roster {
 }
 
 impl Peers {
-    pub(crate) fn new(rpc: &Arc<Rpc>) -> Self {
-        Self {
+    /// Creates the links and registers them with the RPC endpoint, which must not have been started yet.
+    pub fn new(rpc: &Arc<Rpc>, membership: Arc<dyn Membership>) -> Arc<Self> {
+        let peers = Arc::new(Self {
             rpc: Arc::clone(rpc),
+            membership,
             links: RwLock::default(),
             epoch: AtomicU64::new(0),
             roster: RwLock::default(),
             dial_due: AtomicBool::new(false),
-        }
+        });
+        rpc.listen(Arc::clone(&peers) as _);
+        peers
     }
 
+    pub(crate) fn rpc(&self) -> &Arc<Rpc> {
+        &self.rpc
+    }
+
+    pub(crate) fn membership(&self) -> &Arc<dyn Membership> {
+        &self.membership
+    }
+
+    /// Returns whether `node` is in the newest view.
+    pub(crate) fn is_member(&self, node: NodeId) -> bool {
+        self.roster.read().number(node).is_some()
+    }
+
+    /// Returns the newest epoch known to this node.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Acquire)
     }
@@ -95,17 +116,19 @@ impl Peers {
         let mut links = self.links.write();
         for member in &view.members {
             let number = MemberNo(member.number);
-            let new = || Arc::new(Link::new(member.node, &member.address));
-            let link = (member.node != me).then(|| Arc::clone(links.entry(member.node).or_insert_with(new)));
-            if let Some(link) = &link {
-                roster.by_number.insert(number, Arc::clone(link));
+            if member.node == me {
+                roster.by_node.insert(me, (number, None));
+                continue;
             }
-            roster.by_node.insert(member.node, (number, link));
+            let link =
+                links.entry(member.node).or_insert_with(|| Arc::new(Link::new(member.node, &member.address)));
+            roster.by_number.insert(number, Arc::clone(link));
+            roster.by_node.insert(member.node, (number, Some(Arc::clone(link))));
         }
         links.retain(|node, _| roster.by_node.contains_key(node));
         drop(links);
         for link in roster.by_number.values() {
-            // The node may have connected before it became a member. `on_connected` covers later connections.
+            // The node may have connected before it became a member. `Listener::up` covers later connections.
             if self.rpc.load(link.node).is_some_and(|load| load.up) {
                 link.up(&self.rpc);
             }
@@ -122,7 +145,7 @@ impl Peers {
         }
     }
 
-    /// Sends a message from outside a shard. Returns false if `to` is not a member.
+    /// Sends or queues a message, and dials the member if necessary. Returns false if `to` is not a member.
     pub(crate) fn send_to(&self, to: MemberNo, epoch: u64, message: &impl Message) -> bool {
         let roster = self.roster();
         let Some(link) = roster.link(to) else { return false };
@@ -142,15 +165,8 @@ impl Peers {
         roster.link(number)?.accept(epoch).then_some(number)
     }
 
-    /// Sends a request to all other members and blocks for their replies. A failure or timeout yields `None`.
-    pub(crate) fn query_all<R: Request>(&self, request: &R) -> Vec<(NodeId, Option<R::Reply>)>
-    where
-        R::Reply: Send + 'static,
-    {
-        self.query(request, &[], QUERY_TIMEOUT)
-    }
-
-    /// Works like `query_all`, but omits the members in `skip`.
+    /// Sends a request to all other members except those in `skip`, and blocks for their replies. A failure or
+    /// timeout yields `None`.
     pub(crate) fn query<R: Request>(
         &self,
         request: &R,
@@ -190,7 +206,7 @@ impl Peers {
                 }
                 Err(error) => {
                     pending -= 1;
-                    tracing::debug!(%node, %error, "page query failed");
+                    tracing::debug!(%node, %error, "query failed");
                 }
             }
         }
@@ -209,24 +225,6 @@ impl Peers {
         Arc::clone(&self.roster.read())
     }
 
-    pub(crate) fn on_connected(&self, node: NodeId) {
-        if let Some(link) = self.link(node) {
-            link.up(&self.rpc);
-        }
-    }
-
-    pub(crate) fn on_disconnected(&self, node: NodeId) {
-        if let Some(link) = self.link(node) {
-            link.down(self.epoch());
-        }
-    }
-
-    pub(crate) fn on_writable(&self, node: NodeId) {
-        if let Some(link) = self.link(node) {
-            link.drain(&self.rpc, self.epoch());
-        }
-    }
-
     pub(crate) fn disconnect(&self, node: NodeId) {
         self.rpc.fabric().disconnect(node);
     }
@@ -238,29 +236,21 @@ impl Peers {
         }
     }
 
-    /// Retries connections and queued messages. Returns the current epoch if messages to a live member were
-    /// lost in it, and the members that had to be dialed.
-    pub(crate) fn tick(&self, now: Nanos) -> (Option<u64>, Vec<NodeId>) {
-        let dialed = self.dial(now);
-        let epoch = self.epoch();
-        let links: Vec<_> = self.links.read().values().cloned().collect();
-        for link in &links {
-            link.drain(&self.rpc, epoch);
-        }
-        let broken = links.iter().any(|link| link.should_report(epoch, now, REDIAL_INTERVAL));
-        (broken.then_some(epoch), dialed)
-    }
-
+    /// Dials the members for which messages are waiting, and returns them.
     fn dial(&self, now: Nanos) -> Vec<NodeId> {
         let mut links: Vec<_> = self.links.read().values().cloned().collect();
         links.retain(|link| link.should_dial(now, REDIAL_INTERVAL, false));
-        links.iter().for_each(|link| self.connect(link));
+        for link in &links {
+            self.connect(link);
+        }
         links.iter().map(|link| link.node).collect()
     }
 
     fn dial_member(&self, node: NodeId) {
         let now = self.now();
-        if let Some(link) = self.link(node).filter(|link| link.should_dial(now, REDIAL_INTERVAL, true)) {
+        if let Some(link) = self.link(node)
+            && link.should_dial(now, REDIAL_INTERVAL, true)
+        {
             self.connect(&link);
         }
     }
@@ -271,6 +261,42 @@ impl Peers {
 
     fn link(&self, node: NodeId) -> Option<Arc<Link>> {
         self.links.read().get(&node).cloned()
+    }
+}
+
+impl Listener for Peers {
+    fn up(&self, node: NodeId, _address: &str) {
+        if let Some(link) = self.link(node) {
+            link.up(&self.rpc);
+        }
+    }
+
+    fn down(&self, node: NodeId, _reason: &DownReason) {
+        if let Some(link) = self.link(node) {
+            link.down(self.epoch());
+        }
+    }
+
+    fn writable(&self, node: NodeId) {
+        if let Some(link) = self.link(node) {
+            link.drain(&self.rpc, self.epoch());
+        }
+    }
+
+    /// Retries connections and queued messages, and reports the failures to the cluster layer.
+    fn tick(&self, now: Nanos) {
+        let dialed = self.dial(now);
+        let epoch = self.epoch();
+        let links: Vec<_> = self.links.read().values().cloned().collect();
+        for link in &links {
+            link.drain(&self.rpc, epoch);
+        }
+        if links.iter().any(|link| link.should_report(epoch, now, REDIAL_INTERVAL)) {
+            self.membership.report_message_loss(epoch);
+        }
+        for node in dialed {
+            self.membership.report_unreachable(node);
+        }
     }
 }
 

@@ -1,0 +1,101 @@
+//! Receives the one-way messages of a service that cannot start until this node has a member number.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::Mutex;
+use scios::NodeId;
+use scios::rpc::{Incoming, Message, Responder, Service};
+
+use super::limits::EARLY_MESSAGES_MAX;
+use super::links::Peers;
+use super::view::{Epoch, MemberNo};
+
+/// A service that exchanges one-way messages with its instances on other members.
+pub(crate) trait Recipient: Send + Sync + 'static {
+    type Message: Message + Send;
+    /// The service's name in log messages.
+    const NAME: &'static str;
+
+    /// Returns the epoch in which `message` was sent.
+    fn epoch(message: &Self::Message) -> Epoch;
+    fn receive(&self, from: MemberNo, message: Self::Message);
+}
+
+/// Delivers messages in order, and only once the service has started and their sender is a known member.
+pub(crate) struct Inbox<R: Recipient> {
+    peers: Arc<Peers>,
+    recipient: OnceLock<Weak<R>>,
+    early: Mutex<Vec<(NodeId, R::Message)>>,
+}
+
+impl<R: Recipient> Inbox<R> {
+    /// Creates an inbox and registers it with the RPC endpoint.
+    pub(crate) fn new(peers: &Arc<Peers>) -> Arc<Self> {
+        let inbox =
+            Arc::new(Self { peers: Arc::clone(peers), recipient: OnceLock::new(), early: Mutex::default() });
+        peers.rpc().serve(R::Message::KIND..=R::Message::KIND, Arc::clone(&inbox) as _);
+        inbox
+    }
+
+    /// Attaches the service. Call [`Self::deliver_early`] after this and after every later view.
+    pub(crate) fn attach(&self, recipient: &Arc<R>) {
+        self.recipient.get_or_init(|| Arc::downgrade(recipient));
+    }
+
+    /// Delivers the early messages whose sender is now a member. The rest stay unless their epoch has ended.
+    pub(crate) fn deliver_early(&self) {
+        let Some(recipient) = self.recipient.get().and_then(Weak::upgrade) else { return };
+        // Hold the lock throughout, so that newer messages cannot overtake early ones.
+        let mut early = self.early.lock();
+        for (node, message) in std::mem::take(&mut *early) {
+            if self.peers.is_member(node) {
+                self.deliver(&recipient, node, message);
+            } else if R::epoch(&message).0 >= self.peers.epoch() {
+                early.push((node, message));
+            }
+        }
+    }
+
+    fn on_message(&self, node: NodeId, message: R::Message) {
+        if let Some(recipient) = self.recipient.get()
+            && self.peers.is_member(node)
+            && self.early.lock().is_empty()
+        {
+            if let Some(recipient) = recipient.upgrade() {
+                self.deliver(&recipient, node, message);
+            }
+            return;
+        }
+        self.keep(node, message);
+        // A view that includes the sender may have arrived since the check above.
+        self.deliver_early();
+    }
+
+    fn deliver(&self, recipient: &R, node: NodeId, message: R::Message) {
+        if let Some(from) = self.peers.accept(node, R::epoch(&message).0) {
+            recipient.receive(from, message);
+        }
+    }
+
+    fn keep(&self, node: NodeId, message: R::Message) {
+        let mut early = self.early.lock();
+        if early.len() < EARLY_MESSAGES_MAX {
+            early.push((node, message));
+        } else {
+            tracing::warn!(%node, service = R::NAME, "too many early messages; dropping one");
+        }
+    }
+}
+
+impl<R: Recipient> Service for Inbox<R> {
+    fn request(&self, _peer: NodeId, _message: Incoming<'_>, responder: Responder) {
+        responder.malformed("expected a one-way message");
+    }
+
+    fn one_way(&self, peer: NodeId, message: Incoming<'_>) {
+        match message.decode() {
+            Ok(message) => self.on_message(peer, message),
+            Err(reason) => tracing::warn!(%peer, %reason, service = R::NAME, "cannot decode a message"),
+        }
+    }
+}
