@@ -29,11 +29,8 @@ impl ClusterLink {
         }
     }
 
-    /// Returns whether locks may be granted. A leaving member has given up its lease for good, but needs the
-    /// leave lock again if it has to repeat its handover.
-    pub(super) fn may_grant_locks(&self) -> bool {
-        let Some(cluster) = self.cluster.get() else { return false };
-        cluster.has_lease() || cluster.view().member(self.rpc.fabric().id()).is_some_and(|own| own.leaving)
+    pub(super) fn has_lease(&self) -> bool {
+        self.cluster.get().is_some_and(|cluster| cluster.has_lease())
     }
 
     pub(super) fn disconnect(&self, number: MemberNo, reason: &str) {

@@ -34,7 +34,7 @@ impl<B: MessageBody> Transport<Envelope<B>> for PeerTransport {
     }
 
     fn has_lease(&self) -> bool {
-        self.link.may_grant_locks()
+        self.link.has_lease()
     }
 
     fn wait_for_lease(&self, done: Box<dyn FnOnce() + Send>) {

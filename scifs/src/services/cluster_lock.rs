@@ -12,8 +12,7 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 use rustix::io::Errno;
 
 use super::incarnation::Services;
-use super::lock_id::LEAVE_LOCK_ID;
-use crate::sync::locks::{Kind, LockRequest, LockSpace, Locks, Range};
+use crate::sync::locks::{Kind, LEAVE_LOCK_ID, LockRequest, LockSpace, Locks, Range};
 
 /// The next owner ID for the leave lock. It is unique, so that a late grant for an abandoned attempt cannot
 /// release the lock of a later one.

@@ -1,6 +1,7 @@
 //! The IDs under which the lock service knows its tables. That of a file's own locks is the inode number.
 
 use crate::namespace::Inode;
+use crate::sync::locks::LEAVE_LOCK_ID;
 
 /// Marks the cluster-wide locks that the daemons take for themselves.
 const INTERNAL: u64 = 1 << 62;
@@ -8,8 +9,8 @@ const INTERNAL: u64 = 1 << 62;
 /// Marks the tables of claims.
 const CLAIMS: u64 = 1 << 61;
 
-/// No file has inode 0, so this is not a resize lock.
-pub(super) const LEAVE_LOCK_ID: u64 = INTERNAL;
+// The leave lock is internal. No file has inode 0, so it is not a resize lock.
+const _: () = assert!(LEAVE_LOCK_ID == INTERNAL);
 
 pub(crate) fn resize_lock_id(inode: Inode) -> u64 {
     inode | INTERNAL

@@ -11,6 +11,13 @@ use super::pending::Pending;
 use super::protocol::{Context, LockProtocol};
 use crate::sync::common::mutant;
 
+/// The ID of the lock that serializes the departure of nodes. No inode has it.
+///
+/// It alone is granted without a lease. A node gives up its lease for good when it asks to be removed, but
+/// needs the lock again if it has to repeat its handover. The lock protects no data, and the cluster refuses
+/// the handover of a node that it has expelled.
+pub const LEAVE_LOCK_ID: u64 = 1 << 62;
+
 /// Asks the driver to report the renewal of the lease, or else to fail the request after a timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AwaitLease;
@@ -44,7 +51,7 @@ impl LockProtocol {
         // An unlock needs no lease, but must not return before the grant that it has undone.
         let follows_grant =
             self.lease.withheld.iter().any(|other| other.inode == inode && other.owner == owner);
-        let needs_lease = request.kind.is_some() || follows_grant;
+        let needs_lease = (request.kind.is_some() || follows_grant) && inode != LEAVE_LOCK_ID;
         if needs_lease && self.lease.has_lapsed && !mutant!(self, GrantWithoutLease) {
             self.lease.withheld.push(Withheld { token, inode, owner, reply });
             cx.upcall(token, AwaitLease);

@@ -31,7 +31,7 @@ pub use driver::{LockRequest, Locks};
 pub use ids::{Kind, LocalOwner, LockSpace, Owner, Range, Token, WaiterId};
 pub use input::{Conflict, Input, LockError, Request};
 pub use inspect::LocalLock;
-pub use lease::AwaitLease;
+pub use lease::{AwaitLease, LEAVE_LOCK_ID};
 pub use message::{
     Acquire, Body, DeadlockCheck, Edge, HeldEntry, HeldReport, Message, OpResult, TableOp, TableSnapshot,
     WaitReason, WaiterEntry,

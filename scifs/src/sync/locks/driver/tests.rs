@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::sync::common::testing::{Network, Slot, completion, view};
+use crate::sync::locks::LEAVE_LOCK_ID;
 
 type Cluster = Network<Locks, Message>;
 
@@ -154,6 +155,22 @@ fn queued_waiter_is_granted_its_lock_only_under_a_lease() {
             assert_eq!(*waiting.lock(), Some(expected));
         }
     }
+}
+
+#[test]
+fn a_node_without_a_lease_gets_the_leave_lock_again_but_no_other() {
+    let cluster = Cluster::start(2);
+    cluster.set_lease(false);
+    for attempt in 1..=2 {
+        let (leave_lock, done) = completion();
+        cluster.nodes[0].set(LEAVE_LOCK_ID, flock(attempt, Some(Kind::Write), true), attempt, done);
+        cluster.deliver();
+        assert_eq!(*leave_lock.lock(), Some(Ok(())));
+        cluster.nodes[0].release_owner(LEAVE_LOCK_ID, LockSpace::Flock, attempt, || ());
+    }
+    let file_lock = cluster.set(0, 3, flock(3, Some(Kind::Write), true));
+    cluster.deliver();
+    assert_eq!(*file_lock.lock(), None);
 }
 
 #[test]
