@@ -30,7 +30,9 @@ pub(crate) enum ClusterError {
     Worker(#[from] WorkerError),
     #[error("cannot locate the scifs binary: {0}; specify it with --scifs")]
     Locate(std::io::Error),
-    #[error("cannot run {path}: {source}; build it with `cargo build --release -p scifs`, or pass --scifs")]
+    #[error(
+        "cannot run {path}: {source}; build it with `cargo build --release -p scifs-cli`, or pass --scifs"
+    )]
     Scifs { path: PathBuf, source: std::io::Error },
     #[error("the cluster worker reported too few mounts")]
     Mounts,

@@ -16,7 +16,7 @@ fn scifs() -> &'static Path {
         let scifs = Path::new(BENCH).with_file_name("scifs");
         if std::env::var_os("SCIFS_PREBUILT").is_none() {
             let mut build = Command::new(env!("CARGO"));
-            build.args(["build", "--quiet", "-pscifs", "-pscifs-c", "-pscifs-preload"]);
+            build.args(["build", "--quiet", "-pscifs-cli", "-pscifs-c", "-pscifs-preload"]);
             build.args(scifs.ends_with("release/scifs").then_some("--release"));
             assert!(build.status().unwrap().success(), "cannot build scifs");
         }

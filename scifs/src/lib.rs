@@ -1,8 +1,8 @@
-//! The SciFS daemon and the `scifs` command. `ARCHITECTURE.md` describes how the parts fit together.
+//! The SciFS daemon and its engines. `ARCHITECTURE.md` describes how the parts fit together.
 //!
 //! Each module depends only on those listed after it:
 //!
-//! - [`cli`], [`options`]: the command line and mount options.
+//! - [`options`]: mount options and the configuration file.
 //! - [`daemon`]: assembles the modules below into a running node.
 //! - [`checkpoint`]: consistent cuts of the file system, and their images on disk.
 //! - [`fuse`]: serves file system requests from the kernel.
@@ -16,7 +16,6 @@
 //! - [`peers`]: member numbers and views, and the ordered links to the other members.
 
 pub mod checkpoint;
-pub mod cli;
 pub mod coherence;
 pub mod daemon;
 pub mod exit;

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
 /// The running executable. This path remains valid after the file is deleted or replaced.
-pub(crate) const SELF_EXE: &str = "/proc/self/exe";
+pub const SELF_EXE: &str = "/proc/self/exe";
 
 const STANDARD_DIRS: [&str; 6] =
     ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
@@ -25,14 +25,14 @@ pub fn find(name: &str) -> PathBuf {
 }
 
 /// Finds an executable in the standard directories.
-pub(crate) fn find_standard(name: &str) -> Option<PathBuf> {
+pub fn find_standard(name: &str) -> Option<PathBuf> {
     STANDARD_DIRS.iter().map(|dir| Path::new(dir).join(name)).find(|program| is_executable(program))
 }
 
 /// Spawns this executable as a process that outlives the daemon.
 ///
 /// Returns a `SOCK_SEQPACKET` socket connected to the child's standard input, and the child.
-pub(crate) fn start_companion(arguments: &[OsString]) -> io::Result<(OwnedFd, Child)> {
+pub fn start_companion(arguments: &[OsString]) -> io::Result<(OwnedFd, Child)> {
     let (parent_end, child_end) =
         socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     // The child's process name becomes `exe`, so `pkill -9 scifs` does not match it.

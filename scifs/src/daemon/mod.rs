@@ -8,7 +8,7 @@ mod departure;
 mod donor;
 mod drain;
 mod expulsions;
-pub(crate) mod fence;
+pub mod fence;
 mod hooks;
 mod hot;
 pub mod http;

@@ -19,7 +19,7 @@ pub enum ClusterError {
     Io { operation: String, source: io::Error },
     #[error("`{command}` failed: {detail}")]
     Command { command: String, detail: String },
-    #[error("{0} not found next to this executable; run: cargo build -p scifs -p scifs-tests --bins")]
+    #[error("{0} not found next to this executable; run: cargo build -p scifs-cli -p scifs-tests --bins")]
     NoBinary(&'static str),
 }
 

@@ -222,7 +222,7 @@ fn guest_java(scale: Scale) -> Result<Tally, Error> {
     let options = ["--env=JAVA_HOME", "--env=XDG_CACHE_HOME", "--cpus=2", "--memory=2048"];
     let mut guest = in_guest(scale, &options);
     java::export_agent(&mut guest).arg("tests/guest/java.sh").arg(mounts::scifs_program());
-    count(guest.arg(java::compile("scifs/tests/cli/Job.java")?))
+    count(guest.arg(java::compile("scifs/cli/tests/cli/Job.java")?))
 }
 
 /// Returns the path of the executable that contains a library's unit tests.

@@ -14,7 +14,7 @@ pub use client::{ExitWatch, pid_of, request};
 pub use cut::RemoteSource;
 pub use restore::restore;
 pub use server::{Handler, Server};
-pub(crate) use server::{ensure_private_dir, is_private_dir};
+pub use server::{ensure_private_dir, is_private_dir};
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

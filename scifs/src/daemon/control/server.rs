@@ -116,7 +116,7 @@ impl Drop for Server {
 
 /// Creates a directory with mode 0700, or verifies that only the current user can write to it. Under a shared
 /// parent such as `/tmp`, another user could have created it to intercept requests.
-pub(crate) fn ensure_private_dir(dir: &Path) -> Result<(), ControlError> {
+pub fn ensure_private_dir(dir: &Path) -> Result<(), ControlError> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -126,7 +126,7 @@ pub(crate) fn ensure_private_dir(dir: &Path) -> Result<(), ControlError> {
 }
 
 /// Returns whether `dir` is a directory, not a symlink, that only the current user can write to.
-pub(crate) fn is_private_dir(dir: &Path) -> bool {
+pub fn is_private_dir(dir: &Path) -> bool {
     dir.symlink_metadata().is_ok_and(|metadata| {
         let owned = metadata.uid() == rustix::process::getuid().as_raw();
         metadata.is_dir() && owned && metadata.mode() & 0o022 == 0

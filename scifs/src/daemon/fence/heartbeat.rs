@@ -9,7 +9,7 @@ use scios::Nanos;
 pub(super) const INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// Sends deadlines until the guard exits or `lease_until` returns `None`.
-pub(crate) fn send_deadlines(
+pub fn send_deadlines(
     guard: BorrowedFd<'_>,
     failure_timeout: Duration,
     lease_until: impl Fn() -> Option<Nanos>,

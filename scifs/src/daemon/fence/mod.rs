@@ -11,6 +11,7 @@ mod heartbeat;
 mod mappers;
 mod suspension;
 
+use std::fmt;
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
@@ -18,14 +19,14 @@ use rustix::process::Pid;
 use scifs_client::packets;
 use scios::Nanos;
 
-pub(crate) use self::heartbeat::send_deadlines;
+pub use self::heartbeat::send_deadlines;
 use self::mappers::Mappers;
 
 /// How often the guard looks for new processes and threads while it is fencing.
 const SCAN_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The guard's side: receives deadlines and fences once the latest has passed. Dropping it lifts the fence.
-pub(crate) struct Fence {
+pub struct Fence {
     daemon: Pid,
     /// The minor device number of the mount.
     minor: u32,
@@ -34,12 +35,12 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
-    pub(crate) fn new(daemon: Pid, minor: u32) -> Self {
+    pub fn new(daemon: Pid, minor: u32) -> Self {
         Self { daemon, minor, deadline: Nanos::MAX, mappers: None }
     }
 
     /// Enforces the latest deadline on `socket`, and returns the time until the next call is due.
-    pub(crate) fn poll(&mut self, socket: BorrowedFd<'_>) -> Duration {
+    pub fn poll(&mut self, socket: BorrowedFd<'_>) -> Duration {
         // Read the clock first, so that a delay in the guard is not blamed on the daemon.
         let now = Nanos::monotonic();
         let mut bytes = [0; 8];
@@ -52,6 +53,12 @@ impl Fence {
         }
         self.mappers.get_or_insert_with(|| Mappers::new(self.daemon, self.minor)).suspend();
         SCAN_INTERVAL
+    }
+}
+
+impl fmt::Debug for Fence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Fence").field("deadline", &self.deadline).finish_non_exhaustive()
     }
 }
 

@@ -1,0 +1,162 @@
+//! `scifs check`: lists the files that have unavailable pages.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::report::{self, count};
+use super::{CliError, CommandError, print};
+use scifs::daemon::{DamageReport, MemberScrub};
+use scifs::exit::Exit;
+use scifs::namespace::{Inode, pages};
+
+/// List the files that cannot be read completely because pages are unavailable
+///
+/// Checks the whole file system. Nodes with spill= read their spill files, and repair damaged pages from
+/// intact copies. Exits with status 32 if a file is damaged or a member did not answer.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// A SciFS mountpoint, or any path below it
+    mountpoint: PathBuf,
+    /// Print JSON, including every byte range
+    #[arg(long)]
+    json: bool,
+}
+
+/// The number of byte ranges per file in the text output.
+const RANGES_SHOWN_MAX: usize = 8;
+
+const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error(
+        "some data is unavailable; if a node is paused or disconnected, let it rejoin without restarting it; \
+         otherwise restore the listed files from a copy or delete them"
+    )]
+    Damaged,
+    #[error("the check is incomplete: no answer from {0}; see scifs status, and retry when it has settled")]
+    Incomplete(String),
+}
+
+impl CommandError for CheckError {
+    fn exit(&self) -> Exit {
+        Exit::Failed
+    }
+}
+
+#[derive(Debug, Default, Serialize)]
+struct DamagedFile {
+    /// One of the file's names, or `None` if this user cannot list any.
+    path: Option<String>,
+    inode: Inode,
+    unavailable_pages: u64,
+    ranges: Vec<ByteRange>,
+}
+
+#[derive(Debug, Serialize)]
+struct ByteRange {
+    offset: u64,
+    length: u64,
+}
+
+fn request_report(path: &Path) -> Result<(PathBuf, DamageReport), CliError> {
+    report::request(path, "check")
+}
+
+/// Returns the number of a file's pages that are known to be unavailable.
+pub(crate) fn unavailable_pages(path: &Path) -> u64 {
+    let (Ok(file), Ok((_, report))) = (path.metadata(), request_report(path)) else { return 0 };
+    let ranges = report.ranges.iter().filter(|(inode, ..)| *inode == file.ino());
+    ranges.map(|(_, offset, end)| pages(end - offset)).sum()
+}
+
+/// Has all members scrub their spill files, and waits for them. Gives up as soon as some do not answer,
+/// because the repairs of the others would wait for those, and returns their names.
+fn scrub(path: &Path) -> Result<Vec<String>, CliError> {
+    let request = |name| report::request::<Vec<MemberScrub>>(path, name).map(|(_, members)| members);
+    let mut members = request("scrub")?;
+    let ticket = |member: &MemberScrub| Some((member.id.clone(), member.progress?.requested));
+    let tickets: BTreeMap<String, u64> = members.iter().filter_map(ticket).collect();
+    loop {
+        let mut silent = Vec::new();
+        let mut is_running = false;
+        for member in members {
+            let ticket = tickets.get(&member.id).copied().unwrap_or(0);
+            // A member that has rejoined counts from zero, and has forgotten the request.
+            match member.progress.filter(|progress| progress.requested >= ticket) {
+                Some(progress) => is_running |= progress.completed < ticket,
+                None => silent.push(member.name),
+            }
+        }
+        if !is_running || !silent.is_empty() {
+            return Ok(silent);
+        }
+        std::thread::sleep(SCRUB_POLL_INTERVAL);
+        members = request("scrub-progress")?;
+    }
+}
+
+pub(crate) fn run(args: &Args) -> Result<(), CliError> {
+    let unscrubbed = scrub(&args.mountpoint)?;
+    let (root, mut report) = request_report(&args.mountpoint)?;
+    report.silent.extend(unscrubbed);
+    report.silent.sort_unstable();
+    report.silent.dedup();
+    let mountpoint = root.to_string_lossy();
+    let paths = report::find_paths(&root, report.ranges.iter().map(|(inode, ..)| *inode).collect());
+    let mut files = BTreeMap::new();
+    for &(inode, offset, end) in &report.ranges {
+        let file = files.entry(inode).or_insert_with(|| {
+            let path = paths.get(&inode).map(|path| path.to_string_lossy().into_owned());
+            DamagedFile { path, inode, ..DamagedFile::default() }
+        });
+        file.unavailable_pages += pages(end - offset);
+        file.ranges.push(ByteRange { offset, length: end - offset });
+    }
+    let mut files: Vec<_> = files.into_values().collect();
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+
+    if args.json {
+        let output = json!({
+            "mountpoint": mountpoint,
+            "unavailable_pages": report.unavailable_pages,
+            "damaged_files": files,
+            "truncated": report.truncated,
+            "silent": report.silent,
+        });
+        print(&format!("{output:#}"));
+    } else {
+        let lines: Vec<_> = files.iter().map(describe).chain([summary(&report, files.len())]).collect();
+        print(&lines.join("\n"));
+    }
+    if !report.silent.is_empty() {
+        return Err(CheckError::Incomplete(report.silent.join(", ")).into());
+    }
+    if files.is_empty() { Ok(()) } else { Err(CheckError::Damaged.into()) }
+}
+
+fn describe(file: &DamagedFile) -> String {
+    let name = report::file_name(file.path.as_deref(), file.inode);
+    let shown = file.ranges.iter().take(RANGES_SHOWN_MAX);
+    let mut ranges: Vec<_> =
+        shown.map(|ByteRange { offset, length }| format!("{offset}-{}", offset + length - 1)).collect();
+    if file.ranges.len() > RANGES_SHOWN_MAX {
+        ranges.push(format!("and {} more (see --json)", file.ranges.len() - RANGES_SHOWN_MAX));
+    }
+    format!("{name}: {}, bytes {}", count(file.unavailable_pages, "unavailable page"), ranges.join(", "))
+}
+
+fn summary(report: &DamageReport, files: usize) -> String {
+    let files = count(files as u64, "damaged file");
+    let note = match (report.silent.is_empty(), report.truncated) {
+        (false, _) => " (incomplete)",
+        (_, true) => " (the list is truncated; check again after repairing these files)",
+        _ => "",
+    };
+    format!("{files}, {}{note}", count(report.unavailable_pages, "unavailable page"))
+}

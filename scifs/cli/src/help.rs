@@ -1,0 +1,152 @@
+//! Text shared by `--help` and the manual page.
+
+pub(crate) const ABOUT: &str = "Mount a cluster's memory as a coherent shared file system";
+
+pub(crate) const LONG_ABOUT: &str = "\
+Mounts a cluster's memory on MOUNTPOINT. Each file is a coherent shared memory segment that processes on \
+any node can open and mmap. Loads, stores, read and write behave as they do on a single machine.
+
+Without a subcommand, scifs mounts the file system, returns once it is ready, and keeps running in the \
+background until it is unmounted. SOURCE is a cluster member to join (HOST or HOST:PORT). If SOURCE is \
+omitted, `scifs` or `none` and there is no join= option, a new cluster is created. scifs can also be run \
+through mount(8): mount -t fuse scifs /dsm";
+
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  Check whether this machine has what SciFS needs:
+    scifs doctor
+
+  Mount a single-node cluster, with no configuration:
+    scifs /dsm                             or: mount -t fuse scifs /dsm
+    scifs status /dsm
+    umount /dsm
+
+  Try three nodes on this machine:
+    scifs dev up --nodes 3 /tmp/dsm        mounted at /tmp/dsm/n1, n2 and n3
+    echo hello > /tmp/dsm/n1/greeting; cat /tmp/dsm/n3/greeting
+    scifs stat /tmp/dsm/n2/greeting
+    scifs dev down /tmp/dsm
+
+  Connect several machines (copy the secret to each of them):
+    head -c 32 /dev/urandom > /etc/scifs.secret; chmod 600 /etc/scifs.secret
+    n1#  scifs /dsm -o listen=10.0.0.1:7000,memory=8G,secret=/etc/scifs.secret
+    n2#  scifs 10.0.0.1:7000 /dsm -o listen=10.0.0.2:7000,memory=8G,secret=/etc/scifs.secret
+
+  Create a segment that has the same address on every node:
+    scifs create /dsm/data --size 1T
+    scifs stat /dsm/data
+
+  Keep the files across restarts, or save them once:
+    scifs /dsm -o state=/var/lib/scifs     later: scifs shutdown /dsm
+    scifs checkpoint /dsm dsm.img          later: scifs restore dsm.img /dsm
+
+  Run a program on the fast path (--verbose shows which path each mapping uses):
+    scifs exec -- python3 job.py /dsm/data
+
+  Watch the nodes, their traffic and who holds which lock:
+    scifs top /dsm                         or, in a browser: scifs dashboard /dsm
+
+  Find the pages that a slow program moves between nodes most often:
+    scifs hot /dsm
+
+  Run the threads of a Java program on several JVMs:
+    scifs java --nodes 3 -jar app.jar      on a temporary cluster on this machine
+    mpirun -n 8 scifs java --mount /dsm -jar app.jar";
+
+macro_rules! node_options {
+    () => {
+        "\
+Node options (-o):
+  name=NAME             node name (default: the host name plus four hex digits)
+  listen=HOST:PORT      listen address (default: port 7000 on the address that routes to the
+                        join= members, or on 127.0.0.1)
+  join=HOST:PORT        member to join; may be repeated. All nodes can share one list: they
+                        create the cluster once all of them have answered that they are in none
+  found_without=HOST:PORT
+                        create the cluster without an answer from this dead machine; may be
+                        repeated. If it is only unreachable, there may be two clusters
+  fabric=tcp|verbs      transport (default: tcp); verbs needs rdma-core and an RDMA NIC or
+                        soft-RoCE; verbs-send is verbs without one-sided RDMA
+  memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)
+  spill=DIR             move cold pages to a temporary file in DIR when the cluster's memory is
+                        full, up to ten times memory= (default: off)
+  secret=FILE           file holding the cluster's shared secret, with mode 600 (default: a
+                        per-user secret, generated on first use; scifs status shows its path)
+  config=FILE           TOML file that uses these option names as keys
+  spin_us=N             time to busy-poll for messages before sleeping (default: 200, or 0
+                        on a single CPU)
+  failure_timeout_ms=N  time until an unresponsive member is declared dead; must be the same
+                        on all nodes (default: 10000)
+  voters=3|5            maximum number of voting members (default: 3)
+  state=DIR             save the files in DIR periodically and when the cluster stops, and
+                        restore them when this node creates a cluster
+  checkpoint_s=N        seconds between the checkpoints in state=, or 0 for none (default: 300)
+  metrics=HOST:PORT     serve Prometheus metrics, without authentication (default: off)"
+    };
+}
+
+pub(crate) const NODE_OPTIONS: &str = node_options!();
+
+pub(crate) const MOUNT_OPTIONS: &str = concat!(
+    node_options!(),
+    "
+
+Mount options (-o):
+  consistency=MODEL     strict (default) or lazy: the consistency model of files created through
+                        this mount, unless their directory sets user.scifs.consistency
+  replicas=N            keep the data of files created through this mount on N nodes, from 1
+                        (default) to 8, unless their directory sets user.scifs.replicas
+  replicate_ms=N        interval at which changes that were not synced are copied to the replicas
+                        (default: 1000)
+  allow_other           allow access by other users, subject to file permissions
+  fast_path_users=LIST  users besides root and the mount's owner that may use the fast path, as
+                        NAME:NAME:... or all; they are trusted not to stall the node
+  allow_suid, allow_dev honour set-ID bits and device files (default: nosuid,nodev); suid and dev
+                        have no effect, because mount(8) always passes them
+  ro, nosuid, nodev, noexec, noatime, fsname=NAME, auto_unmount
+                        as in mount(8) and fuse(8)
+  defaults, _netdev, nofail, user, x-...
+                        accepted for use in fstab
+"
+);
+
+/// Formats [`scifs::exit::Exit::TABLE`] as a help section.
+pub(crate) fn exit_codes() -> String {
+    let rows =
+        scifs::exit::Exit::TABLE.iter().map(|(exit, meaning)| format!("  {:>2}  {meaning}\n", exit.code()));
+    format!("Exit codes:\n{}", rows.collect::<String>())
+}
+
+/// Returns the text that follows the generated part of `scifs --help`.
+pub(crate) fn after() -> String {
+    format!("{MOUNT_OPTIONS}\n{EXAMPLES}\n\n{}", exit_codes().trim_end())
+}
+
+pub(crate) const FSTAB: &str = "\
+All nodes can use the same entry. Here, n1 creates the cluster if no other node is running:
+  scifs  /dsm  fuse.scifs  join=n1,join=n2,join=n3,secret=/etc/scifs/secret,allow_other,_netdev,nofail  0 0";
+
+pub(crate) const ATTRIBUTES: &str = "\
+user.scifs.address      the file's cluster-wide virtual address
+user.scifs.consistency  the consistency model, strict or lazy; on a directory, that of new entries
+user.scifs.home         the nodes holding the coherence directory for its pages (read-only)
+user.scifs.replicas     the number of nodes that keep its data; on a directory, that of new entries
+user.scifs.stats        cluster-wide page counts, by state and by node (read-only)
+The address can be set while the file is empty, and the model while it is not open or mapped.";
+
+pub(crate) const ENVIRONMENT: &str = "\
+SCIFS_LOG          log level (error, warn, info, debug, trace) or filter (warn,scios::verbs=debug)
+SCIFS_RUNTIME_DIR  overrides the directory for control sockets and logs
+SCIFS_MOUNT        the mount that libscifs uses for calls not tied to a mapped file
+SCIFS_PRELOAD      overrides the path of the library that scifs exec preloads
+SCIFS_NBD_PLUGIN   overrides the path of the nbdkit plugin that scifs nbd loads (libscifs_nbd.so)
+SCIFS_JVM_JAR      overrides the path of the agent that scifs java loads (scifs-jvm.jar)
+SCIFS_JVM_LIBRARY  overrides the path of the agent's native library (libscifs_jvm.so)
+JAVA_HOME          the JDK that scifs java uses (default: that of java in PATH)
+NOTIFY_SOCKET      the socket for systemd readiness and shutdown notifications";
+
+pub(crate) const FILES: &str = "\
+/var/lib/scifs/secret the default secret (in ~/.local/state/scifs for non-root users)
+/run/scifs/NAME.sock  a node's control socket (in $XDG_RUNTIME_DIR/scifs for non-root users)
+/run/scifs/NAME.log   a background node's log, if syslog and the journal are unavailable
+~/.cache/scifs/jvm    the instrumented class libraries of scifs java (or in $XDG_CACHE_HOME)";

@@ -1,0 +1,218 @@
+//! `scifs hot`: lists the most contended pages and suggests remedies.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use serde::Serialize;
+use serde_json::json;
+
+use super::report::{self, count};
+use super::{CliError, CommandError, print};
+use scifs::daemon::{ByteRanges, HotReport, HotRow, Sharing};
+use scifs::exit::Exit;
+
+/// List the most contended pages of the cluster, with the bytes that each node writes
+///
+/// Shows the pages that moved repeatedly between nodes in the last minute, so it also works just after a
+/// program has exited. Sharing is true if several nodes change the same bytes, and false if they change
+/// different bytes of one page. Loads are not observed. Omits files that you cannot read. Exits with
+/// status 32 if a member did not answer.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// A SciFS mountpoint, or any path below it
+    mountpoint: PathBuf,
+    /// Show at most this many rows
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
+    limit: u16,
+    /// Clear the counters on all nodes, then measure for this long (1 to 60)
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=60))]
+    duration: Option<u64>,
+    /// Print JSON, including each node's counts
+    #[arg(long)]
+    json: bool,
+}
+
+/// The number of nodes per row, and of byte ranges per node, in the text output.
+const NODES_SHOWN_MAX: usize = 8;
+const RANGES_SHOWN_MAX: usize = 4;
+
+#[derive(Debug, thiserror::Error)]
+#[error("the report is incomplete: no answer from {0}; see scifs status, and retry when it has settled")]
+struct Incomplete(String);
+
+impl CommandError for Incomplete {
+    fn exit(&self) -> Exit {
+        Exit::Failed
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    /// One of the file's names, or `None` if it was deleted.
+    path: Option<String>,
+    #[serde(flatten)]
+    hot: HotRow,
+    advice: &'static str,
+}
+
+pub(crate) fn run(args: &Args) -> Result<(), CliError> {
+    let mut silent = Vec::new();
+    if let Some(seconds) = args.duration {
+        silent = report::request::<HotReport>(&args.mountpoint, "hot-reset")?.1.silent;
+        std::thread::sleep(Duration::from_secs(seconds));
+    }
+    let (root, report) = report::request::<HotReport>(&args.mountpoint, "hot")?;
+    silent.extend(report.silent);
+    silent.sort_unstable();
+    silent.dedup();
+    let total = report.rows.len();
+    let mut rows = readable_rows(&root, report.rows);
+    let (hidden, omitted) = (total - rows.len(), rows.len().saturating_sub(args.limit.into()));
+    rows.truncate(args.limit.into());
+
+    if args.json {
+        let output = json!({
+            "mountpoint": root.to_string_lossy(),
+            "rows": rows,
+            "rows_over_limit": omitted,
+            "rows_hidden": hidden,
+            "silent": silent,
+        });
+        print(&format!("{output:#}"));
+    } else {
+        let notes = [
+            (total == 0).then(|| "no contended pages".into()),
+            (omitted > 0).then(|| format!("{} not shown; raise --limit", count(omitted as u64, "more row"))),
+            (hidden > 0)
+                .then(|| format!("{} hidden: deleted or unreadable files", count(hidden as u64, "row"))),
+        ];
+        print(&table(&rows).into_iter().chain(notes.into_iter().flatten()).collect::<Vec<_>>().join("\n"));
+    }
+    if silent.is_empty() { Ok(()) } else { Err(Incomplete(silent.join(", ")).into()) }
+}
+
+/// Keeps the rows of the files that this process may read. Without a path, that takes a capability.
+fn readable_rows(root: &Path, rows: Vec<HotRow>) -> Vec<Row> {
+    let is_privileged = report::is_privileged();
+    let mut paths = report::find_paths(root, rows.iter().map(|row| row.inode).collect());
+    paths.retain(|_, path| accessat(CWD, &*path, Access::READ_OK, AtFlags::EACCESS).is_ok());
+    let readable = |hot: HotRow| {
+        let path = paths.get(&hot.inode).map(|path| path.to_string_lossy().into_owned());
+        (path.is_some() || is_privileged).then(|| Row { path, advice: advice(&hot), hot })
+    };
+    rows.into_iter().filter_map(readable).collect()
+}
+
+fn advice(row: &HotRow) -> &'static str {
+    match (row.sharing, row.lazy, row.diffs > 0) {
+        (Sharing::False, false, _) => {
+            "Nodes write different bytes of one page. Pad each node's data to a multiple of 4096 bytes, or \
+             use consistency=lazy. If they also read each other's bytes, exchange data less often."
+        }
+        (Sharing::False, true, true) => {
+            "Nodes write different bytes of one lazy page, so every release sends a diff. Synchronize less \
+             often, or pad each node's data to a multiple of 4096 bytes."
+        }
+        (Sharing::False, true, false) => {
+            "The file is lazy, but this page moves whole, as it does if it holds a lock or is written with \
+             write(2). Keep locks on pages of their own, and store through a mapping."
+        }
+        (Sharing::True, _, false) => {
+            "Nodes write the same bytes. Batch the updates, or accumulate them on a page per node and \
+             combine the results at the end. Move unrelated data to another page."
+        }
+        (Sharing::True, _, true) => {
+            "Nodes write the same bytes of a lazy page. Batch the updates, or accumulate them per node. A \
+             lock or barrier must order them: atomic instructions on lazy pages are not atomic across nodes."
+        }
+        (Sharing::OneWriter, _, false) => {
+            "One node writes and the others fetch the page again. Write in batches, wait on a futex or \
+             barrier instead of polling, and move read-only data to another page. Readers should open the \
+             file read-only or use scifs exec."
+        }
+        (Sharing::OneWriter, _, true) => {
+            "One node writes a lazy page of which others have copies, so every release sends a diff. Write \
+             in batches, and move data that the others read to another page."
+        }
+        (Sharing::Unknown, ..) => {
+            "The samples show too few changes. If the program does not use these pages, readahead moves \
+             them: give each node its own range to sweep. If they hold a lock, take it less often. If they \
+             are only read, open the file read-only or use scifs exec."
+        }
+    }
+}
+
+fn label(sharing: Sharing) -> &'static str {
+    match sharing {
+        Sharing::False => "false",
+        Sharing::True => "true",
+        Sharing::OneWriter => "one-writer",
+        Sharing::Unknown => "unknown",
+    }
+}
+
+/// Formats the rows, followed by each distinct piece of advice.
+fn table(rows: &[Row]) -> Vec<String> {
+    let line = |[number, transfers, diffs, rate, idle, sharing, offset, pages, file]: [&str; 9]| {
+        format!("{number:>3} {transfers:>10} {diffs:>8} {rate:>8} {idle:>4}  ")
+            + &format!("{sharing:<10} {offset:>12} {pages:>5}  {file}")
+    };
+    let header = line(["#", "TRANSFERS", "DIFFS", "PER SEC", "IDLE", "SHARING", "OFFSET", "PAGES", "FILE"]);
+    let mut lines = Vec::from_iter((!rows.is_empty()).then_some(header));
+    let mut all_advice = Vec::<(&str, Vec<String>)>::new();
+    for (number, Row { path, hot, advice }) in (1u32..).zip(rows) {
+        lines.push(line([
+            &number.to_string(),
+            &hot.transfers.to_string(),
+            &hot.diffs.to_string(),
+            &format!("{:.0}", hot.per_second),
+            &format!("{}s", hot.idle_seconds),
+            label(hot.sharing),
+            &hot.offset.to_string(),
+            &hot.pages.to_string(),
+            &report::file_name(path.as_deref(), hot.inode),
+        ]));
+        lines.extend(details(hot).iter().map(|detail| format!("      {detail}")));
+        match all_advice.iter_mut().find(|(text, _)| text == advice) {
+            Some((_, numbers)) => numbers.push(format!("#{number}")),
+            None => all_advice.push((advice, vec![format!("#{number}")])),
+        }
+    }
+    for (advice, numbers) in all_advice {
+        // One sentence per line.
+        lines.push(format!("\nAdvice for {}:\n  {}", numbers.join(", "), advice.replace(". ", ".\n  ")));
+    }
+    lines
+}
+
+/// Describes the bytes that each node writes, starting with the writers.
+fn details(row: &HotRow) -> Vec<String> {
+    let (writers, others): (Vec<_>, Vec<_>) =
+        row.nodes.iter().partition(|(_, node)| !node.writes.ranges.is_empty());
+    let writers = writers.iter().map(|(name, node)| format!("{name} writes bytes {}", ranges(&node.writes)));
+    let others = others
+        .iter()
+        .map(|(name, node)| format!("{name} fetched {}, no writes seen", count(node.received, "page")));
+    let mut lines = abbreviate(writers.chain(others).collect(), NODES_SHOWN_MAX);
+    if !row.overlap.ranges.is_empty() {
+        lines.push(format!("several nodes write bytes {}", ranges(&row.overlap)));
+    }
+    lines
+}
+
+fn ranges(bytes: &ByteRanges) -> String {
+    let all = bytes.ranges.iter().map(|range| match range.length {
+        1 => range.offset.to_string(),
+        length => format!("{}-{}", range.offset, range.offset + length - 1),
+    });
+    abbreviate(all.collect(), RANGES_SHOWN_MAX).join(", ")
+}
+
+fn abbreviate(mut items: Vec<String>, max: usize) -> Vec<String> {
+    if items.len() > max {
+        items.truncate(max);
+        items.push("and more (see --json)".into());
+    }
+    items
+}

@@ -1,0 +1,229 @@
+//! The `scifs` command, with one module per subcommand. Without a subcommand, `scifs` mounts.
+//!
+//! Every failure is reported as one line on stderr and an [`Exit`] code.
+
+mod check;
+mod checkpoint;
+mod completions;
+mod create;
+mod dev;
+mod doctor;
+mod drain;
+mod error;
+mod exec;
+mod heap;
+mod help;
+mod hot;
+mod installed;
+mod java;
+mod leave;
+mod manual;
+mod mount;
+mod nbd;
+mod node;
+mod process;
+mod query;
+mod recover;
+mod report;
+mod resize;
+mod secret;
+mod show;
+mod shutdown;
+mod stat;
+mod supervisor;
+mod umount;
+mod watch;
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+
+use error::{CliError, CommandError};
+use scifs::exit::Exit;
+use scifs::vm::crash_guard;
+
+#[derive(Debug, Parser)]
+#[command(
+    name = "scifs",
+    version,
+    about = help::ABOUT,
+    long_about = help::LONG_ABOUT,
+    override_usage = "scifs [SOURCE] MOUNTPOINT [-o OPTIONS] [-f] [-d]\n       scifs COMMAND ...",
+    args_conflicts_with_subcommands = true,
+    arg_required_else_help = true,
+    disable_help_subcommand = true
+)]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    mount: mount::Args,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    Umount(umount::Args),
+    Status(query::StatusArgs),
+    Stat(stat::Args),
+    Check(check::Args),
+    Hot(hot::Args),
+    Top(watch::top::Args),
+    Dashboard(watch::dashboard::Args),
+    Create(create::Args),
+    Exec(exec::Args),
+    Java(java::Args),
+    Nbd(nbd::Args),
+    /// Inspect a shared heap
+    #[command(subcommand)]
+    Heap(heap::Command),
+    Ping(query::PingArgs),
+    Leave(leave::Args),
+    Drain(drain::Args),
+    Resize(resize::Args),
+    Shutdown(shutdown::Args),
+    Checkpoint(checkpoint::CheckpointArgs),
+    Restore(checkpoint::RestoreArgs),
+    Recover(recover::Args),
+    Node(node::Args),
+    /// Manage a development cluster on this machine
+    #[command(subcommand)]
+    Dev(dev::Command),
+    Doctor(doctor::Args),
+    Completions(completions::Args),
+    Manual(manual::Args),
+    #[command(hide = true)]
+    Guard(mount::GuardArgs),
+    /// Run the crash guard, which makes fast-path mappings raise SIGBUS after the daemon exits
+    #[command(name = "keeper", hide = true)]
+    CrashGuard,
+    /// Run the coordinator of a Java job for the parent process
+    #[command(hide = true)]
+    JavaCoordinator,
+}
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// `mi_option_purge_delay`, for which the bindings have no name.
+const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+
+fn main() -> ExitCode {
+    // Buffers for diffs and messages are freed and allocated in bursts. With the default of 10 ms, the
+    // allocator would return them to the kernel in between and fault them in again.
+    // SAFETY: no other thread exists yet.
+    #[allow(unsafe_code)]
+    unsafe {
+        libmimalloc_sys::mi_option_set(PURGE_DELAY, 500);
+    }
+    run().into()
+}
+
+/// Builds the complete clap command.
+fn command() -> clap::Command {
+    Cli::command()
+        .after_long_help(help::after())
+        .after_help("See scifs --help for mount options and examples, or scifs COMMAND --help.")
+}
+
+/// Parses the process arguments and runs the selected command.
+fn run() -> Exit {
+    let arguments = java::separate_arguments(std::env::args_os().collect());
+    let parsed =
+        command().try_get_matches_from(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
+    let cli = match parsed {
+        Ok(cli) => cli,
+        Err(error) => {
+            let exit = if error.use_stderr() { Exit::Usage } else { Exit::Success };
+            // A failure to print cannot be reported anywhere.
+            let _ = error.print();
+            return exit;
+        }
+    };
+    let result = match cli.command {
+        None => mount::run(cli.mount),
+        Some(Command::Umount(args)) => umount::run(&args),
+        Some(Command::Status(args)) => query::status(&args),
+        Some(Command::Stat(args)) => stat::run(&args),
+        Some(Command::Check(args)) => check::run(&args),
+        Some(Command::Hot(args)) => hot::run(&args),
+        Some(Command::Top(args)) => watch::top::run(&args),
+        Some(Command::Dashboard(args)) => watch::dashboard::run(&args),
+        Some(Command::Create(args)) => create::run(&args),
+        Some(Command::Exec(args)) => exec::run(&args),
+        Some(Command::Java(args)) => java::run(&args),
+        Some(Command::Nbd(args)) => nbd::run(&args),
+        Some(Command::Heap(command)) => heap::run(&command),
+        Some(Command::Ping(args)) => query::ping(&args),
+        Some(Command::Leave(args)) => leave::run(&args),
+        Some(Command::Drain(args)) => drain::run(&args),
+        Some(Command::Resize(args)) => resize::run(&args),
+        Some(Command::Shutdown(args)) => shutdown::run(&args),
+        Some(Command::Checkpoint(args)) => checkpoint::checkpoint(&args),
+        Some(Command::Restore(args)) => checkpoint::restore(&args),
+        Some(Command::Recover(args)) => recover::run(&args),
+        Some(Command::Node(args)) => node::run(&args),
+        Some(Command::Dev(command)) => dev::run(&command),
+        Some(Command::Doctor(args)) => doctor::run(&args),
+        Some(Command::Completions(args)) => completions::run(&args),
+        Some(Command::Manual(_)) => manual::run(),
+        Some(Command::Guard(args)) => mount::guard(&args),
+        Some(Command::CrashGuard) => crash_guard::run().map_err(CliError::CrashGuard),
+        Some(Command::JavaCoordinator) => java::coordinate(),
+    };
+    match result {
+        Ok(()) => Exit::Success,
+        Err(error) => {
+            // A single write keeps concurrent processes' messages apart. A failure cannot be reported.
+            let _ = std::io::stderr().write_all(format!("scifs: {error}\n").as_bytes());
+            error.exit()
+        }
+    }
+}
+
+/// Prints command output. Ignores a broken pipe (as with `| head`) and exits on any other error.
+fn print(text: &str) {
+    let mut output = std::io::stdout();
+    let written = writeln!(output, "{}", text.trim_end()).and_then(|()| output.flush());
+    if let Err(error) = written
+        && error.kind() != std::io::ErrorKind::BrokenPipe
+    {
+        eprintln!("scifs: cannot write to stdout: {error}");
+        std::process::exit(Exit::Failed.code().into());
+    }
+}
+
+/// Returns all subcommand names, for typo suggestions.
+fn command_names() -> Vec<String> {
+    Cli::command().get_subcommands().map(|command| command.get_name().to_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn definitions_are_valid_and_every_command_has_help() {
+        command().debug_assert();
+        for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+            assert!(command.get_about().is_some(), "{}", command.get_name());
+        }
+        let help = command().render_long_help().to_string();
+        for word in ["mount -t fuse scifs /dsm", "scifs dev up", "allow_other", "Exit codes:", "memory=SIZE"]
+        {
+            assert!(help.contains(word), "{word}");
+        }
+    }
+
+    #[test]
+    fn distinguishes_mount_arguments_from_subcommands() {
+        let parse = |line: &str| Cli::try_parse_from(line.split(' ')).unwrap();
+        for line in ["scifs /dsm -o rw,dev,suid", "scifs n1:7000 /dsm -o rw,dev,suid", "scifs -f -d /dsm"] {
+            assert!(parse(line).command.is_none(), "{line}");
+        }
+        assert!(matches!(parse("scifs status /dsm").command, Some(Command::Status(_))));
+        assert!(matches!(parse("scifs dev down /tmp/x").command, Some(Command::Dev(_))));
+        assert!(Cli::try_parse_from(["scifs", "a", "b", "c"]).is_err());
+        assert!(Cli::try_parse_from(["scifs", "-x", "/dsm"]).is_err());
+    }
+}

@@ -1,0 +1,126 @@
+//! The main loop of a mounted node: start up, wait for a stop request, unmount and leave the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{Plan, guard::Guard};
+use crate::CliError;
+use crate::supervisor::{RunningNode, StopReason, Supervisor};
+use scifs::checkpoint::cut::ClusterSource;
+use scifs::daemon::control::mounts::MountRecord;
+use scifs::daemon::monitor::Monitor;
+use scifs::daemon::notify;
+use scifs::daemon::{
+    DamageDetail, DamageReport, Departure, HotReport, MemberScrub, Mount, ResizeError, Startup,
+};
+use scifs::namespace::replicas::ReplicationTotals;
+use scios::node::Node;
+
+/// How long to wait for open files to be closed after detaching the mount.
+const UNMOUNT_WAIT: Duration = Duration::from_secs(5);
+
+impl RunningNode for Mount {
+    fn node(&self) -> &Node {
+        Mount::node(self)
+    }
+
+    fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
+        Mount::damage(self, detail)
+    }
+
+    fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
+        Mount::scrub(self, start)
+    }
+
+    fn hot(&self, reset: bool) -> Option<HotReport> {
+        Mount::hot(self, reset)
+    }
+
+    fn monitor(&self) -> &Monitor {
+        Mount::monitor(self)
+    }
+
+    fn replication(&self) -> Option<ReplicationTotals> {
+        Mount::replication(self)
+    }
+
+    fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
+        Mount::resize(self, bytes)
+    }
+
+    fn cut_source(&self) -> ClusterSource {
+        Mount::cut_source(self)
+    }
+
+    fn departure(&self) -> &Departure {
+        Mount::departure(self)
+    }
+
+    fn mount_status(&self) -> Option<Value> {
+        serde_json::to_value(self.status()).ok()
+    }
+}
+
+/// Mounts and calls `ready`, then blocks until the node has unmounted and left the cluster.
+pub(super) fn run(
+    plan: Plan,
+    startup: &Arc<Startup>,
+    ready: impl FnOnce(&str) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let name = plan.mount.node.name.clone();
+    let mut supervisor = Supervisor::start(&name, startup)?;
+    let guard = Guard::start(plan.auto_unmount.then_some(&plan.mount.mountpoint))?;
+    let failure_timeout = plan.mount.node.failure_timeout;
+    // Written first, so that `scifs status MOUNTPOINT` can tell what a starting node is waiting for.
+    let mountpoint_record = MountRecord::write_mountpoint(&plan.mount.mountpoint, supervisor.socket());
+    let mount = Arc::new(Mount::start(plan.mount, startup)?);
+    guard.watch(&mount, failure_timeout);
+    let record = MountRecord::write(mount.mountpoint(), supervisor.socket());
+    if let Err(error) = record.as_ref().and(mountpoint_record.as_ref()) {
+        tracing::warn!(%error, "cannot record the mountpoint; refer to this node by name in commands");
+    }
+    watch_unmount(&mount, &supervisor)?;
+    let announced = supervisor.serve(&mount, plan.metrics.as_ref()).and_then(|()| {
+        let line = ready_message(&mount, &name);
+        notify::ready(&line);
+        ready(&line)
+    });
+    let reason = if announced.is_ok() { supervisor.wait() } else { StopReason::Requested };
+    notify::stopping();
+    if !matches!(reason, StopReason::Unmounted) {
+        if let Err(error) = mount.unmount() {
+            tracing::warn!(%error, "cannot unmount");
+        }
+        if !supervisor.wait_until_unmounted(UNMOUNT_WAIT) {
+            tracing::warn!("files are still open; further operations on them will fail");
+        }
+    }
+    drop(record);
+    let ended = supervisor.leave(mount, mountpoint_record.ok());
+    announced.and(ended)
+}
+
+/// Spawns a thread that sends [`StopReason::Unmounted`] when the file system is unmounted.
+fn watch_unmount(mount: &Arc<Mount>, supervisor: &Supervisor) -> Result<(), CliError> {
+    let (mount, stop) = (Arc::clone(mount), supervisor.stop_sender());
+    let wait = move || {
+        mount.wait();
+        // The receiver is gone if the node has already shut down for another reason.
+        let _ = stop.send(StopReason::Unmounted);
+    };
+    std::thread::Builder::new().name("unmounted".into()).spawn(wait).map(drop).map_err(CliError::Signals)
+}
+
+fn ready_message(mount: &Mount, name: &str) -> String {
+    let status = Mount::node(mount).status();
+    format!(
+        "{name} is member {} of {}, listens on {} and serves {}; stop it with: scifs umount {}",
+        status.number.unwrap_or_default(),
+        status.members.len(),
+        status.address,
+        mount.mountpoint().display(),
+        mount.mountpoint().display(),
+    )
+}
