@@ -41,6 +41,7 @@ pub struct WorkerPool {
 struct Workers {
     sender: Sender<Job>,
     threads: Vec<JoinHandle<()>>,
+    is_prestarted: bool,
 }
 
 impl WorkerPool {
@@ -48,16 +49,18 @@ impl WorkerPool {
     pub fn new(name: impl Into<String>, max_threads: usize, max_queued: usize) -> Self {
         // `execute` enforces the bound, because a bounded channel would allocate all its slots up front.
         let (sender, queue) = crossbeam_channel::unbounded();
-        let workers = Mutex::new(Some(Workers { sender, threads: Vec::new() }));
+        let workers = Mutex::new(Some(Workers { sender, threads: Vec::new(), is_prestarted: false }));
         Self { name: name.into(), max_threads, max_queued, unfinished: Arc::default(), queue, workers }
     }
 
-    /// Starts all threads now, so that [`Self::execute`] cannot fail with [`PoolError::Spawn`].
+    /// Starts the first thread now, so that [`Self::execute`] cannot fail with [`PoolError::Spawn`]. If
+    /// another thread is needed and cannot be started, the job then waits for one that exists.
     pub fn prestart(&self) -> std::io::Result<()> {
-        if let Some(Workers { threads, .. }) = self.workers.lock().as_mut() {
-            while threads.len() < self.max_threads {
-                threads.push(self.spawn()?);
-            }
+        if let Some(workers) = self.workers.lock().as_mut()
+            && !workers.is_prestarted
+        {
+            workers.threads.push(self.spawn()?);
+            workers.is_prestarted = true;
         }
         Ok(())
     }
@@ -65,13 +68,19 @@ impl WorkerPool {
     /// Submits a job without waiting for it.
     pub fn execute(&self, job: impl FnOnce() + Send + 'static) -> Result<(), PoolError> {
         let mut workers = self.workers.lock();
-        let Workers { sender, threads } = workers.as_mut().ok_or(PoolError::ShutDown)?;
+        let Workers { sender, threads, is_prestarted } = workers.as_mut().ok_or(PoolError::ShutDown)?;
         let unfinished = self.unfinished.load(Ordering::Acquire);
         if unfinished >= self.max_threads.saturating_add(self.max_queued) {
             return Err(PoolError::Full);
         }
         if unfinished >= threads.len() && threads.len() < self.max_threads {
-            threads.push(self.spawn()?);
+            match self.spawn() {
+                Ok(thread) => threads.push(thread),
+                Err(error) if *is_prestarted => {
+                    tracing::debug!(pool = self.name, %error, "failed to start another thread");
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
         self.unfinished.fetch_add(1, Ordering::AcqRel);
         sender.send(Box::new(job)).map_err(|_| PoolError::ShutDown)
@@ -79,7 +88,7 @@ impl WorkerPool {
 
     /// Rejects new jobs and waits for the accepted ones. A job may call this; it does not wait for itself.
     pub fn shutdown(&self) {
-        let Some(Workers { sender, threads }) = self.workers.lock().take() else { return };
+        let Some(Workers { sender, threads, .. }) = self.workers.lock().take() else { return };
         drop(sender);
         for worker in threads.into_iter().filter(|worker| worker.thread().id() != thread::current().id()) {
             // Workers catch and log panics themselves.
