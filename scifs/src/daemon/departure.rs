@@ -26,9 +26,8 @@ use super::hooks::DaemonHooks;
 use super::notify;
 use super::shutdown::{ShutdownReport, ShutdownStep, checkpoint_members};
 use crate::checkpoint::image::Progress;
-use crate::fuse::FuseService;
 use crate::pager::Capacity;
-use crate::services::Services;
+use crate::services::{NodeServices, Services};
 
 /// The interval between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -619,7 +618,7 @@ impl Departure {
     fn services(&self) -> Result<Arc<Services>, Blocker> {
         let incarnation = self.node.incarnation();
         let is_current = |services: &Arc<Services>| Arc::ptr_eq(&services.cluster, incarnation.cluster());
-        self.hooks.service().and_then(FuseService::current).filter(is_current).ok_or(Blocker::NoQuorum)
+        self.hooks.service().and_then(NodeServices::current).filter(is_current).ok_or(Blocker::NoQuorum)
     }
 
     /// Returns whether this node neither stores a page nor knows where any is.

@@ -8,7 +8,7 @@ use scios::node::{Node, NodeConfig};
 
 use super::checkpointer::Checkpointer;
 use super::damage::{DamageDetail, DamageReport, MemberScrub};
-use super::hooks::DaemonHooks;
+use super::hooks::{DaemonHooks, ServiceConfig};
 use super::hot::HotReport;
 use super::incarnation::FOUNDER;
 use super::monitor::Monitor;
@@ -18,10 +18,9 @@ use super::state_dir::{StateConfig, StateDir, StateError, unrestored_root, wait_
 use super::{Departure, StartError, spill_dir};
 use crate::checkpoint::cut::ClusterSource;
 use crate::checkpoint::image::{Image, ImageError};
-use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, Session};
 use crate::namespace::replicas::ReplicationTotals;
 use crate::namespace::{Namespace, RootAttrs, Time};
-use crate::vm::FastPathUsers;
+use crate::services::NodeServices;
 
 /// The request timeout as a multiple of the failure timeout. Long enough to elect a new leader.
 const REQUEST_TIMEOUT_FACTOR: u32 = 5;
@@ -46,7 +45,7 @@ impl Donor {
         spill_dir: Option<&Path>,
         startup: &Arc<Startup>,
     ) -> Result<Self, StartError> {
-        Self::start_with(config, state, spill_dir, FuseConfig::default(), startup)
+        Self::start_with(config, state, spill_dir, ServiceConfig::default(), startup)
     }
 
     /// Starts a node that will serve a mount.
@@ -54,7 +53,7 @@ impl Donor {
         mut config: NodeConfig,
         state: Option<StateConfig>,
         spill_dir: Option<&Path>,
-        fuse_config: FuseConfig,
+        service_config: ServiceConfig,
         startup: &Arc<Startup>,
     ) -> Result<Self, StartError> {
         let spill = spill_dir.map(spill_dir::create_file).transpose()?;
@@ -65,7 +64,7 @@ impl Donor {
             config.founding.data = image.as_ref().map(Image::version).unwrap_or_default();
         }
         let root_attrs = image.as_ref().map_or_else(empty_root, unrestored_root);
-        let donor = Self::join(config, root_attrs, fuse_config, startup)?;
+        let donor = Self::join(config, root_attrs, service_config, startup)?;
         startup.on_joined(donor.node.incarnation().address());
         donor.warn_if_founded_alone(startup);
         spill.into_iter().for_each(|file| donor.node.memory().set_spill(file, donor.node.registry()));
@@ -106,11 +105,11 @@ impl Donor {
     fn join(
         config: NodeConfig,
         root_attrs: RootAttrs,
-        fuse_config: FuseConfig,
+        service_config: ServiceConfig,
         startup: &Arc<Startup>,
     ) -> Result<Self, StartError> {
         let timeout = config.failure_timeout * REQUEST_TIMEOUT_FACTOR;
-        let hooks = DaemonHooks::new(root_attrs, timeout, fuse_config, startup);
+        let hooks = DaemonHooks::new(root_attrs, timeout, service_config, startup);
         let node_hooks = Arc::clone(&hooks);
         let node = Arc::new(Node::start(config, node_hooks)?);
         hooks.wait_until_ready(node.config().failure_timeout);
@@ -138,17 +137,7 @@ impl Donor {
         self.cut_source.clone()
     }
 
-    /// Mounts the file system and starts serving it.
-    pub(super) fn mount(
-        &self,
-        mountpoint: &Path,
-        kernel_options: &KernelMountOptions,
-        fast_path_users: FastPathUsers,
-    ) -> Result<Session, StartError> {
-        Ok(self.service()?.mount(mountpoint, kernel_options, fast_path_users, self.node.registry())?)
-    }
-
-    fn service(&self) -> Result<&FuseService, StartError> {
+    fn service(&self) -> Result<&NodeServices, StartError> {
         self.hooks.service().ok_or_else(|| StartError::Services("service not started".into()))
     }
 
@@ -169,7 +158,7 @@ impl Donor {
 
     /// Starts to change the memory that this node donates.
     pub fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
-        let services = self.hooks.service().and_then(FuseService::current);
+        let services = self.hooks.service().and_then(NodeServices::current);
         resize(&*services.ok_or(ResizeError::Rejoining)?, bytes)
     }
 
@@ -188,10 +177,6 @@ impl Donor {
             .service()
             .and_then(|service| Some(service.current()?.cluster.lease_until()))
             .unwrap_or_default()
-    }
-
-    pub(super) fn fuse_status(&self) -> FuseStatus {
-        self.hooks.service().map(FuseService::status).unwrap_or_default()
     }
 }
 

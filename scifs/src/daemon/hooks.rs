@@ -1,9 +1,9 @@
-//! Handles membership events: creates the services of each incarnation and points the mount at the current
+//! Handles membership events: creates the services of each incarnation and routes requests to the current
 //! one.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -11,6 +11,7 @@ use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View
 use scios::memory::Memory;
 use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 
+use super::REPLICATE_INTERVAL_DEFAULT;
 use super::drain::{DRAIN_KINDS, DrainService};
 use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
@@ -20,16 +21,32 @@ use super::roster::Roster;
 use super::shutdown::{SHUTDOWN_KINDS, ShutdownService};
 use super::startup::Startup;
 use crate::checkpoint::cut::CutService;
-use crate::fuse::{FuseConfig, FuseService};
 use crate::namespace::RootAttrs;
-use crate::pager::{FileTable, ProcessMappings, RetainedPages};
-use crate::vm::{FastPath, Vm};
+use crate::pager::{FileTable, RetainedPages};
+use crate::services::{Frontend, NoFrontend, NodeServices, NodeState};
+
+/// Creates the front end of a node. That needs the node's memory, which exists only once it has started.
+pub(super) type StartFrontend = Box<dyn Fn(&NodeState) -> Result<Arc<dyn Frontend>, String> + Send + Sync>;
+
+/// What distinguishes the services of a node with a mount. The default is for a node without one.
+pub(super) struct ServiceConfig {
+    /// How often changes to replicated files are flushed in the background.
+    pub(super) replicate_interval: Duration,
+    pub(super) start_frontend: StartFrontend,
+}
+
+impl Default for ServiceConfig {
+    fn default() -> Self {
+        Self {
+            replicate_interval: REPLICATE_INTERVAL_DEFAULT,
+            start_frontend: Box::new(|_| Ok(Arc::new(NoFrontend))),
+        }
+    }
+}
 
 /// Services that are created with the first incarnation and shared by all later ones.
 struct SharedServices {
-    files: Arc<FileTable>,
-    service: Arc<FuseService>,
-    vm: Arc<Vm>,
+    service: Arc<NodeServices>,
     cuts: Arc<CutService>,
 }
 
@@ -37,7 +54,7 @@ pub(super) struct DaemonHooks {
     root_attrs: RootAttrs,
     /// The timeout for namespace and pager requests.
     timeout: Duration,
-    config: FuseConfig,
+    config: ServiceConfig,
     shared: OnceLock<SharedServices>,
     incarnations: Mutex<BTreeMap<u64, Arc<IncarnationServices>>>,
     /// The finished incarnation whose pages no later one has taken over yet.
@@ -59,7 +76,7 @@ impl DaemonHooks {
     pub(super) fn new(
         root_attrs: RootAttrs,
         timeout: Duration,
-        config: FuseConfig,
+        config: ServiceConfig,
         startup: &Arc<Startup>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -89,7 +106,7 @@ impl DaemonHooks {
         }
     }
 
-    pub(super) fn service(&self) -> Option<&FuseService> {
+    pub(super) fn service(&self) -> Option<&NodeServices> {
         self.shared.get().map(|shared| &*shared.service)
     }
 
@@ -114,14 +131,13 @@ impl DaemonHooks {
         if let Some(shared) = self.shared.get() {
             return Ok(shared);
         }
-        let files = FileTable::new(memory);
-        let service = FuseService::start(self.config, Arc::clone(&files))
+        let state = NodeState::new(memory);
+        let frontend = (self.config.start_frontend)(&state)?;
+        let service = NodeServices::start(state, frontend)
             .map_err(|error| format!("cannot start a thread: {error}"))?;
-        let vm = Vm::start(service.vm_host()).map_err(|error| error.to_string())?;
-        service.set_fast_path(Arc::clone(&vm) as Arc<dyn FastPath>);
         let service = Arc::new(service);
         let cuts = CutService::new(&service);
-        Ok(self.shared.get_or_init(|| SharedServices { files, service, vm, cuts }))
+        Ok(self.shared.get_or_init(|| SharedServices { service, cuts }))
     }
 
     fn start_incarnation(
@@ -129,21 +145,16 @@ impl DaemonHooks {
         context: &IncarnationContext<'_>,
     ) -> Result<Arc<IncarnationServices>, String> {
         let shared = self.shared(context.memory)?;
-        self.retire_ended(&shared.files);
-        let cache = shared.service.page_cache();
+        self.retire_ended(shared.service.files());
         let observer = shared.service.namespace_observer(context.number);
-        let processes = Arc::clone(&shared.vm) as Arc<dyn ProcessMappings>;
-        shared.vm.register_metrics(context.registry);
-        let poll_hook: Weak<Vm> = Arc::downgrade(&shared.vm);
-        context.rpc.fabric().set_poll_hook(poll_hook);
+        let mappers = shared.service.frontend().on_start(context);
         context.rpc.serve(SHUTDOWN_KINDS, Arc::clone(&self.shutdown) as _);
         context.rpc.serve(DRAIN_KINDS, Arc::clone(&self.drain) as _);
         shared.cuts.serve(context.rpc);
         self.monitor.serve(context.rpc, &shared.service);
         let settings = (&self.root_attrs, self.timeout);
-        let services =
-            IncarnationServices::new(context, &shared.files, (cache, processes), observer, settings)
-                .map_err(|error| error.to_string())?;
+        let services = IncarnationServices::new(context, shared.service.files(), mappers, observer, settings)
+            .map_err(|error| error.to_string())?;
         services.replicator().start(self.config.replicate_interval).map_err(|error| {
             services.shutdown();
             format!("cannot start a thread: {error}")
@@ -237,7 +248,7 @@ impl MembershipHooks for DaemonHooks {
                 tracing::warn!("this cluster has no record of this node's membership; discarding its pages");
                 incarnation.pager().discard_adopted();
             }
-            incarnation.on_view(view, service);
+            incarnation.on_view(view, service.frontend());
         }
     }
 
@@ -261,7 +272,7 @@ impl MembershipHooks for DaemonHooks {
         if let Some(incarnation) = incarnations.remove(&number) {
             incarnation.shutdown();
             if let Some(service) = self.service() {
-                service.on_locks_lost(&incarnation.held_locks());
+                service.frontend().on_locks_lost(&incarnation.held_locks());
             }
             *self.ended.lock() = Some(incarnation);
         }

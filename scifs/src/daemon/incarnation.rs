@@ -14,12 +14,11 @@ use scios::node::{AnyCluster, IncarnationContext};
 
 use super::cluster_link::{ClusterLink, EPOCH_FIRST};
 use super::transport::PeerTransport;
-use crate::fuse::FuseService;
 use crate::namespace::{NamespaceClient, Observer, RootAttrs};
-use crate::pager::{FileTable, KernelCache, Pager, PagerConfig, ProcessMappings};
+use crate::pager::{FileTable, Pager, PagerConfig};
 use crate::peers::{Inbox, MemberNo, NodeMember, NodeView, Peers, Recipient};
 use crate::replication::Replicator;
-use crate::services::Services;
+use crate::services::{Frontend, Mappers, Services};
 use crate::sync::futex::Futexes;
 use crate::sync::locks::{LocalLock, Locks};
 
@@ -48,13 +47,14 @@ impl IncarnationServices {
     pub(super) fn new(
         context: &IncarnationContext<'_>,
         files: &Arc<FileTable>,
-        (cache, processes): (Arc<dyn KernelCache>, Arc<dyn ProcessMappings>),
+        mappers: Mappers,
         observer: Arc<dyn Observer>,
         (root_attrs, timeout): (&RootAttrs, Duration),
     ) -> Result<Self, MemoryError> {
         let link = Arc::new(ClusterLink::new(context.rpc));
         let peers = Peers::new(context.rpc, Arc::clone(&link) as _);
-        let config = PagerConfig::new(&peers, files, cache);
+        let Mappers { page_cache, processes } = mappers;
+        let config = PagerConfig::new(&peers, files, page_cache);
         let namespace = NamespaceClient::new(context.rpc, root_attrs, timeout, observer);
         let replicas = Arc::clone(&namespace) as _;
         let pager = Pager::new(PagerConfig { processes, replicas, isolation_timeout: timeout, ..config })?;
@@ -93,7 +93,7 @@ impl IncarnationServices {
 
     /// Applies a new membership view. The first view that includes this node starts the lock and futex
     /// services, which need its member number.
-    pub(super) fn on_view(&self, view: &View, service: &FuseService) {
+    pub(super) fn on_view(&self, view: &View, frontend: &dyn Frontend) {
         for member in view.members() {
             self.pager.free_memory().add_member(member.number, member.memory);
         }
@@ -106,7 +106,7 @@ impl IncarnationServices {
         let Some(services) = self.services.get() else { return };
         let me = MemberNo(me.number);
         match services.locks.get() {
-            Some(locks) => service.apply_lock_view(services, locks, view.to_engine()),
+            Some(locks) => frontend.apply_lock_view(services, locks, view.to_engine()),
             None => self.start_locks(services, me, &view),
         }
         match services.futexes.get() {

@@ -32,8 +32,9 @@ use scios::node::{Node, NodeConfig, NodeError};
 use serde::Serialize;
 use thiserror::Error;
 
+use self::hooks::{ServiceConfig, StartFrontend};
 use crate::checkpoint::cut::ClusterSource;
-use crate::fuse::{FuseConfig, FuseStatus, KernelMountOptions, MountError, Session};
+use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, MountError, Session};
 use crate::namespace::Consistency;
 use crate::namespace::replicas::ReplicationTotals;
 use crate::vm::FastPathUsers;
@@ -91,6 +92,8 @@ pub struct MountStatus {
     pub files: FuseStatus,
 }
 
+pub const REPLICATE_INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
+
 const WORKERS_DEFAULT: usize = 4;
 
 /// A node with a mounted file system. Dropping it unmounts, and looks like a crash to its peers unless it has
@@ -99,6 +102,7 @@ const WORKERS_DEFAULT: usize = 4;
 pub struct Mount {
     mountpoint: PathBuf,
     session: Session,
+    fuse: Arc<FuseService>,
     donor: Donor,
 }
 
@@ -106,14 +110,27 @@ impl Mount {
     /// Joins or creates the cluster and mounts. The file system is ready when this returns.
     pub fn start(config: MountConfig, startup: &Arc<Startup>) -> Result<Self, StartError> {
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
-        let MountConfig { consistency, replicas, replicate_interval, .. } = config;
-        let fuse_config =
-            FuseConfig { consistency, replicas, replicate_interval, workers, ..FuseConfig::default() };
-        config.state.iter().try_for_each(|state| state.check_outside(&config.mountpoint))?;
+        let fuse_config = FuseConfig { consistency: config.consistency, replicas: config.replicas, workers };
+        if let Some(state) = &config.state {
+            state.check_outside(&config.mountpoint)?;
+        }
+
+        // The first incarnation starts the file system layer, because its pager needs the page cache.
+        let (started_tx, started_rx) = crossbeam_channel::unbounded();
+        let start_frontend: StartFrontend = Box::new(move |node| {
+            let fuse = Arc::new(FuseService::start(fuse_config, node).map_err(|error| error.to_string())?);
+            let _ = started_tx.send(Arc::clone(&fuse));
+            Ok(fuse)
+        });
+        let services = ServiceConfig { replicate_interval: config.replicate_interval, start_frontend };
         let donor =
-            Donor::start_with(config.node, config.state, config.spill_dir.as_deref(), fuse_config, startup)?;
-        let session = donor.mount(&config.mountpoint, &config.kernel_options, config.fast_path_users)?;
-        Ok(Self { mountpoint: config.mountpoint, session, donor })
+            Donor::start_with(config.node, config.state, config.spill_dir.as_deref(), services, startup)?;
+        let fuse = started_rx.try_recv().map_err(|_| StartError::Services("service not started".into()))?;
+
+        let registry = donor.node().registry();
+        let session =
+            fuse.mount(&config.mountpoint, &config.kernel_options, config.fast_path_users, registry)?;
+        Ok(Self { mountpoint: config.mountpoint, session, fuse, donor })
     }
 
     pub fn node(&self) -> &Arc<Node> {
@@ -174,6 +191,6 @@ impl Mount {
     }
 
     pub fn status(&self) -> MountStatus {
-        MountStatus { mountpoint: self.mountpoint.clone(), files: self.donor.fuse_status() }
+        MountStatus { mountpoint: self.mountpoint.clone(), files: self.fuse.status() }
     }
 }

@@ -21,9 +21,8 @@ use super::incarnation::FOUNDER;
 use super::roster::Roster;
 use crate::checkpoint::image::{Ancestry, Image, ImageError, XATTR_ANCESTRY};
 use crate::checkpoint::restore::{Restore, RestoreError};
-use crate::fuse::FuseService;
 use crate::namespace::{Attr, Command, Query, QueryResult, ROOT, RootAttrs, Time, XattrMode};
-use crate::services::Services;
+use crate::services::{NodeServices, Services};
 
 const IMAGE_NAME: &str = "checkpoint.img";
 const LOCK_NAME: &str = "lock";
@@ -240,7 +239,7 @@ fn root(services: &Services) -> Option<Attr> {
 }
 
 /// Blocks while the founder restores its checkpoint.
-pub(super) fn wait_for_restore(service: &FuseService, failure_timeout: Duration) -> Result<(), StateError> {
+pub(super) fn wait_for_restore(service: &NodeServices, failure_timeout: Duration) -> Result<(), StateError> {
     let mut last_serving = None;
     loop {
         match service.current() {

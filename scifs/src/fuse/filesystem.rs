@@ -136,8 +136,8 @@ impl Filesystem for SciFs {
 
     /// Releases the handles whose RELEASE the kernel dropped. The node may outlive its mount for a long time.
     fn destroy(&self) {
-        for (fh, inode) in self.state.open_files.handles() {
-            open::release(&self.state, inode, fh, true);
+        for fh in self.state.handles.numbers() {
+            open::release(&self.state, fh, true);
         }
         self.state.control_files.handles().into_iter().for_each(|fh| control::release(&self.state, fh));
     }
@@ -208,7 +208,7 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return reply.error(Errno::PERM);
         }
-        let handle = fh.filter(|_| size.is_some()).and_then(|fh| self.state.open_files.get(fh.0).ok());
+        let handle = fh.filter(|_| size.is_some()).and_then(|fh| self.state.handles.get(fh.0).ok());
         if let Some(handle) = handle {
             reply = reply.counted(&handle.requests);
             if handle.is_fenced() {
@@ -384,7 +384,7 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return control::flush(&self.state, reply);
         }
-        match self.state.open_files.get(fh.0) {
+        match self.state.handles.get(fh.0) {
             Ok(handle) => open::fsync(&self.state, handle.token.clone(), reply),
             Err(errno) => reply.error(errno),
         }
@@ -404,7 +404,7 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             control::release(&self.state, fh.0);
         } else {
-            open::release(&self.state, inode_of(ino), fh.0, flock_owner.is_some());
+            open::release(&self.state, fh.0, flock_owner.is_some());
         }
         reply.send(Ok(()));
     }
@@ -429,9 +429,7 @@ impl Filesystem for SciFs {
             return self.read_directly(req, fh, offset, size, reply);
         }
         self.state.with_handle(fh.0, reply, |services, handle, reply| {
-            if let Some(fast_path) = self.state.fast_path.get() {
-                fast_path.on_page_cache_fill(fh.0, reply.started());
-            }
+            self.state.fast_path.on_page_cache_fill(fh.0, reply.started());
             io::fill(&self.state, services, handle, offset, size, reply);
         });
     }

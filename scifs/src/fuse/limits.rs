@@ -24,6 +24,9 @@ pub(super) const WAITING_MAX: Load = Load { requests: 32_768, bytes: 4 << 30 };
 /// The threads that start transfers whose turn has come.
 pub(super) const TRANSFER_THREADS: usize = 4;
 
+/// The threads of each pool for blocking operations. All but one start on demand.
+pub(super) const THREADS_PER_POOL: usize = 8;
+
 /// The bounds of a [`super::inode_pool::InodePool`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InodePoolLimits {

@@ -1,4 +1,4 @@
-//! The FUSE file system: serves kernel requests from the namespace, the pager and the lock manager.
+//! The FUSE file system: serves the kernel's requests with the services of a node that has a mount.
 //!
 //! Files are opened with direct I/O, so read(2) and write(2) bypass the page cache, which backs only
 //! mappings. The kernel caches no names or attributes. FUSE workers never wait for another node: a handler
@@ -6,8 +6,9 @@
 //!
 //! Each module depends only on those listed after it:
 //!
-//! - `service`: startup, shutdown and changes of incarnation.
-//! - `filesystem`, `events`, `vm_host`: entry points for the kernel, the namespace and the fast path.
+//! - `service`: [`FuseService`], the front end that the node's [`crate::services`] report their events to.
+//! - `filesystem`: the entry point for the kernel's requests.
+//! - `kernel_updates`: tells the kernel about changes of the namespace.
 //! - `revocation`: what processes lose together with a fenced file or a lock.
 //! - `ops`: the file system operations.
 //! - `size`: truncation and extension, serialized across the cluster.
@@ -16,12 +17,12 @@
 //! - `reply`, `convert`, `session`, `mount`: adapters for `fuser` and mount(2).
 //! - `inode_pool`: threads for kernel notifications that may block.
 //! - `transfers`: shares the memory for reads and writes among users.
-//! - `limits`: the bounds of those two.
+//! - `limits`: the bounds of the pools and the transfers.
 
 mod convert;
-mod events;
 mod filesystem;
 mod inode_pool;
+mod kernel_updates;
 mod limits;
 mod mount;
 mod ops;
@@ -32,9 +33,9 @@ mod session;
 mod size;
 mod state;
 mod transfers;
-mod vm_host;
 mod workarounds;
 
 pub use mount::{KernelMountOptions, MountError};
-pub use service::{FuseConfig, FuseService, FuseStatus};
+pub use service::{FuseError, FuseService, FuseStatus};
 pub use session::{Session, negotiate};
+pub use state::FuseConfig;

@@ -14,6 +14,7 @@ use super::ops::lazy;
 use super::state::{Handle, MountState, Pool};
 use crate::coherence::View;
 use crate::namespace::Inode;
+use crate::pager::Pager;
 use crate::services::Services;
 use crate::services::lock_id::{claim_lock_id, claimed_inode, is_internal};
 use crate::sync::locks::{Kind, LocalLock, Locks};
@@ -98,7 +99,7 @@ fn fence_all(
     rolled_back: &BTreeSet<Inode>,
     locks: &[LocalLock],
 ) -> BTreeSet<Inode> {
-    let mut handles = state.open_files.all();
+    let mut handles = state.handles.all();
     // A process may keep the descriptors of an earlier failure, and has recovered from that one.
     handles.retain(|handle| !handle.is_fenced() || lost.contains(&handle.inode));
     let Losses { processes, files } = spread(lost, &holders(&handles, locks));
@@ -128,19 +129,30 @@ pub(super) fn on_locks_lost(state: &Arc<MountState>, locks: &[LocalLock]) {
     fence_all(state, &lock_ids.map(claimed_inode).collect(), &BTreeSet::new(), locks);
 }
 
-/// Fences files whose lazy stores have been discarded. No process has a lock any more.
-pub(super) fn on_stores_lost(state: &Arc<MountState>, files: &BTreeSet<Inode>) {
+/// Poisons the mutexes that may have protected the discarded stores to some lazy files, and fences those
+/// files. `locks` were held when the incarnation ended.
+pub(super) fn on_stores_lost(
+    state: &Arc<MountState>,
+    pager: &Pager,
+    files: &BTreeSet<Inode>,
+    locks: &[LocalLock],
+) {
+    for inode in files_with_mutexes(state, files, locks) {
+        // The replicas restore a mutex as of its last flush, which was a release.
+        if let Some(file) = state.files.get(inode)
+            && !file.is_replicated()
+        {
+            pager.poison_unreleased(&file);
+        }
+    }
+    // No process has a lock any more.
     fence_all(state, files, &BTreeSet::new(), &[]);
 }
 
 /// Returns the files in which a mutex may have protected the discarded stores to some lazy files. `locks`
 /// were held when the incarnation ended.
-pub(super) fn files_with_mutexes(
-    state: &MountState,
-    lazy: &BTreeSet<Inode>,
-    locks: &[LocalLock],
-) -> BTreeSet<Inode> {
-    let mut handles = state.open_files.all();
+fn files_with_mutexes(state: &MountState, lazy: &BTreeSet<Inode>, locks: &[LocalLock]) -> BTreeSet<Inode> {
+    let mut handles = state.handles.all();
     handles.retain(|handle| handle.writable);
     let openers: BTreeSet<_> = handles.iter().map(|handle| handle.opener.process).collect();
     let writers = handles.iter().filter(|handle| lazy.contains(&handle.inode));
@@ -175,7 +187,7 @@ pub(super) fn apply_view(state: &Arc<MountState>, services: &Arc<Services>, lock
         lock_ids(&files).collect()
     });
     if !files.is_empty() {
-        let mut handles = state.open_files.all();
+        let mut handles = state.handles.all();
         handles.retain(|handle| files.contains(&handle.inode) && handle.is_fenced());
         Revocation { services: Arc::clone(services), locks: Arc::clone(locks), files, handles }
             .complete(state);

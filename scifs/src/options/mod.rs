@@ -25,8 +25,7 @@ pub use error::OptionsError;
 pub use mount::{Access, MountOptions};
 pub use size::{Amount, Size, SizeError};
 
-use crate::daemon::StateConfig;
-use crate::fuse::FuseConfig;
+use crate::daemon::{REPLICATE_INTERVAL_DEFAULT, StateConfig};
 use crate::namespace::Consistency;
 
 use list::Entry;
@@ -162,7 +161,7 @@ impl OptionsBuilder {
             secret: None,
             consistency: Consistency::Strict,
             replicas: 1,
-            replicate_interval: FuseConfig::default().replicate_interval,
+            replicate_interval: REPLICATE_INTERVAL_DEFAULT,
             state: None,
             spin_us: spin_us_default(),
             failure_timeout_ms: 10_000,

@@ -52,6 +52,7 @@ pub use error::{PagerError, SnapshotError};
 pub use facade::{Pager, PagerConfig};
 pub use file::{Extent, Fences, FencingToken, File, FileTable, PageMask, Runs};
 pub(crate) use file::{MruList, inode_of};
+pub(crate) use host::NoProcesses;
 pub use host::{KernelCache, PrefillPages, ProcessMappings};
 pub use io::{PrefetchExecutor, PrefetchRange};
 pub use membership::RetainedPages;

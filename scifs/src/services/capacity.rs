@@ -79,7 +79,7 @@ impl Capacity {
     }
 
     /// Passes each member's free memory to the pager, which uses it to place new homes.
-    pub(crate) fn update_free_memory(&self) {
+    pub(super) fn update_free_memory(&self) {
         let status = self.cluster.status();
         for announcement in &status.announcements {
             if let Some(member) = status.view.member(announcement.member) {

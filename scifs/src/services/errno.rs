@@ -1,9 +1,10 @@
-//! Translates the errors of the namespace and the pager into the errno that a system call returns.
+//! Translates the errors of the namespace, the pager and replication into the errno of a system call.
 
 use rustix::io::Errno;
 
-use crate::namespace::{Attr, NamespaceError, QueryResult};
+use crate::namespace::{Attr, Inode, NamespaceError, QueryResult};
 use crate::pager::PagerError;
+use crate::replication::ReplicationError;
 
 /// Extracts the attributes from the result of a lookup or getattr query.
 pub(crate) fn queried_attr(result: Result<QueryResult, NamespaceError>) -> Result<Attr, Errno> {
@@ -37,4 +38,10 @@ pub(crate) fn pager_errno(error: PagerError) -> Errno {
         PagerError::NoMemfd => Errno::NFILE,
         PagerError::Lost | PagerError::BadFrame | PagerError::MembershipEnded => Errno::IO,
     }
+}
+
+/// Logs a failure to replicate a file, and returns the error for the caller.
+pub(crate) fn replication_errno(inode: Inode, error: ReplicationError) -> Errno {
+    tracing::warn!(inode, "failed to sync a replicated file: {error}");
+    if error == ReplicationError::Full { Errno::NOSPC } else { Errno::IO }
 }

@@ -1,26 +1,21 @@
-//! Applies namespace events to the pager and the kernel's caches.
+//! Applies namespace events to the pager, and passes them on to the front end.
 //!
 //! One thread applies events in log order. It must never block on another request, because that request may
-//! itself be waiting for an event to be applied. Kernel notifications, which can block, run on other threads.
+//! itself be waiting for an event to be applied.
 
-use std::ffi::OsStr;
 use std::ops::RangeInclusive;
-use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, Weak};
 
 use crossbeam_channel::{Receiver, Sender};
 use scios::memory::MetadataCharge;
 
-use super::convert::PAGE;
-use super::inode_pool::InodePool;
-use super::limits::{DENTRY_INVALIDATIONS, PAGE_INVALIDATIONS};
-use super::ops::control;
-use super::size::publish;
-use super::state::{Completion, MountState, Pool};
+use super::frontend::{Done, Frontend};
+use super::incarnation::Services;
+use super::incarnations::Incarnations;
+use super::lock_id::{claim_lock_id, resize_lock_id};
+use super::state::NodeState;
 use crate::namespace::{Attr, Event, EventStatus, Inode, Layout, Observer, Query, QueryResult};
-use crate::pager::{File, FileTable, KernelCache};
-use crate::services::Services;
-use crate::services::lock_id::resize_lock_id;
+use crate::pager::{File, FileTable};
 
 /// An input of the event thread.
 pub(super) enum Message {
@@ -44,13 +39,33 @@ pub(super) enum Message {
 
 /// Receives the namespace callbacks of one incarnation. Never blocks.
 pub(super) struct NamespaceObserver {
-    pub(super) incarnation: u64,
-    pub(super) files: Arc<FileTable>,
-    pub(super) state: Weak<MountState>,
+    incarnation: u64,
+    files: Arc<FileTable>,
+    /// Weak like `frontend`, because both lead to the namespace client that owns this observer.
+    incarnations: Weak<Incarnations>,
+    frontend: Weak<dyn Frontend>,
     /// The memory of the replica.
-    pub(super) charge: MetadataCharge,
+    charge: MetadataCharge,
     /// Disconnected after shutdown, when events no longer matter.
-    pub(super) events: Sender<Message>,
+    events: Sender<Message>,
+}
+
+impl NamespaceObserver {
+    pub(super) fn new(
+        incarnation: u64,
+        state: &NodeState,
+        frontend: &Arc<dyn Frontend>,
+        events: Sender<Message>,
+    ) -> Self {
+        Self {
+            incarnation,
+            files: Arc::clone(&state.files),
+            incarnations: Arc::downgrade(&state.incarnations),
+            frontend: Arc::downgrade(frontend),
+            charge: state.files.memory().charge_metadata(0),
+            events,
+        }
+    }
 }
 
 impl Observer for NamespaceObserver {
@@ -62,9 +77,11 @@ impl Observer for NamespaceObserver {
                 let _ = self.events.send(Message::UntrackedLayout { incarnation, inode, dropped });
                 return EventStatus::Done;
             }
-            // The fence must be raised before the pager applies the view.
+            // The fence must be raised before the pager applies the view, so it cannot wait in the queue.
             Event::RolledBack { inode, rollbacks } => {
-                self.state.upgrade().into_iter().for_each(|state| state.on_rollbacks(inode, rollbacks));
+                if let Some(frontend) = self.frontend.upgrade() {
+                    frontend.on_rollback(inode, rollbacks);
+                }
                 return EventStatus::Done;
             }
             Event::Grown { .. } | Event::LayoutChanged { .. } | Event::ReplicasWanted { .. } => {
@@ -72,21 +89,25 @@ impl Observer for NamespaceObserver {
             }
             _ => EventStatus::Done,
         };
-        self.events.send(Message::Event { incarnation, index, event }).map_or(EventStatus::Done, |()| status)
+        match self.events.send(Message::Event { incarnation, index, event }) {
+            Ok(()) => status,
+            Err(_) => EventStatus::Done,
+        }
     }
 
-    fn recall_size(&self, inode: Inode, done: Box<dyn FnOnce() + Send>) {
-        let Some(state) = self.state.upgrade() else { return done() };
-        let Some(services) = state.incarnations.get(self.incarnation) else { return done() };
-        // If the pool is full, the requester repeats the recall.
-        state.defer(Pool::Publish, move |state| {
-            publish::return_delegations(state, &services, &[inode]);
+    fn recall_size(&self, inode: Inode, done: Done) {
+        if let Some(frontend) = self.frontend.upgrade()
+            && let Some(incarnations) = self.incarnations.upgrade()
+            && let Some(services) = incarnations.get(self.incarnation)
+        {
+            frontend.recall_size(services, inode, done);
+        } else {
             done();
-        });
+        }
     }
 
     fn is_open(&self, inode: Inode) -> bool {
-        self.state.upgrade().is_some_and(|state| state.open_files.is_open(inode))
+        self.frontend.upgrade().is_some_and(|frontend| frontend.is_open(inode))
     }
 
     fn set_heap_bytes(&self, bytes: usize) {
@@ -97,22 +118,22 @@ impl Observer for NamespaceObserver {
         if let Some(file) = self.files.get(attr.inode) {
             attr.size = file.size_at(index, attr.size);
         }
-        if let Some(mtime) = self.state.upgrade().and_then(|state| state.mtimes.get(attr.inode)) {
+        if let Some(frontend) = self.frontend.upgrade()
+            && let Some(mtime) = frontend.last_write(attr.inode)
+        {
             attr.touch(mtime);
         }
     }
 }
 
 pub(super) struct EventLoop {
-    state: Arc<MountState>,
-    cache_updates: Sender<CacheUpdate>,
-    dentry_invalidations: InodePool,
+    state: NodeState,
+    frontend: Arc<dyn Frontend>,
 }
 
 impl EventLoop {
-    pub(super) fn new(state: Arc<MountState>, cache_updates: Sender<CacheUpdate>) -> Self {
-        let dentry_invalidations = InodePool::new("fuse-dentry", DENTRY_INVALIDATIONS);
-        Self { state, cache_updates, dentry_invalidations }
+    pub(super) fn new(state: NodeState, frontend: Arc<dyn Frontend>) -> Self {
+        Self { state, frontend }
     }
 
     pub(super) fn run(self, messages: Receiver<Message>) {
@@ -128,62 +149,47 @@ impl EventLoop {
                         services.pager.discard_generations(inode, &dropped);
                     }
                 }
-                Message::Activate { incarnation } => self.state.activate(incarnation),
+                Message::Activate { incarnation } => {
+                    self.frontend.on_activate();
+                    self.state.incarnations.activate(incarnation);
+                }
                 Message::Shutdown => return,
             }
         }
     }
 
     fn apply(&self, services: &Arc<Services>, index: u64, event: Event) {
-        let ack = || {
-            let namespace = Arc::clone(&services.namespace);
-            Completion::new(move || namespace.complete_event(index))
-        };
+        // Every event that the observer has deferred must be completed exactly once.
+        let namespace = Arc::clone(&services.namespace);
+        let complete = move || namespace.complete_event(index);
         match event {
             Event::Grown { inode, size } => {
-                let Some(file) = self.state.files.get(inode) else { return ack().run() };
+                let Some(file) = self.state.files.get(inode) else { return complete() };
                 file.update_size(index, size);
-                if self.state.open_files.is_open(inode) {
-                    self.queue(CacheUpdate { file, stale: Vec::new(), done: ack() });
+                if self.frontend.is_open(inode) {
+                    self.frontend.on_resize(file, Vec::new(), Box::new(complete));
                 } else {
-                    ack().run();
+                    complete();
                 }
             }
             Event::LayoutChanged { inode, size, layout, dropped } => {
-                // The pager may have dropped an idle file since the event was queued.
-                if self.state.files.get(inode).is_none() {
+                if let Some(file) = self.state.files.get(inode) {
+                    self.change_layout(services, file, index, size, &layout, Box::new(complete));
+                } else {
+                    // The pager has dropped the idle file since the event was queued.
                     services.pager.discard_generations(inode, &dropped);
+                    complete();
                 }
-                self.change_layout(services, inode, index, size, &layout, ack())
             }
-            Event::Orphaned { inode } => self.state.open_files.on_orphaned(inode),
+            Event::Orphaned { inode } => self.state.orphans.insert(inode),
             Event::Deleted { inode } => self.delete(services, inode),
             Event::RolledBack { .. } => {}
-            Event::ReplicasWanted { inode } => {
-                let done = ack();
-                services.replicator.on_replicas_wanted(inode, move || done.run());
-            }
+            Event::ReplicasWanted { inode } => services.replicator.on_replicas_wanted(inode, complete),
             Event::ReplicaRemoved { extent, member } => {
                 services.replicator.on_replica_removed(extent, member)
             }
             Event::Restored => self.resynchronize(services),
-            Event::Moved { parent, name } => self.invalidate_dentry(parent, name),
-        }
-    }
-
-    /// Drops the old dentry of a moved directory in the background. The kernel needs the lock of the parent,
-    /// which a local process may hold while it waits for another node or for a page fault.
-    fn invalidate_dentry(&self, parent: Inode, name: Vec<u8>) {
-        let cache = Arc::clone(&self.state.page_cache);
-        let invalidate = move || cache.invalidate_entry(parent, OsStr::from_bytes(&name));
-        if let Err(error) = self.dentry_invalidations.execute(parent, invalidate) {
-            // The kernel revalidates every dentry, so the old name does not resolve either way.
-            tracing::warn!(
-                %error,
-                parent,
-                "skipped invalidating the dentry of a moved directory; renaming it on this node may fail with \
-                 ESTALE until its new path has been looked up"
-            );
+            Event::Moved { parent, name } => self.frontend.on_directory_moved(parent, name),
         }
     }
 
@@ -192,55 +198,47 @@ impl EventLoop {
     fn change_layout(
         &self,
         services: &Services,
-        inode: Inode,
+        file: Arc<File>,
         index: u64,
         size: u64,
         layout: &Layout,
-        done: Completion,
+        done: Done,
     ) {
-        let Some(file) = self.state.files.get(inode) else { return done.run() };
         services.pager.apply_layout(&file, layout, (index, size));
         // This includes pages made stale by a refresh that overtook the event.
         let stale = file.take_stale_ranges();
-        self.queue(CacheUpdate { file, stale, done });
-    }
-
-    fn queue(&self, update: CacheUpdate) {
-        if self.state.open_files.begin_cache_update(update.file.inode(), &update.done) {
-            // The receiver runs until this sender is dropped.
-            let _ = self.cache_updates.send(update);
-        }
+        self.frontend.on_resize(file, stale, done);
     }
 
     fn delete(&self, services: &Services, inode: Inode) {
-        self.state.open_files.forget_released(inode);
-        self.state.mtimes.forget(inode);
+        self.state.orphans.forget_released(inode);
         services.pager.delete_file(inode);
+        // Releasing the local claims uses their lock table, so it comes first.
+        self.frontend.on_deleted(services, inode);
         if let Ok(locks) = services.locks() {
-            locks.forget(inode);
-            locks.forget(resize_lock_id(inode));
-            control::forget_claims(&self.state, locks, inode);
+            for lock_id in [inode, resize_lock_id(inode), claim_lock_id(inode)] {
+                locks.forget(lock_id);
+            }
         }
     }
 
     /// Reconciles all known files with a replica that was restored from a snapshot and so skipped events.
     fn resynchronize(&self, services: &Arc<Services>) {
-        self.state.open_files.forget_all_released();
-        // Recall size delegations that were granted without knowing that the files are open here.
-        let (open, job_services) = (self.state.open_files.inodes(), Arc::clone(services));
-        self.state.pools.execute(Pool::Namespace, move || {
-            for inode in open {
-                if let Err(errno) = job_services.metadata.refresh(inode) {
-                    tracing::debug!(inode, %errno, "failed to refresh an open file after a snapshot");
-                }
-            }
-        });
+        self.state.orphans.forget_all_released();
+        self.frontend.on_snapshot(services);
         for file in self.state.files.all() {
             let inode = file.inode();
             match services.namespace.query_local_with_index(&Query::File { inode }) {
                 Ok((index, QueryResult::File(info))) => {
-                    let done = Completion::new(|| ());
-                    self.change_layout(services, inode, index, info.attr.size, &info.layout, done);
+                    let size = info.attr.size;
+                    self.change_layout(
+                        services,
+                        Arc::clone(&file),
+                        index,
+                        size,
+                        &info.layout,
+                        Box::new(|| ()),
+                    );
                     if file.is_replicated() != (info.replicas > 1) {
                         services.replicator.on_replicas_wanted(inode, || ());
                     }
@@ -252,52 +250,7 @@ impl EventLoop {
         services.replicator.unkeep_removed();
         // Every member must release an orphan, even one that it has never seen.
         for inode in services.namespace.orphans() {
-            self.state.open_files.on_orphaned(inode);
-        }
-    }
-}
-
-/// A change of size or layout that the page cache does not reflect yet.
-#[derive(Clone)]
-pub(super) struct CacheUpdate {
-    file: Arc<File>,
-    /// Inclusive page ranges to invalidate.
-    stale: Vec<(u32, u32)>,
-    done: Completion,
-}
-
-impl CacheUpdate {
-    fn apply(&self, state: &MountState) {
-        let inode = self.file.inode();
-        for &(first, last) in &self.stale {
-            let pages = u64::from(last - first) + 1;
-            state.page_cache.invalidate(inode, u64::from(first) * PAGE, pages * PAGE);
-        }
-        // This is needed after a truncation too, since an earlier one may have left a smaller `i_size`.
-        state.extend_mappings(&self.file);
-        state.open_files.end_cache_update(inode, &self.done);
-    }
-}
-
-/// Applies page-cache updates until the event thread exits.
-///
-/// An invalidation may block on a later local truncation, which in turn may wait for updates of other files.
-/// The invalidations of each file therefore get their own thread. They may be overtaken: an update always
-/// sends the latest size, and a redundant invalidation only causes another fault.
-pub(super) fn run_cache_updates(state: &Arc<MountState>, updates: Receiver<CacheUpdate>) {
-    let invalidations = InodePool::new("fuse-truncate", PAGE_INVALIDATIONS);
-    for update in updates {
-        if update.stale.is_empty() {
-            update.apply(state);
-            continue;
-        }
-        let job = {
-            let (state, update) = (Arc::clone(state), update.clone());
-            move || update.apply(&state)
-        };
-        if let Err(error) = invalidations.execute(update.file.inode(), job) {
-            tracing::warn!(%error, "failed to queue an invalidation; invalidating inline");
-            update.apply(state);
+            self.state.orphans.insert(inode);
         }
     }
 }

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use super::incarnation::Services;
 
 /// The services of all incarnations that have not ended.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Incarnations {
     by_incarnation: RwLock<BTreeMap<u64, Arc<Services>>>,
     current: ArcSwapOption<Services>,
@@ -28,15 +28,15 @@ impl Incarnations {
         self.latest.load_full().ok_or(Errno::IO)
     }
 
-    pub(crate) fn get(&self, incarnation: u64) -> Option<Arc<Services>> {
+    pub(super) fn get(&self, incarnation: u64) -> Option<Arc<Services>> {
         self.by_incarnation.read().get(&incarnation).cloned()
     }
 
-    pub(crate) fn insert(&self, incarnation: u64, services: Arc<Services>) {
+    pub(super) fn insert(&self, incarnation: u64, services: Arc<Services>) {
         self.by_incarnation.write().insert(incarnation, services);
     }
 
-    pub(crate) fn activate(&self, incarnation: u64) {
+    pub(super) fn activate(&self, incarnation: u64) {
         // The lock keeps `remove` from running in between.
         if let Some(services) = self.by_incarnation.read().get(&incarnation) {
             self.latest.store(Some(Arc::clone(services)));
@@ -44,11 +44,10 @@ impl Incarnations {
         }
     }
 
-    pub(crate) fn remove(&self, incarnation: u64) {
-        let removed = self.by_incarnation.write().remove(&incarnation);
-        if let Some(removed) = removed {
-            // The next incarnation may already be active.
-            self.current.compare_and_swap(Arc::as_ptr(&removed), None);
-        }
+    pub(super) fn remove(&self, incarnation: u64) -> Option<Arc<Services>> {
+        let removed = self.by_incarnation.write().remove(&incarnation)?;
+        // The next incarnation may already be active.
+        self.current.compare_and_swap(Arc::as_ptr(&removed), None);
+        Some(removed)
     }
 }

@@ -1,7 +1,15 @@
 //! The services that every node runs, with or without a mount.
 //!
+//! A node has one [`Services`] for each of its incarnations, and one [`NodeServices`] that outlives them. A
+//! mount adds a [`Frontend`], which has everything that exists only because local processes open files.
+//!
 //! Each module depends only on those listed after it:
 //!
+//! - `node`: [`NodeServices`], its threads and the changes of incarnation.
+//! - `events`: applies the events of the namespace.
+//! - `frontend`: the interface to the layer above.
+//! - `state`: what a node keeps from one incarnation to the next.
+//! - `orphans`: releases the inodes that have no links.
 //! - `incarnations`: which incarnation serves requests.
 //! - `cluster_lock`: the internal locks that serialize resizes and departures.
 //! - `incarnation`: [`Services`], which gathers the services of one incarnation.
@@ -15,15 +23,24 @@ pub(crate) mod blocking;
 mod capacity;
 mod cluster_lock;
 pub(crate) mod errno;
+mod events;
+mod frontend;
 mod incarnation;
 mod incarnations;
 pub(crate) mod lock_id;
 mod metadata;
+mod node;
+mod orphans;
+mod state;
 mod waits;
 
 pub use capacity::{Capacity, ClusterMemory};
 pub use cluster_lock::ClusterLockGuard;
+pub use frontend::{Done, Flush, Frontend, Mappers, NoFrontend};
 pub use incarnation::Services;
 pub(crate) use incarnations::Incarnations;
 pub use metadata::Metadata;
+pub use node::NodeServices;
+pub(crate) use orphans::Orphans;
+pub use state::NodeState;
 pub use waits::{Wait, WaitTarget, Waits};

@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 use scifs_client::abi;
-use scios::Nanos;
 
-use crate::namespace::Inode;
 use crate::pager::{FencingToken, File, Pager};
 
 pub type SizeCallback = Box<dyn FnOnce(Result<u64, Errno>) + Send>;
@@ -79,25 +77,4 @@ impl Debug for ConnectRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ConnectRequest").field("thread", &self.thread).finish_non_exhaustive()
     }
-}
-
-/// Calls from the file system layer into the fast path. Like open files, it outlives incarnations.
-pub trait FastPath: Send + Sync + 'static {
-    /// Issues a ticket that the caller can redeem for the file's memfd. May block briefly.
-    fn attach(&self, request: AttachRequest) -> Result<abi::Attach, Errno>;
-
-    /// Takes a socket from the caller and serves it as an attach connection. Must not block.
-    fn connect(&self, request: ConnectRequest);
-
-    /// Revokes the tickets of a released file handle. Must not block.
-    fn on_release(&self, handle: u64);
-
-    /// Makes pages accessible that were beyond the old end of the file. May block briefly.
-    fn on_resize(&self, inode: Inode, size: u64);
-
-    /// Records a page-cache fill, which shows that some process has a FUSE-path mapping. Must not block.
-    fn on_page_cache_fill(&self, handle: u64, at: Nanos);
-
-    /// Returns the number of attached processes.
-    fn process_count(&self) -> usize;
 }

@@ -14,14 +14,13 @@ use super::limits::{
 };
 use super::wire::{KINDS, Outcome, Step, StepError, StepReply, StepRequest};
 use crate::checkpoint::source::CutId;
-use crate::fuse::FuseService;
 use crate::pager::{Extent, Holding, Snapshot};
-use crate::services::Services;
+use crate::services::{NodeServices, Services};
 
 /// Lets a node take part in cuts.
 pub struct CutService {
     this: Weak<Self>,
-    files: Weak<FuseService>,
+    files: Weak<NodeServices>,
     /// The endpoint of the latest incarnation.
     rpc: Mutex<Weak<Rpc>>,
     session: Mutex<Option<Arc<Session>>>,
@@ -48,7 +47,7 @@ enum Phase {
 }
 
 impl CutService {
-    pub fn new(files: &Arc<FuseService>) -> Arc<Self> {
+    pub fn new(files: &Arc<NodeServices>) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             files: Arc::downgrade(files),
@@ -117,7 +116,7 @@ impl CutService {
 }
 
 impl Session {
-    fn perform(&self, step: &Step, files: &FuseService, data: &mut Vec<u8>) -> Result<Outcome, StepError> {
+    fn perform(&self, step: &Step, files: &NodeServices, data: &mut Vec<u8>) -> Result<Outcome, StepError> {
         let started = Instant::now();
         *self.last_request.lock() = started;
         let require = |condition: bool, error| condition.then_some(Outcome::Done).ok_or(error);
@@ -130,7 +129,7 @@ impl Session {
             Step::Freeze { timeout_ms } => {
                 self.freeze(Duration::from_millis((*timeout_ms).into()).min(FREEZE_TIMEOUT_MAX));
                 require(
-                    self.snapshot.quiesce(|| self.is_frozen()) && files.publish_writes(),
+                    self.snapshot.quiesce(|| self.is_frozen()) && files.frontend().publish_writes(),
                     StepError::Thawed,
                 )
             }

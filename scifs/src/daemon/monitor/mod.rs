@@ -35,10 +35,9 @@ use self::paths::{Paths, Viewer};
 use self::throttle::Throttle;
 use super::damage::{DamageDetail, DamageReport};
 use crate::checkpoint::cut::Credentials;
-use crate::fuse::FuseService;
 use crate::namespace::replicas::ReplicationTotals;
 use crate::namespace::{Inode, Namespace};
-use crate::services::Services;
+use crate::services::{NodeServices, Services};
 
 const MONITOR_KINDS: RangeInclusive<u16> = 432..=447;
 
@@ -117,7 +116,7 @@ pub struct HotFile {
 /// Gathers samples for local clients, and answers the queries of other members.
 #[derive(Debug)]
 pub struct Monitor {
-    service: OnceLock<Weak<FuseService>>,
+    service: OnceLock<Weak<NodeServices>>,
     /// Keeps queries off the receive threads.
     pool: WorkerPool,
     paths: Mutex<Paths>,
@@ -138,7 +137,7 @@ impl Monitor {
     }
 
     /// Answers the queries that arrive at the endpoint of a new incarnation.
-    pub(super) fn serve(self: &Arc<Self>, rpc: &Arc<Rpc>, service: &Arc<FuseService>) {
+    pub(super) fn serve(self: &Arc<Self>, rpc: &Arc<Rpc>, service: &Arc<NodeServices>) {
         self.service.get_or_init(|| Arc::downgrade(service));
         rpc.serve(MONITOR_KINDS, Arc::clone(self) as _);
     }

@@ -83,7 +83,6 @@ fn finish_release(state: &MountState, fh: u64) {
 /// Releases the claims on a deleted file, which would otherwise accumulate in long-running processes.
 pub(crate) fn forget_claims(state: &MountState, locks: &Locks, inode: Inode) {
     state.control_files.forget(inode).into_iter().for_each(|fh| release_claims(locks, inode, fh));
-    locks.forget(claim_lock_id(inode));
 }
 
 fn release_claims(locks: &Locks, inode: Inode, fh: u64) {

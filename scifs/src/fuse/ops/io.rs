@@ -113,7 +113,7 @@ fn fetch_page(services: &Services, file: &Arc<File>, page: u32, reply: Reply<Rep
 ///
 /// The kernel picks any writable handle for writeback, so a fence on `fh` does not fail the request.
 pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], reply: Reply<ReplyWrite>) {
-    reply.send(state.live_handle(fh).and_then(|handle| {
+    reply.send(state.handles.get_live(fh).and_then(|handle| {
         state.incarnations.latest()?.pager.write_back(&handle.file, offset, data).map_err(pager_errno)?;
         state.mtimes.touch(handle.inode);
         Ok(data.len())

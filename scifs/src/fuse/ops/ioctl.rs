@@ -68,8 +68,10 @@ pub(crate) fn dispatch(
             Err(errno) => reply.error(errno),
         },
         (abi::WRITE_KEY, Target::File(fh)) => {
-            let handle =
-                state.live_handle(fh).and_then(|handle| handle.writable.then_some(handle).ok_or(Errno::BADF));
+            let handle = state
+                .handles
+                .get_live(fh)
+                .and_then(|handle| handle.writable.then_some(handle).ok_or(Errno::BADF));
             send_output(reply, handle.map(|handle| state.control_files.write_key(handle.inode).to_bytes()));
         }
         (abi::KEYED_BARRIER, _) => {
@@ -83,7 +85,7 @@ pub(crate) fn dispatch(
             })
         }
         (abi::RELEASE, Target::File(fh)) => {
-            lazy::release_file(state, state.open_files.get(fh).map(|handle| handle.token.clone()), reply);
+            lazy::release_file(state, state.handles.get(fh).map(|handle| handle.token.clone()), reply);
         }
         (abi::KEYED_SYNC, _) => with_input(abi::FileKey::from_bytes(input), reply, |key, reply| {
             match control::keyed_file(state, key) {
@@ -108,7 +110,7 @@ pub(crate) fn dispatch(
         }),
         (abi::NOTIFY, Target::File(fh)) => {
             with_input(abi::Notify::from_bytes(input), reply, |notify, reply| {
-                futex::notify(state, state.live_handle(fh).map(|handle| handle.inode), notify, reply);
+                futex::notify(state, state.handles.get_live(fh).map(|handle| handle.inode), notify, reply);
             })
         }
         (abi::KEYED_WAIT, _) => {
@@ -144,7 +146,7 @@ fn with_input<T>(
 }
 
 fn readable_file(state: &MountState, fh: u64) -> Result<FencingToken, Errno> {
-    let handle = state.live_handle(fh)?;
+    let handle = state.handles.get_live(fh)?;
     handle.readable.then(|| handle.token.clone()).ok_or(Errno::BADF)
 }
 
@@ -170,7 +172,7 @@ fn info(state: &MountState) -> Result<abi::Info, Errno> {
         version: abi::VERSION,
         node: services.namespace.member().ok_or(Errno::IO)?,
         nodes: saturate(services.cluster.view().len()),
-        attached: state.fast_path.get().map_or(0, |fast_path| saturate(fast_path.process_count())),
+        attached: saturate(state.fast_path.process_count()),
         faults: counts.faults,
         faults_remote: counts.remote_faults,
         pages_received: counts.received,
@@ -204,7 +206,6 @@ fn attach(
     fh: u64,
     handle: &Handle,
 ) -> Result<abi::Attach, Errno> {
-    let fast_path = state.fast_path.get().ok_or(Errno::NOTTY)?;
     state.open_files.add_ref(handle.inode)?;
     let open = Arc::new(InodeRef { state: Arc::downgrade(state), inode: handle.inode });
     let address = services.namespace.address(handle.inode).map_err(namespace_errno)?;
@@ -212,7 +213,7 @@ fn attach(
     if handle.allows_writable_mapping() && caller.may_attach {
         state.files.open_memfd(&handle.file).map_err(pager_errno)?;
     }
-    fast_path.attach(AttachRequest {
+    state.fast_path.attach(AttachRequest {
         token: handle.token.clone(),
         handle: fh,
         address,
@@ -226,9 +227,9 @@ fn attach(
 
 fn connect(state: &MountState, caller: Caller, input: &[u8], reply: Reply<ReplyIoctl>) {
     let Ok(socket) = abi::Connect::from_bytes(input) else { return reply.error(Errno::INVAL) };
-    let Some(fast_path) = state.fast_path.get().filter(|_| caller.may_attach) else {
+    if !caller.may_attach {
         return reply.error(Errno::ACCESS);
-    };
+    }
     let done = Box::new(move |result: Result<(), Errno>| reply.send(result.map(|()| 0)));
-    fast_path.connect(ConnectRequest { socket, uid: caller.uid, thread: caller.thread, done });
+    state.fast_path.connect(ConnectRequest { socket, uid: caller.uid, thread: caller.thread, done });
 }

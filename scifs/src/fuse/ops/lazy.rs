@@ -108,7 +108,7 @@ pub(super) fn pin(
 
 /// Sets the unit of diffs. It can make one node's stores overwrite another's, so it needs write access.
 pub(super) fn set_diff_unit(state: &MountState, fh: u64, request: abi::DiffUnit) -> Result<(), Errno> {
-    let handle = Some(state.live_handle(fh)?).filter(|handle| handle.writable).ok_or(Errno::BADF)?;
+    let handle = Some(state.handles.get_live(fh)?).filter(|handle| handle.writable).ok_or(Errno::BADF)?;
     let abi::DiffUnit { offset, bytes, unit, reserved } = request;
     let page = |at: u64| u32::try_from(at / PAGE).ok().filter(|_| at.is_multiple_of(PAGE));
     let last = offset.checked_add(bytes).and_then(|end| end.checked_sub(PAGE)).filter(|last| *last >= offset);

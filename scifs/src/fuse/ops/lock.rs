@@ -35,7 +35,7 @@ fn lock_manager(state: &MountState, inode: Inode) -> Result<Arc<Locks>, Errno> {
 /// Makes a request fail if its file is fenced before the reply. Returns `None` if it has failed already.
 fn admit<R: SendError>(state: &MountState, request: &LockRequest, reply: Reply<R>) -> Option<Reply<R>> {
     // The control file has no handle here, and supports no locks.
-    let Ok(handle) = state.open_files.get(request.handle) else { return Some(reply) };
+    let Ok(handle) = state.handles.get(request.handle) else { return Some(reply) };
     if handle.is_fenced() {
         reply.error(Errno::IO);
         return None;

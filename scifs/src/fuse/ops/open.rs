@@ -10,7 +10,6 @@ use super::dir::{self, Entry};
 use super::lazy;
 use crate::fuse::convert::{entry_attr, inode_of, node_id};
 use crate::fuse::reply::{Reply, SendValue};
-use crate::fuse::size::publish;
 use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::{Attr, FileInfo, Inode};
 use crate::pager::{FencingToken, File};
@@ -116,7 +115,7 @@ fn open_handle(
         // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
         services.pager.begin_writing(&handle.file);
     }
-    Ok((info.attr, FileHandle(state.open_files.insert(handle))))
+    Ok((info.attr, FileHandle(state.handles.insert(handle))))
 }
 
 /// Handles close(2) of one descriptor: publishes lazy stores, releases the process's record locks and
@@ -148,7 +147,7 @@ pub(crate) fn flush(
 /// Returns whether a rollback, or the expulsion of a node with lazy stores, may have undone a handle's
 /// writes.
 fn has_lost_writes(state: &MountState, fh: u64) -> bool {
-    state.open_files.get(fh).is_ok_and(|handle| {
+    state.handles.get(fh).is_ok_and(|handle| {
         handle.writable && handle.token.is_fenced() && (!handle.has_lost_lock() || handle.file.is_lazy())
     })
 }
@@ -165,7 +164,7 @@ pub(crate) fn fsync<R: SendValue<Value: Default>>(
             return sync_metadata(state, inode, false, reply);
         }
         state.reply_from(Pool::Replicate, reply, move |state, services| {
-            publish::sync_replicas(state, services, inode).map(|()| R::Value::default())
+            state.publisher.sync_replicas(services, inode).map(|()| R::Value::default())
         });
     });
 }
@@ -177,27 +176,26 @@ fn sync_metadata<R: SendValue<Value: Default>>(
     is_closing: bool,
     reply: Reply<R>,
 ) {
-    if !publish::is_dirty(state, inode) {
+    if !state.publisher.is_dirty(inode) {
         return reply.send(Ok(R::Value::default()));
     }
     state.reply_from(Pool::Publish, reply, move |state, services| {
         // Further appends are unlikely after a close of the only open file.
         if is_closing && state.open_files.is_open_once(inode) {
-            publish::return_delegations(state, services, &[inode]);
+            state.publisher.return_delegations(services, &[inode]);
         } else {
-            publish::flush(state, services, &[inode]);
+            state.publisher.flush(services, &[inode]);
         }
         // Without the size, other nodes cannot see the appended data.
-        if publish::is_size_dirty(state, inode) { Err(Errno::IO) } else { Ok(R::Value::default()) }
+        if state.publisher.is_size_dirty(inode) { Err(Errno::IO) } else { Ok(R::Value::default()) }
     });
 }
 
 /// Handles the last close of an open file. The kernel sends RELEASE asynchronously.
-pub(crate) fn release(state: &Arc<MountState>, inode: Inode, fh: u64, may_hold_flock: bool) {
-    let Some(handle) = state.open_files.remove(fh) else { return };
-    if let Some(fast_path) = state.fast_path.get() {
-        fast_path.on_release(fh);
-    }
+pub(crate) fn release(state: &Arc<MountState>, fh: u64, may_hold_flock: bool) {
+    let Some(handle) = state.handles.remove(fh) else { return };
+    let inode = handle.inode;
+    state.fast_path.on_release(fh);
     if handle.allows_writable_mapping() {
         state.page_cache.remove_writer(&handle.file);
     }

@@ -9,14 +9,14 @@ use rustix::io::Errno;
 
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
-use crate::fuse::size::{extend, publish};
+use crate::fuse::size::extend;
 use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::Inode;
 use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::replication::ReplicationError;
 use crate::services::Services;
 use crate::services::blocking::block_on;
-use crate::services::errno::{namespace_errno, pager_errno};
+use crate::services::errno::{namespace_errno, pager_errno, replication_errno};
 
 /// Holes below 2 MiB are zeroed page by page. Larger ones change the layout, which frees their memory.
 const ZEROED_PAGES_MAX: u64 = 511;
@@ -75,7 +75,7 @@ fn apply_mode(
         // Like a write, this succeeds while nodes are missing. `scifs status` lists the file, and a sync
         // fails.
         Ok(()) | Err(ReplicationError::TooFewNodes) => Ok(()),
-        Err(error) => Err(publish::replication_errno(handle.inode, error)),
+        Err(error) => Err(replication_errno(handle.inode, error)),
     }
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use fuser::ReplyWrite;
 use rustix::io::Errno;
 
+use super::eof;
 use super::resize::{AttemptError, AttemptResult, Resize};
-use super::{eof, publish};
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Handle, MountState, Pool};
@@ -44,7 +44,7 @@ impl WriteReply {
         match (result, self.sync) {
             (Ok(bytes), Some((state, inode))) => {
                 state.reply_from(Pool::Replicate, self.reply, move |state, services| {
-                    publish::sync_replicas(state, services, inode).map(|()| bytes)
+                    state.publisher.sync_replicas(services, inode).map(|()| bytes)
                 })
             }
             _ => self.reply.send(result),

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
 use rustix::io::Errno;
 
-use super::publish;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::Inode;
 use crate::pager::PagerError;
@@ -111,7 +110,7 @@ impl<T: Send + 'static> Resize<T> {
                 // Wait until every node has dropped the truncated pages and extended its mappings.
                 let applied = services.namespace.barrier_for_file(index, self.inode).map_err(namespace_errno);
                 if let Ok(is_open_elsewhere) = applied {
-                    publish::accept_delegation(state, &services, self.inode, is_open_elsewhere);
+                    state.publisher.accept_delegation(&services, self.inode, is_open_elsewhere);
                 }
                 self.finish(state, applied.map(|_| value));
             }),
@@ -131,10 +130,10 @@ impl<T: Send + 'static> Resize<T> {
     /// Runs one attempt with delegated appends paused and their size published.
     fn attempt_exclusively(&self, state: &MountState, services: &Services) -> AttemptResult<T> {
         let _pause = state.delegations.pause(self.inode).ok_or(Errno::IO)?;
-        if publish::is_size_dirty(state, self.inode) {
-            publish::flush(state, services, &[self.inode]);
+        if state.publisher.is_size_dirty(self.inode) {
+            state.publisher.flush(services, &[self.inode]);
         }
-        if publish::is_size_dirty(state, self.inode) {
+        if state.publisher.is_size_dirty(self.inode) {
             return Err(Errno::IO.into());
         }
         (self.attempt)(state, services, self.page_timeout)

@@ -29,7 +29,7 @@ pub(crate) fn truncate(
     changes: impl Fn() -> AttrChanges + Send + 'static,
     reply: Reply<ReplyAttr>,
 ) {
-    state.open_files.begin_truncation(inode);
+    state.truncations.begin(inode);
     let resize = Resize::new(
         inode,
         reply.id(),
@@ -107,8 +107,8 @@ fn complete(state: &MountState, inode: Inode, mut result: Result<Attr, Errno>, r
     if let Some(file) = &file {
         if failed {
             file.cancel_tail_truncation();
-        } else if let Some(fast_path) = state.fast_path.get() {
-            fast_path.on_resize(inode, file.size());
+        } else {
+            state.fast_path.on_resize(inode, file.size());
         }
     }
     let guard = state.page_cache.lock_size(inode);
@@ -119,7 +119,7 @@ fn complete(state: &MountState, inode: Inode, mut result: Result<Attr, Errno>, r
     reply.send(result.map(|attr| file_attr(&attr, &state.files)));
     drop(guard);
     // Resynchronize the kernel if it missed an update during the truncation, or if the truncation failed.
-    let missed_update = state.open_files.end_truncation(inode);
+    let missed_update = state.truncations.end(inode);
     if (missed_update || failed)
         && let Some(file) = state.files.get(inode)
     {

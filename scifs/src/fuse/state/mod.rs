@@ -3,96 +3,122 @@
 mod control_files;
 mod delegations;
 mod fencing;
+mod handles;
 mod local_model;
 mod mtimes;
 mod open_files;
 mod page_cache;
 mod pending;
 mod pools;
+mod publisher;
+mod truncations;
+mod vm_host;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
 
 use self::control_files::ControlFiles;
-pub(super) use self::delegations::{DelegationPause, Delegations};
+use self::delegations::Delegations;
+pub(super) use self::handles::Handle;
+use self::handles::Handles;
 use self::mtimes::Mtimes;
 use self::open_files::OpenFiles;
-pub(super) use self::open_files::{Completion, Handle, RELEASE_DELAY_MAX};
+pub(super) use self::open_files::RELEASE_DELAY_MAX;
 pub(super) use self::page_cache::{PageCache, mark_fuse_worker};
 use self::pending::PendingRequests;
 pub(super) use self::pools::Pool;
 use self::pools::Pools;
+use self::publisher::Publisher;
+pub(super) use self::truncations::Completion;
+use self::truncations::Truncations;
+use self::vm_host::VmHost;
+use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
 use crate::namespace::{Consistency, NewInode};
 use crate::pager::{File, FileTable};
-use crate::services::{Incarnations, Services};
-use crate::vm::FastPath;
+use crate::services::{Incarnations, NodeState, Services};
+use crate::vm::{Vm, VmError};
+
+#[derive(Clone, Copy, Debug)]
+pub struct FuseConfig {
+    /// The consistency model of new files in directories that set none.
+    pub consistency: Consistency,
+    /// The number of replicas of new files in directories that set none.
+    pub replicas: u8,
+    /// The number of FUSE workers.
+    pub workers: usize,
+}
 
 pub(super) struct MountState {
-    /// The consistency model of new files in directories that set none.
-    pub(super) consistency: Consistency,
-    /// Their number of replicas.
-    replicas: u8,
+    config: FuseConfig,
     pub(super) files: Arc<FileTable>,
-    pub(super) incarnations: Incarnations,
+    pub(super) incarnations: Arc<Incarnations>,
+    pub(super) pools: Arc<Pools>,
+
+    // What local processes have open.
+    pub(super) handles: Handles,
     pub(super) open_files: OpenFiles,
     pub(super) control_files: ControlFiles,
+
+    // How they map pages.
     pub(super) page_cache: Arc<PageCache>,
-    pub(super) pools: Pools,
-    pub(super) mtimes: Mtimes,
+    pub(super) fast_path: Arc<Vm>,
+    pub(super) truncations: Truncations,
+
+    // What the namespace has yet to learn about their writes.
+    pub(super) mtimes: Arc<Mtimes>,
     pub(super) delegations: Arc<Delegations>,
+    pub(super) publisher: Publisher,
+
     /// Requests that wait for a release or the lease. A signal ends them only while this node is isolated.
     pub(super) uninterruptible: PendingRequests,
+    pub(super) prefetches: PendingRequests,
     /// A release has lost stores, and no request has reported that yet.
     pub(super) has_lost_stores: AtomicBool,
-    pub(super) prefetches: PendingRequests,
-    pub(super) fast_path: OnceLock<Arc<dyn FastPath>>,
 }
 
 impl MountState {
-    pub(super) fn new(
-        consistency: Consistency,
-        replicas: u8,
-        files: Arc<FileTable>,
-        fuse_workers: usize,
-        threads_per_pool: usize,
-    ) -> Self {
-        Self {
-            consistency,
-            replicas,
-            incarnations: Incarnations::default(),
-            open_files: OpenFiles::default(),
+    /// Creates the state and starts the fast path.
+    pub(super) fn start(config: FuseConfig, node: &NodeState) -> Result<Self, VmError> {
+        let pools = Arc::new(Pools::new(THREADS_PER_POOL));
+        let mtimes = Arc::default();
+        let delegations = Arc::default();
+        let fast_path = Vm::start(Box::new(VmHost {
+            incarnations: Arc::downgrade(&node.incarnations),
+            pools: Arc::clone(&pools),
+            mtimes: Arc::clone(&mtimes),
+        }))?;
+        Ok(Self {
+            config,
+            files: Arc::clone(&node.files),
+            incarnations: Arc::clone(&node.incarnations),
+            pools,
+            handles: Handles::default(),
+            open_files: OpenFiles::new(&node.orphans),
             control_files: ControlFiles::default(),
-            page_cache: Arc::new(PageCache::new(fuse_workers, &files)),
-            files,
-            pools: Pools::new(threads_per_pool),
-            mtimes: Mtimes::default(),
-            delegations: Arc::default(),
+            page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
+            fast_path,
+            truncations: Truncations::default(),
+            publisher: Publisher::new(&node.files, &mtimes, &delegations),
+            mtimes,
+            delegations,
             uninterruptible: PendingRequests::default(),
-            has_lost_stores: false.into(),
             prefetches: PendingRequests::default(),
-            fast_path: OnceLock::new(),
-        }
+            has_lost_stores: AtomicBool::new(false),
+        })
     }
 
     /// Describes an empty file with the defaults of this mount.
     pub(super) fn new_file(&self, delegate: Option<u32>) -> NewInode {
         NewInode::File {
-            consistency: self.consistency,
+            consistency: self.config.consistency,
             address: None,
             size: 0,
             delegate,
-            replicas: self.replicas,
+            replicas: self.config.replicas,
         }
-    }
-
-    /// Routes new requests to the given incarnation.
-    pub(super) fn activate(&self, incarnation: u64) {
-        // A request of the previous incarnation may have accepted a delegation after it ended.
-        self.delegations.clear();
-        self.incarnations.activate(incarnation);
     }
 
     /// Continues on a thread pool. If the pool is full, `job` is dropped and any reply it owns sends EIO.
@@ -121,7 +147,7 @@ impl MountState {
         reply: Reply<R>,
         operation: impl FnOnce(Arc<Services>, Arc<Handle>, Reply<R>),
     ) {
-        match (self.incarnations.current(), self.live_handle(fh)) {
+        match (self.incarnations.current(), self.handles.get_live(fh)) {
             (Ok(services), Ok(handle)) => {
                 let reply = reply.guard(handle.token.clone()).counted(&handle.requests);
                 if handle.is_fenced() {
@@ -133,17 +159,9 @@ impl MountState {
         }
     }
 
-    /// Looks up an open file. Fails with ESTALE if the cluster has deleted it.
-    pub(super) fn live_handle(&self, fh: u64) -> Result<Arc<Handle>, Errno> {
-        let handle = self.open_files.get(fh)?;
-        if handle.file.is_deleted() { Err(Errno::STALE) } else { Ok(handle) }
-    }
-
     /// Lets fast-path and FUSE-path mappings reach the current end of the file.
     pub(super) fn extend_mappings(&self, file: &File) {
-        if let Some(fast_path) = self.fast_path.get() {
-            fast_path.on_resize(file.inode(), file.size());
-        }
+        self.fast_path.on_resize(file.inode(), file.size());
         let _guard = self.page_cache.lock_size(file.inode());
         self.page_cache.extend(file.inode(), file.size());
     }

@@ -30,20 +30,30 @@ impl Pools {
         Self(names.map(|name| WorkerPool::new(name, threads_per_pool, QUEUED_MAX)))
     }
 
-    /// Starts all threads. Failing to start one later would drop a job, possibly in the middle of a resize.
+    /// Starts one thread in each pool. A pool that could start none later would drop a job, possibly in the
+    /// middle of a resize.
     pub(crate) fn prestart(&self) -> std::io::Result<()> {
-        self.0.iter().try_for_each(WorkerPool::prestart)
+        for pool in &self.0 {
+            pool.prestart()?;
+        }
+        Ok(())
     }
 
     /// Queues `job`. Drops it and returns false if the pool is full or shut down.
     pub(crate) fn execute(&self, pool: Pool, job: impl FnOnce() + Send + 'static) -> bool {
         let result = self.0[pool as usize].execute(job);
-        result.inspect_err(|error| tracing::warn!(?pool, %error, "failed to queue a request")).is_ok()
+        if let Err(error) = &result {
+            tracing::warn!(?pool, %error, "failed to queue a request");
+        }
+        result.is_ok()
     }
 
     /// Finishes the queued jobs and joins the threads.
     pub(crate) fn shutdown(&self) {
-        self.0.iter().rev().for_each(WorkerPool::shutdown);
+        // A job may still wait for those of an earlier pool.
+        for pool in self.0.iter().rev() {
+            pool.shutdown();
+        }
     }
 }
 

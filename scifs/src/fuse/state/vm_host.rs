@@ -4,32 +4,37 @@ use std::sync::{Arc, Weak};
 
 use rustix::io::Errno;
 
-use super::state::{MountState, Pool};
+use super::mtimes::Mtimes;
+use super::pools::{Pool, Pools};
 use crate::pager::{File, Pager};
+use crate::services::Incarnations;
 use crate::vm::{Host, SizeCallback};
 
-pub(super) struct VmHost(pub(super) Weak<MountState>);
+pub(super) struct VmHost {
+    /// Weak, because the pager of each incarnation owns the fast path.
+    pub(super) incarnations: Weak<Incarnations>,
+    pub(super) pools: Arc<Pools>,
+    pub(super) mtimes: Arc<Mtimes>,
+}
 
 impl Host for VmHost {
     fn pager(&self) -> Option<Arc<Pager>> {
-        let services = self.0.upgrade()?.incarnations.current().ok()?;
+        let services = self.incarnations.upgrade()?.current().ok()?;
         Some(Arc::clone(&services.pager))
     }
 
     fn query_size(&self, file: &Arc<File>, done: SizeCallback) -> bool {
-        let Some(state) = self.0.upgrade() else { return false };
+        let Some(incarnations) = self.incarnations.upgrade() else { return false };
         let file = Arc::clone(file);
-        Arc::clone(&state).pools.execute(Pool::Namespace, move || done(current_size(&state, &file)))
+        self.pools.execute(Pool::Namespace, move || done(current_size(&incarnations, &file)))
     }
 
     fn mark_written(&self, inode: u64) {
-        if let Some(state) = self.0.upgrade() {
-            state.mtimes.touch(inode);
-        }
+        self.mtimes.touch(inode);
     }
 }
 
-fn current_size(state: &MountState, file: &File) -> Result<u64, Errno> {
-    let services = state.incarnations.current()?;
+fn current_size(incarnations: &Incarnations, file: &File) -> Result<u64, Errno> {
+    let services = incarnations.current()?;
     if file.is_deleted() { Ok(0) } else { services.metadata.current_size(file.inode()) }
 }

@@ -4,5 +4,5 @@ mod kernel_cache;
 mod processes;
 
 pub use kernel_cache::{KernelCache, PrefillPages};
-pub(super) use processes::NoProcesses;
+pub(crate) use processes::NoProcesses;
 pub use processes::ProcessMappings;

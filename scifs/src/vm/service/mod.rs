@@ -32,7 +32,7 @@ use self::events::{Events, Job};
 use self::metrics::Metrics;
 use super::attach::{self, AttachHandler, Endpoint, Tickets};
 use super::crash_guard::{CrashGuard, Update};
-use super::host::{AttachRequest, ConnectRequest, FastPath, Host};
+use super::host::{AttachRequest, ConnectRequest, Host};
 use super::limits::{
     FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROCESSES_MAX, PROCESSES_PER_USER_MAX,
     PROTECT_TIMEOUT, RESTORE_PAGES_MAX, RESTORE_TIMEOUT, RETRY_DELAY, SHARED_PAGES_MAX,
@@ -558,8 +558,10 @@ impl ProcessMappings for Vm {
     }
 }
 
-impl FastPath for Vm {
-    fn attach(&self, request: AttachRequest) -> Result<abi::Attach, Errno> {
+/// The calls from the file system layer.
+impl Vm {
+    /// Issues a ticket that the caller can redeem for the file's memfd. May block briefly.
+    pub fn attach(&self, request: AttachRequest) -> Result<abi::Attach, Errno> {
         if has_huge_pages() {
             tracing::warn!("the fast path is unavailable while {HUGE_PAGES} is always, within_size or force");
             return Err(Errno::OPNOTSUPP);
@@ -581,21 +583,25 @@ impl FastPath for Vm {
         Ok(abi::Attach { version: abi::VERSION, flags, inode, address, size, ticket, socket })
     }
 
-    fn connect(&self, request: ConnectRequest) {
+    /// Takes a socket from the caller and serves it as an attach connection. Does not block.
+    pub fn connect(&self, request: ConnectRequest) {
         self.metrics.connects.increment();
         self.endpoint.submit(request);
     }
 
-    fn on_release(&self, handle: u64) {
+    /// Revokes the tickets of a released file handle. Does not block.
+    pub fn on_release(&self, handle: u64) {
         self.tickets.revoke(handle);
         self.filled_handles.lock().remove(&handle);
     }
 
-    fn on_resize(&self, inode: u64, size: u64) {
+    /// Makes pages accessible that were beyond the old end of the file. May block briefly.
+    pub fn on_resize(&self, inode: u64, size: u64) {
         self.restore_poisoned(inode, size);
     }
 
-    fn on_page_cache_fill(&self, handle: u64, at: Nanos) {
+    /// Records a page-cache fill, which shows that some process has a FUSE-path mapping. Does not block.
+    pub fn on_page_cache_fill(&self, handle: u64, at: Nanos) {
         self.filled_handles.lock().insert(handle);
         let last = self.last_cache_fill.load(Ordering::Relaxed);
         if last == 0 || at.since(Nanos(last)) > Duration::from_secs(1) {
@@ -603,7 +609,8 @@ impl FastPath for Vm {
         }
     }
 
-    fn process_count(&self) -> usize {
+    /// Returns the number of attached processes.
+    pub fn process_count(&self) -> usize {
         self.table.count()
     }
 }

@@ -1,0 +1,125 @@
+//! The open file descriptions, by FUSE file handle.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use parking_lot::RwLock;
+use rustc_hash::FxHashMap;
+use rustix::io::Errno;
+
+use crate::fuse::reply::RequestCount;
+use crate::namespace::Inode;
+use crate::pager::{FencingToken, File};
+use crate::vm::Ancestry;
+
+/// An open file description. Open directories have no state.
+pub(crate) struct Handle {
+    pub(crate) inode: Inode,
+    pub(crate) file: Arc<File>,
+    pub(crate) token: FencingToken,
+    pub(crate) readable: bool,
+    pub(crate) writable: bool,
+    pub(crate) opener: Ancestry,
+    /// A request must be counted before it tests the fence, so that a revocation can wait for all that
+    /// passed.
+    pub(crate) requests: RequestCount,
+    has_requested_lock: AtomicBool,
+    has_lost_lock: AtomicBool,
+    /// The number of writes through this handle that took the resize lock.
+    extensions: AtomicU32,
+}
+
+impl Handle {
+    pub(crate) fn new(token: FencingToken, opener: Ancestry, readable: bool, writable: bool) -> Self {
+        Self {
+            inode: token.file.inode(),
+            file: Arc::clone(&token.file),
+            token,
+            readable,
+            writable,
+            opener,
+            requests: RequestCount::default(),
+            has_requested_lock: false.into(),
+            has_lost_lock: false.into(),
+            extensions: 0.into(),
+        }
+    }
+
+    /// Returns whether mmap(2) permits a shared writable mapping, which requires O_RDWR.
+    pub(crate) fn allows_writable_mapping(&self) -> bool {
+        self.readable && self.writable
+    }
+
+    pub(crate) fn on_lock_request(&self) {
+        self.has_requested_lock.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn has_requested_lock(&self) -> bool {
+        self.has_requested_lock.load(Ordering::Acquire)
+    }
+
+    /// Fences this handle, because a lock that may have protected its accesses is gone.
+    pub(crate) fn on_lock_lost(&self) {
+        self.has_lost_lock.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn has_lost_lock(&self) -> bool {
+        self.has_lost_lock.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.token.is_fenced() || self.has_lost_lock()
+    }
+
+    /// Counts an extension and decides whether to request the size delegation. The first is skipped because
+    /// it may be the only one. Retries are rare because they fail while another node has the file open.
+    pub(crate) fn should_request_delegation(&self) -> bool {
+        self.extensions.fetch_add(1, Ordering::Relaxed) % 64 == 1
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Handles(RwLock<Table>);
+
+#[derive(Default)]
+struct Table {
+    /// File handles are never reused.
+    last_fh: u64,
+    by_fh: FxHashMap<u64, Arc<Handle>>,
+}
+
+impl Handles {
+    pub(crate) fn insert(&self, handle: Handle) -> u64 {
+        let mut table = self.0.write();
+        table.last_fh += 1;
+        let fh = table.last_fh;
+        table.by_fh.insert(fh, Arc::new(handle));
+        fh
+    }
+
+    pub(crate) fn get(&self, fh: u64) -> Result<Arc<Handle>, Errno> {
+        self.0.read().by_fh.get(&fh).map(Arc::clone).ok_or(Errno::BADF)
+    }
+
+    /// Works like [`Self::get`], but fails with ESTALE if the cluster has deleted the file.
+    pub(crate) fn get_live(&self, fh: u64) -> Result<Arc<Handle>, Errno> {
+        let handle = self.get(fh)?;
+        if handle.file.is_deleted() { Err(Errno::STALE) } else { Ok(handle) }
+    }
+
+    pub(crate) fn remove(&self, fh: u64) -> Option<Arc<Handle>> {
+        self.0.write().by_fh.remove(&fh)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Handle>> {
+        self.0.read().by_fh.values().cloned().collect()
+    }
+
+    pub(crate) fn numbers(&self) -> Vec<u64> {
+        self.0.read().by_fh.keys().copied().collect()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.read().by_fh.len()
+    }
+}
