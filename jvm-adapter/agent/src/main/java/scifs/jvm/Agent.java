@@ -4,7 +4,7 @@ import java.lang.instrument.ClassFileTransformer;
 import java.lang.instrument.Instrumentation;
 import java.security.ProtectionDomain;
 import scifs.jvm.job.Startup;
-import scifs.jvm.runtime.Loading;
+import scifs.jvm.runtime.jdk.Loading;
 
 /**
  * Starts the adapter, all other classes of which are in the image of {@code java.base}. It also

@@ -63,9 +63,10 @@ public final class ImageBuilder extends Hierarchy {
   private static List<String> flags() {
     List<String> flags = new ArrayList<>();
     flags.add("-Xshare:off");
-    flags.add("--add-exports=java.base/scifs.jvm.job=ALL-UNNAMED");
-    // On JDK 21, java.instrument creates a lambda before the agent can export the package to it.
-    flags.add("--add-exports=java.base/scifs.jvm.runtime=ALL-UNNAMED,java.instrument");
+    for (String name : Names.exportedPackages()) {
+      // On JDK 21, java.instrument creates a lambda before the agent can export a package to it.
+      flags.add("--add-exports=java.base/" + name + "=ALL-UNNAMED,java.instrument");
+    }
     // The collector of the shared heap finds its roots with System.gc.
     flags.add("-XX:-DisableExplicitGC");
     // Barriers make methods longer, and calls deeper.

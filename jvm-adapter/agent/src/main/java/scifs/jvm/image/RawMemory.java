@@ -60,7 +60,7 @@ final class RawMemory {
           Code code = newMethod(node, verb + Code.kind(type) + order, BASE_AND_OFFSET + rest);
           if (descriptor.equals(OBJECT)) {
             code.loadParameters(0);
-            code.runtime("References", verb + order, code.desc);
+            code.runtime(Names.REFERENCES, verb + order, code.desc);
           } else {
             code.visitMethodInsn(
                 INVOKESTATIC, Names.UNSAFE, "getUnsafe", "()L" + Names.UNSAFE + ";", false);
@@ -79,14 +79,14 @@ final class RawMemory {
           code.loadParameter(i);
         }
         code.visitLdcInsn(Code.shift(type));
-        code.runtime("Elements", "address", BASE_AND_OFFSET + "II)J");
+        code.runtime(Names.ELEMENTS, "address", BASE_AND_OFFSET + "II)J");
         if (isWrite && descriptor.equals(OBJECT)) {
           code.loadParameter(0);
           code.loadParameter(3);
-          code.runtime("Elements", "checkStore", "(" + OBJECT + OBJECT + ")V");
+          code.runtime(Names.ELEMENTS, "checkStore", "(" + OBJECT + OBJECT + ")V");
         }
         code.loadParameters(3);
-        code.runtime("Raw", verb + Code.kind(type), BASE_AND_OFFSET + rest);
+        code.runtime(Names.RAW, verb + Code.kind(type), BASE_AND_OFFSET + rest);
         code.returnValue();
       }
     }
@@ -124,7 +124,9 @@ final class RawMemory {
         code.loadParameter(base);
         code.loadParameter(base + 1);
         code.runtime(
-            "UnsafeAccess", part, BASE_AND_OFFSET + ")" + (part.equals("base") ? OBJECT : "J"));
+            Names.UNSAFE_ACCESS,
+            part,
+            BASE_AND_OFFSET + ")" + (part.equals("base") ? OBJECT : "J"));
       }
     }
     code.loadParameters(5);
@@ -140,7 +142,9 @@ final class RawMemory {
     code.loadParameter(1);
     code.loadParameter(2);
     code.runtime(
-        "UnsafeAccess", isPlain || isReference ? "locate" : "locateStrict", BASE_AND_OFFSET + ")J");
+        Names.UNSAFE_ACCESS,
+        isPlain || isReference ? "locate" : "locateStrict",
+        BASE_AND_OFFSET + ")J");
     code.visitInsn(DUP2);
     code.store(Type.LONG_TYPE, code.firstFreeSlot());
     code.visitInsn(LCONST_0);
@@ -159,7 +163,7 @@ final class RawMemory {
     code.load(Type.LONG_TYPE, code.firstFreeSlot());
     code.loadParameters(3);
     if (isReference) {
-      code.runtime("References", referenceOperation(method.name), method.desc);
+      code.runtime(Names.REFERENCES, referenceOperation(method.name), method.desc);
     } else {
       code.visitMethodInsn(INVOKEVIRTUAL, Names.UNSAFE, method.name, method.desc, false);
       keepAlive(code, 1);

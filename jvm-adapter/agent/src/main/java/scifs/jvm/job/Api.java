@@ -1,8 +1,8 @@
 package scifs.jvm.job;
 
 import scifs.jvm.patch.Intercept;
-import scifs.jvm.runtime.Heap;
-import scifs.jvm.runtime.ThreadContext;
+import scifs.jvm.runtime.mirror.NamedObjects;
+import scifs.jvm.runtime.monitor.ThreadContext;
 
 /** Implements {@code scifs.Cluster}. */
 public final class Api {
@@ -33,8 +33,8 @@ public final class Api {
   public static Object exchange(String name, Object value, boolean replace) {
     String root = "java root " + name;
     if (replace || value != null) {
-      Heap.bind(root, value, replace);
+      NamedObjects.bind(root, value, replace);
     }
-    return replace ? value : Heap.lookup(root);
+    return replace ? value : NamedObjects.lookup(root);
   }
 }

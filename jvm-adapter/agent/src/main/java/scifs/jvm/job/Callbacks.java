@@ -1,7 +1,7 @@
 package scifs.jvm.job;
 
 import scifs.jvm.patch.OnArguments;
-import scifs.jvm.runtime.Heap;
+import scifs.jvm.runtime.mirror.Promotion;
 
 /**
  * Shares the application's objects when the JDK takes them for one of its own threads. Two threads
@@ -32,7 +32,7 @@ public final class Callbacks {
   public static void share(Object argument) {
     ClassLoader loader = argument == null ? null : argument.getClass().getClassLoader();
     if (loader != null && loader != ClassLoader.getPlatformClassLoader()) {
-      Heap.share(argument);
+      Promotion.share(argument);
     }
   }
 }

@@ -1,6 +1,6 @@
 package scifs.jvm.job;
 
-import scifs.jvm.runtime.ClassPool;
+import scifs.jvm.runtime.type.ClassPool;
 
 /** The state of one class in the whole job. */
 final class ClassRecord implements ClassPool.Entry {

@@ -5,7 +5,7 @@ import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
-import scifs.jvm.runtime.ServiceThread;
+import scifs.jvm.runtime.heap.ServiceThread;
 
 /** Makes the exit of rank 0 that of the job. */
 public final class Exit {

@@ -4,9 +4,11 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import scifs.jvm.runtime.FinalFields;
-import scifs.jvm.runtime.Heap;
-import scifs.jvm.runtime.ServiceThread;
+import scifs.jvm.runtime.barrier.FinalFields;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.jdk.Updates;
+import scifs.jvm.runtime.mirror.NamedObjects;
 
 /** The state that all JVMs of a job share. */
 final class Job {
@@ -42,9 +44,9 @@ final class Job {
     String name = "java job " + id;
     Job job = ownRank == 0 ? new Job(name, ownSize) : null;
     if (job != null) {
-      Heap.bind(name, job, true);
+      NamedObjects.bind(name, job, true);
     }
-    while (job == null && (job = (Job) Heap.lookup(name)) == null) {
+    while (job == null && (job = (Job) NamedObjects.lookup(name)) == null) {
       Thread.sleep(POLL_MILLIS);
     }
     if (Runtime.Version.parse(job.jdk).feature() != Runtime.version().feature()) {
@@ -64,7 +66,7 @@ final class Job {
     here = job.nodes[ownRank];
     current = job;
     new SharedClassPool().install();
-    FinalFields.setBroadcast(address -> Settings.everywhere(() -> FinalFields.refresh(address)));
+    FinalFields.setBroadcast(address -> Settings.everywhere(() -> Updates.refresh(address)));
     synchronized (job) {
       if (++job.joined == ownSize) {
         job.unbind();
@@ -78,7 +80,7 @@ final class Job {
 
   /** From here on, only the JVMs keep the job's objects alive. */
   void unbind() {
-    Heap.bind(name, null, true);
+    NamedObjects.bind(name, null, true);
   }
 
   static boolean isActive() {

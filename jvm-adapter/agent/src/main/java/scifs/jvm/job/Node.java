@@ -3,7 +3,7 @@ package scifs.jvm.job;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import jdk.internal.misc.Unsafe;
-import scifs.jvm.runtime.ServiceThread;
+import scifs.jvm.runtime.heap.ServiceThread;
 
 /** One JVM of a job, as a queue of tasks for it. */
 final class Node {

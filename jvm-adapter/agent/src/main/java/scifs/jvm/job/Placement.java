@@ -2,9 +2,9 @@ package scifs.jvm.job;
 
 import java.util.List;
 import java.util.concurrent.ForkJoinWorkerThread;
-import scifs.jvm.runtime.Jdk;
-import scifs.jvm.runtime.ServiceThread;
-import scifs.jvm.runtime.ThreadContext;
+import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.monitor.ThreadContext;
+import scifs.jvm.runtime.monitor.ThreadFields;
 
 /** Decides in which JVM a thread runs. */
 final class Placement {
@@ -38,9 +38,9 @@ final class Placement {
     StackTraceElement[] stack = new Throwable().getStackTrace();
     StackTraceElement caller = findCaller(stack);
     boolean isApplication =
-        caller == null ? Jdk.stateOf(Thread.currentThread()) != null : !isJdk(caller);
+        caller == null ? ThreadFields.stateOf(Thread.currentThread()) != null : !isJdk(caller);
     if (!isApplication) {
-      return Jdk.stateOf(thread) == null ? null : Job.here();
+      return ThreadFields.stateOf(thread) == null ? null : Job.here();
     }
     if (caller != null && !"app".equals(caller.getClassLoaderName())) {
       warnAboutLoader(caller);

@@ -14,8 +14,8 @@ import java.util.TimeZone;
 import scifs.jvm.patch.FilterStatic;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
-import scifs.jvm.runtime.Addresses;
-import scifs.jvm.runtime.FinalFields;
+import scifs.jvm.runtime.barrier.FinalFields;
+import scifs.jvm.runtime.object.Addresses;
 
 /** The JDK's static fields belong to each JVM. This makes those that programs rely on job-wide. */
 public final class Settings {

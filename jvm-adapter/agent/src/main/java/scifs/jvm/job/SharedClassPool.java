@@ -1,7 +1,7 @@
 package scifs.jvm.job;
 
 import java.util.Map;
-import scifs.jvm.runtime.ClassPool;
+import scifs.jvm.runtime.type.ClassPool;
 
 /** Keeps the records of classes in the {@link Job}. */
 final class SharedClassPool extends ClassPool {
@@ -29,7 +29,7 @@ final class SharedClassPool extends ClassPool {
   }
 
   @Override
-  protected boolean isInitialized(String name) {
+  public boolean isInitialized(String name) {
     Map<String, ClassRecord> classes = Job.current().classes;
     synchronized (classes) {
       ClassRecord record = classes.get(name);
@@ -38,7 +38,7 @@ final class SharedClassPool extends ClassPool {
   }
 
   @Override
-  protected Entry enterPrivate(String name) {
+  public Entry enterPrivate(String name) {
     return new ClassRecord(name, 0);
   }
 }

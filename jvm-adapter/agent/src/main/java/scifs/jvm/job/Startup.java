@@ -5,12 +5,21 @@ import java.io.FileInputStream;
 import java.io.IOException;
 import jdk.internal.access.JavaIOFileDescriptorAccess;
 import jdk.internal.access.SharedSecrets;
+import jdk.internal.misc.Unsafe;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
-import scifs.jvm.runtime.Heap;
-import scifs.jvm.runtime.Loading;
-import scifs.jvm.runtime.ServiceThread;
-import scifs.jvm.runtime.Symbols;
+import scifs.jvm.rewrite.Names;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Pins;
+import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.jdk.Loading;
+import scifs.jvm.runtime.jdk.SpecialClasses;
+import scifs.jvm.runtime.mirror.Collector;
+import scifs.jvm.runtime.mirror.MirrorCloner;
+import scifs.jvm.runtime.monitor.ThreadFields;
+import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.symbol.Constants;
+import scifs.jvm.runtime.symbol.Symbols;
 
 /** Joins the job that the launcher's system properties describe. */
 public final class Startup {
@@ -30,6 +39,7 @@ public final class Startup {
         Boolean.parseBoolean(take("scifs.trustHeapWriters", "false")),
         Integer.parseInt(take("scifs.report", "2")),
         name);
+    activateRuntime();
     try {
       exportRuntime();
       if (rank > 0) {
@@ -50,6 +60,21 @@ public final class Startup {
     }
   }
 
+  /** Connects the layers of the runtime, and then lets the barriers take effect. */
+  private static void activateRuntime() {
+    Unsafe.getUnsafe().ensureClassInitialized(Pins.class);
+    ThreadFields.initialize();
+    SpecialClasses.install();
+    new MirrorCloner().install();
+    if (!Marks.initialize()) {
+      throw Heap.fail(
+          "this JVM's object headers are not supported; use HotSpot with compressed class "
+              + "pointers and without -XX:+UseCompactObjectHeaders");
+    }
+    Constants.activate();
+    Collector.start();
+  }
+
   private static String pid() {
     try {
       return new java.io.File("/proc/self").getCanonicalFile().getName();
@@ -67,11 +92,10 @@ public final class Startup {
     return value != null ? value : fallback;
   }
 
-  /** Rewritten code in any module calls these packages. */
+  /** The command line cannot export packages to modules that it does not name. */
   private static void exportRuntime() {
-    for (Class<?> member : new Class<?>[] {Heap.class, Startup.class}) {
-      SharedSecrets.getJavaLangAccess()
-          .addExports(Object.class.getModule(), member.getPackageName());
+    for (String name : Names.exportedPackages()) {
+      SharedSecrets.getJavaLangAccess().addExports(Object.class.getModule(), name);
     }
   }
 

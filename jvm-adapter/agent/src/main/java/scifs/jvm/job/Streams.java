@@ -8,7 +8,7 @@ import java.io.InputStream;
 import java.util.Arrays;
 import java.util.Objects;
 import scifs.jvm.patch.Intercept;
-import scifs.jvm.runtime.Symbols;
+import scifs.jvm.runtime.symbol.Symbols;
 
 /** Connects the standard streams of all JVMs to those of rank 0. */
 public final class Streams {

@@ -4,14 +4,14 @@ import static scifs.jvm.job.Threads.stateOf;
 
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnReturn;
-import scifs.jvm.runtime.Jdk;
+import scifs.jvm.runtime.monitor.ThreadFields;
 
 /** Keeps the attributes of a shared thread in its {@link ThreadState}. */
 public final class ThreadAttributes {
   private ThreadAttributes() {}
 
   public static boolean isShared(Thread thread) {
-    return Jdk.stateOf(thread) != null;
+    return ThreadFields.stateOf(thread) != null;
   }
 
   @Intercept(value = "java/lang/Thread.getName", when = "isShared")

@@ -5,7 +5,7 @@ import java.util.ArrayList;
 import java.util.List;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.patch.Bridge;
-import scifs.jvm.runtime.Jdk;
+import scifs.jvm.runtime.object.Jdk;
 
 /** Reaches into the local state of a thread, whose representation changed in JDK 19. */
 final class ThreadInternals {

@@ -7,12 +7,13 @@ import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
-import scifs.jvm.runtime.Customization;
-import scifs.jvm.runtime.Heap;
-import scifs.jvm.runtime.Jdk;
-import scifs.jvm.runtime.Parker;
-import scifs.jvm.runtime.Symbols;
-import scifs.jvm.runtime.ThreadContext;
+import scifs.jvm.runtime.mirror.Promotion;
+import scifs.jvm.runtime.monitor.Parker;
+import scifs.jvm.runtime.monitor.ThreadContext;
+import scifs.jvm.runtime.monitor.ThreadFields;
+import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.symbol.Symbols;
+import scifs.jvm.runtime.type.Customization;
 
 /** Starts, stops, interrupts and parks threads across JVMs. */
 public final class Threads {
@@ -30,14 +31,14 @@ public final class Threads {
     Symbols.define("systemGroup", mainGroup.getParent(), false);
     new Customization(Thread.class) {
       @Override
-      protected void beforePromotion(Object thread) {
+      public void beforePromotion(Object thread) {
         if (stateOf((Thread) thread) == null) {
-          Jdk.setState((Thread) thread, capture((Thread) thread));
+          ThreadFields.setState((Thread) thread, capture((Thread) thread));
         }
       }
 
       @Override
-      protected void afterMaterialization(Object mirror) {
+      public void afterMaterialization(Object mirror) {
         Thread thread = (Thread) mirror;
         ThreadState state = stateOf(thread);
         Jdk.copyFields(new Thread(mainGroup, null, state.name, 0, false), thread, Thread.class);
@@ -52,7 +53,7 @@ public final class Threads {
   }
 
   static ThreadState stateOf(Thread thread) {
-    return (ThreadState) Jdk.stateOf(thread);
+    return (ThreadState) ThreadFields.stateOf(thread);
   }
 
   private static ThreadState capture(Thread thread) {
@@ -70,7 +71,7 @@ public final class Threads {
       state.task = ThreadInternals.task(thread);
       state.stackSize = ThreadInternals.stackSize(thread);
       state.inherited = ThreadInternals.inherited(thread);
-      state.isInterrupted = Jdk.isInterrupted(thread);
+      state.isInterrupted = ThreadFields.isInterrupted(thread);
     } else if (status == Thread.State.TERMINATED || context.hasExited) {
       state.phase = Phase.TERMINATED;
     } else {
@@ -86,7 +87,7 @@ public final class Threads {
 
   /** Counts the main thread as one of the job's. */
   static void count(Thread main) {
-    Heap.share(main);
+    Promotion.share(main);
     ThreadState state = stateOf(main);
     Job.current().threads.add(main, state.id, false);
     ThreadContext.of(main).isCounted = true;
@@ -109,7 +110,7 @@ public final class Threads {
       startNatively(thread);
       return;
     }
-    Heap.share(thread);
+    Promotion.share(thread);
     ThreadState state = stateOf(thread);
     // The caller holds the thread's monitor.
     if (state.phase != Phase.NEW) {
@@ -142,7 +143,7 @@ public final class Threads {
       if (state.hasPermit) {
         Parker.unpark(state.page);
       }
-      Jdk.setInterrupted(thread, state.isInterrupted);
+      ThreadFields.setInterrupted(thread, state.isInterrupted);
       startNatively(thread);
       state.phase = Phase.RUNNING;
     }
@@ -171,7 +172,7 @@ public final class Threads {
     }
     if (state != null) {
       synchronized (state) {
-        state.isInterrupted = Jdk.isInterrupted(thread);
+        state.isInterrupted = ThreadFields.isInterrupted(thread);
         state.task = null;
         state.page = 0;
         state.phase = Phase.TERMINATED;
@@ -184,7 +185,7 @@ public final class Threads {
   }
 
   public static boolean isShared(Thread thread) {
-    return Jdk.stateOf(thread) != null;
+    return ThreadFields.stateOf(thread) != null;
   }
 
   /** Returns whether the thread is shared and its local object is not the running one. */
@@ -238,7 +239,7 @@ public final class Threads {
         return state.isInterrupted;
       }
     }
-    return state.node.call(() -> Jdk.isInterrupted(thread));
+    return state.node.call(() -> ThreadFields.isInterrupted(thread));
   }
 
   @Intercept(

@@ -64,13 +64,13 @@ final class Accessors {
       code.putShared(field.type, field.isVolatile());
       if (field.isReadLocally() && !field.isStatic()) {
         code.loadParameter(0);
-        code.runtime("FinalFields", "onChange", "(Ljava/lang/Object;)V");
+        code.runtime(Names.FINAL_FIELDS, "onChange", "(Ljava/lang/Object;)V");
       }
     } else if (isCached) {
-      code.runtime("FinalFields", "load", "(Ljava/lang/Object;J)Ljava/lang/Object;");
+      code.runtime(Names.FINAL_FIELDS, "load", "(Ljava/lang/Object;J)Ljava/lang/Object;");
       code.cast(field.type);
     } else if (isValidated) {
-      code.runtime("References", "reload", "(Ljava/lang/Object;J)Ljava/lang/Object;");
+      code.runtime(Names.REFERENCES, "reload", "(Ljava/lang/Object;J)Ljava/lang/Object;");
       code.cast(field.type);
       code.visitInsn(DUP_X1);
       code.visitFieldInsn(PUTFIELD, owner.name, field.name, field.type.getDescriptor());
@@ -92,9 +92,9 @@ final class Accessors {
   private static void pushAddress(Code code, FieldInfo field) {
     String owner = field.owner.name;
     if (field.isStatic()) {
-      code.visitFieldInsn(GETSTATIC, owner, Names.STATICS, "J");
+      code.visitFieldInsn(GETSTATIC, owner, Names.STATICS_ADDRESS, "J");
       code.visitLdcInsn(Type.getObjectType(owner));
-      code.runtime("Statics", "address", "(JLjava/lang/Class;)J");
+      code.runtime(Names.STATICS, "address", "(JLjava/lang/Class;)J");
     } else {
       code.loadParameter(0);
       code.visitFieldInsn(GETFIELD, owner, Names.ADDRESS, "J");
@@ -106,7 +106,7 @@ final class Accessors {
   /** Consumes a cached reference, which is also in a variable, and the address of its slot. */
   private static void returnIfCurrent(Code code, Type type, int variable, Label stale) {
     String check = type.getSort() == Type.ARRAY ? "isCurrentArray" : "isCurrent";
-    code.runtime("References", check, "(Ljava/lang/Object;J)Z");
+    code.runtime(Names.REFERENCES, check, "(Ljava/lang/Object;J)Z");
     code.visitJumpInsn(IFEQ, stale);
     code.load(type, variable);
     code.returnValue();
@@ -119,7 +119,7 @@ final class Accessors {
     code.loadParameter(1);
     code.loadParameter(0);
     code.visitInsn(ARRAYLENGTH);
-    code.runtime("Elements", "isInBounds", "(II)Z");
+    code.runtime(Names.ELEMENTS, "isInBounds", "(II)Z");
     code.visitJumpInsn(IFEQ, stale);
     code.loadParameter(0);
     code.loadParameter(1);
@@ -128,12 +128,12 @@ final class Accessors {
     code.store(type, variable);
     code.load(Type.LONG_TYPE, dataSlot);
     code.loadParameter(1);
-    code.runtime("Elements", "slot", "(JI)J");
+    code.runtime(Names.ELEMENTS, "slot", "(JI)J");
     returnIfCurrent(code, type, variable, stale);
     code.place(stale);
     code.loadParameter(0);
     code.loadParameter(1);
-    code.runtime("Elements", "reload", "([Ljava/lang/Object;I)Ljava/lang/Object;");
+    code.runtime(Names.ELEMENTS, "reload", "([Ljava/lang/Object;I)Ljava/lang/Object;");
     code.cast(type);
   }
 
@@ -156,7 +156,7 @@ final class Accessors {
   /** Stores the mark word of the first parameter in the first free slot, and branches on it. */
   private static void branchIfLocal(Code code, Label target) {
     code.loadParameter(0);
-    code.runtime("Marks", "ofArray", "(Ljava/lang/Object;)J");
+    code.runtime(Names.MARKS, "ofArray", "(Ljava/lang/Object;)J");
     code.visitInsn(DUP2);
     code.store(Type.LONG_TYPE, code.firstFreeSlot());
     code.visitInsn(LCONST_0);
@@ -193,14 +193,14 @@ final class Accessors {
     code.loadParameter(0);
     code.load(Type.LONG_TYPE, code.firstFreeSlot());
     if (opcode == AALOAD) {
-      code.runtime("Elements", "data", "(Ljava/lang/Object;J)J");
+      code.runtime(Names.ELEMENTS, "data", "(Ljava/lang/Object;J)J");
       code.store(Type.LONG_TYPE, code.firstFreeSlot());
       loadCachedElement(code, type, code.firstFreeSlot());
     } else {
       String rest = code.desc.substring(1 + code.parameters[0].getDescriptor().length());
       code.loadParameters(1);
       code.runtime(
-          "Raw", (isStore ? "store" : "load") + Code.kind(type), "(Ljava/lang/Object;J" + rest);
+          Names.RAW, (isStore ? "store" : "load") + Code.kind(type), "(Ljava/lang/Object;J" + rest);
     }
     code.returnValue();
     code.place(local);
@@ -226,7 +226,7 @@ final class Accessors {
       code.loadParameter(1);
       code.loadParameter(data - 1);
       code.visitLdcInsn(Code.shift(type));
-      code.runtime("Elements", "address", "(JIII)J");
+      code.runtime(Names.ELEMENTS, "address", "(JIII)J");
       if (isStore) {
         code.loadParameter(2);
         code.putShared(type, false);
@@ -258,14 +258,14 @@ final class Accessors {
     code.returnValue();
     code.place(empty);
     code.loadParameter(0);
-    code.runtime("Elements", "length", "(Ljava/lang/Object;)I");
+    code.runtime(Names.ELEMENTS, "length", "(Ljava/lang/Object;)I");
   }
 
   private static void cloneArray(Code code) {
     Label local = new Label();
     branchIfLocal(code, local);
     code.loadParameter(0);
-    code.runtime("Elements", "copyOf", "(Ljava/lang/Object;)Ljava/lang/Object;");
+    code.runtime(Names.ARRAY_COPIES, "copyOf", "(Ljava/lang/Object;)Ljava/lang/Object;");
     code.returnValue();
     code.place(local);
     code.loadParameter(0);
@@ -283,7 +283,7 @@ final class Accessors {
     code.loadParameters(0);
     code.visitLdcInsn(array);
     String parameters = code.desc.substring(0, code.desc.indexOf(')'));
-    code.runtime("Elements", "newArray", parameters + "Ljava/lang/Class;)Ljava/lang/Object;");
+    code.runtime(Names.NEW_ARRAYS, "newArray", parameters + "Ljava/lang/Class;)Ljava/lang/Object;");
     code.cast(array);
     code.returnValue();
     code.place(small);

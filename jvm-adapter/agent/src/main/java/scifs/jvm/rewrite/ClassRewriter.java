@@ -113,7 +113,7 @@ public final class ClassRewriter {
           && !method.name.equals("<init>")) {
         Code check = new Code();
         check.visitVarInsn(ALOAD, 0);
-        check.runtime("BoundObjects", "checkLocal", "(L" + Names.SHARED_OBJECT + ";)V");
+        check.runtime(Names.BOUND_OBJECTS, "checkLocal", "(L" + Names.SHARED_OBJECT + ";)V");
         method.instructions.insert(check.instructions);
       }
       patches.apply(node.name, method);
@@ -176,7 +176,7 @@ public final class ClassRewriter {
   private Code classHashCode() {
     Code code = new Code(node.name, ACC_PUBLIC, "hashCode", "()I");
     code.loadParameter(0);
-    code.runtime("Constants", "hashOf", "(Ljava/lang/Class;)I");
+    code.runtime(Names.HASHES, "hashOf", "(Ljava/lang/Class;)I");
     code.returnValue();
     return code;
   }
@@ -196,14 +196,14 @@ public final class ClassRewriter {
       node.methods.add(initializer);
       changes.append("<clinit>()V ");
     }
-    addConstant(Names.STATICS, "J", null);
+    addConstant(Names.STATICS_ADDRESS, "J", null);
     addConstant(Names.STATIC_LAYOUT, "Ljava/lang/String;", info.layout(true));
     Type self = Type.getObjectType(node.name);
     for (AbstractInsnNode instruction : initializer.instructions.toArray()) {
       if (instruction.getOpcode() == RETURN) {
         Code end = new Code();
         end.visitLdcInsn(self);
-        end.runtime("Statics", "complete", CLASS_TO_VOID);
+        end.runtime(Names.STATICS, "complete", CLASS_TO_VOID);
         initializer.instructions.insertBefore(instruction, end.instructions);
       }
     }
@@ -213,7 +213,7 @@ public final class ClassRewriter {
     Code epilogue = new Code();
     epilogue.placeHandler(handler);
     epilogue.visitLdcInsn(self);
-    epilogue.runtime("Statics", "fail", CLASS_TO_VOID);
+    epilogue.runtime(Names.STATICS, "fail", CLASS_TO_VOID);
     epilogue.visitInsn(ATHROW);
     initializer.instructions.add(epilogue.instructions);
     initializer.visitTryCatchBlock(body, handler, handler, null);
@@ -223,15 +223,15 @@ public final class ClassRewriter {
     Code code = new Code();
     code.visitInsn(LCONST_0);
     code.visitLdcInsn(self);
-    code.runtime("Statics", "address", "(JLjava/lang/Class;)J");
-    code.visitFieldInsn(PUTSTATIC, node.name, Names.STATICS, "J");
+    code.runtime(Names.STATICS, "address", "(JLjava/lang/Class;)J");
+    code.visitFieldInsn(PUTSTATIC, node.name, Names.STATICS_ADDRESS, "J");
     code.visitLdcInsn(self);
-    code.runtime("Statics", "claim", "(Ljava/lang/Class;)Z");
+    code.runtime(Names.STATICS, "claim", "(Ljava/lang/Class;)Z");
     code.visitJumpInsn(IFNE, body);
     for (FieldInfo field : info.fields) {
       if (field.isStatic() && field.mode == FieldInfo.Mode.COPIED) {
         code.visitInsn(ACONST_NULL);
-        code.visitFieldInsn(GETSTATIC, node.name, Names.STATICS, "J");
+        code.visitFieldInsn(GETSTATIC, node.name, Names.STATICS_ADDRESS, "J");
         code.visitLdcInsn((long) field.offset);
         code.visitInsn(LADD);
         code.getShared(field.type, false);

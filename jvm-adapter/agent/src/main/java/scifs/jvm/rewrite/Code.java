@@ -90,22 +90,22 @@ public final class Code extends MethodNode {
     }
   }
 
-  /** Calls a static method of a class in the runtime's package. */
+  /** Calls a static method of one of the runtime's classes in {@link Names}. */
   public void runtime(String owner, String method, String descriptor) {
-    visitMethodInsn(INVOKESTATIC, Names.RUNTIME + owner, method, descriptor, false);
+    visitMethodInsn(INVOKESTATIC, owner, method, descriptor, false);
   }
 
   /** Replaces a holder and an address on the stack with the value at that address. */
   void getShared(Type type, boolean isVolatile) {
     String descriptor = "(Ljava/lang/Object;J)" + erase(type);
-    runtime("Raw", "get" + kind(type) + (isVolatile ? "Volatile" : ""), descriptor);
+    runtime(Names.RAW, "get" + kind(type) + (isVolatile ? "Volatile" : ""), descriptor);
     cast(type);
   }
 
   /** Consumes a holder, an address and the value to store there. */
   void putShared(Type type, boolean isVolatile) {
     String descriptor = "(Ljava/lang/Object;J" + erase(type) + ")V";
-    runtime("Raw", "put" + kind(type) + (isVolatile ? "Volatile" : ""), descriptor);
+    runtime(Names.RAW, "put" + kind(type) + (isVolatile ? "Volatile" : ""), descriptor);
   }
 
   private static String erase(Type type) {

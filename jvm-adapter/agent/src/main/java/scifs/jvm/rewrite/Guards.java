@@ -17,7 +17,6 @@ final class Guards {
   static final String PREFIX = Names.PREFIX + "guard$";
 
   private static final String DUPLICATE = Names.PREFIX + "duplicate$";
-  private static final String LOAN = Names.RUNTIME + "Loan";
   private static final String REFLECTED_ARRAY = "java/lang/reflect/Array";
 
   private Guards() {}
@@ -62,7 +61,7 @@ final class Guards {
       boolean isReceiver = i == 0 && !isStatic;
       if (isNative ? isLent(owner, code, i) : isReceiver || isArrayOrObject(type)) {
         code.loadParameter(i);
-        code.runtime("Addresses", "isShared", "(Ljava/lang/Object;)Z");
+        code.runtime(Names.ADDRESSES, "isShared", "(Ljava/lang/Object;)Z");
         code.visitJumpInsn(IFNE, shared);
       }
     }
@@ -81,7 +80,7 @@ final class Guards {
     code.visitMethodInsn(invoke, owner.name, target, method.desc, false);
     for (int loan = 0; loan < loans; loan++) {
       code.visitVarInsn(ALOAD, code.firstFreeSlot() + loan);
-      code.visitMethodInsn(INVOKEVIRTUAL, LOAN, "writeBack", "()V", false);
+      code.visitMethodInsn(INVOKEVIRTUAL, Names.LOAN, "writeBack", "()V", false);
     }
     code.returnValue();
     return code;
@@ -119,14 +118,17 @@ final class Guards {
           code.loadParameter(i + 2);
         }
       }
-      code.runtime("Loan", "of", "(Ljava/lang/Object;" + (isRange ? "II" : "") + ")L" + LOAN + ";");
+      code.runtime(
+          Names.LOAN,
+          "of",
+          "(Ljava/lang/Object;" + (isRange ? "II" : "") + ")L" + Names.LOAN + ";");
       code.visitInsn(DUP);
       code.visitVarInsn(ASTORE, code.firstFreeSlot() + loans++);
-      code.visitMethodInsn(INVOKEVIRTUAL, LOAN, "array", "()Ljava/lang/Object;", false);
+      code.visitMethodInsn(INVOKEVIRTUAL, Names.LOAN, "array", "()Ljava/lang/Object;", false);
       code.cast(parameters[i]);
       if (isRange) {
         code.visitVarInsn(ALOAD, code.firstFreeSlot() + loans - 1);
-        code.visitMethodInsn(INVOKEVIRTUAL, LOAN, "offset", "()I", false);
+        code.visitMethodInsn(INVOKEVIRTUAL, Names.LOAN, "offset", "()I", false);
         i++;
       }
     }

@@ -157,7 +157,7 @@ final class LoopRewriter {
     Code code = new Code();
     if (operand.producer.getOpcode() == AALOAD) {
       code.visitVarInsn(ILOAD, base.lengthSlot());
-      code.runtime("Elements", "check", "(Ljava/lang/Object;II)V");
+      code.runtime(Names.ELEMENTS, "check", "(Ljava/lang/Object;II)V");
     } else if (operand.producer.getOpcode() == GETFIELD) {
       checkNotNull(code);
     }
@@ -237,7 +237,7 @@ final class LoopRewriter {
     if (operand.producer.getOpcode() == AALOAD) {
       evaluate(code, operand.inputs[1]);
       code.visitVarInsn(ILOAD, reference.base.lengthSlot());
-      code.runtime("Elements", "isInBounds", "(II)Z");
+      code.runtime(Names.ELEMENTS, "isInBounds", "(II)Z");
       code.instructions.add(new JumpInsnNode(IFEQ, skip));
       code.visitVarInsn(ALOAD, reference.base.slot);
       evaluate(code, operand.inputs[1]);
@@ -255,7 +255,7 @@ final class LoopRewriter {
       code.visitInsn(ARRAYLENGTH);
       code.visitVarInsn(ISTORE, reference.lengthSlot());
       code.visitVarInsn(ALOAD, reference.slot);
-      code.runtime("Elements", "dataIfShared", "(Ljava/lang/Object;)J");
+      code.runtime(Names.ELEMENTS, "dataIfShared", "(Ljava/lang/Object;)J");
       code.store(Type.LONG_TYPE, reference.dataSlot());
     }
   }

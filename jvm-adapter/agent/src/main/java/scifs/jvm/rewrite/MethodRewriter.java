@@ -144,7 +144,7 @@ final class MethodRewriter {
     Code code = new Code();
     code.visitLdcInsn(Type.getType(array.desc));
     String descriptor = "(" + "I".repeat(array.dims) + "Ljava/lang/Class;)Ljava/lang/Object;";
-    code.runtime("Elements", "newArray", descriptor);
+    code.runtime(Names.NEW_ARRAYS, "newArray", descriptor);
     code.cast(Type.getType(array.desc));
     return code;
   }
@@ -208,7 +208,7 @@ final class MethodRewriter {
     } else {
       code.visitInsn(DUP);
       code.visitLdcInsn(owner.name + "." + field.name);
-      code.runtime("Constants", "register", "(Ljava/lang/Object;Ljava/lang/String;)V");
+      code.runtime(Names.CONSTANTS, "register", "(Ljava/lang/Object;Ljava/lang/String;)V");
     }
     access.accept(code);
     return code;

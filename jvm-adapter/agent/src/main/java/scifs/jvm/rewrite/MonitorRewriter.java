@@ -76,7 +76,7 @@ final class MonitorRewriter {
 
   private void enter(Code code, int token) {
     String name = owner.isJdk ? "enter" : "enterFromApplication";
-    code.runtime("Monitors", name, "(Ljava/lang/Object;)Ljava/lang/Object;");
+    code.runtime(Names.MONITORS, name, "(Ljava/lang/Object;)Ljava/lang/Object;");
     code.visitInsn(DUP);
     code.visitVarInsn(ASTORE, token);
     code.visitInsn(MONITORENTER);
@@ -89,7 +89,7 @@ final class MonitorRewriter {
     code.visitInsn(MONITOREXIT);
     code.instructions.add(released);
     code.visitVarInsn(ALOAD, token);
-    code.runtime("Monitors", "exit", "(Ljava/lang/Object;)V");
+    code.runtime(Names.MONITORS, "exit", "(Ljava/lang/Object;)V");
     return released;
   }
 

@@ -1,5 +1,7 @@
 package scifs.jvm.rewrite;
 
+import java.util.List;
+
 /** The names that rewritten code and the runtime agree on. */
 public final class Names {
   /** Starts the name of every injected member. Reflection and stack traces omit these. */
@@ -26,12 +28,39 @@ public final class Names {
   public static final String OBJECT = "java/lang/Object";
   public static final String UNSAFE = "jdk/internal/misc/Unsafe";
   public static final String RUNTIME = "scifs/jvm/runtime/";
-  public static final String SHARED_OBJECT = RUNTIME + "SharedObject";
-  public static final String RAW = RUNTIME + "Raw";
-  public static final String SHARED_UNSAFE = RUNTIME + "SharedUnsafe";
+
+  // The classes of the runtime that generated code calls.
+  public static final String ADDRESSES = RUNTIME + "object/Addresses";
+  public static final String MARKS = RUNTIME + "object/Marks";
+  public static final String SHARED_OBJECT = RUNTIME + "object/SharedObject";
+  public static final String BOUND_OBJECTS = RUNTIME + "symbol/BoundObjects";
+  public static final String CONSTANTS = RUNTIME + "symbol/Constants";
+  public static final String HASHES = RUNTIME + "symbol/Hashes";
+  public static final String ARRAY_COPIES = RUNTIME + "barrier/ArrayCopies";
+  public static final String ELEMENTS = RUNTIME + "barrier/Elements";
+  public static final String FINAL_FIELDS = RUNTIME + "barrier/FinalFields";
+  public static final String LOAN = RUNTIME + "barrier/Loan";
+  public static final String MONITORS = RUNTIME + "barrier/Monitors";
+  public static final String NEW_ARRAYS = RUNTIME + "barrier/NewArrays";
+  public static final String RAW = RUNTIME + "barrier/Raw";
+  public static final String REFERENCES = RUNTIME + "barrier/References";
+  public static final String SHARED_UNSAFE = RUNTIME + "barrier/SharedUnsafe";
+  public static final String STATICS = RUNTIME + "barrier/Statics";
+  public static final String UNSAFE_ACCESS = RUNTIME + "barrier/UnsafeAccess";
 
   static final String ADDRESS = PREFIX + "address";
-  static final String STATICS = PREFIX + "statics";
+  static final String STATICS_ADDRESS = PREFIX + "statics";
 
   private Names() {}
+
+  /** Returns the packages that rewritten code calls from outside {@code java.base}. */
+  public static List<String> exportedPackages() {
+    return List.of(
+        "scifs.jvm.job",
+        "scifs.jvm.runtime.barrier",
+        "scifs.jvm.runtime.jdk",
+        "scifs.jvm.runtime.monitor",
+        "scifs.jvm.runtime.object",
+        "scifs.jvm.runtime.symbol");
+  }
 }

@@ -1,0 +1,82 @@
+package scifs.jvm.runtime.barrier;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import java.lang.ref.Reference;
+import java.lang.reflect.Array;
+import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.type.Shape;
+
+/** Lends a copy of a shared array to a native method, and writes back what that has changed. */
+public final class Loan {
+  private final Object original;
+  private final int start;
+  private final Object copy;
+
+  /** The contents at the start of the loan, or null if the original itself is lent. */
+  private final Object twin;
+
+  private Loan(Object array, int start, int length) {
+    original = array;
+    this.start = start;
+    if (Marks.ofArray(array) >= 0) {
+      copy = array;
+      twin = null;
+      return;
+    }
+    // The native method cannot check the range, because it gets only the copy.
+    if (start < 0 || length < 0 || length > Elements.getLength(array) - start) {
+      throw new ArrayIndexOutOfBoundsException();
+    }
+    copy = ArrayCopies.localCopy(array, start, length);
+    twin = ArrayCopies.localCopy(copy, 0, length);
+  }
+
+  public static Loan of(Object array) {
+    return new Loan(array, 0, Elements.length(array));
+  }
+
+  public static Loan of(Object array, int offset, int length) {
+    return new Loan(array, offset, length);
+  }
+
+  public Object array() {
+    return copy;
+  }
+
+  /** Returns the position of the lent range in {@link #array}. */
+  public int offset() {
+    return twin == null ? start : 0;
+  }
+
+  /** Stores only what has changed, because other threads may be writing the rest. */
+  public void writeBack() {
+    if (twin instanceof Object[] before) {
+      writeBackReferences(before, (Object[]) copy);
+    } else if (twin != null) {
+      writeBackBytes();
+    }
+  }
+
+  private void writeBackReferences(Object[] before, Object[] after) {
+    for (int i = 0; i < before.length; i++) {
+      if (after[i] != before[i]) {
+        Elements.set((Object[]) original, start + i, after[i]);
+      }
+    }
+  }
+
+  private void writeBackBytes() {
+    int shift = Shape.of(original.getClass()).elementShift;
+    long data = Elements.data(original, Marks.ofArray(original)) + ((long) start << shift);
+    long bytes = (long) Array.getLength(twin) << shift;
+    for (long i = 0; i < bytes; i++) {
+      byte value = U.getByte(copy, Jdk.ARRAY_BASE + i);
+      if (value != U.getByte(twin, Jdk.ARRAY_BASE + i)) {
+        U.putByte(data + i, value);
+      }
+    }
+    Reference.reachabilityFence(original);
+  }
+}

@@ -1,0 +1,97 @@
+package scifs.jvm.runtime.barrier;
+
+import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.mirror.Promotion;
+import scifs.jvm.runtime.monitor.SharedMonitors;
+import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.object.States;
+import scifs.jvm.runtime.symbol.BoundObjects;
+import scifs.jvm.runtime.symbol.Symbols;
+
+/**
+ * Decides whether {@code synchronized} locks the JVM's monitor or one of the {@link
+ * SharedMonitors}.
+ *
+ * <p>Rewritten code passes an object to {@link #enter}, locks the result with the JVM's monitor,
+ * and passes it to {@link #exit} afterwards. The result is the object itself if that is local.
+ */
+public final class Monitors {
+  private Monitors() {}
+
+  @ForceInline
+  public static Object enter(Object object) {
+    if (object instanceof SharedObject s && s.$scifs$address == 0) {
+      return object;
+    }
+    return enterSlowly(object, false);
+  }
+
+  /** Also locks classes, literals and constants in all JVMs at once, unlike the JDK's own code. */
+  @ForceInline
+  public static Object enterFromApplication(Object object) {
+    if (object instanceof SharedObject s && s.$scifs$address == 0 && !mayBeSymbol(object)) {
+      return object;
+    }
+    return enterSlowly(object, true);
+  }
+
+  @ForceInline
+  public static void exit(Object token) {
+    if (token instanceof SharedObject s && s.$scifs$address == 0) {
+      return;
+    }
+    SharedMonitors.exit(token);
+  }
+
+  @ForceInline
+  private static boolean mayBeSymbol(Object object) {
+    return object instanceof String || object instanceof Number || object instanceof Character;
+  }
+
+  private static Object enterSlowly(Object object, boolean isApplication) {
+    // The JVM throws the exception for null.
+    if (object == null || !Marks.isActive()) {
+      return object;
+    }
+    long address = monitorAddress(object, isApplication);
+    return address == 0 ? object : SharedMonitors.enter(object, address);
+  }
+
+  /** Returns zero if the object's monitor is the JVM's. */
+  private static long monitorAddress(Object object, boolean isApplication) {
+    if (object instanceof SharedObject s) {
+      long state = s.$scifs$address;
+      if (state > 0) {
+        return state;
+      }
+      BoundObjects.checkLocal(s);
+      boolean isJobWide =
+          state == States.LISTED_WITH_MONITOR || (isApplication && isSymbol(object, state));
+      return isJobWide ? Promotion.share(object) : 0;
+    }
+    if (object instanceof Class) {
+      return isApplication ? Promotion.share(object) : 0;
+    }
+    if (object.getClass().isArray()) {
+      // The JVM's monitor would displace the mark word, in which an array keeps its address.
+      return Promotion.share(object);
+    }
+    long mark = Marks.ofArray(object);
+    if (mark < 0 || Marks.isBlank(mark)) {
+      return Addresses.find(object);
+    }
+    Identities.Entry entry = Identities.find(object);
+    return entry != null && entry.isShared ? entry.address : 0;
+  }
+
+  /** Returns whether other JVMs may have an equivalent of a local object, and lock that. */
+  private static boolean isSymbol(Object object, long state) {
+    if (state == States.LISTED) {
+      return Identities.find(object).symbol != null;
+    }
+    return object instanceof String || Symbols.isCachedBox(object);
+  }
+}

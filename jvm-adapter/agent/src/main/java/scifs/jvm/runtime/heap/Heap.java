@@ -1,0 +1,106 @@
+package scifs.jvm.runtime.heap;
+
+import java.util.function.LongSupplier;
+import jdk.internal.misc.Unsafe;
+import scifs.jvm.runtime.Native;
+
+/** This JVM's attachment to the shared heap. */
+public final class Heap {
+  public static final Unsafe U = Unsafe.getUnsafe();
+
+  /**
+   * Serializes allocation, the creation of mirrors and the collector's handshakes. Its holder must
+   * not run the application's code, load its classes or wait for a collection.
+   */
+  public static final Object LOCK = new Object();
+
+  public static final int PAGE_SHIFT = 12;
+  public static final int PAGE_BYTES = 1 << PAGE_SHIFT;
+
+  /** An allocation fails after this many collections, even if other threads take what they free. */
+  private static final int COLLECTIONS_MAX = 16;
+
+  /** What other threads allocated during one collection can only be freed by the next. */
+  private static final int FUTILE_COLLECTIONS_MAX = 2;
+
+  /** Thrown under the lock, which must be released before the thread waits for a collection. */
+  private static final class Full extends RuntimeException {
+    private static final long serialVersionUID = 1;
+
+    Full() {
+      super(null, null, false, false);
+    }
+  }
+
+  private static final Full FULL = new Full();
+
+  /** Distinguishes this JVM from all others that use the heap, in words that a user understands. */
+  private static String jvmName;
+
+  private static long lowestAddress;
+  private static long bytes;
+
+  private Heap() {}
+
+  /** Loads the native library and maps the heap. */
+  public static void open(
+      String library, String path, boolean trustsWriters, int reportDescriptor, String name) {
+    System.load(library);
+    jvmName = name;
+    lowestAddress = Native.open(path, trustsWriters, reportDescriptor);
+    bytes = Native.capacity();
+  }
+
+  public static String jvmName() {
+    return jvmName;
+  }
+
+  public static long lowestAddress() {
+    return lowestAddress;
+  }
+
+  public static long bytes() {
+    return bytes;
+  }
+
+  /** Ends the job. The result lets callers write {@code throw}. */
+  public static Error fail(String reason) {
+    Native.abort(reason);
+    return new InternalError(reason);
+  }
+
+  /**
+   * Returns the result of an allocating function. If that means that the heap is full, it abandons
+   * the current attempt of {@link #retrying} instead.
+   */
+  public static long check(long result) {
+    if (result == 0) {
+      throw FULL;
+    }
+    return result;
+  }
+
+  /** Runs an operation under the lock, and again after a collection if the heap is full. */
+  public static long retrying(LongSupplier operation) {
+    int collections = 0;
+    int futile = 0;
+    while (true) {
+      try {
+        synchronized (LOCK) {
+          return operation.getAsLong();
+        }
+      } catch (Full e) {
+        // Only the outermost operation can release the lock, so that one must be repeated.
+        if (Thread.holdsLock(LOCK)) {
+          throw e;
+        }
+      }
+      if (collections == COLLECTIONS_MAX || futile == FUTILE_COLLECTIONS_MAX) {
+        throw new OutOfMemoryError("The shared heap is full; raise --heap");
+      }
+      long freedBytes = Native.collect();
+      collections++;
+      futile = freedBytes == 0 ? futile + 1 : 0;
+    }
+  }
+}

@@ -1,0 +1,36 @@
+package scifs.jvm.runtime.heap;
+
+import java.io.PrintWriter;
+import java.io.StringWriter;
+
+/** A daemon thread of the adapter. It stays in its JVM, and its failure ends the job. */
+public final class ServiceThread extends Thread {
+  public ServiceThread(String name, Runnable task) {
+    super(systemGroup(), task, name, 0, false);
+    setDaemon(true);
+  }
+
+  private static ThreadGroup systemGroup() {
+    ThreadGroup group = Thread.currentThread().getThreadGroup();
+    while (group.getParent() != null) {
+      group = group.getParent();
+    }
+    return group;
+  }
+
+  @Override
+  public void run() {
+    try {
+      super.run();
+    } catch (Throwable e) {
+      throw fail(getName() + " failed", e);
+    }
+  }
+
+  /** Ends the job because of an unexpected exception. */
+  public static Error fail(String what, Throwable cause) {
+    StringWriter trace = new StringWriter();
+    cause.printStackTrace(new PrintWriter(trace));
+    return Heap.fail(what + ": " + trace.toString().strip());
+  }
+}

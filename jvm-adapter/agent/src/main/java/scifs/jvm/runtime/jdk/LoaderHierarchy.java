@@ -1,0 +1,130 @@
+package scifs.jvm.runtime.jdk;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Set;
+import java.util.WeakHashMap;
+import scifs.jvm.rewrite.Hierarchy;
+import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.object.WeakHandle;
+import scifs.jvm.runtime.type.ClassPool;
+
+/** Lets the rewriter read the classes that one class loader would find. */
+final class LoaderHierarchy extends Hierarchy {
+  private static final Set<String> GUARDED_IN_IMAGE = Set.of(guardedNames().split(" "));
+  private static final Hierarchy BOOT = new LoaderHierarchy(null);
+  private static final Map<ClassLoader, Hierarchy> BY_LOADER = new WeakHashMap<>();
+
+  /** The JDK's modules by package, in internal form. Null while the JVM starts. */
+  private static volatile Map<String, Module> jdkPackages;
+
+  /** Refers to null for the boot loader. A strong reference would keep the entry in the map. */
+  private final WeakHandle loader;
+
+  private LoaderHierarchy(ClassLoader loader) {
+    this.loader = new WeakHandle(loader);
+  }
+
+  /** The image builder implements this. */
+  private static native String guardedNames();
+
+  static Hierarchy of(ClassLoader loader) {
+    if (loader == null) {
+      return BOOT;
+    }
+    synchronized (BY_LOADER) {
+      Hierarchy hierarchy = BY_LOADER.get(loader);
+      if (hierarchy == null) {
+        hierarchy = new LoaderHierarchy(loader);
+        BY_LOADER.put(loader, hierarchy);
+      }
+      return hierarchy;
+    }
+  }
+
+  static void indexJdkPackages() {
+    Map<String, Module> packages = new HashMap<>();
+    for (Module module : ModuleLayer.boot().modules()) {
+      if (Jdk.contains(module)) {
+        for (String name : module.getPackages()) {
+          packages.put(name.replace('.', '/'), module);
+        }
+      }
+    }
+    jdkPackages = packages;
+  }
+
+  static boolean isJvmStarting() {
+    return jdkPackages == null;
+  }
+
+  /** Returns null for a class of the application. */
+  private static Module jdkModuleOf(String name) {
+    Map<String, Module> packages = jdkPackages;
+    if (packages == null) {
+      return Object.class.getModule();
+    }
+    int packageEnd = Math.max(0, name.lastIndexOf('/'));
+    return packages.get(name.substring(0, packageEnd));
+  }
+
+  @Override
+  protected boolean isJdk(String name) {
+    return jdkModuleOf(name) != null;
+  }
+
+  @Override
+  protected boolean mayBeGuarded(String owner, String method, String descriptor) {
+    boolean isInImage = jdkModuleOf(owner) == Object.class.getModule();
+    if (isInImage) {
+      return GUARDED_IN_IMAGE.contains(owner + "." + method);
+    }
+    return descriptor.indexOf('[') >= 0;
+  }
+
+  @Override
+  protected boolean isInitialized(String name) {
+    return loader.get() == ClassLoader.getSystemClassLoader()
+        && ClassPool.installed().isInitialized(name.replace('/', '.'));
+  }
+
+  @Override
+  protected byte[] read(String name) {
+    if (isJvmStarting()) {
+      return null;
+    }
+    String file = name + ".class";
+    try (InputStream in = open(jdkModuleOf(name), file)) {
+      return in == null ? null : in.readAllBytes();
+    } catch (IOException e) {
+      throw new LinkageError("cannot read " + file, e);
+    }
+  }
+
+  private InputStream open(Module jdkModule, String file) throws IOException {
+    if (jdkModule != null) {
+      return jdkModule.getResourceAsStream(file);
+    }
+    ClassLoader source = (ClassLoader) loader.get();
+    if (source != null) {
+      return source.getResourceAsStream(file);
+    }
+    return ClassLoader.getSystemResourceAsStream(file);
+  }
+
+  @Override
+  protected void load(String name) {
+    try {
+      Class<?> loaded = Class.forName(name.replace('/', '.'), false, (ClassLoader) loader.get());
+      Hierarchy defining;
+      synchronized (BY_LOADER) {
+        defining = BY_LOADER.getOrDefault(loaded.getClassLoader(), BOOT);
+      }
+      adopt(name, defining);
+    } catch (ClassNotFoundException e) {
+      // The caller reports it.
+    }
+  }
+}

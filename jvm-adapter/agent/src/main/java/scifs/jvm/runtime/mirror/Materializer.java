@@ -1,0 +1,221 @@
+package scifs.jvm.runtime.mirror;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import java.lang.reflect.AccessibleObject;
+import java.lang.reflect.Array;
+import java.nio.charset.StandardCharsets;
+import jdk.internal.vm.annotation.DontInline;
+import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.object.States;
+import scifs.jvm.runtime.object.Strings;
+import scifs.jvm.runtime.symbol.BoundObjects;
+import scifs.jvm.runtime.symbol.Members;
+import scifs.jvm.runtime.symbol.Symbols;
+import scifs.jvm.runtime.type.Field;
+import scifs.jvm.runtime.type.HeapType;
+import scifs.jvm.runtime.type.HeapType.Kind;
+import scifs.jvm.runtime.type.Shape;
+import scifs.jvm.runtime.type.StaticFields;
+
+/** Finds the mirrors of shared objects, and creates those that this JVM does not have. */
+public final class Materializer {
+  /** The mirror of a longer primitive array has no elements. */
+  private static final int BODY_LENGTH_MAX = 32;
+
+  /** The same for an array of references. */
+  private static final int CACHED_LENGTH_MAX = 1 << 16;
+
+  private Materializer() {}
+
+  /** Returns the mirror for an address that has just been read from a slot, or for a newer one. */
+  @ForceInline
+  public static Object resolve(long slot, long address) {
+    if (address == 0) {
+      return null;
+    }
+    Object mirror = Mirrors.cached(address);
+    // If the slot has changed, the object may have been freed and its address reused meanwhile.
+    return mirror != null && U.getLong(slot) == address ? mirror : loadSlowly(slot);
+  }
+
+  /** Returns the mirror of the object that a field or an element refers to. */
+  @ForceInline
+  public static Object load(long slot) {
+    return resolve(slot, U.getLong(slot));
+  }
+
+  @DontInline
+  private static Object loadSlowly(long slot) {
+    long address = U.getLongVolatile(null, slot);
+    if (address != 0) {
+      // Take the page fault before the lock. The heap stays mapped even if the object is dead.
+      U.getIntVolatile(null, address);
+    }
+    synchronized (Heap.LOCK) {
+      // Only an address that is read under the lock is certain to survive a collection.
+      address = U.getLongVolatile(null, slot);
+      if (address == 0) {
+        return null;
+      }
+      Mirrors.relievePressure();
+      Object mirror = Mirrors.find(address);
+      if (mirror != null) {
+        return mirror;
+      }
+      HeapType type = HeapType.cached(address);
+      if (type != null && type.isSimple) {
+        return install(address, type, create(address, type));
+      }
+      Roots.pin(address);
+    }
+    return materializePinned(address);
+  }
+
+  /** Returns the mirror of an object, which may run any code, and unpins the object. */
+  static Object materializePinned(long address) {
+    try {
+      HeapType type = HeapType.resolve(address);
+      Object created = create(address, type);
+      synchronized (Heap.LOCK) {
+        // Another thread may have been faster.
+        Object mirror = Mirrors.find(address);
+        return mirror != null ? mirror : install(address, type, created);
+      }
+    } finally {
+      synchronized (Heap.LOCK) {
+        Roots.unpin(address);
+      }
+    }
+  }
+
+  private static Object create(long address, HeapType type) {
+    Kind kind = type.kind;
+    if (kind == Kind.INSTANCE) {
+      return createInstance(address, type.shape);
+    } else if (kind.isArray()) {
+      return createArray(address, type.shape);
+    } else if (kind == Kind.STATICS) {
+      return new SharedObject();
+    }
+    byte[] bytes = new byte[Header.lengthAt(address)];
+    U.copyMemory(null, address + Header.BYTES, bytes, Jdk.ARRAY_BASE, bytes.length);
+    if (kind == Kind.SYMBOL) {
+      return Symbols.resolve(new String(bytes, StandardCharsets.UTF_8));
+    } else if (kind == Kind.STUB) {
+      String stub = new String(bytes, StandardCharsets.UTF_8);
+      return BoundObjects.createForeign(stub, U.getInt(address + Header.HASH));
+    }
+    boolean isLatin1 = kind == Kind.LATIN1 || kind == Kind.INTERNED_LATIN1;
+    boolean isInterned = kind == Kind.INTERNED_LATIN1 || kind == Kind.INTERNED_UTF16;
+    String string = Strings.fromBytes(bytes, isLatin1);
+    return isInterned ? string.intern() : string;
+  }
+
+  private static Object createArray(long address, Shape shape) {
+    // A body caches references, and makes the length available without a barrier.
+    int length = Header.lengthAt(address);
+    boolean hasBody = length <= (shape.hasReferenceElements ? CACHED_LENGTH_MAX : BODY_LENGTH_MAX);
+    return Array.newInstance(shape.type.getComponentType(), hasBody ? length : 0);
+  }
+
+  private static Object createInstance(long address, Shape shape) {
+    if (Enum.class.isAssignableFrom(shape.type)) {
+      Object constant = equivalentConstant(address, shape);
+      if (constant != null) {
+        return constant;
+      }
+    }
+    Object mirror = Jdk.allocate(shape.type);
+    for (Field field : shape.layout().fields) {
+      if (field.isCopied) {
+        loadField(field, address, mirror);
+      }
+    }
+    if (shape.customization != null) {
+      shape.customization.afterMaterialization(mirror);
+    }
+    return mirror;
+  }
+
+  /** Copies the value of a field from a shared object to a local one. */
+  static void loadField(Field field, long address, Object object) {
+    if (field.isReference) {
+      U.putReference(object, field.localOffset, load(address + field.sharedOffset));
+    } else {
+      field.loadPrimitive(address, object);
+    }
+  }
+
+  /**
+   * Returns this job's enum constant with the name of one that another job has created, or null if
+   * the object is one of this job's constants.
+   */
+  private static Object equivalentConstant(long address, Shape shape) {
+    // A constant with a body has a subclass of its own.
+    Class<?> parent = shape.type.getSuperclass();
+    StaticFields statics = Shape.of(parent == Enum.class ? shape.type : parent).statics;
+    if (statics == null) {
+      return null;
+    }
+    Field nameField = shape.layout().fields[0];
+    Object name = load(address + nameField.sharedOffset);
+    for (Field field : statics.layout.fields) {
+      long slot = statics.address() + field.sharedOffset;
+      if (field.isReference && field.name.equals(name) && U.getLong(slot) != address) {
+        Object constant = load(slot);
+        return shape.type.isInstance(constant) ? constant : null;
+      }
+    }
+    return null;
+  }
+
+  /** Makes an object the mirror of an address. Requires {@link Heap#LOCK}. */
+  private static Object install(long address, HeapType type, Object mirror) {
+    // An object that is also the mirror of an equivalent one keeps that one's address.
+    if (Addresses.find(mirror) == 0) {
+      recordAddress(address, type, mirror);
+    }
+    Mirrors.add(address, mirror);
+    return mirror;
+  }
+
+  private static void recordAddress(long address, HeapType type, Object mirror) {
+    int hash = U.getInt(address + Header.HASH);
+    if (type.kind.isPlaceholder()) {
+      if (mirror instanceof AccessibleObject member) {
+        Members.loadAccessibility(member, address);
+      }
+      Identities.list(mirror, null).address = address;
+    } else if (mirror instanceof SharedObject object) {
+      Marks.setHash(object, hash);
+      if (type.kind == Kind.INSTANCE) {
+        Caches.loadFinalPrimitives(object, type.shape, address);
+      }
+      if (object.$scifs$address == States.OBSERVED) {
+        Referents.retain(object);
+      }
+      object.$scifs$address = address;
+    } else if (hash == 0) {
+      // This array or plain object had no hash before it was shared, so its address is its hash.
+      int offset = type.kind == Kind.LARGE_ARRAY ? Header.LARGE_ARRAY_BYTES : Header.BYTES;
+      Marks.setData(mirror, address + offset, false);
+    } else {
+      // The hash takes the place in the mark word, so the address goes into the table.
+      Marks.setHash(mirror, hash);
+      Identities.Entry entry = Identities.list(mirror, null);
+      entry.isShared = true;
+      entry.address = address;
+      if (type.kind != Kind.INSTANCE) {
+        Marks.settle(mirror, true);
+      }
+    }
+  }
+}

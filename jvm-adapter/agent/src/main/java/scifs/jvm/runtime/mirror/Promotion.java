@@ -1,0 +1,349 @@
+package scifs.jvm.runtime.mirror;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import java.lang.reflect.AccessibleObject;
+import java.lang.reflect.Array;
+import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.function.LongSupplier;
+import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.monitor.SharedMonitors;
+import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.object.States;
+import scifs.jvm.runtime.object.Strings;
+import scifs.jvm.runtime.symbol.BoundObjects;
+import scifs.jvm.runtime.symbol.Members;
+import scifs.jvm.runtime.symbol.Symbols;
+import scifs.jvm.runtime.type.Allocator;
+import scifs.jvm.runtime.type.Field;
+import scifs.jvm.runtime.type.HeapType.Kind;
+import scifs.jvm.runtime.type.Shape;
+
+/**
+ * Moves an object and everything that it refers to into the shared heap. The local objects become
+ * the mirrors, so existing references to them stay valid.
+ *
+ * <p>Objects with references are <em>pending</em> until all have been copied. If the heap fills up
+ * first, they stay local.
+ */
+public final class Promotion implements LongSupplier {
+  private static final int PATH_STEPS_MAX = 12;
+
+  /** A pending object. The list is also the queue of a breadth-first traversal. */
+  private static final class Item {
+    Object object;
+    long address;
+    long previousState;
+    Item parent;
+
+    /** The parent's field, or null for an element. */
+    Field field;
+
+    Item next;
+  }
+
+  private final Object root;
+  private final Object holder;
+  private final long slot;
+  private Item first;
+  private Item last;
+
+  // The place from which the object that is being visited was reached.
+  private Item parent;
+  private Field field;
+
+  private Promotion(Object root, Object holder, long slot) {
+    this.root = root;
+    this.holder = holder;
+    this.slot = slot;
+  }
+
+  /** Shares an object and everything that it refers to, and returns its address. */
+  public static long share(Object object) {
+    return share(object, null, 0);
+  }
+
+  /**
+   * Returns the address by which a shared field refers to the object, promoting it if needed. The
+   * holder and the slot serve only to explain why an object cannot be used elsewhere.
+   */
+  @ForceInline
+  public static long share(Object object, Object holder, long slot) {
+    if (object instanceof SharedObject s && s.$scifs$address > 0) {
+      return s.$scifs$address;
+    }
+    return object == null ? 0 : shareSlowly(object, holder, slot);
+  }
+
+  private static long shareSlowly(Object object, Object holder, long slot) {
+    long address = Addresses.find(object);
+    return address > 0 ? address : Heap.retrying(new Promotion(object, holder, slot));
+  }
+
+  /** Makes one attempt, under {@link Heap#LOCK}. */
+  @Override
+  public long getAsLong() {
+    Mirrors.relievePressure();
+    first = null;
+    last = null;
+    parent = null;
+    boolean isComplete = false;
+    try {
+      long address = visit(root);
+      for (Item item = first; item != null; item = item.next) {
+        parent = item;
+        copyState(item.object, item.address);
+      }
+      for (Item item = first; item != null; item = item.next) {
+        Mirrors.add(item.address, item.object);
+      }
+      isComplete = true;
+      return address;
+    } finally {
+      // A barrier that finds an object shared must also find its copy complete.
+      U.storeFence();
+      for (Item item = first; item != null; item = item.next) {
+        settle(item, isComplete);
+      }
+    }
+  }
+
+  /** Returns the address of an object, which gets one if it has none. */
+  private long visit(Object object) {
+    if (object == null) {
+      return 0;
+    }
+    // The address of a pending object is negated.
+    long known = Math.abs(Addresses.find(object));
+    if (known != 0) {
+      return known;
+    }
+    if (object instanceof String string) {
+      return shareString(string);
+    }
+    Shape shape = Shape.of(object.getClass());
+    // This determines whether the class is bound or customized.
+    shape.layout();
+    String symbol = Symbols.describe(object, shape);
+    if (symbol != null) {
+      long address = Allocator.intern(Kind.SYMBOL, symbol.getBytes(StandardCharsets.UTF_8));
+      return list(object, symbol, address);
+    } else if (shape.isBound) {
+      return shareStub(object, shape);
+    } else if (object instanceof SharedObject instance) {
+      return visitInstance(instance, shape);
+    } else if (shape.type.isArray()) {
+      return visitArray(object, shape);
+    }
+    return sharePlainObject(object, shape);
+  }
+
+  private long shareStub(Object object, Shape shape) {
+    String stub = BoundObjects.describe(shape.type, path());
+    long address = Allocator.bytes(Kind.STUB, stub.getBytes(StandardCharsets.UTF_8));
+    U.putInt(address + Header.HASH, System.identityHashCode(object));
+    // The object cannot be created again from its stub.
+    Referents.retain(object);
+    return list(object, null, address);
+  }
+
+  /** Records the address of an object's symbol or stub. */
+  private static long list(Object object, String symbol, long address) {
+    if (object instanceof AccessibleObject member) {
+      Members.storeAccessibility(member, address);
+    }
+    Identities.list(object, symbol).address = address;
+    Object mirror = Mirrors.find(address);
+    if (mirror == null) {
+      Mirrors.add(address, object);
+    } else {
+      // An equivalent object is the mirror. It keeps the address valid for this one too.
+      Referents.retain(mirror);
+    }
+    return address;
+  }
+
+  private static long shareString(String string) {
+    byte[] bytes = Strings.bytesOf(string);
+    boolean isLatin1 = bytes.length == string.length();
+    long address;
+    if (Strings.isInterned(string)) {
+      address = Allocator.intern(isLatin1 ? Kind.INTERNED_LATIN1 : Kind.INTERNED_UTF16, bytes);
+    } else {
+      address = Allocator.bytes(isLatin1 ? Kind.LATIN1 : Kind.UTF16, bytes);
+      shareIdentity(string, address);
+    }
+    Mirrors.add(address, string);
+    U.storeFence();
+    // The compiler does not know that the rewriter changes the superclass of String.
+    SharedObject shared = (SharedObject) (Object) string;
+    shared.$scifs$address = address;
+    return address;
+  }
+
+  private long visitInstance(SharedObject object, Shape shape) {
+    if (shape.customization != null) {
+      shape.customization.beforePromotion(object);
+    }
+    long address = Allocator.instance(shape);
+    Item item = enqueue(object, address);
+    item.previousState = object.$scifs$address;
+    object.$scifs$address = -address;
+    return address;
+  }
+
+  private long visitArray(Object array, Shape shape) {
+    int length = Array.getLength(array);
+    long address = Allocator.array(shape, length);
+    enqueue(array, address);
+    if (!Marks.setData(array, address + shape.dataOffset(length), true)) {
+      listInsteadOfMarking(array, address, true);
+    }
+    return address;
+  }
+
+  /** An instance of {@code Object} itself has no references, so it need not be pending. */
+  private static long sharePlainObject(Object object, Shape shape) {
+    long address = Allocator.instance(shape);
+    if (!Marks.setData(object, address + Header.BYTES, false)) {
+      listInsteadOfMarking(object, address, false);
+    }
+    Mirrors.add(address, object);
+    return address;
+  }
+
+  /** Records the address of an object whose mark word is taken by a hash or a lock. */
+  private static void listInsteadOfMarking(Object object, long address, boolean isPending) {
+    U.putInt(address + Header.HASH, System.identityHashCode(object));
+    Identities.Entry entry = Identities.list(object, null);
+    entry.isShared = true;
+    entry.address = isPending ? -address : address;
+    SharedMonitors.adopt(object, address);
+  }
+
+  private Item enqueue(Object object, long address) {
+    Item item = new Item();
+    item.object = object;
+    item.address = address;
+    item.parent = parent;
+    item.field = field;
+    if (last == null) {
+      first = item;
+    } else {
+      last.next = item;
+    }
+    last = item;
+    return item;
+  }
+
+  /** Copies the fields or elements of a pending object, and visits what they refer to. */
+  private void copyState(Object object, long address) {
+    Shape shape = Shape.of(object.getClass());
+    field = null;
+    if (object instanceof Object[] elements) {
+      long data = address + shape.dataOffset(elements.length);
+      for (int i = 0; i < elements.length; i++) {
+        if (elements[i] != null) {
+          U.putLong(data + 8L * i, visit(elements[i]));
+        }
+      }
+    } else if (shape.type.isArray()) {
+      int length = Array.getLength(object);
+      long data = address + shape.dataOffset(length);
+      copyUnlessZero(object, data, (long) length << shape.elementShift);
+    } else {
+      for (Field declared : shape.layout().fields) {
+        if (declared.isReference) {
+          field = declared;
+          Object value = U.getReference(object, declared.localOffset);
+          U.putLong(address + declared.sharedOffset, visit(value));
+        } else {
+          declared.storePrimitive(object, address);
+        }
+      }
+    }
+  }
+
+  /** Fills a new array. Skipping zeros leaves each page to the node that first uses it. */
+  private static void copyUnlessZero(Object array, long data, long bytes) {
+    for (long start = 0; start < bytes; start += Heap.PAGE_BYTES) {
+      long end = Math.min(bytes, start + Heap.PAGE_BYTES);
+      long offset = start;
+      while (offset + 8 <= end && U.getLong(array, Jdk.ARRAY_BASE + offset) == 0) {
+        offset += 8;
+      }
+      U.copyMemory(array, Jdk.ARRAY_BASE + offset, null, data + offset, end - offset);
+    }
+  }
+
+  /** Makes a pending object shared, or local again. */
+  private static void settle(Item item, boolean isShared) {
+    if (item.object instanceof SharedObject object) {
+      if (isShared) {
+        shareIdentity(object, item.address);
+        if (item.previousState == States.OBSERVED) {
+          Referents.retain(object);
+        }
+      }
+      U.storeFence();
+      object.$scifs$address = isShared ? item.address : item.previousState;
+      return;
+    }
+    boolean isListed = !Marks.isPending(Marks.ofArray(item.object));
+    if (isListed) {
+      Identities.find(item.object).address = isShared ? item.address : 0;
+    }
+    Marks.settle(item.object, isShared);
+  }
+
+  /** Carries over the object's identity hash, and its monitor if this thread holds it. */
+  private static void shareIdentity(Object object, long address) {
+    int hash = Marks.mix(address);
+    if (!Marks.setHash(object, hash)) {
+      hash = System.identityHashCode(object);
+      SharedMonitors.adopt(object, address);
+    }
+    U.putInt(address + Header.HASH, hash);
+  }
+
+  /** Describes how the object that is being visited became shared, innermost step first. */
+  private String path() {
+    List<String> steps = new ArrayList<>();
+    Field via = field;
+    Item item = parent;
+    while (item != null && steps.size() < PATH_STEPS_MAX) {
+      steps.add(step(item.object.getClass(), via));
+      via = item.field;
+      item = item.parent;
+    }
+    boolean hasReachedRoot = item == null;
+    if (hasReachedRoot && holder != null) {
+      steps.add(stepFromHolder());
+    }
+    return String.join(", in ", steps);
+  }
+
+  private String stepFromHolder() {
+    if (holder instanceof SharedObject) {
+      return step(holder.getClass(), Shape.fieldAt(holder, slot));
+    } else if (holder instanceof Class) {
+      return "the static field " + Shape.fieldAt(holder, slot);
+    }
+    return step(holder.getClass(), null);
+  }
+
+  private static String step(Class<?> type, Field via) {
+    if (via == null) {
+      return "an element of " + type.getTypeName();
+    }
+    return via.owner == type ? via.toString() : via + " of " + type.getName();
+  }
+}

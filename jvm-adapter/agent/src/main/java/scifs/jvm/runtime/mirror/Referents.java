@@ -1,0 +1,84 @@
+package scifs.jvm.runtime.mirror;
+
+import java.lang.ref.Reference;
+import java.util.ArrayList;
+import java.util.IdentityHashMap;
+import java.util.List;
+import java.util.Map;
+import scifs.jvm.patch.OnReturn;
+import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.object.States;
+import scifs.jvm.runtime.object.WeakHandle;
+
+/**
+ * Keeps the mirrors that must not be replaced by new ones. The JVM would otherwise clear a weak
+ * reference, or finalize an object, while the shared object is still in use.
+ */
+public final class Referents {
+  /** Keeps a referent for as long as its reference object is in use. */
+  private static final class Pin extends WeakHandle {
+    final Object referent;
+
+    Pin(Object reference, Object referent) {
+      super(reference);
+      this.referent = referent;
+    }
+  }
+
+  // Created on first use, because this class is initialized while the JVM starts.
+  private static Map<Object, Object> retained;
+  private static List<Pin> pins;
+
+  private static int pinsAfterPurge;
+
+  private Referents() {}
+
+  @OnReturn("java/lang/ref/Reference.<init>(Ljava/lang/Object;Ljava/lang/ref/ReferenceQueue;)")
+  public static void observe(Object reference, Object referent) {
+    if (reference instanceof WeakHandle) {
+      return;
+    }
+    if (referent instanceof SharedObject s && s.$scifs$address == 0) {
+      // The object is retained if it is ever promoted.
+      s.$scifs$address = States.OBSERVED;
+    } else if (Addresses.isShared(referent)) {
+      pin(new Pin(reference, referent));
+    }
+  }
+
+  private static synchronized void pin(Pin pin) {
+    if (pins == null) {
+      pins = new ArrayList<>();
+    }
+    pins.add(pin);
+    if (pins.size() > 2 * pinsAfterPurge) {
+      purge();
+    }
+  }
+
+  /** Releases the referents of references that have been cleared or collected. */
+  @SuppressWarnings("unchecked")
+  static synchronized void purge() {
+    if (pins == null) {
+      return;
+    }
+    List<Pin> kept = new ArrayList<>();
+    for (Pin pin : pins) {
+      if (pin.get() instanceof Reference<?> reference
+          && ((Reference<Object>) reference).refersTo(pin.referent)) {
+        kept.add(pin);
+      }
+    }
+    pins = kept;
+    pinsAfterPurge = kept.size();
+  }
+
+  /** Keeps an object, and its counterpart in the shared heap, for as long as this JVM runs. */
+  public static synchronized void retain(Object object) {
+    if (retained == null) {
+      retained = new IdentityHashMap<>();
+    }
+    retained.put(object, object);
+  }
+}

@@ -1,0 +1,7 @@
+/**
+ * Moves objects between the two heaps. It promotes local objects, creates the mirrors of shared
+ * ones, and reports the mirrors to the collector as roots.
+ *
+ * <p>It uses {@code symbol}, {@code monitor} and the layers below them.
+ */
+package scifs.jvm.runtime.mirror;

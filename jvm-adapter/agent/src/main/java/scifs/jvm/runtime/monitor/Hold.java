@@ -1,0 +1,26 @@
+package scifs.jvm.runtime.monitor;
+
+import scifs.jvm.runtime.heap.Longs;
+
+/** A thread's ownership of a shared monitor. Only that thread uses it. */
+final class Hold {
+  final Object object;
+  final long address;
+
+  /** The hold that the thread acquired before this one, or null. */
+  Hold next;
+
+  int depth = 1;
+
+  /** One level of the depth stands for the JVM's monitor, from before the object was shared. */
+  boolean isAdopted;
+
+  /** The pages of notified threads, or null. They are woken once the mutex is free. */
+  Longs notified;
+
+  Hold(Object object, long address, Hold next) {
+    this.object = object;
+    this.address = address;
+    this.next = next;
+  }
+}

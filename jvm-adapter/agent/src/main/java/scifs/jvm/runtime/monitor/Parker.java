@@ -1,0 +1,87 @@
+package scifs.jvm.runtime.monitor;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import java.util.ArrayDeque;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Heap;
+
+/**
+ * Lets any JVM wake a thread. Each thread that needs it has a page with two futex words: one for
+ * {@code LockSupport} and one for monitors. Pages are reused but never freed, so a late wakeup is
+ * at worst spurious.
+ */
+public final class Parker {
+  // Offsets in the page.
+  static final int PERMIT = 0;
+  static final int NOTIFICATION = 4;
+  static final int NEXT_WAITER = 8;
+
+  // Values of a futex word.
+  private static final int EMPTY = 0;
+  private static final int SIGNALLED = 1;
+  private static final int SLEEPING = 2;
+
+  private static final ArrayDeque<Long> UNUSED = new ArrayDeque<>();
+
+  /** The pages that this JVM has allocated. */
+  private static final Set<Long> OWN = ConcurrentHashMap.newKeySet();
+
+  private Parker() {}
+
+  static long allocate() {
+    synchronized (UNUSED) {
+      if (!UNUSED.isEmpty()) {
+        long page = UNUSED.remove();
+        // Both futex words may have been signalled for the previous thread.
+        U.putLongVolatile(null, page, 0);
+        return page;
+      }
+    }
+    long page = Heap.retrying(() -> Heap.check(Native.allocatePage()));
+    OWN.add(page);
+    return page;
+  }
+
+  static void release(long page) {
+    synchronized (UNUSED) {
+      UNUSED.add(page);
+    }
+  }
+
+  /** Returns a positive number that identifies a page. */
+  static int idOf(long page) {
+    return (int) ((page - Heap.lowestAddress()) >>> Heap.PAGE_SHIFT) + 1;
+  }
+
+  static long pageOf(int id) {
+    return Heap.lowestAddress() + ((id - 1L) << Heap.PAGE_SHIFT);
+  }
+
+  /** Sleeps until the word is signalled, the time has passed, or for no reason. */
+  static void await(long word, long nanos) {
+    if (U.compareAndSetInt(null, word, EMPTY, SLEEPING)) {
+      Native.futexWait(word, SLEEPING, nanos);
+    }
+    U.putIntVolatile(null, word, EMPTY);
+  }
+
+  /** Wakes the thread that sleeps on a word of its page, or keeps it from sleeping next time. */
+  static void signal(long page, int offset) {
+    long word = page + offset;
+    // Waking a remote sleeper without changing its word leaves the page where it is.
+    if (!OWN.contains(page) && Native.futexWake(word)) {
+      return;
+    }
+    if (U.getAndSetInt(null, word, SIGNALLED) == SLEEPING) {
+      Native.futexWake(word);
+    }
+  }
+
+  /** Makes the permit of the thread with this page available. */
+  public static void unpark(long page) {
+    signal(page, PERMIT);
+  }
+}

@@ -1,0 +1,42 @@
+package scifs.jvm.runtime.object;
+
+import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.heap.Header;
+
+/** Maps Java objects to their addresses in the shared heap. */
+public final class Addresses {
+  private Addresses() {}
+
+  /** Returns whether the object's state is in the shared heap. */
+  @ForceInline
+  public static boolean isShared(Object object) {
+    return object instanceof SharedObject s ? s.$scifs$address > 0 : Marks.ofArray(object) < 0;
+  }
+
+  /** Returns the object's address, its negation during a promotion, or zero if it has none. */
+  public static long find(Object object) {
+    if (object instanceof SharedObject s) {
+      long state = s.$scifs$address;
+      if (state >= 0 || state < States.FOREIGN) {
+        return state;
+      }
+      if (state == States.OBSERVED) {
+        return 0;
+      }
+    } else {
+      long mark = Marks.ofArray(object);
+      if (mark < 0 && Marks.hasAddress(mark)) {
+        return Header.fromData(Marks.data(mark));
+      }
+      if (Marks.isPending(mark)) {
+        return -Header.fromData(Marks.data(mark));
+      }
+      // A lookup in the table would give the object a hash, and so take the place of its address.
+      if (Marks.isBlank(mark)) {
+        return 0;
+      }
+    }
+    Identities.Entry entry = Identities.find(object);
+    return entry == null ? 0 : entry.address;
+  }
+}

@@ -1,0 +1,10 @@
+package scifs.jvm.runtime.object;
+
+import java.lang.ref.WeakReference;
+
+/** A weak reference of the runtime. Unlike the application's, it does not retain a mirror. */
+public class WeakHandle extends WeakReference<Object> {
+  public WeakHandle(Object referent) {
+    super(referent);
+  }
+}

@@ -1,0 +1,179 @@
+package scifs.jvm.runtime.symbol;
+
+import java.io.FileDescriptor;
+import java.io.FileInputStream;
+import java.io.FileOutputStream;
+import java.lang.invoke.MethodHandle;
+import java.lang.invoke.MethodHandles.Lookup;
+import java.lang.invoke.MethodType;
+import java.lang.reflect.Member;
+import java.nio.file.FileSystem;
+import java.nio.file.FileSystems;
+import java.security.Provider;
+import java.security.Security;
+import java.util.Currency;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.object.States;
+import scifs.jvm.runtime.type.ClassKeys;
+import scifs.jvm.runtime.type.DirectHandles;
+import scifs.jvm.runtime.type.Shape;
+
+/**
+ * Describes objects that cannot be copied, but of which every JVM has or can create an equivalent.
+ * A symbol is a word that names its kind, a space, and the details. The symbols of {@link
+ * Constants} have no space.
+ */
+public final class Symbols {
+  /** Naming the class would load its module's classes, which need not be present. */
+  private static final String LOGGER = "java.util.logging.Logger";
+
+  private Symbols() {}
+
+  /** Holds state, which this class must not have while the JVM starts. */
+  private static final class Defined {
+    static final Map<String, Object> BY_SYMBOL = new ConcurrentHashMap<>();
+  }
+
+  /** Names an object, such as the standard output, that every JVM of the job defines too. */
+  public static void define(String name, Object value, boolean isLockedJobWide) {
+    String symbol = "defined " + name;
+    Defined.BY_SYMBOL.put(symbol, value);
+    if (isLockedJobWide) {
+      Constants.registerWithMonitor(value, symbol);
+    } else {
+      Constants.register(value, symbol);
+    }
+  }
+
+  /** Returns whether an object is a box that {@code valueOf} returns every time. */
+  public static boolean isCachedBox(Object object) {
+    if (object instanceof Integer box) {
+      return box == Integer.valueOf(box.intValue());
+    } else if (object instanceof Long box) {
+      return box == Long.valueOf(box.longValue());
+    } else if (object instanceof Short box) {
+      return box == Short.valueOf(box.shortValue());
+    } else if (object instanceof Byte box) {
+      return box == Byte.valueOf(box.byteValue());
+    }
+    return object instanceof Character box && box == Character.valueOf(box.charValue());
+  }
+
+  /**
+   * Returns the symbol of an object, or null if it has none. It loads no class of the application.
+   */
+  public static String describe(Object object, Shape shape) {
+    Identities.Entry entry = mayBeListed(object) ? Identities.find(object) : null;
+    if (entry != null && entry.symbol != null) {
+      return entry.symbol;
+    }
+    if (isCachedBox(object)) {
+      int value = object instanceof Character c ? c : ((Number) object).intValue();
+      return shape.type.getSimpleName() + " " + value;
+    }
+    return shape.isBound ? describeBound(object, shape.type) : null;
+  }
+
+  /** Avoids lookups in the table, each of which would give the object a hash. */
+  private static boolean mayBeListed(Object object) {
+    if (object instanceof SharedObject s) {
+      return s.$scifs$address < States.OBSERVED;
+    }
+    return !Marks.isBlank(Marks.ofArray(object));
+  }
+
+  private static String describeBound(Object object, Class<?> type) {
+    if (object instanceof Class<?> described) {
+      return "class " + ClassKeys.of(described);
+    } else if (object instanceof Member member) {
+      return "member " + Members.describe(member);
+    } else if (object instanceof MethodHandle handle) {
+      String details = DirectHandles.describe(handle);
+      return details == null ? null : "handle " + details;
+    } else if (object instanceof MethodType methodType) {
+      return "methodType " + methodType.toMethodDescriptorString();
+    } else if (object instanceof Lookup lookup && lookup.hasFullPrivilegeAccess()) {
+      return "lookup " + ClassKeys.of(lookup.lookupClass());
+    } else if (object instanceof Module module && module.getLayer() == ModuleLayer.boot()) {
+      return "module " + module.getName();
+    } else if (object instanceof Provider provider && type.getModule().isNamed()) {
+      return "provider " + provider.getName();
+    } else if (object instanceof Provider.Service service
+        && service.getProvider().getClass().getModule().isNamed()) {
+      String provider = service.getProvider().getName();
+      return "service " + provider + " " + service.getType() + " " + service.getAlgorithm();
+    } else if (type == FileOutputStream.class || type == FileInputStream.class) {
+      return describeStandardStream(Jdk.get(object, type, "fd"));
+    } else if (object instanceof FileSystem && object == FileSystems.getDefault()) {
+      return "fileSystem default";
+    } else if (type.getName().equals(LOGGER)) {
+      Object name = Jdk.get(object, type, "name");
+      return name == null ? null : "logger " + name;
+    }
+    return null;
+  }
+
+  private static String describeStandardStream(Object descriptor) {
+    if (descriptor == FileDescriptor.in) {
+      return "standard in";
+    } else if (descriptor == FileDescriptor.out) {
+      return "standard out";
+    } else if (descriptor == FileDescriptor.err) {
+      return "standard err";
+    }
+    return null;
+  }
+
+  private static Object openStandardStream(String name) {
+    return switch (name) {
+      case "in" -> new FileInputStream(FileDescriptor.in);
+      case "out" -> new FileOutputStream(FileDescriptor.out);
+      default -> new FileOutputStream(FileDescriptor.err);
+    };
+  }
+
+  private static Object findService(String[] words) {
+    return Security.getProvider(words[0]).getService(words[1], words[2]);
+  }
+
+  /** Returns this JVM's equivalent of the object that a symbol describes. */
+  public static Object resolve(String symbol) {
+    int space = symbol.indexOf(' ');
+    if (space < 0) {
+      return Constants.resolve(symbol);
+    }
+    String details = symbol.substring(space + 1);
+    try {
+      return switch (symbol.substring(0, space)) {
+        case "Integer" -> Integer.valueOf(details);
+        case "Long" -> Long.valueOf(details);
+        case "Short" -> Short.valueOf(details);
+        case "Byte" -> Byte.valueOf(details);
+        case "Character" -> Character.valueOf((char) Integer.parseInt(details));
+        case "class" -> ClassKeys.resolve(details);
+        case "lookup" -> DirectHandles.lookupIn(ClassKeys.resolve(details));
+        case "methodType" -> DirectHandles.methodType(details);
+        case "currency" -> Currency.getInstance(details);
+        case "service" -> findService(details.split(" ", 3));
+        case "standard" -> openStandardStream(details);
+        case "member" -> Members.resolve(details);
+        case "handle" -> DirectHandles.resolve(details);
+        case "variable" -> VarHandles.resolve(details);
+        case "module" -> ModuleLayer.boot().findModule(details).orElseThrow();
+        case "provider" -> Security.getProvider(details);
+        case "fileSystem" -> FileSystems.getDefault();
+        case "logger" ->
+            ClassKeys.resolve(LOGGER).getMethod("getLogger", String.class).invoke(null, details);
+        default -> Defined.BY_SYMBOL.get(symbol);
+      };
+    } catch (ReflectiveOperationException e) {
+      throw new LinkageError("cannot find the shared " + symbol + " in " + Heap.jvmName(), e);
+    }
+  }
+}

@@ -1,0 +1,197 @@
+package scifs.jvm.runtime.type;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import java.util.Arrays;
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.heap.Heap;
+
+/**
+ * An entry of the heap's type table. Its name, {@code java KIND FINGERPRINT CLASS}, tells any JVM
+ * how to create a mirror. Defining a type requires {@link Heap#LOCK}.
+ */
+public final class HeapType {
+  public enum Kind {
+    INSTANCE,
+    ARRAY,
+    LARGE_ARRAY,
+    /** The static fields of a class. */
+    STATICS,
+    // The remaining kinds are immutable arrays of bytes.
+    LATIN1,
+    UTF16,
+    INTERNED_LATIN1,
+    INTERNED_UTF16,
+    /** A name for an object of which each JVM has its own. */
+    SYMBOL,
+    /** The description of an object that is bound to a JVM. */
+    STUB;
+
+    public boolean isArray() {
+      return this == ARRAY || this == LARGE_ARRAY;
+    }
+
+    /** Returns whether the heap has only a text that stands for the object. */
+    public boolean isPlaceholder() {
+      return this == SYMBOL || this == STUB;
+    }
+
+    boolean isBytes() {
+      return compareTo(LATIN1) >= 0;
+    }
+  }
+
+  /** The part of the header that belongs to the heap, whose sizes and offsets exclude it. */
+  private static final int HEAP_HEADER_BYTES = 16;
+
+  /** Stands for references in place of an element size. */
+  private static final int REFERENCE_ELEMENTS = -1;
+
+  private static final int[] BYTE_TYPE_IDS = new int[Kind.values().length];
+  private static volatile HeapType[] byId = new HeapType[256];
+
+  public final Kind kind;
+
+  /** Null unless the kind is an instance or an array. */
+  public final Shape shape;
+
+  /** A mirror can be created without creating others or running any code. */
+  public final boolean isSimple;
+
+  private HeapType(Kind kind, Shape shape) {
+    this.kind = kind;
+    this.shape = shape;
+    isSimple = shape == null ? !kind.isPlaceholder() : isSimple(shape);
+  }
+
+  private static boolean isSimple(Shape shape) {
+    // The mirror of an enum constant may be an existing constant, which is found by its name.
+    if (Enum.class.isAssignableFrom(shape.type)) {
+      return false;
+    }
+    for (Field field : shape.layout().fields) {
+      if (field.isCopied && field.isReference) {
+        return false;
+      }
+    }
+    return shape.customization == null;
+  }
+
+  static int ofInstance(Shape shape) {
+    if (shape.typeId == 0) {
+      shape.typeId = define(Kind.INSTANCE, shape.layout(), ClassKeys.of(shape.type));
+    }
+    return shape.typeId;
+  }
+
+  static int ofStatics(Layout layout, String className) {
+    return define(Kind.STATICS, layout, className);
+  }
+
+  static int ofArray(Shape shape, int length) {
+    if (shape.isLargeArray(length)) {
+      if (shape.largeTypeId == 0) {
+        shape.largeTypeId = defineArray(Kind.LARGE_ARRAY, shape, Header.LARGE_ARRAY_BYTES);
+      }
+      return shape.largeTypeId;
+    }
+    if (shape.typeId == 0) {
+      shape.typeId = defineArray(Kind.ARRAY, shape, Header.BYTES);
+    }
+    return shape.typeId;
+  }
+
+  static int ofBytes(Kind kind) {
+    if (BYTE_TYPE_IDS[kind.ordinal()] == 0) {
+      BYTE_TYPE_IDS[kind.ordinal()] = define(kind, 0, "", Header.BYTES, new int[0], 1);
+    }
+    return BYTE_TYPE_IDS[kind.ordinal()];
+  }
+
+  private static int define(Kind kind, Layout layout, String key) {
+    int[] references = new int[layout.fields.length];
+    int count = 0;
+    for (Field field : layout.fields) {
+      if (field.isReference) {
+        references[count++] = field.sharedOffset - HEAP_HEADER_BYTES;
+      }
+    }
+    Arrays.sort(references, 0, count);
+    return define(kind, layout.fingerprint, key, layout.bytes, Arrays.copyOf(references, count), 0);
+  }
+
+  private static int defineArray(Kind kind, Shape shape, int dataOffset) {
+    int elementBytes = shape.hasReferenceElements ? REFERENCE_ELEMENTS : 1 << shape.elementShift;
+    return define(kind, 0, ClassKeys.of(shape.type), dataOffset, new int[0], elementBytes);
+  }
+
+  private static int define(
+      Kind kind, int fingerprint, String key, int bytes, int[] references, int elementBytes) {
+    String name = "java " + kind + " " + Integer.toHexString(fingerprint) + " " + key;
+    int size = bytes - HEAP_HEADER_BYTES;
+    int id = Native.defineType(name, size, references, elementBytes, kind.isBytes());
+    return (int) Heap.check(id);
+  }
+
+  /** Returns the type of a live object, or null if it has not been resolved yet. */
+  public static HeapType cached(long address) {
+    HeapType[] types = byId;
+    int id = U.getInt(address);
+    return id < types.length ? types[id] : null;
+  }
+
+  /** Returns the type of a pinned object, after loading and initializing its class. */
+  public static HeapType resolve(long address) {
+    HeapType known = cached(address);
+    if (known != null) {
+      return known;
+    }
+    String[] words = Native.typeName(address).split(" ", 4);
+    if (words.length != 4 || !words[0].equals("java")) {
+      throw new LinkageError("the shared heap has an object that no Java program created");
+    }
+    Kind kind = parseKind(words[1]);
+    Shape shape = null;
+    if (kind == Kind.INSTANCE || kind.isArray()) {
+      shape = Shape.of(ClassKeys.resolve(words[3]));
+    }
+    if (kind == Kind.INSTANCE) {
+      checkCompatible(shape, Integer.parseUnsignedInt(words[2], 16));
+      U.ensureClassInitialized(shape.type);
+    }
+    HeapType type = new HeapType(kind, shape);
+    // If this thread is still initializing the class, others must wait for it outside the lock.
+    if (kind != Kind.INSTANCE || !U.shouldBeInitialized(shape.type)) {
+      remember(U.getInt(address), type);
+    }
+    return type;
+  }
+
+  private static Kind parseKind(String word) {
+    for (Kind kind : Kind.values()) {
+      if (kind.name().equals(word)) {
+        return kind;
+      }
+    }
+    return Kind.SYMBOL;
+  }
+
+  private static void checkCompatible(Shape shape, int fingerprint) {
+    if (fingerprint != shape.layout().fingerprint || shape.isBound) {
+      throw new IncompatibleClassChangeError(
+          "a shared instance of "
+              + shape.type.getName()
+              + " has other fields than the class in "
+              + Heap.jvmName()
+              + "; use the same classes and the same JDK everywhere");
+    }
+  }
+
+  private static synchronized void remember(int id, HeapType type) {
+    HeapType[] types = id < byId.length ? byId : Arrays.copyOf(byId, id * 2);
+    types[id] = type;
+    // The volatile store publishes the element, even if the array is the same.
+    byId = types;
+  }
+}

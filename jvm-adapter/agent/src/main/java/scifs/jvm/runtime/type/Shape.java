@@ -1,0 +1,126 @@
+package scifs.jvm.runtime.type;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import java.util.ArrayList;
+import java.util.List;
+import scifs.jvm.rewrite.Names;
+import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.object.SharedObject;
+
+/**
+ * What the runtime knows about a class. It is stored in a field that is injected into the class.
+ */
+public final class Shape {
+  private static final long SHAPE = Jdk.offset(Class.class, Names.CLASS_SHAPE);
+
+  /** From this size on, threads that write the first elements do not disturb the header's page. */
+  private static final long LARGE_ARRAY_BYTES_MIN = 64 << 10;
+
+  public final Class<?> type;
+
+  /** For an array: the binary logarithm of an element's size in the shared heap. */
+  public final int elementShift;
+
+  public final boolean hasReferenceElements;
+
+  /** For the class of a lambda: the JDK's object that generated it. */
+  volatile Object lambdaFactory;
+
+  /** Set when the static fields are first used. */
+  public volatile StaticFields statics;
+
+  /** Set by {@code ClassKeys} when it is first needed. */
+  volatile String key;
+
+  /** The IDs of the heap's types for ordinary instances and for large arrays, or zero. */
+  int typeId;
+
+  int largeTypeId;
+
+  /** Valid once the layout has been computed. */
+  public Customization customization;
+
+  public boolean isBound;
+  private volatile Layout layout;
+
+  private Shape(Class<?> type) {
+    this.type = type;
+    Class<?> component = type.getComponentType();
+    hasReferenceElements = component != null && !component.isPrimitive();
+    elementShift = component == null ? 0 : Jdk.sizeShift(type.getName().charAt(1));
+  }
+
+  public static Shape of(Class<?> type) {
+    Shape shape = find(type);
+    if (shape == null) {
+      // Of several threads that race, all must continue with the same shape.
+      U.compareAndSetReference(type, SHAPE, null, new Shape(type));
+      shape = (Shape) U.getReferenceVolatile(type, SHAPE);
+    }
+    return shape;
+  }
+
+  /** Returns null if nothing has been recorded about the class. */
+  public static Shape find(Class<?> type) {
+    return (Shape) U.getReference(type, SHAPE);
+  }
+
+  /** Returns the instance fields. For a bound class, these are those of shareable superclasses. */
+  public Layout layout() {
+    Layout known = layout;
+    return known != null ? known : computeLayout();
+  }
+
+  private Layout computeLayout() {
+    List<Field> fields = new ArrayList<>();
+    Class<?> parent = type.getSuperclass();
+    if (parent != null && type != SharedObject.class && !type.isArray()) {
+      fields.addAll(List.of(of(parent).layout().fields));
+      // The rewriter describes the fields of shareable classes only.
+      String declared = constant(Names.LAYOUT);
+      isBound = declared == null;
+      if (declared != null) {
+        fields.addAll(Field.parse(type, declared));
+      }
+    }
+    customization = Customization.of(type);
+    Layout computed = new Layout(fields);
+    // This volatile store also publishes the two fields above.
+    layout = computed;
+    return computed;
+  }
+
+  /** Parses the layout of the static fields, which the class must share. */
+  public Layout computeStaticLayout() {
+    return new Layout(Field.parse(type, constant(Names.STATIC_LAYOUT)));
+  }
+
+  /** Returns the field at an address. The holder is a mirror, or the class of a static field. */
+  public static Field fieldAt(Object holder, long slot) {
+    if (holder instanceof SharedObject object) {
+      return of(object.getClass()).layout().fieldAt(slot - object.$scifs$address);
+    }
+    StaticFields statics = of((Class<?>) holder).statics;
+    return statics.layout.fieldAt(slot - statics.address());
+  }
+
+  boolean isLargeArray(int length) {
+    return ((long) length << elementShift) >= LARGE_ARRAY_BYTES_MIN;
+  }
+
+  /** Returns the offset of the first element in a shared array of this class. */
+  public int dataOffset(int length) {
+    return isLargeArray(length) ? Header.LARGE_ARRAY_BYTES : Header.BYTES;
+  }
+
+  /** Returns a string that the rewriter has stored in the class, or null. */
+  public String constant(String name) {
+    try {
+      return (String) Jdk.get(type, type, name);
+    } catch (InternalError noSuchField) {
+      return null;
+    }
+  }
+}
