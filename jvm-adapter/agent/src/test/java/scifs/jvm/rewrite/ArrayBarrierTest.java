@@ -1,0 +1,124 @@
+package scifs.jvm.rewrite;
+
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.params.provider.Arguments.arguments;
+
+import java.lang.reflect.Array;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.Arguments;
+import org.junit.jupiter.params.provider.MethodSource;
+
+/** Array instructions work on a mirror, which may have no elements of its own. */
+@ExtendWith(FakeRuntime.class)
+class ArrayBarrierTest {
+  private static final String ACCESSES =
+      """
+      class Main {
+        static Object get(%1$s[] array, int index) { return array[index]; }
+        static void set(%1$s[] array, int index, %1$s value) { array[index] = value; }
+        static int length(%1$s[] array) { return array.length; }
+        static void fill(%1$s[] array, %1$s value) {
+          for (int i = 0; i < array.length; i++) array[i] = value;
+        }
+      }
+      """;
+
+  static List<Arguments> values() {
+    return List.of(
+        arguments(boolean.class, true),
+        arguments(byte.class, (byte) -2),
+        arguments(char.class, '\uffee'),
+        arguments(short.class, (short) -300),
+        arguments(int.class, 1 << 20),
+        arguments(long.class, 1L << 40),
+        arguments(float.class, 1.5f),
+        arguments(double.class, -2.25));
+  }
+
+  @ParameterizedTest
+  @MethodSource("values")
+  void localAndSharedArraysBehaveAlike(Class<?> type, Object value) throws Throwable {
+    Sandbox sandbox = Sandbox.compile(ACCESSES.formatted(type));
+    Object shared = Array.newInstance(type, 0);
+    FakeRuntime.shareArray(shared, 3);
+    for (Object array : List.of(Array.newInstance(type, 3), shared)) {
+      assertEquals(3, sandbox.call("length", array));
+      sandbox.call("set", array, 1, value);
+      assertNotEquals(value, sandbox.call("get", array, 0));
+      assertEquals(value, sandbox.call("get", array, 1));
+      assertNotEquals(value, sandbox.call("get", array, 2));
+      sandbox.call("fill", array, value);
+      assertEquals(value, sandbox.call("get", array, 2));
+      for (int index : new int[] {-1, 3}) {
+        Throwable thrown =
+            assertThrows(
+                ArrayIndexOutOfBoundsException.class,
+                () -> sandbox.call("set", array, index, value));
+        assertEquals("Index " + index + " out of bounds for length 3", thrown.getMessage());
+      }
+    }
+    assertThrows(NullPointerException.class, () -> sandbox.call("get", null, 0));
+  }
+
+  /** Barriers would make a large table exceed the size limit of a method. */
+  @Test
+  void anArrayInitializerNeedsNoBarriers() throws Throwable {
+    Program program =
+        Program.compile("class Main { static Object run() { return new int[][] {{1, 2}, {3}}; } }");
+    assertEquals(List.of(), program.calls("Main", "run"));
+    assertArrayEquals(new int[][] {{1, 2}, {3}}, (int[][]) new Sandbox(program).call("run"));
+  }
+
+  @Test
+  void creatingCloningAndCopyingGoThroughTheRuntime() throws Throwable {
+    Program program =
+        Program.compile(
+            """
+            class Main {
+              static Object run(int[] source) {
+                int[] target = new int[source.length];
+                System.arraycopy(source, 0, target, 1, 1);
+                return target.clone();
+              }
+            }
+            """);
+    assertEquals(
+        List.of("$scifs$length", "$scifs$new", "copy", "$scifs$clone"),
+        program.calls("Main", "run"));
+    assertArrayEquals(new int[] {0, 7}, (int[]) new Sandbox(program).call("run", new int[] {7, 8}));
+  }
+
+  @Test
+  void aNativeMethodGetsALoanOfASharedArray() throws Throwable {
+    Program program =
+        Program.compile(
+            """
+            class Main {
+              static native void hash(byte[] data);
+              static native void seed(long value);
+              static void run(byte[] data) { seed(1); hash(data); }
+              static void verify() {}
+            }
+            """);
+    assertEquals(List.of("seed", "$scifs$guard$hash"), program.calls("Main", "run"));
+    assertEquals(
+        List.of("isShared", "hash", "of", "array", "hash", "writeBack"),
+        program.calls("Main", "$scifs$guard$hash"));
+    new Sandbox(program).call("verify");
+  }
+
+  @Test
+  void anIntrinsicWithASharedArgumentRunsAsADuplicate() {
+    Program jdk = new Program(Map.of());
+    assertEquals(
+        List.of("isShared", "equals", "$scifs$duplicate$equals"),
+        jdk.calls("java/lang/StringLatin1", "$scifs$guard$equals").stream().distinct().toList());
+  }
+}

@@ -1,0 +1,99 @@
+package scifs.jvm.rewrite;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.objectweb.asm.ClassWriter;
+import org.objectweb.asm.Label;
+import org.objectweb.asm.MethodVisitor;
+import org.objectweb.asm.Opcodes;
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.object.States;
+
+/** The rewriter gives a class its address field, its layout and its checks. */
+@ExtendWith(FakeRuntime.class)
+class ClassRewriterTest {
+  private static final Program SHAPES =
+      Program.compile(
+          """
+          class Base { byte flag; final Object name = null; long count; static int total; }
+          class Derived extends Base { int extra; }
+          class Device {
+            int handle = 3;
+            native void reset();
+            int handle() { return handle; }
+          }
+          class Printer extends Device {}
+          class Main {
+            static Object device() { return new Device(); }
+            static int use(Device device) { return device.handle(); }
+          }
+          """);
+
+  @Test
+  void onlyTheRootOfAHierarchyGetsANewSuperclass() {
+    assertEquals(Names.SHARED_OBJECT, SHAPES.rewritten("Base").superName);
+    assertEquals("Base", SHAPES.rewritten("Derived").superName);
+  }
+
+  @Test
+  void classesThatTheJvmKnowsKeepTheirSuperclass() {
+    assertEquals(Names.OBJECT, SHAPES.rewritten("java/lang/Class").superName);
+    assertEquals(Names.OBJECT, SHAPES.rewritten("java/lang/invoke/MethodHandle").superName);
+    assertEquals(Names.SHARED_OBJECT, SHAPES.rewritten("java/lang/String").superName);
+  }
+
+  @Test
+  void largeFieldsComeFirstAndSubclassesFollow() {
+    assertEquals("flag;SB40;name;FL24;count;SJ32;", SHAPES.constant("Base", Names.LAYOUT));
+    assertEquals("extra;SI44;", SHAPES.constant("Derived", Names.LAYOUT));
+    assertEquals("total;SI24;", SHAPES.constant("Base", Names.STATIC_LAYOUT));
+  }
+
+  /** Classes outside the image are rewritten against the image's rewritten classes. */
+  @Test
+  void aRewrittenSuperclassGivesTheSameLayout() {
+    Program mixed =
+        new Program(Map.of("Base", SHAPES.rewrite("Base"), "Derived", SHAPES.read("Derived")));
+    assertEquals("extra;SI44;", mixed.constant("Derived", Names.LAYOUT));
+  }
+
+  @Test
+  void aNativeInstanceMethodBindsAClassAndItsSubclasses() {
+    assertNull(SHAPES.constant("Device", Names.LAYOUT));
+    assertNull(SHAPES.constant("Printer", Names.LAYOUT));
+  }
+
+  @Test
+  void methodsOfABoundClassRefuseAForeignReceiver() throws Throwable {
+    Sandbox sandbox = new Sandbox(SHAPES);
+    SharedObject device = (SharedObject) sandbox.call("device");
+    assertEquals(3, sandbox.call("use", device));
+    device.$scifs$address = States.FOREIGN;
+    assertThrows(IllegalStateException.class, () -> sandbox.call("use", device));
+  }
+
+  @Test
+  void aClassWithSubroutinesAndNoFramesIsUpgraded() throws Throwable {
+    ClassWriter writer = new ClassWriter(ClassWriter.COMPUTE_MAXS);
+    writer.visit(Opcodes.V1_4, Opcodes.ACC_SUPER, "Main", null, Names.OBJECT, null);
+    MethodVisitor code = writer.visitMethod(Opcodes.ACC_STATIC, "length", "([I)I", null, null);
+    Label subroutine = new Label();
+    code.visitJumpInsn(Opcodes.JSR, subroutine);
+    code.visitVarInsn(Opcodes.ALOAD, 0);
+    code.visitInsn(Opcodes.ARRAYLENGTH);
+    code.visitInsn(Opcodes.IRETURN);
+    code.visitLabel(subroutine);
+    code.visitVarInsn(Opcodes.ASTORE, 1);
+    code.visitVarInsn(Opcodes.RET, 1);
+    code.visitMaxs(0, 0);
+    Sandbox sandbox = new Sandbox(new Program(Map.of("Main", writer.toByteArray())));
+    int[] shared = new int[0];
+    FakeRuntime.shareArray(shared, 5);
+    assertEquals(5, sandbox.call("length", shared));
+  }
+}

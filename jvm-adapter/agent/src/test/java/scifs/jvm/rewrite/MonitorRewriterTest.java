@@ -1,0 +1,83 @@
+package scifs.jvm.rewrite;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import java.util.List;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+
+/** Every way out of synchronized code passes the runtime the token that it got on the way in. */
+@ExtendWith(FakeRuntime.class)
+class MonitorRewriterTest {
+  private static final Program LOCKS =
+      Program.compile(
+          """
+          class Main {
+            static int nested(Object outer, Object inner, int divisor) {
+              synchronized (outer) {
+                synchronized (inner) { return 6 / divisor; }
+              }
+            }
+            synchronized long divide(int divisor) {
+              if (divisor < 0) return -1;
+              return 6 / divisor;
+            }
+            static long onInstance(int divisor) { return new Main().divide(divisor); }
+            static synchronized void onClass() {}
+            static void signal(Object lock) throws InterruptedException {
+              lock.wait(1);
+              lock.notifyAll();
+            }
+            public String toString() { return "main"; }
+          }
+          """);
+
+  private static final List<String> NESTED = List.of("enter a", "enter b", "exit b", "exit a");
+  private static final List<String> ON_INSTANCE = List.of("enter main", "exit main");
+
+  private final Sandbox sandbox = new Sandbox(LOCKS);
+
+  @Test
+  void nestedBlocksAreLeftInReverseOrder() throws Throwable {
+    assertEquals(3, sandbox.call("nested", "a", "b", 2));
+    assertEquals(NESTED, FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void anExceptionLeavesEveryBlock() {
+    assertThrows(ArithmeticException.class, () -> sandbox.call("nested", "a", "b", 0));
+    assertEquals(NESTED, FakeRuntime.EVENTS);
+  }
+
+  @ParameterizedTest
+  @CsvSource({"-1, -1", "2, 3"})
+  void everyReturnLeavesAMethodOnce(int divisor, long result) throws Throwable {
+    assertEquals(result, sandbox.call("onInstance", divisor));
+    assertEquals(ON_INSTANCE, FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void anExceptionLeavesAMethodOnce() {
+    assertThrows(ArithmeticException.class, () -> sandbox.call("onInstance", 0));
+    assertEquals(ON_INSTANCE, FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void aStaticMethodLocksItsClass() throws Throwable {
+    sandbox.call("onClass");
+    assertEquals(List.of("enter class Main", "exit class Main"), FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void methodsThatLostTheirModifierAreListedForReflection() {
+    assertEquals(" divide(I)J onClass()V ", LOCKS.constant("Main", Names.CHANGES));
+  }
+
+  @Test
+  void waitAndNotifyAreRedirected() {
+    assertEquals(List.of("await", "notifyEach"), LOCKS.calls("Main", "signal"));
+  }
+}

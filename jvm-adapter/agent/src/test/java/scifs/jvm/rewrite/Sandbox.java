@@ -1,0 +1,77 @@
+package scifs.jvm.rewrite;
+
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Method;
+import java.util.Set;
+import org.objectweb.asm.ClassWriter;
+import org.objectweb.asm.Opcodes;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.commons.ClassRemapper;
+import org.objectweb.asm.commons.Remapper;
+import org.objectweb.asm.tree.ClassNode;
+import scifs.jvm.image.ImageParts;
+
+/**
+ * Runs a rewritten program, which the JVM verifies. Each sandbox stands for one JVM of a job.
+ *
+ * <p>The barriers for primitive fields and elements are the real ones. Those that need the image or
+ * the native library are replaced with {@link FakeRuntime}.
+ */
+final class Sandbox extends ClassLoader {
+  private static final Set<String> FAKED =
+      Set.of(
+          Names.BOUND_OBJECTS, Names.FINAL_FIELDS, Names.MONITORS, Names.REFERENCES, Names.STATICS);
+
+  private static final Remapper TO_FAKES =
+      new Remapper(Opcodes.ASM9) {
+        @Override
+        public String map(String name) {
+          return FAKED.contains(name) ? Type.getInternalName(FakeRuntime.class) : name;
+        }
+      };
+
+  private final Program program;
+
+  Sandbox(Program program) {
+    super(Sandbox.class.getClassLoader());
+    this.program = program;
+  }
+
+  static Sandbox compile(String source) {
+    return new Sandbox(Program.compile(source));
+  }
+
+  /** Calls a static method of the class {@code Main}, and throws what that throws. */
+  Object call(String name, Object... arguments) throws Throwable {
+    for (Method method : loadClass("Main").getDeclaredMethods()) {
+      if (method.getName().equals(name)) {
+        method.setAccessible(true);
+        try {
+          return method.invoke(null, arguments);
+        } catch (InvocationTargetException e) {
+          throw e.getCause();
+        }
+      }
+    }
+    throw new NoSuchMethodException(name);
+  }
+
+  @Override
+  protected Class<?> findClass(String binaryName) throws ClassNotFoundException {
+    String name = binaryName.replace('.', '/');
+    ClassNode node;
+    if (name.equals(Names.RAW)) {
+      node = ImageParts.raw();
+    } else if (program.contains(name)) {
+      node = program.rewritten(name);
+      program.patches().implementBridges(node);
+    } else {
+      throw new ClassNotFoundException(binaryName);
+    }
+    // The rewriter's stack map frames are kept, so that the JVM verifies them.
+    ClassWriter writer = new ClassWriter(ClassWriter.COMPUTE_MAXS);
+    node.accept(new ClassRemapper(writer, TO_FAKES));
+    byte[] bytes = writer.toByteArray();
+    return defineClass(binaryName, bytes, 0, bytes.length);
+  }
+}
