@@ -34,7 +34,7 @@ pub(crate) fn build_adapter() -> Result<(), Error> {
 /// Builds a project's jars without testing them.
 pub(crate) fn package(pom: &str, options: &[&str]) -> Result<(), Error> {
     let _lock = paths::lock("maven")?;
-    let output = maven(pom).args(options).args(["--quiet", "-DskipTests", "package"]).output();
+    let output = maven(pom).args(options).args(["--quiet", "-Dmaven.test.skip", "package"]).output();
     let output = output.map_err(|source| Error::Spawn { program: "mvn".into(), source })?;
     if output.status.success() {
         return Ok(());
