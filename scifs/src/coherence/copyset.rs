@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use super::ids::MemberNo;
+use crate::peers::MemberNo;
 
 const INLINE: usize = 5;
 
@@ -14,8 +14,27 @@ const INLINE: usize = 5;
 pub enum CopySet {
     /// Up to `INLINE` members, sorted. Unused slots are zero.
     Inline { len: u8, members: [u32; INLINE] },
-    /// More than `INLINE` members, as sorted (word index, bitmap word) pairs. Zero words are omitted.
-    Bitmap(Box<Vec<(u32, u64)>>),
+    /// More than `INLINE` members, as sorted words of a bitmap. Zero words are omitted.
+    Bitmap(Box<Vec<Word>>),
+}
+
+/// The membership bits of the 64 members from `64 * index`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Word {
+    index: u32,
+    bits: u64,
+}
+
+impl Word {
+    /// Returns the word that contains only `member`.
+    fn of(member: MemberNo) -> Self {
+        Self { index: member.0 / u64::BITS, bits: 1 << (member.0 % u64::BITS) }
+    }
+
+    fn members(self) -> impl Iterator<Item = MemberNo> {
+        let set_bits = (0..u64::BITS).filter(move |bit| self.bits & (1 << bit) != 0);
+        set_bits.map(move |bit| MemberNo(self.index * u64::BITS + bit))
+    }
 }
 
 impl Default for CopySet {
@@ -34,7 +53,7 @@ impl CopySet {
     pub fn len(&self) -> usize {
         match self {
             Self::Inline { len, .. } => usize::from(*len),
-            Self::Bitmap(words) => words.iter().map(|(_, word)| word.count_ones() as usize).sum(),
+            Self::Bitmap(words) => words.iter().map(|word| word.bits.count_ones() as usize).sum(),
         }
     }
 
@@ -46,9 +65,9 @@ impl CopySet {
         match self {
             Self::Inline { len, members } => members.iter().take(usize::from(*len)).any(|m| *m == member.0),
             Self::Bitmap(words) => {
-                let word = words.binary_search_by_key(&(member.0 / 64), |(index, _)| *index);
-                let word = word.ok().and_then(|found| words.get(found));
-                word.is_some_and(|(_, word)| word >> (member.0 % 64) & 1 == 1)
+                let wanted = Word::of(member);
+                let found = words.binary_search_by_key(&wanted.index, |word| word.index);
+                found.is_ok_and(|at| words[at].bits & wanted.bits != 0)
             }
         }
     }
@@ -59,14 +78,14 @@ impl CopySet {
 
     /// Iterates over the members in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = MemberNo> + '_ {
-        let (inline, bitmap): (&[u32], &[(u32, u64)]) = match self {
-            Self::Inline { len, members } => (members.get(..usize::from(*len)).unwrap_or_default(), &[]),
-            Self::Bitmap(words) => (&[], words),
-        };
-        let bits = bitmap.iter().flat_map(|(index, word)| {
-            (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| MemberNo(index * 64 + bit))
-        });
-        inline.iter().map(|m| MemberNo(*m)).chain(bits)
+        // One of the two slices stays empty. This gives both representations the same iterator type.
+        let mut inline: &[u32] = &[];
+        let mut bitmap: &[Word] = &[];
+        match self {
+            Self::Inline { len, members } => inline = &members[..usize::from(*len)],
+            Self::Bitmap(words) => bitmap = words,
+        }
+        inline.iter().map(|member| MemberNo(*member)).chain(bitmap.iter().flat_map(|word| word.members()))
     }
 
     pub fn insert(&mut self, member: MemberNo) {
@@ -88,6 +107,7 @@ impl CopySet {
                 }
             }
             Self::Bitmap(_) if self.contains(member) => {
+                // Rebuilding the set keeps its representation canonical.
                 *self = self.iter().filter(|m| *m != member).collect();
             }
             Self::Bitmap(_) => {}
@@ -95,15 +115,11 @@ impl CopySet {
     }
 }
 
-fn add(words: &mut Vec<(u32, u64)>, member: MemberNo) {
-    let bit = 1 << (member.0 % 64);
-    match words.binary_search_by_key(&(member.0 / 64), |(index, _)| *index) {
-        Ok(found) => {
-            if let Some((_, word)) = words.get_mut(found) {
-                *word |= bit;
-            }
-        }
-        Err(position) => words.insert(position, (member.0 / 64, bit)),
+fn add(words: &mut Vec<Word>, member: MemberNo) {
+    let new = Word::of(member);
+    match words.binary_search_by_key(&new.index, |word| word.index) {
+        Ok(at) => words[at].bits |= new.bits,
+        Err(at) => words.insert(at, new),
     }
 }
 
@@ -114,11 +130,13 @@ impl FromIterator<MemberNo> for CopySet {
         all.dedup();
         if all.len() <= INLINE {
             let mut members = [0; INLINE];
-            members.iter_mut().zip(&all).for_each(|(slot, m)| *slot = *m);
+            members[..all.len()].copy_from_slice(&all);
             return Self::Inline { len: all.len() as u8, members };
         }
         let mut words = Vec::new();
-        all.into_iter().for_each(|m| add(&mut words, MemberNo(m)));
+        for member in all {
+            add(&mut words, MemberNo(member));
+        }
         Self::Bitmap(Box::new(words))
     }
 }
@@ -142,7 +160,9 @@ mod tests {
         }
         assert_eq!(set.len(), 1000);
         assert!(set.contains(MemberNo(999)) && !set.contains(MemberNo(1000)));
-        (3..1000).for_each(|m| set.remove(MemberNo(m)));
+        for m in 3..1000 {
+            set.remove(MemberNo(m));
+        }
         assert_eq!(set, [0, 1, 2].map(MemberNo).into_iter().collect());
         assert_eq!(set.first(), Some(MemberNo(0)));
     }

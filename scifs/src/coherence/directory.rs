@@ -1,71 +1,66 @@
-//! Directory entries: the per-page state kept by the home. Untouched pages have no entry.
+//! The directory: the per-page state kept by the home. Untouched pages have no entry.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::{RangeBounds, RangeInclusive};
 
-use super::Diff;
+use scios::memory::Diff;
+
+use super::btree::remove_items;
+use super::context::{Environment, mutant};
 use super::copyset::CopySet;
-use super::ids::{Epoch, MemberNo};
+use super::extents::{Extent, ExtentTable};
+use super::ids::{PageId, Segments};
+use super::page_map::PageMap;
 use super::protocol::{GetRequest, Holders};
+use super::version::NEVER_WRITTEN;
+use crate::peers::MemberNo;
 
-/// The version of a page that has never had a writer. It reads as zeros even if every copy is dropped.
-pub(super) const NEVER_WRITTEN: u64 = 0;
-
-/// The upper bits of a version hold the epoch of its write grant, so versions keep increasing even if a
-/// failure has erased a page's previous version.
-const VERSION_EPOCH_SHIFT: u32 = 32;
-
-/// Returns the next even version.
-pub(super) fn next_version(version: u64, epoch: Epoch) -> u64 {
-    (epoch.0 << VERSION_EPOCH_SHIFT).max(with_diffs_in_flight(version).saturating_add(1))
-}
-
-/// Returns the odd version that marks a page as written by diffs. Its copies differ while one is in flight.
-pub(super) fn with_diffs_in_flight(version: u64) -> u64 {
-    version | 1
-}
-
-pub(super) fn epoch_of_version(version: u64) -> Epoch {
-    Epoch(version >> VERSION_EPOCH_SHIFT)
+/// The entries of the touched pages that are homed on this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Directory {
+    entries: PageMap<Entry>,
+    /// The entries that have an open transaction or queued requests. Recovery visits only these.
+    blocked: BTreeSet<PageId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     pub(super) holders: Holders,
-    /// Increases with every write grant.
+    /// Increases with every write grant and every diff.
     pub(super) version: u64,
     /// The sharer whose copy must be retained. The other sharers only cache the page for reading and have no
     /// memory reserved for holding its last copy.
     pub(super) primary: Option<MemberNo>,
-    pub(super) busy: Option<Box<Busy>>,
+    pub(super) busy: Option<Box<BusyEntry>>,
 }
 
 /// State that is allocated only while a transaction is open or requests are queued.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Busy {
+pub(crate) struct BusyEntry {
     /// The open transaction. It blocks the entry until it completes.
     pub(super) transaction: Option<Transaction>,
     /// Set if the open transaction propagates a diff.
-    pub(super) update: Option<Update>,
+    pub(super) update: Option<OpenUpdate>,
     /// Waiting requests: the diffs, then at most one `Get` and one `Put` per member, each in FIFO order.
     pub(super) queue: VecDeque<Request>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Update {
+pub(crate) struct OpenUpdate {
     pub(super) writer: MemberNo,
     /// The holders that have not acked the diff.
     pub(super) awaiting: CopySet,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Request {
-    Diff(MemberNo, Diff),
+pub(crate) enum Request {
+    Diff { writer: MemberNo, diff: Diff },
     Get(GetRequest),
-    Put(MemberNo),
+    Put { holder: MemberNo },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Transaction {
+pub(crate) struct Transaction {
     /// The member whose `Unblock` completes the transaction.
     pub(super) unblock_from: MemberNo,
     /// The member that supplies the page data.
@@ -78,6 +73,173 @@ pub(super) struct Transaction {
     pub(super) flush_requested: bool,
 }
 
+impl Directory {
+    pub(super) fn get(&self, page: PageId) -> Option<&Entry> {
+        self.entries.get(&page)
+    }
+
+    pub(super) fn get_mut(&mut self, page: PageId) -> Option<&mut Entry> {
+        self.entries.get_mut(&page)
+    }
+
+    /// Returns a page's entry. A new entry is untouched, or lost if the extent's earlier directory was lost.
+    pub(super) fn entry(&mut self, extents: &ExtentTable, page: PageId) -> &mut Entry {
+        self.entries.get_or_insert_with(page, || {
+            let is_lost = extents.get(page.extent()).is_some_and(|extent| extent.is_lost());
+            let holders = if is_lost { Holders::Lost } else { Holders::Untouched };
+            Entry { holders, ..Entry::default() }
+        })
+    }
+
+    pub(super) fn range(&self, pages: impl RangeBounds<PageId>) -> impl Iterator<Item = (PageId, &Entry)> {
+        self.entries.range(pages)
+    }
+
+    pub(super) fn blocked_pages(&self) -> &BTreeSet<PageId> {
+        &self.blocked
+    }
+
+    pub(super) fn blocked_entries(&self) -> impl Iterator<Item = &BusyEntry> {
+        self.blocked.iter().filter_map(|page| self.get(*page)?.busy.as_deref())
+    }
+
+    /// Records that an entry has an open transaction or queued requests.
+    pub(super) fn mark_blocked(&mut self, page: PageId) {
+        self.blocked.insert(page);
+    }
+
+    pub(super) fn unmark_if_idle(&mut self, page: PageId) {
+        if self.get(page).is_none_or(|entry| entry.busy.is_none()) {
+            self.blocked.remove(&page);
+        }
+    }
+
+    /// Returns whether this home is the primary sharer, in which case its read grants need no `Unblock`.
+    pub(super) fn is_home_primary(&self, env: &Environment, page: PageId) -> bool {
+        let Some(entry) = self.get(page) else { return false };
+        entry.primary == Some(env.me()) || mutant!(env, AssumeGrantDelivered)
+    }
+
+    /// Drops all queued requests, which their senders reissue in the new epoch. Open transactions stay, as
+    /// evidence for the rebuild, so the entries that remain blocked are those with a transaction.
+    pub(super) fn abort_requests(&mut self) {
+        for page in self.blocked.clone() {
+            if let Some(entry) = self.entries.get_mut(&page) {
+                if entry.transaction().is_some() {
+                    entry.busy().queue.clear();
+                } else {
+                    entry.busy = None;
+                }
+            }
+            self.unmark_if_idle(page);
+        }
+    }
+
+    /// Iterates in order over the lost pages in `pages`, which must all belong to `extent`.
+    pub(super) fn lost_pages(
+        &self,
+        extent: &Extent,
+        pages: RangeInclusive<PageId>,
+    ) -> impl Iterator<Item = PageId> {
+        let is_lost = |entry: &Entry| entry.holders == Holders::Lost;
+        // Only an extent in doubt can have lost pages, so the pages of all others need not be visited.
+        let is_damaged = match extent.doubt {
+            Some(doubt) => doubt.lost || self.range(pages.clone()).any(|(_, entry)| is_lost(entry)),
+            None => false,
+        };
+        let (first, last) = pages.into_inner();
+        let candidates = if is_damaged { last.index - first.index + 1 } else { 0 };
+        (0..candidates)
+            .map(move |offset| PageId { index: first.index + offset, ..first })
+            .filter(move |page| self.get(*page).map_or(extent.is_lost(), is_lost))
+    }
+
+    pub(super) fn forget(&mut self, segments: Segments) {
+        self.entries.take(segments.pages());
+        remove_items(&mut self.blocked, segments.pages());
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.entries.heap_bytes()
+    }
+}
+
+impl Entry {
+    pub(super) fn busy(&mut self) -> &mut BusyEntry {
+        self.busy.get_or_insert_default()
+    }
+
+    pub(super) fn transaction(&self) -> Option<Transaction> {
+        self.busy.as_ref()?.transaction
+    }
+
+    pub(super) fn has_queued_requests(&self) -> bool {
+        self.busy.as_ref().is_some_and(|busy| !busy.queue.is_empty())
+    }
+
+    /// Returns whether a member's copy can be dropped: another is retained, or the page was never written.
+    pub(super) fn is_redundant(&self, member: MemberNo) -> bool {
+        let Holders::Shared(sharers) = &self.holders else { return false };
+        let is_retained_elsewhere = sharers.len() > 1 && self.primary != Some(member);
+        sharers.contains(member) && (is_retained_elsewhere || self.version == NEVER_WRITTEN)
+    }
+
+    /// Makes `successor` the primary sharer in place of `primary`, provided that it has a copy.
+    pub(super) fn replace_primary(&mut self, primary: MemberNo, successor: MemberNo) {
+        let has_copy = matches!(&self.holders, Holders::Shared(sharers) if sharers.contains(successor));
+        if self.primary == Some(primary) && has_copy {
+            self.primary = Some(successor);
+        }
+    }
+
+    /// Queues a request unless the member already has one of the same kind queued. A diff goes before all
+    /// other requests, so that every later grant includes it.
+    pub(super) fn enqueue(&mut self, env: &Environment, request: Request) {
+        let queue = &mut self.busy().queue;
+        if request.is_diff() && !mutant!(env, QueueDiffsLast) {
+            let after_diffs = queue.iter().rposition(Request::is_diff).map_or(0, |last| last + 1);
+            queue.insert(after_diffs, request);
+        } else if !queue.iter().any(|queued| request.repeats(queued)) {
+            queue.push_back(request);
+        }
+    }
+
+    /// Dequeues the first request if no transaction is open and `is_served` accepts it. Frees `busy` if
+    /// there is neither a transaction nor a request.
+    pub(super) fn dequeue(&mut self, is_served: impl Fn(&Request) -> bool) -> Option<Request> {
+        let busy = self.busy.as_deref_mut()?;
+        if busy.transaction.is_some() {
+            return None;
+        }
+        if busy.queue.is_empty() {
+            self.busy = None;
+            return None;
+        }
+        busy.queue.pop_front_if(|request| is_served(request))
+    }
+}
+
+impl Request {
+    pub(super) fn sender(&self) -> MemberNo {
+        match self {
+            Self::Diff { writer, .. } => *writer,
+            Self::Get(get) => get.requester,
+            Self::Put { holder } => *holder,
+        }
+    }
+
+    pub(super) fn is_diff(&self) -> bool {
+        matches!(self, Self::Diff { .. })
+    }
+
+    /// Returns whether both requests are a `Get`, or both a `Put`, of the same member.
+    fn repeats(&self, other: &Self) -> bool {
+        let is_same_kind =
+            matches!((self, other), (Self::Get(_), Self::Get(_)) | (Self::Put { .. }, Self::Put { .. }));
+        is_same_kind && self.sender() == other.sender()
+    }
+}
+
 impl Transaction {
     pub(super) fn until_unblock_from(unblock_from: MemberNo) -> Self {
         Self {
@@ -87,60 +249,5 @@ impl Transaction {
             restores_copy: false,
             flush_requested: false,
         }
-    }
-}
-
-impl Entry {
-    pub(super) fn busy(&mut self) -> &mut Busy {
-        self.busy.get_or_insert_default()
-    }
-
-    /// Returns whether a member's copy can be dropped: another is retained, or the page was never written.
-    pub(super) fn is_redundant(&self, member: MemberNo) -> bool {
-        let Holders::Shared(set) = &self.holders else { return false };
-        let backed = set.len() > 1 && self.primary != Some(member);
-        set.contains(member) && (backed || self.version == NEVER_WRITTEN)
-    }
-
-    /// Makes `successor` the primary sharer in place of `primary`, provided that it has a copy.
-    pub(super) fn replace_primary(&mut self, primary: MemberNo, successor: MemberNo) {
-        let has_copy = matches!(&self.holders, Holders::Shared(set) if set.contains(successor));
-        if self.primary == Some(primary) && has_copy {
-            self.primary = Some(successor);
-        }
-    }
-
-    pub(super) fn transaction(&self) -> Option<Transaction> {
-        self.busy.as_deref().and_then(|b| b.transaction)
-    }
-
-    /// Queues a request unless the member already has one of the same kind queued. A diff goes before all
-    /// other requests, so that every later grant includes it.
-    pub(super) fn enqueue(&mut self, request: Request, diffs_first: bool) {
-        let same = |other: &Request| match (other, &request) {
-            (Request::Get(a), Request::Get(b)) => a.requester == b.requester,
-            (Request::Put(a), Request::Put(b)) => a == b,
-            _ => false,
-        };
-        let queue = &mut self.busy().queue;
-        let is_diff = |request: &Request| matches!(request, Request::Diff(..));
-        if is_diff(&request) && diffs_first {
-            queue.insert(queue.iter().rposition(is_diff).map_or(0, |last| last + 1), request);
-        } else if !queue.iter().any(same) {
-            queue.push_back(request);
-        }
-    }
-
-    /// Dequeues the next request if it is served and the entry is not blocked. Frees `busy` once it is idle.
-    pub(super) fn next(&mut self, is_served: impl Fn(&Request) -> bool) -> Option<Request> {
-        let busy = self.busy.as_deref_mut()?;
-        if busy.transaction.is_some() {
-            return None;
-        }
-        let next = busy.queue.pop_front_if(|request| is_served(request));
-        if busy.queue.is_empty() && next.is_none() {
-            self.busy = None;
-        }
-        next
     }
 }

@@ -5,10 +5,11 @@
 
 use smallvec::SmallVec;
 
-use super::ids::{Epoch, MemberNo, Mode, PageId};
+use super::ids::{Mode, PageId};
 use super::input::Effect;
 use super::limits::RUN_PAGES_MAX;
 use super::message::{Body, DiffBatch, DiffMessage, Message};
+use crate::peers::{Epoch, MemberNo};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Effects(SmallVec<[Effect; INLINE_EFFECTS]>);
@@ -47,13 +48,11 @@ impl Effects {
     /// Queues a diff message, adding it to the previous message to the same member if possible. That message
     /// moves to the end of the list, because an ack must follow the effects that it confirms.
     pub(super) fn send_batched(&mut self, to: MemberNo, epoch: Epoch, page: PageId, item: DiffMessage) {
-        let is_for_member =
-            |effect: &Effect| matches!(effect, Effect::Send { to: other, .. } if *other == to);
         let first = page.extent().first();
-        if let Some(back) = self.0.iter().rev().take(LOOK_BACK).position(is_for_member)
-            && let at = self.0.len() - 1 - back
+        if let Some(at) = self.last_send_to(to)
             && let Effect::Send { message, .. } = &mut self.0[at]
-            && (message.page, message.epoch) == (first, epoch)
+            && message.page == first
+            && message.epoch == epoch
             && let Body::Diffs(batch) = &mut message.body
             && batch.has_room_for(&item)
         {
@@ -62,6 +61,12 @@ impl Effects {
         }
         let message = Message { epoch, page: first, run: 1, body: Body::Diffs(DiffBatch::of(page, item)) };
         self.0.push(Effect::Send { to, message });
+    }
+
+    /// Returns the index of the last message to `member` among the recent effects.
+    fn last_send_to(&self, member: MemberNo) -> Option<usize> {
+        let recent = self.0.len().saturating_sub(LOOK_BACK)..self.0.len();
+        recent.rev().find(|at| matches!(self.0[*at], Effect::Send { to, .. } if to == member))
     }
 
     /// Tries to append `message` to the last message queued for `to`. Extending an earlier one would break
@@ -90,15 +95,18 @@ impl Effects {
     }
 }
 
+/// Adds the page of `next` to `run` if it is the same message for the next page. Returns whether it was.
 fn extend(run: &mut Message, next: &Message) -> bool {
-    let contiguous = run.run < next.body.run_max()
+    let is_continuation = run.run < next.body.run_max()
         && next.run == 1
         && run.epoch == next.epoch
         && run.page.offset_in_extent(u32::from(run.run)) == Some(next.page)
         && !matches!(next.body, Body::Report(_) | Body::Leave(_) | Body::PageList(_))
         && run.body == next.body;
-    run.run += u16::from(contiguous);
-    contiguous
+    if is_continuation {
+        run.run += 1;
+    }
+    is_continuation
 }
 
 impl IntoIterator for Effects {
@@ -112,7 +120,7 @@ impl IntoIterator for Effects {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ids::{Epoch, MapperId, PageId, SegmentId};
+    use super::super::ids::{MapperId, SegmentId};
     use super::super::message::{Confirm, Data, Grant};
     use super::*;
 

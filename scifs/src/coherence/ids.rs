@@ -1,10 +1,10 @@
 //! Identifiers used as table keys and in messages.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use super::limits::EXTENT_PAGES;
 use crate::peers::mix;
-pub use crate::peers::{Epoch, MemberNo};
 
 /// Identifies a segment: the pages of one generation of one file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,6 +23,13 @@ pub struct PageId {
 pub struct ExtentId {
     pub segment: SegmentId,
     pub index: u32,
+}
+
+/// A range of whole segments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Segments {
+    first: SegmentId,
+    last: SegmentId,
 }
 
 /// A local user of pages: the page cache, the fast-path processes or the daemon.
@@ -50,6 +57,16 @@ impl PageId {
         let next = Self { segment: self.segment, index: self.index.checked_add(n)? };
         (next.extent() == self.extent()).then_some(next)
     }
+
+    /// Iterates over `pages` consecutive pages from this one, but not beyond the end of its extent.
+    pub(super) fn run(self, pages: u16) -> impl Iterator<Item = Self> {
+        (0..u32::from(pages)).map_while(move |n| self.offset_in_extent(n))
+    }
+
+    /// Returns the page's position in its extent.
+    pub(super) fn offset(self) -> u16 {
+        (self.index % EXTENT_PAGES) as u16
+    }
 }
 
 impl ExtentId {
@@ -61,9 +78,31 @@ impl ExtentId {
         PageId { segment: self.segment, index: self.first().index.saturating_add(EXTENT_PAGES - 1) }
     }
 
+    pub(super) fn pages(self) -> RangeInclusive<PageId> {
+        self.first()..=self.last()
+    }
+
     /// Hashes the extent to select its registrar and shard. Part of the protocol: all nodes must agree on it.
     pub fn hash(self) -> u64 {
-        mix(self.segment.0 ^ (u64::from(self.index) << 32 | u64::from(self.index)).rotate_left(17))
+        let index = u64::from(self.index);
+        let index_in_both_halves = (index << 32) | index;
+        mix(self.segment.0 ^ index_in_both_halves.rotate_left(17))
+    }
+}
+
+impl Segments {
+    pub(super) fn pages(self) -> RangeInclusive<PageId> {
+        PageId { segment: self.first, index: 0 }..=PageId { segment: self.last, index: u32::MAX }
+    }
+
+    pub(super) fn extents(self) -> RangeInclusive<ExtentId> {
+        ExtentId { segment: self.first, index: 0 }..=ExtentId { segment: self.last, index: u32::MAX }
+    }
+}
+
+impl From<RangeInclusive<SegmentId>> for Segments {
+    fn from(range: RangeInclusive<SegmentId>) -> Self {
+        Self { first: *range.start(), last: *range.end() }
     }
 }
 

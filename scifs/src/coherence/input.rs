@@ -1,13 +1,14 @@
 //! The engine's inputs, effects and errors.
 
-use super::Diff;
-use super::ids::{Epoch, MapperId, MemberNo, Mode, PageId, Token};
-use super::local_page::Consistency;
+use scios::Nanos;
+use scios::memory::Diff;
+use thiserror::Error;
+
+use super::consistency::Consistency;
+use super::ids::{MapperId, Mode, PageId, Token};
 use super::message::Message;
 use super::page_state::IllegalTransition;
-pub use crate::peers::{Member, View};
-use scios::Nanos;
-use thiserror::Error;
+use crate::peers::{Epoch, MemberNo, View};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
@@ -32,7 +33,7 @@ pub enum Input {
     Flushed { pages: Vec<PageId>, epoch: Epoch },
     /// Downgrades the mapper that writes the page.
     Protect { page: PageId, scope: Protection },
-    /// Ends the effect of `Fault::keep`, and frees the page's backup if it has one.
+    /// Undoes `Fault::keep` or `Engine::keep`, and frees the page's backup if it has one.
     Unkeep { page: PageId },
     /// Tries to evict a run of unused pages. Results in `Free` for each eviction that succeeds.
     Evict { page: PageId, run: u16 },
@@ -75,10 +76,11 @@ pub struct Fault {
 /// Selects the writers that `Input::Protect` downgrades.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protection {
-    /// Those that write through a twin.
+    /// Only a writer whose page needs a twin.
     Twinned,
     /// Like `Twinned`, and the page becomes strict.
     Pin,
+    /// Any writer.
     All,
 }
 
@@ -114,7 +116,8 @@ pub enum Effect {
     Failed { page: PageId, token: Token, error: PageError },
     /// Deliver `Input::Timer` at time `at`.
     SetTimer { page: PageId, at: Nanos },
-    /// Deliver `Input::ContinueRecovery` soon, from a thread that no lease or message depends on.
+    /// Deliver `Input::ContinueRecovery` soon. A rebuild takes time, so do not use a thread that renews
+    /// leases or receives messages.
     ContinueRecovery,
     /// The peer violated the protocol and its message was ignored. Log it and close the connection.
     ProtocolViolation { peer: MemberNo, page: PageId, why: Violation },

@@ -1,31 +1,32 @@
 //! Graceful leave: a member hands over its pages so that no data is lost.
 //!
-//! 1. After [`Input::Leave`], the home ignores a `Put` unless a third member also holds the page. The driver
-//!    issues no more faults. It disposes of each page listed by [`Engine::to_hand_over`] with `Evict` (to the
+//! 1. After `Input::Leave`, the home ignores a `Put` unless a third member also holds the page. The driver
+//!    issues no more faults. It disposes of each page listed by `Engine::to_hand_over` with `Evict` (to the
 //!    page's home) or `Offer` (to a member with free memory, which accepts with an ordinary `Get`).
-//! 2. After [`Input::Close`], the home serves only diffs. Once the other transactions have completed, it
+//! 2. After `Input::Close`, the home serves only diffs. Once the other transactions have completed, it
 //!    sends every member a `Leave` with the extents that member may inherit. The `LeaveAck` proves that all
 //!    earlier grants have arrived.
-//! 3. [`Engine::has_handed_over`] then reports that no page held or homed here depends on this node, and the
+//! 3. `Engine::has_handed_over` then reports that no page held or homed here depends on this node, and the
 //!    driver informs the membership service. This holds only for the current epoch; an epoch change restarts
 //!    the procedure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
-use super::directory::{Busy, Entry, Request};
-use super::engine::{Context, Engine, mutant};
-use super::ids::{MapperId, MemberNo, Mode, PageId};
-use super::input::{View, Violation};
-use super::local_page::{LocalPage, Waiter};
+use super::context::{Context, Environment, NO_PAGE, mutant};
+use super::directory::{BusyEntry, Directory, Entry, Request};
+use super::extents::ExtentTable;
+use super::holder::{Holder, LocalPage};
+use super::ids::PageId;
+use super::input::Violation;
 use super::message::{Body, Doubt, ExtentReport, Report};
 use super::page_state::PageState;
-use super::placement::Registrars;
 use super::protocol::Holders;
-use super::recovery::NO_PAGE;
+use crate::peers::{MemberNo, Registrars, View};
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum LeavePhase {
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) enum LeavePhase {
+    #[default]
+    Staying,
     HandingOver,
     /// Waiting for open transactions to complete. Only diffs start new ones.
     Closing,
@@ -46,194 +47,197 @@ pub enum HandoverState {
     Busy,
 }
 
-impl Engine {
-    /// Starts the graceful leave.
-    pub(super) fn begin_leaving(&mut self) {
-        self.leaving.get_or_insert(LeavePhase::HandingOver);
+/// Determines which pages still depend on this node.
+#[derive(Clone, Copy)]
+pub(crate) struct Handover<'a> {
+    pub(super) env: &'a Environment,
+    pub(super) holder: &'a Holder,
+    pub(super) directory: &'a Directory,
+    pub(super) extents: &'a ExtentTable,
+    /// The directory cannot be trusted yet.
+    pub(super) is_recovering: bool,
+}
+
+impl LeavePhase {
+    pub(super) fn is_leaving(&self) -> bool {
+        *self != Self::Staying
     }
 
-    /// Returns whether the page's requests must wait for recovery.
-    pub(super) fn awaits_recovery(&self, page: PageId) -> bool {
-        let recovering = self.barrier.is_some() || self.rebuilds.base(page.extent()).is_some();
-        recovering && !mutant!(self, ServeBeforeReports)
-    }
-
-    /// Returns a test for the requests to serve. A closed home still serves diffs, because an open
-    /// transaction, possibly of another shard, may be waiting for their writer's release.
-    pub(super) fn request_filter(&self) -> impl Fn(&Request) -> bool + use<> {
-        let closed = matches!(self.leaving, Some(LeavePhase::Closing | LeavePhase::Closed { .. }));
-        let (all, diffs) = (!closed || mutant!(self, GrantAfterClose), !mutant!(self, StallDiffsAfterClose));
-        move |request| all || diffs && matches!(request, Request::Diff(..))
-    }
-
-    pub(super) fn close(&mut self, cx: &mut Context) {
-        if self.recovering() {
-            return;
-        }
-        // The evictions of `reconcile_copies` precede the diffs, and would block them.
-        let is_evicting = |busy: &Busy| matches!(busy.queue.front(), Some(Request::Put(_)));
-        if self.leaving == Some(LeavePhase::HandingOver) && !self.blocked().any(is_evicting) {
-            self.leaving = Some(LeavePhase::Closing);
-        }
-        if self.leaving != Some(LeavePhase::Closing) || !self.is_quiescent() {
-            return;
-        }
-        self.leaving = Some(LeavePhase::Closed { awaiting: BTreeSet::new() });
-        let others = self.view.members.iter().map(|m| m.no).filter(|no| *no != self.me);
-        self.announce_leave(cx, others.collect());
-    }
-
-    /// Sends `Leave` to new members, which may have received grants before this node learned of their join.
-    pub(super) fn notify_new_members(&mut self, cx: &mut Context, before: &View) {
-        if matches!(self.leaving, Some(LeavePhase::Closed { .. })) {
-            let new = self.view.members.iter().filter(|m| !before.members.contains(m));
-            self.announce_leave(cx, new.map(|m| m.no).collect());
+    pub(super) fn begin(&mut self) {
+        if *self == Self::Staying {
+            *self = Self::HandingOver;
         }
     }
 
-    fn announce_leave(&mut self, cx: &mut Context, to: BTreeSet<MemberNo>) {
-        self.send_leave(cx, &to);
-        if let Some(LeavePhase::Closed { awaiting }) = &mut self.leaving {
-            awaiting.extend(to);
+    pub(super) fn cancel(&mut self) {
+        if *self == Self::HandingOver {
+            *self = Self::Staying;
         }
     }
 
     /// Restarts the leave after an epoch change, which invalidates the handover.
-    pub(super) fn restart_leave(&mut self) {
-        if self.leaving.is_some() {
-            self.leaving = Some(LeavePhase::HandingOver);
+    pub(super) fn restart(&mut self) {
+        if self.is_leaving() {
+            *self = Self::HandingOver;
         }
     }
 
-    fn blocked(&self) -> impl Iterator<Item = &Busy> {
-        self.blocked_entries.iter().filter_map(|page| self.directory.get(page)?.busy.as_deref())
+    /// Returns whether the home serves a request in this phase.
+    pub(super) fn serves(&self, env: &Environment, request: &Request) -> bool {
+        match self {
+            Self::Staying | Self::HandingOver => true,
+            _ if mutant!(env, GrantAfterClose) => true,
+            // An open transaction, possibly of another shard, may be waiting for the release of a diff's
+            // writer.
+            Self::Closing | Self::Closed { .. } => request.is_diff() && !mutant!(env, StallDiffsAfterClose),
+        }
     }
 
-    /// Returns whether no page is changing hands. An update may be open: its writer resends the diff.
-    fn is_quiescent(&self) -> bool {
-        self.blocked().all(|busy| busy.transaction.is_none() || busy.update.is_some())
-            && self.diffs.is_empty()
-            && self.held.iter().all(|(page, held)| {
-                self.home_of(page) == Some(self.me)
-                    && held.state != PageState::InTransfer
-                    && (held.retained.is_none() || mutant!(self, LeaveWithRetainedCopy))
-            })
+    /// Advances to `Closed`, as far as the pages allow.
+    pub(super) fn close(&mut self, cx: &mut Context, handover: Handover<'_>) {
+        if handover.is_recovering {
+            return;
+        }
+        // A closed home serves no `Put`, so one at the head of a queue would block the diffs behind it.
+        if *self == Self::HandingOver && !handover.has_eviction_first() {
+            *self = Self::Closing;
+        }
+        if *self == Self::Closing && handover.is_quiescent() {
+            let awaiting = cx.env.peers().collect();
+            send_leave(cx, handover.extents, &awaiting);
+            *self = Self::Closed { awaiting };
+        }
     }
 
-    /// Sends `Leave` to `members`. Each extent homed here is reported to its witnesses in the next epoch
-    /// (assuming no other membership change), with a doubt if it has lost pages.
-    fn send_leave(&self, cx: &mut Context, members: &BTreeSet<MemberNo>) {
-        let mut after = View { epoch: self.epoch().next(), ..(*self.view).clone() };
-        after.members.retain(|m| m.no != self.me);
-        let next_registrars = Registrars::new(&after);
-        let mut reports: BTreeMap<_, _> = members.iter().map(|to| (*to, Vec::new())).collect();
-        for (&extent, known) in self.extents.iter().filter(|(_, known)| known.home == Some(self.me)) {
-            let doubt = known.doubt.filter(|_| !mutant!(self, HideLostWhenLeaving));
-            let doubt = doubt.map(|doubt| Doubt { lost: true, ..doubt });
-            for to in next_registrars.witnesses(extent).collect::<BTreeSet<_>>() {
-                let report = ExtentReport { extent, home: self.me, doubt, has_pages: false };
-                reports.entry(to).and_modify(|extents| extents.push(report));
-            }
-        }
-        reports.into_iter().for_each(|(to, extents)| self.send_report(cx, to, &extents, Body::Leave));
-    }
-
-    pub(super) fn on_leave(&mut self, cx: &mut Context, from: MemberNo, report: Report) {
-        for ExtentReport { extent, home, doubt, .. } in report.extents {
-            let known = self.extents.entry(extent).or_default();
-            if home != from || *known.home.get_or_insert(home) != home {
-                return cx.violation(from, extent.first(), Violation::NotHome);
-            }
-            known.doubt = doubt;
-        }
-        if report.last {
-            self.send(cx, from, NO_PAGE, Body::LeaveAck);
-        }
+    /// Sends `Leave` to new members, which may have received grants before this node learned of their join.
+    pub(super) fn notify_new_members(&mut self, cx: &mut Context, extents: &ExtentTable, previous: &View) {
+        let Self::Closed { awaiting } = self else { return };
+        let joined = cx.env.view().members.iter().filter(|member| !previous.members.contains(member));
+        let joined = joined.map(|member| member.no).collect();
+        send_leave(cx, extents, &joined);
+        awaiting.extend(joined);
     }
 
     pub(super) fn on_leave_ack(&mut self, cx: &mut Context, from: MemberNo) {
-        let awaited = match &mut self.leaving {
-            Some(LeavePhase::Closed { awaiting }) => awaiting.remove(&from),
-            _ => false,
-        };
-        if !awaited {
-            cx.violation(from, NO_PAGE, Violation::Unsolicited);
+        match self {
+            Self::Closed { awaiting } if awaiting.contains(&from) => {
+                awaiting.remove(&from);
+            }
+            _ => cx.violation(from, NO_PAGE, Violation::Unsolicited),
         }
     }
 
-    /// Fetches a page offered by a member that is leaving or short of memory.
-    pub(super) fn on_offer(&mut self, cx: &mut Context, page: PageId) {
-        if self.leaving.is_none() {
-            self.request_access(cx, page, Waiter::new(MapperId::DIRECT, Mode::Write));
-        }
+    /// Returns whether all members have confirmed that this node's grants have arrived.
+    pub(super) fn is_acked(&self, env: &Environment) -> bool {
+        let Self::Closed { awaiting } = self else { return false };
+        awaiting.is_empty() || mutant!(env, DontWaitForLeaveAck)
     }
+}
 
-    /// Iterates in order over the pages after `after` that still prevent this member from leaving.
-    pub fn to_hand_over(&self, after: Option<PageId>) -> impl Iterator<Item = (PageId, HandoverState)> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let held = self.held.range((from, Bound::Unbounded));
-        held.filter_map(|(page, held)| Some((page, self.handover_state_of(page, held)?)))
-    }
-
-    /// Returns why `page` prevents this member from leaving, or `None` if it does not.
-    pub fn handover_state(&self, page: PageId) -> Option<HandoverState> {
-        self.handover_state_of(page, self.held.get(&page)?)
-    }
-
-    fn handover_state_of(&self, page: PageId, held: &LocalPage) -> Option<HandoverState> {
-        if held.has_diffs || held.retained.is_some() && !mutant!(self, LeaveWithRetainedCopy) {
+impl Handover<'_> {
+    /// Returns why a page prevents this member from leaving, or `None` if it does not.
+    pub(super) fn state_of(&self, page: PageId, held: &LocalPage) -> Option<HandoverState> {
+        if held.has_diffs || self.awaits_decision(held) {
             return Some(HandoverState::Busy);
         }
-        if self.home_of(page) != Some(self.me) {
-            let busy = held.busy.is_some()
-                || held.state.is_pending()
-                || held.is_mapped()
-                || held.state == PageState::InTransfer;
-            return Some(if busy { HandoverState::Busy } else { HandoverState::RemoteHome });
+        if !self.is_homed_here(page) {
+            let is_busy = held.is_active() || held.is_mapped() || held.state == PageState::InTransfer;
+            return Some(if is_busy { HandoverState::Busy } else { HandoverState::RemoteHome });
         }
-        let entry = self.directory.get(&page)?;
-        match entry.transaction() {
-            _ if self.recovering() => Some(HandoverState::Busy),
-            Some(_) => Some(HandoverState::Busy),
-            None => (!self.survives_leave(entry)).then_some(HandoverState::SoleCopy),
+        let entry = self.directory.get(page)?;
+        if self.is_recovering || entry.transaction().is_some() {
+            Some(HandoverState::Busy)
+        } else if self.survives_leave(entry) {
+            None
+        } else {
+            Some(HandoverState::SoleCopy)
         }
+    }
+
+    /// Returns whether no page depends on this node.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_quiescent() && self.directory.range(..).all(|(_, entry)| self.survives_leave(entry))
+    }
+
+    /// Returns whether no page is changing hands, and this node holds only pages that are homed here.
+    fn is_quiescent(&self) -> bool {
+        // An update may be open, because its writer resends the diff to the next home.
+        let moves_page = |busy: &BusyEntry| busy.transaction.is_some() && busy.update.is_none();
+        if self.directory.blocked_entries().any(moves_page) || self.holder.has_unacked_diffs() {
+            return false;
+        }
+        self.holder.range(..).all(|(page, held)| {
+            self.is_homed_here(page) && held.state != PageState::InTransfer && !self.awaits_decision(held)
+        })
+    }
+
+    fn has_eviction_first(&self) -> bool {
+        self.directory.blocked_entries().any(|busy| matches!(busy.queue.front(), Some(Request::Put { .. })))
+    }
+
+    fn is_homed_here(&self, page: PageId) -> bool {
+        self.extents.home(page.extent()) == Some(self.env.me())
+    }
+
+    /// Returns whether the page is a retained copy, which may be the last.
+    fn awaits_decision(&self, held: &LocalPage) -> bool {
+        held.retained.is_some() && !mutant!(self.env, LeaveWithRetainedCopy)
     }
 
     /// Returns whether a page homed here has another holder or no data at all. Only members of the current
     /// view count, because only they confirm delivery with a `LeaveAck`.
     fn survives_leave(&self, entry: &Entry) -> bool {
+        if mutant!(self.env, LeaveWithLastCopy) {
+            return true;
+        }
         match &entry.holders {
-            _ if mutant!(self, LeaveWithLastCopy) => true,
             Holders::Untouched | Holders::Lost => true,
-            Holders::Exclusive(owner) => self.is_peer(*owner),
-            Holders::Shared(set) => set.iter().any(|no| self.is_peer(no)),
+            Holders::Exclusive(owner) => self.env.is_peer(*owner),
+            Holders::Shared(sharers) => sharers.iter().any(|sharer| self.env.is_peer(sharer)),
         }
     }
+}
 
-    fn is_peer(&self, no: MemberNo) -> bool {
-        no != self.me && self.view.members.iter().any(|m| m.no == no)
-    }
+/// Sends `Leave` to `members`. Each extent homed here is reported to its witnesses in the next epoch
+/// (assuming no other membership change), with a doubt if it has lost pages.
+fn send_leave(cx: &mut Context, extents: &ExtentTable, members: &BTreeSet<MemberNo>) {
+    let env = cx.env;
+    let mut next_view = View { epoch: env.epoch().next(), ..env.view().clone() };
+    next_view.members.retain(|member| member.no != env.me());
+    let next_registrars = Registrars::new(&next_view);
 
-    /// Returns whether this node can leave without losing data. Once true, stays true until the epoch
-    /// changes.
-    pub fn has_handed_over(&self) -> bool {
-        let acked = match &self.leaving {
-            Some(LeavePhase::Closed { awaiting }) => {
-                awaiting.is_empty() || mutant!(self, DontWaitForLeaveAck)
+    let mut reports: BTreeMap<_, _> = members.iter().map(|member| (*member, Vec::new())).collect();
+    for (id, extent) in extents.iter() {
+        if extent.home != Some(env.me()) {
+            continue;
+        }
+        // The next home does not get the entries that say which pages are lost, so all without a holder are.
+        let doubt = match extent.doubt {
+            Some(doubt) if !mutant!(env, HideLostWhenLeaving) => Some(Doubt { lost: true, ..doubt }),
+            _ => None,
+        };
+        let witnesses: BTreeSet<_> = next_registrars.witnesses(id).collect();
+        for witness in witnesses {
+            if let Some(report) = reports.get_mut(&witness) {
+                report.push(ExtentReport { extent: id, home: env.me(), doubt, has_pages: false });
             }
-            _ => false,
-        };
-        acked && self.is_quiescent() && self.directory.values().all(|entry| self.survives_leave(entry))
+        }
     }
+    for (to, report) in reports {
+        cx.send_report(to, &report, Body::Leave);
+    }
+}
 
-    /// Returns whether a leaving home ignores this request. Evicting a redundant copy is still allowed,
-    /// because it frees memory for the pages being handed over.
-    pub(super) fn declines(&self, page: PageId, request: &Request) -> bool {
-        let Request::Put(requester) = *request else { return false };
-        let is_last_remote_copy = || match self.directory.get(&page).map(|entry| &entry.holders) {
-            Some(Holders::Shared(set)) => !set.iter().any(|no| no != requester && self.is_peer(no)),
-            _ => true,
-        };
-        self.leaving.is_some() && is_last_remote_copy()
+/// Records the extents of a leaving home, so that this node reports them to their next homes.
+pub(super) fn on_leave(cx: &mut Context, extents: &mut ExtentTable, from: MemberNo, report: Report) {
+    for reported in report.extents {
+        let extent = extents.get_or_default(reported.extent);
+        if reported.home != from || !extent.learn_home(from) {
+            return cx.violation(from, reported.extent.first(), Violation::NotHome);
+        }
+        extent.doubt = reported.doubt;
+    }
+    if report.last {
+        cx.send(from, NO_PAGE, Body::LeaveAck);
     }
 }

@@ -4,11 +4,11 @@
 //! It is followed by `run * PAGE_BYTES` bytes of page data if and only if its body specifies
 //! [`Data::Carried`].
 
-use super::Diff;
-use super::ids::{Epoch, ExtentId, MemberNo, Mode, PageId};
-use super::limits::{
-    CARRIED_PAGES_MAX, DIFF_BATCH_BYTES_MAX, DIFF_HEADER_BYTES, EXTENT_PAGES, RUN_PAGES_MAX,
-};
+use scios::memory::Diff;
+
+use super::ids::{ExtentId, Mode, PageId};
+use super::limits::{CARRIED_PAGES_MAX, DIFF_BATCH_BYTES_MAX, DIFF_HEADER_BYTES, RUN_PAGES_MAX};
+use crate::peers::{Epoch, MemberNo};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Message {
@@ -118,7 +118,7 @@ pub struct DiffBatch {
 
 impl DiffBatch {
     pub(super) fn of(page: PageId, item: DiffMessage) -> Self {
-        [((page.index % EXTENT_PAGES) as u16, item)].into_iter().collect()
+        Self { bytes: item.bytes(), items: vec![(page.offset(), item)] }
     }
 
     pub fn items(&self) -> &[(u16, DiffMessage)] {
@@ -135,7 +135,7 @@ impl DiffBatch {
 
     pub(super) fn push(&mut self, page: PageId, item: DiffMessage) {
         self.bytes += item.bytes();
-        self.items.push(((page.index % EXTENT_PAGES) as u16, item));
+        self.items.push((page.offset(), item));
     }
 }
 
@@ -222,7 +222,8 @@ pub struct Report {
     pub extents: Vec<ExtentReport>,
     /// This is the sender's final chunk.
     pub last: bool,
-    /// This is the final chunk of a list that was not empty. The driver may have removed entries since.
+    /// This is the final chunk of a list that was not empty. The receiver cannot tell that from `extents`,
+    /// because the driver removes the entries of deleted files.
     pub wants_ack: bool,
 }
 
@@ -239,9 +240,10 @@ pub struct ExtentReport {
 /// Why an extent's directory cannot be trusted, or has lost pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Doubt {
-    /// Members that failed before the start of this epoch took no page of the extent with them.
+    /// The first epoch whose start may have damaged the extent. Members that failed earlier took none of its
+    /// pages with them.
     pub since: Epoch,
-    /// A directory is missing, so pages without a holder are lost rather than untouched.
+    /// The directory of an earlier home is missing, so pages without a holder are lost rather than untouched.
     pub lost: bool,
     /// The epoch in which the extent got a new home, or 0.
     pub new_home: Epoch,
@@ -261,7 +263,7 @@ pub enum HeldAs {
     Exclusive,
     /// Sent to a new owner that is still a member, but not acked.
     InTransfer,
-    /// Inaccessible, and known to have been current until the start of this epoch.
+    /// Inaccessible, and known to have been current until the start of the given epoch.
     Retained(u32),
     /// An inaccessible copy of a kept page.
     Backup,
@@ -278,8 +280,10 @@ impl Doubt {
         Self { since, lost: false, new_home: Epoch(0) }
     }
 
+    /// Combines two doubts into one that covers both.
     pub(super) fn merge(a: Option<Self>, b: Option<Self>) -> Option<Self> {
-        a.into_iter().chain(b).reduce(|a, b| Self {
+        let (Some(a), Some(b)) = (a, b) else { return a.or(b) };
+        Some(Self {
             since: a.since.min(b.since),
             lost: a.lost || b.lost,
             new_home: a.new_home.max(b.new_home),
@@ -305,10 +309,9 @@ impl Message {
 
     /// Returns whether this message covers no page of the given run.
     pub fn is_disjoint(&self, first: PageId, pages: u16) -> bool {
-        let ends_before = |(a, run): (PageId, u16), b: PageId| a.index.saturating_add(run.into()) <= b.index;
-        self.page.segment != first.segment
-            || ends_before((self.page, self.run), first)
-            || ends_before((first, pages), self.page)
+        let own_end = self.page.index.saturating_add(self.run.into());
+        let other_end = first.index.saturating_add(pages.into());
+        self.page.segment != first.segment || own_end <= first.index || other_end <= self.page.index
     }
 }
 

@@ -53,7 +53,7 @@ pub enum Mutation {
     /// Messages from a stale epoch are accepted.
     AcceptOldEpoch,
     /// An epoch change discards the retained copy of an unacked transfer.
-    DropInTransferAtFence,
+    DropInTransferAtAbort,
     /// The retained copy is restored although the failed recipient may have modified the page.
     RestoreStaleCopy,
     /// A survivor doesn't report its shared copies.
@@ -183,7 +183,7 @@ impl Mutation {
         Self::EvictPrimaryCopy,
         Self::AssumeGrantDelivered,
         Self::AcceptOldEpoch,
-        Self::DropInTransferAtFence,
+        Self::DropInTransferAtAbort,
         Self::RestoreStaleCopy,
         Self::HideShared,
         Self::ServeBeforeReports,
@@ -247,7 +247,7 @@ impl Mutation {
     ];
 
     /// Applies the mutations that affect the home's plan.
-    pub(super) fn mutate_plan(self, plan: &mut Plan, request: GetRequest) {
+    pub(super) fn mutate_plan(self, mut plan: Plan, request: GetRequest) -> Plan {
         match self {
             Self::ForgetReader if request.mode == Mode::Read => {
                 if let Holders::Shared(set) = &mut plan.after
@@ -274,10 +274,11 @@ impl Mutation {
             }
             _ => {}
         }
+        plan
     }
 
     /// Returns whether the holder skips the state transition for a forwarded request.
-    pub(super) fn ignores(self, state: PageState, kind: ForwardKind) -> bool {
+    pub(super) fn skips_transition(self, state: PageState, kind: ForwardKind) -> bool {
         match self {
             Self::AckAndKeep => kind == ForwardKind::Invalidate,
             Self::WriteAfterSharing => kind == ForwardKind::FwdGetShared,

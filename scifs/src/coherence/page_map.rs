@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::ops::{Bound, RangeBounds};
 
+use super::btree::btree_bytes;
 use super::ids::PageId;
 
 /// One page per bit of a chunk's bitmap.
@@ -78,7 +79,10 @@ impl<T> PageMap<T> {
     }
 
     pub(super) fn get_or_insert_with(&mut self, page: PageId, value: impl FnOnce() -> T) -> &mut T {
-        let found = self.find(page).unwrap_or_else(|| self.allocate_slot(page));
+        let found = match self.find(page) {
+            Some(found) => found,
+            None => self.allocate_slot(page),
+        };
         self.cached = Some(found);
         self.chunks[found.chunk_index].values[found.slot].get_or_insert_with(value)
     }
@@ -138,10 +142,6 @@ impl<T> PageMap<T> {
         self.range(..)
     }
 
-    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
-        self.iter().map(|(_, value)| value)
-    }
-
     /// Iterates over the values in unspecified order.
     pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.chunks.iter_mut().flat_map(|chunk| &mut chunk.values).flatten()
@@ -149,26 +149,34 @@ impl<T> PageMap<T> {
 
     pub(super) fn range(&self, range: impl RangeBounds<PageId>) -> impl Iterator<Item = (PageId, &T)> {
         let chunks = self.chunk_indices.range(chunks_of(&range));
-        let chunks = chunks.filter_map(|(first, chunk_index)| Some((first, self.chunks.get(*chunk_index)?)));
-        let all = chunks.flat_map(|(first, chunk)| {
-            pages(*first, chunk.present).filter_map(|page| Some((page, chunk.get(chunk.find(page)?)?)))
-        });
+        let all = chunks.flat_map(|(first, chunk_index)| self.chunks[*chunk_index].entries(*first));
+        // The first and the last chunk may extend beyond the range.
         all.filter(move |(page, _)| range.contains(page))
     }
 
     /// Removes and returns the entries in a range.
     pub(super) fn take(&mut self, range: impl RangeBounds<PageId>) -> Vec<(PageId, T)> {
         let pages: Vec<_> = self.range(range).map(|(page, _)| page).collect();
-        pages.into_iter().filter_map(|page| Some((page, self.remove(&page)?))).collect()
+        let mut taken = Vec::with_capacity(pages.len());
+        for page in pages {
+            if let Some(value) = self.remove(&page) {
+                taken.push((page, value));
+            }
+        }
+        taken
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
         let dropped: Vec<_> = self.iter().filter(|(_, value)| !keep(value)).map(|(page, _)| page).collect();
-        dropped.iter().for_each(|page| drop(self.remove(page)));
+        for page in dropped {
+            self.remove(&page);
+        }
     }
 
     fn find(&self, page: PageId) -> Option<Location> {
-        if let Some(cached) = self.cached.filter(|cached| cached.page == page) {
+        if let Some(cached) = self.cached
+            && cached.page == page
+        {
             return Some(cached);
         }
         let chunk_index = *self.chunk_indices.get(&chunk_of(page))?;
@@ -176,22 +184,30 @@ impl<T> PageMap<T> {
         Some(Location { page, chunk_index, slot })
     }
 
+    /// Assigns an empty chunk to the pages around `page`, and returns its index.
+    fn allocate_chunk(&mut self, page: PageId) -> usize {
+        let chunk_index = self.free.pop().unwrap_or(self.chunks.len());
+        if chunk_index == self.chunks.len() {
+            self.chunks.push(Chunk::default());
+        }
+        self.chunk_indices.insert(chunk_of(page), chunk_index);
+        chunk_index
+    }
+
     /// Allocates a slot for an absent page. The caller must fill it.
     fn allocate_slot(&mut self, page: PageId) -> Location {
-        let (chunks, free) = (&mut self.chunks, &mut self.free);
-        let chunk_index = *self.chunk_indices.entry(chunk_of(page)).or_insert_with(|| {
-            free.pop().unwrap_or_else(|| {
-                chunks.push(Chunk::default());
-                chunks.len() - 1
-            })
-        });
-        let chunk = &mut chunks[chunk_index];
+        let chunk_index = match self.chunk_indices.get(&chunk_of(page)) {
+            Some(chunk_index) => *chunk_index,
+            None => self.allocate_chunk(page),
+        };
+        let chunk = &mut self.chunks[chunk_index];
         let slot = chunk.occupied.trailing_ones() as usize;
         chunk.present |= bit_of(page);
         chunk.occupied |= 1 << slot;
         chunk.slot[(page.index % CHUNK_PAGES) as usize] = slot as u8;
         if slot == chunk.values.len() {
             let before = chunk.capacity();
+            // Grow exactly as `Chunk::capacity` assumes.
             chunk.values.reserve_exact((slot + 1).next_power_of_two() - slot);
             chunk.values.push(None);
             self.capacity += chunk.capacity() - before;
@@ -200,7 +216,7 @@ impl<T> PageMap<T> {
     }
 }
 
-/// Compares the entries and ignores the storage layout.
+/// Compares the entries and ignores how they are stored.
 impl<T: PartialEq> PartialEq for PageMap<T> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -212,7 +228,9 @@ impl<T: Eq> Eq for PageMap<T> {}
 impl<T: Hash> Hash for PageMap<T> {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.chunk_indices.len().hash(hasher);
-        self.iter().for_each(|entry| entry.hash(hasher));
+        for entry in self.iter() {
+            entry.hash(hasher);
+        }
     }
 }
 
@@ -237,11 +255,11 @@ impl<T> Chunk<T> {
     fn get(&self, slot: usize) -> Option<&T> {
         self.values.get(slot)?.as_ref()
     }
-}
 
-/// Estimates the heap memory of a B-tree. Insertion in key order leaves its nodes half full.
-pub(super) fn btree_bytes<K, V>(map: &BTreeMap<K, V>) -> usize {
-    2 * map.len() * size_of::<(K, V)>()
+    /// Iterates in order over the entries of the chunk that starts at page `first`.
+    fn entries(&self, first: PageId) -> impl Iterator<Item = (PageId, &T)> {
+        pages(first, self.present).filter_map(|page| Some((page, self.get(self.find(page)?)?)))
+    }
 }
 
 fn bit_of(page: PageId) -> u64 {
@@ -261,7 +279,7 @@ fn chunks_of(range: &impl RangeBounds<PageId>) -> (Bound<PageId>, Bound<PageId>)
 }
 
 fn pages(first: PageId, present: u64) -> impl Iterator<Item = PageId> {
-    let bits = (0..CHUNK_PAGES).filter(move |bit| present >> bit & 1 == 1);
+    let bits = (0..CHUNK_PAGES).filter(move |bit| present & (1 << bit) != 0);
     bits.map(move |bit| PageId { index: first.index + bit, ..first })
 }
 
@@ -282,7 +300,8 @@ mod tests {
 
     #[test]
     fn behaves_like_a_btree_map() {
-        let (mut map, mut tree) = (PageMap::default(), BTreeMap::new());
+        let mut map = PageMap::default();
+        let mut tree = BTreeMap::new();
         for (op, page) in steps() {
             match op % 5 {
                 0 | 1 => assert_eq!(map.remove(&page), tree.remove(&page)),
@@ -300,19 +319,26 @@ mod tests {
         }
         map.retain(|value| value % 2 == 0);
         tree.retain(|_, value| *value % 2 == 0);
-        assert!(map.iter().map(|(page, _)| page).eq(tree.keys().copied()) && map.values().eq(tree.values()));
+        assert!(
+            map.iter().map(|(page, _)| page).eq(tree.keys().copied())
+                && map.iter().map(|(_, value)| value).eq(tree.values())
+        );
     }
 
     #[test]
     fn memory_is_proportional_to_the_entries() {
         let page = |segment| PageId { segment: SegmentId(segment), index: 0 };
         let mut map = PageMap::default();
-        (0..1000).for_each(|segment| *map.get_or_default(page(segment)) = segment);
+        for segment in 0..1000 {
+            *map.get_or_default(page(segment)) = segment;
+        }
         assert_eq!(map.capacity(), 1000);
         let full = map.heap_bytes();
-        (0..1000).filter(|segment| segment % 100 != 7).for_each(|segment| _ = map.remove(&page(segment)));
+        for segment in (0..1000).filter(|segment| segment % 100 != 7) {
+            map.remove(&page(segment));
+        }
         assert!(map.heap_bytes() < full / 20, "{} of {full} bytes remain", map.heap_bytes());
-        assert!(map.values().copied().eq((7..1000).step_by(100)));
+        assert!(map.iter().map(|(_, value)| *value).eq((7..1000).step_by(100)));
     }
 
     #[test]
@@ -320,7 +346,9 @@ mod tests {
         let page = |index| PageId { segment: SegmentId(1), index };
         let with = |numbers: &[u32]| {
             let mut map = PageMap::default();
-            numbers.iter().for_each(|n| *map.get_or_default(page(*n)) = *n);
+            for n in numbers {
+                *map.get_or_default(page(*n)) = *n;
+            }
             map
         };
         let mut other = with(&[900, 3, 5]);

@@ -15,15 +15,15 @@
 //! upgrade   UpgradePending ──Drop──▶ WritePending
 //! races     UpgradePending ──Transfer──▶ InTransferWritePending ──Release──▶ WritePending
 //!
-//! epoch     ReadPending, WritePending ──Fence──▶ Invalid
-//! change    AcksPending, UpgradePending ──Fence──▶ Shared
-//!           InTransferWritePending ──Fence──▶ InTransfer ──Keep──▶ Shared
+//! epoch     ReadPending, WritePending ──Abort──▶ Invalid
+//! change    AcksPending, UpgradePending ──Abort──▶ Shared
+//!           InTransferWritePending ──Abort──▶ InTransfer ──Keep──▶ Shared
 //!                                             InTransfer ──Release──▶ Invalid
 //!           Invalid, ReadPending, WritePending ──Restore──▶ Shared   (with a retained copy)
 //! ```
 //!
 //! `InTransfer` protects a page while it is in flight: the previous owner retains its frame, unmapped, until
-//! the new owner acks the grant. `Fence` aborts outstanding requests, which are reissued in the new epoch.
+//! the new owner acks the grant. `Abort` cancels outstanding requests, which are reissued in the new epoch.
 
 use thiserror::Error;
 
@@ -75,8 +75,8 @@ pub enum PageEvent {
     Keep,
     /// Recovery found that a retained copy is current. This cancels an outstanding request.
     Restore,
-    /// The epoch changed.
-    Fence,
+    /// The epoch changed, which aborts an outstanding request.
+    Abort,
 }
 
 /// A transition that the protocol never produces. It indicates a faulty peer.
@@ -126,10 +126,10 @@ impl PageState {
             (S::InTransfer, E::Keep) => S::Shared,
             (S::Invalid | S::ReadPending | S::WritePending, E::Restore) => S::Shared,
 
-            (S::Invalid | S::ReadPending | S::WritePending, E::Fence) => S::Invalid,
-            (S::Shared | S::UpgradePending | S::AcksPending, E::Fence) => S::Shared,
-            (S::Exclusive, E::Fence) => S::Exclusive,
-            (S::InTransfer | S::InTransferWritePending, E::Fence) => S::InTransfer,
+            (S::Invalid | S::ReadPending | S::WritePending, E::Abort) => S::Invalid,
+            (S::Shared | S::UpgradePending | S::AcksPending, E::Abort) => S::Shared,
+            (S::Exclusive, E::Abort) => S::Exclusive,
+            (S::InTransfer | S::InTransferWritePending, E::Abort) => S::InTransfer,
             (state, event) => return Err(IllegalTransition { state, event }),
         })
     }
@@ -184,7 +184,7 @@ mod tests {
         E::Release,
         E::Keep,
         E::Restore,
-        E::Fence,
+        E::Abort,
     ];
 
     /// All legal transitions.
@@ -194,36 +194,36 @@ mod tests {
         (S::WritePending, E::Restore, S::Shared),
         (S::Invalid, E::Request(Mode::Read), S::ReadPending),
         (S::Invalid, E::Request(Mode::Write), S::WritePending),
-        (S::Invalid, E::Fence, S::Invalid),
+        (S::Invalid, E::Abort, S::Invalid),
         (S::ReadPending, E::GrantRead, S::Shared),
         (S::ReadPending, E::Lost, S::Invalid),
-        (S::ReadPending, E::Fence, S::Invalid),
+        (S::ReadPending, E::Abort, S::Invalid),
         (S::WritePending, E::GrantRead, S::Shared),
         (S::WritePending, E::DataWrite, S::AcksPending),
         (S::WritePending, E::GrantWrite, S::Exclusive),
         (S::WritePending, E::Lost, S::Invalid),
-        (S::WritePending, E::Fence, S::Invalid),
+        (S::WritePending, E::Abort, S::Invalid),
         (S::AcksPending, E::GrantWrite, S::Exclusive),
-        (S::AcksPending, E::Fence, S::Shared),
+        (S::AcksPending, E::Abort, S::Shared),
         (S::Shared, E::Request(Mode::Write), S::UpgradePending),
         (S::Shared, E::Share, S::Shared),
         (S::Shared, E::Transfer, S::InTransfer),
         (S::Shared, E::Drop, S::Invalid),
-        (S::Shared, E::Fence, S::Shared),
+        (S::Shared, E::Abort, S::Shared),
         (S::UpgradePending, E::GrantWrite, S::Exclusive),
         (S::UpgradePending, E::Share, S::UpgradePending),
         (S::UpgradePending, E::Transfer, S::InTransferWritePending),
         (S::UpgradePending, E::Drop, S::WritePending),
-        (S::UpgradePending, E::Fence, S::Shared),
+        (S::UpgradePending, E::Abort, S::Shared),
         (S::Exclusive, E::Share, S::Shared),
         (S::Exclusive, E::Transfer, S::InTransfer),
         (S::Exclusive, E::Drop, S::Invalid),
-        (S::Exclusive, E::Fence, S::Exclusive),
+        (S::Exclusive, E::Abort, S::Exclusive),
         (S::InTransfer, E::Release, S::Invalid),
         (S::InTransfer, E::Keep, S::Shared),
-        (S::InTransfer, E::Fence, S::InTransfer),
+        (S::InTransfer, E::Abort, S::InTransfer),
         (S::InTransferWritePending, E::Release, S::WritePending),
-        (S::InTransferWritePending, E::Fence, S::InTransfer),
+        (S::InTransferWritePending, E::Abort, S::InTransfer),
     ];
 
     #[test]

@@ -1,4 +1,4 @@
-//! Home placement.
+//! Where extents live: their registrars, homes and replicas.
 //!
 //! Each extent has a *registrar*, which every node computes by hashing over the epoch's members, and a
 //! *home*, which the registrar assigns on first touch according to a [`Placement`] policy. Finding a home
@@ -6,8 +6,8 @@
 
 use std::fmt;
 
-use super::ids::{ExtentId, MemberNo};
-pub(super) use crate::peers::Registrars;
+use super::ids::ExtentId;
+use crate::peers::{MemberNo, Registrars, View};
 
 /// Chooses the home of an extent on first touch.
 pub trait Placement: fmt::Debug + Send + Sync {
@@ -34,6 +34,22 @@ impl Placement for Spread {
     }
 }
 
+/// Tells a home which extents it may restore from backups.
+pub trait Replicas: fmt::Debug + Send + Sync {
+    /// Returns whether the members of `view` have every flushed write to the extent.
+    fn is_recoverable(&self, extent: ExtentId, view: &View) -> bool;
+}
+
+/// The policy of a cluster without replicated files.
+#[derive(Clone, Copy, Debug)]
+pub struct NoReplicas;
+
+impl Replicas for NoReplicas {
+    fn is_recoverable(&self, _: ExtentId, _: &View) -> bool {
+        false
+    }
+}
+
 impl Registrars {
     pub(super) fn registrar(&self, extent: ExtentId) -> MemberNo {
         self.of_hash(extent.hash())
@@ -47,9 +63,9 @@ impl Registrars {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ids::{Epoch, SegmentId};
+    use super::super::ids::SegmentId;
     use super::*;
-    use crate::peers::{Member, View};
+    use crate::peers::{Epoch, Member};
 
     fn view(epoch: u64, members: &[u32]) -> View {
         let member = |no: &u32| Member { no: MemberNo(*no), joined: Epoch(0) };
@@ -64,14 +80,16 @@ mod tests {
     fn extents_are_spread_evenly() {
         let registrars = Registrars::new(&view(1, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]));
         let mut counts = [0; 10];
-        extents().for_each(|extent| counts[registrars.registrar(extent).0 as usize] += 1);
+        for extent in extents() {
+            counts[registrars.registrar(extent).0 as usize] += 1;
+        }
         assert!(counts.iter().all(|n| (9_000..11_000).contains(n)), "{counts:?}");
     }
 
     #[test]
     fn departure_moves_only_the_extents_of_the_departed_registrar() {
-        let [before, after] =
-            [&[1, 2, 3, 4][..], &[1, 3, 4]].map(|members| Registrars::new(&view(1, members)));
+        let before = Registrars::new(&view(1, &[1, 2, 3, 4]));
+        let after = Registrars::new(&view(1, &[1, 3, 4]));
         assert!(extents().all(|e| [MemberNo(2), after.registrar(e)].contains(&before.registrar(e))));
     }
 

@@ -5,8 +5,9 @@
 use std::fmt;
 
 use super::copyset::CopySet;
-use super::ids::{MapperId, MemberNo, Mode};
+use super::ids::{MapperId, Mode};
 use super::message::ForwardKind;
+use crate::peers::MemberNo;
 
 /// The directory state of a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -75,7 +76,7 @@ pub trait Protocol: fmt::Debug + Send + Sync {
 }
 
 impl Holders {
-    pub(super) fn writer(&self) -> Option<MemberNo> {
+    pub(super) fn owner(&self) -> Option<MemberNo> {
         if let Self::Exclusive(owner) = self { Some(*owner) } else { None }
     }
 

@@ -1,112 +1,116 @@
-//! Home lookup. A node asks an extent's registrar for the home once and caches the reply.
+//! The registrar's and the anchors' side of home lookup.
 //!
 //! Before any page of an extent is granted, its *witnesses* (the registrar and the anchors) record that it is
 //! in use. A cluster that keeps its quorum also keeps an anchor, so the pages of failed members are never
 //! mistaken for untouched zero pages.
 
-use super::copyset::CopySet;
-use super::engine::{Context, Engine, mutant};
-use super::ids::{Epoch, ExtentId, MemberNo, PageId};
-use super::input::Violation;
-use super::message::{Body, Doubt};
+use std::collections::BTreeMap;
 
-/// What a node knows about an extent that it uses or is the home of.
+use super::btree::{btree_bytes, remove_keys};
+use super::context::{Context, mutant};
+use super::copyset::CopySet;
+use super::ids::{ExtentId, Segments};
+use super::input::Violation;
+use super::message::Body;
+use crate::peers::MemberNo;
+
+/// The homes that this node has recorded as a witness.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Extent {
-    /// `None` while the lookup is outstanding.
-    pub(super) home: Option<MemberNo>,
-    /// On the home: the epoch in which it inherited the extent, or 0.
-    pub(super) homed_since: Epoch,
-    /// On the home: the members that may hold pages.
-    pub(super) users: CopySet,
-    /// Set while the extent needs a rebuild or has lost pages. Other nodes learn it from a leaving home.
-    pub(super) doubt: Option<Doubt>,
+pub(crate) struct Registry {
+    /// The homes of the extents for which this node is, or was, a witness.
+    homes: BTreeMap<ExtentId, MemberNo>,
+    /// The new extents that the anchors are recording.
+    pending: BTreeMap<ExtentId, PendingRegistration>,
+    /// Set while the registrar is paused: the lookups that it will answer when it resumes.
+    deferred: Option<Vec<Lookup>>,
 }
 
-/// A new registration that the anchors are recording.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Backup {
+struct PendingRegistration {
+    /// The anchors that have not acked yet.
     awaiting: CopySet,
+    /// The members that get a reply when all have.
     requesters: CopySet,
 }
 
-impl Extent {
-    /// Returns whether pages without a directory entry are lost rather than untouched.
-    pub(super) fn is_lost(&self) -> bool {
-        self.doubt.is_some_and(|doubt| doubt.lost)
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Lookup {
+    requester: MemberNo,
+    extent: ExtentId,
 }
 
-impl Engine {
-    pub(super) fn home_of(&self, page: PageId) -> Option<MemberNo> {
-        self.extents.get(&page.extent()).and_then(|e| e.home)
+impl Registry {
+    pub(super) fn len(&self) -> usize {
+        self.homes.len()
     }
 
-    /// Returns an extent's home, even if this node knows it only as a witness.
-    pub(super) fn known_home(&self, extent: ExtentId) -> Option<MemberNo> {
-        self.home_of(extent.first()).or_else(|| self.registered.get(&extent).copied())
+    pub(super) fn home(&self, extent: ExtentId) -> Option<MemberNo> {
+        self.homes.get(&extent).copied()
     }
 
-    pub(super) fn known_homes(&self) -> impl Iterator<Item = (ExtentId, MemberNo)> {
-        let used = self.extents.iter().filter_map(|(id, extent)| Some((*id, extent.home?)));
-        let witnessed = self.registered.iter().filter(|(id, _)| self.home_of(id.first()).is_none());
-        used.chain(witnessed.map(|(id, home)| (*id, *home)))
+    pub(super) fn homes(&self) -> impl Iterator<Item = (ExtentId, MemberNo)> {
+        self.homes.iter().map(|(extent, home)| (*extent, *home))
     }
 
-    /// Records a user of an extent. Returns whether this node is the home, assuming that role if no home is
-    /// known yet: a requester may learn the assignment from the registrar before the home does.
-    pub(super) fn add_user(&mut self, extent: ExtentId, user: MemberNo) -> bool {
-        let extent = self.extents.entry(extent).or_default();
-        let is_home = *extent.home.get_or_insert(self.me) == self.me;
-        if is_home {
-            extent.users.insert(user);
-        }
-        is_home
+    /// Records an extent's home unless one is recorded already. Returns the recorded home.
+    pub(super) fn record(&mut self, extent: ExtentId, home: MemberNo) -> MemberNo {
+        *self.homes.entry(extent).or_insert(home)
     }
 
-    pub(super) fn look_up_home(&mut self, cx: &mut Context, extent: ExtentId) {
-        if let std::collections::btree_map::Entry::Vacant(entry) = self.extents.entry(extent) {
-            entry.insert(Extent::default());
-            self.send(cx, self.registrars.registrar(extent), extent.first(), Body::HomeLookup);
+    /// Replaces an extent's home, if this node has recorded one.
+    pub(super) fn reassign(&mut self, extent: ExtentId, home: MemberNo) {
+        if let Some(recorded) = self.homes.get_mut(&extent) {
+            *recorded = home;
         }
     }
 
     pub(super) fn on_home_lookup(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
-        if self.registrars.registrar(extent) != self.me {
+        if cx.env.registrars().registrar(extent) != cx.me() {
             return cx.violation(from, extent.first(), Violation::NotHome);
         }
-        if let Some(barrier) = &mut self.barrier {
-            return barrier.deferred_lookups.push((from, extent));
+        if let Some(deferred) = &mut self.deferred {
+            return deferred.push(Lookup { requester: from, extent });
         }
-        let home = self.registered.get(&extent).copied().unwrap_or_else(|| self.register(cx, from, extent));
-        match self.backups.get_mut(&extent) {
-            Some(backup) => backup.requesters.insert(from),
-            None => self.reply_with_home(cx, from, extent, home),
+        let home = match self.home(extent) {
+            Some(home) => home,
+            None => self.register(cx, from, extent),
+        };
+        match self.pending.get_mut(&extent) {
+            Some(registration) => registration.requesters.insert(from),
+            None => self.reply(cx, from, extent, home),
         }
     }
 
-    fn reply_with_home(&mut self, cx: &mut Context, to: MemberNo, extent: ExtentId, home: MemberNo) {
-        self.send(cx, to, extent.first(), Body::HomeReply { home });
-        if mutant!(self, ForgetRegistration) {
-            self.registered.remove(&extent);
+    fn reply(&mut self, cx: &mut Context, to: MemberNo, extent: ExtentId, home: MemberNo) {
+        cx.send(to, extent.first(), Body::HomeReply { home });
+        if mutant!(cx.env, ForgetRegistration) {
+            self.homes.remove(&extent);
         }
     }
 
     /// Assigns an extent's home and has the anchors record it.
     fn register(&mut self, cx: &mut Context, requester: MemberNo, extent: ExtentId) -> MemberNo {
-        let chosen = self.config.placement.home(extent, requester, self.me);
-        let home = if self.view.members.iter().any(|m| m.no == chosen) { chosen } else { self.me };
-        self.registered.insert(extent, home);
+        let env = cx.env;
+        let chosen = env.config().placement.home(extent, requester, env.me());
+        // The requester may have joined so recently that it is not in this node's view.
+        let home = if env.is_peer(chosen) { chosen } else { env.me() };
+        self.homes.insert(extent, home);
+        if mutant!(env, SkipAnchors) {
+            return home;
+        }
         // The home learns of the extent from its first request.
-        let anchors = self.registrars.anchors().filter(|no| ![self.me, home].contains(no));
-        let awaiting: CopySet = anchors.filter(|_| !mutant!(self, SkipAnchors)).collect();
-        awaiting.iter().for_each(|anchor| self.send(cx, anchor, extent.first(), Body::HomeBackup { home }));
+        let awaiting: CopySet =
+            env.registrars().anchors().filter(|anchor| *anchor != env.me() && *anchor != home).collect();
+        for anchor in awaiting.iter() {
+            cx.send(anchor, extent.first(), Body::HomeBackup { home });
+        }
         if !awaiting.is_empty() {
-            self.backups.insert(extent, Backup { awaiting, requesters: CopySet::default() });
+            self.pending.insert(extent, PendingRegistration { awaiting, requesters: CopySet::default() });
         }
         home
     }
 
+    /// Records a new extent as an anchor.
     pub(super) fn on_home_backup(
         &mut self,
         cx: &mut Context,
@@ -114,40 +118,60 @@ impl Engine {
         extent: ExtentId,
         home: MemberNo,
     ) {
-        if self.registrars.registrar(extent) != from || *self.registered.entry(extent).or_insert(home) != home
-        {
+        if cx.env.registrars().registrar(extent) != from {
             return cx.violation(from, extent.first(), Violation::NotHome);
         }
-        self.send(cx, from, extent.first(), Body::HomeBackupAck);
+        let recorded = self.record(extent, home);
+        if recorded != home {
+            return cx.violation(from, extent.first(), Violation::NotHome);
+        }
+        cx.send(from, extent.first(), Body::HomeBackupAck);
     }
 
+    /// Answers the lookups of a new extent once all anchors have recorded it.
     pub(super) fn on_home_backup_ack(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
-        let (Some(backup), Some(&home)) = (self.backups.get_mut(&extent), self.registered.get(&extent))
-        else {
+        let (Some(home), Some(registration)) = (self.home(extent), self.pending.get_mut(&extent)) else {
             return cx.violation(from, extent.first(), Violation::Unsolicited);
         };
-        backup.awaiting.remove(from);
-        if backup.awaiting.is_empty()
-            && let Some(backup) = self.backups.remove(&extent)
-        {
-            backup.requesters.iter().for_each(|requester| self.reply_with_home(cx, requester, extent, home));
+        registration.awaiting.remove(from);
+        if !registration.awaiting.is_empty() {
+            return;
+        }
+        let requesters = std::mem::take(&mut registration.requesters);
+        self.pending.remove(&extent);
+        for requester in requesters.iter() {
+            self.reply(cx, requester, extent, home);
         }
     }
 
-    pub(super) fn on_home_reply(
-        &mut self,
-        cx: &mut Context,
-        from: MemberNo,
-        extent: ExtentId,
-        home: MemberNo,
-    ) {
-        if *self.extents.entry(extent).or_default().home.get_or_insert(home) != home {
-            return cx.violation(from, extent.first(), Violation::NotHome);
+    /// Aborts the pending registrations and returns their extents, which some anchors may not have recorded.
+    pub(super) fn abort_registrations(&mut self) -> Vec<ExtentId> {
+        std::mem::take(&mut self.pending).into_keys().collect()
+    }
+
+    /// Defers lookups until [`Self::resume`]. In a new epoch, this node may be the registrar of extents whose
+    /// homes have not been reported to it yet. Lookups of the previous epoch are dropped, and will be
+    /// repeated.
+    pub(super) fn pause(&mut self) {
+        self.deferred = Some(Vec::new());
+    }
+
+    pub(super) fn resume(&mut self, cx: &mut Context) {
+        for lookup in self.deferred.take().unwrap_or_default() {
+            self.on_home_lookup(cx, lookup.requester, lookup.extent);
         }
-        let wanted: Vec<_> = self.active_pages.range(extent.first()..=extent.last()).copied().collect();
-        for page in wanted {
-            self.advance(cx, page);
+    }
+
+    pub(super) fn forget(&mut self, segments: Segments) {
+        let extents = segments.extents();
+        remove_keys(&mut self.homes, extents.clone());
+        remove_keys(&mut self.pending, extents.clone());
+        if let Some(deferred) = &mut self.deferred {
+            deferred.retain(|lookup| !extents.contains(&lookup.extent));
         }
-        self.locate_retained_extents(cx);
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        btree_bytes(&self.homes)
     }
 }

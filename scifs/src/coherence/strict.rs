@@ -12,9 +12,10 @@
 //! ```
 
 use super::copyset::CopySet;
-use super::ids::{MapperId, MemberNo, Mode};
+use super::ids::{MapperId, Mode};
 use super::message::ForwardKind;
 use super::protocol::{GetRequest, Holders, Plan, Protocol, Revocation, Source};
+use crate::peers::MemberNo;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Strict;
@@ -40,10 +41,12 @@ impl Protocol for Strict {
     /// Applies the single-writer rule between the page cache, which has a private copy, and the other
     /// mappers. Those share the frame, so the hardware keeps them coherent.
     fn revoke_for_local(&self, holder: (MapperId, Mode), wanted: (MapperId, Mode)) -> Revocation {
-        if holder.0.has_private_copy() == wanted.0.has_private_copy() {
+        let (current_mapper, current_mode) = holder;
+        let (next_mapper, next_mode) = wanted;
+        if current_mapper.has_private_copy() == next_mapper.has_private_copy() {
             return Revocation::Nothing;
         }
-        match (holder.1, wanted.1) {
+        match (current_mode, next_mode) {
             (Mode::Read, Mode::Read) => Revocation::Nothing,
             (Mode::Write, Mode::Read) => Revocation::Write,
             (_, Mode::Write) => Revocation::All,
@@ -52,17 +55,19 @@ impl Protocol for Strict {
 }
 
 fn read(holders: &Holders, home: MemberNo, requester: MemberNo) -> Plan {
-    let (source, after) = match holders {
-        Holders::Lost => (Source::Lost, Holders::Lost),
-        Holders::Untouched => (Source::Zero, Holders::Shared(CopySet::one(requester))),
-        held if held.contains(requester) => (Source::Requester, held.clone()),
-        Holders::Exclusive(owner) => {
-            (Source::From(*owner), Holders::Shared([*owner, requester].into_iter().collect()))
-        }
-        Holders::Shared(set) => {
-            let mut after = set.clone();
-            after.insert(requester);
-            (supplier(set, home), Holders::Shared(after))
+    let source = match holders {
+        Holders::Lost => Source::Lost,
+        Holders::Untouched => Source::Zero,
+        held if held.contains(requester) => Source::Requester,
+        Holders::Exclusive(owner) => Source::From(*owner),
+        Holders::Shared(set) => supplier(set, home),
+    };
+    let after = match source {
+        Source::Lost | Source::Requester => holders.clone(),
+        Source::Zero | Source::From(_) => {
+            let mut sharers = members_of(holders);
+            sharers.insert(requester);
+            Holders::Shared(sharers)
         }
     };
     Plan { source, invalidate: CopySet::default(), after }
@@ -78,16 +83,21 @@ fn write(holders: &Holders, home: MemberNo, request: GetRequest) -> Plan {
         Holders::Exclusive(owner) => Source::From(*owner),
         Holders::Shared(set) => supplier(set, home),
     };
-    let mut invalidate = match holders {
-        Holders::Shared(set) => set.clone(),
-        Holders::Exclusive(owner) => CopySet::one(*owner),
-        Holders::Untouched | Holders::Lost => CopySet::default(),
-    };
+    let mut invalidate = members_of(holders);
     invalidate.remove(request.requester);
+    // The transfer itself takes away the supplier's copy.
     if let Source::From(supplier) = source {
         invalidate.remove(supplier);
     }
     Plan { source, invalidate, after: Holders::Exclusive(request.requester) }
+}
+
+fn members_of(holders: &Holders) -> CopySet {
+    match holders {
+        Holders::Shared(set) => set.clone(),
+        Holders::Exclusive(owner) => CopySet::one(*owner),
+        Holders::Untouched | Holders::Lost => CopySet::default(),
+    }
 }
 
 /// Picks the sharer that supplies the data, preferring the home because that saves a hop.
@@ -141,7 +151,8 @@ mod tests {
 
     #[test]
     fn page_cache_coexists_with_other_mappers_only_for_reads() {
-        let (file, process) = (MapperId::FILE, MapperId(7));
+        let file = MapperId::FILE;
+        let process = MapperId(7);
         let takes = |a, b| Strict.revoke_for_local(a, b);
         assert_eq!(takes((process, Mode::Write), (MapperId(8), Mode::Write)), Revocation::Nothing);
         assert_eq!(takes((file, Mode::Read), (process, Mode::Read)), Revocation::Nothing);

@@ -72,7 +72,7 @@ fn scope(mutation: Mutation) -> Scope {
         M::EvictPrimaryCopy => evicting(two_epoch_changes(3, 1, 1), 1),
         M::AssumeGrantDelivered => non_home_fails(evicting(crash_only(3, 1, 1), 1)),
         M::AcceptOldEpoch => mixed_epochs(crash_and_restart(3, 1, 1)),
-        M::DropInTransferAtFence | M::HideShared => crash_and_restart(3, 1, 1),
+        M::DropInTransferAtAbort | M::HideShared => crash_and_restart(3, 1, 1),
         M::ServeBeforeReports | M::DontReissueRequests => crash_and_restart(3, 1, 1),
         M::RestoreStaleCopy | M::LostReadsAsZeros => non_home_fails(crash_only(3, 1, 1)),
         M::DontMarkExtentLost => home_fails(crash_only(3, 1, 1)),
