@@ -14,11 +14,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use scios::memory::{Region, RegionSlice};
-use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
-use scios::rpc::session::{Incoming, Session};
-use scios::rpc::{CallSpec, Responder, Rpc, Service};
+use scios::rpc::Rpc;
+use scios::rpc::codec::{Request, Writer, from_bytes};
+use scios::rpc::session::{CallSpec, Session};
 use scios::verbs::{Event, Fabric, FabricError, Handler, SendError};
 use scios::{Epoch, Nanos, NodeId};
+use serde::{Deserialize, Serialize};
 
 const ROUNDS: usize = 15;
 const CALLS: u32 = 20_000;
@@ -71,51 +72,21 @@ impl Fabric for LoopbackFabric {
     fn stop(&self) {}
 }
 
-/// A request of 64 bytes on the wire, including the frame header.
-struct EchoRequest([u64; 5]);
+/// A request of 64 bytes on the wire, including the frame header. Each of its numbers takes eight bytes.
+#[derive(Serialize, Deserialize)]
+struct Echo([u64; 5]);
 
-impl Message for EchoRequest {
+const ECHO: Echo = Echo([1 << 50; 5]);
+
+impl Request for Echo {
     const KIND: u16 = 300;
-    const FENCED: bool = true;
-    fn encode(&self, to: &mut Writer) {
-        self.0.iter().for_each(|value| to.u64(*value));
-    }
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self([from.u64()?, from.u64()?, from.u64()?, from.u64()?, from.u64()?]))
-    }
-}
-
-struct EchoReply([u64; 5]);
-
-impl Message for EchoReply {
-    const KIND: u16 = 301;
+    const IDEMPOTENT: bool = true;
     const FENCED: bool = true;
     const BODY_BYTES_MAX: usize = 65_536;
-    fn encode(&self, to: &mut Writer) {
-        EchoRequest(self.0).encode(to);
-    }
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        EchoRequest::decode(from).map(|request| Self(request.0))
-    }
+    type Reply = Self;
 }
 
-impl Request for EchoRequest {
-    type Reply = EchoReply;
-    const IDEMPOTENT: bool = true;
-}
-
-/// Echoes the request and appends a fixed body.
-struct EchoService(Vec<RegionSlice>);
-
-impl Service for EchoService {
-    fn request(&self, _: NodeId, message: Incoming<'_>, responder: Responder) {
-        let request = message.decode::<EchoRequest>().expect("valid request");
-        responder.reply(&EchoReply(request.0), &self.0).expect("loopback send cannot fail");
-    }
-    fn one_way(&self, _: NodeId, _: Incoming<'_>) {}
-}
-
-/// Echoes the request like `EchoService`, but bypasses the RPC layer.
+/// Echoes the request and appends a fixed body, without the RPC layer.
 struct RawEcho {
     fabric: Arc<LoopbackFabric>,
     body: Vec<RegionSlice>,
@@ -155,14 +126,16 @@ fn raw(body: &[RegionSlice]) -> impl FnMut() + use<> {
 fn rpc(body: &[RegionSlice]) -> impl FnMut() + use<> {
     let [a, b] = fabric_pair();
     let (client, server) = (Rpc::new(a.clone()), Rpc::new(b.clone()));
-    server.serve(256..=u16::MAX, Arc::new(EchoService(body.to_vec())));
+    server.serve(&Arc::new(body.to_vec()), |body, echo: Echo, responder| {
+        responder.reply_with_body(&echo, body)
+    });
     let _ = (a.to.set(server.clone()), b.to.set(client.clone()));
     client.start().expect("starts");
     server.start().expect("starts");
     let done = Arc::new(AtomicU64::new(0));
     move || {
         let done = done.clone();
-        client.call(a.peer, &EchoRequest([1; 5]), &[], Duration::from_secs(1), move |response| {
+        client.call_with_body(a.peer, &ECHO, &[], Duration::from_secs(1), move |response| {
             let response = response.expect("call succeeds");
             done.fetch_add(response.body.len() as u64 + response.message.0[0], Ordering::Relaxed);
         });
@@ -179,16 +152,16 @@ fn sessions() -> impl FnMut() {
     let spec = CallSpec { kind: 300, fenced: true, idempotent: true, deadline: Duration::from_secs(1) };
     move || {
         request.clear();
-        EchoRequest(black_box([1; 5])).encode(&mut request);
+        request.serialize(&black_box(ECHO));
         a.call(now, &spec, &mut request, &[], 7).expect("queue is empty");
         copy_frame(&request, &mut frame);
         let Ok(scios::rpc::session::Received::Request { id, message }) = b.receive(|| now, &frame) else {
             unreachable!("expected a request")
         };
-        let decoded = message.decode::<EchoRequest>().expect("valid request");
+        let decoded = from_bytes::<Echo>(&message.payload).expect("valid request");
         reply.clear();
-        EchoReply(decoded.0).encode(&mut reply);
-        b.reply(id, 301, true, &mut reply, &[]).expect("queue is empty");
+        reply.serialize(&decoded);
+        b.reply(id, 300, true, &mut reply, &[]).expect("queue is empty");
         copy_frame(&reply, &mut frame);
         black_box(a.receive(|| now, &frame).expect("valid reply"));
     }

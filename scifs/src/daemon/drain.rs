@@ -1,18 +1,15 @@
 //! Lets one member start and observe the departure of another, for `scifs drain`. See `WIRE.md`.
 
-use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use scios::WorkerPool;
 use scios::node::Node;
-use scios::rpc::{Incoming, Responder, Service};
-use scios::{NodeId, WorkerPool};
+use scios::rpc::{Request, Responder};
 use serde::{Deserialize, Serialize};
 
 use super::{Departure, LeaveProgress};
-use crate::namespace::rpc;
-
-pub(super) const DRAIN_KINDS: RangeInclusive<u16> = 368..=383;
+use crate::peers::MessageKind;
 
 /// Shorter than the timeout of the control request that waits for the call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -44,7 +41,11 @@ pub enum DrainState {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DrainReply(String);
 
-rpc!(DrainStep = 368, DrainReply = 369);
+impl Request for DrainStep {
+    const KIND: u16 = MessageKind::DrainStep as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = DrainReply;
+}
 
 impl DrainStep {
     /// Performs the step on the member with this number, which may be the local node. Blocks.
@@ -59,7 +60,7 @@ impl DrainStep {
             return DrainState::Member(self.run(local));
         }
         incarnation.cluster().keep_connected(member.id);
-        let reply = incarnation.rpc().call_wait(member.id, &self, &[], CALL_TIMEOUT);
+        let reply = incarnation.rpc().call_wait(member.id, &self, CALL_TIMEOUT);
         let progress = reply
             .map_err(|error| error.to_string())
             .and_then(|reply| serde_json::from_str(&reply.0).map_err(|error| error.to_string()));
@@ -91,45 +92,28 @@ impl DrainService {
     pub(super) fn set_departure(&self, departure: &Arc<Departure>) {
         self.departure.get_or_init(|| Arc::downgrade(departure));
     }
-}
 
-impl Service for DrainService {
-    fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
-        let step = match message.decode::<DrainStep>() {
-            Ok(step) => step,
-            Err(error) => return responder.malformed(&error.to_string()),
-        };
+    pub(super) fn on_step(self: &Arc<Self>, step: DrainStep, responder: Responder<DrainStep>) {
         let Some(departure) = self.departure.get().and_then(Weak::upgrade) else {
             return responder.fail("it is still starting");
         };
-        let reply = move || {
-            let reply = DrainReply(serde_json::json!(step.run(&departure)).to_string());
-            if let Err(error) = responder.reply(&reply, &[]) {
-                tracing::debug!(%peer, %error, "failed to reply to a drain request");
-            }
-        };
-        if let Err(error) = self.pool.execute(reply) {
-            tracing::debug!(%peer, %error, "rejected a drain request");
-        }
-    }
-
-    fn one_way(&self, peer: NodeId, _: Incoming<'_>) {
-        tracing::warn!(%peer, "ignored a one-way drain message");
+        responder
+            .reply_from(&self.pool, move || DrainReply(serde_json::json!(step.run(&departure)).to_string()));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use scios::rpc::codec::decode;
+    use scios::rpc::codec::from_bytes;
 
     use super::*;
 
     #[test]
     fn steps_have_their_documented_encoding() {
         for (byte, step) in [(0, DrainStep::Check), (1, DrainStep::Start), (2, DrainStep::Progress)] {
-            assert_eq!(decode(&[byte]), Ok(step));
+            assert_eq!(from_bytes(&[byte]), Ok(step));
         }
-        assert!(decode::<DrainStep>(&[3]).is_err());
-        assert_eq!(decode::<DrainReply>(b"\x04null").unwrap().0, "null");
+        assert!(from_bytes::<DrainStep>(&[3]).is_err());
+        assert_eq!(from_bytes::<DrainReply>(b"\x04null").unwrap().0, "null");
     }
 }

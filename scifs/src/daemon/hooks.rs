@@ -12,13 +12,13 @@ use scios::memory::Memory;
 use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 
 use super::REPLICATE_INTERVAL_DEFAULT;
-use super::drain::{DRAIN_KINDS, DrainService};
+use super::drain::DrainService;
 use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
 use super::monitor::Monitor;
 use super::rejoin::{History, POLL_INTERVAL};
 use super::roster::Roster;
-use super::shutdown::{SHUTDOWN_KINDS, ShutdownService};
+use super::shutdown::ShutdownService;
 use super::startup::Startup;
 use crate::checkpoint::cut::CutService;
 use crate::namespace::RootAttrs;
@@ -148,8 +148,8 @@ impl DaemonHooks {
         self.retire_ended(shared.service.files());
         let observer = shared.service.namespace_observer(context.number);
         let mappers = shared.service.frontend().on_start(context);
-        context.rpc.serve(SHUTDOWN_KINDS, Arc::clone(&self.shutdown) as _);
-        context.rpc.serve(DRAIN_KINDS, Arc::clone(&self.drain) as _);
+        context.rpc.serve(&self.shutdown, ShutdownService::on_step);
+        context.rpc.serve(&self.drain, DrainService::on_step);
         shared.cuts.serve(context.rpc);
         self.monitor.serve(context.rpc, &shared.service);
         let settings = (&self.root_attrs, self.timeout);

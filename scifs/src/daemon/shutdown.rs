@@ -1,24 +1,20 @@
 //! Coordinates the end of a cluster: `scifs shutdown`, and the final checkpoints. See `WIRE.md`.
 
-use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use scios::NodeId;
-use scios::node::Node;
-use scios::rpc::{Incoming, Responder, Service};
+use scios::node::{AnyCluster, Node};
+use scios::rpc::{CallError, Request, Responder, RetryPolicy};
 use serde::{Deserialize, Serialize};
 
 use super::checkpointer::{Checkpointer, StateStatus};
 use super::{Blocker, Departure};
 use crate::checkpoint::image::Progress;
-use crate::namespace::rpc;
-
-pub(super) const SHUTDOWN_KINDS: RangeInclusive<u16> = 336..=351;
+use crate::peers::MessageKind;
 
 /// Shorter than the timeout of the control request that waits for the calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A request to every member. Each is idempotent, and does not block.
@@ -49,7 +45,11 @@ pub struct ShutdownReport {
     pub states: Vec<(String, StateStatus)>,
 }
 
-rpc!(ShutdownStep = 336, ShutdownReply = 337);
+impl Request for ShutdownStep {
+    const KIND: u16 = MessageKind::ShutdownStep as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = ShutdownReply;
+}
 
 impl ShutdownReport {
     pub fn require_replies(self) -> Result<Self, Blocker> {
@@ -93,6 +93,13 @@ impl ShutdownService {
         self.parts.get()?.1.as_deref()
     }
 
+    pub(super) fn on_step(self: &Arc<Self>, step: ShutdownStep, responder: Responder<ShutdownStep>) {
+        match self.run(step, responder.peer()) {
+            Some(reply) => responder.reply(&reply),
+            None => responder.fail("it is still starting"),
+        }
+    }
+
     /// Returns `None` while the node is starting.
     fn run(&self, step: ShutdownStep, from: NodeId) -> Option<ShutdownReply> {
         let (departure, checkpointer) = (self.parts.get()?.0.upgrade()?, self.checkpointer());
@@ -110,37 +117,20 @@ impl ShutdownService {
 
     /// Performs a step on the other members, and then on this one. Blocks.
     pub(super) fn run_on_all(&self, step: ShutdownStep, node: &Node) -> ShutdownReport {
-        let (incarnation, deadline) = (node.incarnation(), Instant::now() + CALL_TIMEOUT);
-        let (view, (sender, receiver)) = (incarnation.cluster().view(), crossbeam_channel::unbounded());
-        let call = |member: NodeId| {
-            let sender = sender.clone();
-            incarnation.cluster().keep_connected(member);
-            let timeout = deadline.saturating_duration_since(Instant::now());
-            incarnation.rpc().call(member, &step, &[], timeout, move |reply| {
-                // The caller may have timed out.
-                let _ = sender.send((member, reply.ok().map(|reply| reply.message)));
-            });
-        };
-        let others = view.members().map(|member| member.id).filter(|id| *id != incarnation.id());
-        let (count, mut replies) = (others.map(call).count(), std::collections::BTreeMap::new());
-        while replies.len() < count
-            && Instant::now() < deadline
-            && let Ok((member, reply)) = receiver.recv_deadline(deadline)
-        {
-            match reply {
-                Some(reply) => _ = replies.insert(member, reply),
-                None => {
-                    std::thread::sleep(RETRY_INTERVAL);
-                    call(member);
-                }
-            }
+        let incarnation = node.incarnation();
+        let cluster = incarnation.cluster();
+        let view = cluster.view();
+        let others = || view.members().map(|member| member.id).filter(|id| *id != incarnation.id());
+        for member in others() {
+            cluster.keep_connected(member);
         }
-        replies.extend(self.run(step, incarnation.id()).map(|reply| (incarnation.id(), reply)));
+        let mut replies = incarnation.rpc().call_all(others(), &step, CALL_TIMEOUT, &AlwaysRetry(cluster));
+        replies.insert(incarnation.id(), self.run(step, incarnation.id()));
         let mut report = ShutdownReport::default();
         for member in view.members() {
             report.members.push(member.name.clone());
             report.newest = member.number;
-            match replies.remove(&member.id) {
+            match replies.remove(&member.id).flatten() {
                 Some(ShutdownReply(state)) => {
                     report.states.extend(state.map(|state| (member.name.clone(), state)))
                 }
@@ -151,26 +141,21 @@ impl ShutdownService {
     }
 }
 
-impl Service for ShutdownService {
-    fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
-        let reply = match message.decode().map(|step| self.run(step, peer)) {
-            Ok(Some(reply)) => reply,
-            Ok(None) => return responder.fail("it is still starting"),
-            Err(error) => return responder.malformed(&error.to_string()),
-        };
-        if let Err(error) = responder.reply(&reply, &[]) {
-            tracing::debug!(%peer, %error, "failed to reply to a shutdown request");
-        }
-    }
+/// Repeats every failed call, because a member that is still starting refuses the steps.
+struct AlwaysRetry<'a>(&'a AnyCluster);
 
-    fn one_way(&self, peer: NodeId, _: Incoming<'_>) {
-        tracing::warn!(%peer, "ignored a one-way shutdown message");
+impl RetryPolicy for AlwaysRetry<'_> {
+    const DELAY: Duration = Duration::from_millis(50);
+
+    fn should_retry(&self, member: NodeId, _: &CallError) -> bool {
+        self.0.keep_connected(member);
+        true
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use scios::rpc::codec::decode;
+    use scios::rpc::codec::from_bytes;
 
     use super::*;
 
@@ -178,13 +163,14 @@ mod tests {
     fn messages_have_their_documented_encoding() {
         use ShutdownStep::{Checkpoint, End, Status, Stop};
         for (bytes, step) in [(&[0][..], Status), (&[1], Checkpoint), (&[2, 7], Stop(7)), (&[3], End)] {
-            assert_eq!(decode(bytes), Ok(step));
+            assert_eq!(from_bytes(bytes), Ok(step));
         }
-        assert!(decode::<ShutdownStep>(&[4]).is_err());
-        let state = decode::<ShutdownReply>(b"\x01\x01i\x01\x01\x02\x03\x04\x05\x01\x01\x06\x07\x01\x01e")
-            .unwrap()
-            .0
-            .unwrap();
+        assert!(from_bytes::<ShutdownStep>(&[4]).is_err());
+        let state =
+            from_bytes::<ShutdownReply>(b"\x01\x01i\x01\x01\x02\x03\x04\x05\x01\x01\x06\x07\x01\x01e")
+                .unwrap()
+                .0
+                .unwrap();
         let (last, progress) = (state.last.unwrap(), state.progress.unwrap());
         assert_eq!((&*state.image, state.error.as_deref(), last.incremental), ("i", Some("e"), true));
         assert_eq!(

@@ -1,23 +1,16 @@
 //! The requester side of a barrier, which waits until a change has taken effect on all other members.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Sender, unbounded};
 use scios::NodeId;
-use scios::rpc::CallError;
+use scios::rpc::{CallError, RetryPolicy};
 
 use super::attr::{Inode, ROOT};
 use super::client::NamespaceClient;
 use super::error::NamespaceError;
-use super::wire::{Barrier, BarrierAck};
+use super::wire::Barrier;
 
 const OPERATION: &str = "wait for all members to apply a change";
-
-/// The interval at which the membership is rechecked and failed calls are retried.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-type PeerReply = (NodeId, Result<BarrierAck, CallError>);
 
 impl NamespaceClient {
     /// Blocks until every other member has applied the log up to `index` and completed that entry's events,
@@ -38,50 +31,40 @@ impl NamespaceClient {
     /// state before `index`.
     pub fn barrier_for_file(&self, index: u64, inode: Inode) -> Result<bool, NamespaceError> {
         let started = Instant::now();
-        let deadline = started + self.timeout;
-        let (sender, receiver) = unbounded();
         let local_id = self.rpc().fabric().id();
         let view = self.cluster(OPERATION)?.view();
-        let mut pending: BTreeSet<NodeId> =
+        let others: Vec<NodeId> =
             view.members().map(|member| member.id).filter(|id| *id != local_id).collect();
-        let mut failed = BTreeMap::new();
-        let (request, mut is_open) = (Barrier { index, inode }, false);
-        pending.iter().for_each(|id| self.send_barrier(*id, request, deadline, &sender));
-        while !pending.is_empty() {
-            match receiver.recv_timeout(POLL_INTERVAL) {
-                Ok((id, Ok(ack))) => {
-                    is_open |= ack.is_open;
-                    pending.remove(&id);
-                    continue;
-                }
-                Ok((id, Err(error))) => {
-                    failed.insert(id, (Instant::now(), error));
-                }
-                Err(_) => {}
-            }
-            let view = self.cluster(OPERATION)?.view();
-            pending.retain(|id| view.contains(*id));
-            if Instant::now() >= deadline && !pending.is_empty() {
-                let error = format!("{} members have not replied", pending.len());
-                let waited_ms = started.elapsed().as_millis() as u64;
-                return Err(NamespaceError::Timeout { operation: OPERATION, waited_ms, error });
-            }
-            for (id, (_, error)) in failed.extract_if(.., |_, (since, _)| since.elapsed() >= POLL_INTERVAL) {
-                if pending.contains(&id) {
-                    self.reconnect(id, &error);
-                    self.send_barrier(id, request, deadline, &sender);
-                }
-            }
+        let request = Barrier { index, inode };
+        let acks = self.rpc().call_all(others.iter().copied(), &request, self.timeout, &WhileMember(self));
+        if acks.len() < others.len() {
+            // Members that have left are omitted, and so are all others once this node has left.
+            self.cluster(OPERATION)?;
         }
-        Ok(is_open)
+        let silent = acks.values().filter(|ack| ack.is_none()).count();
+        if silent > 0 {
+            let error = format!("{silent} members have not replied");
+            let waited_ms = started.elapsed().as_millis() as u64;
+            return Err(NamespaceError::Timeout { operation: OPERATION, waited_ms, error });
+        }
+        Ok(acks.values().flatten().any(|ack| ack.is_open))
+    }
+}
+
+/// Repeats a call for as long as its recipient is a member.
+struct WhileMember<'a>(&'a NamespaceClient);
+
+impl RetryPolicy for WhileMember<'_> {
+    const DELAY: Duration = Duration::from_millis(10);
+
+    fn should_retry(&self, peer: NodeId, error: &CallError) -> bool {
+        if self.is_awaited(peer) {
+            self.0.reconnect(peer, error);
+        }
+        true
     }
 
-    fn send_barrier(&self, peer: NodeId, request: Barrier, deadline: Instant, sender: &Sender<PeerReply>) {
-        let sender = sender.clone();
-        let left = deadline.saturating_duration_since(Instant::now());
-        self.rpc().call(peer, &request, &[], left, move |reply| {
-            // The receiver is gone if the barrier has already returned.
-            let _ = sender.send((peer, reply.map(|reply| reply.message)));
-        });
+    fn is_awaited(&self, peer: NodeId) -> bool {
+        self.0.cluster(OPERATION).is_ok_and(|cluster| cluster.view().contains(peer))
     }
 }

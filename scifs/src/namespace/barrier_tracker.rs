@@ -19,7 +19,7 @@ struct State {
     applied: u64,
     /// The number of incomplete events per log index.
     pending: BTreeMap<u64, u32>,
-    waiting: Vec<(Barrier, Responder)>,
+    waiting: Vec<(Barrier, Responder<Barrier>)>,
 }
 
 impl State {
@@ -65,16 +65,12 @@ impl BarrierTracker {
         state.waiting = rest;
         drop(state);
         for (barrier, responder) in ready {
-            let peer = responder.peer();
-            let ack = BarrierAck { is_open: is_open(barrier.inode) };
-            if let Err(error) = responder.reply(&ack, &[]) {
-                tracing::debug!(%peer, "failed to reply to namespace barrier: {error}");
-            }
+            responder.reply(&BarrierAck { is_open: is_open(barrier.inode) });
         }
     }
 
     /// Queues a request until `reply_ready` finds it complete.
-    pub(super) fn enqueue(&self, barrier: Barrier, responder: Responder) {
+    pub(super) fn enqueue(&self, barrier: Barrier, responder: Responder<Barrier>) {
         self.state.lock().waiting.push((barrier, responder));
     }
 

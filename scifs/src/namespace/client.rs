@@ -5,7 +5,6 @@
 //! receive thread, or on a thread that is needed to complete deferred events.
 
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,7 +13,7 @@ use crossbeam_channel::bounded;
 use parking_lot::RwLock;
 use scios::cluster::{Outcome, ProposeError, Quorum, StateMachine};
 use scios::node::AnyCluster;
-use scios::rpc::{CallError, Incoming, Listener, Responder, Rpc, Service};
+use scios::rpc::{CallError, Listener, Rpc};
 use scios::{Nanos, NodeId};
 
 use super::attr::Inode;
@@ -25,11 +24,8 @@ use super::event::Observer;
 use super::query::{Query, QueryResult};
 use super::replica::{Replica, Shared};
 use super::state::{Namespace, RootAttrs};
-use super::wire::{Barrier, QueryReply, QueryRequest, RecallSize, RecallSizeAck, decode_outcome};
+use super::wire::{Barrier, QueryReply, QueryRequest, RecallSize, decode_outcome};
 use super::xattrs::{XATTR_ADDRESS, address_text};
-
-/// The RPC message kinds reserved for the namespace.
-pub const MESSAGE_KINDS: RangeInclusive<u16> = 272..=287;
 
 /// The delay between retries when there is no event to wait for.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -59,7 +55,17 @@ impl NamespaceClient {
         let shared = Arc::new(Shared { namespace, barriers, observer });
         let client = Self { rpc: Arc::clone(rpc), shared, cluster: RwLock::default(), timeout };
         let client = Arc::new(client);
-        rpc.serve(MESSAGE_KINDS, Arc::clone(&client) as Arc<dyn Service>);
+        rpc.serve(&client, |client, QueryRequest(query), responder| {
+            let reply = client.serve_query(responder.peer(), &query);
+            responder.reply(&reply);
+        });
+        rpc.serve(&client.shared, |shared, barrier: Barrier, responder| {
+            shared.barriers.enqueue(barrier, responder);
+            shared.reply_to_barriers();
+        });
+        rpc.serve(&client.shared, |shared, RecallSize { inode }, responder| {
+            shared.observer.recall_size(inode, Box::new(move || responder.reply(&())));
+        });
         rpc.listen(Arc::clone(&client) as Arc<dyn Listener>);
         client
     }
@@ -260,8 +266,8 @@ impl NamespaceClient {
             return done(None);
         };
         let shared = Arc::clone(&self.shared);
-        self.rpc.call(leader, &QueryRequest(query.clone()), &[], self.rpc_timeout(), move |result| {
-            done(match result.map(|reply| reply.message) {
+        self.rpc.call(leader, &QueryRequest(query.clone()), self.rpc_timeout(), move |result| {
+            done(match result {
                 Ok(QueryReply::Found { index, found }) => Some(Ok(shared.merge_result(index, found))),
                 Ok(QueryReply::Failed(FsError::SizeDelegated { .. }) | QueryReply::NotLeader) | Err(_) => {
                     None
@@ -286,8 +292,7 @@ impl NamespaceClient {
             self.shared.observer.recall_size(inode, Box::new(move || drop(sender)));
             // Dropping the sender signals completion.
             let _: Result<(), _> = receiver.recv_timeout(self.rpc_timeout());
-        } else if let Err(error) = self.rpc.call_wait(holder, &RecallSize { inode }, &[], self.rpc_timeout())
-        {
+        } else if let Err(error) = self.rpc.call_wait(holder, &RecallSize { inode }, self.rpc_timeout()) {
             tracing::debug!(%holder, inode, "failed to recall size delegation: {error}");
             self.reconnect(holder, &error);
             thread::sleep(RETRY_DELAY);
@@ -301,7 +306,7 @@ impl NamespaceClient {
     }
 
     fn query_leader(&self, leader: NodeId, query: &Query) -> Result<QueryReply, CallError> {
-        self.rpc.call_wait(leader, &QueryRequest(query.clone()), &[], self.rpc_timeout())
+        self.rpc.call_wait(leader, &QueryRequest(query.clone()), self.rpc_timeout())
     }
 
     /// Assigns an address on demand if the query failed to read the address xattr of a file without one.
@@ -440,34 +445,6 @@ impl NamespaceClient {
 
 fn number_of(cluster: &AnyCluster, id: NodeId) -> Option<u32> {
     Some(cluster.view().member(id)?.number)
-}
-
-impl Service for NamespaceClient {
-    fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
-        if let Ok(barrier) = message.decode::<Barrier>() {
-            self.shared.barriers.enqueue(barrier, responder);
-            return self.shared.reply_to_barriers();
-        }
-        if let Ok(RecallSize { inode }) = message.decode() {
-            let ack = move || {
-                if let Err(error) = responder.reply(&RecallSizeAck, &[]) {
-                    tracing::debug!(%peer, "failed to ack size recall: {error}");
-                }
-            };
-            return self.shared.observer.recall_size(inode, Box::new(ack));
-        }
-        let reply = match message.decode::<QueryRequest>() {
-            Ok(QueryRequest(query)) => responder.reply(&self.serve_query(peer, &query), &[]),
-            Err(error) => return responder.malformed(&error.to_string()),
-        };
-        if let Err(error) = reply {
-            tracing::debug!(%peer, "failed to reply to namespace query: {error}");
-        }
-    }
-
-    fn one_way(&self, peer: NodeId, message: Incoming<'_>) {
-        tracing::warn!(%peer, kind = message.kind, "unexpected one-way namespace message");
-    }
 }
 
 impl Listener for NamespaceClient {

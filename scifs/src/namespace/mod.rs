@@ -41,7 +41,7 @@ mod wire;
 mod xattrs;
 
 pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, ROOT, Time, pages};
-pub use client::{MESSAGE_KINDS, NamespaceClient};
+pub use client::NamespaceClient;
 pub use command::{
     Applied, AttrChanges, Command, CommandResult, NewInode, RenameMode, Special, WriteReport, XattrMode,
 };
@@ -51,7 +51,6 @@ pub use export::{ExportedBody, ExportedInode};
 pub use layout::{Layout, Piece};
 pub use query::{Entry, Query, QueryResult, Totals};
 pub use state::{ApplyResult, Namespace, RootAttrs};
-pub(crate) use wire::rpc;
 pub use xattrs::{
     XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_REPLICAS, address_text, parse_address, parse_replicas,
 };

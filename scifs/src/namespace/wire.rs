@@ -1,7 +1,6 @@
 //! The namespace's RPC messages and the postcard encoding of its log entries. See `WIRE.md`.
 
-use scios::rpc::codec::{DecodeError, EncodeError, Reader, Writer};
-use serde::de::DeserializeOwned;
+use scios::rpc::codec::{DecodeError, EncodeError, Request, from_bytes, to_bytes};
 use serde::{Deserialize, Serialize};
 
 use super::attr::Inode;
@@ -9,6 +8,7 @@ use super::command::{Command, CommandResult};
 use super::error::FsError;
 use super::fields;
 use super::query::{Query, QueryResult};
+use crate::peers::MessageKind;
 
 /// A query sent to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,47 +40,31 @@ pub(super) struct BarrierAck {
     pub(super) is_open: bool,
 }
 
-/// Asks the holder of a size delegation to report the size and return the delegation.
+/// Asks the holder of a size delegation to report the size and return the delegation. It replies once its
+/// report is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RecallSize {
     #[serde(deserialize_with = "fields::inode")]
     pub(super) inode: Inode,
 }
 
-/// Sent once the holder's report is committed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RecallSizeAck;
-
-/// Declares an idempotent, unfenced request and its reply.
-macro_rules! rpc {
-    ($request:ident = $request_kind:literal, $reply:ident = $reply_kind:literal) => {
-        rpc!($request = $request_kind);
-        rpc!($reply = $reply_kind);
-        impl scios::rpc::codec::Request for $request {
-            type Reply = $reply;
-            const IDEMPOTENT: bool = true;
-        }
-    };
-    ($message:ident = $kind:literal) => {
-        impl scios::rpc::codec::Message for $message {
-            const KIND: u16 = $kind;
-            const FENCED: bool = false;
-            fn encode(&self, to: &mut scios::rpc::codec::Writer) {
-                to.serialize(self);
-            }
-            fn decode(
-                from: &mut scios::rpc::codec::Reader<'_>,
-            ) -> Result<Self, scios::rpc::codec::DecodeError> {
-                from.deserialize()
-            }
-        }
-    };
+impl Request for QueryRequest {
+    const KIND: u16 = MessageKind::NamespaceQuery as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = QueryReply;
 }
-pub(crate) use rpc;
 
-rpc!(QueryRequest = 272, QueryReply = 273);
-rpc!(Barrier = 274, BarrierAck = 275);
-rpc!(RecallSize = 276, RecallSizeAck = 277);
+impl Request for Barrier {
+    const KIND: u16 = MessageKind::Barrier as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = BarrierAck;
+}
+
+impl Request for RecallSize {
+    const KIND: u16 = MessageKind::RecallSize as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = ();
+}
 
 impl Command {
     /// Encodes the command for the log. Cannot fail if [`Self::check`] accepts it.
@@ -103,17 +87,4 @@ pub(super) fn encode_outcome(
 
 pub(super) fn decode_outcome(bytes: &[u8]) -> Result<(u64, Result<CommandResult, FsError>), DecodeError> {
     from_bytes(bytes)
-}
-
-fn to_bytes(value: &impl Serialize) -> Result<Vec<u8>, EncodeError> {
-    let mut writer = Writer::new();
-    writer.serialize(value);
-    writer.finish().map(<[u8]>::to_vec)
-}
-
-fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    let value = reader.deserialize()?;
-    reader.end()?;
-    Ok(value)
 }

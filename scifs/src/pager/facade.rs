@@ -24,7 +24,6 @@ use super::memory::watermarks::read_reserve;
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::{Metrics, PageCounts};
 use super::net::repair::{ScrubProgress, ScrubQuery};
-use super::net::wire;
 use super::query::{
     self, Capacity, CapacityQuery, CapacityReporter, Damage, DirectoryScan, FileStat, Seeker, Usage,
 };
@@ -148,15 +147,13 @@ impl Pager {
         let watchdog = StallWatchdog::new(isolation_timeout);
         let service = Arc::new(PagerService::new(
             &dispatcher,
-            &peers,
             &membership,
             &lifecycle,
             &reclaimer,
             &capacity,
             watchdog,
         ));
-        rpc.serve(wire::KINDS, Arc::clone(&service) as _);
-        rpc.listen(service);
+        service.register(&rpc);
         memory.set_evictor(queue);
         Ok(Arc::new(Self {
             io,

@@ -2,23 +2,21 @@
 
 use std::sync::Arc;
 
-use scios::rpc::codec::{DecodeError, Message as _, Request};
-use scios::rpc::{Incoming, Listener, Responder, Service};
+use scios::rpc::{Listener, Rpc};
 use scios::{Nanos, NodeId};
 
 use super::dispatch::Dispatcher;
 use super::membership::{Lifecycle, StallWatchdog};
 use super::net::repair::{CopyQuery, ScrubQuery};
-use super::net::wire::{self, FlushAcks};
-use super::query::{CapacityQuery, CapacityReporter, DirectoryQuery, HotQuery, ResidencyQuery};
+use super::net::wire::FlushAcks;
+use super::query::{CapacityReporter, DirectoryQuery, HotQuery, ResidencyQuery};
 use super::reclaim::Reclaimer;
 use super::shard::shard_of;
 use crate::coherence::Message;
-use crate::peers::{Membership, Peers};
+use crate::peers::Membership;
 
 pub(super) struct PagerService {
     dispatcher: Arc<Dispatcher>,
-    peers: Arc<Peers>,
     membership: Arc<dyn Membership>,
     lifecycle: Arc<Lifecycle>,
     reclaimer: Arc<Reclaimer>,
@@ -29,7 +27,6 @@ pub(super) struct PagerService {
 impl PagerService {
     pub(super) fn new(
         dispatcher: &Arc<Dispatcher>,
-        peers: &Arc<Peers>,
         membership: &Arc<dyn Membership>,
         lifecycle: &Arc<Lifecycle>,
         reclaimer: &Arc<Reclaimer>,
@@ -38,7 +35,6 @@ impl PagerService {
     ) -> Self {
         Self {
             dispatcher: Arc::clone(dispatcher),
-            peers: Arc::clone(peers),
             membership: Arc::clone(membership),
             lifecycle: Arc::clone(lifecycle),
             reclaimer: Arc::clone(reclaimer),
@@ -47,52 +43,35 @@ impl PagerService {
         }
     }
 
-    fn on_message(&self, node: NodeId, incoming: &Incoming<'_>) -> Result<(), DecodeError> {
-        match incoming.kind {
-            Message::KIND => {
-                let (message, payload) = incoming.decode_with_body::<Message>()?;
-                wire::check_body(&message, payload)?;
-                let shards = self.dispatcher.shards();
-                self.dispatcher.run(|deferred| shards.on_message(node, message, payload, deferred));
-            }
-            FlushAcks::KIND => {
-                let FlushAcks { page } = incoming.decode()?;
-                self.dispatcher.with_shard(shard_of(page), |shard| shard.flush_acks(page));
-            }
-            kind => return Err(DecodeError::Invalid { what: "pager message kind", value: kind.into() }),
-        }
-        Ok(())
+    /// Registers the handlers of all pager messages, and the tick.
+    pub(super) fn register(self: &Arc<Self>, rpc: &Rpc) {
+        let dispatcher = &self.dispatcher;
+        rpc.receive(self, Self::on_message);
+        rpc.receive(self, |this, _, FlushAcks { page }, _| {
+            this.dispatcher.with_shard(shard_of(page), |shard| shard.flush_acks(page));
+        });
+        rpc.serve(dispatcher, |dispatcher, query: DirectoryQuery, responder| {
+            responder.reply(&query.evaluate(dispatcher.shards()));
+        });
+        rpc.serve(dispatcher, |dispatcher, query: ResidencyQuery, responder| {
+            responder.reply(&query.evaluate(dispatcher.shards()));
+        });
+        rpc.serve(dispatcher, |dispatcher, query: HotQuery, responder| {
+            responder.reply(&query.evaluate(dispatcher.shards()));
+        });
+        rpc.serve(dispatcher, |dispatcher, query: CopyQuery, responder| {
+            dispatcher.find_copies(&query, move |copies| responder.reply(&copies));
+        });
+        rpc.serve(dispatcher, |dispatcher, query: ScrubQuery, responder| {
+            responder.reply(&dispatcher.scrub(query));
+        });
+        rpc.serve(&self.capacity, |capacity, query, responder| capacity.respond(query, responder));
+        rpc.listen(Arc::clone(self) as _);
     }
-}
 
-impl Service for PagerService {
-    fn request(&self, _: NodeId, message: Incoming<'_>, responder: Responder) {
+    fn on_message(&self, node: NodeId, message: Message, payload: &[u8]) {
         let shards = self.dispatcher.shards();
-        match message.kind {
-            CapacityQuery::KIND => match message.decode() {
-                Ok(query) => self.capacity.respond(query, responder),
-                Err(error) => responder.malformed(&error.to_string()),
-            },
-            ResidencyQuery::KIND => {
-                respond(&message, responder, |query: &ResidencyQuery| query.evaluate(shards))
-            }
-            CopyQuery::KIND => match message.decode() {
-                Ok(query) => self.dispatcher.find_copies(&query, move |copies| reply(responder, &copies)),
-                Err(error) => responder.malformed(&error.to_string()),
-            },
-            ScrubQuery::KIND => {
-                respond(&message, responder, |query: &ScrubQuery| self.dispatcher.scrub(*query))
-            }
-            HotQuery::KIND => respond(&message, responder, |query: &HotQuery| query.evaluate(shards)),
-            _ => respond(&message, responder, |query: &DirectoryQuery| query.evaluate(shards)),
-        }
-    }
-
-    fn one_way(&self, node: NodeId, message: Incoming<'_>) {
-        if let Err(error) = self.on_message(node, &message) {
-            tracing::warn!(%node, %error, "malformed coherence message; disconnecting");
-            self.peers.disconnect(node);
-        }
+        self.dispatcher.run(|deferred| shards.on_message(node, message, payload, deferred));
     }
 }
 
@@ -107,18 +86,5 @@ impl Listener for PagerService {
             );
         }
         self.reclaimer.tick();
-    }
-}
-
-fn respond<R: Request>(message: &Incoming<'_>, responder: Responder, evaluate: impl FnOnce(&R) -> R::Reply) {
-    match message.decode::<R>() {
-        Ok(query) => reply(responder, &evaluate(&query)),
-        Err(error) => responder.malformed(&error.to_string()),
-    }
-}
-
-fn reply(responder: Responder, message: &impl scios::rpc::codec::Message) {
-    if let Err(error) = responder.reply(message, &[]) {
-        tracing::debug!(%error, "failed to reply to a page query");
     }
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use scios::NodeId;
-use scios::rpc::{Incoming, Message, Responder, Service};
+use scios::rpc::{EarlyMessages, Message};
 
 use super::limits::EARLY_MESSAGES_MAX;
 use super::links::Peers;
@@ -21,11 +21,13 @@ pub(crate) trait Recipient: Send + Sync + 'static {
     fn receive(&self, from: MemberNo, message: Self::Message);
 }
 
+type Early<R> = EarlyMessages<NodeId, <R as Recipient>::Message, EARLY_MESSAGES_MAX>;
+
 /// Delivers messages in order, and only once the service has started and their sender is a known member.
 pub(crate) struct Inbox<R: Recipient> {
     peers: Arc<Peers>,
     recipient: OnceLock<Weak<R>>,
-    early: Mutex<Vec<(NodeId, R::Message)>>,
+    early: Mutex<Early<R>>,
 }
 
 impl<R: Recipient> Inbox<R> {
@@ -33,7 +35,7 @@ impl<R: Recipient> Inbox<R> {
     pub(crate) fn new(peers: &Arc<Peers>) -> Arc<Self> {
         let inbox =
             Arc::new(Self { peers: Arc::clone(peers), recipient: OnceLock::new(), early: Mutex::default() });
-        peers.rpc().serve(R::Message::KIND..=R::Message::KIND, Arc::clone(&inbox) as _);
+        peers.rpc().receive(&inbox, |inbox, node, message, _| inbox.on_message(node, message));
         inbox
     }
 
@@ -47,11 +49,11 @@ impl<R: Recipient> Inbox<R> {
         let Some(recipient) = self.recipient.get().and_then(Weak::upgrade) else { return };
         // Hold the lock throughout, so that newer messages cannot overtake early ones.
         let mut early = self.early.lock();
-        for (node, message) in std::mem::take(&mut *early) {
+        for (node, message) in early.take() {
             if self.peers.is_member(node) {
                 self.deliver(&recipient, node, message);
             } else if R::epoch(&message).0 >= self.peers.epoch() {
-                early.push((node, message));
+                Self::keep(&mut early, node, message);
             }
         }
     }
@@ -66,7 +68,7 @@ impl<R: Recipient> Inbox<R> {
             }
             return;
         }
-        self.keep(node, message);
+        Self::keep(&mut self.early.lock(), node, message);
         // A view that includes the sender may have arrived since the check above.
         self.deliver_early();
     }
@@ -77,25 +79,9 @@ impl<R: Recipient> Inbox<R> {
         }
     }
 
-    fn keep(&self, node: NodeId, message: R::Message) {
-        let mut early = self.early.lock();
-        if early.len() < EARLY_MESSAGES_MAX {
-            early.push((node, message));
-        } else {
-            tracing::warn!(%node, service = R::NAME, "too many early messages; dropping one");
-        }
-    }
-}
-
-impl<R: Recipient> Service for Inbox<R> {
-    fn request(&self, _peer: NodeId, _message: Incoming<'_>, responder: Responder) {
-        responder.malformed("expected a one-way message");
-    }
-
-    fn one_way(&self, peer: NodeId, message: Incoming<'_>) {
-        match message.decode() {
-            Ok(message) => self.on_message(peer, message),
-            Err(reason) => tracing::warn!(%peer, %reason, service = R::NAME, "cannot decode a message"),
+    fn keep(early: &mut Early<R>, node: NodeId, message: R::Message) {
+        if let Err(error) = early.push(node, message) {
+            tracing::warn!(%node, service = R::NAME, "{error}; dropping one");
         }
     }
 }

@@ -8,12 +8,12 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use scios::rpc::codec::{Message, Request};
-use scios::rpc::{CallError, Listener, Rpc, SendOrder};
+use scios::rpc::{CallError, Listener, RetryPolicy, Rpc, SendOrder};
 use scios::verbs::DownReason;
 use scios::{Nanos, NodeId};
 
@@ -172,45 +172,10 @@ impl Peers {
         request: &R,
         skip: &[NodeId],
         timeout: Duration,
-    ) -> Vec<(NodeId, Option<R::Reply>)>
-    where
-        R::Reply: Send + 'static,
-    {
-        let deadline = Instant::now() + timeout;
-        let (sender, receiver) = crossbeam_channel::unbounded();
-        let call = |node: NodeId| {
-            let sender = sender.clone();
-            let timeout = deadline.saturating_duration_since(Instant::now());
-            self.rpc.call(node, request, &[], timeout, move |reply| {
-                // The caller may have timed out.
-                let _ = sender.send((node, reply.map(|reply| reply.message)));
-            });
-        };
-        let mut replies: Vec<_> =
-            self.roster().others().filter(|node| !skip.contains(node)).map(|node| (node, None)).collect();
-        let mut pending = replies.len();
-        replies.iter().for_each(|(node, _)| call(*node));
-        while pending > 0 {
-            let Ok((node, reply)) = receiver.recv_deadline(deadline) else { break };
-            match reply {
-                Ok(reply) => {
-                    pending -= 1;
-                    if let Some(entry) = replies.iter_mut().find(|entry| entry.0 == node) {
-                        entry.1 = Some(reply);
-                    }
-                }
-                Err(CallError::PeerLost { .. }) if Instant::now() < deadline => {
-                    self.dial_member(node);
-                    std::thread::sleep(QUERY_RETRY_DELAY);
-                    call(node);
-                }
-                Err(error) => {
-                    pending -= 1;
-                    tracing::debug!(%node, %error, "query failed");
-                }
-            }
-        }
-        replies
+    ) -> Vec<(NodeId, Option<R::Reply>)> {
+        let roster = self.roster();
+        let members = roster.others().filter(|node| !skip.contains(node));
+        self.rpc.call_all(members, request, timeout, self).into_iter().collect()
     }
 
     /// Returns the bytes that this node has received from each connected member.
@@ -261,6 +226,19 @@ impl Peers {
 
     fn link(&self, node: NodeId) -> Option<Arc<Link>> {
         self.links.read().get(&node).cloned()
+    }
+}
+
+/// Members connect on demand, so the first query to one fails for lack of a connection.
+impl RetryPolicy for Peers {
+    const DELAY: Duration = QUERY_RETRY_DELAY;
+
+    fn should_retry(&self, node: NodeId, error: &CallError) -> bool {
+        if !matches!(error, CallError::PeerLost { .. }) {
+            return false;
+        }
+        self.dial_member(node);
+        true
     }
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use roaring::RoaringBitmap;
 
-use super::job::{Failures, Job, Pages, add_pages};
+use super::job::{Failures, Job, Pages, add_pages, reply_to};
 use super::limits::PLACEMENT_ATTEMPTS;
-use super::wire::{Flush, FlushReply, Outcome, ReplicationError};
+use super::wire::{Flush, Outcome, ReplicationError};
 use crate::namespace::Inode;
 use crate::namespace::replicas::{FileExtent, ReplicaOp, ReplicaState, copies};
 
@@ -157,10 +157,10 @@ impl Job<'_> {
             first_failure(self.flush(&[inode], true))?;
         }
         let mut silent = Vec::new();
-        for (member, reply) in calls {
-            match reply.recv() {
-                Ok(FlushReply(outcome)) => outcome?,
-                Err(_) => silent.push(member),
+        for (member, call) in calls {
+            match call.and_then(reply_to) {
+                Some(outcome) => outcome?,
+                None => silent.push(member),
             }
         }
         if !silent.is_empty() {

@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, bounded};
 use rustc_hash::FxBuildHasher;
 use scios::cluster::View;
 use scios::limits::PAGE_BYTES;
-use scios::rpc::codec::Request;
+use scios::rpc::{PendingCall, Request};
 
 use super::limits::{FETCH_PAGES_MAX, FETCHES_MAX, RETRY_DELAY};
 use super::store::Store;
@@ -50,7 +50,10 @@ pub(super) struct Job<'a> {
 impl<'a> Job<'a> {
     pub(super) fn new(store: &'a Arc<Store>) -> Result<Self, ReplicationError> {
         let me = store.namespace.member().ok_or(ReplicationError::Unreachable)?;
-        let declined = store.is_leaving().then_some((me, ReplicationError::Leaving)).into_iter().collect();
+        let mut declined = BTreeMap::new();
+        if store.is_leaving() {
+            declined.insert(me, ReplicationError::Leaving);
+        }
         Ok(Self { store, me, declined, last_progress: Instant::now() })
     }
 
@@ -105,7 +108,8 @@ impl<'a> Job<'a> {
         extents: impl Iterator<Item = (&'p FileExtent, &'p Vec<PageRun>)>,
         is_writer: bool,
     ) -> Outcome {
-        let (view, mut changes) = (self.view()?, Vec::new());
+        let view = self.view()?;
+        let mut changes = Vec::new();
         for (&extent, runs) in extents {
             let replicas = self.replicas_of(extent);
             let count = missing(&replicas, self.read(|namespace| namespace.wanted_replicas(extent.0)));
@@ -132,22 +136,29 @@ impl<'a> Job<'a> {
     ) -> BTreeMap<(FileExtent, u32), ReplicationError> {
         let mut requests = batch(pages, targets).into_iter();
         let index = self.read(Namespace::applied);
-        let (mut in_flight, mut failures, mut unreachable) =
-            (VecDeque::new(), BTreeMap::new(), BTreeSet::new());
+        let mut in_flight = VecDeque::new();
+        let mut failures = BTreeMap::new();
+        let mut unreachable = BTreeSet::new();
         loop {
             for (member, runs) in requests.by_ref().take(FETCHES_MAX - in_flight.len()) {
-                let fetch = Fetch { index, runs: runs.clone() };
-                let reply = (!unreachable.contains(&member)).then(|| self.send_fetch(member, fetch));
+                // Do not wait for the same member's timeout again and again.
+                let reply = if unreachable.contains(&member) {
+                    FetchInFlight::NotSent
+                } else {
+                    self.send_fetch(member, Fetch { index, runs: runs.clone() })
+                };
                 in_flight.push_back((member, runs, reply));
             }
             let Some((member, runs, reply)) = in_flight.pop_front() else { return failures };
-            let reply = reply.and_then(|reply| reply.recv().ok()).filter(|reply| reply.0.len() == runs.len());
-            let outcomes =
-                reply.map_or_else(|| vec![Err(ReplicationError::Unreachable); runs.len()], |r| r.0);
+            let outcomes = match reply.wait() {
+                Some(FetchReply(outcomes)) if outcomes.len() == runs.len() => outcomes,
+                _ => vec![Err(ReplicationError::Unreachable); runs.len()],
+            };
             for (run, outcome) in runs.iter().zip(outcomes) {
-                if let Err(error) = outcome {
-                    failures.insert((run.extent(), member), error);
-                    unreachable.extend((error == ReplicationError::Unreachable).then_some(member));
+                let Err(error) = outcome else { continue };
+                failures.insert((run.extent(), member), error);
+                if error == ReplicationError::Unreachable {
+                    unreachable.insert(member);
                 }
             }
         }
@@ -158,45 +169,58 @@ impl<'a> Job<'a> {
         self.last_progress = Instant::now();
     }
 
-    fn send_fetch(&self, member: u32, fetch: Fetch) -> Receiver<FetchReply> {
+    fn send_fetch(&self, member: u32, fetch: Fetch) -> FetchInFlight {
         if member != self.me {
-            return self.call(member, &fetch);
+            return self.call(member, &fetch).map_or(FetchInFlight::NotSent, FetchInFlight::Remote);
         }
         let (sender, receiver) = bounded(1);
         self.store.submit(fetch, move |reply| drop(sender.send(reply)));
-        receiver
+        FetchInFlight::Local(receiver)
     }
 
-    /// Calls another member. The channel is disconnected if the call fails.
-    pub(super) fn call<R: Request<Reply: Send + 'static>>(
-        &self,
-        member: u32,
-        request: &R,
-    ) -> Receiver<R::Reply> {
-        let (sender, receiver) = bounded(1);
-        let Ok(cluster) = self.store.namespace.cluster(OPERATION) else { return receiver };
-        let Some(peer) = cluster.view().member_by_number(member).map(|member| member.id) else {
-            return receiver;
-        };
+    /// Starts a call to another member. Returns `None` if that member or this node has left.
+    pub(super) fn call<R: Request>(&self, member: u32, request: &R) -> Option<PendingCall<R::Reply>> {
+        let namespace = &self.store.namespace;
+        let cluster = namespace.cluster(OPERATION).ok()?;
+        let peer = cluster.view().member_by_number(member)?.id;
         // Connections are established on demand.
         cluster.keep_connected(peer);
-        let namespace = &self.store.namespace;
-        namespace.rpc().call(peer, request, &[], namespace.timeout(), move |reply| match reply {
-            Ok(reply) => drop(sender.send(reply.message)),
-            Err(error) => tracing::debug!(%peer, %error, "a replication request failed"),
-        });
-        receiver
+        Some(namespace.rpc().start_call(peer, request, namespace.timeout()))
+    }
+}
+
+/// Blocks for the reply to [`Job::call`]. Returns `None` if the call fails.
+pub(super) fn reply_to<Reply>(call: PendingCall<Reply>) -> Option<Reply> {
+    call.wait().inspect_err(|error| tracing::debug!(%error, "a replication request failed")).ok()
+}
+
+enum FetchInFlight {
+    Local(Receiver<FetchReply>),
+    Remote(PendingCall<FetchReply>),
+    NotSent,
+}
+
+impl FetchInFlight {
+    fn wait(self) -> Option<FetchReply> {
+        match self {
+            Self::Local(reply) => reply.recv().ok(),
+            Self::Remote(call) => reply_to(call),
+            Self::NotSent => None,
+        }
     }
 }
 
 /// Divides the targets' pages into requests, in an order that alternates between the members.
 fn batch(pages: &Pages, targets: impl IntoIterator<Item = (FileExtent, u32)>) -> Vec<(u32, Vec<PageRun>)> {
-    let (mut requests, mut open) = (Vec::<(u32, Vec<PageRun>)>::new(), BTreeMap::new());
+    let mut requests = Vec::<(u32, Vec<PageRun>)>::new();
+    // The index of the latest request to each member, and the pages that it still has room for.
+    let mut open = BTreeMap::new();
     for (extent, member) in targets {
         for run in pages.get(&extent).into_iter().flatten() {
             let (at, room) = open.entry(member).or_insert((0, 0));
             if *room < run.pages() {
-                (*at, *room) = (requests.len(), FETCH_PAGES_MAX);
+                *at = requests.len();
+                *room = FETCH_PAGES_MAX;
                 requests.push((member, Vec::new()));
             }
             *room -= run.pages();

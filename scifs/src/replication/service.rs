@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use scios::WorkerPool;
 use scios::limits::PAGE_BYTES;
 use scios::metrics::Registry;
-use scios::rpc::{Incoming, Responder, Service};
-use scios::{NodeId, WorkerPool};
+use scios::rpc::Responder;
 
 use super::flush::first_failure;
 use super::job::{Failures, Job};
@@ -17,7 +17,7 @@ use super::limits::{
     FLUSH_BATCH_PAGES, FLUSHES_MAX, QUEUED_REQUESTS_MAX, REPAIR_EXTENTS_MAX, REPAIR_INTERVAL,
 };
 use super::store::Store;
-use super::wire::{Fetch, Flush, FlushReply, KINDS, ReplicationError, pages_of};
+use super::wire::{Fetch, Flush, ReplicationError, pages_of};
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::namespace::limits::{INODE_MAX, REPLICA_CHANGES_MAX};
 use crate::namespace::replicas::{FileExtent, Replica, ReplicaOp, ReplicaState, copies};
@@ -44,8 +44,24 @@ impl Replicator {
         });
         let help = "Pages that this node has stored or confirmed as a replica.";
         registry.register_counter("scifs_replicated_pages_total", help, &[], &this.store.fetched_pages);
-        namespace.rpc().serve(KINDS, Arc::clone(&this) as _);
+        namespace.rpc().serve(&this, Self::on_fetch);
+        namespace.rpc().serve(&this, Self::on_flush);
         this
+    }
+
+    fn on_fetch(self: &Arc<Self>, fetch: Fetch, responder: Responder<Fetch>) {
+        if !fetch.is_valid() {
+            return responder.malformed("invalid page runs");
+        }
+        self.store.submit(fetch, move |reply| responder.reply(&reply));
+    }
+
+    fn on_flush(self: &Arc<Self>, Flush(inode): Flush, responder: Responder<Flush>) {
+        if inode >= INODE_MAX {
+            return responder.malformed("invalid inode");
+        }
+        let store = Arc::clone(&self.store);
+        responder.reply_from(&self.pool, move || first_failure(Job::new(&store)?.flush(&[inode], true)));
     }
 
     /// Starts the background threads. Dirty pages are flushed every `interval`.
@@ -207,32 +223,6 @@ fn repair_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     };
     failures.extend(job.repair(&job.find_extents(0..=Inode::MAX, can_improve))?);
     Ok(failures)
-}
-
-impl Service for Replicator {
-    fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
-        let report = move |error| tracing::debug!(%peer, %error, "failed to reply to a replication request");
-        if let Some(fetch) = message.decode::<Fetch>().ok().filter(Fetch::is_valid) {
-            return self
-                .store
-                .submit(fetch, move |reply| responder.reply(&reply, &[]).unwrap_or_else(report));
-        }
-        let Ok(Flush(inode @ ..INODE_MAX)) = message.decode() else {
-            return responder.malformed("invalid replication request");
-        };
-        let store = Arc::clone(&self.store);
-        let flush = move || {
-            let outcome = first_failure(Job::new(&store).and_then(|mut job| job.flush(&[inode], true)));
-            responder.reply(&FlushReply(outcome), &[]).unwrap_or_else(report);
-        };
-        if let Err(error) = self.pool.execute(flush) {
-            tracing::debug!(%peer, %error, "rejected a flush request");
-        }
-    }
-
-    fn one_way(&self, peer: NodeId, _: Incoming<'_>) {
-        tracing::warn!(%peer, "ignored a one-way replication message");
-    }
 }
 
 impl fmt::Debug for Replicator {

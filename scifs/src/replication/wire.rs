@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use scios::rpc::codec::Bounded;
+use scios::rpc::{Bounded, Request};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -10,10 +10,9 @@ use super::limits::FETCH_PAGES_MAX;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::namespace::limits::INODE_MAX;
 use crate::namespace::replicas::FileExtent;
-use crate::namespace::{Inode, NamespaceError, rpc};
+use crate::namespace::{Inode, NamespaceError};
 use crate::pager::PagerError;
-
-pub(super) const KINDS: RangeInclusive<u16> = 320..=335;
+use crate::peers::MessageKind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum ReplicationError {
@@ -72,11 +71,17 @@ pub(super) struct FetchReply(#[serde(with = "Bounded::<FETCH_PAGES_MAX>")] pub(s
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Flush(pub(super) Inode);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FlushReply(pub(super) Outcome);
+impl Request for Fetch {
+    const KIND: u16 = MessageKind::FetchReplicas as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = FetchReply;
+}
 
-rpc!(Fetch = 320, FetchReply = 321);
-rpc!(Flush = 322, FlushReply = 323);
+impl Request for Flush {
+    const KIND: u16 = MessageKind::FlushReplicas as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = Outcome;
+}
 
 impl PageRun {
     pub(super) fn extent(&self) -> FileExtent {
@@ -106,17 +111,17 @@ pub(super) fn pages_of(extent: u32) -> RangeInclusive<u32> {
 
 #[cfg(test)]
 mod tests {
-    use scios::rpc::codec::decode;
+    use scios::rpc::codec::from_bytes;
 
     use super::*;
 
     #[test]
     fn messages_have_their_documented_encoding() {
         let runs = vec![PageRun { inode: 7, first: 1, last: 2 }];
-        assert_eq!(decode(&[9, 1, 7, 1, 2]), Ok(Fetch { index: 9, runs }));
-        assert_eq!(decode(&[2, 0, 1, 1]), Ok(FetchReply(vec![Ok(()), Err(ReplicationError::Lost)])));
-        assert_eq!(decode(&[7]), Ok(Flush(7)));
-        assert_eq!(decode(&[1, 4]), Ok(FlushReply(Err(ReplicationError::Unreachable))));
+        assert_eq!(from_bytes(&[9, 1, 7, 1, 2]), Ok(Fetch { index: 9, runs }));
+        assert_eq!(from_bytes(&[2, 0, 1, 1]), Ok(FetchReply(vec![Ok(()), Err(ReplicationError::Lost)])));
+        assert_eq!(from_bytes(&[7]), Ok(Flush(7)));
+        assert_eq!(from_bytes::<Outcome>(&[1, 4]), Ok(Err(ReplicationError::Unreachable)));
     }
 
     #[test]

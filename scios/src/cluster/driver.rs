@@ -18,8 +18,7 @@ use super::message::ClusterMessage;
 use super::state::{ClusterPhase, Outcome, StateMachine, View};
 use super::status::Status;
 use crate::memory::SpillStatus;
-use crate::rpc::codec::Message;
-use crate::rpc::{Incoming, Listener, Responder, Rpc, Service};
+use crate::rpc::{Listener, Rpc};
 use crate::verbs::{ConnectError, DownReason, FabricError};
 use crate::{Nanos, NodeId};
 
@@ -91,7 +90,9 @@ impl<M: StateMachine> ClusterNode<M> {
             completions: Mutex::default(),
             watcher,
         });
-        rpc.serve(ClusterMessage::KIND..=ClusterMessage::KIND, Arc::clone(&node) as Arc<dyn Service>);
+        rpc.receive(&node, |node, from, message: ClusterMessage, _| {
+            node.feed(Input::Message { from, message })
+        });
         rpc.listen(Arc::clone(&node) as Arc<dyn Listener>);
         node
     }
@@ -310,19 +311,6 @@ impl<M: StateMachine> ClusterNode<M> {
     fn forget_if_gone(&self, peer: NodeId) {
         if !self.view().contains(peer) && !self.with(|c| c.is_connected(peer)) {
             self.rpc.forget(peer);
-        }
-    }
-}
-
-impl<M: StateMachine> Service for ClusterNode<M> {
-    fn request(&self, _peer: NodeId, _message: Incoming<'_>, responder: Responder) {
-        responder.malformed("cluster messages are not requests");
-    }
-
-    fn one_way(&self, peer: NodeId, message: Incoming<'_>) {
-        match message.decode::<ClusterMessage>() {
-            Ok(message) => self.feed(Input::Message { from: peer, message }),
-            Err(why) => tracing::warn!(%peer, "dropped malformed cluster message: {why}"),
         }
     }
 }

@@ -20,10 +20,9 @@
 //! | `context`, `api`, `message` | Handler environment; inputs and effects; peer messages (`WIRE.md`) |
 //! | `raft` | The raft-rs wrapper, log storage and snapshot transfer |
 //! | `state` | The replicated state and its commands |
-//! | `discovery`, `timing`, `codec` | The terms of founding; timeouts; serialization helpers |
+//! | `discovery`, `timing` | The terms of founding; timeouts |
 
 mod api;
-mod codec;
 mod context;
 mod discovery;
 mod driver;

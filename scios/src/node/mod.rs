@@ -22,7 +22,7 @@ use thiserror::Error;
 pub use config::{FabricKind, FoundingConfig, NodeConfig};
 pub use hooks::{AnyCluster, IncarnationContext, MembershipHooks, NoHooks};
 pub use incarnation::Incarnation;
-pub use ping::{PING_KINDS, RoundTrips};
+pub use ping::RoundTrips;
 pub use status::{MemberStatus, NodeStatus};
 
 use incarnation::Resources;

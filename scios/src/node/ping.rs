@@ -2,61 +2,36 @@
 //! thread, so the samples exclude the wake-up of the waiting thread.
 
 use std::collections::HashSet;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Sender, bounded};
 use parking_lot::{Condvar, Mutex};
+use serde::{Deserialize, Serialize};
 
 use super::Incarnation;
 use crate::cluster::Member;
 use crate::limits::PAGE_BYTES;
 use crate::memory::{MemoryError, Region};
-use crate::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
-use crate::rpc::{CallError, Incoming, Listener, Responder, Rpc, Service};
+use crate::rpc::{CallError, Listener, Request, Responder, Rpc};
 use crate::verbs::DownReason;
 use crate::{Nanos, NodeId};
 
-pub const PING_KINDS: RangeInclusive<u16> = Ping::KIND..=Pong::KIND;
-
 /// Requests a reply with a body of `bytes` bytes, at most one page.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Ping {
     bytes: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Pong;
-
-impl Message for Ping {
-    const KIND: u16 = 32;
-    const FENCED: bool = false;
-    fn encode(&self, to: &mut Writer) {
-        to.u32(self.bytes);
-    }
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { bytes: from.u32()? })
-    }
-}
-
-impl Message for Pong {
-    const KIND: u16 = 33;
-    const FENCED: bool = false;
-    const BODY_BYTES_MAX: usize = PAGE_BYTES;
-    fn encode(&self, _to: &mut Writer) {}
-    fn decode(_from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self)
-    }
-}
-
 impl Request for Ping {
-    type Reply = Pong;
+    const KIND: u16 = 32;
     const IDEMPOTENT: bool = true;
+    const BODY_BYTES_MAX: usize = PAGE_BYTES;
+    type Reply = ();
 }
 
 /// Median round-trip times to one member, for an empty reply and for a page.
-#[derive(Clone, Debug, serde::Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct RoundTrips {
     pub member: String,
     pub empty_us: f64,
@@ -79,16 +54,23 @@ impl Pinger {
     pub(super) fn serve(rpc: &Rpc) -> Result<Arc<Self>, MemoryError> {
         let page = Region::new("ping", PAGE_BYTES as u64)?;
         let pinger = Arc::new(Self { page, up: Mutex::default(), changed: Condvar::new() });
-        rpc.serve(PING_KINDS, Arc::clone(&pinger) as Arc<dyn Service>);
+        rpc.serve(&pinger, |pinger, ping, responder| pinger.on_ping(ping, responder));
         rpc.listen(Arc::clone(&pinger) as Arc<dyn Listener>);
         Ok(pinger)
     }
 
+    fn on_ping(&self, ping: Ping, responder: Responder<Ping>) {
+        match self.page.slice(0, ping.bytes as usize) {
+            Ok(body) => responder.reply_with_body(&(), &[body]),
+            Err(error) => responder.malformed(&error.to_string()),
+        }
+    }
+
     /// Pings every other member in turn. Blocks, so it must not run on a receive thread.
     pub fn ping_all(&self, incarnation: &Incarnation) -> Vec<RoundTrips> {
-        let (view, own) = (incarnation.cluster().view(), incarnation.id());
+        let view = incarnation.cluster().view();
         view.members()
-            .filter(|member| member.id != own)
+            .filter(|member| member.id != incarnation.id())
             .map(|member| self.ping(incarnation, member))
             .collect()
     }
@@ -119,26 +101,6 @@ impl Pinger {
             return Err(format!("cannot connect to {} within {} s", member.address, TIMEOUT.as_secs()));
         }
         Ok(())
-    }
-}
-
-impl Service for Pinger {
-    fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
-        let ping = match message.decode::<Ping>() {
-            Ok(ping) => ping,
-            Err(error) => return responder.malformed(&error.to_string()),
-        };
-        let answered = match self.page.slice(0, ping.bytes as usize) {
-            Ok(body) => responder.reply(&Pong, &[body]),
-            Err(error) => return responder.malformed(&error.to_string()),
-        };
-        if let Err(error) = answered {
-            tracing::debug!(%peer, %error, "failed to reply to a ping");
-        }
-    }
-
-    fn one_way(&self, peer: NodeId, _message: Incoming<'_>) {
-        tracing::warn!(%peer, "ignored a one-way ping");
     }
 }
 
@@ -189,10 +151,10 @@ impl Series {
             let _ = self.sender.send(Ok(self.samples));
             return;
         }
-        let (rpc, peer, ping) = (Arc::clone(&self.rpc), self.peer, Ping { bytes: self.bytes });
+        let rpc = Arc::clone(&self.rpc);
         self.sent_at = Nanos::monotonic();
-        rpc.call(peer, &ping, &[], TIMEOUT, move |answer| match answer {
-            Ok(_) => {
+        rpc.call(self.peer, &Ping { bytes: self.bytes }, TIMEOUT, move |answer| match answer {
+            Ok(()) => {
                 self.samples.push(Nanos::monotonic().0.saturating_sub(self.sent_at.0));
                 self.send_next();
             }
@@ -208,10 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ping_and_pong_match_their_golden_bytes() {
-        let mut writer = Writer::new();
-        Ping { bytes: 4096 }.encode(&mut writer);
-        Pong.encode(&mut writer);
-        assert_eq!(writer.finish().unwrap(), [0, 16, 0, 0]);
+    fn ping_matches_its_golden_bytes() {
+        assert_eq!(crate::rpc::codec::to_bytes(&Ping { bytes: 4096 }).unwrap(), [0x80, 0x20]);
     }
 }

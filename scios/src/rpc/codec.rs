@@ -1,9 +1,9 @@
 //! Message encoding. `WIRE.md` specifies the format; changing it requires a new
 //! [`crate::verbs::PROTOCOL_VERSION`].
 //!
-//! [`Message`] assigns a kind number to a type, and [`Request`] names its reply type. A message normally
-//! derives serde's traits and is encoded as postcard by [`Writer::serialize`] and [`Reader::deserialize`].
-//! Give every string and list a limit with [`Bounded`]. Page messages, which are on the page-fault path, use
+//! Requests and replies derive serde's traits and are encoded as postcard. Give every string and list a limit
+//! with [`Bounded`] or [`BoundedBytes`]. A one-way [`Message`] normally does the same through
+//! [`Writer::serialize`] and [`Reader::deserialize`]. Page messages, which are on the page-fault path, use
 //! fixed-width fields ([`Writer::u64`] and so on) instead.
 //!
 //! - [`Writer`] appends to a reusable buffer. If a field exceeds its limit, [`Writer::finish`] fails and the
@@ -41,23 +41,22 @@
 //! assert_eq!(decode::<Load>(bytes).unwrap(), load);
 //! ```
 
+use ::serde::de::DeserializeOwned;
+use ::serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 mod reader;
 mod serde;
 mod writer;
 
-pub use self::serde::{Bounded, DeserializeBounded, Length};
+pub use self::serde::{Bounded, BoundedBytes, DeserializeBounded, Length};
 pub use reader::Reader;
 pub use writer::Writer;
 
 /// The size of a frame header, for which a [`Writer`] reserves space ahead of the message.
 pub const HEADER_BYTES: usize = 24;
 
-/// The first message kind available to higher layers. Lower kinds are reserved for SciOS.
-pub const FIRST_APPLICATION_KIND: u16 = 256;
-
-/// A type that can be sent to a peer, as encoded fields followed by an optional raw body.
+/// A one-way message: encoded fields followed by an optional raw body.
 pub trait Message: Sized {
     /// The unique number of this message type. SciOS reserves 0..=255.
     const KIND: u16;
@@ -69,13 +68,25 @@ pub trait Message: Sized {
 
     fn encode(&self, to: &mut Writer);
     fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError>;
+
+    /// Checks that the body agrees with the decoded fields.
+    fn check_body(&self, _body: &[u8]) -> Result<(), DecodeError> {
+        Ok(())
+    }
 }
 
-/// A message that expects a reply.
-pub trait Request: Message {
-    type Reply: Message;
+/// The request of a call, which names the call and the type of its reply. Both are encoded as postcard.
+pub trait Request: Serialize + DeserializeOwned + 'static {
+    /// The unique number of the call, which the reply carries too. SciOS reserves 0..=255.
+    const KIND: u16;
     /// Whether repeated execution is harmless. Other requests are never retried if they may have run.
     const IDEMPOTENT: bool;
+    /// Whether the request and the reply are delivered only in their sender's membership epoch.
+    const FENCED: bool = false;
+    /// The maximum length of the raw body that may follow the request or the reply.
+    const BODY_BYTES_MAX: usize = 0;
+
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
 }
 
 /// A failure to decode a message.
@@ -108,10 +119,9 @@ pub struct EncodeError {
 
 /// Decodes a message and rejects trailing bytes.
 pub fn decode<M: Message>(bytes: &[u8]) -> Result<M, DecodeError> {
-    let (message, body) = decode_with_body(bytes)?;
-    if !body.is_empty() {
-        return Err(DecodeError::Trailing { bytes: body.len(), max: 0 });
-    }
+    let mut reader = Reader::new(bytes);
+    let message = M::decode(&mut reader)?;
+    reader.end()?;
     Ok(message)
 }
 
@@ -119,11 +129,24 @@ pub fn decode<M: Message>(bytes: &[u8]) -> Result<M, DecodeError> {
 pub fn decode_with_body<M: Message>(bytes: &[u8]) -> Result<(M, &[u8]), DecodeError> {
     let mut reader = Reader::new(bytes);
     let message = M::decode(&mut reader)?;
-    let body = reader.rest();
-    if body.len() > M::BODY_BYTES_MAX {
-        return Err(DecodeError::Trailing { bytes: body.len(), max: M::BODY_BYTES_MAX });
-    }
+    let body = reader.body(M::BODY_BYTES_MAX)?;
+    message.check_body(body)?;
     Ok((message, body))
+}
+
+/// Encodes a value as postcard, like a request or a reply.
+pub fn to_bytes(value: &impl Serialize) -> Result<Vec<u8>, EncodeError> {
+    let mut writer = Writer::new();
+    writer.serialize(value);
+    writer.finish().map(<[u8]>::to_vec)
+}
+
+/// Decodes a postcard value and rejects trailing bytes.
+pub fn from_bytes<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
+    let mut reader = Reader::new(bytes);
+    let value = reader.deserialize()?;
+    reader.end()?;
+    Ok(value)
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
 //! Runs RPC sessions over a fabric.
 //!
-//! The receive thread passes each frame through the peer's session and calls the service directly. No lock is
-//! held while calling a service, a listener, a completion callback or the fabric.
+//! The receive thread passes each frame through the peer's session and calls the handler directly. No lock is
+//! held while calling a handler, a listener, a completion callback or the fabric.
 
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,14 +15,16 @@ mod call;
 mod metrics;
 mod peer;
 mod responder;
+mod serve;
+mod wait;
 
-pub use call::CallId;
+pub use call::{CallId, Response};
 pub use peer::SendOrder;
 pub use responder::Responder;
+pub use wait::{PendingCall, RetryPolicy};
 
 use super::error::{CallError, Violation};
-use super::frame::ErrorCode;
-use super::service::{Listener, Registered, Service};
+use super::listener::Listener;
 use super::session;
 use crate::limits::RPC_DEADLINE_MAX_MS;
 use crate::metrics::Registry;
@@ -31,18 +32,20 @@ use crate::verbs::{DownReason, Event, Fabric, FabricError, Handler};
 use crate::{Epoch, Nanos, NodeId};
 use metrics::{Metrics, Waiter};
 use peer::Peer;
+use responder::OpenRequest;
+use serve::Handlers;
 
 type Received<'a> = session::Received<'a, Waiter>;
 
 type Peers = FxHashMap<NodeId, Arc<Peer>>;
 
-/// A node's RPC endpoint. Register handlers with `serve` and `listen` before calling `start`.
+/// A node's RPC endpoint. Register handlers with `serve`, `receive` and `listen` before calling `start`.
 pub struct Rpc {
     fabric: Arc<dyn Fabric>,
     metrics: Arc<Metrics>,
     epoch: AtomicU64,
     peers: ArcSwap<Peers>,
-    services: ArcSwap<Vec<Registered>>,
+    handlers: ArcSwap<Handlers>,
     listeners: RwLock<Arc<[Arc<dyn Listener>]>>,
     /// Addresses whose host name is being resolved.
     dialing: Mutex<FxHashSet<String>>,
@@ -74,16 +77,10 @@ impl Rpc {
             metrics: Arc::new(Metrics::new(registry)),
             epoch: AtomicU64::new(0),
             peers: ArcSwap::default(),
-            services: ArcSwap::default(),
+            handlers: ArcSwap::default(),
             listeners: RwLock::new(Arc::from([])),
             dialing: Mutex::default(),
         })
-    }
-
-    /// Registers a service for a range of message kinds. If ranges overlap, the first registration wins.
-    pub fn serve(&self, kinds: RangeInclusive<u16>, service: Arc<dyn Service>) {
-        let new = Registered { first: *kinds.start(), last: *kinds.end(), service };
-        self.services.rcu(|services| services.iter().chain([&new]).cloned().collect::<Vec<_>>());
     }
 
     /// Registers a listener for future events. Listeners are called in registration order.
@@ -97,15 +94,15 @@ impl Rpc {
         self.fabric.start(Arc::clone(self) as Arc<dyn Handler>)
     }
 
-    /// Stops the fabric, fails all calls and drops services and listeners. Must not run on a receive thread.
+    /// Stops the fabric, fails all calls and drops handlers and listeners. Must not run on a receive thread.
     pub fn stop(&self) {
         self.fabric.stop();
         for peer in self.peers.swap(Arc::default()).values() {
             self.fail_calls(peer, |may_have_run| CallError::Stopped { may_have_run });
         }
-        let services = self.services.swap(Arc::default());
+        let handlers = self.handlers.swap(Arc::default());
         let listeners = std::mem::replace(&mut *self.listeners.write(), Arc::from([]));
-        drop((services, listeners));
+        drop((handlers, listeners));
     }
 
     pub fn fabric(&self) -> &Arc<dyn Fabric> {
@@ -122,7 +119,8 @@ impl Rpc {
         if !self.dialing.lock().insert(address.into()) {
             return;
         }
-        let (rpc, name) = (Arc::clone(self), address.to_owned());
+        let rpc = Arc::clone(self);
+        let name = address.to_owned();
         let dial = move || {
             let connected = rpc.fabric.connect(&name);
             rpc.dialing.lock().remove(&name);
@@ -183,8 +181,7 @@ impl Rpc {
         if let Some(peer) = self.peer(id) {
             return peer;
         }
-        let (fabric, metrics) = (Arc::clone(&self.fabric), Arc::clone(&self.metrics));
-        let new = Arc::new(Peer::new(id, fabric, metrics, self.epoch()));
+        let new = Arc::new(Peer::new(id, Arc::clone(&self.fabric), Arc::clone(&self.metrics), self.epoch()));
         let before = self.peers.rcu(|peers| {
             let mut peers = Peers::clone(peers);
             peers.entry(id).or_insert_with(|| Arc::clone(&new));
@@ -195,13 +192,6 @@ impl Rpc {
         // read-modify-write, which is totally ordered with the one in `set_epoch`; a plain load is not.
         peer.set_epoch(Epoch(self.epoch.fetch_max(0, Ordering::AcqRel)));
         peer
-    }
-
-    /// Calls `call` with the service registered for `kind`, if any.
-    fn with_service(&self, kind: u16, call: impl FnOnce(Option<&dyn Service>)) {
-        let services = self.services.load();
-        let serves = |service: &&Registered| (service.first..=service.last).contains(&kind);
-        call(services.iter().find(serves).map(|found| &*found.service));
     }
 
     fn notify_listeners(&self, notify: impl Fn(&dyn Listener)) {
@@ -216,29 +206,15 @@ impl Rpc {
             Received::Nothing => {}
             Received::Request { id, message } => {
                 self.metrics.requests.increment();
-                let responder = Responder::new(Arc::clone(peer), id, message.kind);
-                self.with_service(message.kind, |service| match service {
-                    Some(service) => service.request(peer.id, message, responder),
-                    None => responder.refuse(ErrorCode::UnknownKind, ""),
-                });
+                self.dispatch_request(&message, OpenRequest::new(Arc::clone(peer), id));
             }
             Received::OneWay(message) => {
                 self.metrics.one_ways.increment();
-                self.with_service(message.kind, |service| match service {
-                    Some(service) => service.one_way(peer.id, message),
-                    None => {
-                        tracing::warn!(peer = %peer.id, kind = message.kind, "no service for a one-way message")
-                    }
-                });
+                self.dispatch_message(peer.id, &message);
             }
             Received::Completed { token, result } => token.complete(&self.metrics, now(), result),
-            Received::Cancelled { id, kind } => {
-                self.with_service(kind, |service| {
-                    if let Some(service) = service {
-                        service.cancelled(peer.id, kind, id);
-                    }
-                });
-            }
+            // The service finds out through `Responder::is_pending`.
+            Received::Cancelled { .. } => {}
             Received::OneWayRefused { kind, peer_epoch, code } => {
                 self.metrics.one_ways_refused.increment();
                 self.notify_listeners(|listener| listener.one_way_refused(peer.id, kind, peer_epoch, code));
@@ -300,7 +276,8 @@ impl Rpc {
 
     fn on_down(&self, id: NodeId, reason: &DownReason) {
         if let Some(peer) = self.peer(id) {
-            let (now, mut out) = (self.fabric.now(), Vec::new());
+            let now = self.fabric.now();
+            let mut out = Vec::new();
             peer.with(|session| session.down(now, &mut out));
             peer.mark_down(now);
             self.deliver_all(&peer, now, out);
@@ -309,7 +286,8 @@ impl Rpc {
     }
 
     fn on_tick(&self, now: Nanos) {
-        let (mut due, mut unused) = (Vec::new(), Vec::new());
+        let mut due = Vec::new();
+        let mut unused = Vec::new();
         for peer in self.peers.load().values() {
             if peer.next_timeout() <= now {
                 due.push(Arc::clone(peer));

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, bounded};
 use scios::NodeId;
-use scios::rpc::{CallError, Rpc};
+use scios::rpc::{PendingCall, Rpc};
 
 use super::access::find_path;
 use super::limits::{BEGIN_TIMEOUT, END_TIMEOUT, RETRY_DELAY, STEP_TIMEOUT};
@@ -32,7 +31,7 @@ impl From<CutError> for Failure {
 /// A step that a member has been asked to perform. That of the local member runs when it is awaited.
 pub(super) enum Call {
     Local(StepRequest),
-    Remote(usize, Receiver<Result<StepReply, CallError>>),
+    Remote(usize, PendingCall<StepReply>),
 }
 
 /// The members of a cut, identified by their position in the view. Dropping this ends the cut.
@@ -101,12 +100,7 @@ impl Members {
         if self.is_local(member) {
             return Call::Local(request);
         }
-        let (sender, receiver) = bounded(1);
-        self.rpc.call(self.nodes[member].0, &request, &[], timeout, move |reply| {
-            // The cut may have failed meanwhile.
-            let _ = sender.send(reply.map(|reply| reply.message));
-        });
-        Call::Remote(member, receiver)
+        Call::Remote(member, self.rpc.start_call(self.nodes[member].0, &request, timeout))
     }
 
     /// Waits for a step. A `Read` leaves its pages in `data`.
@@ -115,10 +109,10 @@ impl Members {
             Call::Local(request) => {
                 ("this node", self.service.perform(self.rpc.fabric().id(), &request, data))
             }
-            Call::Remote(member, receiver) => {
+            Call::Remote(member, call) => {
                 let name = &*self.nodes[member].1;
-                let reply = receiver.recv().unwrap_or(Err(CallError::Stopped { may_have_run: true }));
-                let reply = reply
+                let reply = call
+                    .wait()
                     .map_err(|error| CutError::Interrupted(format!("{name} did not reply ({error})")))?;
                 *data = reply.data;
                 (name, reply.result)

@@ -6,20 +6,19 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
-use scios::rpc::{Incoming, Listener, Responder, Rpc, Service};
+use scios::rpc::{Listener, Responder, Rpc};
 use scios::{Nanos, NodeId, WorkerPool};
 
 use super::limits::{
     EXTENTS_MAX, FREEZE_TIMEOUT_MAX, IDLE_TIMEOUT, QUEUED_STEPS_MAX, RECOVERY_TIMEOUT, THREADS,
 };
-use super::wire::{KINDS, Outcome, Step, StepError, StepReply, StepRequest};
+use super::wire::{Outcome, Step, StepError, StepReply, StepRequest};
 use crate::checkpoint::source::CutId;
 use crate::pager::{Extent, Holding, Snapshot};
 use crate::services::{NodeServices, Services};
 
 /// Lets a node take part in cuts.
 pub struct CutService {
-    this: Weak<Self>,
     files: Weak<NodeServices>,
     /// The endpoint of the latest incarnation.
     rpc: Mutex<Weak<Rpc>>,
@@ -48,8 +47,7 @@ enum Phase {
 
 impl CutService {
     pub fn new(files: &Arc<NodeServices>) -> Arc<Self> {
-        Arc::new_cyclic(|this| Self {
-            this: Weak::clone(this),
+        Arc::new(Self {
             files: Arc::downgrade(files),
             rpc: Mutex::default(),
             session: Mutex::default(),
@@ -61,8 +59,18 @@ impl CutService {
     pub fn serve(self: &Arc<Self>, rpc: &Arc<Rpc>) {
         self.end_if(|_| true);
         *self.rpc.lock() = Arc::downgrade(rpc);
-        rpc.serve(KINDS, Arc::clone(self) as _);
+        rpc.serve(self, Self::on_step);
         rpc.listen(Arc::clone(self) as _);
+    }
+
+    fn on_step(self: &Arc<Self>, request: StepRequest, responder: Responder<StepRequest>) {
+        let this = Arc::clone(self);
+        let coordinator = responder.peer();
+        responder.reply_from(&self.pool, move || {
+            let mut data = Vec::new();
+            let result = this.perform(coordinator, &request, &mut data);
+            StepReply { result, data }
+        });
     }
 
     /// Returns the services of the current incarnation, unless the node is rejoining.
@@ -192,30 +200,6 @@ impl Session {
 
     fn is_abandoned(&self) -> bool {
         self.last_request.lock().elapsed() > IDLE_TIMEOUT || !self.services.peers.is_member(self.coordinator)
-    }
-}
-
-impl Service for CutService {
-    fn request(&self, peer: NodeId, message: Incoming<'_>, responder: Responder) {
-        let request = match message.decode::<StepRequest>() {
-            Ok(request) => request,
-            Err(error) => return responder.malformed(&error.to_string()),
-        };
-        let Some(this) = self.this.upgrade() else { return };
-        let reply = move || {
-            let mut data = Vec::new();
-            let result = this.perform(peer, &request, &mut data);
-            if let Err(error) = responder.reply(&StepReply { result, data }, &[]) {
-                tracing::debug!(%peer, %error, "failed to reply to a step of a cut");
-            }
-        };
-        if let Err(error) = self.pool.execute(reply) {
-            tracing::debug!(%peer, %error, "rejected a step of a cut");
-        }
-    }
-
-    fn one_way(&self, peer: NodeId, _: Incoming<'_>) {
-        tracing::warn!(%peer, "ignored a one-way message for a cut");
     }
 }
 

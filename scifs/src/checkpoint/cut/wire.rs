@@ -1,17 +1,17 @@
 //! The messages between the coordinator of a cut and the members. See `../WIRE.md`.
 
-use std::ops::RangeInclusive;
-
-use scios::rpc::codec::{Bounded, DecodeError, Message, Reader, Request, Writer};
+use scios::limits::PAGE_BYTES;
+use scios::rpc::{Bounded, BoundedBytes, Request};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::limits::{BASES_MAX, EXTENTS_MAX};
 use crate::checkpoint::source::CutId;
-use crate::namespace::rpc;
 use crate::pager::{Extent, Holding, PageMask, SnapshotError};
+use crate::peers::MessageKind;
 
-pub(super) const KINDS: RangeInclusive<u16> = 352..=367;
+/// The most that a `Read` can ask for.
+const READ_BYTES_MAX: usize = u8::MAX as usize * PAGE_BYTES;
 
 pub(super) type Pages = Vec<(Extent, PageMask)>;
 
@@ -73,37 +73,23 @@ pub(super) enum StepError {
     Snapshot(#[from] SnapshotError),
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StepReply {
     pub(super) result: Result<Outcome, StepError>,
     /// The pages of a `Read`.
+    #[serde(with = "BoundedBytes::<READ_BYTES_MAX>")]
     pub(super) data: Vec<u8>,
 }
 
-rpc!(StepRequest = 352);
-
-impl Message for StepReply {
-    const KIND: u16 = 353;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.serialize(&self.result);
-        to.raw(&self.data);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { result: from.deserialize()?, data: from.rest().to_vec() })
-    }
-}
-
 impl Request for StepRequest {
-    type Reply = StepReply;
+    const KIND: u16 = MessageKind::CutStep as u16;
     const IDEMPOTENT: bool = false;
+    type Reply = StepReply;
 }
 
 #[cfg(test)]
 mod tests {
-    use scios::rpc::codec::decode;
+    use scios::rpc::codec::from_bytes;
 
     use super::*;
 
@@ -112,17 +98,20 @@ mod tests {
         let extent = Extent { inode: 7, generation: 1, index: 2 };
         let step = Step::Skip(vec![(extent, PageMask::of_range(extent, 1025..1027))]);
         let bytes = [9, 7, 1, 7, 1, 2, 6, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(decode(&bytes), Ok(StepRequest { cut: CutId(9), step }));
-        assert_eq!(decode(&[0, 0, 5]), Ok(StepReply { result: Ok(Outcome::Done), data: vec![5] }));
+        assert_eq!(from_bytes(&bytes), Ok(StepRequest { cut: CutId(9), step }));
+        assert_eq!(from_bytes(&[0, 0, 1, 5]), Ok(StepReply { result: Ok(Outcome::Done), data: vec![5] }));
         let [held, changed, holes] = [1, 2, 3].map(|pages| PageMask::of_range(extent, 1024..1024 + pages));
         let result = Ok(Outcome::Inventory(vec![(extent, Holding { held, changed, holes })]));
         let masks = [1, 3, 7].map(|word| [word, 0, 0, 0, 0, 0, 0, 0]).concat();
-        let bytes = [&[0, 3, 1, 7, 1, 2], &masks[..]].concat();
-        assert_eq!(decode(&bytes), Ok(StepReply { result, data: Vec::new() }));
-        assert_eq!(decode(&[1, 3]), Ok(StepReply { result: Err(StepError::Thawed), data: Vec::new() }));
+        let bytes = [&[0, 3, 1, 7, 1, 2], &masks[..], &[0]].concat();
+        assert_eq!(from_bytes(&bytes), Ok(StepReply { result, data: Vec::new() }));
+        assert_eq!(
+            from_bytes(&[1, 3, 0]),
+            Ok(StepReply { result: Err(StepError::Thawed), data: Vec::new() })
+        );
         // An unknown step, and too many bases.
         for bytes in [&[9, 11][..], &[9, 3, 0, 5, 1, 2, 3, 4, 5]] {
-            assert!(decode::<StepRequest>(bytes).is_err());
+            assert!(from_bytes::<StepRequest>(bytes).is_err());
         }
     }
 }

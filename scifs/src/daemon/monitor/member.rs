@@ -8,18 +8,28 @@ use scios::rpc::codec::{Bounded, Request};
 use serde::{Deserialize, Serialize};
 
 use super::limits::{HOT_FILES_MAX, HOT_IDLE_MAX, MAP_BUCKETS_MAX, MEMBER_LOCKS_MAX};
+use crate::namespace::Inode;
 use crate::namespace::limits::INODE_MAX;
-use crate::namespace::{Inode, rpc};
 use crate::pager::PageActivity;
+use crate::peers::MessageKind;
 use crate::services::lock_id::{claim_lock_id, claimed_inode};
 use crate::services::{Services, Wait};
 use crate::sync::locks::LocalLock;
 
-rpc!(SampleQuery = 432, MemberSample = 433);
-rpc!(MapQuery = 434, MemberMap = 435);
+impl Request for SampleQuery {
+    const KIND: u16 = MessageKind::SampleQuery as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = MemberSample;
+}
+
+impl Request for MapQuery {
+    const KIND: u16 = MessageKind::MapQuery as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = MemberMap;
+}
 
 /// A request that a member answers from its own state, without waiting.
-pub(super) trait MemberQuery: Request<Reply: Send + 'static> + Send + 'static {
+pub(super) trait MemberQuery: Request + Send {
     fn evaluate(&self, services: &Services) -> Self::Reply;
 }
 
@@ -166,7 +176,7 @@ impl MemberQuery for MapQuery {
 
 #[cfg(test)]
 mod tests {
-    use scios::rpc::codec::decode;
+    use scios::rpc::codec::from_bytes;
 
     use super::*;
     use crate::services::WaitTarget;
@@ -177,7 +187,7 @@ mod tests {
         let counters = [1, 2, 3, 4, 1, 5, 6, 1, 7, 8];
         let (hot, lock) = ([1, 2, 9, 10, 11, 12], [1, 2, 1, 1, 13, 14, 15, 1]);
         let (wait, claim) = ([1, 1, 2, 16, 17, 18, 19], [1, 2, 20, 21]);
-        let sample: MemberSample = decode(&[&counters[..], &hot, &lock, &wait, &claim].concat()).unwrap();
+        let sample: MemberSample = from_bytes(&[&counters[..], &hot, &lock, &wait, &claim].concat()).unwrap();
         let Counters { faults, remote_faults, received_bytes, .. } = &sample.counters;
         assert_eq!((*faults, remote_faults[&5], received_bytes[&7]), (4, 6, 8));
         assert_eq!((sample.hot[0].1.moves_per_second, sample.claims[0].pid), (11, 21));
@@ -186,11 +196,12 @@ mod tests {
         let target = WaitTarget::Barrier { inode: 2, offset: 16 };
         assert_eq!(sample.waits, [Wait { target, pid: 17, value: 18, age_us: 19 }]);
 
-        let query: MapQuery = decode(&[2, 3, 4]).unwrap();
+        let query: MapQuery = from_bytes(&[2, 3, 4]).unwrap();
         assert_eq!((query.inode, query.bucket_pages.get(), query.buckets), (2, 3, 4));
-        assert!(decode::<MapQuery>(&[2, 0, 4]).is_err());
-        let map =
-            |buckets: u8| decode::<MemberMap>(&[vec![buckets, 1], [5, 6].repeat(buckets.into())].concat());
+        assert!(from_bytes::<MapQuery>(&[2, 0, 4]).is_err());
+        let map = |buckets: u8| {
+            from_bytes::<MemberMap>(&[vec![buckets, 1], [5, 6].repeat(buckets.into())].concat())
+        };
         assert!(map(128).is_ok_and(|map| (map.0[0].pages, map.0[0].moves) == (5, 6)));
         assert!(map(129).is_err());
     }

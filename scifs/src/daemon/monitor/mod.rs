@@ -15,15 +15,13 @@ mod paths;
 mod throttle;
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
+use scios::WorkerPool;
 use scios::cluster::Member;
 use scios::node::Node;
-use scios::rpc::codec::Message;
-use scios::rpc::{Incoming, Responder, Rpc, Service};
-use scios::{NodeId, WorkerPool};
+use scios::rpc::{Responder, Rpc};
 use serde::{Deserialize, Serialize};
 
 pub use self::browse::{Files, ListedEntry, Listing, PageMap, Selection};
@@ -38,8 +36,6 @@ use crate::checkpoint::cut::Credentials;
 use crate::namespace::replicas::ReplicationTotals;
 use crate::namespace::{Inode, Namespace};
 use crate::services::{NodeServices, Services};
-
-const MONITOR_KINDS: RangeInclusive<u16> = 432..=447;
 
 /// The files that a client asks to see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,7 +135,8 @@ impl Monitor {
     /// Answers the queries that arrive at the endpoint of a new incarnation.
     pub(super) fn serve(self: &Arc<Self>, rpc: &Arc<Rpc>, service: &Arc<NodeServices>) {
         self.service.get_or_init(|| Arc::downgrade(service));
-        rpc.serve(MONITOR_KINDS, Arc::clone(self) as _);
+        rpc.serve(self, Self::respond::<SampleQuery>);
+        rpc.serve(self, Self::respond::<MapQuery>);
     }
 
     /// Samples all members. Returns `None` while this node is rejoining.
@@ -230,33 +227,9 @@ impl Monitor {
         self.service.get()?.upgrade()?.current()
     }
 
-    fn respond<Q: MemberQuery>(&self, message: &Incoming<'_>, responder: Responder) {
-        let query = match message.decode::<Q>() {
-            Ok(query) => query,
-            Err(error) => return responder.malformed(&error.to_string()),
-        };
+    fn respond<Q: MemberQuery>(self: &Arc<Self>, query: Q, responder: Responder<Q>) {
         let Some(services) = self.services() else { return responder.fail("it is still joining") };
-        let reply = move || {
-            if let Err(error) = responder.reply(&query.evaluate(&services), &[]) {
-                tracing::debug!(%error, "failed to reply to a monitoring query");
-            }
-        };
-        if let Err(error) = self.pool.execute(reply) {
-            tracing::debug!(%error, "rejected a monitoring query");
-        }
-    }
-}
-
-impl Service for Monitor {
-    fn request(&self, _: NodeId, message: Incoming<'_>, responder: Responder) {
-        match message.kind {
-            MapQuery::KIND => self.respond::<MapQuery>(&message, responder),
-            _ => self.respond::<SampleQuery>(&message, responder),
-        }
-    }
-
-    fn one_way(&self, peer: NodeId, _: Incoming<'_>) {
-        tracing::warn!(%peer, "ignored a one-way monitoring message");
+        responder.reply_from(&self.pool, move || query.evaluate(&services));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Round-trip, size, golden and fuzz tests of the wire encodings.
 
 use scios::limits::{COMMAND_BYTES_MAX, RESULT_BYTES_MAX, RPC_MESSAGE_BYTES_MAX};
-use scios::rpc::codec::{Message, Reader, Writer, decode};
+use scios::rpc::codec::{Request, from_bytes, to_bytes};
 
 use crate::namespace::limits::*;
 use crate::namespace::replicas::{ReplicaChange, ReplicaOp};
@@ -157,10 +157,8 @@ fn queries() -> Vec<Query> {
     ]
 }
 
-fn bytes_of(message: &impl Message) -> Vec<u8> {
-    let mut writer = Writer::new();
-    message.encode(&mut writer);
-    writer.finish().unwrap().to_vec()
+fn bytes_of(message: &impl serde::Serialize) -> Vec<u8> {
+    to_bytes(message).unwrap()
 }
 
 /// Feeds truncated and bit-flipped copies of `bytes` to a decoder. Samples the offsets of long inputs.
@@ -223,7 +221,7 @@ fn invalid_fields_are_rejected() {
         assert!(Command::decode(&command.encode().unwrap()).is_err(), "{command:?}");
     }
     let found = QueryResult::XattrNames(vec![vec![b'n'; XATTR_NAME_BYTES_MAX + 1]]);
-    assert!(decode::<QueryReply>(&bytes_of(&QueryReply::Found { index: 1, found })).is_err());
+    assert!(from_bytes::<QueryReply>(&bytes_of(&QueryReply::Found { index: 1, found })).is_err());
 }
 
 #[test]
@@ -231,15 +229,15 @@ fn overlong_name_is_rejected_by_sender_and_receiver() {
     assert!(Command::Unlink { parent: 1, name: vec![b'n'; 256], now: NOW }.encode().is_err());
     // A `Lookup` in inode 1, with a two-byte varint for the name's length.
     let lookup = |varint: [u8; 2], length| [&[0, 1][..], &varint, &vec![b'n'; length]].concat();
-    assert!(decode::<QueryRequest>(&lookup([0xff, 1], 255)).is_ok());
-    assert!(decode::<QueryRequest>(&lookup([0x80, 2], 256)).is_err());
+    assert!(from_bytes::<QueryRequest>(&lookup([0xff, 1], 255)).is_ok());
+    assert!(from_bytes::<QueryRequest>(&lookup([0x80, 2], 256)).is_err());
 }
 
 #[test]
 fn queries_and_replies_round_trip_and_fit_in_a_message() {
     for query in queries() {
         assert_eq!(
-            decode::<QueryRequest>(&bytes_of(&QueryRequest(query.clone()))).unwrap(),
+            from_bytes::<QueryRequest>(&bytes_of(&QueryRequest(query.clone()))).unwrap(),
             QueryRequest(query)
         );
     }
@@ -247,11 +245,11 @@ fn queries_and_replies_round_trip_and_fit_in_a_message() {
         let reply = QueryReply::Found { index: 3, found };
         let bytes = bytes_of(&reply);
         assert!(bytes.len() <= RPC_MESSAGE_BYTES_MAX);
-        assert_eq!(decode::<QueryReply>(&bytes).unwrap(), reply);
+        assert_eq!(from_bytes::<QueryReply>(&bytes).unwrap(), reply);
     }
-    assert_eq!(decode::<QueryReply>(&bytes_of(&QueryReply::NotLeader)).unwrap(), QueryReply::NotLeader);
+    assert_eq!(from_bytes::<QueryReply>(&bytes_of(&QueryReply::NotLeader)).unwrap(), QueryReply::NotLeader);
     let failed = QueryReply::Failed(FsError::NotFound);
-    assert_eq!(decode::<QueryReply>(&bytes_of(&failed)).unwrap(), failed);
+    assert_eq!(from_bytes::<QueryReply>(&bytes_of(&failed)).unwrap(), failed);
 }
 
 #[test]
@@ -262,11 +260,11 @@ fn corrupted_input_never_panics() {
     let outcome = encode_outcome(1, &Ok(CommandResult::Attr(attr()))).unwrap();
     fuzz(&outcome, |bytes| drop(decode_outcome(bytes)));
     for query in queries() {
-        fuzz(&bytes_of(&QueryRequest(query)), |bytes| drop(QueryRequest::decode(&mut Reader::new(bytes))));
+        fuzz(&bytes_of(&QueryRequest(query)), |bytes| drop(from_bytes::<QueryRequest>(bytes)));
     }
     for found in query_results() {
         fuzz(&bytes_of(&QueryReply::Found { index: 1, found }), |bytes| {
-            drop(QueryReply::decode(&mut Reader::new(bytes)));
+            drop(from_bytes::<QueryReply>(bytes));
         });
     }
 }
@@ -306,14 +304,5 @@ fn encodings_match_golden_bytes() {
     assert_eq!(bytes_of(&Barrier { index: 4, inode: 5 }), [4, 5]);
     assert_eq!(bytes_of(&BarrierAck { is_open: true }), [1]);
     assert_eq!(bytes_of(&RecallSize { inode: 5 }), [5]);
-    assert!(bytes_of(&RecallSizeAck).is_empty());
-    let kinds = [
-        QueryRequest::KIND,
-        QueryReply::KIND,
-        Barrier::KIND,
-        BarrierAck::KIND,
-        RecallSize::KIND,
-        RecallSizeAck::KIND,
-    ];
-    assert_eq!(kinds, [272, 273, 274, 275, 276, 277]);
+    assert_eq!([QueryRequest::KIND, Barrier::KIND, RecallSize::KIND], [272, 274, 276]);
 }

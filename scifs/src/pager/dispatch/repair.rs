@@ -13,7 +13,7 @@ use scios::memory::SpillBlock;
 use super::Dispatcher;
 use crate::coherence::PageId;
 use crate::pager::limits::{QUERY_RETRY_DELAY, QUERY_TIMEOUT, SPILL_LOAD_PAGES_MAX};
-use crate::pager::net::repair::{CopyQuery, CopyReply, PageBytes, WantedCopy};
+use crate::pager::net::repair::{CopyQuery, CopyReply, PageBytes, PageCopy, WantedCopy};
 use crate::pager::shard::shard_of;
 
 impl Dispatcher {
@@ -49,7 +49,9 @@ impl Dispatcher {
             for (node, reply) in replies {
                 let Some(CopyReply(pages)) = reply else { continue };
                 answered.push(node);
-                copies.extend(pages.into_iter().map(|page| (SpillBlock::checksum_of(&*page), page)));
+                for PageCopy(page) in pages {
+                    copies.insert(SpillBlock::checksum_of(&*page), page);
+                }
             }
             query.0.retain(|wanted| !copies.contains_key(&wanted.checksum));
             if is_complete || query.0.is_empty() {
@@ -75,7 +77,7 @@ impl Dispatcher {
                         blocks.push(block);
                     }
                 } else if shard.peek(page, &mut bytes) && SpillBlock::checksum_of(&*bytes) == checksum {
-                    copies.push(bytes);
+                    copies.push(PageCopy(bytes));
                 }
             });
         }
@@ -87,7 +89,7 @@ impl Dispatcher {
             let (mut buffer, intact) = SpillBlock::read_all(&Vec::from_iter(blocks.iter().map(Arc::as_ref)));
             for (bytes, is_intact) in buffer.pages().iter().zip(intact) {
                 if is_intact {
-                    copies.push(Box::new(*bytes));
+                    copies.push(PageCopy(Box::new(*bytes)));
                 }
             }
             done(CopyReply(copies));

@@ -16,9 +16,6 @@ use crate::peers::MessageKind;
 #[cfg(test)]
 mod tests;
 
-/// The RPC message kinds reserved for the pager.
-pub(crate) const KINDS: std::ops::RangeInclusive<u16> = 256..=271;
-
 impl Wire for Message {
     const KIND: u16 = MessageKind::Coherence as u16;
     /// The engine checks its own epoch.
@@ -41,6 +38,10 @@ impl Wire for Message {
             return Err(DecodeError::Invalid { what: "page run", value: u64::from(run) });
         }
         Ok(Self { epoch, page, run, body })
+    }
+
+    fn check_body(&self, body: &[u8]) -> Result<(), DecodeError> {
+        check_body(self, body)
     }
 }
 
@@ -65,7 +66,7 @@ impl Wire for FlushAcks {
 }
 
 /// Checks that the payload length matches the number of pages that the message carries.
-pub(crate) fn check_body(message: &Message, body: &[u8]) -> Result<(), DecodeError> {
+fn check_body(message: &Message, body: &[u8]) -> Result<(), DecodeError> {
     let pages = if message.body.carries_pages() { usize::from(message.run) } else { 0 };
     if body.len() == pages * PAGE_BYTES || body.len() == pages * (PAGE_BYTES + 1) {
         return Ok(());

@@ -6,23 +6,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use scios::WorkerPool;
 use scios::limits::PAGE_BYTES;
 use scios::memory::Memory;
-use scios::rpc::Responder;
-use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
+use scios::rpc::{Request, Responder};
+use serde::{Deserialize, Serialize};
 
 use crate::coherence::{Engine, PageId, SegmentId};
 use crate::pager::limits::{CAPACITY_QUERIES_MAX, HELD_SCAN_PAGES_MAX, SHARDS};
 use crate::pager::memory::watermarks::read_reserve;
 use crate::pager::shard::Shards;
+use crate::peers::MessageKind;
 
 /// Asks a member for its [`Capacity`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct CapacityQuery {
     /// Also counts the memory of redundant copies, which requires a scan of all pages.
     pub(crate) reclaimable: bool,
 }
 
 /// A member's ability to take over pages.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Capacity {
     pub bytes: u64,
     /// The member is itself waiting to leave.
@@ -38,36 +39,10 @@ pub struct Usage {
     pub handover_bytes: u64,
 }
 
-impl Message for CapacityQuery {
-    const KIND: u16 = 268;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.bool(self.reclaimable);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { reclaimable: from.bool()? })
-    }
-}
-
-impl Message for Capacity {
-    const KIND: u16 = 269;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.u64(self.bytes);
-        to.bool(self.stopping);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { bytes: from.u64()?, stopping: from.bool()? })
-    }
-}
-
 impl Request for CapacityQuery {
-    type Reply = Capacity;
+    const KIND: u16 = MessageKind::CapacityQuery as u16;
     const IDEMPOTENT: bool = true;
+    type Reply = Capacity;
 }
 
 /// Answers [`CapacityQuery`].
@@ -93,27 +68,22 @@ impl CapacityReporter {
         self.stopping.store(true, Ordering::Release);
     }
 
-    pub(crate) fn respond(&self, query: CapacityQuery, responder: Responder) {
-        let (status, stopping) = (self.memory.status(), self.stopping.load(Ordering::Acquire));
+    pub(crate) fn respond(&self, query: CapacityQuery, responder: Responder<CapacityQuery>) {
+        let status = self.memory.status();
         let spill = self.memory.spill_status();
-        let reply = move |free: u64| {
-            let bytes = (free + spill.free_bytes).saturating_sub(read_reserve(status.budget_bytes));
-            if let Err(error) = responder.reply(&Capacity { bytes, stopping }, &[]) {
-                tracing::debug!(%error, "failed to reply to a capacity query");
-            }
+        let stopping = self.stopping.load(Ordering::Acquire);
+        let capacity = move |reclaimable: u64| {
+            let free = status.available_bytes() + reclaimable + spill.free_bytes;
+            Capacity { bytes: free.saturating_sub(read_reserve(status.budget_bytes)), stopping }
         };
         if !query.reclaimable {
-            return reply(status.available_bytes());
+            return responder.reply(&capacity(0));
         }
         let shards = Arc::clone(&self.shards);
-        let scan = move || {
-            let reclaimable =
-                (status.segments_bytes + spill.used_bytes).saturating_sub(usage(&shards).retained_bytes);
-            reply(status.available_bytes() + reclaimable);
-        };
-        if let Err(error) = self.scanner.execute(scan) {
-            tracing::debug!(%error, "rejected a capacity query");
-        }
+        responder.reply_from(&self.scanner, move || {
+            let stored = status.segments_bytes + spill.used_bytes;
+            capacity(stored.saturating_sub(usage(&shards).retained_bytes))
+        });
     }
 }
 

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use scios::NodeId;
-use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
+use scios::rpc::{Bounded, Request};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::coherence::{Engine, Holders, PageId, SegmentId};
 use crate::pager::file::{File, inode_of};
 use crate::pager::limits::{QUERY_RETRY_DELAY, SCAN_PAGES_MAX, SCAN_RANGES_MAX, SCAN_RUNS_MAX, SHARDS};
 use crate::pager::shard::{Shards, shard_of};
-use crate::peers::Peers;
+use crate::peers::{MessageKind, Peers};
 
 pub(super) type Pages = RangeInclusive<PageId>;
 
@@ -22,33 +23,35 @@ const REPLY_RUNS_MAX: usize = 2 * SHARDS * SCAN_RUNS_MAX;
 const LAST_PAGE: PageId = PageId { segment: SegmentId(u64::MAX), index: u32::MAX };
 
 /// Selects the pages that a scan returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Filter {
     /// Pages that are not known to be holes, which includes the unavailable ones.
-    Data = 0,
+    Data,
     /// Pages that are lost, or of which the member holds a poisoned copy.
-    Unavailable = 1,
+    Unavailable,
     /// At least one unavailable page of each segment that has any.
-    DamagedSegments = 2,
+    DamagedSegments,
     /// Like `Data`, but without the pages that were only read and therefore have no memory of their own.
-    Written = 3,
+    Written,
 }
 
 /// Asks a member for the matching pages whose home it is, or which it has poisoned.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DirectoryQuery {
     filter: Filter,
     /// Disjoint ranges in ascending order.
+    #[serde(with = "PageRanges::<SCAN_RANGES_MAX>")]
     ranges: Vec<Pages>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DirectoryReply {
     epoch: u64,
     /// Whether the whole directory was accurate for `epoch`. During recovery it lacks entries.
     settled: bool,
     /// The last page that the reply covers.
     complete_to: PageId,
+    #[serde(with = "PageRanges::<REPLY_RUNS_MAX>")]
     runs: Vec<Pages>,
 }
 
@@ -213,77 +216,31 @@ fn next_page(page: PageId) -> Option<PageId> {
 }
 
 impl Request for DirectoryQuery {
-    type Reply = DirectoryReply;
+    const KIND: u16 = MessageKind::DirectoryQuery as u16;
     const IDEMPOTENT: bool = true;
+    type Reply = DirectoryReply;
 }
 
-impl Message for DirectoryQuery {
-    const KIND: u16 = 257;
-    const FENCED: bool = false;
+/// Encodes a list of at most `MAX` page ranges. Rejects an inverted range, with which a lookup would panic.
+pub(super) struct PageRanges<const MAX: usize>;
 
-    fn encode(&self, to: &mut Writer) {
-        to.u8(self.filter as u8);
-        to.list("page ranges", &self.ranges, SCAN_RANGES_MAX, encode_range);
+impl<const MAX: usize> PageRanges<MAX> {
+    pub(super) fn serialize<S: Serializer>(ranges: &Vec<Pages>, to: S) -> Result<S::Ok, S::Error> {
+        Bounded::<MAX>::serialize(ranges, to)
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let filter = match from.u8()? {
-            0 => Filter::Data,
-            1 => Filter::Unavailable,
-            2 => Filter::DamagedSegments,
-            3 => Filter::Written,
-            value => return Err(DecodeError::Invalid { what: "directory filter", value: value.into() }),
-        };
-        Ok(Self { filter, ranges: from.list("page ranges", SCAN_RANGES_MAX, decode_range)? })
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Pages>, D::Error> {
+        let ranges: Vec<Pages> = Bounded::<MAX>::deserialize(from)?;
+        if ranges.iter().any(Pages::is_empty) {
+            return Err(de::Error::custom("a page range ends before it starts"));
+        }
+        Ok(ranges)
     }
-}
-
-impl Message for DirectoryReply {
-    const KIND: u16 = 258;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.u64(self.epoch);
-        to.bool(self.settled);
-        encode_page(to, self.complete_to);
-        to.list("page runs", &self.runs, REPLY_RUNS_MAX, encode_range);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            epoch: from.u64()?,
-            settled: from.bool()?,
-            complete_to: decode_page(from)?,
-            runs: from.list("page runs", REPLY_RUNS_MAX, decode_range)?,
-        })
-    }
-}
-
-fn encode_page(to: &mut Writer, page: PageId) {
-    to.u64(page.segment.0);
-    to.u32(page.index);
-}
-
-fn decode_page(from: &mut Reader<'_>) -> Result<PageId, DecodeError> {
-    Ok(PageId { segment: SegmentId(from.u64()?), index: from.u32()? })
-}
-
-pub(super) fn encode_range(to: &mut Writer, range: &Pages) {
-    encode_page(to, *range.start());
-    encode_page(to, *range.end());
-}
-
-pub(super) fn decode_range(from: &mut Reader<'_>) -> Result<Pages, DecodeError> {
-    let range = decode_page(from)?..=decode_page(from)?;
-    if range.is_empty() {
-        return Err(DecodeError::Invalid { what: "end of page range", value: range.end().index.into() });
-    }
-    Ok(range)
 }
 
 #[cfg(test)]
 mod tests {
-    use scios::rpc::codec::decode;
+    use scios::rpc::codec::from_bytes;
 
     use super::*;
 
@@ -291,13 +248,13 @@ mod tests {
     fn query_has_the_documented_format_and_rejects_invalid_fields() {
         let page = |index| PageId { segment: SegmentId(7), index };
         let query = DirectoryQuery { filter: Filter::Unavailable, ranges: vec![page(2)..=page(3)] };
-        let bytes = [1, 1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
-        assert_eq!(decode::<DirectoryQuery>(&bytes).unwrap(), query);
+        let bytes = [1, 1, 7, 2, 7, 3];
+        assert_eq!(from_bytes(&bytes), Ok(query));
         // An unknown filter, and a range that starts after its end.
-        for position in [0, 13] {
+        for position in [0, 3] {
             let mut invalid = bytes;
             invalid[position] = 9;
-            assert!(decode::<DirectoryQuery>(&invalid).is_err());
+            assert!(from_bytes::<DirectoryQuery>(&invalid).is_err());
         }
     }
 }

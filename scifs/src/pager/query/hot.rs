@@ -2,27 +2,27 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use scios::NodeId;
-use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
+use scios::rpc::{Bounded, Request};
+use serde::{Deserialize, Serialize};
 
-use crate::coherence::{PageId, SegmentId};
+use crate::coherence::PageId;
 use crate::pager::file::{generation_of, inode_of};
 use crate::pager::limits::{HOT_EVENTS_MIN, HOT_QUERY_PAGES_MAX, HOT_REPLY_PAGES_MAX, QUERY_TIMEOUT};
 use crate::pager::shard::{PageActivity, Shards};
-use crate::peers::Peers;
+use crate::peers::{MessageKind, Peers};
 
 /// Asks a member for its hottest pages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HotQuery {
     pages_max: u16,
     /// Clear the counters first.
     reset: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct HotReply(Vec<(PageId, PageActivity)>);
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HotReply(#[serde(with = "Bounded::<HOT_REPLY_PAGES_MAX>")] Vec<(PageId, PageActivity)>);
 
 #[derive(Debug)]
 pub struct HotPage {
@@ -87,90 +87,42 @@ impl HotQuery {
 }
 
 impl Request for HotQuery {
-    type Reply = HotReply;
+    const KIND: u16 = MessageKind::HotQuery as u16;
     const IDEMPOTENT: bool = true;
-}
-
-impl Message for HotQuery {
-    const KIND: u16 = 270;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.u16(self.pages_max);
-        to.bool(self.reset);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { pages_max: from.u16()?, reset: from.bool()? })
-    }
-}
-
-impl Message for HotReply {
-    const KIND: u16 = 271;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.list("hot pages", &self.0, HOT_REPLY_PAGES_MAX, |to, (page, activity)| {
-            to.u64(page.segment.0);
-            for field in [page.index, activity.sent, activity.received, activity.diffs, activity.samples] {
-                to.u32(field);
-            }
-            to.u64(activity.active.as_millis() as u64);
-            to.u64(activity.idle.as_millis() as u64);
-            to.bool(activity.changed.is_some());
-            activity.changed.iter().flat_map(|mask| mask.iter()).for_each(|word| to.u64(*word));
-        });
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let entry = |from: &mut Reader<'_>| {
-            let page = PageId { segment: SegmentId(from.u64()?), index: from.u32()? };
-            let mut activity = PageActivity {
-                sent: from.u32()?,
-                received: from.u32()?,
-                diffs: from.u32()?,
-                samples: from.u32()?,
-                active: Duration::from_millis(from.u64()?),
-                idle: Duration::from_millis(from.u64()?),
-                changed: from.bool()?.then(|| Box::new([0; _])),
-            };
-            for word in activity.changed.iter_mut().flat_map(|mask| mask.iter_mut()) {
-                *word = from.u64()?;
-            }
-            Ok((page, activity))
-        };
-        from.list("hot pages", HOT_REPLY_PAGES_MAX, entry).map(Self)
-    }
+    type Reply = HotReply;
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use scios::limits::RPC_MESSAGE_BYTES_MAX;
-    use scios::rpc::codec::decode;
+    use scios::rpc::codec::{from_bytes, to_bytes};
 
     use super::*;
-
-    fn encode(message: &impl Message) -> Vec<u8> {
-        let mut writer = Writer::new();
-        message.encode(&mut writer);
-        writer.finish().unwrap().to_vec()
-    }
+    use crate::coherence::SegmentId;
 
     #[test]
     fn messages_have_the_documented_format_and_reject_invalid_fields() {
         let query = HotQuery { pages_max: 258, reset: true };
-        assert_eq!((encode(&query), decode(&[2, 1, 1])), (vec![2, 1, 1], Ok(query)));
-        assert!(decode::<HotQuery>(&[2, 1, 2]).is_err());
+        assert_eq!(to_bytes(&query), Ok(vec![0x82, 2, 1]));
+        assert_eq!(from_bytes(&[0x82, 2, 1]), Ok(query));
+        assert!(from_bytes::<HotQuery>(&[0x82, 2, 2]).is_err());
 
-        let [active, idle] = [8, 9].map(Duration::from_millis);
+        let active = Duration::new(8, 9);
+        let idle = Duration::new(10, 11);
         let changed = Some(Box::new([u64::MAX; _]));
         let activity = PageActivity { sent: 4, received: 5, diffs: 6, samples: 7, active, idle, changed };
         let entry = (PageId { segment: SegmentId(2), index: 3 }, activity);
-        let fields = [1u32, 2, 0, 3, 4, 5, 6, 7, 8, 0, 9, 0].map(u32::to_le_bytes);
-        let bytes = [fields.as_flattened(), &[1], &[255; 512]].concat();
+        let fields = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11];
+        let word = [255, 255, 255, 255, 255, 255, 255, 255, 255, 1];
+        let bytes = [&fields[..], &[1, 64], &word.repeat(64)].concat();
         let reply = HotReply(vec![entry.clone()]);
-        assert_eq!((&encode(&reply), decode(&bytes)), (&bytes, Ok(reply)));
-        assert!(decode::<HotReply>(&bytes[..bytes.len() - 1]).is_err());
-        assert!(encode(&HotReply(vec![entry; HOT_REPLY_PAGES_MAX])).len() < RPC_MESSAGE_BYTES_MAX);
+        assert_eq!(to_bytes(&reply).unwrap(), bytes);
+        assert_eq!(from_bytes(&bytes), Ok(reply));
+        assert!(from_bytes::<HotReply>(&bytes[..bytes.len() - 1]).is_err());
+        let short_mask = [&fields[..], &[1, 63], &word.repeat(63)].concat();
+        assert!(from_bytes::<HotReply>(&short_mask).is_err());
+        assert!(to_bytes(&HotReply(vec![entry; HOT_REPLY_PAGES_MAX])).unwrap().len() < RPC_MESSAGE_BYTES_MAX);
     }
 }

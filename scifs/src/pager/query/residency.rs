@@ -5,23 +5,25 @@ use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
 use scios::NodeId;
-use scios::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
+use scios::rpc::Request;
+use serde::{Deserialize, Serialize};
 
-use super::directory::{Pages, decode_range, encode_range};
+use super::directory::{PageRanges, Pages};
 use crate::coherence::{Holders, PageId, PageState};
 use crate::pager::file::{File, segment};
 use crate::pager::limits::{QUERY_TIMEOUT, SCAN_RANGES_MAX};
 use crate::pager::shard::Shards;
-use crate::peers::Peers;
+use crate::peers::{MessageKind, Peers};
 
 /// Asks a member for its page counts in some ranges.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ResidencyQuery {
+    #[serde(with = "PageRanges::<SCAN_RANGES_MAX>")]
     ranges: Vec<Pages>,
 }
 
 /// One member's page counts for a file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileStat {
     pub pages_exclusive: u64,
     pub pages_shared: u64,
@@ -46,42 +48,10 @@ impl FileStat {
     }
 }
 
-impl Message for ResidencyQuery {
-    const KIND: u16 = 259;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        to.list("page ranges", &self.ranges, SCAN_RANGES_MAX, encode_range);
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { ranges: from.list("page ranges", SCAN_RANGES_MAX, decode_range)? })
-    }
-}
-
-impl Message for FileStat {
-    const KIND: u16 = 260;
-    const FENCED: bool = false;
-
-    fn encode(&self, to: &mut Writer) {
-        for count in [self.pages_exclusive, self.pages_shared, self.pages_moving, self.pages_home] {
-            to.u64(count);
-        }
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            pages_exclusive: from.u64()?,
-            pages_shared: from.u64()?,
-            pages_moving: from.u64()?,
-            pages_home: from.u64()?,
-        })
-    }
-}
-
 impl Request for ResidencyQuery {
-    type Reply = FileStat;
+    const KIND: u16 = MessageKind::ResidencyQuery as u16;
     const IDEMPOTENT: bool = true;
+    type Reply = FileStat;
 }
 
 /// Collects the counts of all members. A member that does not reply in time yields `None`.
@@ -145,7 +115,7 @@ impl ResidencyQuery {
 
 #[cfg(test)]
 mod tests {
-    use scios::rpc::codec::decode;
+    use scios::rpc::codec::from_bytes;
 
     use super::*;
     use crate::coherence::SegmentId;
@@ -153,7 +123,7 @@ mod tests {
     #[test]
     fn query_has_the_documented_format() {
         let page = |index| PageId { segment: SegmentId(7), index };
-        let bytes = [1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
-        assert_eq!(decode(&bytes), Ok(ResidencyQuery { ranges: vec![page(2)..=page(3)] }));
+        let bytes = [1, 7, 2, 7, 3];
+        assert_eq!(from_bytes(&bytes), Ok(ResidencyQuery { ranges: vec![page(2)..=page(3)] }));
     }
 }

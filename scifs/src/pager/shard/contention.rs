@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 use scios::memory::RegionSlice;
+use serde::{Deserialize, Serialize};
 
 use super::{ShardContext, Shards};
 use crate::coherence::{Body, Data, Diff, Grant, LINE_BYTES, Message, Mode, PageId};
@@ -29,7 +30,7 @@ pub type ByteMask = [u64; PAGE_BYTES / LINE_BYTES];
 type Contents = [u8; PAGE_BYTES];
 
 /// What one node has recently seen of a page. The counts are lower bounds.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageActivity {
     /// Grants with data, or for overwriting.
     pub sent: u32,
@@ -42,7 +43,24 @@ pub struct PageActivity {
     pub active: Duration,
     pub idle: Duration,
     /// The bytes that the node has changed, if any.
+    #[serde(with = "mask_as_list")]
     pub changed: Option<Box<ByteMask>>,
+}
+
+/// Encodes a `ByteMask` as a list, because serde supports only arrays of up to 32 items.
+mod mask_as_list {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+    use super::ByteMask;
+
+    pub(super) fn serialize<S: Serializer>(mask: &Option<Box<ByteMask>>, to: S) -> Result<S::Ok, S::Error> {
+        mask.as_ref().map(|words| words.as_slice()).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Box<ByteMask>>, D::Error> {
+        let Some(words) = Option::<Vec<u64>>::deserialize(from)? else { return Ok(None) };
+        words.try_into().map(Some).map_err(|_| de::Error::custom("a mask does not cover exactly one page"))
+    }
 }
 
 impl PageActivity {

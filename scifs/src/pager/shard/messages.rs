@@ -6,7 +6,6 @@ use scios::rpc::SendOrder;
 use super::{Shard, ShardContext};
 use crate::coherence::{Body, Input, MemberNo, Message, PageId};
 use crate::pager::file::{Frames, Run, generation_of, inode_of};
-use crate::pager::limits::EARLY_MESSAGES_MAX;
 use crate::pager::memory::watermarks;
 use crate::pager::net::wire::FlushAcks;
 use crate::peers::OutgoingMessage;
@@ -60,16 +59,15 @@ impl ShardContext<'_> {
             return;
         }
         // Page data is only sent on request, and this node has requested nothing from a non-member.
-        if self.shard.early_messages.len() >= EARLY_MESSAGES_MAX || !body.is_empty() {
+        if !body.is_empty() || self.shard.early_messages.push(node, message).is_err() {
             tracing::warn!(%node, "non-member exceeded the message limit; disconnecting");
-            return self.deferred.disconnects.push(node);
+            self.deferred.disconnects.push(node);
         }
-        self.shard.early_messages.push_back((node, message));
     }
 
     /// Retries the early messages after a view change. Those from unknown senders are queued again.
     pub(crate) fn replay_early_messages(&mut self) {
-        for (node, message) in std::mem::take(&mut self.shard.early_messages) {
+        for (node, message) in self.shard.early_messages.take() {
             self.on_message(node, message, &[]);
         }
     }

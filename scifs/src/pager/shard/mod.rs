@@ -33,6 +33,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::{FxHashMap, FxHashSet};
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, MetadataCharge, Region, RegionSlice};
+use scios::rpc::EarlyMessages;
 use scios::{Nanos, NodeId};
 use smallvec::SmallVec;
 
@@ -51,7 +52,7 @@ use crate::coherence::{Engine, Input, MemberNo, Message, PageId, Retained};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, FileTable, Run, page_range};
 use crate::pager::host::ProcessMappings;
-use crate::pager::limits::{FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
+use crate::pager::limits::{EARLY_MESSAGES_MAX, FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::metrics::Metrics;
 use crate::pager::request::{PageRequest, ProcessFault, Releases, WriteGate, part_of};
@@ -69,7 +70,7 @@ struct Shard {
     waiting: TokenSlab<Option<PageRequest>>,
     roster: Arc<Roster>,
     /// Messages from nodes that have not appeared in a view yet, in arrival order.
-    early_messages: VecDeque<(NodeId, Message)>,
+    early_messages: EarlyMessages<NodeId, Message, EARLY_MESSAGES_MAX>,
     incoming_acks: IncomingAcks,
     outgoing_acks: OutgoingAcks,
     /// Pages being invalidated in the page cache, and whether the kernel has reread each since.

@@ -15,6 +15,7 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::fmt::Debug;
 
+use scios::rpc::EarlyMessages;
 use thiserror::Error;
 
 use super::message::{Envelope, MessageBody, Token};
@@ -142,7 +143,7 @@ pub struct Engine<P: Protocol> {
     pub protocol: P,
     cx: Context<P>,
     /// Messages from epochs that this node has not reached yet.
-    early_messages: Vec<(MemberNo, Envelope<P::Body>)>,
+    early_messages: EarlyMessages<MemberNo, Envelope<P::Body>, EARLY_MESSAGES_MAX>,
 }
 
 impl<P: Protocol> Engine<P> {
@@ -150,7 +151,7 @@ impl<P: Protocol> Engine<P> {
     pub fn new(me: MemberNo, view: View) -> (Self, Vec<Effect<P>>) {
         let registrars = Registrars::new(&view);
         let cx = Context { me, view, registrars, effects: Vec::new(), loopback: VecDeque::new() };
-        let mut engine = Self { protocol: P::default(), cx, early_messages: Vec::new() };
+        let mut engine = Self { protocol: P::default(), cx, early_messages: EarlyMessages::default() };
         engine.protocol.on_start(&mut engine.cx);
         let effects = engine.drain();
         (engine, effects)
@@ -182,10 +183,11 @@ impl<P: Protocol> Engine<P> {
         match message.epoch.cmp(&self.epoch()) {
             Ordering::Less if !self.protocol.accepts_stale_messages() => {}
             Ordering::Less | Ordering::Equal => self.protocol.on_message(&mut self.cx, from, message.body),
-            Ordering::Greater if self.early_messages.len() >= EARLY_MESSAGES_MAX => {
-                self.cx.report_violation(from, Violation::TooManyEarlyMessages);
+            Ordering::Greater => {
+                if self.early_messages.push(from, message).is_err() {
+                    self.cx.report_violation(from, Violation::TooManyEarlyMessages);
+                }
             }
-            Ordering::Greater => self.early_messages.push((from, message)),
         }
     }
 
@@ -201,7 +203,7 @@ impl<P: Protocol> Engine<P> {
         self.cx.registrars = Registrars::new(&view);
         self.cx.view = view;
         self.protocol.on_new_epoch(&mut self.cx);
-        for (from, message) in std::mem::take(&mut self.early_messages) {
+        for (from, message) in self.early_messages.take() {
             self.on_message(from, message);
         }
     }

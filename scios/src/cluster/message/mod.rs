@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::codec::BoundedBytes;
 use super::discovery::{Affiliation, Answer, Inquiry};
 use super::raft::{LogPosition, Outgoing, RaftNode};
 use super::state::{ENTRY_BYTES_MAX, Member, Rejection, View};
@@ -11,7 +10,7 @@ use crate::limits::{
     SNAPSHOT_PART_BYTES_MAX, UNREACHABLE_REPORTED_MAX, VOTERS_MAX,
 };
 use crate::memory::SpillStatus;
-use crate::rpc::codec::{Bounded, DecodeError, Message, Reader, Writer};
+use crate::rpc::codec::{Bounded, BoundedBytes, DecodeError, Message, Reader, Writer};
 use crate::{Epoch, Nanos, NodeId};
 
 const CONTACTS_MAX: usize = 2 * VOTERS_MAX;

@@ -3,11 +3,10 @@
 use raft::eraftpb::{self, MessageType};
 
 use super::*;
-use crate::cluster::codec::to_bytes;
 use crate::cluster::discovery::{Address, DataVersion, Obstacle, Rank, Seed, SeedKind};
 use crate::cluster::raft::Change;
 use crate::cluster::state::{Cause, ClusterPhase, Command, Entry, NullStateMachine, State};
-use crate::rpc::codec::decode;
+use crate::rpc::codec::{decode, to_bytes};
 
 fn id(raw: u64) -> NodeId {
     NodeId::new(raw).unwrap()

@@ -5,8 +5,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, Conf
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
-use crate::cluster::codec;
-use crate::rpc::codec::{DecodeError, EncodeError};
+use crate::rpc::codec::{self, DecodeError, EncodeError};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Change {

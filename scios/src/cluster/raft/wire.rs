@@ -3,10 +3,9 @@
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::cluster::codec::BoundedBytes;
 use crate::cluster::state::ENTRY_BYTES_MAX;
 use crate::limits::{APPEND_ENTRIES_MAX, MEMBERS_MAX, SNAPSHOT_BYTES_MAX};
-use crate::rpc::codec::Bounded;
+use crate::rpc::codec::{Bounded, BoundedBytes};
 
 const CONTEXT_BYTES_MAX: usize = 32;
 const CONF_NODES_MAX: usize = 2 * MEMBERS_MAX;

@@ -5,9 +5,8 @@ use thiserror::Error;
 
 use super::view::ClusterPhase;
 use crate::NodeId;
-use crate::cluster::codec::{self, BoundedBytes};
 use crate::limits::{ADDRESS_BYTES_MAX, COMMAND_BYTES_MAX, NODE_NAME_BYTES_MAX, RESULT_BYTES_MAX};
-use crate::rpc::codec::{Bounded, DecodeError, EncodeError};
+use crate::rpc::codec::{self, Bounded, BoundedBytes, DecodeError, EncodeError};
 
 /// Maximum size of an encoded entry: the largest command plus room for its header.
 pub(crate) const ENTRY_BYTES_MAX: usize = COMMAND_BYTES_MAX + 1024;

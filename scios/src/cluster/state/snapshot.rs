@@ -5,12 +5,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Absent, ClusterPhase, Member, Outcome, Predecessor, Session, State, StateMachine, View};
-use crate::cluster::codec::{self, BoundedBytes};
 use crate::limits::{
     ABSENT_MAX, MEMBERS_MAX, PROPOSALS_IN_FLIGHT_MAX, RECOVERIES_REMEMBERED_MAX, REMOVED_REMEMBERED_MAX,
     SNAPSHOT_BYTES_MAX, VOTERS_MAX,
 };
-use crate::rpc::codec::{Bounded, DecodeError, EncodeError};
+use crate::rpc::codec::{self, Bounded, BoundedBytes, DecodeError, EncodeError};
 use crate::{Epoch, NodeId};
 
 #[derive(Serialize, Deserialize)]

@@ -29,6 +29,14 @@ impl<'a> Reader<'a> {
         std::mem::take(&mut self.left)
     }
 
+    /// Consumes all remaining input as a body of at most `max` bytes.
+    pub fn body(&mut self, max: usize) -> Result<&'a [u8], DecodeError> {
+        if self.left.len() > max {
+            return Err(DecodeError::Trailing { bytes: self.left.len(), max });
+        }
+        Ok(self.rest())
+    }
+
     /// Fails if any input remains.
     pub fn end(&self) -> Result<(), DecodeError> {
         match self.left.len() {

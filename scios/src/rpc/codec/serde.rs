@@ -50,6 +50,40 @@ impl<const MAX: usize> Bounded<MAX> {
     }
 }
 
+/// Like [`Bounded`], for `Vec<u8>` and `&[u8]`. Copies or borrows the data in one piece instead of visiting
+/// each byte, which matters for snapshots and pages.
+#[derive(Debug)]
+pub struct BoundedBytes<const MAX: usize>;
+
+impl<const MAX: usize> BoundedBytes<MAX> {
+    pub fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        Bounded::<MAX>::serialize(&Bytes(bytes), to)
+    }
+
+    pub fn deserialize<'de, T: From<&'de [u8]>, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
+        let bytes = <&[u8]>::deserialize(from)?;
+        if bytes.len() > MAX {
+            return Err(de::Error::invalid_length(bytes.len(), &"fewer bytes"));
+        }
+        Ok(bytes.into())
+    }
+}
+
+struct Bytes<'a>(&'a [u8]);
+
+impl Length for Bytes<'_> {
+    const WHAT: &'static str = "byte string";
+    fn length(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Serialize for Bytes<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(self.0)
+    }
+}
+
 /// A type that [`Bounded`] can serialize.
 pub trait Length {
     /// The name of the type in errors.

@@ -1,16 +1,16 @@
-//! The client API: calls and one-way messages.
+//! The client API: calls that complete through a callback, and one-way messages.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use super::Rpc;
-use super::metrics::Waiter;
+use super::metrics::{Completion, Waiter};
 use super::peer::SendOrder;
-use crate::limits::{RPC_DEADLINE_MAX_MS, RPC_SPARE_BYTES_MAX};
+use super::serve::decode_call;
+use crate::limits::RPC_SPARE_BYTES_MAX;
 use crate::memory::RegionSlice;
-use crate::rpc::codec::{DecodeError, Message, Request, Writer};
+use crate::rpc::codec::{Message, Request, Writer};
 use crate::rpc::error::CallError;
-use crate::rpc::service::{Completion, Incoming, Response};
 use crate::rpc::session::{CallSpec, Outgoing};
 use crate::{Nanos, NodeId};
 
@@ -19,6 +19,14 @@ use crate::{Nanos, NodeId};
 pub struct CallId {
     pub peer: NodeId,
     pub id: u64,
+}
+
+/// The decoded reply to a call, with its body.
+#[derive(Debug)]
+pub struct Response<'a, Reply> {
+    pub message: Reply,
+    /// Borrowed from the receive buffer.
+    pub body: &'a [u8],
 }
 
 impl Rpc {
@@ -30,69 +38,35 @@ impl Rpc {
         &self,
         peer: NodeId,
         request: &R,
+        timeout: Duration,
+        done: impl FnOnce(Result<R::Reply, CallError>) + Send + 'static,
+    ) -> CallId {
+        self.call_with_body(peer, request, &[], timeout, |result| {
+            done(result.map(|response| response.message))
+        })
+    }
+
+    /// Works like [`Rpc::call`], but appends a raw body to the request and lends that of the reply to `done`.
+    pub fn call_with_body<R: Request>(
+        &self,
+        peer: NodeId,
+        request: &R,
         body: &[RegionSlice],
-        deadline: Duration,
+        timeout: Duration,
         done: impl FnOnce(Result<Response<'_, R::Reply>, CallError>) + Send + 'static,
     ) -> CallId {
-        let spec = CallSpec { kind: R::KIND, fenced: R::FENCED, idempotent: R::IDEMPOTENT, deadline };
+        let spec =
+            CallSpec { kind: R::KIND, fenced: R::FENCED, idempotent: R::IDEMPOTENT, deadline: timeout };
         let done: Completion = Box::new(move |result| match result {
-            Ok(message) => done(decode_reply::<R::Reply>(&message).map_err(CallError::InvalidReply)),
+            Ok(reply) => match decode_call::<R, R::Reply>(&reply) {
+                Ok((message, body)) => done(Ok(Response { message, body })),
+                Err(error) => done(Err(CallError::InvalidReply(error))),
+            },
             Err(error) => done(Err(error)),
         });
         with_writer(|writer| {
-            request.encode(writer);
+            writer.serialize(request);
             self.call_written(peer, &spec, writer, body, done)
-        })
-    }
-
-    /// Sends an already encoded request. See [`Rpc::call`].
-    pub fn call_bytes(
-        &self,
-        peer: NodeId,
-        spec: &CallSpec,
-        payload: &[u8],
-        body: &[RegionSlice],
-        done: Completion,
-    ) -> CallId {
-        with_writer(|writer| {
-            writer.raw(payload);
-            self.call_written(peer, spec, writer, body, done)
-        })
-    }
-
-    /// Sends a request and blocks for the reply. Must not run on a receive thread or the thread that drives a
-    /// simulation, since that thread has to deliver the reply.
-    pub fn call_wait<R: Request>(
-        &self,
-        peer: NodeId,
-        request: &R,
-        body: &[RegionSlice],
-        deadline: Duration,
-    ) -> Result<R::Reply, CallError>
-    where
-        R::Reply: Send + 'static,
-    {
-        self.call_wait_with(peer, request, body, deadline, |response| response.message)
-    }
-
-    /// Blocks like [`Rpc::call_wait`], but runs `take` on the receive thread, where it can borrow the body.
-    pub fn call_wait_with<R: Request, T: Send + 'static>(
-        &self,
-        peer: NodeId,
-        request: &R,
-        body: &[RegionSlice],
-        deadline: Duration,
-        take: impl FnOnce(Response<'_, R::Reply>) -> T + Send + 'static,
-    ) -> Result<T, CallError> {
-        let (sender, receiver) = crossbeam_channel::bounded(1);
-        let id = self.call::<R>(peer, request, body, deadline, move |result| {
-            // This fails only if the wait below has already timed out.
-            let _ = sender.send(result.map(take));
-        });
-        let wait = deadline.min(Duration::from_millis(RPC_DEADLINE_MAX_MS));
-        receiver.recv_timeout(wait + TICK_GRACE_PERIOD).unwrap_or_else(|_| {
-            self.cancel(id);
-            Err(CallError::TimedOut { may_have_run: true })
         })
     }
 
@@ -126,7 +100,7 @@ impl Rpc {
     ) -> Result<(), CallError> {
         with_writer(|writer| {
             message.encode(writer);
-            self.one_way_written(order, peer, (M::KIND, M::FENCED), writer, body)
+            self.one_way_written(order, peer, M::KIND, M::FENCED, writer, body)
         })
     }
 
@@ -141,7 +115,7 @@ impl Rpc {
     ) -> Result<(), CallError> {
         with_writer(|writer| {
             writer.raw(payload);
-            self.one_way_written(SendOrder::InOrder, peer, (kind, fenced), writer, body)
+            self.one_way_written(SendOrder::InOrder, peer, kind, fenced, writer, body)
         })
     }
 
@@ -182,7 +156,8 @@ impl Rpc {
         &self,
         order: SendOrder,
         peer: NodeId,
-        (kind, fenced): (u16, bool),
+        kind: u16,
+        fenced: bool,
         message: &mut Writer,
         body: &[RegionSlice],
     ) -> Result<(), CallError> {
@@ -197,14 +172,6 @@ impl Rpc {
         }
     }
 }
-
-fn decode_reply<'a, M: Message>(message: &'a Incoming<'_>) -> Result<Response<'a, M>, DecodeError> {
-    let (decoded, body) = message.decode_with_body()?;
-    Ok(Response { message: decoded, body, epoch: message.epoch })
-}
-
-/// How long past its deadline a blocking call waits for a late tick before it cancels itself.
-const TICK_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// This thread's cached encode buffer.

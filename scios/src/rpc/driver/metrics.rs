@@ -3,7 +3,7 @@
 use crate::Nanos;
 use crate::metrics::{Counter, Histogram, Registry};
 use crate::rpc::error::CallError;
-use crate::rpc::service::{Completion, Incoming};
+use crate::rpc::session::Incoming;
 
 #[derive(Clone, Debug)]
 pub(super) struct Metrics {
@@ -53,6 +53,9 @@ impl Metrics {
         }
     }
 }
+
+/// The callback that receives the result of a call.
+pub(super) type Completion = Box<dyn FnOnce(Result<Incoming<'_>, CallError>) + Send>;
 
 /// The start time and callback of a pending call.
 pub(super) struct Waiter {

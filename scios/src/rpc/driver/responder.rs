@@ -1,81 +1,104 @@
 //! The handle through which a service replies to a request.
 
+use std::any::type_name;
+use std::fmt;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use super::call::with_writer;
 use super::peer::{Peer, SendOrder};
-use crate::NodeId;
 use crate::memory::RegionSlice;
-use crate::rpc::codec::{Message, Writer};
+use crate::rpc::codec::{Request, Writer};
 use crate::rpc::error::CallError;
 use crate::rpc::frame::ErrorCode;
 use crate::rpc::session::Outgoing;
+use crate::{NodeId, WorkerPool};
 
-/// Replies to one request, at any time and from any thread. Dropping it unused fails the call.
-#[derive(Debug)]
+/// Replies to one request of type `R`, at any time and from any thread. Dropping it unused fails the call.
 #[must_use = "dropping a responder fails the call"]
-pub struct Responder {
-    peer: Arc<Peer>,
-    id: u64,
-    kind: u16,
-    replied: bool,
+pub struct Responder<R> {
+    request: OpenRequest,
+    request_type: PhantomData<fn(R)>,
 }
 
-impl Responder {
-    pub(super) fn new(peer: Arc<Peer>, id: u64, kind: u16) -> Self {
-        Self { peer, id, kind, replied: false }
+impl<R: Request> Responder<R> {
+    pub(super) fn new(request: OpenRequest) -> Self {
+        Self { request, request_type: PhantomData }
     }
 
+    /// Returns the caller.
     pub fn peer(&self) -> NodeId {
-        self.peer.id
+        self.request.peer.id
     }
 
-    /// Returns the request id, as passed to `Service::cancelled`.
-    pub fn id(&self) -> u64 {
-        self.id
-    }
-
-    /// Returns the message kind of the request.
-    pub fn kind(&self) -> u16 {
-        self.kind
-    }
-
-    /// Returns whether the caller is still waiting for the reply.
+    /// Returns whether the caller is still waiting. It may have timed out or cancelled the call.
     pub fn is_pending(&self) -> bool {
-        self.peer.with(|session| session.is_pending(self.id))
+        self.request.peer.with(|session| session.is_pending(self.request.id))
     }
 
-    /// Sends a reply and its body in one fabric operation. On error the remote call fails too, so the service
-    /// does not need to recover.
-    pub fn reply<M: Message>(self, message: &M, body: &[RegionSlice]) -> Result<(), CallError> {
-        with_writer(|writer| {
-            message.encode(writer);
-            self.reply_written(M::KIND, M::FENCED, writer, body)
-        })
+    /// Sends the reply. If that fails, so does the call, and the service has nothing to recover.
+    pub fn reply(self, reply: &R::Reply) {
+        self.reply_with_body(reply, &[]);
     }
 
-    /// Sends an already encoded reply.
-    pub fn reply_bytes(
-        self,
-        kind: u16,
-        fenced: bool,
-        payload: &[u8],
-        body: &[RegionSlice],
-    ) -> Result<(), CallError> {
-        with_writer(|writer| {
-            writer.raw(payload);
-            self.reply_written(kind, fenced, writer, body)
-        })
+    /// Sends the reply and its body in one fabric operation.
+    pub fn reply_with_body(self, reply: &R::Reply, body: &[RegionSlice]) {
+        let peer = self.peer();
+        let sent = with_writer(|writer| {
+            writer.serialize(reply);
+            self.request.reply(R::KIND, R::FENCED, writer, body)
+        });
+        if let Err(error) = sent {
+            tracing::debug!(%peer, %error, request = type_name::<R>(), "failed to send a reply");
+        }
     }
 
-    fn reply_written(
+    /// Computes the reply in `pool`, where it may block. The call fails if the pool is full.
+    pub fn reply_from(self, pool: &WorkerPool, compute: impl FnOnce() -> R::Reply + Send + 'static) {
+        let peer = self.peer();
+        if let Err(error) = pool.execute(move || self.reply(&compute())) {
+            tracing::debug!(%peer, %error, request = type_name::<R>(), "rejected a request");
+        }
+    }
+
+    /// Reports that the request was executed and failed. The caller gets `CallError::Failed(text)`.
+    pub fn fail(self, text: &str) {
+        self.request.refuse(ErrorCode::Failed, text);
+    }
+
+    /// Rejects a request with invalid fields. The caller gets `Refusal::Malformed`.
+    pub fn malformed(self, text: &str) {
+        self.request.refuse(ErrorCode::Malformed, text);
+    }
+}
+
+impl<R> fmt::Debug for Responder<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Responder").field(&self.request).finish()
+    }
+}
+
+/// An incoming request of any type that has not been answered yet.
+#[derive(Debug)]
+pub(super) struct OpenRequest {
+    peer: Arc<Peer>,
+    id: u64,
+    is_answered: bool,
+}
+
+impl OpenRequest {
+    pub(super) fn new(peer: Arc<Peer>, id: u64) -> Self {
+        Self { peer, id, is_answered: false }
+    }
+
+    fn reply(
         mut self,
         kind: u16,
         fenced: bool,
         message: &mut Writer,
         body: &[RegionSlice],
     ) -> Result<(), CallError> {
-        self.replied = true;
+        self.is_answered = true;
         let outgoing = self.peer.with(|session| session.reply(self.id, kind, fenced, message, body));
         match outgoing {
             Ok(Outgoing::Direct) => self.peer.send(SendOrder::InOrder, message, body),
@@ -84,20 +107,11 @@ impl Responder {
                 Ok(())
             }
             Err(error) => {
+                // The session has queued an error frame instead.
                 self.peer.flush();
                 Err(error)
             }
         }
-    }
-
-    /// Reports that the request was executed and failed. The caller gets `CallError::Failed(text)`.
-    pub fn fail(self, text: &str) {
-        self.refuse(ErrorCode::Failed, text);
-    }
-
-    /// Rejects a request that cannot be decoded. The caller gets `Refusal::Malformed`.
-    pub fn malformed(self, text: &str) {
-        self.refuse(ErrorCode::Malformed, text);
     }
 
     pub(super) fn refuse(mut self, code: ErrorCode, text: &str) {
@@ -105,15 +119,15 @@ impl Responder {
     }
 
     fn send_error(&mut self, code: ErrorCode, text: &str) {
-        self.replied = true;
+        self.is_answered = true;
         self.peer.with(|session| session.refuse(self.id, code, text));
         self.peer.flush();
     }
 }
 
-impl Drop for Responder {
+impl Drop for OpenRequest {
     fn drop(&mut self) {
-        if !self.replied {
+        if !self.is_answered {
             self.send_error(ErrorCode::ReplyLost, "the handler did not reply");
         }
     }

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::nodes::{
-    Add, Drop, Fail, FencedNotice, Fetch, Nodes, Page, Park, ParkOnce, Sum, TIMEOUT, Unregistered,
+    Add, Drop, Fail, FencedNotice, Fetch, Nodes, Page, Park, ParkOnce, Sum, TIMEOUT, UnfencedFetch,
+    Unregistered,
 };
 use crate::rpc::error::{CallError, Refusal};
 use crate::{Epoch, NodeId};
@@ -25,7 +26,7 @@ fn service_can_reply_later() {
     nodes.run_until(|n| !n.b.recorder.parked.lock().is_empty());
     let responder = nodes.b.recorder.parked.lock().pop().unwrap();
     assert!(responder.is_pending());
-    responder.reply(&Sum(7), &[]).unwrap();
+    responder.reply(&Sum(7));
     assert_eq!(nodes.outcome(&slot), Ok(Sum(7)));
 }
 
@@ -34,10 +35,10 @@ fn callback_can_start_another_call() {
     let nodes = Nodes::new();
     let result = Arc::new(Mutex::new(None));
     let (rpc, peer, slot) = (nodes.a.rpc.clone(), nodes.b.id, result.clone());
-    nodes.a.rpc.call(nodes.b.id, &Add(1), &[], TIMEOUT, move |first| {
-        let next = Add(first.unwrap().message.0);
-        rpc.call(peer, &next, &[], TIMEOUT, move |second| {
-            *slot.lock() = Some(second.map(|response| response.message));
+    nodes.a.rpc.call(nodes.b.id, &Add(1), TIMEOUT, move |first| {
+        let next = Add(first.unwrap().0);
+        rpc.call(peer, &next, TIMEOUT, move |second| {
+            *slot.lock() = Some(second);
         });
     });
     assert_eq!(nodes.outcome(&result), Ok(Sum(3)));
@@ -49,7 +50,7 @@ fn call_to_unknown_peer_fails_immediately() {
     let unknown = NodeId::new(99).unwrap();
     let slot = Arc::new(Mutex::new(None));
     let output = slot.clone();
-    nodes.a.rpc.call(unknown, &Add(1), &[], TIMEOUT, move |result| *output.lock() = Some(result.map(drop)));
+    nodes.a.rpc.call(unknown, &Add(1), TIMEOUT, move |result| *output.lock() = Some(result.map(drop)));
     assert_eq!(slot.lock().take(), Some(Err(CallError::PeerLost { may_have_run: false })));
 }
 
@@ -58,21 +59,23 @@ fn call_without_reply_times_out_on_both_sides() {
     let nodes = Nodes::new();
     let (_, slot) = nodes.call(ParkOnce(0), TIMEOUT);
     assert_eq!(nodes.outcome(&slot), Err(CallError::TimedOut { may_have_run: true }));
-    nodes.run_until(|n| n.b.recorder.has("cancelled 405"));
-    let responder = nodes.b.recorder.parked.lock().pop().unwrap();
-    assert!(!responder.is_pending());
-    assert_eq!(responder.reply(&Sum(1), &[]), Ok(()));
+    nodes.run_until(|n| n.b.recorder.has_abandoned_request());
+    let responder = nodes.b.recorder.parked_once.lock().pop().unwrap();
+    // The late reply is discarded. A second completion would panic.
+    responder.reply(&Sum(1));
+    nodes.net.run_for(TIMEOUT);
+    assert_eq!(slot.lock().take(), None);
 }
 
 #[test]
-fn cancel_completes_immediately_and_notifies_the_service() {
+fn cancel_completes_immediately_and_reaches_the_service() {
     let nodes = Nodes::new();
     let (id, slot) = nodes.call(ParkOnce(0), TIMEOUT);
     nodes.run_until(|n| n.b.recorder.has("parked 405"));
     nodes.a.rpc.cancel(id);
     assert_eq!(slot.lock().take(), Some(Err(CallError::Cancelled { may_have_run: true })));
     let before = nodes.net.now();
-    nodes.run_until(|n| n.b.recorder.has("cancelled 405"));
+    nodes.run_until(|n| n.b.recorder.has_abandoned_request());
     assert!(nodes.net.now().since(before) < TIMEOUT / 2);
 }
 
@@ -86,6 +89,15 @@ fn refusals_and_failures_reach_the_caller() {
     assert_eq!(nodes.outcome(&slot), Err(CallError::Failed("no such thing".into())));
     let (_, slot) = nodes.call(Drop(0), TIMEOUT);
     assert_eq!(nodes.outcome(&slot), Err(CallError::ReplyLost("the handler did not reply".into())));
+}
+
+#[test]
+fn malformed_request_is_refused_before_its_handler_runs() {
+    let nodes = Nodes::new();
+    let (_, slot) = nodes.call(UnfencedFetch(0), TIMEOUT);
+    let why = Refusal::Malformed("0 is not a valid fence".into());
+    assert_eq!(nodes.outcome(&slot), Err(CallError::Refused { why, may_have_run: false }));
+    assert!(nodes.b.recorder.take().is_empty());
 }
 
 #[test]
@@ -117,7 +129,7 @@ fn blocking_call_returns_the_reply() {
     let done = Arc::new(AtomicBool::new(false));
     let finished = done.clone();
     let caller = std::thread::spawn(move || {
-        let response = rpc.call_wait(peer, &Add(41), &[], TIMEOUT);
+        let response = rpc.call_wait(peer, &Add(41), TIMEOUT);
         finished.store(true, Ordering::Release);
         response
     });

@@ -2,6 +2,7 @@
 
 use super::nodes::{Add, Nodes, Notice, Park, ParkOnce, Sum, TIMEOUT, slice};
 use crate::metrics::Value;
+use crate::rpc::Message;
 use crate::rpc::error::CallError;
 
 #[test]
@@ -17,7 +18,7 @@ fn an_idempotent_call_survives_a_lost_connection() {
     // The original request is still pending, so the retransmission is deduplicated.
     let mut parked = std::mem::take(&mut *nodes.b.recorder.parked.lock());
     assert_eq!(parked.len(), 1);
-    parked.pop().unwrap().reply(&Sum(7), &[]).unwrap();
+    parked.pop().unwrap().reply(&Sum(7));
     assert_eq!(nodes.outcome(&slot), Ok(Sum(7)));
 }
 
@@ -50,6 +51,13 @@ fn malformed_frame_only_closes_the_connection() {
     nodes.connect();
     let (_, slot) = nodes.call(Add(1), TIMEOUT);
     assert_eq!(nodes.outcome(&slot), Ok(Sum(2)));
+}
+
+#[test]
+fn malformed_one_way_message_closes_the_connection() {
+    let nodes = Nodes::new();
+    nodes.a.rpc.one_way_bytes(nodes.b.id, Notice::KIND, false, b"short", &[]).unwrap();
+    nodes.run_until(|n| n.a.recorder.has("down 2: closed"));
 }
 
 #[test]

@@ -4,17 +4,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::memory::{Region, RegionSlice};
 use crate::metrics::Registry;
 use crate::rpc::codec::{DecodeError, Message, Reader, Request, Writer};
 use crate::rpc::error::CallError;
 use crate::rpc::frame::ErrorCode;
-use crate::rpc::service::{Incoming, Listener, Service};
-use crate::rpc::{CallId, Responder, Rpc};
+use crate::rpc::{CallId, Listener, Responder, Rpc};
 use crate::verbs::sim::{SimConfig, SimNet};
 use crate::verbs::{DownReason, Fabric, FabricConfig};
 use crate::{Epoch, NodeId};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sum(pub u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Page(pub u64);
+
+macro_rules! request {
+    ($name:ident, $kind:literal, fenced: $fenced:literal, body: $body:literal,
+     reply: $reply:ident, idempotent: $idempotent:literal) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub(super) struct $name(pub u64);
+        impl Request for $name {
+            const KIND: u16 = $kind;
+            const IDEMPOTENT: bool = $idempotent;
+            const FENCED: bool = $fenced;
+            const BODY_BYTES_MAX: usize = $body;
+            type Reply = $reply;
+        }
+    };
+}
 
 macro_rules! message {
     ($name:ident, $kind:literal, fenced: $fenced:literal, body: $body:literal) => {
@@ -32,25 +53,17 @@ macro_rules! message {
             }
         }
     };
-    ($name:ident, $kind:literal, fenced: $fenced:literal, body: $body:literal,
-     reply: $reply:ident, idempotent: $idempotent:literal) => {
-        message!($name, $kind, fenced: $fenced, body: $body);
-        impl Request for $name {
-            type Reply = $reply;
-            const IDEMPOTENT: bool = $idempotent;
-        }
-    };
 }
 
-message!(Sum, 400, fenced: false, body: 0);
-message!(Page, 401, fenced: false, body: 1_048_576);
-message!(Add, 402, fenced: false, body: 0, reply: Sum, idempotent: false);
-message!(Fetch, 403, fenced: true, body: 1_048_576, reply: Page, idempotent: true);
-message!(Park, 404, fenced: false, body: 0, reply: Sum, idempotent: true);
-message!(ParkOnce, 405, fenced: false, body: 0, reply: Sum, idempotent: false);
-message!(Drop, 406, fenced: false, body: 0, reply: Sum, idempotent: false);
-message!(Fail, 407, fenced: false, body: 0, reply: Sum, idempotent: false);
-message!(Unregistered, 900, fenced: false, body: 0, reply: Sum, idempotent: false);
+request!(Add, 402, fenced: false, body: 0, reply: Sum, idempotent: false);
+request!(Fetch, 403, fenced: true, body: 1_048_576, reply: Page, idempotent: true);
+request!(Park, 404, fenced: false, body: 0, reply: Sum, idempotent: true);
+request!(ParkOnce, 405, fenced: false, body: 0, reply: Sum, idempotent: false);
+request!(Drop, 406, fenced: false, body: 0, reply: Sum, idempotent: false);
+request!(Fail, 407, fenced: false, body: 0, reply: Sum, idempotent: false);
+request!(Unregistered, 900, fenced: false, body: 0, reply: Sum, idempotent: false);
+// Has the kind of `Fetch`, but tries to bypass its fencing.
+request!(UnfencedFetch, 403, fenced: false, body: 0, reply: Page, idempotent: true);
 message!(Notice, 410, fenced: false, body: 66_000);
 message!(FencedNotice, 411, fenced: true, body: 0);
 
@@ -67,11 +80,40 @@ pub(super) struct Node {
 #[derive(Default)]
 pub(super) struct Recorder {
     pub lines: Mutex<Vec<String>>,
-    pub parked: Mutex<Vec<Responder>>,
+    pub parked: Mutex<Vec<Responder<Park>>>,
+    pub parked_once: Mutex<Vec<Responder<ParkOnce>>>,
     pub page: Mutex<Option<RegionSlice>>,
 }
 
 impl Recorder {
+    pub(super) fn serve(self: &Arc<Self>, rpc: &Rpc) {
+        rpc.serve(self, |_, Add(number), responder| responder.reply(&Sum(number + 1)));
+        rpc.serve_with_body(self, |this, Fetch(number), body, responder| {
+            this.record(format!("fetch with {} bytes", body.len()));
+            let page = this.page.lock().clone();
+            responder.reply_with_body(&Page(number), page.as_slice());
+        });
+        rpc.serve(self, |_, _: Drop, responder| drop(responder));
+        rpc.serve(self, |_, _: Fail, responder| responder.fail("no such thing"));
+        rpc.serve(self, |this, _: Park, responder| {
+            this.record("parked 404".into());
+            this.parked.lock().push(responder);
+        });
+        rpc.serve(self, |this, _: ParkOnce, responder| {
+            this.record("parked 405".into());
+            this.parked_once.lock().push(responder);
+        });
+        rpc.receive(self, |this, _, Notice(number), body| {
+            this.record(format!("notice {number} with {} bytes", body.len()));
+        });
+        rpc.receive(self, |this, _, FencedNotice(number), _| this.record(format!("fenced notice {number}")));
+    }
+
+    /// Returns whether the caller of a `ParkOnce` has stopped waiting.
+    pub(super) fn has_abandoned_request(&self) -> bool {
+        self.parked_once.lock().iter().any(|responder| !responder.is_pending())
+    }
+
     fn record(&self, line: String) {
         self.lines.lock().push(line);
     }
@@ -82,42 +124,6 @@ impl Recorder {
 
     pub(super) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.lines.lock())
-    }
-}
-
-impl Service for Recorder {
-    fn request(&self, _: NodeId, message: Incoming<'_>, responder: Responder) {
-        match message.kind {
-            Add::KIND => match message.decode::<Add>() {
-                Ok(add) => responder.reply(&Sum(add.0 + 1), &[]).unwrap(),
-                Err(error) => responder.malformed(&error.to_string()),
-            },
-            Fetch::KIND => {
-                let (fetch, body) = message.decode_with_body::<Fetch>().unwrap();
-                self.record(format!("fetch with {} bytes", body.len()));
-                let page = self.page.lock().clone();
-                responder.reply(&Page(fetch.0), page.as_slice()).unwrap();
-            }
-            Drop::KIND => drop(responder),
-            Fail::KIND => responder.fail("no such thing"),
-            _ => {
-                self.record(format!("parked {}", message.kind));
-                self.parked.lock().push(responder);
-            }
-        }
-    }
-
-    fn one_way(&self, _: NodeId, message: Incoming<'_>) {
-        if message.kind == Notice::KIND {
-            let (notice, body) = message.decode_with_body::<Notice>().unwrap();
-            self.record(format!("notice {} with {} bytes", notice.0, body.len()));
-        } else {
-            self.record(format!("fenced notice {}", message.decode::<FencedNotice>().unwrap().0));
-        }
-    }
-
-    fn cancelled(&self, _: NodeId, kind: u16, _: u64) {
-        self.record(format!("cancelled {kind}"));
     }
 }
 
@@ -167,14 +173,11 @@ impl Nodes {
     }
 
     /// Starts a call from `a` to `b` and returns the slot that receives its result.
-    pub(super) fn call<R: Request>(&self, request: R, deadline: Duration) -> (CallId, ResultSlot<R::Reply>)
-    where
-        R::Reply: Send + 'static,
-    {
+    pub(super) fn call<R: Request>(&self, request: R, deadline: Duration) -> (CallId, ResultSlot<R::Reply>) {
         let outcome: ResultSlot<R::Reply> = Arc::default();
         let slot = Arc::clone(&outcome);
-        let id = self.a.rpc.call(self.b.id, &request, &[], deadline, move |result| {
-            let before = slot.lock().replace(result.map(|response| response.message));
+        let id = self.a.rpc.call(self.b.id, &request, deadline, move |result| {
+            let before = slot.lock().replace(result);
             assert!(before.is_none(), "call completed twice");
         });
         (id, outcome)
@@ -200,10 +203,19 @@ fn node(net: &SimNet, id: u64, registry: &Registry) -> Node {
     let id = NodeId::new(id).unwrap();
     let fabric: Arc<dyn Fabric> = net.add_node(FabricConfig::new(id));
     let (rpc, recorder) = (Rpc::with_metrics(Arc::clone(&fabric), registry), Arc::new(Recorder::default()));
-    rpc.serve(400..=499, recorder.clone());
+    recorder.serve(&rpc);
     rpc.listen(recorder.clone());
     rpc.start().unwrap();
     Node { id, fabric, rpc, recorder }
+}
+
+/// Sends a `Fetch` with a body, and blocks for the reply and its body.
+pub(super) fn fetch_page(rpc: &Rpc, peer: NodeId, request: Fetch, bytes: usize) -> (Page, Vec<u8>) {
+    let (sender, receiver) = crossbeam_channel::bounded(1);
+    rpc.call_with_body(peer, &request, &[slice(bytes)], Duration::from_secs(60), move |response| {
+        sender.send(response.map(|response| (response.message, response.body.to_vec()))).unwrap();
+    });
+    receiver.recv().unwrap().unwrap()
 }
 
 /// Allocates a region filled with a test pattern.

@@ -13,7 +13,7 @@ fn fetch(request_bytes: usize, reply_bytes: usize) -> Vec<u8> {
     *nodes.b.recorder.page.lock() = Some(slice(reply_bytes));
     let got = Arc::new(Mutex::new(None));
     let slot = got.clone();
-    nodes.a.rpc.call(nodes.b.id, &Fetch(9), &[slice(request_bytes)], TIMEOUT, move |response| {
+    nodes.a.rpc.call_with_body(nodes.b.id, &Fetch(9), &[slice(request_bytes)], TIMEOUT, move |response| {
         let response = response.unwrap();
         assert_eq!(response.message.0, 9);
         *slot.lock() = Some(response.body.to_vec());
@@ -38,7 +38,7 @@ fn large_bodies_are_reassembled_in_both_directions() {
 fn body_can_exceed_the_gather_limit() {
     let nodes = Nodes::new();
     let pages: Vec<_> = (0..GATHER_SLICES_MAX + 1).map(|_| slice(16)).collect();
-    nodes.a.rpc.call(nodes.b.id, &Fetch(9), &pages, TIMEOUT, |_| {});
+    nodes.a.rpc.call_with_body(nodes.b.id, &Fetch(9), &pages, TIMEOUT, |_| {});
     let line = format!("fetch with {} bytes", 16 * pages.len());
     nodes.run_until(|n| n.b.recorder.has(&line));
 }

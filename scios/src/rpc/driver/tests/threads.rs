@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-use super::nodes::{Add, Fetch, Notice, Page, Recorder, Sum, slice};
+use super::nodes::{Add, Fetch, Notice, Page, Recorder, Sum, fetch_page, slice};
 use crate::memory::RegionSlice;
 use crate::rpc::{CallError, Rpc};
 use crate::verbs::{Event, Fabric, FabricError, Handler, SendError};
@@ -139,25 +139,24 @@ fn channels() -> [Arc<Channel>; 2] {
 fn started(channel: &Arc<Channel>, page: usize) -> (Arc<Rpc>, Arc<Recorder>) {
     let (rpc, recorder) = (Rpc::new(Arc::new(Arc::clone(channel))), Arc::new(Recorder::default()));
     *recorder.page.lock() = Some(slice(page));
-    rpc.serve(400..=499, recorder.clone());
+    recorder.serve(&rpc);
     rpc.listen(recorder.clone());
     rpc.start().unwrap();
     (rpc, recorder)
 }
 
 /// Sends small calls, fragmented calls and one-way messages, all tagged with the caller's number.
-fn caller(rpc: &Rpc, peer: NodeId, number: u64, page: usize) {
+fn caller(rpc: &Arc<Rpc>, peer: NodeId, number: u64, page: usize) {
     for call in 0..CALLS {
         let value = number << 32 | call;
-        assert_eq!(rpc.call_wait(peer, &Add(value), &[], LONG_TIMEOUT), Ok(Sum(value + 1)));
+        assert_eq!(rpc.call_wait(peer, &Add(value), LONG_TIMEOUT), Ok(Sum(value + 1)));
         match rpc.one_way(peer, &Notice(value), &[]) {
             Ok(()) | Err(CallError::Full) => {}
             Err(other) => panic!("{other}"),
         }
         if call % 10 == number {
-            let take = |response: crate::rpc::Response<'_, Page>| (response.message, response.body.len());
-            let response = rpc.call_wait_with(peer, &Fetch(value), &[slice(page)], LONG_TIMEOUT, take);
-            assert_eq!(response, Ok((Page(value), page)));
+            let (reply, body) = fetch_page(rpc, peer, Fetch(value), page);
+            assert_eq!((reply, body.len()), (Page(value), page));
         }
     }
 }
