@@ -6,10 +6,10 @@
 //! - [`verbs`]: the fabric: ordered messages over TCP, RDMA or a simulator.
 //! - [`auth`]: peer authentication and encryption.
 //! - [`memory`]: shareable memory regions and the node's frame budget.
+//! - [`timer`]: deadlines and background tasks.
 //! - [`metrics`], [`logging`]: observability.
 //! - [`limits`]: the named bounds of this crate.
 
-mod alarm;
 pub mod auth;
 pub mod cluster;
 pub mod ids;
@@ -20,10 +20,10 @@ pub mod metrics;
 pub mod node;
 pub mod rpc;
 pub mod time;
+pub mod timer;
 pub mod verbs;
 mod worker_pool;
 
-pub use alarm::Alarm;
 pub use ids::{Epoch, NodeId};
 pub use time::Nanos;
 pub use worker_pool::{PoolError, WorkerPool};

@@ -1,9 +1,10 @@
-//! The thread that writes the checkpoints of a node with `state=`.
+//! The task that writes the checkpoints of a node with `state=`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
+use scios::timer::Task;
 use serde::{Deserialize, Serialize};
 
 use super::state_dir::{StateDir, StateError};
@@ -29,13 +30,6 @@ pub struct StateStatus {
     pub error: Option<String>,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    status: StateStatus,
-    is_requested: bool,
-    is_stopped: bool,
-}
-
 /// Adds its place in the cluster's history to each cut.
 struct StampingSource(ClusterSource);
 
@@ -59,8 +53,8 @@ impl Source for StampingSource {
 #[derive(Debug)]
 pub(super) struct Checkpointer {
     dir: StateDir,
-    state: Mutex<State>,
-    changed: Condvar,
+    status: Mutex<StateStatus>,
+    task: Task,
 }
 
 impl Checkpointer {
@@ -72,57 +66,40 @@ impl Checkpointer {
         let source = StampingSource(source);
         let path = dir.image_path();
         let status = StateStatus { image: path.display().to_string(), last, ..StateStatus::default() };
-        let state = Mutex::new(State { status, ..State::default() });
-        let checkpointer = Arc::new(Self { dir, state, changed: Condvar::new() });
+        let interval = dir.config.interval;
+        let checkpointer = Arc::new(Self { dir, status: Mutex::new(status), task: Task::default() });
         let this = Arc::clone(&checkpointer);
-        let run = move || {
-            while this.wait_until_due() {
-                this.checkpoint(&source);
-            }
-        };
-        let thread = std::thread::Builder::new().name("checkpointer".into()).spawn(run);
-        thread.map(|_| checkpointer).map_err(|source| StateError::Io { dir: path, source })
+        match checkpointer.task.start("checkpointer", interval, move || this.checkpoint(&source)) {
+            Ok(()) => Ok(checkpointer),
+            Err(source) => Err(StateError::Io { dir: path, source }),
+        }
     }
 
     pub(super) fn status(&self) -> StateStatus {
-        self.state.lock().status.clone()
+        // Ask the task first: once it is idle, the status has the result of the requested checkpoint.
+        let is_busy = self.task.is_busy();
+        let mut status = self.status.lock().clone();
+        if is_busy {
+            status.progress.get_or_insert_default();
+        }
+        status
     }
 
     /// Requests a checkpoint that starts after this call. The status has a `progress` until it has ended.
     pub(super) fn request(&self) {
-        let mut state = self.state.lock();
-        if !state.is_stopped {
-            state.is_requested = true;
-            state.status.progress.get_or_insert_default();
-            self.changed.notify_all();
-        }
+        self.task.request();
     }
 
     /// Prevents further checkpoints.
     pub(super) fn stop(&self) {
-        self.state.lock().is_stopped = true;
-        self.changed.notify_all();
-    }
-
-    /// Returns false once the checkpointer is stopped.
-    fn wait_until_due(&self) -> bool {
-        let (mut state, is_idle) =
-            (self.state.lock(), |state: &mut State| !state.is_requested && !state.is_stopped);
-        match self.dir.config.interval {
-            Some(interval) => {
-                _ = self.changed.wait_while_until(&mut state, is_idle, Instant::now() + interval)
-            }
-            None => self.changed.wait_while(&mut state, is_idle),
-        }
-        state.is_requested = false;
-        state.status.progress = (!state.is_stopped).then(Progress::default);
-        !state.is_stopped
+        self.task.stop();
     }
 
     fn checkpoint(&self, source: &dyn Source) {
-        let (path, options) = (self.dir.image_path(), WriteOptions { full: false, keep_unrelated: true });
-        let (start, mut on_progress) =
-            (Instant::now(), |progress| self.state.lock().status.progress = Some(progress));
+        let path = self.dir.image_path();
+        let options = WriteOptions { full: false, keep_unrelated: true };
+        let mut on_progress = |progress| self.status.lock().progress = Some(progress);
+        let start = Instant::now();
         let result = loop {
             match image::write(source, &path, options, &mut on_progress) {
                 Err(ImageError::Locked(_)) if start.elapsed() < LOCK_TIMEOUT => {
@@ -131,14 +108,17 @@ impl Checkpointer {
                 result => break result,
             }
         };
-        let mut state = self.state.lock();
+        let mut status = self.status.lock();
         match result {
-            Ok(summary) => (state.status.last, state.status.error) = (Some(summary), None),
+            Ok(summary) => {
+                status.last = Some(summary);
+                status.error = None;
+            }
             Err(error) => {
                 tracing::error!("checkpoint failed: {error}");
-                state.status.error = Some(error.to_string());
+                status.error = Some(error.to_string());
             }
         }
-        state.status.progress = state.is_requested.then(Progress::default);
+        status.progress = None;
     }
 }

@@ -5,12 +5,12 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use crossbeam_channel::{Sender, bounded};
 use parking_lot::Mutex;
 use scios::NodeId;
 use scios::cluster::{ClusterPhase, View};
+use scios::timer::Task;
 
 const FILE_NAME: &str = "members";
 
@@ -20,8 +20,8 @@ pub(super) struct Roster {
     current: Mutex<String>,
     /// Absent without `state=`, and while the node starts. The lock is held while the file is written.
     file: Mutex<Option<RosterFile>>,
-    /// Wakes the thread that saves the addresses, because views arrive on threads that must not block.
-    changed: OnceLock<Sender<()>>,
+    /// Saves the addresses, because views arrive on threads that must not block.
+    saver: Task,
 }
 
 #[derive(Debug)]
@@ -43,17 +43,12 @@ impl Roster {
 
     /// Saves the addresses in `dir`, now and whenever they change.
     pub(super) fn keep_in(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
-        let (changed, changes) = bounded(1);
         let weak = Arc::downgrade(self);
-        let save_changes = move || {
-            while changes.recv().is_ok()
-                && let Some(roster) = weak.upgrade()
-            {
+        self.saver.start("roster", None, move || {
+            if let Some(roster) = weak.upgrade() {
                 roster.save();
             }
-        };
-        std::thread::Builder::new().name("roster".into()).spawn(save_changes)?;
-        self.changed.get_or_init(|| changed);
+        })?;
         *self.file.lock() = Some(RosterFile { dir: dir.into(), saved: None });
         self.save();
         Ok(())
@@ -69,10 +64,7 @@ impl Roster {
             }
         }
         *self.current.lock() = lines;
-        if let Some(changed) = self.changed.get() {
-            // A wakeup that is already queued covers this change too.
-            let _ = changed.try_send(());
-        }
+        self.saver.request();
     }
 
     /// Brings the file up to date. Blocks.

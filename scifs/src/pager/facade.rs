@@ -129,15 +129,8 @@ impl Pager {
         let admission = Arc::new(Admission::new(&shards, memory, &free, &queue, clock));
         let cache_revoker = Arc::new(CacheRevoker::new(&shards, &files, &cache, &metrics));
         let process_revoker = ProcessRevoker::new(&shards, &processes);
-        let dispatcher = Dispatcher::start(
-            &shards,
-            &peers,
-            &membership,
-            &admission,
-            &cache_revoker,
-            process_revoker,
-            clock,
-        );
+        let dispatcher =
+            Dispatcher::start(&shards, &peers, &membership, &admission, &cache_revoker, process_revoker);
         let reclaimer = Reclaimer::new(&queue, &shards, &dispatcher, &admission, &files, &free).start();
         let gate = Arc::new(Gate::new(&membership, clock, isolation_timeout));
         let lifecycle = Arc::new(Lifecycle::new(&gate, &dispatcher, &peers, &queue, &cache, &engine_config));

@@ -2,14 +2,13 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
 use scios::WorkerPool;
 use scios::limits::PAGE_BYTES;
 use scios::metrics::Registry;
 use scios::rpc::Responder;
+use scios::timer::Task;
 
 use super::flush::first_failure;
 use super::job::{Failures, Job};
@@ -29,8 +28,7 @@ pub struct Replicator {
     store: Arc<Store>,
     /// Serves flush requests and events. A job may wait for the store's pool, on any member.
     pool: WorkerPool,
-    repair_wanted: (Sender<()>, Receiver<()>),
-    has_ended: AtomicBool,
+    repair_task: Task,
 }
 
 impl Replicator {
@@ -39,8 +37,7 @@ impl Replicator {
         let this = Arc::new(Self {
             store: Store::new(pager, namespace),
             pool: WorkerPool::new("replica-sync", FLUSHES_MAX, QUEUED_REQUESTS_MAX),
-            repair_wanted: bounded(1),
-            has_ended: AtomicBool::new(false),
+            repair_task: Task::default(),
         });
         let help = "Pages that this node has stored or confirmed as a replica.";
         registry.register_counter("scifs_replicated_pages_total", help, &[], &this.store.fetched_pages);
@@ -66,21 +63,16 @@ impl Replicator {
 
     /// Starts the background threads. Dirty pages are flushed every `interval`.
     pub fn start(self: &Arc<Self>, interval: Duration) -> std::io::Result<()> {
-        let spawn = |name: &str, run: fn(&Self, Duration)| {
-            let this = Arc::clone(self);
-            std::thread::Builder::new().name(name.into()).spawn(move || run(&this, interval)).map(drop)
-        };
-        spawn("replica-intent", |this, _| this.record_intents())?;
-        spawn("replica-flush", |this, interval| {
-            this.repeat(this.store.pager.writes().flush_requests(), interval, flush_all);
-        })?;
-        spawn("replica-repair", |this, _| this.repeat(&this.repair_wanted.1, REPAIR_INTERVAL, repair_all))
+        let this = Arc::clone(self);
+        std::thread::Builder::new().name("replica-intent".into()).spawn(move || this.record_intents())?;
+        self.start_task(self.store.pager.writes().flush_task(), "replica-flush", interval, flush_all)?;
+        self.start_task(&self.repair_task, "replica-repair", REPAIR_INTERVAL, repair_all)
     }
 
     /// Lets the threads exit. The pager must end next.
     pub fn end(&self) {
-        self.has_ended.store(true, Ordering::SeqCst);
-        self.request_repair();
+        self.store.pager.writes().flush_task().stop();
+        self.repair_task.stop();
     }
 
     /// Blocks until every completed write to a file, from any node, is on as many nodes as the file wants.
@@ -115,8 +107,7 @@ impl Replicator {
 
     /// Starts to look for extents that lack replicas.
     pub fn request_repair(&self) {
-        // A full channel already holds a request.
-        let _ = self.repair_wanted.0.try_send(());
+        self.repair_task.request();
     }
 
     /// Handles a change of a file's number of replicas. Calls `done` once all further writes are tracked.
@@ -162,30 +153,28 @@ impl Replicator {
         }
     }
 
-    /// Runs `task` after each request or interval. Warns when it starts to fail.
-    fn repeat(
+    /// Runs `work` after each request or interval. Warns when it starts to fail.
+    fn start_task(
         &self,
-        requests: &Receiver<()>,
+        task: &Task,
+        name: &str,
         interval: Duration,
-        task: fn(&mut Job<'_>) -> Result<Failures, ReplicationError>,
-    ) {
+        work: fn(&mut Job<'_>) -> Result<Failures, ReplicationError>,
+    ) -> std::io::Result<()> {
+        let store = Arc::clone(&self.store);
         let mut previous = Ok(());
-        loop {
-            // Requests keep arriving while memory is short.
-            if previous.is_err() {
+        task.start(name, Some(interval), move || {
+            let Ok(mut job) = Job::new(&store) else { return };
+            let outcome = first_failure(work(&mut job));
+            if let Err(error) = outcome {
+                if outcome != previous {
+                    tracing::warn!("cannot replicate some files: {error}");
+                }
+                // Requests keep arriving while memory is short.
                 std::thread::sleep(interval.min(REPAIR_INTERVAL) / 10);
             }
-            let _ = requests.recv_timeout(interval);
-            if self.has_ended.load(Ordering::SeqCst) {
-                return;
-            }
-            let Ok(mut job) = Job::new(&self.store) else { continue };
-            let outcome = first_failure(task(&mut job));
-            if let Some(error) = outcome.err().filter(|_| outcome != previous) {
-                tracing::warn!("cannot replicate some files: {error}");
-            }
             previous = outcome;
-        }
+        })
     }
 }
 
@@ -193,7 +182,8 @@ fn flush_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     let mut files = job.store.pager.writes().dirty_files().into_iter().peekable();
     let mut failures = Failures::new();
     while files.peek().is_some() {
-        let (mut batch, mut pages) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut pages = 0;
         while let Some((inode, dirty)) =
             files.next_if(|file| batch.is_empty() || pages + file.1 < FLUSH_BATCH_PAGES)
         {
@@ -227,6 +217,6 @@ fn repair_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
 
 impl fmt::Debug for Replicator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replicator").field("has_ended", &self.has_ended).finish_non_exhaustive()
+        f.debug_struct("Replicator").finish_non_exhaustive()
     }
 }

@@ -9,13 +9,12 @@ mod protect;
 mod repair;
 mod scrub;
 mod spill;
-mod timers;
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
 use scios::Nanos;
-use scios::verbs::Fabric;
+use scios::timer::Timers;
 use smallvec::SmallVec;
 
 pub(super) use self::admission::Admission;
@@ -23,7 +22,6 @@ pub(super) use self::background::BackgroundThread;
 pub(super) use self::cache_revoker::CacheRevoker;
 pub(super) use self::process_revoker::ProcessRevoker;
 use self::scrub::Scrubs;
-use self::timers::Timers;
 use crate::coherence::{Input, MapperId, Mode, PageId, SegmentId};
 use crate::pager::file::{File, Run, coalesce, inode_of, pages_of, segments};
 use crate::pager::limits::{SHARDS, SPIN_MAX};
@@ -39,7 +37,8 @@ pub(super) struct Dispatcher {
     admission: Arc<Admission>,
     cache: Arc<CacheRevoker>,
     processes: ProcessRevoker,
-    timers: Timers,
+    /// The ends of the minimum hold times of contended pages, by shard index and page.
+    timers: Timers<(usize, PageId)>,
     /// Runs the invalidations on which the calling thread must not block.
     revoke_thread: BackgroundThread,
     /// Copies large read replies to the kernel, so that the receive thread can continue.
@@ -64,11 +63,10 @@ impl Dispatcher {
         admission: &Arc<Admission>,
         cache: &Arc<CacheRevoker>,
         processes: ProcessRevoker,
-        clock: &Arc<dyn Fabric>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this: &Weak<Self>| {
             let this = Weak::clone(this);
-            let on_expiry = move |index, page| {
+            let on_expiry = move |(index, page)| {
                 if let Some(this) = this.upgrade() {
                     this.with_shard(index, |shard| shard.input(Input::Timer { page }));
                 }
@@ -80,7 +78,7 @@ impl Dispatcher {
                 admission: Arc::clone(admission),
                 cache: Arc::clone(cache),
                 processes,
-                timers: Timers::start(Arc::clone(clock), on_expiry),
+                timers: Timers::start("page-timers", on_expiry),
                 revoke_thread: BackgroundThread::start("revoker"),
                 reply_thread: BackgroundThread::start("read-replies"),
                 recovery_thread: BackgroundThread::start("recovery"),
@@ -203,7 +201,7 @@ impl Dispatcher {
     fn set_timers(&self, timers: Vec<(Nanos, usize, PageId)>, deferred: &mut DeferredActions) {
         for (deadline, index, page) in timers {
             if deadline.since(self.peers.now()) > SPIN_MAX {
-                self.timers.set(deadline, index, page);
+                self.timers.set(deadline, (index, page));
                 continue;
             }
             while self.peers.now() < deadline {

@@ -7,11 +7,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::{Condvar, Mutex};
 use roaring::RoaringBitmap;
 use rustc_hash::FxHashMap;
 use scios::limits::PAGE_BYTES;
+use scios::timer::Task;
 
 use crate::pager::error::PagerError;
 use crate::pager::file::File;
@@ -25,7 +25,7 @@ pub struct WriteGate {
     state: Mutex<State>,
     intent_wanted: Condvar,
     flush_ended: Condvar,
-    flush_wanted: (Sender<()>, Receiver<()>),
+    flush_task: Task,
 }
 
 #[derive(Default)]
@@ -73,7 +73,7 @@ impl Default for WriteGate {
             state: Mutex::default(),
             intent_wanted: Condvar::new(),
             flush_ended: Condvar::new(),
-            flush_wanted: bounded(1),
+            flush_task: Task::default(),
         }
     }
 }
@@ -152,7 +152,7 @@ impl WriteGate {
     pub(crate) fn end(self: &Arc<Self>) {
         self.state.lock().has_ended = true;
         self.intent_wanted.notify_all();
-        self.request_flush();
+        self.flush_task.stop();
         self.retry_parked();
     }
 }
@@ -214,12 +214,12 @@ impl WriteGate {
 
     /// Starts the next background flush early.
     pub(crate) fn request_flush(&self) {
-        // A full channel already holds a request.
-        let _ = self.flush_wanted.0.try_send(());
+        self.flush_task.request();
     }
 
-    pub fn flush_requests(&self) -> &Receiver<()> {
-        &self.flush_wanted.1
+    /// Returns the task of the background flush, which the replication service starts.
+    pub fn flush_task(&self) -> &Task {
+        &self.flush_task
     }
 
     /// Returns the files that need a flush, and the number of dirty pages of each.
@@ -300,7 +300,7 @@ impl fmt::Debug for WriteGate {
 
 #[cfg(test)]
 mod tests {
-    use crossbeam_channel::unbounded;
+    use crossbeam_channel::{Receiver, unbounded};
 
     use super::*;
     use crate::pager::file::FileTable;

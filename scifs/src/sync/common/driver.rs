@@ -188,10 +188,6 @@ impl<P: Frontend> State<P> {
     pub(crate) fn epoch(&self) -> Epoch {
         self.engine.epoch()
     }
-
-    pub(crate) fn is_shut_down(&self) -> bool {
-        self.shut_down
-    }
 }
 
 impl<P: Frontend> Locked<'_, P> {

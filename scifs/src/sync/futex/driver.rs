@@ -1,13 +1,13 @@
-//! The thread-safe futex and barrier API that the FUSE layer calls, and its timer thread.
+//! The thread-safe futex and barrier API that the FUSE layer calls.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::{Condvar, MutexGuard};
 use rustix::io::Errno;
+use scios::Nanos;
 use scios::metrics::Registry;
+use scios::timer::Timers;
 
-use super::deadlines::Deadlines;
 use super::ids::{BarrierName, FutexWord, Token};
 use super::input::{CheckResult, Input, WaitError};
 use super::limits::LEAVE_TIMEOUT;
@@ -29,15 +29,22 @@ pub type ValueChecker = dyn Fn(Box<dyn FnOnce(CheckResult) + Send>) + Send + Syn
 pub struct Futexes {
     driver: Arc<Driver<FutexProtocol>>,
     metrics: Arc<Metrics>,
-    /// Wakes the timer thread for a new earliest deadline and on shutdown.
-    timer_wakeup: Arc<Condvar>,
+    /// Cancels the waits that time out.
+    timers: Arc<Timers<Token>>,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct WaitData {
     /// Set for futex waits only.
     checker: Option<Arc<ValueChecker>>,
-    deadline: Option<Instant>,
+    deadline: Option<Deadline>,
+}
+
+/// The timer of a wait, which is cancelled when the wait ends.
+#[derive(Clone)]
+struct Deadline {
+    at: Nanos,
+    timers: Arc<Timers<Token>>,
 }
 
 impl Futexes {
@@ -48,15 +55,11 @@ impl Futexes {
         registry: &Registry,
     ) -> Arc<Self> {
         let driver = Driver::new(me, view, transport);
-        let timer_wakeup = Arc::new(Condvar::new());
-        let spawned = std::thread::Builder::new().name("sync-timers".into()).spawn({
-            let (driver, wakeup) = (Arc::clone(&driver), Arc::clone(&timer_wakeup));
-            move || run_timers(&driver, &wakeup)
+        let timers = Timers::start("sync-timers", {
+            let driver = Arc::clone(&driver);
+            move |token| driver.handle(Event::Local(Input::Cancel { token, reason: WaitError::TimedOut }))
         });
-        if let Err(error) = spawned {
-            tracing::error!(%error, "failed to start the futex timer thread; waits will not time out");
-        }
-        Arc::new(Self { driver, metrics: Arc::new(Metrics::new(registry)), timer_wakeup })
+        Arc::new(Self { driver, metrics: Arc::new(Metrics::new(registry)), timers: Arc::new(timers) })
     }
 
     /// Waits for a notification, provided that `checker` finds the expected value in the futex word.
@@ -147,7 +150,7 @@ impl Futexes {
     /// barrier for each thread that was between two rounds, and whose peers will now consider it dead.
     pub fn shutdown(&self) -> Vec<(u64, BarrierName)> {
         self.driver.shutdown();
-        self.timer_wakeup.notify_all();
+        self.timers.stop();
         self.driver.state().protocol().expected_arrivals()
     }
 
@@ -159,9 +162,11 @@ impl Futexes {
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
         input: impl FnOnce(Token) -> Input,
     ) {
-        // A timeout that overflows the clock is infinite.
-        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let (metrics, is_futex) = (Arc::clone(&self.metrics), checker.is_some());
+        // The sum saturates, so a timeout that overflows the clock is infinite.
+        let expiry = timeout.map(|timeout| Nanos::monotonic() + timeout);
+        let deadline = expiry.map(|at| Deadline { at, timers: Arc::clone(&self.timers) });
+        let metrics = Arc::clone(&self.metrics);
+        let is_futex = checker.is_some();
         metrics.waiting.add(1);
         let done = Box::new(move |result: Result<u32, Errno>| {
             metrics.waiting.add(-1);
@@ -174,9 +179,9 @@ impl Futexes {
         });
         let request = Request { done, unique: Some(unique), data: WaitData { checker, deadline } };
         self.driver.with_lock(|locked| {
-            locked.start(request, |deadlines, token| {
-                if deadline.is_some_and(|at| deadlines.insert(at, token)) {
-                    self.timer_wakeup.notify_one();
+            locked.start(request, |(), token| {
+                if let Some(at) = expiry {
+                    self.timers.set(at, token);
                 }
                 input(token)
             });
@@ -187,22 +192,6 @@ impl Futexes {
 impl Drop for Futexes {
     fn drop(&mut self) {
         self.shutdown();
-    }
-}
-
-/// Cancels expired waits until shutdown.
-fn run_timers(driver: &Arc<Driver<FutexProtocol>>, wakeup: &Condvar) {
-    let mut state = driver.state();
-    while !state.is_shut_down() {
-        match state.extra.pop_expired(Instant::now()) {
-            Ok(token) => MutexGuard::unlocked(&mut state, || {
-                driver.handle(Event::Local(Input::Cancel { token, reason: WaitError::TimedOut }));
-            }),
-            Err(Some(remaining)) => {
-                wakeup.wait_for(&mut state, remaining);
-            }
-            Err(None) => wakeup.wait(&mut state),
-        }
     }
 }
 
@@ -220,7 +209,7 @@ impl Recipient for Futexes {
 }
 
 impl Frontend for FutexProtocol {
-    type Extra = Deadlines;
+    type Extra = ();
     type RequestData = WaitData;
 
     fn errno(error: WaitError) -> Errno {
@@ -235,9 +224,9 @@ impl Frontend for FutexProtocol {
         }
     }
 
-    fn on_complete(deadlines: &mut Deadlines, token: Token, data: &WaitData) {
-        if let Some(at) = data.deadline {
-            deadlines.remove(at, token);
+    fn on_complete((): &mut (), token: Token, data: &WaitData) {
+        if let Some(deadline) = &data.deadline {
+            deadline.timers.cancel(deadline.at, token);
         }
     }
 

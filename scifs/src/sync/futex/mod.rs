@@ -1,12 +1,11 @@
 //! Cluster-wide futexes and barriers. `PROTOCOL.md` describes the protocol and argues its correctness.
 //!
-//! Everything except the driver and its deadlines and metrics is free of I/O. Suggested reading order:
+//! Everything except the driver and its metrics is free of I/O. Suggested reading order:
 //! [`Input`], `protocol.rs` (state and dispatch), `client.rs` (local requests), `queue.rs` and `owner.rs`
 //! (wait queues), `delivery.rs` (all-or-nothing wake-ups), `participants.rs` and `departures.rs` (broken
 //! barriers), `recovery.rs` (epoch changes).
 
 mod client;
-mod deadlines;
 mod delivery;
 mod departures;
 mod driver;

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
-use scios::{Alarm, Nanos};
+use scios::Nanos;
+use scios::timer::Alarm;
 
 use super::Vm;
 use crate::vm::limits::SWEEP_INTERVAL;

@@ -17,9 +17,10 @@ use super::ffi::{Completion, CompletionKind, Outcome, ReceiveBuffer, VerbsError}
 use super::lifecycle::CloseMode;
 use super::link::{Link, Peer, parse_work_id};
 use super::shared::{Polled, Shared};
+use crate::Nanos;
 use crate::limits::{MESSAGE_BYTES_MAX, TICK_MS};
+use crate::timer::Alarm;
 use crate::verbs::{DownReason, Event, Handler};
-use crate::{Alarm, Nanos};
 
 /// `IBV_WC_LOC_LEN_ERR`: a message did not fit in the receive buffer.
 const STATUS_LENGTH: u32 = 1;

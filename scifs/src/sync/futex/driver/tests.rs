@@ -1,6 +1,7 @@
 //! Tests of the futex API on several in-process nodes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use super::*;
 use crate::sync::common::testing::{Network, Slot, completion, view};
