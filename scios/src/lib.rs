@@ -19,6 +19,8 @@ pub mod memory;
 pub mod metrics;
 pub mod node;
 pub mod rpc;
+#[cfg(test)]
+mod testing;
 pub mod time;
 pub mod timer;
 pub mod verbs;

@@ -22,8 +22,6 @@ mod resident;
 mod segment;
 mod spill;
 #[cfg(test)]
-pub(crate) mod testing;
-#[cfg(test)]
 mod tests;
 mod windows;
 

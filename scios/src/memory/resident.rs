@@ -118,7 +118,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::memory::testing::Random;
+    use crate::testing::Random;
 
     #[test]
     fn runs_span_chunks_and_are_clipped_to_the_query() {

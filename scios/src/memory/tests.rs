@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::testing::Random;
 use super::*;
 use crate::limits::CLOSE_STEP_PAGES_MAX;
 use crate::metrics::Value;
+use crate::testing::Random;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 

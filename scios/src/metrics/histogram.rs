@@ -144,16 +144,13 @@ mod tests {
 
     #[test]
     fn quantiles_agree_with_a_sorted_list() {
-        let mut state = 7u64;
+        let mut random = crate::testing::Random::new(7);
         for spread in [10, 1_000, 1_000_000, 1 << 39] {
             let histogram = Histogram::default();
-            let mut values: Vec<u64> = (0..10_007)
-                .map(|_| {
-                    state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                    (state >> 24) % spread
-                })
-                .collect();
-            values.iter().for_each(|&value| histogram.record(value));
+            let mut values: Vec<u64> = (0..10_007).map(|_| random.below(spread)).collect();
+            for &value in &values {
+                histogram.record(value);
+            }
             values.sort_unstable();
             let summary = histogram.summary();
             assert_eq!((summary.count, summary.sum), (10_007, values.iter().sum()));

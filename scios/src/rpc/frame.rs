@@ -2,6 +2,9 @@
 //!
 //! When changing the format, increment `PROTOCOL_VERSION` and update `WIRE.md` and the golden tests.
 
+use zerocopy::little_endian::{U16, U32, U64};
+use zerocopy::{FromBytes, IntoBytes};
+
 pub use super::codec::HEADER_BYTES;
 use super::codec::{DecodeError, Reader};
 use super::error::Violation;
@@ -79,6 +82,18 @@ pub struct Header {
     pub epoch: Epoch,
 }
 
+/// The layout of a [`Header`] on the wire.
+#[derive(FromBytes, IntoBytes)]
+#[repr(C)]
+struct RawHeader {
+    frame_type: u8,
+    flags: u8,
+    kind: U16,
+    deadline_us: U32,
+    id: U64,
+    epoch: U64,
+}
+
 impl Header {
     pub fn fenced(&self) -> bool {
         self.flags.has(Flags::FENCED)
@@ -86,32 +101,35 @@ impl Header {
 
     #[inline]
     pub fn to_bytes(self) -> [u8; HEADER_BYTES] {
-        let mut bytes = [0; HEADER_BYTES];
-        bytes[0] = self.frame_type as u8;
-        bytes[1] = self.flags.0;
-        bytes[2..4].copy_from_slice(&self.kind.to_le_bytes());
-        bytes[4..8].copy_from_slice(&self.deadline_us.to_le_bytes());
-        bytes[8..16].copy_from_slice(&self.id.to_le_bytes());
-        bytes[16..24].copy_from_slice(&self.epoch.0.to_le_bytes());
-        bytes
+        zerocopy::transmute!(RawHeader {
+            frame_type: self.frame_type as u8,
+            flags: self.flags.0,
+            kind: self.kind.into(),
+            deadline_us: self.deadline_us.into(),
+            id: self.id.into(),
+            epoch: self.epoch.0.into(),
+        })
     }
 
     /// Parses and validates the header, and returns it with the payload.
     #[inline]
     pub fn split(frame: &[u8]) -> Result<(Self, &[u8]), Violation> {
-        let mut reader = Reader::new(frame);
-        let (type_byte, flags) = (reader.u8()?, Flags(reader.u8()?));
-        let frame_type = FrameType::from_wire(type_byte).ok_or(Violation::FrameType { value: type_byte })?;
+        let Ok((raw, payload)) = RawHeader::read_from_prefix(frame) else {
+            return Err(DecodeError::Truncated { at: 0, needed: HEADER_BYTES, left: frame.len() }.into());
+        };
+        let Some(frame_type) = FrameType::from_wire(raw.frame_type) else {
+            return Err(Violation::FrameType { value: raw.frame_type });
+        };
         let header = Self {
             frame_type,
-            flags,
-            kind: reader.u16()?,
-            deadline_us: reader.u32()?,
-            id: reader.u64()?,
-            epoch: Epoch(reader.u64()?),
+            flags: Flags(raw.flags),
+            kind: raw.kind.get(),
+            deadline_us: raw.deadline_us.get(),
+            id: raw.id.get(),
+            epoch: Epoch(raw.epoch.get()),
         };
         header.check()?;
-        Ok((header, reader.rest()))
+        Ok((header, payload))
     }
 
     fn check(&self) -> Result<(), Violation> {

@@ -1,17 +1,18 @@
 //! Parses the events read from a userfaultfd.
 
+use linux_raw_sys::general as uapi;
+
 use super::PageFault;
 
-/// The size of `struct uffd_msg`.
-pub(super) const MESSAGE_BYTES: usize = 32;
+pub(super) const MESSAGE_BYTES: usize = size_of::<uapi::uffd_msg>();
 
-const PAGEFAULT: u8 = 0x12;
-const FORK: u8 = 0x13;
-const REMAP: u8 = 0x14;
-const UNMAP: u8 = 0x16;
+const PAGEFAULT: u8 = uapi::UFFD_EVENT_PAGEFAULT as u8;
+const FORK: u8 = uapi::UFFD_EVENT_FORK as u8;
+const REMAP: u8 = uapi::UFFD_EVENT_REMAP as u8;
+const UNMAP: u8 = uapi::UFFD_EVENT_UNMAP as u8;
 
-const FLAG_WRITE: u64 = 1;
-const FLAG_WP: u64 = 2;
+const FLAG_WRITE: u64 = uapi::UFFD_PAGEFAULT_FLAG_WRITE as u64;
+const FLAG_WP: u64 = uapi::UFFD_PAGEFAULT_FLAG_WP as u64;
 const PAGE_OFFSET_MASK: u64 = 4095;
 
 #[derive(Debug, PartialEq, Eq)]

@@ -12,95 +12,51 @@ use std::io::IoSliceMut;
 use std::os::fd::{AsFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::OnceLock;
 
+use linux_raw_sys::general::{
+    self as uapi, uffdio_api, uffdio_continue, uffdio_copy, uffdio_poison, uffdio_range, uffdio_register,
+    uffdio_writeprotect,
+};
+use linux_raw_sys::ioctl::{
+    UFFDIO_API, UFFDIO_CONTINUE, UFFDIO_COPY, UFFDIO_REGISTER, UFFDIO_WAKE, UFFDIO_WRITEPROTECT,
+};
 use rustix::fs::OFlags;
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::ioctl::{Opcode, Setter, Updater, ioctl, opcode};
 
 use message::{MESSAGE_BYTES, RawEvent, parse};
 
-/// An address range in the target process (`struct uffdio_range`).
-#[repr(C)]
+/// An address range in the target process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(super) start: u64,
     pub(super) bytes: u64,
 }
 
-#[repr(C)]
-struct UffdioApi {
-    api: u64,
-    features: u64,
-    ioctls: u64,
+impl From<Span> for uffdio_range {
+    fn from(span: Span) -> Self {
+        Self { start: span.start, len: span.bytes }
+    }
 }
-
-#[repr(C)]
-struct UffdioRegister {
-    span: Span,
-    mode: u64,
-    ioctls: u64,
-}
-
-/// The common layout of `struct uffdio_continue` and `struct uffdio_poison`.
-#[repr(C)]
-struct UffdioContinue {
-    span: Span,
-    mode: u64,
-    done: i64,
-}
-
-#[repr(C)]
-struct UffdioCopy {
-    to: u64,
-    from: u64,
-    bytes: u64,
-    mode: u64,
-    done: i64,
-}
-
-#[repr(C)]
-struct UffdioWriteprotect {
-    span: Span,
-    mode: u64,
-}
-
-const GROUP: u8 = 0xAA;
-const API: Opcode = opcode::read_write::<UffdioApi>(GROUP, 0x3F);
-const REGISTER: Opcode = opcode::read_write::<UffdioRegister>(GROUP, 0x00);
-const WAKE: Opcode = opcode::read::<Span>(GROUP, 0x02);
-const COPY: Opcode = opcode::read_write::<UffdioCopy>(GROUP, 0x03);
-const WRITEPROTECT: Opcode = opcode::read_write::<UffdioWriteprotect>(GROUP, 0x06);
-const CONTINUE: Opcode = opcode::read_write::<UffdioContinue>(GROUP, 0x07);
-const POISON: Opcode = opcode::read_write::<UffdioContinue>(GROUP, 0x08);
-
-const API_VERSION: u64 = 0xAA;
-const FEATURE_WP: u64 = 1 << 0;
-const FEATURE_FORK: u64 = 1 << 1;
-const FEATURE_REMAP: u64 = 1 << 2;
-const FEATURE_MISSING_SHMEM: u64 = 1 << 5;
-const FEATURE_UNMAP: u64 = 1 << 6;
-const FEATURE_THREAD_ID: u64 = 1 << 8;
-const FEATURE_MINOR_SHMEM: u64 = 1 << 10;
-const FEATURE_WP_SHMEM: u64 = 1 << 12;
-
-/// Used to detect UFFDIO_CONTINUE_MODE_WP, which also arrived in Linux 6.4 but has no feature bit.
-const FEATURE_WP_UNPOPULATED: u64 = 1 << 13;
 
 /// The features reported by the first UFFDIO_API call.
 static KERNEL_FEATURES: OnceLock<u64> = OnceLock::new();
 
-const FEATURES: u64 = FEATURE_WP
-    | FEATURE_REMAP
-    | FEATURE_MISSING_SHMEM
-    | FEATURE_UNMAP
-    | FEATURE_THREAD_ID
-    | FEATURE_MINOR_SHMEM
-    | FEATURE_WP_SHMEM;
+const FEATURES: u32 = uapi::UFFD_FEATURE_PAGEFAULT_FLAG_WP
+    | uapi::UFFD_FEATURE_EVENT_REMAP
+    | uapi::UFFD_FEATURE_MISSING_SHMEM
+    | uapi::UFFD_FEATURE_EVENT_UNMAP
+    | uapi::UFFD_FEATURE_THREAD_ID
+    | uapi::UFFD_FEATURE_MINOR_SHMEM
+    | uapi::UFFD_FEATURE_WP_HUGETLBFS_SHMEM;
 
-/// The registration modes MISSING, WP and MINOR.
-const REGISTER_ALL: u64 = 1 | 2 | 4;
-const PROTECT_WP: u64 = 1;
-const CONTINUE_WP: u64 = 2;
-const COPY_WP: u64 = 2;
+const REGISTER_MODES: u32 =
+    uapi::UFFDIO_REGISTER_MODE_MISSING | uapi::UFFDIO_REGISTER_MODE_WP | uapi::UFFDIO_REGISTER_MODE_MINOR;
+
+// linux-raw-sys lacks these.
+const UFFDIO_POISON: Opcode =
+    opcode::read_write::<uffdio_poison>(uapi::UFFDIO as u8, uapi::_UFFDIO_POISON as u8);
+const UFFDIO_WRITEPROTECT_MODE_WP: u64 = 1;
+const UFFDIO_CONTINUE_MODE_WP: u64 = 2;
 
 // The user address space: from the default `vm.mmap_min_addr` up to 47 bits.
 const ADDRESSES_START: u64 = 1 << 16;
@@ -111,7 +67,8 @@ const MESSAGES: usize = 16;
 
 /// Returns whether pages can be mapped write-protected. If not, every fault must be treated as a write.
 pub(super) fn can_map_write_protected() -> bool {
-    KERNEL_FEATURES.get().is_none_or(|features| features & FEATURE_WP_UNPOPULATED != 0)
+    // UFFDIO_CONTINUE_MODE_WP has no feature bit, but it arrived in Linux 6.4 together with this feature.
+    KERNEL_FEATURES.get().is_none_or(|features| features & u64::from(uapi::UFFD_FEATURE_WP_UNPOPULATED) != 0)
 }
 
 /// A userfaultfd for another process's address space.
@@ -151,7 +108,7 @@ impl Userfault {
     pub(super) fn initialize(file: OwnedFd) -> Result<(Self, bool), Errno> {
         rustix::fs::fcntl_setfl(&file, OFlags::NONBLOCK)?;
         let this = Self(file);
-        match this.api(FEATURES | FEATURE_FORK) {
+        match this.api(FEATURES | uapi::UFFD_FEATURE_EVENT_FORK) {
             Ok(()) => Ok((this, true)),
             Err(Errno::PERM) => this.api(FEATURES).map(|()| (this, false)),
             Err(errno) => Err(errno),
@@ -163,19 +120,19 @@ impl Userfault {
         Self(file)
     }
 
-    fn api(&self, features: u64) -> Result<(), Errno> {
-        let mut api = UffdioApi { api: API_VERSION, features, ioctls: 0 };
-        // SAFETY: `UffdioApi` matches `struct uffdio_api`.
-        unsafe { ioctl(&self.0, Updater::<API, _>::new(&mut api)) }?;
+    fn api(&self, features: u32) -> Result<(), Errno> {
+        let mut api = uffdio_api { api: uapi::UFFD_API.into(), features: features.into(), ioctls: 0 };
+        // SAFETY: The ioctl takes a `uffdio_api`.
+        unsafe { ioctl(&self.0, Updater::<UFFDIO_API, _>::new(&mut api)) }?;
         KERNEL_FEATURES.get_or_init(|| api.features);
         Ok(())
     }
 
     /// Registers a range for missing, minor and write-protect faults.
     pub(super) fn register(&self, span: Span) -> Result<(), Errno> {
-        let mut register = UffdioRegister { span, mode: REGISTER_ALL, ioctls: 0 };
-        // SAFETY: `UffdioRegister` matches `struct uffdio_register`. Only the target process is affected.
-        unsafe { ioctl(&self.0, Updater::<REGISTER, _>::new(&mut register)) }
+        let mut register = uffdio_register { range: span.into(), mode: REGISTER_MODES.into(), ioctls: 0 };
+        // SAFETY: The ioctl takes a `uffdio_register`. Only the target process is affected.
+        unsafe { ioctl(&self.0, Updater::<UFFDIO_REGISTER, _>::new(&mut register)) }
     }
 
     /// Maps existing frames, replacing any poison, and wakes the waiters. Stops at the first page that fails,
@@ -189,33 +146,32 @@ impl Userfault {
     /// - ENOENT: the range is not registered.
     /// - ESRCH: the process has exited.
     pub(super) fn map(&self, span: Span, writable: bool) -> Result<(), Errno> {
-        let mode = if writable { 0 } else { CONTINUE_WP };
-        let mut mapped = UffdioContinue { span, mode, done: 0 };
-        // SAFETY: `UffdioContinue` matches `struct uffdio_continue`. Only the target's page tables change.
-        let result = unsafe { ioctl(&self.0, Updater::<CONTINUE, _>::new(&mut mapped)) };
-        if mapped.done > 0 { Ok(()) } else { result }
+        let mode = if writable { 0 } else { UFFDIO_CONTINUE_MODE_WP };
+        let mut request = uffdio_continue { range: span.into(), mode, mapped: 0 };
+        // SAFETY: The ioctl takes a `uffdio_continue`. Only the target's page tables change.
+        let result = unsafe { ioctl(&self.0, Updater::<UFFDIO_CONTINUE, _>::new(&mut request)) };
+        if request.mapped > 0 { Ok(()) } else { result }
     }
 
     /// Allocates frames containing `bytes`, maps them and wakes the waiters. Fails with EEXIST if a frame
     /// exists, and otherwise like `map`.
     pub(super) fn copy(&self, to: u64, bytes: &[u8], writable: bool) -> Result<(), Errno> {
-        let (from, length) = (bytes.as_ptr() as u64, bytes.len() as u64);
-        let mode = if writable { 0 } else { COPY_WP };
-        let mut copied = UffdioCopy { to, from, bytes: length, mode, done: 0 };
-        // SAFETY: `UffdioCopy` matches `struct uffdio_copy`. The kernel only reads `bytes`, and only the
+        let mode = if writable { 0 } else { uapi::UFFDIO_COPY_MODE_WP.into() };
+        let mut copied =
+            uffdio_copy { dst: to, src: bytes.as_ptr() as u64, len: bytes.len() as u64, mode, copy: 0 };
+        // SAFETY: The ioctl takes a `uffdio_copy`. The kernel only reads `bytes`, and only the
         // target's page tables change.
-        unsafe { ioctl(&self.0, Updater::<COPY, _>::new(&mut copied)) }
+        unsafe { ioctl(&self.0, Updater::<UFFDIO_COPY, _>::new(&mut copied)) }
     }
 
     /// Write-protects mapped pages, or makes them writable and wakes the waiters. Fails like `map`.
     ///
     /// Takes the process's mmap lock, so it can block behind a page fault that is waiting for a file system.
     pub(super) fn protect(&self, span: Span, writable: bool) -> Result<(), Errno> {
-        let mode = if writable { 0 } else { PROTECT_WP };
-        let mut protect = UffdioWriteprotect { span, mode };
-        // SAFETY: `UffdioWriteprotect` matches `struct uffdio_writeprotect`. Only the target's page tables
-        // change.
-        unsafe { ioctl(&self.0, Updater::<WRITEPROTECT, _>::new(&mut protect)) }
+        let mode = if writable { 0 } else { UFFDIO_WRITEPROTECT_MODE_WP };
+        let mut protect = uffdio_writeprotect { range: span.into(), mode };
+        // SAFETY: The ioctl takes a `uffdio_writeprotect`. Only the target's page tables change.
+        unsafe { ioctl(&self.0, Updater::<UFFDIO_WRITEPROTECT, _>::new(&mut protect)) }
     }
 
     /// Returns whether an unread event blocks page-table changes. Does not take the mmap lock.
@@ -226,16 +182,15 @@ impl Userfault {
 
     /// Makes accesses to these unmapped pages fail with SIGBUS or EFAULT. Fails with EINVAL before Linux 6.6.
     pub(super) fn poison(&self, span: Span) -> Result<(), Errno> {
-        let mut mapped = UffdioContinue { span, mode: 0, done: 0 };
-        // SAFETY: `UffdioContinue` matches `struct uffdio_poison`. Only the target's page tables change.
-        unsafe { ioctl(&self.0, Updater::<POISON, _>::new(&mut mapped)) }
+        let mut request = uffdio_poison { range: span.into(), mode: 0, updated: 0 };
+        // SAFETY: The ioctl takes a `uffdio_poison`. Only the target's page tables change.
+        unsafe { ioctl(&self.0, Updater::<UFFDIO_POISON, _>::new(&mut request)) }
     }
 
     /// Wakes the threads waiting on this range, which then retry their access.
     pub(super) fn wake(&self, span: Span) -> Result<(), Errno> {
-        // SAFETY: `Span` matches `struct uffdio_range`. The kernel only reads it, although the ioctl is
-        // `_IOR`.
-        unsafe { ioctl(&self.0, Setter::<WAKE, _>::new(span)) }
+        // SAFETY: The ioctl takes a `uffdio_range`. The kernel only reads it, although the ioctl is `_IOR`.
+        unsafe { ioctl(&self.0, Setter::<UFFDIO_WAKE, _>::new(uffdio_range::from(span))) }
     }
 
     /// Wakes all waiting threads.

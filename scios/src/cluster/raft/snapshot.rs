@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn failed_chunks_are_retransmitted() {
         for seed in 0..5 {
-            let mut random = crate::memory::testing::Random::new(seed);
+            let mut random = crate::testing::Random::new(seed);
             let (arrived, data) = deliver(40 * SNAPSHOT_PART_BYTES_MAX, |_| random.below(3) == 0);
             assert!(arrived == Some(data), "seed {seed}");
         }

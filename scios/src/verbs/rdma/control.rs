@@ -2,6 +2,8 @@
 //! `WIRE.md` specifies the format.
 
 use thiserror::Error;
+use zerocopy::little_endian::{U16, U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use super::ffi::Remote;
 
@@ -31,6 +33,25 @@ pub(super) struct Endpoint {
     pub(super) ring: Option<Remote>,
 }
 
+/// The layout of an [`Endpoint`] on the wire. A [`RawRing`] may follow.
+#[derive(FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
+struct RawEndpoint {
+    mtu: u8,
+    window: u8,
+    queue_pair: U32,
+    psn: U32,
+    lid: U16,
+    gid: [u8; 16],
+}
+
+#[derive(FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
+struct RawRing {
+    address: U64,
+    key: U32,
+}
+
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub(super) enum ControlError {
     #[error("peer does not use fabric=verbs; start every node with the same fabric=")]
@@ -44,15 +65,8 @@ impl ControlMessage {
         let mut bytes = MAGIC.to_vec();
         match self {
             Self::Endpoint(endpoint) => {
-                bytes.extend([ENDPOINT, endpoint.mtu, endpoint.window]);
-                bytes.extend(endpoint.queue_pair.to_le_bytes());
-                bytes.extend(endpoint.psn.to_le_bytes());
-                bytes.extend(endpoint.lid.to_le_bytes());
-                bytes.extend(endpoint.gid);
-                if let Some(ring) = endpoint.ring {
-                    bytes.extend(ring.address.to_le_bytes());
-                    bytes.extend(ring.key.to_le_bytes());
-                }
+                bytes.push(ENDPOINT);
+                endpoint.encode(&mut bytes);
             }
             Self::Ready => bytes.push(READY),
         }
@@ -73,31 +87,40 @@ impl ControlMessage {
 }
 
 impl Endpoint {
+    fn encode(&self, to: &mut Vec<u8>) {
+        let raw = RawEndpoint {
+            mtu: self.mtu,
+            window: self.window,
+            queue_pair: self.queue_pair.into(),
+            psn: self.psn.into(),
+            lid: self.lid.into(),
+            gid: self.gid,
+        };
+        to.extend(raw.as_bytes());
+        if let Some(ring) = self.ring {
+            to.extend(RawRing { address: ring.address.into(), key: ring.key.into() }.as_bytes());
+        }
+    }
+
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&[mtu, window], bytes) = bytes.split_first_chunk()?;
-        let (queue_pair, bytes) = bytes.split_first_chunk()?;
-        let (psn, bytes) = bytes.split_first_chunk()?;
-        let (lid, bytes) = bytes.split_first_chunk()?;
-        let (gid, bytes) = bytes.split_first_chunk()?;
-        let ring = match bytes {
-            [] => None,
-            _ => {
-                let (address, key) = bytes.split_first_chunk()?;
-                let key = u32::from_le_bytes(key.try_into().ok()?);
-                Some(Remote { address: u64::from_le_bytes(*address), key })
-            }
+        let (raw, rest) = RawEndpoint::read_from_prefix(bytes).ok()?;
+        let ring = if rest.is_empty() {
+            None
+        } else {
+            let ring = RawRing::read_from_bytes(rest).ok()?;
+            Some(Remote { address: ring.address.get(), key: ring.key.get() })
         };
         let endpoint = Self {
-            mtu,
-            window,
-            queue_pair: u32::from_le_bytes(*queue_pair),
-            psn: u32::from_le_bytes(*psn),
-            lid: u16::from_le_bytes(*lid),
-            gid: *gid,
+            mtu: raw.mtu,
+            window: raw.window,
+            queue_pair: raw.queue_pair.get(),
+            psn: raw.psn.get(),
+            lid: raw.lid.get(),
+            gid: raw.gid,
             ring,
         };
-        let valid = (1..=5).contains(&mtu)
-            && window > 0
+        let valid = (1..=5).contains(&endpoint.mtu)
+            && endpoint.window > 0
             && endpoint.queue_pair <= NUMBER_MASK
             && endpoint.psn <= NUMBER_MASK;
         valid.then_some(endpoint)

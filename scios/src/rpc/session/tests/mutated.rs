@@ -1,10 +1,10 @@
 //! Seeded mutation fuzzing of the receive path.
 
-use super::seeded::Rng;
 use crate::Epoch;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::rpc::frame::{ErrorCode, Flags, FrameType, Header};
 use crate::rpc::hostile::{Harness, feed_all};
+use crate::testing::Random;
 
 fn frame(frame_type: FrameType, flags: u8, id: u64, epoch: u64, payload: &[u8]) -> Vec<u8> {
     let deadline_us = if frame_type == FrameType::Request { 20_000 } else { 0 };
@@ -38,7 +38,7 @@ fn corpus() -> Vec<Vec<u8>> {
     frames
 }
 
-fn mutate(rng: &mut Rng, frame: &mut Vec<u8>) {
+fn mutate(rng: &mut Random, frame: &mut Vec<u8>) {
     for _ in 0..rng.below(4) {
         // Bias mutations towards the header, which selects most code paths.
         let near = frame.len().min(if rng.flip() { 30 } else { usize::MAX });
@@ -59,7 +59,7 @@ fn mutate(rng: &mut Rng, frame: &mut Vec<u8>) {
 fn mutated_frames_cause_no_panic_and_exceed_no_limit() {
     let frames = crate::sample_size(50_000, 200_000);
     let corpus = corpus();
-    let mut rng = Rng::new(1);
+    let mut rng = Random::new(1);
     let mut harness = Harness::new();
     let mut refused = 0;
     for _ in 0..frames {
@@ -83,7 +83,7 @@ fn unread_error_frames_use_bounded_memory() {
 
 #[test]
 fn fuzz_entry_point_accepts_arbitrary_input() {
-    let mut rng = Rng::new(2);
+    let mut rng = Random::new(2);
     for length in 0..2_000 {
         let bytes: Vec<u8> = (0..length).map(|_| rng.below(256) as u8).collect();
         feed_all(&bytes);

@@ -7,30 +7,10 @@ use super::pair::{A, B, Event, Pair};
 use crate::Epoch;
 use crate::rpc::frame::FRAME_PAYLOAD_BYTES_MAX;
 use crate::rpc::session::CallSpec;
+use crate::testing::Random;
 
 const SEEDS: u64 = 1_000;
 const STEPS: usize = 300;
-
-/// The SplitMix64 pseudorandom number generator.
-pub(super) struct Rng(u64);
-
-impl Rng {
-    pub(super) fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    pub(super) fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % n
-    }
-
-    pub(super) fn flip(&mut self) -> bool {
-        self.below(2) == 1
-    }
-}
 
 struct CallRecord {
     spec: CallSpec,
@@ -42,7 +22,7 @@ struct CallRecord {
 /// One simulation run, with the global state needed to check invariants.
 struct Run {
     pair: Pair,
-    rng: Rng,
+    rng: Random,
     epochs: [Epoch; 2],
     calls: BTreeMap<u32, CallRecord>,
     next: u32,
@@ -84,7 +64,7 @@ impl Run {
         let (epochs, last) = ([Epoch(1); 2], [[0; 2]; 2]);
         let (serving, calls) = Default::default();
         let outcomes = BTreeMap::new();
-        Self { pair: Pair::new(), rng: Rng::new(seed), epochs, calls, next: 1, serving, last, outcomes }
+        Self { pair: Pair::new(), rng: Random::new(seed), epochs, calls, next: 1, serving, last, outcomes }
     }
 
     fn run(mut self) -> BTreeMap<String, u64> {
